@@ -8,16 +8,19 @@ use serde_json::{Value, json};
 
 use super::{expect_it_serves, expect_words};
 use crate::support::api::{action_path, annotation};
+use crate::support::user::User;
 use crate::support::{Mesh, Place, Plan, Ran, Settings, Start as _, until};
 
 #[test]
 fn an_action_that_never_answers_init_fails_its_calls_and_its_container_goes() {
     let mesh = Mesh::of(1);
-    create(&mesh, "stuck", "hang-init", json!({"timeout": 100}));
+    let user = User::of(&mesh);
+    expect_words(&user.types(1, "embermesh action create stuck builtin:hang-init --start-timeout 1h"), &["1s to 10m"]);
+    user.types(0, "embermesh action create stuck builtin:hang-init --start-timeout 2s");
     let began = Instant::now();
     let ran = mesh[1].invoke("stuck", &json!({}));
     assert_eq!(ran.status, 502, "{}", ran.record);
-    expect_words(ran.error(), &["Initialization", "10000 ms"]);
+    expect_words(ran.error(), &["Initialization", "2000 ms", "--start-timeout"]);
     assert!(began.elapsed() < Duration::from_secs(25), "{:?}", began.elapsed());
     assert_eq!(mesh[1].record(&ran.activation_id)["response"]["status"], json!("action developer error"));
     until("nothing is left of it", || mesh[1].container_folders().is_empty());

@@ -211,7 +211,13 @@ fn numbers_at_their_limits_and_unknown_values_harm_nobody() {
             let theirs = v1::ContainerId { owner: "n2".into(), epoch: peer_epoch, number };
             for at in [&own, &theirs] {
                 let container = || Some(at.clone());
-                let veto = v1::VetoRequest { from: n2(), container: container(), round: u32::MAX, hold_us: MOST };
+                let veto = v1::VetoRequest {
+                    reason: String::new(),
+                    from: n2(),
+                    container: container(),
+                    round: u32::MAX,
+                    hold_us: MOST,
+                };
                 peer.veto(veto).await.ok();
                 for kind in [1, 2, 99] {
                     let intent = v1::IntentRequest {
@@ -339,6 +345,7 @@ fn reserve(holder_epoch: u64, number: u64, owner_epoch: u64, slots: u32, wait_us
         slots,
         wait_us,
         start: false,
+        demand: 1,
         run: None,
         mandate: String::new(),
     }

@@ -26,6 +26,7 @@ mod names;
 mod node_loss;
 mod options;
 mod records;
+mod slow_starts;
 mod surroundings;
 mod turns;
 mod watching;

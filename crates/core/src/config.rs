@@ -33,6 +33,10 @@ pub struct Config {
     pub concurrent_grace_us: Micros,
     /// Paused this long, a container is to be removed.
     pub idle_timeout_us: Micros,
+    /// A last copy that is slow to start stays longer, up to this.
+    pub longest_idle_us: Micros,
+    /// A start of this length is slow: it is planned with the peers.
+    pub slow_start_us: Micros,
     /// A window noticed later than this after its end is opened anew.
     pub gossip_interval_us: Micros,
     /// Most own activations that wait for one action.
@@ -93,6 +97,8 @@ impl Default for Config {
             pause_grace_us: 10 * SECOND,
             concurrent_grace_us: 60 * SECOND,
             idle_timeout_us: 600 * SECOND,
+            longest_idle_us: 8 * 3_600 * SECOND,
+            slow_start_us: SECOND,
             gossip_interval_us: 250 * MS,
             queue_per_action: 1_000,
             queue_bytes: 100 << 20,
@@ -177,10 +183,13 @@ impl Config {
 
     /// From the first round on an unused container to the last that can follow it: three that are cancelled, each by a
     /// veto or by a lease that nobody uses, and the one with the last word. A spare copy may have become the last one
-    /// meanwhile, which is kept paused for twice as long.
+    /// meanwhile, which is kept paused for longer.
     pub fn rounds_within_us(&self) -> Micros {
         let grace_us = self.pause_grace_us.max(self.concurrent_grace_us);
-        4 * self.window_us + 3 * (self.max_hold_us + self.ttl_us + self.grace_us + grace_us) + self.idle_timeout_us / 2
+        4 * self.window_us
+            + 3 * (self.max_hold_us + self.ttl_us + self.grace_us + grace_us)
+            + self.longest_idle_us.max(self.idle_timeout_us)
+            - self.idle_timeout_us / 2
     }
 
     /// How long a home counts permits after their report: until they have lapsed by the slowest clock.

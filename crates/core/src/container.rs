@@ -23,6 +23,7 @@ use crate::cause::ColdCause;
 use crate::ids::{ActionId, ActivationId, Epoch, Fence, NodeId, Revision, RunId};
 use crate::mutations::{Mutation, on};
 use crate::output::{IntentKind, RunRefusal, Served};
+use crate::policy::VetoReason;
 use crate::time::{Micros, SECOND, Time};
 use crate::usage::Used;
 
@@ -63,8 +64,10 @@ pub struct Container {
     pub runs_ended: u64,
     pub intent: Option<OpenIntent>,
     pub rounds: Rounds,
-    /// The peers that vetoed its last vetoed round.
-    pub(crate) vetoed_by: Aside<Vec<NodeId>>,
+    /// The vetoes of its last round, until a run follows them.
+    pub(crate) vetoed_by: Aside<BTreeMap<NodeId, VetoReason>>,
+    /// While it is paused: the slow starts that its removal would cost.
+    pub(crate) loss_us: Aside<Micros>,
     /// Set by a start or a resume, taken by the first run after it.
     pub fresh: Option<Served>,
     /// When the armed idle timer fires. Prevents duplicate timers.
@@ -180,6 +183,7 @@ impl Container {
             intent: None,
             rounds: Rounds::default(),
             vetoed_by: Aside::default(),
+            loss_us: Aside::default(),
             fresh: None,
             idle_timer: None,
             stays: false,
@@ -231,6 +235,14 @@ impl Container {
     /// Whether it only finishes its runs, and is then paused or removed for another action.
     pub fn gives_way(&self) -> bool {
         self.intent.as_ref().is_some_and(|intent| matches!(intent.cause, Cause::Demand | Cause::Limit))
+    }
+
+    pub fn is_starting(&self) -> bool {
+        matches!(self.state, Lifecycle::Starting | Lifecycle::Initializing)
+    }
+
+    pub(crate) fn is_in_drain_round(&self) -> bool {
+        self.intent.as_ref().is_some_and(|intent| intent.cause == Cause::Drain)
     }
 
     /// Whether it will never take another run.

@@ -4,10 +4,9 @@
 //! All averages are exponential with weight 1/8, in fixed point: figures are kept times eight.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use crate::ids::{ActionId, NodeId};
-use crate::time::{MS, Micros, Time};
+use crate::time::{MS, Micros, SECOND, Time};
 
 /// An exponentially weighted average of durations.
 #[derive(Debug, Clone, Copy, Default)]
@@ -36,6 +35,8 @@ struct ActionFigures {
     service: Ewma,
     gap: Ewma,
     last_arrival: Option<Time>,
+    /// The time that runs on leases have lost on their links, and when the last of them ended.
+    lost: (Micros, Time),
     touched: u64,
 }
 
@@ -48,8 +49,7 @@ struct PeerFigures {
 #[derive(Debug, Clone, Default)]
 pub struct Estimates {
     actions: BTreeMap<ActionId, ActionFigures>,
-    starts: BTreeMap<Arc<str>, Ewma>,
-    resume: Ewma,
+
     peers: BTreeMap<NodeId, PeerFigures>,
     clock: u64,
     frozen: bool,
@@ -57,9 +57,9 @@ pub struct Estimates {
 
 const MOST_ACTIONS: usize = 4096;
 /// Assumed until measured.
-const FIRST_START: Micros = 300 * MS;
-const FIRST_RESUME: Micros = 15 * MS;
 const FIRST_RTT: Micros = MS;
+/// A run that spends less on its link loses nothing that is worth a container.
+const NEAR_US: Micros = 20 * MS;
 
 impl Estimates {
     /// Estimates that never change, for a model checker.
@@ -78,17 +78,6 @@ impl Estimates {
         Some((figures.gap.value()?, figures.last_arrival?))
     }
 
-    /// Create and initialise, by image.
-    pub fn start(&self, image: &str) -> Micros {
-        self.starts.get(image).and_then(Ewma::value).unwrap_or(FIRST_START)
-    }
-
-    /// The estimated resume time. It is below `start_us` until measured, and capped at `start_us` afterwards. Without
-    /// the cap, a few slow resumes would prevent all further ones.
-    pub fn resume(&self, start_us: Micros) -> Micros {
-        self.resume.value().unwrap_or(FIRST_RESUME.min(start_us / 2)).min(start_us)
-    }
-
     pub fn rtt(&self, peer: &NodeId) -> Micros {
         self.peers.get(peer).and_then(|p| p.rtt.value()).unwrap_or(FIRST_RTT)
     }
@@ -96,13 +85,6 @@ impl Estimates {
     /// The round trip if one was measured.
     pub fn measured_rtt(&self, peer: &NodeId) -> Option<Micros> {
         self.peers.get(peer)?.rtt.value()
-    }
-
-    /// Sets the start estimate to `start_us` and the resume estimate to half of it, as if measured.
-    pub fn assuming_start(mut self, image: &str, start_us: Micros) -> Self {
-        self.starts.entry(image.into()).or_default().add(start_us);
-        self.resume.add(start_us / 2);
-        self
     }
 
     pub(crate) fn arrived(&mut self, action: &ActionId, now: Time) {
@@ -120,15 +102,21 @@ impl Estimates {
         }
     }
 
-    pub(crate) fn started(&mut self, image: &Arc<str>, took: Micros) {
-        if !self.frozen && (self.starts.len() < MOST_ACTIONS || self.starts.contains_key(image)) {
-            self.starts.entry(image.clone()).or_default().add(took);
-        }
+    /// Returns the time lost on links so far. Runs that overlap count once, and each run that was near halves the sum.
+    pub(crate) fn served_by_peer(&mut self, action: &ActionId, took: Micros, transit_us: Micros, now: Time) -> Micros {
+        let Some(figures) = self.figures(action) else { return 0 };
+        figures.service.add(took);
+        let (lost_us, last) = figures.lost;
+        figures.lost = (
+            if transit_us < NEAR_US { lost_us / 2 } else { lost_us + transit_us.min(now.since(last)).min(SECOND) },
+            now,
+        );
+        figures.lost.0
     }
 
-    pub(crate) fn resumed(&mut self, took: Micros) {
-        if !self.frozen {
-            self.resume.add(took);
+    pub(crate) fn forget_losses(&mut self, action: &ActionId) {
+        if let Some(figures) = self.figures(action) {
+            figures.lost.0 = 0;
         }
     }
 

@@ -1,11 +1,14 @@
-//! The text encoding of adverts, lists, room and intents in gossip. Malformed text parses to `None`. Newer versions append their
+//! The text encoding of adverts, lists, prices, room and intents in gossip. Malformed text parses to `None`. Newer versions append their
 //! fields, and the parser ignores those.
 
+use std::cmp::Reverse;
 use std::fmt;
 use std::sync::Arc;
 
 use crate::ids::{ActionHash, ContainerId, Epoch, NodeId};
 use crate::output::{Advert, IntentKind, IntentNotice, Room};
+use crate::price::{Price, Quote};
+use crate::time::MS;
 
 /// The pages of a node's list. An action's hash decides its page, so a start or a removal changes only one.
 pub const LIST_PAGES: usize = 64;
@@ -35,8 +38,10 @@ impl fmt::Display for IntentNotice {
 }
 
 /// Whether the node drains, and its room. Older versions read the first two fields, and take the second for free memory.
-pub fn facts_text(draining: bool, Room { ready_mb, unused_mb, total_mb, idle_s }: Room) -> String {
-    format!("{},{ready_mb},{unused_mb},{total_mb},{idle_s}", u8::from(draining))
+pub fn facts_text(draining: bool, Room { ready_mb, unused_mb, total_mb, idle_s, costly_mb }: Room) -> String {
+    let costly = String::from_iter(costly_mb.map(|mb| format!(",{mb}")));
+    let costly = costly.trim_end_matches(",0");
+    format!("{},{ready_mb},{unused_mb},{total_mb},{idle_s}{costly}", u8::from(draining))
 }
 
 pub fn facts(text: &str) -> Option<(bool, Room)> {
@@ -44,7 +49,15 @@ pub fn facts(text: &str) -> Option<(bool, Room)> {
     let draining = parts.next()? == "1";
     let mut number = || parts.next()?.parse().ok();
     let ready_mb = number()?;
-    let mut whole = || Some(Room { ready_mb, unused_mb: number()?, total_mb: number()?, idle_s: number()? });
+    let mut whole = || {
+        Some(Room {
+            ready_mb,
+            unused_mb: number()?,
+            total_mb: number()?,
+            idle_s: number()?,
+            costly_mb: std::array::from_fn(|_| number().unwrap_or(0)),
+        })
+    };
     Some((draining, whole().unwrap_or(Room::free(ready_mb))))
 }
 
@@ -56,6 +69,40 @@ pub fn page_text(hashes: impl IntoIterator<Item = ActionHash>) -> String {
 pub fn page(text: &str) -> Option<Arc<[ActionHash]>> {
     let digits = text.split(',').next()?.as_bytes();
     digits.chunks(HASH_DIGITS).map(|hash| str::from_utf8(hash).ok()?.parse().ok()).collect()
+}
+
+/// `key,version,revision,start,resume,run,MB;`, with times in milliseconds.
+impl fmt::Display for Quote {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Quote { key, version, revision, price: Price { start_us, resume_us, run_us, held_mb } } = self;
+        write!(f, "{key},{version},{revision},{},{},{},{held_mb};", start_us / MS, resume_us / MS, run_us / MS)
+    }
+}
+
+/// A page of prices: as many as fill one gossip value, the dearest first.
+pub fn prices_text(mut quotes: Vec<Quote>) -> String {
+    quotes.sort_unstable_by_key(|quote| Reverse(quote.price));
+    let mut text = String::new();
+    for quote in quotes.iter().map(Quote::to_string) {
+        if text.len() + quote.len() > PAGE_ACTIONS * HASH_DIGITS {
+            break;
+        }
+        text += &quote;
+    }
+    text
+}
+
+pub fn prices(text: &str) -> Option<Vec<Quote>> {
+    let quote = |text: &str| {
+        let mut parts = text.split(',');
+        let (key, version, revision) =
+            (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+        let mut number = || parts.next()?.parse::<u32>().ok().map(u64::from);
+        let price =
+            Price { start_us: number()? * MS, resume_us: number()? * MS, run_us: number()? * MS, held_mb: number()? };
+        Some(Quote { key, version, revision, price })
+    };
+    text.split_terminator(';').map(quote).collect()
 }
 
 /// Reads an advert behind its action's hash.
@@ -118,7 +165,7 @@ mod tests {
 
     #[test]
     fn facts_of_older_and_newer_versions_are_read_as_far_as_they_are_known() {
-        let room = Room { ready_mb: 1, unused_mb: 2, total_mb: 3, idle_s: 4 };
+        let room = Room { ready_mb: 1, unused_mb: 2, total_mb: 3, idle_s: 4, costly_mb: [0; 6] };
         assert_eq!(facts(&facts_text(true, room)), Some((true, room)));
         assert_eq!(facts(&(facts_text(false, room) + ",x")), Some((false, room)));
         assert_eq!(facts("1,640"), Some((true, Room::free(640))));

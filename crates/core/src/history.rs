@@ -101,6 +101,11 @@ pub enum Fact {
         request: RequestId,
         heard: Heard,
     },
+    /// The activation may wait that much longer, because its code is loading.
+    AwaitsStart {
+        activation: ActivationId,
+        for_us: Micros,
+    },
     Ended {
         activation: ActivationId,
         end: End,

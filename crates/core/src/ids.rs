@@ -212,6 +212,11 @@ impl ActionId {
         Self::new(self.namespace(), &format!("{} (trial {revision})", self.name()))
     }
 
+    /// Stands for the action in prices, whatever its revision.
+    pub fn price_key(&self) -> ActionHash {
+        ActionHash(self.published().hash & ActionHash::BITS)
+    }
+
     /// Undoes [`Self::on_trial`].
     pub(crate) fn published(&self) -> Self {
         self.name().split_once(" (").map_or_else(|| self.clone(), |(name, _)| Self::new(self.namespace(), name))
@@ -272,8 +277,8 @@ pub struct ActionSpec {
     pub timeout_us: Micros,
     /// Whether a run of unknown outcome may be made again.
     pub idempotent: bool,
-    /// The key for start and resume estimates.
-    pub image: Arc<str>,
+    /// How long its code may take to load.
+    pub start_timeout_us: Micros,
     pub constraints: Constraints,
 }
 

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use crate::ids::{
     ActionHash, ActionId, ActionSpec, ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId, Revision, RunId,
 };
-use crate::message::{Granted, Notice, Recall, Release, Reserve, Run};
+use crate::message::{Granted, Notice, Recall, Release, Reserve, Run, StartAhead};
 use crate::output::{Advert, Denial, IntentKind, IntentNotice, Room, RunRefusal};
 use crate::placement::Profile;
+use crate::policy::VetoReason;
+use crate::price::Quote;
 use crate::quota::{self, Limits, Namespace};
 use crate::time::Micros;
 
@@ -89,6 +91,8 @@ pub enum Input {
     /// the remainder is killed.
     StopRequested {
         deadline_us: Micros,
+        /// No container waits for a successor.
+        force: bool,
     },
     /// Stop accepting work and let runs and leases end, but keep the containers for the next epoch to adopt. At the
     /// deadline, report the containers still in use.
@@ -123,16 +127,23 @@ pub enum Input {
         action: ActionId,
         revision: Revision,
     },
-    /// A schedule of this node will call the action soon.
+    /// A tick or a retry of this node will call the action. The core ignores a call that is still far off.
     CallExpected {
         spec: Arc<ActionSpec>,
         in_us: Micros,
+        reason: VetoReason,
     },
-    /// Starts and keeps one container of a revision that is not published yet.
+    /// A sequence of this node begins a step, and will then call `next`.
+    StepExpected {
+        after: ActionId,
+        next: Arc<ActionSpec>,
+    },
+    /// Starts and keeps containers of a revision that is not published yet.
     TrialBegan {
         spec: Arc<ActionSpec>,
+        containers: u32,
     },
-    /// Removes that container, unless its revision has been published. `trial` is from [`ActionId::on_trial`].
+    /// Removes those containers, unless their revision has been published. `trial` is from [`ActionId::on_trial`].
     TrialEnded {
         trial: ActionId,
     },
@@ -145,6 +156,15 @@ pub enum Input {
     /// The first input of an agent: the members that its last epoch knew.
     MembersRecalled {
         members: Vec<NodeId>,
+    },
+    /// The quotes that the agent's last epoch knew.
+    PricesRecalled {
+        own: Vec<Quote>,
+        others: Vec<Quote>,
+    },
+    PricesReceived {
+        peer: NodeId,
+        quotes: Vec<Quote>,
     },
     /// Only peers that take part in limits and placement tell one.
     PeerProfile {
@@ -206,6 +226,10 @@ pub enum Input {
         /// What this node's registry knows of the action.
         spec: Option<Arc<ActionSpec>>,
     },
+    StartAheadReceived {
+        message: Box<StartAhead>,
+        spec: Option<Arc<ActionSpec>>,
+    },
     RunReceived(Run),
     ReleaseReceived(Release),
     VetoReceived {
@@ -213,6 +237,7 @@ pub enum Input {
         container: ContainerId,
         round: u32,
         hold_us: Micros,
+        reason: VetoReason,
     },
     /// A peer is about to start a container of an action whose home this node may be.
     NoticeReceived(Notice),
@@ -326,6 +351,8 @@ pub enum RemoteEnd {
     /// With the run's result. `renewed_us` is the ttl counted from the send, 0 if the lease was not renewed.
     Answered {
         renewed_us: Micros,
+        /// The time from the send to the answer, without the run itself.
+        transit_us: Micros,
     },
     Refused(RunRefusal),
     /// The body provably never left.

@@ -14,7 +14,7 @@
 //! | [`container`] | life cycle, slots, leases and intent of one own container |
 //! | [`node`] | the state of one node and its steps |
 //! | [`gossiped`] | adverts and intents as gossip carries them |
-//! | [`estimates`], [`policy`] | measured figures, and the decisions that users may replace |
+//! | [`estimates`], [`price`], [`policy`] | measured figures, and the decisions that users may replace |
 //! | [`history`] | what happened, as nodes tell it, and the invariants that judge it |
 //! | [`cause`] | why a call was cold or refused |
 //! | [`quota`], [`placement`], [`usage`] | limits in the whole mesh; labels of nodes; who used what |
@@ -45,6 +45,7 @@ pub mod output;
 mod parts;
 pub mod placement;
 pub mod policy;
+pub mod price;
 pub mod quota;
 pub mod replication;
 pub mod retry;

@@ -2,7 +2,7 @@
 //! [`Input`](crate::Input) and the state that either keeps all carry these structs whole. A new field goes here, into
 //! `mesh.proto` and the node's `peers/convert.rs`, and to the places that set and read it.
 
-use crate::ids::{ActionHash, ActionId, ContainerId, Epoch, Fence, NodeId, RequestId, Revision};
+use crate::ids::{ActionHash, ActionId, ContainerId, Epoch, Fence, IntentId, NodeId, RequestId, Revision};
 use crate::output::Attempt;
 use crate::time::Micros;
 
@@ -22,6 +22,8 @@ pub struct Reserve {
     pub wait_us: Micros,
     /// Asks the owner to start a container if it has no slot.
     pub start: bool,
+    /// The calls for which the holder counts on this owner within one start. An older holder says 0.
+    pub demand: u32,
     /// The activation whose body travels with the request, to run as soon as the lease is granted.
     pub run: Option<Attempt>,
 }
@@ -89,4 +91,15 @@ pub struct Notice {
     pub start_us: Micros,
     /// The sender's estimate of a run; 0 if it has none.
     pub service_us: Micros,
+}
+
+/// Asks a peer for containers that no call waits for there. Its adverts show whether it starts them.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct StartAhead {
+    pub action: ActionId,
+    pub revision: Revision,
+    /// How many the peer should have in all, so a duplicate starts nothing more.
+    pub containers: u32,
+    /// The round of a draining owner, which the peer vetoes while fewer are ready.
+    pub succeeds: Option<IntentId>,
 }

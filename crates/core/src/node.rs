@@ -11,7 +11,13 @@
 //! | `holder` | leases held at peers, answers to our requests |
 //! | `owner` | Reserve, Run and Release of peers on own containers |
 //! | `engine` | own containers coming up, pausing, ending |
-//! | `intents` | both sides of intents and vetoes |
+//! | `intents` | the owner's side of intents |
+//! | `vetoes` | the peers' side |
+//! | `prices` | what an action costs to start and to resume |
+//! | `demand` | whether another container will have work |
+//! | `ahead` | starts for which no call waits at their node |
+//! | `successors` | containers that serve through a drain until they are replaced |
+//! | `victims` | the order in which paused containers are evicted |
 //! | `claims` | starts and resumes that wait for memory or a permit |
 //! | `memory` | what containers are charged, and how soon it could be had back |
 //! | `reclaim` | which containers are paused or removed to make room |
@@ -34,9 +40,11 @@ mod action;
 mod actions;
 mod adopt;
 mod adverts;
+mod ahead;
 mod causes;
 mod cells;
 mod claims;
+mod demand;
 mod drain;
 mod engine;
 mod forecast;
@@ -50,20 +58,24 @@ mod owner;
 mod peers;
 mod permits;
 mod placing;
+mod prices;
 mod reclaim;
 mod requests;
 mod reserve;
 mod starts;
 mod stay;
+mod successors;
 mod trials;
 mod turns;
+mod vetoes;
+mod victims;
 mod view;
 mod waiting;
 
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
@@ -93,6 +105,7 @@ use crate::parts::trial_deadlines::TrialDeadlines;
 use crate::parts::warming::Warming;
 use crate::placement::Profile;
 use crate::policy::{DemandVeto, Entitlement, GreedyDual, KeepAlive, VetoPolicy};
+use crate::price::Prices;
 use crate::quota::Quotas;
 use crate::time::Time;
 use crate::usage::Usage;
@@ -100,7 +113,9 @@ use crate::usage::Usage;
 use action::{Action, Actions};
 use drain::Drain;
 use home::HomeStep;
+use successors::Succession;
 
+pub use forecast::FORECAST_US;
 pub use view::{ContainerView, IntentView, LeaseView, UnfinishedView};
 
 /// The protocol state of one node.
@@ -129,6 +144,8 @@ pub struct Node {
     /// When the quotas' timer fires.
     quotas_at: Option<Time>,
     drain: Option<Drain>,
+    /// By the number of the container that waits for its successor.
+    successions: BTreeMap<u64, Succession>,
     timers: BTreeSet<(Time, Timer)>,
     /// How many activations and waiting Reserves have arrived. It orders queues and lines.
     arrivals: u64,
@@ -153,6 +170,7 @@ enum Timer {
     Claims,
     Advert(ActionHash),
     Forget(ActionId),
+    Successors,
     Drain,
     Quotas,
     KeepWarm(ActionId),
@@ -175,6 +193,7 @@ struct Env {
     profile: Arc<Profile>,
     usage: Usage,
     estimates: Estimates,
+    prices: Prices,
     evictions: Evictions,
     random: u64,
     out: Vec<Output>,
@@ -201,8 +220,12 @@ impl Node {
     /// `seed` feeds the choice between equal peers. The configuration has been validated.
     pub fn new(id: NodeId, epoch: Epoch, cfg: Arc<Config>, seed: u64) -> Self {
         let epoch = if on(Mutation::RestartForgetsEpoch) { Epoch(1) } else { epoch };
-        let profile =
-            Profile { memory_mb: cfg.memory_mb, labels: cfg.labels.clone(), dedication: cfg.dedication.clone() };
+        let profile = Profile {
+            memory_mb: cfg.memory_mb,
+            labels: cfg.labels.clone(),
+            dedication: cfg.dedication.clone(),
+            starts_ahead: true,
+        };
         Self {
             quotas: Quotas::new(id.clone(), epoch, cfg.clone()),
             quotas_at: None,
@@ -226,6 +249,7 @@ impl Node {
             sequences: Sequences::default(),
             trials: TrialDeadlines::default(),
             drain: None,
+            successions: BTreeMap::new(),
             timers: BTreeSet::new(),
             arrivals: 0,
             env: Env {
@@ -235,6 +259,7 @@ impl Node {
                 profile: Arc::new(profile),
                 usage: Usage::default(),
                 estimates: Estimates::default(),
+                prices: Prices::default(),
                 evictions: Evictions::default(),
                 random: seed | 1,
                 out: Vec::new(),
@@ -261,6 +286,12 @@ impl Node {
     /// Replaces the measured figures, e.g. by frozen ones.
     pub fn with_estimates(mut self, estimates: Estimates) -> Self {
         self.env.estimates = estimates;
+        self
+    }
+
+    /// Replaces the prices, e.g. by a fixed one.
+    pub fn with_prices(mut self, prices: Prices) -> Self {
+        self.env.prices = prices;
         self
     }
 
@@ -351,11 +382,12 @@ impl Node {
             Input::ReleaseRequested { owner, fence } => self.release_held(&owner, fence),
             Input::DrainRequested { deadline_us, force } => self.handle_drain(deadline_us, force),
             Input::UndrainRequested => self.handle_undrain(),
-            Input::StopRequested { deadline_us } => self.handle_stop(deadline_us),
+            Input::StopRequested { deadline_us, force } => self.handle_stop(deadline_us, force),
             Input::HandOverRequested { deadline_us } => self.handle_hand_over(deadline_us),
             Input::ActionChanged { spec } => self.handle_changed(spec),
-            Input::CallExpected { spec, in_us } => self.handle_expected(spec, in_us),
-            Input::TrialBegan { spec } => self.handle_trial(&spec),
+            Input::CallExpected { spec, in_us, reason } => self.handle_expected(spec, in_us, reason),
+            Input::StepExpected { after, next } => self.handle_step(&after, next),
+            Input::TrialBegan { spec, containers } => self.handle_trial(&spec, containers),
             Input::TrialEnded { trial } => self.handle_trial_end(&trial),
             Input::SecretChanged { namespace, secret } => self.handle_secret(&namespace, &secret),
             Input::ActionDeleted { action, revision } => self.handle_deleted(&action, &revision),
@@ -368,6 +400,8 @@ impl Node {
                 self.quotas.recall(members);
                 self.arm(self.now + self.cfg().news_within_us(), Timer::Joined);
             }
+            Input::PricesRecalled { own, others } => self.recall_prices(own, others),
+            Input::PricesReceived { peer, quotes } => self.on_prices(&peer, quotes),
             Input::PeerProfile { peer, epoch, profile } => self.on_profile(&peer, epoch, profile),
             Input::PeerBodyLimit { peer, epoch, most_bytes } => self.peers.on_body_limit(&peer, epoch, most_bytes),
             Input::PeerLeft { peer, epoch, for_good } => self.on_peer_left(&peer, epoch, for_good),
@@ -380,9 +414,12 @@ impl Node {
             Input::ListReceived { peer, epoch, page, hashes } => self.on_list(&peer, epoch, page, hashes),
             Input::IntentReceived { notice } => self.on_intent(notice),
             Input::ReserveReceived { reserve, spec } => self.on_reserve(reserve, spec),
+            Input::StartAheadReceived { message, spec } => self.on_start_ahead(*message, spec),
             Input::RunReceived(run) => self.on_run(run),
             Input::ReleaseReceived(release) => self.on_release(release),
-            Input::VetoReceived { from, container, round, hold_us } => self.on_veto(from, container, round, hold_us),
+            Input::VetoReceived { from, container, round, hold_us, reason } => {
+                self.on_veto(from, container, round, hold_us, reason)
+            }
             Input::NoticeReceived(notice) => self.on_notice(notice),
             Input::ReserveGranted { request, granted } => self.on_granted(&request, granted),
             Input::ReserveDenied { request, denial } => self.on_denied(&request, denial),
@@ -423,6 +460,7 @@ impl Node {
                 Timer::Forget(action) => self.forget_due(&action),
                 Timer::Claims => self.claims_due(),
                 Timer::Advert(hash) => self.advert_due(hash),
+                Timer::Successors => self.successors_due(),
                 Timer::Drain => self.drain_due(),
                 Timer::Quotas => self.quotas_due(),
                 Timer::Forecast(action) => self.follow_forecast(&action),

@@ -1,5 +1,6 @@
 //! The effects that a node requests. The driver executes each and reports the result as an [`Input`](crate::Input).
 
+use std::cmp::Reverse;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,9 +11,10 @@ use crate::ids::{
     ActionHash, ActionId, ActivationId, CellKind, ContainerId, Epoch, Fence, IntentId, NodeId, RequestId, Revision,
     RunId,
 };
-use crate::message::{Granted, Notice, Recall, Release, Reserve, Run};
+use crate::message::{Granted, Notice, Recall, Release, Reserve, Run, StartAhead};
+use crate::policy::VetoReason;
 use crate::quota::{self, Throttle};
-use crate::time::Micros;
+use crate::time::{Micros, SECOND};
 use crate::usage::Usage;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -79,6 +81,11 @@ pub enum Output {
         container: ContainerId,
         round: u32,
         hold_us: Micros,
+        reason: VetoReason,
+    },
+    SendStartAhead {
+        to: NodeId,
+        message: Box<StartAhead>,
     },
     SendNotice {
         to: NodeId,
@@ -146,10 +153,18 @@ pub enum Output {
         page: usize,
     },
 
+    /// One page of this node's quotes has changed: see [`Prices::page`](crate::price::Prices::page).
+    PublishPrices {
+        page: usize,
+    },
     /// Answers `IntentRequested`: the round it opened, or why it could not.
     IntentAnswer {
         container: u64,
         answer: Result<IntentId, IntentProblem>,
+    },
+    /// A trial's code has loaded, and none of its containers is still starting.
+    TrialPassed {
+        trial: ActionId,
     },
     /// The core has ended a trial before its container came up.
     TrialLapsed {
@@ -339,6 +354,8 @@ pub enum Denial {
     NoRoom,
     /// The wait timed out while the awaited container was still coming up.
     StillComing,
+    /// The wait timed out while code loads or slots are busy, and waiting on is still quicker than a start.
+    WorthWaiting,
     /// The wait timed out, and a limit allows no further container: the holder should ask again.
     AtLimit,
     /// The owner's own activations wait for these slots.
@@ -429,6 +446,10 @@ impl Advert {
         *self == Self::default()
     }
 
+    pub fn containers(&self) -> u32 {
+        self.warm.saturating_add(self.paused).saturating_add(self.starting)
+    }
+
     /// Whether its node has a copy, warm or paused.
     pub fn has_copy(&self) -> bool {
         self.warm > 0 || self.paused > 0
@@ -455,18 +476,25 @@ pub struct Room {
     pub total_mb: u64,
     /// How long the container that it would remove first has been idle.
     pub idle_s: u64,
+    /// For each of [`Room::LOSSES_US`], the part of `unused_mb` whose removal would cost more in slow starts.
+    pub costly_mb: [u64; Room::LOSSES_US.len()],
 }
 
 impl Room {
+    pub const LOSSES_US: [Micros; 6] = [0, 4 * SECOND, 16 * SECOND, 64 * SECOND, 256 * SECOND, 1_024 * SECOND];
+
     /// The room of a node that tells only its free memory, and removes nothing for a peer.
     pub fn free(free_mb: u64) -> Self {
-        Self { ready_mb: free_mb, unused_mb: free_mb, total_mb: free_mb, idle_s: 0 }
+        Self { ready_mb: free_mb, unused_mb: free_mb, total_mb: free_mb, ..Self::default() }
     }
 
     pub fn fit(&self, needed_mb: u64) -> Fit {
         match needed_mb {
             _ if needed_mb <= self.ready_mb => Fit::Ready,
-            _ if needed_mb <= self.unused_mb => Fit::Evicts { idle_s: self.idle_s },
+            _ if needed_mb <= self.unused_mb => {
+                let loss = self.costly_mb.iter().filter(|mb| needed_mb > self.unused_mb.saturating_sub(**mb)).count();
+                Fit::Evicts { loss: Reverse(loss), idle_s: self.idle_s }
+            }
             _ if needed_mb <= self.total_mb => Fit::Busy,
             _ => Fit::TooSmall,
         }
@@ -478,8 +506,23 @@ impl Room {
 pub enum Fit {
     TooSmall,
     Busy,
-    Evicts { idle_s: u64 },
+    /// `loss` counts the [`Room::LOSSES_US`] that the evictions pass.
+    Evicts {
+        loss: Reverse<usize>,
+        idle_s: u64,
+    },
     Ready,
+}
+
+impl Fit {
+    /// The most that making room costs in slow starts, if that is known.
+    pub fn loss_us(self) -> Option<Micros> {
+        match self {
+            Self::Ready => Some(0),
+            Self::Evicts { loss: Reverse(passed), .. } => Room::LOSSES_US.get(passed).copied(),
+            Self::Busy | Self::TooSmall => None,
+        }
+    }
 }
 
 /// What happened, for metrics and for people who watch. The invariants are checked on [`crate::history::Fact`]s.
@@ -581,6 +624,13 @@ pub enum Event {
         intent: IntentId,
         peer: NodeId,
         hold_us: Micros,
+        reason: VetoReason,
+    },
+    /// A run has followed a counted veto, before the next round.
+    VetoFollowed {
+        container: u64,
+        peer: NodeId,
+        reason: VetoReason,
     },
     /// The veto named another round, epoch or container.
     VetoIgnored {
@@ -592,6 +642,7 @@ pub enum Event {
         owner: NodeId,
         intent: IntentId,
         hold_us: Micros,
+        reason: VetoReason,
     },
     IntentClosed {
         intent: IntentId,

@@ -40,6 +40,9 @@ pub struct Profile {
     pub labels: BTreeSet<String>,
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
     pub dedication: Option<Dedication>,
+    /// It knows [`StartAhead`](crate::message::StartAhead), as nodes do since 0.4.
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub starts_ahead: bool,
 }
 
 /// A share of a node's memory in which only actions run that ask for the label.

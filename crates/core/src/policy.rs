@@ -1,4 +1,4 @@
-//! Decisions that users of the library may want to replace: small traits with one method and a default.
+//! Decisions that users of the library may want to replace: small traits with a default.
 //! Policies are stateless; what they may know is what their argument shows.
 
 mod entitlement;
@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 pub use entitlement::{Configured, Entitled, Entitlement, TenantView};
 pub use keep_alive::{GreedyDual, KeepAlive, KeepView};
-pub(crate) use veto::holding_pays;
-pub use veto::{DemandVeto, NoVeto, VetoPolicy, VetoView};
+pub use veto::{DemandVeto, Foresight, NoVeto, Veto, VetoPolicy, VetoReason, VetoView};
+pub(crate) use veto::{STARTS_HELD, holding_pays};
 
 /// All policies of a node.
 #[derive(Debug, Clone)]

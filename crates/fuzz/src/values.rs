@@ -17,6 +17,9 @@ pub(crate) fn check_gossip(input: &[u8]) {
             assert_eq!(gossiped::page(&gossiped::page_text(hashes.iter().copied())).as_ref(), Some(&hashes));
             inputs.push(Input::ListReceived { peer: peer.clone(), epoch, page: slot, hashes });
         }
+        if let Some(quotes) = gossiped::prices(text) {
+            assert_eq!(gossiped::prices(&String::from_iter(quotes.iter().map(ToString::to_string))), Some(quotes));
+        }
         if let Some((hash, advert)) = gossiped::advert(text) {
             assert_eq!(gossiped::advert(&format!("{hash},{advert}")), Some((hash, advert)));
             inputs.push(Input::AdvertReceived { peer: peer.clone(), epoch, slot, hash, advert });

@@ -4,6 +4,7 @@ mod adoption;
 mod cells;
 pub(crate) mod logbook;
 pub(crate) mod outcome;
+pub(crate) mod prices;
 pub(crate) mod runtime_request;
 mod start;
 pub(crate) mod trials;

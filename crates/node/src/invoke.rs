@@ -21,7 +21,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_core::cause::ColdCause;
-use embermesh_core::input::RemoteEnd;
 use embermesh_core::output::{Refusal, SendReserve, SendRun, Served};
 use embermesh_core::{ActivationId, Input, NodeId};
 use embermesh_host::blocking::aside_if_large;
@@ -424,8 +423,10 @@ impl Invoker {
         let request = send.request.clone();
         match answer {
             Ok(outcome) => {
-                self.context
-                    .step(Input::RunAnswered { request, end: RemoteEnd::Answered { renewed_us: outcome.renewed_us } });
+                self.context.step(Input::RunAnswered {
+                    request,
+                    end: outcome.end(activation.arrived.elapsed().saturating_sub(waited)),
+                });
                 let ended = Ended::remote(outcome.outcome, send.served, started_ms, waited, send.to.clone());
                 let revision = self.actions.other_revision(&activation.entry, &send.revision);
                 Step::Ended(Ended { cold: send.cold.clone(), revision, ..ended })
@@ -437,13 +438,17 @@ impl Invoker {
     async fn reserve_and_run(&self, activation: &Activation, send: &SendReserve) -> Step {
         let started_ms = self.context.wall_ms();
         let waited = activation.arrived.elapsed();
+        // A wait in the owner's line is no time on the link.
+        let in_line = Duration::from_micros(send.wait_us);
         let attempt = send.run.map_or(0, |r| r.attempt);
         let message = self.activation_message(activation, attempt);
         let request = send.request.clone();
         match self.leases.call_reserve_and_run(send, message).await {
             Ok(outcome) => {
-                self.context
-                    .step(Input::RunAnswered { request, end: RemoteEnd::Answered { renewed_us: outcome.renewed_us } });
+                self.context.step(Input::RunAnswered {
+                    request,
+                    end: outcome.end(activation.arrived.elapsed().saturating_sub(waited + in_line)),
+                });
                 let ended = Ended::remote(outcome.outcome, Served::NewLease, started_ms, waited, send.to.clone());
                 Step::Ended(Ended { revision: self.actions.other_revision(&activation.entry, &send.revision), ..ended })
             }

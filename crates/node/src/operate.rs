@@ -289,6 +289,10 @@ impl Operations {
     pub(crate) fn leave(self: &Arc<Self>, force: bool) {
         self.departure.begin(self, force);
     }
+
+    pub(crate) fn leaves_by_force(&self) -> bool {
+        self.departure.is_by_force()
+    }
 }
 
 /// Waits for an intent's outcome. If a stalled owner misses the round, `intent` is updated to the round that replaces

@@ -27,13 +27,14 @@ const alarming = (count, text = number(count)) => (count ? h('b.bad', {}, text) 
 export function functions({ functions, function_count: count }) {
   const { filter, skip } = place();
   const columns = { name: 'function', '': 'calls/s', p50: 'p50', p99: 'p99', failed: 'failed', refused: 'refused', cold: 'cold', memory: 'charged' };
-  const heads = [...Object.entries(columns).map(([sort, text]) => option('sort', sort, text)), 'real', 'containers'];
-  const rows = functions.map(({ namespace, name, load, load: { calls } }) => [
+  const heads = [...Object.entries(columns).map(([sort, text]) => option('sort', sort, text)), 'real', 'containers', 'start', 'resume', 'holds'];
+  const rows = functions.map(({ namespace, name, price, load, load: { calls } }) => [
     `${namespace}/${name}`,
     link({ namespace, action: name }, h('i.block.busy', { '--hue': hue(namespace, name) }), h('span.dim', {}, ` ${namespace}/`), name),
     number(load.per_second), time(load.p50_us), time(load.p99_us),
     alarming(calls.failed, `${number(calls.failed)} (${percent(calls.failed, calls.ended)})`), alarming(calls.refused),
     number(calls.cold), memory(load.charged_mb), memory(load.used_mb), load.containers,
+    ...[price?.start_ms, price?.resume_ms].map((ms) => time(ms ? ms * 1e3 : null)), memory(price?.held_mb ?? null),
   ]);
   /** @type {(event: {target: HTMLInputElement}) => void} */
   const oninput = ({ target }) => location.replace(href({ ...place(), skip: '', filter: target.value }));

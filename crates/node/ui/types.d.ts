@@ -23,7 +23,7 @@ interface Overview extends Texts<'node_id' | 'cluster'>, Numbers<'refresh_ms' | 
   administers: boolean;
   total: Load;
   series: Load[];
-  functions: { namespace: string; name: string; load: Load }[];
+  functions: { namespace: string; name: string; load: Load; price?: { start_ms: number; resume_ms: number | null; held_mb: number | null } }[];
   namespaces: Record<string, { load: Load; limits: Numbers; used: Numbers }>;
   schedules: Schedule[];
   schedule_count: number;

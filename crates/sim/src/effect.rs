@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use embermesh_core::input::{RemoteEnd, RunEnd, StartFailure};
+use embermesh_core::message::StartAhead;
 use embermesh_core::output::{
     Advert, Attempt, IntentNotice, ReserveAnswer, RunAnswer, RunRefusal, SendReserve, SendRun,
 };
@@ -19,6 +20,8 @@ pub(crate) const PAUSED_MB: u64 = 16;
 pub(crate) enum Effect {
     /// A one-way message: its receiver, and the receiver's input.
     Send(NodeId, Input),
+    /// Like `Send`, but the receiver's registry completes the input.
+    StartAhead(NodeId, Box<StartAhead>),
     Call(Request),
     /// The response to a call: the caller's input, if one is due already, and the run whose end the caller awaits.
     Respond(RequestId, Option<Input>, Option<Execution>),
@@ -34,6 +37,10 @@ pub(crate) enum Effect {
     },
     /// A page of the sender's list has changed.
     List {
+        page: usize,
+    },
+    /// A page of its prices has changed.
+    Prices {
         page: usize,
     },
     Engine {
@@ -107,9 +114,11 @@ impl Effect {
             }
             Output::SendRelease { to, release } => Self::Send(to, Input::ReleaseReceived(release)),
             Output::SendRecall { to, recall } => Self::Send(to, Input::RecallReceived(recall)),
-            Output::SendVeto { to, container, round, hold_us } => {
-                Self::Send(to, Input::VetoReceived { from: sender.clone(), container, round, hold_us })
+            Output::SendVeto { to, container, round, hold_us, reason } => {
+                Self::Send(to, Input::VetoReceived { from: sender.clone(), container, round, hold_us, reason })
             }
+            Output::SendStartAhead { to, message } => Self::StartAhead(to, message),
+            Output::PublishPrices { page } => Self::Prices { page },
             Output::SendNotice { to, notice } => Self::Send(to, Input::NoticeReceived(notice)),
             Output::AnswerNotice { to, hash, advice } => Self::Send(to, Input::NoticeAnswered { hash, advice }),
             Output::SendQuota { to, message } => Self::Send(to, Input::QuotaReceived(message)),
@@ -126,7 +135,7 @@ impl Effect {
             Output::AdoptContainer { .. } | Output::DiscardFound { .. } => return None,
             // Reports to clients, the journal and observers.
             Output::Refuse { .. } | Output::Indeterminate { .. } | Output::CameBack { .. } => return None,
-            Output::SequenceAnswer(_) | Output::TrialLapsed { .. } => return None,
+            Output::SequenceAnswer(_) | Output::TrialLapsed { .. } | Output::TrialPassed { .. } => return None,
             Output::Admission { .. } | Output::Usage(_) | Output::Aborted { .. } => return None,
             Output::IntentAnswer { .. } | Output::Event(_) | Output::History(_) | Output::Drained(_) => return None,
         })
@@ -173,6 +182,6 @@ pub(crate) fn call_failure(request: RequestId, message: &Input, never_sent: bool
 pub(crate) fn remote_end(end: RunEnd, renewed_us: Micros) -> RemoteEnd {
     match end {
         RunEnd::NeverStarted => RemoteEnd::Refused(RunRefusal::NotStarted),
-        _ => RemoteEnd::Answered { renewed_us },
+        _ => RemoteEnd::Answered { renewed_us, transit_us: 0 },
     }
 }

@@ -60,7 +60,7 @@ fn spec(action: ActionId) -> Arc<ActionSpec> {
         memory_mb: 256,
         timeout_us: 1_000_000,
         idempotent: false,
-        image: "image".into(),
+        start_timeout_us: 1_000_000,
         constraints: Default::default(),
     })
 }

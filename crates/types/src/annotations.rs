@@ -26,6 +26,8 @@ pub const PREFER_LABELS: &str = "prefer-labels";
 pub const NEEDS_MAJORITY: &str = "needs-majority";
 /// Maps environment variables to the secrets that they get.
 pub const SECRET_ENV: &str = "secret-env";
+/// The milliseconds that a container may take to load its code.
+pub const START_TIMEOUT: &str = "start-timeout";
 /// How often a failed run that nobody waits for is repeated.
 pub const RETRIES: &str = "async-retries";
 /// The milliseconds before the first retry.

@@ -84,6 +84,9 @@ pub struct Container {
     /// Why it is still here, in words.
     #[serde(default)]
     pub why: String,
+    /// Its node drains, and it serves until a peer has a successor.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_successor: bool,
     /// Total runs started in the container.
     pub runs: u64,
     /// The open intent's id, if there is one.

@@ -78,6 +78,17 @@ pub struct Function {
     pub namespace: String,
     pub name: String,
     pub load: Load,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub price: Option<Price>,
+}
+
+/// What an action costs, as the mesh has measured it. A figure is `null` until then.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Price {
+    pub start_ms: u64,
+    pub resume_ms: Option<u64>,
+    /// What a paused container holds.
+    pub held_mb: Option<u64>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

@@ -122,6 +122,11 @@ impl Handler for Examples {
                     return Err(format!("there is no built-in action {unknown:?}; there are {}", names().join(", ")));
                 }
             };
+            // The init parameter `load_ms` makes any example slow to start.
+            if let Some(ms) = env.get("load_ms") {
+                let ms = ms.parse().map_err(|_| format!("load_ms is {ms:?}; give a number of milliseconds"))?;
+                tokio::time::sleep(Duration::from_millis(ms)).await;
+            }
             self.chosen.get_or_init(|| example);
             Ok(())
         })

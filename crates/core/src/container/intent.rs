@@ -39,6 +39,8 @@ pub enum Cause {
     Operator,
     /// An operator insists: the round has the last word.
     Force,
+    /// The owner drains. Runs don't cancel the round, and only the drain's deadline bounds its vetoes.
+    Drain,
 }
 
 impl Cause {

@@ -153,6 +153,9 @@ impl Ledger {
             life.last = Aside((record.step, record.at));
         }
         match &record.what {
+            Fact::AwaitsStart { activation, for_us } => {
+                self.activations.entry(*activation).or_default().asked.0.1 += for_us
+            }
             Fact::Invoked { activation, idempotent, attempt, timeout_us } => {
                 let activation = self.activations.entry(*activation).or_default();
                 activation.asked = Aside((record.at, *timeout_us));
@@ -327,7 +330,7 @@ mod tests {
             memory_mb: 256,
             timeout_us: 1_000_000,
             idempotent: true,
-            image: "image".into(),
+            start_timeout_us: 120_000_000,
             constraints: Default::default(),
         })
     }
@@ -385,7 +388,7 @@ mod tests {
         begin(&mut judge, &mut node(1), 0);
         let mut second = node(2);
         step(&mut judge, &mut second, 2_000_000, invoke(1));
-        let ended = step(&mut judge, &mut second, 2_000_001, Input::StopRequested { deadline_us: 1 });
+        let ended = step(&mut judge, &mut second, 2_000_001, Input::StopRequested { deadline_us: 1, force: false });
         assert!(ended.iter().any(|o| matches!(o, Output::Indeterminate { .. })), "{ended:?}");
     }
 
@@ -422,7 +425,7 @@ mod tests {
         assert_eq!(judge.observe(&owes(1, Vec::new())), Ok(()));
         begin(&mut judge, &mut node(1), 0);
         let mut second = node(2);
-        step(&mut judge, &mut second, 2_000_000, Input::StopRequested { deadline_us: 1 });
+        step(&mut judge, &mut second, 2_000_000, Input::StopRequested { deadline_us: 1, force: false });
         assert_eq!(judge.observe(&owes(2, vec![ID])), Ok(()));
         let refused = step(&mut judge, &mut second, 2_000_001, invoke(0));
         assert!(refused.iter().any(|o| matches!(o, Output::Refuse { .. })), "{refused:?}");

@@ -60,6 +60,7 @@ pub(super) struct Round {
     pub(super) closes_at: Time,
     pub(super) window_us: Aside<u64>,
     pub(super) last_word: bool,
+    pub(super) drains: bool,
     pub(super) awaits_permit: bool,
     /// Vetoes that count, each with its hold.
     pub(super) vetoes: BTreeMap<NodeId, u64>,
@@ -162,7 +163,10 @@ impl Life {
                 container.inside.remove(run);
             }
             Fact::Opened { intent, window_us, last_word, cause, .. } => {
-                container.explain(|end| *end == IntentEnd::Overtaken && cause.is_urgent(), false);
+                container.explain(
+                    |end| *end == IntentEnd::Overtaken && (cause.is_urgent() || *cause == Cause::Drain),
+                    false,
+                );
                 if *cause == Cause::Idle {
                     container.rounds_since.0.get_or_insert(at);
                 }
@@ -171,6 +175,7 @@ impl Life {
                     closes_at: at + *window_us,
                     window_us: Aside(*window_us),
                     last_word: *last_word,
+                    drains: *cause == Cause::Drain,
                     awaits_permit: false,
                     vetoes: BTreeMap::new(),
                 });
@@ -276,6 +281,11 @@ impl Container {
 
     pub(super) fn closed(&mut self, end: &IntentEnd, own_waits: bool, at: Time, hands_over: bool) {
         let round = self.round.take();
+        // A drain's rounds are bounded by its deadline, and count for nothing after an `undrain`.
+        if round.as_ref().is_some_and(|round| round.drains) {
+            self.rounds_since = Aside(None);
+            return;
+        }
         // Time spent waiting for the engine or in a stalled owner must not count towards R7's bound, so restart it.
         if matches!(end, IntentEnd::Committed | IntentEnd::Late) || round.as_ref().is_some_and(|r| r.awaits_permit) {
             self.rounds_since = Aside(None);

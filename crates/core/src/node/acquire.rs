@@ -4,7 +4,7 @@
 use super::home::HomeStep;
 use super::reserve::{MOST_PROBES, MOST_STARTERS};
 use super::{Action, Node, Timer};
-use crate::container::{Container, Lifecycle};
+use crate::container::{Container, Lifecycle, STUCK_CALL_US};
 use crate::ids::{ActionId, NodeId};
 use crate::output::{Fit, Refusal};
 use crate::parts::claims::Outlook;
@@ -21,6 +21,8 @@ pub(super) struct Supply {
     pub(super) slots: u32,
     /// Asked for at peers that can still be expected to answer.
     pub(super) reserving: u32,
+    /// The other slots of peers, which only a slow action counts on.
+    pub(super) at_peers: u32,
     /// Of own containers that are starting, resuming or pausing.
     under_way: u32,
     /// Of claims that have yet to be met.
@@ -29,19 +31,33 @@ pub(super) struct Supply {
     pub(super) coming: u32,
     /// The mean run time, or the age of the oldest run in progress if that is more.
     pub(super) service_us: Micros,
+    /// Of a slow action: what its oldest run has done, and the time until its own coming slots are there.
+    done_us: Micros,
+    ready_in_us: Micros,
 }
 
 impl Supply {
-    /// How long a queue takes with `more` slots beside the present ones; infinite with none at all.
-    pub(super) fn wait_us(&self, queued: u32, more: u32) -> Micros {
-        let work_us = u64::from(queued + 1).saturating_mul(self.service_us);
+    /// How long so many calls take with `more` slots beside the present ones; infinite with none at all.
+    pub(super) fn work_us(&self, calls: u32, more: u32) -> Micros {
+        let work_us = u64::from(calls).saturating_mul(self.service_us).saturating_sub(self.done_us);
         work_us.checked_div((self.slots + more).into()).unwrap_or(Micros::MAX)
+    }
+
+    /// How long a queue and one more call take with the slots that are there or asked for.
+    pub(super) fn wait_now_us(&self, queued: u32) -> Micros {
+        self.work_us(queued + 1, self.reserving)
+    }
+
+    /// The same, with the slots that are coming.
+    pub(super) fn wait_us(&self, queued: u32) -> Micros {
+        let later_us = self.work_us(queued + 1, self.reserving + self.coming).saturating_add(self.ready_in_us);
+        later_us.min(self.wait_now_us(queued))
     }
 }
 
 /// When to stop counting on a start, pause or resume. On a busy machine each may take several times its estimate.
 pub(super) fn overdue_after(start_us: Micros) -> Micros {
-    start_us.saturating_mul(4).clamp(2 * SECOND, 10 * SECOND)
+    start_us.saturating_mul(4).max(2 * SECOND)
 }
 
 impl Node {
@@ -82,24 +98,31 @@ impl Node {
         let Some(action) = self.actions.get(name).filter(|action| !action.queue.is_empty()) else { return false };
         let (queued, supply) = (action.queue.len() as u32, self.supply(action));
         let needed = queued.saturating_sub(supply.reserving);
-        let wait_with = |more| supply.wait_us(queued, supply.reserving + more);
+
         let (ahead, can_resume) = (supply.under_way + supply.planned, self.has_unclaimed_paused(action));
         // While one claim depends on the end of a run, a second would gain nothing.
         let may_claim = needed > ahead
             && self.claims.of(&action.spec.action, &action.claims).all(|c| c.outlook.is_coming())
             && !self.is_held_back(name);
         let resume = (may_claim && can_resume).then(|| self.resume_cost(action));
-        let resume = resume.filter(|cost| *cost < wait_with(supply.coming));
+        let resume = resume.filter(|cost| *cost < supply.wait_us(queued));
         let may_start = || self.may_start(name) && !self.has_all_instances(action) && !self.prefers_peer(action);
         let start = (may_claim && !can_resume && may_start()).then(|| self.start_cost(action));
-        let here = resume.or(start.filter(|cost| *cost < wait_with(ahead)));
+        let demand_us = self.demand_us(action, &supply, ahead);
+        let here = resume.or(start.filter(|cost| *cost < demand_us));
+        // A first container is started where a Reserve waits for it.
+        let spreads = self.is_slow(action)
+            && !can_resume
+            && (self.start_us(action) + 1..Micros::MAX).contains(&demand_us)
+            && needed
+                > ahead + self.starts_asked(action).map(|(_, starts)| starts * action.spec.concurrency).sum::<u32>();
         match (needed > 0).then(|| self.best_candidate(name, &supply)).flatten() {
             // Time already lost counts against the lease, so that slow or busy peers can't put a start off for long.
             Some(lease) if here.is_none_or(|cost| lease.cost + lease.lost_us <= cost) => {
                 self.send_reserve(name, lease, needed)
             }
             _ if resume.is_some() => self.claim(name),
-            _ => here.is_some() && self.start_or_ask_home(name),
+            _ => (spreads && self.start_at_better_host(name)) || (here.is_some() && self.start_or_ask_home(name)),
         }
     }
 
@@ -155,6 +178,7 @@ impl Node {
         if let Some(head) = head.filter(|head| head.denials >= MOST_PROBES) {
             head.denials = 0;
         }
+        self.sample_backlog(name);
         self.touch(name);
     }
 
@@ -177,15 +201,31 @@ impl Node {
         let starts_soon = asks_home && is_soon(self.outlook_for(action));
         supply.coming = supply.under_way + (soon + u32::from(starts_soon)) * action.spec.concurrency;
         let takes_next = |owner: &NodeId| self.peers.takes(owner, self.backlog.next_bytes(&action.queue));
-        supply.slots += self.held.slots(&action.held, &action.spec.revision, self.now, takes_next);
-        let expected = |r: &&OutReserve| self.peers.is_serving(&r.send.to) && !r.is_overdue(self.now);
+        let held = self.held.slots(&action.held, &action.spec.revision, self.now, takes_next);
+        supply.slots += held;
+        let expected = |r: &&OutReserve| {
+            self.peers.get(&r.send.to).is_some_and(|peer| self.lends(peer, action)) && !r.is_overdue(self.now)
+        };
         supply.reserving =
             self.requests.reserves(&action.asked).filter(expected).map(OutReserve::slots_for_queue).sum();
         let own = action.containers.iter().filter_map(|number| self.pool.get(*number)?.busy_since());
         let leased = self.requests.running_since(&action.asked);
-        let mean_us = self.env.estimates.service(&action.spec.action).unwrap_or(0);
-        supply.service_us = own.chain(leased).map(|since| self.now.since(since)).fold(mean_us, Micros::max);
+        let (mean_us, age_us) = (self.run_us(action), own.chain(leased).min().map_or(0, |since| self.now.since(since)));
+        supply.service_us = mean_us.max(age_us);
+        if self.is_slow(action) {
+            supply.at_peers = self.slots_at_peers(action).values().sum::<u32>().saturating_sub(held + supply.reserving);
+            supply.done_us = if age_us < mean_us { age_us } else { 0 };
+            supply.ready_in_us = self.ready_in_us(action);
+        }
         supply
+    }
+
+    /// When the next own container will be ready. One that is late may need a quarter of its start more.
+    pub(super) fn ready_in_us(&self, action: &Action) -> Micros {
+        let start_us = self.start_us(action);
+        let left_us = |c: &Container| start_us.checked_sub(self.now.since(c.created_at)).unwrap_or(start_us / 4);
+        let coming = self.current(action).filter(|(_, c)| self.is_under_way(c) || c.state() == Lifecycle::Paused);
+        coming.map(|(_, c)| if c.is_starting() { left_us(c) } else { 0 }).min().unwrap_or(start_us)
     }
 
     /// Whether a container will have slots soon. An engine that hangs in a pause or a resume is not waited for.
@@ -194,14 +234,10 @@ impl Node {
             Lifecycle::Starting | Lifecycle::Initializing => true,
             Lifecycle::Pausing | Lifecycle::Resuming => {
                 let start_us = self.actions.get(&container.action).map_or(0, |action| self.start_us(action));
-                self.now.since(container.since) < overdue_after(start_us)
+                self.now.since(container.since) < overdue_after(start_us).min(STUCK_CALL_US)
             }
             _ => false,
         }
-    }
-
-    pub(super) fn start_us(&self, action: &Action) -> Micros {
-        self.env.estimates.start(&action.spec.image)
     }
 
     pub(super) fn has_unclaimed_paused(&self, action: &Action) -> bool {
@@ -214,7 +250,7 @@ impl Node {
     }
 
     fn resume_cost(&self, action: &Action) -> Micros {
-        self.memory_wait_us(action) + self.env.estimates.resume(self.start_us(action))
+        self.memory_wait_us(action) + self.resume_us(action)
     }
 
     /// A start here, behind those ahead of it. One that displaces containers costs at least the window for that.
@@ -226,6 +262,10 @@ impl Node {
 
     /// How well another container of the action would fit into this node.
     pub(super) fn own_fit(&self, action: &Action) -> Fit {
-        if self.may_start(&action.spec.action) { self.room().fit(action.spec.memory_mb) } else { Fit::TooSmall }
+        if self.may_start(&action.spec.action) {
+            self.room_for(action.spec.memory_mb).fit(action.spec.memory_mb)
+        } else {
+            Fit::TooSmall
+        }
     }
 }

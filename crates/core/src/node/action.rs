@@ -6,6 +6,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use super::HomeStep;
+use super::ahead::AskedAhead;
 use super::forecast::Forecast;
 use super::min_warm::Warmth;
 use super::reserve::{Ask, Lead};
@@ -21,13 +22,21 @@ use crate::parts::lines::Line;
 use crate::parts::own_adverts::Published;
 use crate::parts::pool::Containers;
 use crate::parts::requests::Asked;
-use crate::time::Time;
+use crate::time::{Micros, Time};
 
 /// A node's state for one action, kept while the action is in use there.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Action {
     pub(super) spec: Arc<ActionSpec>,
     pub(super) hash: ActionHash,
+    pub(super) price_key: ActionHash,
+    /// How long a call has waited for a peer's first container, whose price is not known yet.
+    pub(super) loaded_at_peer_us: Aside<Micros>,
+    /// How long calls have lately waited for busy slots, and when that was last counted.
+    pub(super) lost: Aside<(Micros, Time)>,
+    pub(super) asked_ahead: BTreeMap<NodeId, AskedAhead>,
+    /// Until then, peers may not know that a copy here has gone. Only for slow actions.
+    pub(super) gone_news_until: Option<Time>,
     /// A newer revision deleted the action.
     pub(super) deleted: bool,
     /// Set if it stands for a revision that is not published yet.
@@ -72,10 +81,24 @@ pub(super) struct Action {
 }
 
 impl Action {
-    fn new(spec: Arc<ActionSpec>, hash: ActionHash) -> Self {
+    /// A trial measures the price of the revision that it stands for.
+    pub(super) fn priced_revision(&self) -> ActionHash {
+        if self.trial.is_some() {
+            ActionHash::of(&self.spec.action.published(), &self.spec.revision)
+        } else {
+            self.hash
+        }
+    }
+
+    pub(super) fn new(spec: Arc<ActionSpec>, hash: ActionHash) -> Self {
         Self {
+            price_key: spec.action.price_key(),
             spec,
             hash,
+            loaded_at_peer_us: Aside::default(),
+            lost: Aside::default(),
+            asked_ahead: BTreeMap::new(),
+            gone_news_until: None,
             deleted: false,
             trial: None,
             queue: Queue::default(),
@@ -156,6 +179,8 @@ impl Actions {
         (action.starts_failed, action.unfit_until, action.starts_rest_until) = (0, None, None);
         (action.home, action.lead) = (HomeStep::Unasked, None);
         action.backoff.clear();
+        action.asked_ahead.clear();
+        action.loaded_at_peer_us.0 = 0;
         action.warmth = Warmth::default();
         let published = action.published.take();
         self.forget_hash(old, &name);

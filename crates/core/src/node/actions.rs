@@ -70,6 +70,7 @@ impl Node {
     }
 
     pub(super) fn handle_deleted(&mut self, action: &ActionId, revision: &Revision) {
+        self.void_price(action);
         if self.actions.get(action).is_some_and(|state| state.spec.revision < *revision) {
             self.end_action(action);
         }
@@ -102,14 +103,14 @@ impl Node {
     pub(super) fn forget_if_unused(&mut self, action: &ActionId) {
         let now = self.now;
         let Some(state) = self.actions.get_mut(action) else { return };
-        state.askers.retain(|_, at| now.since(*at) < 60 * crate::time::SECOND);
+
         let unused = state.queue.is_empty()
             && state.containers.is_empty()
             && state.held.is_empty()
             && !state.asked.is_reserving()
             && state.waiting.is_empty()
             && state.claims.count() == 0 && (state.spec.constraints.min_warm == 0 || state.deleted)
-            && state.published.is_none()
+            && state.published.is_none() && state.warmth.asked(now) == 0
             && state.forecast.next().is_none()
             && state.home == HomeStep::Unasked
             // A dispatched activation may still return to the queue.
@@ -119,7 +120,7 @@ impl Node {
         }
         // Vetoes rely on the arrival forecast, so keep the state while the forecast can still cause one.
         let forecast_until = self.env.estimates.gap(action).map(|(_, last)| last + 2 * self.env.cfg.max_hold_us);
-        match forecast_until.max(state.unfit_until) {
+        match forecast_until.max(state.unfit_until).max(state.gone_news_until).max(state.warmth.declines_until) {
             Some(until) if now < until => {
                 if !std::mem::replace(&mut state.forget_armed, true) {
                     self.arm(until, Timer::Forget(action.clone()));

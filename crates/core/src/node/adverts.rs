@@ -25,7 +25,14 @@ impl Node {
     pub(super) fn refresh_advert(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name) else { return };
         let (hash, advert) = (action.hash, self.advert_for(action));
-        match self.own_adverts.refresh(action.published, advert, self.now, self.cfg()) {
+        let refresh = match self.own_adverts.refresh(action.published, advert, self.now, self.cfg()) {
+            // A list can't tell peers whether a container is there already, which matters if its start is slow.
+            Refresh::List if advert.containers() > advert.paused && self.is_slow(action) => {
+                self.vacate_advert_slot().map_or(Refresh::List, |slot| Refresh::Publish { slot })
+            }
+            refresh => refresh,
+        };
+        match refresh {
             Refresh::Unchanged => {}
             Refresh::Later(due) => self.arm(due, Timer::Advert(hash)),
             Refresh::Publish { slot } => {
@@ -54,6 +61,21 @@ impl Node {
         if let Some(published) = published {
             self.publish(published.slot(), hash, Advert::default());
         }
+    }
+
+    /// Moves an action that is quick to start, or only paused, to the list. The caller fills its slot.
+    fn vacate_advert_slot(&mut self) -> Option<usize> {
+        let advertised = self.own_adverts.published().filter_map(|(hash, _)| self.actions.with_hash(hash));
+        let is_awake =
+            |action: &Action| self.current(action).any(|(_, container)| container.state() != Lifecycle::Paused);
+        let action = advertised
+            .filter(|action| !is_awake(action) || !self.is_slow(action))
+            .min_by_key(|action| is_awake(action))?;
+        let (name, hash, slot) = (action.spec.action.clone(), action.hash, action.published?.slot());
+        self.actions.change(&name, |action| action.published = None);
+        self.set_listed(hash, true);
+        self.touch(&name);
+        Some(slot)
     }
 
     /// Returns whether that changed the list.

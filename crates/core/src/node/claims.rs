@@ -129,7 +129,7 @@ impl Node {
         if total_mb <= survey.free_mb {
             return Outlook::Coming(0);
         } else if total_mb <= survey.ready_mb {
-            return Outlook::Coming(self.env.estimates.resume(start_us));
+            return Outlook::Coming(self.resume_us(action));
         } else if total_mb + pinned_mb > survey.unused_mb {
             let runs = self.runs_free(claim, total_mb + pinned_mb - survey.unused_mb, holdings);
             return runs.map_or(Outlook::Unknown, |(runs_us, _)| Outlook::AfterRuns(runs_us));

@@ -1,4 +1,5 @@
-//! Ending work on this node: nothing new is accepted, what was promised is finished, all containers retire, and at the
+//! Ending work on this node: nothing new is accepted, what was promised is finished, all containers retire (see
+//! `successors` for those that wait), and at the
 //! deadline what is left is reported, or killed if that was asked for. When the node only makes place for its next life,
 //! what was promised and has not begun is left to that one, as are containers that are idle or paused if it can adopt
 //! them.
@@ -55,7 +56,7 @@ impl Node {
         // The end of the process has been decided on.
         let ends = |drain: &Drain| matches!(drain.way, Way::Stop | Way::HandOver);
         if !self.drain.as_ref().is_some_and(ends) {
-            self.drain_to(deadline_us, Way::Drain { force });
+            self.drain_to(deadline_us, Way::Drain { force }, force);
         }
     }
 
@@ -66,18 +67,19 @@ impl Node {
             self.end_drain(self.left());
         }
         self.drain = None;
+        self.end_successions();
         self.note(Event::Undrained);
     }
 
-    pub(super) fn handle_stop(&mut self, deadline_us: Micros) {
-        self.drain_to(deadline_us, Way::Stop);
+    pub(super) fn handle_stop(&mut self, deadline_us: Micros, force: bool) {
+        self.drain_to(deadline_us, Way::Stop, force);
     }
 
     pub(super) fn handle_hand_over(&mut self, deadline_us: Micros) {
-        self.drain_to(deadline_us, Way::HandOver);
+        self.drain_to(deadline_us, Way::HandOver, false);
     }
 
-    fn drain_to(&mut self, deadline_us: Micros, way: Way) {
+    fn drain_to(&mut self, deadline_us: Micros, way: Way, force: bool) {
         let deadline = self.now + deadline_us;
         if self.drain.is_none() {
             self.note(Event::Draining);
@@ -87,10 +89,17 @@ impl Node {
         }
         self.drain = Some(Drain { deadline, way, forced: None, ended: false });
         self.shrink_cells(0, &[]);
+        if force {
+            self.end_successions();
+        } else {
+            self.plan_successors(deadline_us);
+        }
         self.arm(deadline, Timer::Drain);
         for name in self.actions.keys().cloned().collect::<Vec<_>>() {
             self.refuse_unpromised(&name);
-            self.deny_all_waiting(&name, Denial::Draining);
+            if !self.awaits_successors(&name) {
+                self.deny_all_waiting(&name, Denial::Draining);
+            }
             // Ends the action before the step does, unless something promised waits for it.
             self.touch(&name);
         }
@@ -112,11 +121,15 @@ impl Node {
         if !self.drains(name) {
             return;
         }
-        self.drop_claims_of(name);
+        if !self.awaits_successors(name) {
+            self.drop_claims_of(name);
+        }
         let Some(action) = self.actions.get(name) else { return };
         let held = action.held.iter().filter(|key| self.held.get(key).is_some_and(|lease| !lease.recalled));
-        let (held, containers): (Vec<_>, Vec<_>) =
-            (held.cloned().collect(), action.containers.iter().copied().collect());
+        let (held, containers): (Vec<_>, Vec<_>) = (
+            held.cloned().collect(),
+            action.containers.iter().copied().filter(|n| !self.successions.contains_key(n)).collect(),
+        );
         for number in containers {
             self.retire_or_keep(number);
         }
@@ -188,7 +201,7 @@ impl Node {
     /// Reports the end as soon as nothing is left; by force, of what is here.
     pub(super) fn drain_progress(&mut self) {
         let Some(drain) = self.drain.as_ref().filter(|drain| !drain.ended) else { return };
-        if !self.not_done().is_empty() {
+        if !self.successions.is_empty() || !self.not_done().is_empty() {
             return;
         }
         if drain.forced.is_some() {
@@ -218,6 +231,9 @@ impl Node {
 
     /// What a drain does with a container that is up, or has come up.
     pub(super) fn retire_or_keep(&mut self, number: u64) {
+        if self.successions.contains_key(&number) && !self.is_outdated(number) {
+            return self.touch_container(number);
+        }
         if self.hands_over() && !self.is_outdated(number) {
             match self.pool.get_mut(number) {
                 Some(container) if container.state() == Lifecycle::Paused => return self.overtake_intent(number),

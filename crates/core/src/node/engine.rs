@@ -7,6 +7,7 @@ use crate::history::Fact;
 use crate::ids::{ActionId, IntentId};
 use crate::input::StartFailure;
 use crate::output::{Denial, Event, IntentEnd, IntentKind, Output, Refusal, Served};
+use crate::price::Sample;
 use crate::time::{Micros, SECOND};
 
 /// Starts of one action that may fail in a row before its queue is refused.
@@ -41,10 +42,10 @@ impl Node {
         let Some(action) = self.actions.get_mut(&name) else { return };
         (action.starts_failed, action.starts_away) = (0, 0);
         action.trial = action.trial.and(Some(Trial::Passed));
-        self.trials.end(&name);
-
-        let image = action.spec.image.clone();
-        self.env.estimates.started(&image, price_us);
+        let sample = Sample::Start { took_us: price_us, revision: action.priced_revision() };
+        self.measure(number, Some(sample));
+        self.pool.note_use(number);
+        self.pass_trial(&name);
         self.note(Event::ContainerWarm { container: number, action: name.clone(), cold_us });
         if self.is_outdated(number) || self.drains(&name) {
             return self.retire_or_keep(number);
@@ -61,6 +62,9 @@ impl Node {
         if action.spec.revision != revision || failure == StartFailure::Busy {
             // The next start has its turn like any other.
             return self.touch(&name);
+        }
+        if failure != StartFailure::Away {
+            action.warmth.start_failed(self.now, &self.env.cfg);
         }
         if failure == StartFailure::Unfit {
             // Peers are asked instead, or the queue is refused where it is looked at next.
@@ -107,6 +111,7 @@ impl Node {
             let charge_mb = charge_mb.min(container.memory_mb);
             container.paused_mb = charge_mb;
             self.charge(number, charge_mb);
+            self.measure(number, Some(Sample::Held(charge_mb)));
             self.reassess(number);
             let name = self.pool[number].action.clone();
             self.note(Event::ContainerPaused { container: number, action: name.clone() });
@@ -130,8 +135,8 @@ impl Node {
             container.fresh = Some(Served::Resumed);
             let name = container.action.clone();
             // Cap the sample: an engine outage says nothing about the usual resume time.
-            let start_us = self.actions.get(&name).map_or(took, |a| self.env.estimates.start(&a.spec.image));
-            self.env.estimates.resumed(took.min(start_us));
+            let start_us = self.actions.get(&name).map_or(took, |a| self.start_us(a));
+            self.measure(number, Some(Sample::Resume(took.min(start_us))));
             self.note(Event::ContainerResumed { container: number, action: name.clone() });
             if self.drains(&name) || self.is_outdated(number) {
                 return self.retire_or_keep(number);
@@ -146,6 +151,10 @@ impl Node {
         self.env.memory_moved = true;
         self.env.usage.actions.entry(container.action.published()).or_default().add(*container.meter(self.now));
         self.recount(&container.action);
+        if self.actions.get(&container.action).is_some_and(|action| self.is_slow(action)) {
+            let until = self.now + self.cfg().news_within_us();
+            self.actions.change(&container.action, |action| action.gone_news_until = Some(until));
+        }
         self.note(Event::ContainerRemoved { container: number, action: container.action.clone() });
         self.touch(&container.action);
         self.resume_commits();
@@ -297,14 +306,18 @@ impl Node {
     /// When an intent for its idleness is due; none while it is used or one is open.
     pub(super) fn idle_due(&self, number: u64) -> Option<crate::time::Time> {
         let container = self.pool.get(number)?;
-        if container.intent.is_some() || !container.unused() || self.hands_over() {
+        if container.intent.is_some()
+            || !container.unused()
+            || self.hands_over()
+            || self.successions.contains_key(&number)
+        {
             return None;
         }
         let due = match container.state() {
             Lifecycle::Warm => container.idle_since + self.cfg().pause_after_us(container.slots),
             Lifecycle::Paused => {
-                let keep = self.env.keep.keep_paused(&self.keep_view(number)?, self.cfg().idle_timeout_us);
-                container.since + keep
+                let view = self.keep_view(number)?;
+                container.since + self.env.keep.keep_paused(&view, self.idle_timeout_us(&view))
             }
             _ => return None,
         };

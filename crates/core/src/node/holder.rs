@@ -232,7 +232,7 @@ impl Node {
         let now = self.now;
         self.held.end_run(key, &mut self.actions);
         // Renewal counts from the send: the owner counts from the acceptance, which came later.
-        if let RemoteEnd::Answered { renewed_us: renewed_us @ 1.. } = end
+        if let RemoteEnd::Answered { renewed_us: renewed_us @ 1.., .. } = end
             && let Some((before, at)) = self.held.renew(key, (sent_at + renewed_us.min(ttl)) - margin)
         {
             if before <= now {
@@ -242,8 +242,9 @@ impl Node {
             self.record_belief(key);
         }
         match end {
-            RemoteEnd::Answered { .. } => {
-                self.env.estimates.served(name, now.since(sent_at));
+            RemoteEnd::Answered { transit_us, .. } => {
+                let lost_us = self.env.estimates.served_by_peer(name, now.since(sent_at), transit_us, now);
+                self.note_transit(name, lost_us);
                 if let Some(spec) = self.actions.get(name).map(|action| &action.spec) {
                     let used = Used::of_run(spec.memory_mb, spec.concurrency, now.since(sent_at));
                     self.env.usage.borrowed.entry(key.0.clone()).or_default().add(used);

@@ -8,7 +8,7 @@ use crate::ids::{ActionHash, ActionId};
 use crate::input::Advice;
 use crate::message::Notice;
 use crate::output::{Advert, Event, Output};
-use crate::time::{MS, SECOND, Time};
+use crate::time::{MS, Micros, SECOND, Time};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum HomeStep {
@@ -28,20 +28,24 @@ impl Node {
     pub(super) fn start_or_ask_home(&mut self, name: &ActionId) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
         let here = !action.containers.is_empty() || !action.held.is_empty() || action.claims.count() > 0;
-        let known = here || self.owners(action).any(|(_, advert)| advert.has_copy());
+        // A slow start is worth the question even if copies are known: they may be retiring, or busy for other nodes too.
+        let known = match self.is_slow(action) {
+            true => self.staying(action).next().is_some() || action.claims.count() > 0,
+            false => here || self.owners(action).any(|(_, advert)| advert.has_copy()),
+        };
         if known || self.live_peers() == 0 || matches!(action.home, HomeStep::Cleared { .. }) {
             return self.claim(name);
         } else if action.home != HomeStep::Unasked {
             return false;
         }
         let (hash, queued, slots) = (action.hash, action.queue.len() as u32, action.spec.concurrency);
-        let (start_us, service_us) = (self.start_us(action), self.env.estimates.service(name).unwrap_or(0));
+        let (start_us, service_us) = (self.start_us(action), self.run_us(action));
         let (from, from_epoch) = (self.id.clone(), self.epoch);
         let notice = Notice { from, from_epoch, hash, queued, slots, start_us, service_us };
         let nodes = self.peers.serving().map(|(peer, _)| peer).chain([&self.id]);
         let home = nodes.max_by_key(|node| (hash.weight(node), *node)).unwrap_or(&self.id).clone();
         if home == self.id {
-            let advice = self.notices.advise(notice, overdue_after(start_us), self.now);
+            let advice = self.notices.advise(notice, notice_lasts_us(start_us), self.now);
             self.follow(name, advice);
         } else {
             // A busy home answers late, and a short wait costs less than a needless start.
@@ -55,7 +59,7 @@ impl Node {
 
     pub(super) fn on_notice(&mut self, notice: Notice) {
         let (to, hash, start_us) = (notice.from.clone(), notice.hash, notice.start_us);
-        let advice = self.notices.advise(notice, overdue_after(start_us), self.now);
+        let advice = self.notices.advise(notice, notice_lasts_us(start_us), self.now);
         self.emit(Output::AnswerNotice { to, hash, advice });
     }
 
@@ -85,7 +89,7 @@ impl Node {
     pub(super) fn take_advice(&mut self, name: &ActionId, advice: Advice) {
         let Some(start_us) = self.actions.get(name).map(|action| self.start_us(action)) else { return };
         // Long enough to wait in vain at the other node, and then to start here without asking again.
-        let until = self.now + overdue_after(start_us) + self.cfg().max_wait_us + SECOND;
+        let until = self.now + notice_lasts_us(start_us) + self.cfg().max_wait_us + SECOND;
         self.set_home(name, HomeStep::Cleared { until });
         if let (Advice::ReserveAt { peer, epoch }, Some(action)) = (advice, self.actions.get_mut(name)) {
             let advert = Advert { starting: 1, ..Advert::default() };
@@ -101,4 +105,9 @@ impl Node {
         }
         self.touch(name);
     }
+}
+
+/// Gossip shows a longer start by itself.
+fn notice_lasts_us(start_us: Micros) -> Micros {
+    overdue_after(start_us).min(10 * SECOND)
 }

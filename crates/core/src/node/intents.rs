@@ -1,15 +1,20 @@
-//! Both sides of intents: an owner that wants to pause or remove a container, and peers that may object.
+//! The owner's side of intents: it wants to pause or remove a container, and counts the peers' vetoes.
 //!
 //! Silence is not consent: safety rests on the owner's own table, looked at again in the step that commits.
 
-use super::{Node, Timer};
+use std::collections::BTreeSet;
+
+use super::{Action, Node, Timer};
 use crate::container::{Cause, Closing, Container, Lifecycle, OpenIntent, STUCK_CALL_US};
 use crate::history::Fact;
-use crate::ids::{ActionHash, ActionId, ContainerId, IntentId, NodeId};
+use crate::ids::{ActionHash, ContainerId, IntentId, NodeId};
 use crate::mutations::{Mutation, on};
 use crate::output::{Event, IntentEnd, IntentKind, IntentNotice, IntentProblem, Output};
-use crate::policy::VetoView;
+use crate::policy::VetoReason;
 use crate::time::{MS, Micros, SECOND, Time};
+
+/// The peers that are told of a slow action's removal directly.
+const MOST_TOLD: usize = 16;
 
 impl Node {
     /// Opens a round, unless one is open or an earlier veto still holds that counts for this one.
@@ -17,7 +22,9 @@ impl Node {
         let last_copy = self.is_last_copy(number);
         let id = self.container_id(number);
         let now = self.now;
-        let to = self.recent_askers(&self.pool.get(number)?.action);
+        let action = self.actions.get(&self.pool.get(number)?.action)?;
+        let is_costly = kind == IntentKind::Remove && self.is_slow(action);
+        let to = if is_costly { self.all_concerned(action) } else { self.recent_askers(action) };
         let (window_us, forced) = (self.window_us(kind, cause, !to.is_empty()), cause.insists());
         let OpenIntent { round, closes_at, last_word, .. } =
             *self.pool.open_round(number, kind, cause, window_us, now)?;
@@ -32,6 +39,14 @@ impl Node {
         let operator = matches!(cause, Cause::Operator | Cause::Force);
         self.note(Event::IntentOpened { intent: intent.clone(), kind, urgent, operator });
         let notice = IntentNotice { container: id, hash, round, kind, urgent, window_us, last_copy };
+        if cause == Cause::Drain {
+            // Only the heir is asked.
+            self.arm(closes_at, Timer::Close(number));
+            return Some(intent);
+        }
+        if is_costly {
+            self.reconsider_removals(hash);
+        }
         self.note_removal(&notice);
         self.emit(Output::SendIntent { to, gossip: kind == IntentKind::Remove, notice });
         if forced {
@@ -46,10 +61,18 @@ impl Node {
     }
 
     /// The live peers that are told of the action's intents directly.
-    fn recent_askers(&self, name: &ActionId) -> Vec<NodeId> {
-        let askers = self.actions.get(name).into_iter().flat_map(|action| &action.askers);
-        let recent = askers.filter(|(peer, at)| self.now.since(**at) < 60 * SECOND && self.peers.is_live(peer));
+    fn recent_askers(&self, action: &Action) -> Vec<NodeId> {
+        let recent =
+            action.askers.iter().filter(|(peer, at)| self.now.since(**at) < 60 * SECOND && self.peers.is_live(peer));
         recent.map(|(peer, _)| peer.clone()).collect()
+    }
+
+    /// Any peer may have a schedule of the action. In a large mesh, those that have asked for it or own a copy come first.
+    fn all_concerned(&self, action: &Action) -> Vec<NodeId> {
+        let known = action.askers.keys().chain(self.peers.owners(action.hash).map(|(peer, _)| peer));
+        let mut seen = BTreeSet::new();
+        let peers = known.chain(self.peers.live().map(|(peer, _)| peer));
+        peers.filter(|peer| self.peers.is_live(peer) && seen.insert(*peer)).take(MOST_TOLD).cloned().collect()
     }
 
     /// A waiting call waits only for vetoes that can come and would count. Gossip is slower than an urgent window.
@@ -59,7 +82,7 @@ impl Node {
             (Cause::Memory, _) if !has_askers && (!self.claims.queued().is_empty() || self.live_peers() == 0) => 0,
             (Cause::Memory, IntentKind::Pause) => self.short_window_us(),
             (Cause::Memory, IntentKind::Remove) => self.cfg().urgent_window_us,
-            (Cause::Idle | Cause::Operator | Cause::Force, _) => self.cfg().window_us,
+            (Cause::Idle | Cause::Drain | Cause::Operator | Cause::Force, _) => self.cfg().window_us,
         }
     }
 
@@ -108,7 +131,13 @@ impl Node {
     /// Records a grant, run or resume. Resets the container's age for eviction and cancels any open intent. Without a
     /// run, the round counts towards the limit of cancelled rounds.
     pub(super) fn note_use(&mut self, number: u64) {
-        self.pool.note_use(number);
+        if self
+            .pool
+            .note_use(number)
+            .is_none_or(|container| container.intent.is_none() || container.is_in_drain_round())
+        {
+            return;
+        }
         self.end_round(number, IntentEnd::Used, |container, now| {
             if container.runs().is_empty() {
                 container.rounds.cancelled(now);
@@ -122,7 +151,14 @@ impl Node {
         self.end_round(number, IntentEnd::Overtaken, |_, _| {});
     }
 
-    pub(super) fn on_veto(&mut self, from: NodeId, container: ContainerId, round: u32, hold_us: Micros) {
+    pub(super) fn on_veto(
+        &mut self,
+        from: NodeId,
+        container: ContainerId,
+        round: u32,
+        hold_us: Micros,
+        reason: VetoReason,
+    ) {
         let (now, max_hold) = (self.now, self.cfg().max_hold_us);
         let own = container.owner == self.id && container.epoch == self.epoch;
         let open = self.pool.get_mut(container.number).filter(|_| own).and_then(|c| c.intent.as_mut());
@@ -132,7 +168,10 @@ impl Node {
         self.record(|_| Fact::Veto { from: from.clone(), container: container.clone(), round, hold_us, counted });
         if counted {
             let hold_us = hold_us.min(max_hold);
-            self.note(Event::VetoCounted { intent: IntentId { container, round }, peer: from, hold_us });
+            if let Some(vetoed) = self.pool.get_mut(container.number) {
+                vetoed.vetoed_by.0.insert(from.clone(), reason);
+            }
+            self.note(Event::VetoCounted { intent: IntentId { container, round }, peer: from, hold_us, reason });
         } else {
             self.note(Event::VetoIgnored { peer: from, container, round });
         }
@@ -156,6 +195,7 @@ impl Node {
         let by: Vec<_> = intent.vetoes.iter().map(|(n, h)| (n.clone(), *h)).collect();
         let hold = intent.longest_hold();
         match closing {
+            _ if cause == Cause::Drain => self.close_drain_round(number, by),
             Closing::Commit => {
                 // Whether it is unused is looked at in the step that commits.
                 intent.awaits_permit = true;
@@ -164,7 +204,6 @@ impl Node {
                 self.commit(number);
             }
             Closing::Vetoed => {
-                container.vetoed_by.0 = by.iter().map(|(peer, _)| peer.clone()).collect();
                 self.end_round(number, IntentEnd::Vetoed { by }, |c, now| c.rounds.cancelled(now + hold));
             }
             Closing::Late => {
@@ -230,7 +269,7 @@ impl Node {
         }
     }
 
-    fn end_round(&mut self, number: u64, end: IntentEnd, then: impl FnOnce(&mut Container, Time)) {
+    pub(super) fn end_round(&mut self, number: u64, end: IntentEnd, then: impl FnOnce(&mut Container, Time)) {
         let Some(intent) = self.pool.end_round(number) else { return };
         let id = self.container_id(number);
         let Some(container) = self.pool.get_mut(number) else { return };
@@ -249,68 +288,5 @@ impl Node {
             own_waits: node.actions.get(&name).is_some_and(|a| !a.queue.is_empty()),
         });
         self.note(Event::IntentClosed { intent: closed, kind: intent.kind, end });
-    }
-
-    // The peers' side.
-
-    pub(super) fn on_intent(&mut self, notice: IntentNotice) {
-        let owner = notice.container.owner.clone();
-        let current = self.peers.get(&owner).is_some_and(|p| p.live && p.epoch == notice.container.epoch);
-        if !current || owner == self.id || !self.heard.hear(&notice, self.now, &self.env.cfg) {
-            return;
-        }
-        self.note_removal(&notice);
-        self.record(|_| Fact::IntentHeard {
-            intent: IntentId { container: notice.container.clone(), round: notice.round },
-        });
-        let view = self.veto_view(&notice);
-        if let Some(hold_us) = self.env.veto.hold(&view).filter(|_| notice.window_us > 0) {
-            self.send_veto(&notice.container, notice.round, hold_us.min(self.cfg().max_hold_us));
-        }
-    }
-
-    pub(super) fn handle_veto_request(&mut self, container: ContainerId, round: u32, hold_us: Option<Micros>) {
-        let hold_us = hold_us.unwrap_or(self.cfg().max_hold_us).min(self.cfg().max_hold_us);
-        self.send_veto(&container, round, hold_us);
-    }
-
-    fn send_veto(&mut self, container: &ContainerId, round: u32, hold_us: Micros) {
-        if container.owner == self.id {
-            return self.on_veto(self.id.clone(), container.clone(), round, hold_us);
-        }
-        let to = container.owner.clone();
-        let intent = IntentId { container: container.clone(), round };
-        self.note(Event::VetoSent { owner: to.clone(), intent, hold_us });
-        self.emit(Output::SendVeto { to, container: container.clone(), round, hold_us });
-    }
-
-    fn veto_view(&self, notice: &IntentNotice) -> VetoView {
-        let action = self.actions.with_hash(notice.hash);
-        let name = action.map(|a| &a.spec.action);
-        // An owner takes idle slots back before it opens an urgent round. Its recall may still be on the way.
-        let leased = action.filter(|_| !notice.urgent).map_or(0, |a| {
-            let held = a.held.iter().filter_map(|k| self.held.get(k));
-            held.filter(|l| l.container == notice.container).map(|l| l.slots).sum()
-        });
-        let own_free =
-            action.map_or(0, |a| a.containers.iter().filter_map(|n| self.pool.get(*n)).map(|c| c.idle()).sum());
-        let estimates = &self.env.estimates;
-        // A forecast does not outweigh a need for memory when only a resume is at stake.
-        let forecast = name.filter(|_| !notice.urgent || notice.kind == IntentKind::Remove);
-        let scheduled =
-            action.filter(|_| forecast.is_some()).and_then(|a| a.forecast.next()).map(|at| (at.since(self.now), 0));
-        let observed = forecast.and_then(|n| estimates.gap(n)).map(|(gap, last)| (gap, self.now.since(last)));
-        // Other callers may come before the schedule does.
-        let is_sooner =
-            |(gap, since): &(Micros, Micros)| scheduled.is_none_or(|(left, _)| *gap < left && *since <= 4 * gap);
-        VetoView {
-            queued: action.map_or(0, |a| a.queue.len() as u32),
-            leased,
-            own_free,
-            gap: observed.filter(is_sooner).or(scheduled),
-            start_us: action.map_or(0, |a| estimates.start(&a.spec.image)),
-            last_copy: notice.last_copy,
-            max_hold_us: self.cfg().max_hold_us,
-        }
     }
 }

@@ -2,14 +2,14 @@
 //!
 //! A container is charged its action's limit, except while it is paused: then the engine keeps it within what it holds.
 
-use super::Node;
 use super::trials::Trial;
+use super::{Node, Timer};
 use crate::container::{Cause, Container, Lifecycle};
 use crate::history::Fact;
 use crate::ids::ActionId;
 use crate::output::{IntentKind, Output, Room};
-use crate::policy::KeepView;
-use crate::time::SECOND;
+use crate::policy::{KeepView, STARTS_HELD};
+use crate::time::{Micros, SECOND};
 
 /// What a container does with its charge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,12 +38,18 @@ pub(super) struct Survey {
 impl Node {
     /// What peers are told of this node's memory.
     pub fn room(&self) -> Room {
+        self.room_for(u64::MAX)
+    }
+
+    /// The room, with the losses only of the evictions that so much memory needs.
+    pub(super) fn room_for(&self, needed_mb: u64) -> Room {
         let (survey, claimed_mb) = (self.survey(), self.claims.coming_mb());
         let idle_s = self.pool.paused().next().map_or(0, |(_, victim)| self.now.since(victim.idle_since) / SECOND);
         Room {
             ready_mb: survey.ready_mb.saturating_sub(claimed_mb + self.pool.slack_mb(self.cfg().memory_mb)),
             unused_mb: survey.unused_mb.saturating_sub(claimed_mb),
             total_mb: self.cfg().memory_mb,
+            costly_mb: self.costly_mb(&survey, needed_mb.saturating_add(claimed_mb)),
             // Rounded down to a power of two, so that it seldom changes.
             idle_s: idle_s.checked_ilog2().map_or(0, |bits| 1 << bits),
         }
@@ -107,6 +113,7 @@ impl Node {
             paused_mb: Some(container.charge_mb).filter(|charge_mb| *charge_mb < container.memory_mb),
         });
         self.pool.add(number, container, &mut self.actions);
+        self.note_wanted(&name);
         self.recount(&name);
     }
 
@@ -124,7 +131,10 @@ impl Node {
         if container.state() == Lifecycle::Paused
             && let Some(view) = self.keep_view(number)
         {
-            self.pool.rank(number, self.env.keep.value(&view));
+            // A container that has been called often would be started again and again.
+            let is_costly = view.last_copy && view.start_us >= self.cfg().slow_start_us;
+            let starts = if is_costly { 1 + view.runs.max(1).ilog2() } else { 0 };
+            self.pool.rank(number, self.env.keep.value(&view), view.start_us * u64::from(starts));
         }
         self.recount(&name);
     }
@@ -138,11 +148,20 @@ impl Node {
     /// A copy of the action came or went, here or at a peer. Own paused containers may be spare now, or the last.
     pub(super) fn copies_changed(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name) else { return };
+        let is_expected = action.forecast.next().is_some();
         let paused = self.current(action).filter(|(_, container)| container.state() == Lifecycle::Paused);
         for number in paused.map(|(number, _)| number).collect::<Vec<_>>() {
             self.reassess(number);
             self.arm_idle(number);
         }
+        if is_expected {
+            self.arm(self.now + 1, Timer::Forecast(name.clone()));
+        }
+    }
+
+    pub(super) fn idle_timeout_us(&self, view: &KeepView) -> Micros {
+        let earned_us = if view.last_copy { view.start_us * STARTS_HELD } else { 0 };
+        earned_us.min(self.cfg().longest_idle_us).max(self.cfg().idle_timeout_us)
     }
 
     pub(super) fn keep_view(&self, number: u64) -> Option<KeepView> {

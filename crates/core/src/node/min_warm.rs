@@ -4,8 +4,9 @@ use std::cmp::Reverse;
 
 use super::trials::Trial;
 use super::{Action, Node, Timer};
+use crate::config::Config;
 use crate::container::Container;
-use crate::ids::ActionId;
+use crate::ids::{ActionId, NodeId};
 use crate::parts::warming::Place;
 use crate::time::{Micros, SECOND, Time};
 
@@ -19,22 +20,69 @@ pub(super) struct Warmth {
     /// The end of the last pause, and its length.
     rest: Option<(Time, Micros)>,
     is_armed: bool,
+    /// So many containers are wanted once, if they can begin to start by then.
+    asked: Option<(u32, Time)>,
+    /// A start on request has failed, so no other is made before then.
+    pub(super) declines_until: Option<Time>,
+}
+
+impl Warmth {
+    pub(super) fn asked(&self, now: Time) -> u32 {
+        self.asked.filter(|(_, until)| now < *until).map_or(0, |(containers, _)| containers)
+    }
+
+    pub(super) fn start_failed(&mut self, now: Time, cfg: &Config) {
+        if self.asked.take().is_some_and(|(_, at)| now.since(at) < cfg.max_hold_us) {
+            self.declines_until = Some(now + cfg.max_hold_us);
+        }
+    }
 }
 
 impl Node {
     /// Deals the containers out in turn: to the nodes that the action prefers first, and then in rendezvous order.
+    pub(super) fn warm_shares(&self, action: &Action, with_self: bool) -> Vec<(&NodeId, u32)> {
+        let (wanted, wishes) = (action.spec.constraints.min_warm as usize, self.wishes(&action.spec));
+        if wanted == 0 || self.quotas.is_joining() {
+            return Vec::new();
+        }
+        let serving =
+            self.profiles().filter(|(node, _)| (with_self && **node == self.id) || self.peers.is_serving(node));
+        let profiles = serving.filter_map(|(node, profile)| Some((node, profile?)));
+        let mut nodes =
+            Vec::from_iter(profiles.filter(|(_, profile)| profile.fits(wishes) && profile.has_runtime(&action.spec)));
+        nodes.sort_by_key(|(node, profile)| Reverse((profile.preference(wishes), action.hash.weight(node))));
+        let share = |place| (place..wanted).step_by(nodes.len()).count() as u32;
+        nodes.iter().take(wanted).enumerate().map(|(place, (node, _))| (*node, share(place))).collect()
+    }
+
+    /// Starts containers until the node has so many. They are not kept any longer than others.
+    pub(super) fn want_containers(&mut self, name: &ActionId, containers: u32) {
+        let (now, until) = (self.now, self.now + self.cfg().max_memory_wait_us);
+        let fitting = self.actions.get(name).map_or(0, |action| self.cfg().memory_mb / action.spec.memory_mb.max(1));
+        let containers = u64::from(containers).min(fitting) as u32;
+        self.actions.change(name, |Action { warmth, deleted, .. }| {
+            if !*deleted && warmth.declines_until.is_none_or(|until| until <= now) {
+                warmth.asked = Some((containers.max(warmth.asked(now)), until));
+            }
+        });
+        self.note_wanted(name);
+        self.keep_warm(name);
+        self.touch(name);
+    }
+
+    /// Ends the request for containers once they all exist.
+    pub(super) fn note_wanted(&mut self, name: &ActionId) {
+        let now = self.now;
+        let is_met = |action: &Action| (1..=self.staying(action).count() as u32).contains(&action.warmth.asked(now));
+        if self.actions.get(name).is_some_and(is_met) {
+            self.actions.change(name, |action| action.warmth.asked = Some((0, now)));
+        }
+    }
+
     pub(super) fn share_out_warmth(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name) else { return };
-        let (wanted, wishes) = (action.spec.constraints.min_warm, self.wishes(&action.spec));
-        let mut nodes = Vec::new();
-        if wanted > 0 && !self.quotas.is_joining() {
-            let serving = self.profiles().filter(|(node, _)| **node == self.id || self.peers.is_serving(node));
-            let profiles = serving.filter_map(|(node, profile)| Some((node, profile?)));
-            nodes.extend(profiles.filter(|(_, profile)| profile.fits(wishes) && profile.has_runtime(&action.spec)));
-            nodes.sort_by_key(|(node, profile)| Reverse((profile.preference(wishes), action.hash.weight(node))));
-        }
-        let place = nodes.iter().position(|(node, _)| **node == self.id);
-        let share = place.map_or(0, |place| (place..wanted as usize).step_by(nodes.len()).count() as u32);
+        let share =
+            self.warm_shares(action, true).iter().find(|(node, _)| **node == self.id).map_or(0, |(_, share)| *share);
         let share = if action.trial.is_some() { 1 } else { share };
         if share != action.warmth.share {
             let containers = action.containers.clone();
@@ -58,10 +106,9 @@ impl Node {
     }
 
     pub(super) fn lacks_warmth(&self, action: &Action) -> bool {
-        (action.warmth.share > 0 || action.forecast.keeps_one)
-            && !action.deleted
-            && action.trial != Some(Trial::Passed)
-            && self.staying(action).count() < action.warmth.share.max(1) as usize
+        let share = if action.trial == Some(Trial::Passed) { 0 } else { action.warmth.share };
+        let wanted = share.max(action.forecast.keeps_one.into()).max(action.warmth.asked(self.now));
+        wanted > 0 && !action.deleted && self.staying(action).count() < wanted as usize
     }
 
     /// Claims one of the containers that this node's share lacks, and looks again later.

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use super::{Node, Timer};
 use crate::cause::QueueLimit;
+
 use crate::history::{End, Fact};
 use crate::ids::{ActionId, ActionSpec, ActivationId, NodeId, RunId};
 use crate::input::{Calls, RunEnd};
 use crate::mutations::{Mutation, on};
-use crate::output::{Attempt, Output, Refusal, Served};
+use crate::output::{Attempt, Event, Output, Refusal, Served};
 use crate::parts::backlog::{Activation, Search};
 use crate::time::{MS, SECOND, Time};
 use crate::usage::Used;
@@ -211,7 +212,14 @@ impl Node {
         match end {
             RunEnd::Answered | RunEnd::Spoiled => {
                 let Some(ended) = container.end_run(run, now) else { return };
+                let (is_first, vetoes) = (container.runs_ended == 1, std::mem::take(&mut container.vetoed_by.0));
                 self.env.estimates.served(&name, now.since(ended.started_at));
+                if is_first {
+                    self.measure(number, None);
+                }
+                for (peer, reason) in vetoes {
+                    self.note(Event::VetoFollowed { container: number, peer, reason });
+                }
                 self.answered(ended.activation);
                 match end {
                     RunEnd::Spoiled => self.retire_for_good(number),
@@ -335,14 +343,27 @@ impl Node {
     pub(super) fn give_up(&mut self, id: ActivationId) {
         let patience_us = self.backlog.patience_us(id, self.cfg());
         let Some(activation) = self.backlog.get(id).filter(|a| a.is_queued()) else { return };
-        if self.now.since(activation.waits_since) >= patience_us {
+        let name = activation.action.clone();
+        if self.now.since(activation.waits_since) >= patience_us && !self.outwaits_start(id, &name) {
             return self.refuse_for_lack(id);
         }
-        let name = activation.action.clone();
         // Peers that refused it may have what it needs by now.
         self.backlog.search_mut(id).into_iter().for_each(Search::forget_denials);
         self.arm_give_up(id);
         self.touch(&name);
+    }
+
+    /// Lets an activation wait for one more start timeout if its code is loading, here or at a peer.
+    fn outwaits_start(&mut self, id: ActivationId, name: &ActionId) -> bool {
+        let Some(action) = self.actions.get(name).filter(|action| self.is_slow(action)) else { return false };
+        let loads = self.staying(action).any(|(_, container)| container.is_starting())
+            || self.owners(action).any(|(_, advert)| advert.starting > 0);
+        let for_us = action.spec.start_timeout_us;
+        let waits = loads && self.backlog.extend_patience(id, for_us);
+        if waits {
+            self.record(|_| Fact::AwaitsStart { activation: id, for_us });
+        }
+        waits
     }
 
     pub(super) fn dequeue(&mut self, id: ActivationId) {

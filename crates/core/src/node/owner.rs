@@ -51,7 +51,7 @@ impl Node {
             }
             _ => return self.deny(&reserve, Denial::UnknownAction),
         };
-        if self.drain.is_some() {
+        if self.drain.is_some() && !self.awaits_successors(&reserve.action) {
             return self.deny(&reserve, Denial::Draining);
         }
         self.learn_spec(known);

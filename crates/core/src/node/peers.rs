@@ -63,6 +63,7 @@ impl Node {
             return;
         }
         self.forget_containers_of(name);
+        self.inherit_prices(name);
         self.note(Event::PeerDown { peer: name.clone(), epoch });
         if self.quotas.on_silent(name) {
             self.record(|_| Fact::Suspects { peer: name.clone(), epoch });

@@ -97,7 +97,10 @@ impl Node {
         if needed_mb == 0 || (cause == Cause::Demand && self.pool.active().any(|(_, container)| pausing(container))) {
             return;
         }
-        let candidates = self.pool.paused().filter(|(_, c)| self.usage(c) == Usage::Paused && self.may_take(c, cause));
+        let candidates = self
+            .by_worth(needed_mb)
+            .into_iter()
+            .filter(|(_, c)| self.usage(c) == Usage::Paused && self.may_take(c, cause));
         // A container that a claim waits to resume goes last, and not at all if room is being made for that claim.
         // So does one that is kept warm.
         let is_claimed = |n, c: &Container| {
@@ -111,6 +114,14 @@ impl Node {
             freed_mb += container.charge_mb;
             if freed_mb >= needed_mb {
                 break;
+            }
+        }
+        // A large victim may free so much that smaller ones before it can stay.
+        for at in (0..victims.len()).rev() {
+            let without_mb = freed_mb - self.pool[victims[at]].charge_mb;
+            if without_mb >= needed_mb {
+                victims.remove(at);
+                freed_mb = without_mb;
             }
         }
         for number in victims {

@@ -57,14 +57,19 @@ impl Node {
     pub(super) fn best_candidate(&mut self, name: &ActionId, supply: &Supply) -> Option<Candidate> {
         let draw = self.random(usize::MAX);
         let action = self.actions.get(name)?;
-        let wait_with = |more| supply.wait_us(action.queue.len() as u32, supply.reserving + more);
-        // A slot that is free now is worth taking even while others are on their way.
-        let pays = |c: &Candidate| c.cost < wait_with(if c.ask == Ask::Probe { 0 } else { supply.coming });
+        let queued = action.queue.len() as u32;
+        let pays = |c: &Candidate| match c.ask {
+            // A slot that is free now is worth taking even while others are on their way.
+            Ask::Probe => c.cost < supply.wait_now_us(queued),
+            Ask::Wait => c.cost < supply.wait_us(queued),
+            Ask::Start => c.cost < self.demand_us(action, supply, supply.coming),
+        };
+        let is_slow = self.is_slow(action);
         let asker = self.asker(action);
         let rank = |(peer, advert): (&NodeId, Advert)| {
             let candidate = self.candidate(action, asker?, peer, advert).filter(pays)?;
             let promising = if candidate.ask == Ask::Probe { advert.free_bucket > 0 } else { advert.paused > 0 };
-            Some(((candidate.ask, !self.is_in_own_zone(peer), !promising), candidate))
+            Some(((candidate.ask, is_slow && !advert.has_copy(), !self.is_in_own_zone(peer), !promising), candidate))
         };
         let mut ranked: Vec<_> = self.owners(action).filter_map(rank).collect();
         let Some(best) = ranked.iter().map(|(rank, _)| *rank).min() else {
@@ -83,8 +88,19 @@ impl Node {
             self.peers.owners(action.hash).filter(move |(peer, _)| lead.is_none_or(|lead| lead.owner != **peer));
         let all = others.chain(lead.map(|lead| (&lead.owner, lead.advert)));
         all.filter(|(name, _)| {
-            self.peers.get(name).is_some_and(|peer| peer.live && !peer.draining && self.may_run_next(peer, action))
+            self.peers.get(name).is_some_and(|peer| self.lends(peer, action) && self.may_run_next(peer, action))
         })
+    }
+
+    /// A draining peer still lends the containers that wait for their successors.
+    pub(super) fn lends(&self, peer: &Peer, action: &Action) -> bool {
+        peer.live && (!peer.draining || self.gets_successors(action))
+    }
+
+    /// Whether the peer answers, and has not lately denied the queue a place in its line.
+    pub(super) fn lets_wait(&self, action: &Action, peer: &NodeId) -> bool {
+        action.backoff.get(&(peer.clone(), Ask::Wait)).is_none_or(|until| *until <= self.now)
+            && !self.unanswered(action, peer).any(|reserve| reserve.is_overdue(self.now))
     }
 
     pub(super) fn runs_at_peers(&self, action: &Action) -> bool {
@@ -114,12 +130,13 @@ impl Node {
         } else if !self.may_ask(action, peer, Ask::Wait) {
             return None;
         } else if advert.paused > 0 {
-            (Ask::Wait, self.env.estimates.resume(start_us), 4 * start_us, false)
+            (Ask::Wait, self.resume_us(action), 4 * start_us, false)
         } else if advert.warm > 0 {
-            let service_us = self.env.estimates.service(&action.spec.action).unwrap_or(0);
-            // A body can't be called back, so a backlog beyond the peer's slots stays here.
+            let service_us = self.run_us(action);
+            // A body can't be called back, so a backlog beyond the peer's slots stays here. So does all of a
+            // slow action's, which may wait long.
             let slots = advert.warm.saturating_mul(action.spec.concurrency) as usize;
-            let carries = self.unanswered(action, peer).count() <= slots;
+            let carries = self.unanswered(action, peer).count() <= slots && !self.is_slow(action);
             (Ask::Wait, (2 * service_us).min(start_us / 2), start_us, carries)
         } else {
             (Ask::Wait, start_us / 2, 4 * start_us, false)
@@ -165,7 +182,7 @@ impl Node {
             if least > Fit::Busy { self.profile().preference(self.wishes(&action.spec)) } else { 0 },
             least,
         );
-        let ranks = self.peers.serving().map(|(name, peer)| (self.rank(peer, action), name, peer));
+        let ranks = self.peers.serving().map(|(name, peer)| (self.rank(peer, action, 0), name, peer));
         let better = ranks
             .filter(|(rank, name, peer)| *rank > least && !failed.contains(*name) && self.may_run_next(peer, action));
         let askable = better.filter(|(_, name, _)| self.may_ask(action, name, Ask::Start));
@@ -177,8 +194,9 @@ impl Node {
     }
 
     /// Whether a new container would have room at the peer, how much the action then prefers it, and how well it would fit.
-    fn rank(&self, peer: &Peer, action: &Action) -> (bool, usize, Fit) {
-        let fit = peer.room.fit(action.spec.memory_mb);
+    /// `unseen_mb` is what this node has asked of the peer since it gossiped its room.
+    pub(super) fn rank(&self, peer: &Peer, action: &Action, unseen_mb: u64) -> (bool, usize, Fit) {
+        let fit = peer.room.fit(action.spec.memory_mb + unseen_mb);
         let profile = peer.profile.as_ref().filter(|_| fit > Fit::Busy);
         (fit > Fit::Busy, profile.map_or(0, |profile| profile.preference(self.wishes(&action.spec))), fit)
     }
@@ -197,7 +215,7 @@ impl Node {
                 && action.backoff.get(&(name.clone(), Ask::Start)).is_none_or(|until| *until <= self.now)
                 && !self.unanswered(action, name).any(|reserve| reserve.is_overdue(self.now))
         };
-        let is_better = |peer| self.rank(peer, action).1 > own && self.may_run_next(peer, action);
+        let is_better = |peer| self.rank(peer, action, 0).1 > own && self.may_run_next(peer, action);
         last.failed_starters.len() < MOST_STARTERS
             && self.peers.serving().any(|(name, peer)| is_better(peer) && is_willing(name))
     }
@@ -219,6 +237,8 @@ impl Node {
         let Some(owner_epoch) = self.peers.get(&to).map(|peer| peer.epoch) else { return false };
         let (request, open_from) = self.next_request(&to);
         let cause = self.actions.get(name).filter(|_| ask == Ask::Start).map(|action| self.cold_cause(action));
+        let demand =
+            self.actions.get(name).filter(|_| ask == Ask::Wait).map_or(1, |action| self.demand_for(action, &to));
         let Some(state) = self.actions.get_mut(name) else { return false };
         if let Some(cause) = cause.filter(|_| state.start_asked.0.as_ref().is_none_or(|(peer, _)| *peer != to)) {
             state.start_asked.0 = Some((to.clone(), cause));
@@ -227,7 +247,7 @@ impl Node {
         let slots = needed.min(state.spec.concurrency).min(MOST_SLOTS);
         let timeout_us = wait_us + if run.is_some() { state.spec.timeout_us } else { SECOND };
         let (action, revision, start) = (name.clone(), state.spec.revision.clone(), ask == Ask::Start);
-        let message = Reserve { request, owner_epoch, open_from, action, revision, slots, wait_us, start, run };
+        let message = Reserve { request, owner_epoch, open_from, action, revision, slots, wait_us, start, demand, run };
         if let Some(run) = run {
             self.dequeue(run.activation);
         }
@@ -256,7 +276,11 @@ impl Node {
         if denial == Some(Denial::AtLimit) && send.wait_us > 0 {
             return;
         }
-        let patience_us = overdue_after(self.start_us(action));
+        // Nothing but its timeout says how long a revision's first container may load.
+        let is_first = denial == Some(Denial::WorthWaiting) && !self.is_priced(action);
+        let patience_us =
+            overdue_after(self.start_us(action)).max(if is_first { action.spec.start_timeout_us } else { 0 });
+        let denial = denial.map(|denial| if denial == Denial::WorthWaiting { Denial::StillComing } else { denial });
         let asker = reserve.run.or_else(|| self.asker(action).map(|(id, _)| id));
         let waited_us = asker.and_then(|id| self.backlog.get(id)).map_or(0, |asker| now.since(asker.waits_since));
         if let Some(asker) = asker.and_then(|id| self.backlog.search_mut(id)) {
@@ -264,6 +288,9 @@ impl Node {
             let asked_at = asker.peer_starts_since.take().or(send.start.then_some(reserve.sent_at));
             if denial == Some(Denial::StillComing) && asked_at.map_or(waited_us, |at| now.since(at)) < patience_us {
                 asker.peer_starts_since = asked_at;
+                if is_first {
+                    self.actions.change(&send.action, |action| action.loaded_at_peer_us.0 = waited_us);
+                }
                 return;
             }
             if !send.start {

@@ -12,6 +12,12 @@ impl Node {
     /// Empty for an unknown container.
     pub fn why_it_stays(&self, number: u64) -> String {
         let Some(container) = self.pool.get(number) else { return String::new() };
+        if let Some(heir) = self.awaited_successor(number) {
+            return match heir {
+                Some(heir) => format!("Its node drains. It serves until its successor on {heir} is warm."),
+                None => "Its node drains. It serves until a peer has room for its successor.".to_owned(),
+            };
+        }
         match container.state() {
             Lifecycle::Warm | Lifecycle::Paused if container.unused() => self.why_idle_one_stays(number, container),
             Lifecycle::Warm => format!("It is in use: {}.", users(container)),
@@ -37,9 +43,10 @@ impl Node {
         }
         if self.now < container.rounds.hold_until {
             let left = time(container.rounds.hold_until.since(self.now));
+            let vetoes = container.vetoed_by.0.iter().map(|(peer, reason)| format!("{peer} ({})", reason.name()));
             return format!(
                 "A veto of {} keeps it for {left} more, unless a waiting call needs its memory.",
-                names(&container.vetoed_by.0)
+                Vec::from_iter(vetoes).join(", ")
             );
         }
         if self.is_kept_warm(number) {

@@ -25,15 +25,19 @@ mod origin;
 mod owner;
 mod peers;
 mod pool;
+mod prices;
 mod recall;
 mod reclaim;
 mod revisions;
 mod sequences;
 mod shares;
+mod slow_starts;
 mod starts;
+mod successors;
 mod tenants;
 mod trials;
 mod turns;
+mod vetoes;
 mod view;
 
 use super::*;
@@ -42,6 +46,8 @@ use crate::ids::{ActionSpec, ContainerId, Revision, RunId};
 use crate::input::RunEnd;
 use crate::message::{Granted, Notice, Recall, Release, Reserve, Run};
 use crate::output::{Advert, Attempt, Denial, ReserveAnswer, Room, RunAnswer, SendReserve, SendRun};
+use crate::policy::VetoReason;
+use crate::price::{Price, Quote};
 use crate::time::{MS, Micros, SECOND};
 
 /// One node with its clock.
@@ -150,6 +156,31 @@ impl Rig {
         container
     }
 
+    /// Like `warm`, for an action whose code loads for 20 s.
+    fn warm_slowly(&mut self, spec: &Arc<ActionSpec>) -> u64 {
+        let container = started(&self.invoke(u128::MAX, spec)).unwrap();
+        self.created(container);
+        self.pass(SLOW_US);
+        let (_, run) = ran(&self.ready(container)).unwrap();
+        self.pass(200 * MS);
+        self.finish(container, run, RunEnd::Answered);
+        container
+    }
+
+    /// Gossip says that the action starts in 20 s, and runs for 200 ms.
+    fn hear_price(&mut self, spec: &ActionSpec) {
+        let price = Price { start_us: SLOW_US, run_us: 200 * MS, ..Price::default() };
+        let quote = Quote { key: spec.action.price_key(), version: 1, revision: spec.action_hash().0 as u16, price };
+        self.step(Input::PricesReceived { peer: NodeId::new("n2"), quotes: vec![quote] });
+    }
+
+    /// Lets an idle container be paused.
+    fn pause_idle(&mut self, container: u64, charge_mb: u64) {
+        self.pass(12 * SECOND);
+        self.step(Input::PauseEnded { container, charge_mb: Some(charge_mb) });
+        assert_eq!(self.state(container), Some(Lifecycle::Paused));
+    }
+
     /// Two warm containers, both idle since now.
     fn warm_pair(&mut self, spec: &Arc<ActionSpec>) -> [u64; 2] {
         let elder = self.warm(spec);
@@ -204,6 +235,7 @@ impl Rig {
                 slots: ask.slots,
                 wait_us: ask.wait_us,
                 start: ask.start,
+                demand: 1,
                 run: ask.run.map(attempt),
             },
             spec: Some(spec.clone()),
@@ -261,7 +293,7 @@ impl Rig {
     }
 
     fn run_ended(&mut self, request: &RequestId, renewed_us: Micros) -> Vec<Output> {
-        let end = crate::input::RemoteEnd::Answered { renewed_us };
+        let end = crate::input::RemoteEnd::Answered { renewed_us, transit_us: 0 };
         self.step(Input::RunAnswered { request: request.clone(), end })
     }
 
@@ -328,6 +360,7 @@ impl Rig {
     }
 }
 
+const SLOW_US: Micros = 20 * SECOND;
 const FREE: Advert = Advert { warm: 1, paused: 0, starting: 0, free_bucket: 3 };
 
 fn spec(concurrency: u32) -> Arc<ActionSpec> {
@@ -342,7 +375,7 @@ fn named(namespace: &str, name: &str, concurrency: u32) -> Arc<ActionSpec> {
         memory_mb: 256,
         timeout_us: 60 * SECOND,
         idempotent: false,
-        image: "image".into(),
+        start_timeout_us: 120_000_000,
         constraints: Default::default(),
     })
 }

@@ -4,19 +4,22 @@
 //! can name it. When its revision is published, the container moves to the real action.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{Node, Timer};
+use super::{Action, Node, Timer};
 use crate::container::Lifecycle;
 use crate::ids::{ActionId, ActionSpec, NodeId};
 use crate::input::Advice;
 use crate::output::{Fit, Output, TrialLapse};
 use crate::time::{MS, Micros, SECOND};
 
-/// The time for a start, beside the action's timeout for loading its code.
+/// The time for a start, beside the timeout for loading its code.
 const START_US: Micros = 60 * SECOND;
 /// Whether a trial holds calls up depends on queues, claims and adverts, so it is looked at again and again.
 const LOOK_EVERY_US: Micros = 100 * MS;
+/// Of one deployment.
+const MOST_SUCCESSORS: usize = 256;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Trial {
@@ -42,7 +45,7 @@ impl Node {
             && !self.runs_at_peers(action)
     }
 
-    /// How long the container of a trial may take to come up, for an action with that timeout.
+    /// How long the container of a trial may take to come up, for an action with that start timeout.
     pub fn trial_patience_us(&self, timeout_us: Micros) -> Micros {
         (self.cfg().max_memory_wait_us + START_US).saturating_add(timeout_us)
     }
@@ -60,18 +63,78 @@ impl Node {
         nodes.into_iter().map(|(name, ..)| name.clone()).collect()
     }
 
-    pub(super) fn handle_trial(&mut self, spec: &ActionSpec) {
+    pub(super) fn handle_trial(&mut self, spec: &ActionSpec, containers: u32) {
         let trial = spec.action.on_trial(&spec.revision);
         let mut spec = ActionSpec { action: trial.clone(), ..spec.clone() };
         (spec.constraints.min_warm, spec.constraints.instances, spec.constraints.tried_on) = (1, None, None);
-        self.trials.begin(trial.clone(), self.trial_patience_us(spec.timeout_us), self.now);
+        self.trials.begin(trial.clone(), self.trial_patience_us(spec.start_timeout_us), self.now);
         self.arm(self.now + LOOK_EVERY_US, Timer::Trial(trial.clone()));
         self.learn_spec(Arc::new(spec));
         self.actions.change(&trial, |action| action.trial = Some(Trial::Open));
         self.share_out_warmth(&trial);
+        if containers > 1 {
+            self.want_containers(&trial, containers);
+        }
+    }
+
+    /// Whether a trial has a container beside this one, which may yet show that its code loads.
+    pub fn has_sibling(&self, trial: &ActionId, number: u64) -> bool {
+        self.actions.get(trial).is_some_and(|action| self.staying(action).any(|(other, _)| other != number))
+    }
+
+    /// Ends a trial's wait once its code has loaded, and none of its containers is still starting.
+    pub(super) fn pass_trial(&mut self, trial: &ActionId) {
+        let is_done = |a: &Action| {
+            a.trial == Some(Trial::Passed)
+                && !self.staying(a).any(|(_, c)| c.is_starting())
+                && !self.claims.of(trial, &a.claims).any(|claim| claim.outlook.is_coming())
+        };
+        if self.trials.has(trial) && self.actions.get(trial).is_some_and(is_done) {
+            self.trials.end(trial);
+            self.emit(Output::TrialPassed { trial: trial.clone() });
+        }
+    }
+
+    /// How many containers of a new revision each node starts before it is published, if `tried_on` makes the trial. They
+    /// succeed those that are in use or that `min_warm` asks for, as far as there is room beside them.
+    pub fn trial_plan(
+        &self,
+        old: Option<&ActionSpec>,
+        new: &Arc<ActionSpec>,
+        tried_on: &NodeId,
+    ) -> BTreeMap<NodeId, u32> {
+        let mut plan = BTreeMap::from([(tried_on.clone(), 1)]);
+        let next = Action::new(new.clone(), new.action_hash());
+        let Some(old) = old.filter(|_| self.gets_successors(&next) && new.constraints.instances.is_none()) else {
+            return plan;
+        };
+        let own = self
+            .actions
+            .get(&old.action)
+            .map_or(0, |action| self.current(action).filter(|(_, c)| c.takes_work()).count());
+        let in_use = self.peers.owners(old.action_hash()).map(|(_, advert)| advert.warm as usize).sum::<usize>() + own;
+        for (node, share) in self.warm_shares(&next, true) {
+            plan.insert(node.clone(), share);
+        }
+        let unused_mb = |node: &NodeId| match self.peers.get(node) {
+            Some(peer) if peer.starts_ahead() => peer.room.unused_mb,
+            Some(_) => 0,
+            None => self.room().unused_mb,
+        };
+        let nodes = Vec::from_iter(
+            self.trial_nodes(new).into_iter().map(|node| (unused_mb(&node) / new.memory_mb.max(1), node)),
+        );
+        for _ in plan.values().sum::<u32>() as usize..in_use.min(MOST_SUCCESSORS) {
+            let planned = |node| plan.get(node).copied().unwrap_or(0);
+            let with_room = nodes.iter().filter(|(most, node)| u64::from(planned(node)) < *most);
+            let Some((_, node)) = with_room.min_by_key(|(_, node)| planned(node)) else { break };
+            *plan.entry(node.clone()).or_default() += 1;
+        }
+        plan
     }
 
     pub(super) fn trial_due(&mut self, trial: &ActionId) {
+        self.pass_trial(trial);
         if !self.trials.has(trial) {
             return;
         }
@@ -89,22 +152,23 @@ impl Node {
     pub(super) fn handle_trial_end(&mut self, trial: &ActionId) {
         self.trials.end(trial);
         self.end_action(trial);
-        let loads = |action| self.current(action).find(|(_, container)| container.state() == Lifecycle::Initializing);
-        if let Some((number, _)) = self.actions.get(trial).and_then(loads) {
+        let loads = |action| self.current(action).filter(|(_, container)| container.state() == Lifecycle::Initializing);
+        for number in Vec::from_iter(self.actions.get(trial).into_iter().flat_map(loads).map(|(n, _)| n)) {
             self.fail_container(number);
         }
     }
 
-    /// Gives an action the container in which this node has tried its newest revision.
+    /// Gives an action the containers in which this node has tried its newest revision.
     pub(super) fn promote_trial(&mut self, name: &ActionId) {
         let Some(spec) = self.actions.get(name).map(|action| &action.spec) else { return };
-        if spec.constraints.tried_on.as_ref() != Some(&self.id) {
+        if spec.constraints.tried_on.is_none() {
             return;
         }
         let trial = name.on_trial(&spec.revision);
         // The container has no permit as one of the action's `instances`.
         let state = self.actions.get(&trial).filter(|_| spec.constraints.instances.is_none());
-        if let Some((number, _)) = state.and_then(|state| self.staying(state).next()) {
+        for number in Vec::from_iter(state.into_iter().flat_map(|state| self.staying(state)).map(|(number, _)| number))
+        {
             self.pool.promote(number, name, &mut self.actions);
             self.recount(&trial);
             self.reassess(number);

@@ -30,10 +30,11 @@ impl Node {
         while self.actions.get(name).is_some_and(|action| action.queue.is_empty()) && self.serve_first_in_line(name) {}
     }
 
-    /// A peer that can't start a container of its own would starve behind the own queue, so the line gets every other slot.
+    /// A peer that can't start a container soon would starve behind the own queue, so the line gets every other slot.
     pub(super) fn give_line_its_turn(&mut self, name: &ActionId) {
-        let is_contended =
-            |action: &Action| !action.queue.is_empty() && !action.waiting.is_empty() && self.is_capped(action);
+        let is_contended = |action: &Action| {
+            !action.queue.is_empty() && !action.waiting.is_empty() && (self.is_capped(action) || self.is_slow(action))
+        };
         if self.actions.get(name).is_some_and(is_contended)
             && self.grantable(name).is_some()
             && let Some(action) = self.actions.get_mut(name)
@@ -115,6 +116,14 @@ impl Node {
             && self.actions.get(&name).is_some_and(|action| self.starves(action));
         let denial = match self.still_comes(&name) {
             false if awaits_permit => Denial::AtLimit,
+            // An older holder would take the newer denial for a final one.
+            _ if self.beats_start(&name) => {
+                if reserve.demand > 0 {
+                    Denial::WorthWaiting
+                } else {
+                    Denial::StillComing
+                }
+            }
             true => Denial::StillComing,
             false
                 if reserve.start
@@ -133,6 +142,13 @@ impl Node {
         self.touch(&name);
     }
 
+    /// Whether code loads or a slow action's containers work, and the line will be served sooner than by a new container.
+    fn beats_start(&self, name: &ActionId) -> bool {
+        let Some(action) = self.actions.get(name).filter(|action| !self.is_capped(action)) else { return false };
+        let serves = |c: &Container| c.state() == Lifecycle::Initializing || (c.takes_work() && self.is_slow(action));
+        self.staying(action).any(|(_, container)| serves(container)) && self.serves_soon(name, 0)
+    }
+
     /// Whether a peer whose wait is over should ask again: containers are on their way or have just come, and all who
     /// wait here will be served within the time of one start.
     fn still_comes(&self, name: &ActionId) -> bool {
@@ -141,7 +157,7 @@ impl Node {
         let coming = self.slots_where(action, |c| self.is_under_way(c) || is_new(c));
         let slots = coming + action.claims.count() * action.spec.concurrency;
         let waiting = (action.queue.len() + action.waiting.len()) as u64;
-        let service_us = self.env.estimates.service(name).unwrap_or(0);
+        let service_us = self.run_us(action);
         slots > 0
             && waiting.saturating_mul(service_us) / u64::from(slots + self.slots_sent_away(action, service_us))
                 <= self.start_us(action)
@@ -173,13 +189,15 @@ impl Node {
     /// Whether all who wait here, and `more`, would be served sooner than a new container would be ready.
     pub(super) fn serves_soon(&self, name: &ActionId, more: u32) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
-        let waiting = (action.queue.len() + action.waiting.len()) as u32 + more;
+        let in_line = self.demand_in_line(action).saturating_add(more);
+        let (waiting, demand) =
+            (in_line.saturating_add(action.queue.len() as u32), in_line.saturating_add(self.demand(action)));
         let supply = self.supply(action);
         let paused = self.resumable(action).skip(action.claims.count() as usize).map(|(_, c)| c.slots).sum::<u32>();
         let resumes_soon = paused > 0 && self.memory_wait_us(action) <= self.start_us(action);
         let coming = supply.coming + if resumes_soon { paused } else { 0 };
         let beside = if supply.slots + coming > 0 { self.slots_sent_away(action, supply.service_us) } else { 0 };
-        waiting <= coming || supply.wait_us(waiting, coming + beside) <= self.start_us(action) || self.is_capped(action)
+        waiting <= coming || supply.work_us(demand, coming + beside) <= self.start_us(action) || self.is_capped(action)
     }
 
     /// Denies the peers for which a container of their own pays, the last in line first.

@@ -49,6 +49,8 @@ pub(crate) struct Activation {
     pub(crate) search: Search,
     pub(crate) attempt: u32,
     never_started: u32,
+    /// How much longer than usual it may wait, because its container was loading when its patience ended.
+    extension_us: Micros,
     /// An earlier attempt may have run, so the outcome is never reported as 'has not run'.
     pub(crate) maybe_ran: bool,
     /// While queued: when the activation is refused or, if journaled, asks peers again.
@@ -147,7 +149,14 @@ impl Backlog {
 
     /// How long an activation may wait for a slot. A journaled one has its own limit, because no caller is blocked.
     pub(crate) fn patience_us(&self, id: ActivationId, cfg: &Config) -> Micros {
-        if self.is_kept(id) { cfg.max_promise_wait_us } else { cfg.max_queue_wait_us }
+        let usual_us = if self.is_kept(id) { cfg.max_promise_wait_us } else { cfg.max_queue_wait_us };
+        usual_us + self.get(id).map_or(0, |activation| activation.extension_us)
+    }
+
+    /// Returns false if the activation's patience has been extended before.
+    pub(crate) fn extend_patience(&mut self, id: ActivationId, by_us: Micros) -> bool {
+        let first = self.activations.get_mut(&id).filter(|activation| activation.extension_us == 0 && by_us > 0);
+        first.map(|activation| activation.extension_us = by_us).is_some()
     }
 
     /// The limit that another call of the action would pass.
@@ -385,6 +394,7 @@ impl Activation {
             search: Search::default(),
             attempt,
             never_started: 0,
+            extension_us: 0,
             maybe_ran: attempt > 0,
             gives_up_at: None,
             cancelled: None,

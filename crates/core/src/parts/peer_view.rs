@@ -59,6 +59,13 @@ pub(crate) struct Replaced {
     pub(crate) had_copy: bool,
 }
 
+impl Peer {
+    /// Assumed until its profile says otherwise.
+    pub(crate) fn starts_ahead(&self) -> bool {
+        self.profile.as_ref().is_none_or(|profile| profile.starts_ahead)
+    }
+}
+
 impl PeerView {
     pub(crate) fn get(&self, name: &NodeId) -> Option<&Peer> {
         self.peers.get(name)

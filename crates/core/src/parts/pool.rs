@@ -1,6 +1,6 @@
 //! A node's own containers, and the memory that they are charged.
 //!
-//! A node may have thousands of paused containers, so no step walks through them. `active` lists all others.
+//! A node may have thousands of paused containers, so only an eviction walks through them. `active` lists all others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, Index};
@@ -76,7 +76,7 @@ impl Pool {
     }
 
     /// The paused containers, the least valuable first.
-    pub(crate) fn paused(&self) -> impl Iterator<Item = (u64, &Container)> + Clone {
+    pub(crate) fn paused(&self) -> impl DoubleEndedIterator<Item = (u64, &Container)> + Clone {
         self.by_value.iter().filter_map(|(_, number)| Some((*number, self.get(*number)?)))
     }
 
@@ -202,8 +202,9 @@ impl Pool {
     }
 
     /// Gives a paused container its place in the order of eviction.
-    pub(crate) fn rank(&mut self, number: u64, value: u64) {
+    pub(crate) fn rank(&mut self, number: u64, value: u64, loss_us: Micros) {
         let Some(container) = self.get_mut(number).filter(|c| c.state() == Lifecycle::Paused) else { return };
+        container.loss_us.0 = loss_us;
         if let Some(before) = container.value.replace(value) {
             self.by_value.remove(&(before, number));
         }
@@ -231,10 +232,13 @@ impl Pool {
         now: Time,
     ) -> Option<&OpenIntent> {
         let container = self.containers.get_mut(&number)?;
-        if container.intent.is_some() || (now < container.rounds.hold_until && !cause.insists()) {
+        if container.intent.is_some()
+            || (now < container.rounds.hold_until && !cause.insists() && cause != Cause::Drain)
+        {
             return None;
         }
         let (round, kept_too_long) = container.rounds.open();
+        container.vetoed_by.0.clear();
         self.active.insert(number);
         Some(container.intent.insert(OpenIntent {
             round,
@@ -243,7 +247,7 @@ impl Pool {
             window_us,
             closes_at: now + window_us,
             vetoes: Default::default(),
-            last_word: kept_too_long || cause.insists(),
+            last_word: (kept_too_long && cause != Cause::Drain) || cause.insists(),
             awaits_permit: false,
         }))
     }
@@ -264,10 +268,10 @@ impl Pool {
     }
 
     /// Resets the container's age for eviction.
-    pub(crate) fn note_use(&mut self, number: u64) {
-        if let Some(container) = self.containers.get_mut(&number) {
-            container.eviction_clock = self.eviction_clock;
-        }
+    pub(crate) fn note_use(&mut self, number: u64) -> Option<&Container> {
+        let container = self.containers.get_mut(&number)?;
+        container.eviction_clock = self.eviction_clock;
+        Some(container)
     }
 
     /// Ends the leases of a failed container and returns them. Its runs are remembered until [`Self::end_voided`].

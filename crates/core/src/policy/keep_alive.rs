@@ -9,7 +9,8 @@ use crate::time::Micros;
 pub trait KeepAlive: Debug + Send + Sync {
     fn value(&self, view: &KeepView) -> u64;
 
-    /// How long a paused container stays before an intent to remove it.
+    /// How long a paused container stays before an intent to remove it. Unless the user has set the timeout, it is longer
+    /// for a last copy that is slow to start.
     fn keep_paused(&self, view: &KeepView, idle_timeout_us: Micros) -> Micros;
 }
 
@@ -34,7 +35,7 @@ pub struct GreedyDual;
 impl KeepAlive for GreedyDual {
     fn value(&self, view: &KeepView) -> u64 {
         let cost = if view.last_copy { view.start_us } else { view.start_us / 4 };
-        view.clock.saturating_add(view.runs.saturating_mul(cost) / view.memory_mb.max(1))
+        view.clock.saturating_add(view.runs.max(1).saturating_mul(cost) / view.memory_mb.max(1))
     }
 
     fn keep_paused(&self, view: &KeepView, idle_timeout_us: Micros) -> Micros {

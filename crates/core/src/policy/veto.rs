@@ -4,9 +4,98 @@ use std::fmt::Debug;
 
 use crate::time::{MS, Micros};
 
+const WORK_HOLD_US: Micros = 10_000 * MS;
+/// Memory that nobody needs is held for so many times as long as the start that this saves.
+pub(crate) const STARTS_HELD: u64 = 1_000;
+
 /// Whether this node objects to an owner's intent, and for how long it needs the container.
 pub trait VetoPolicy: Debug + Send + Sync {
     fn hold(&self, view: &VetoView) -> Option<Micros>;
+
+    /// What the node asks. A policy implements it to see more than the view, or to name its reasons.
+    fn judge(&self, view: &VetoView, _: &Foresight) -> Option<Veto> {
+        self.hold(view).map(|hold_us| Veto { hold_us, reason: VetoReason::Policy })
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Veto {
+    pub hold_us: Micros,
+    pub reason: VetoReason,
+}
+
+/// What a peer knows that makes it veto.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum VetoReason {
+    Queue,
+    Lease,
+    Journal,
+    Tick,
+    Retry,
+    Sequence,
+    /// Its own copy is about to go as well.
+    LastCopy,
+    Successor,
+    RecentCalls,
+    Operator,
+    /// A user's policy or an older node has named no reason.
+    Policy,
+}
+
+impl VetoReason {
+    pub const ALL: [Self; 11] = [
+        Self::Queue,
+        Self::Lease,
+        Self::Journal,
+        Self::Tick,
+        Self::Retry,
+        Self::Sequence,
+        Self::LastCopy,
+        Self::Successor,
+        Self::RecentCalls,
+        Self::Operator,
+        Self::Policy,
+    ];
+
+    /// Its name on the wire, in events and in metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Queue => "queue",
+            Self::Lease => "lease",
+            Self::Journal => "journal",
+            Self::Tick => "tick",
+            Self::Retry => "retry",
+            Self::Sequence => "sequence",
+            Self::LastCopy => "last_copy",
+            Self::Successor => "successor",
+            Self::RecentCalls => "recent_calls",
+            Self::Operator => "operator",
+            Self::Policy => "policy",
+        }
+    }
+
+    pub fn named(name: &str) -> Self {
+        Self::ALL.into_iter().find(|reason| reason.name() == name).unwrap_or(Self::Policy)
+    }
+}
+
+/// What an intent puts at stake, and what this node knows beyond its owner. A pause has only `is_urgent`.
+#[derive(Debug, Clone, Copy, Default)]
+#[non_exhaustive]
+pub struct Foresight {
+    pub removes: bool,
+    /// The owner needs the memory, so a veto costs another container.
+    pub is_urgent: bool,
+    /// A start takes a second or more.
+    pub is_slow: bool,
+    pub other_copy_stays: bool,
+    /// This node's copy is going, or went too lately for the owner to know.
+    pub own_copy_goes: bool,
+    /// The journal has a call that is not queued yet.
+    pub is_journaled: bool,
+    /// The time until the next tick, retry or step of a sequence, and which it is.
+    pub expected: Option<(Micros, VetoReason)>,
 }
 
 /// What a node knows when it hears of an intent.
@@ -27,15 +116,31 @@ pub struct VetoView {
     pub max_hold_us: Micros,
 }
 
-/// Vetoes for work on the way, or when the forecast arrivals of this node pay for the memory: the next one is
-/// expected within `max_hold`, and starts would otherwise cost at least a thousandth of the time between arrivals.
+/// Vetoes for work on the way, and for a last copy of which it knows more than the owner. Recent calls, which the owner has
+/// seen too, count only while nobody needs the memory.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct DemandVeto;
 
 impl VetoPolicy for DemandVeto {
+    fn judge(&self, view: &VetoView, knows: &Foresight) -> Option<Veto> {
+        let is_cheap_to_undo = !knows.removes || knows.other_copy_stays || (knows.is_urgent && !knows.is_slow);
+        let (hold_us, reason) = match knows.expected {
+            _ if view.queued > 0 => (WORK_HOLD_US, VetoReason::Queue),
+            _ if view.leased > 0 => (WORK_HOLD_US, VetoReason::Lease),
+            _ if is_cheap_to_undo => return None,
+            Some((in_us, reason)) if holding_pays(in_us, view.start_us) => (in_us + WORK_HOLD_US, reason),
+            _ if knows.is_journaled => (WORK_HOLD_US, VetoReason::Journal),
+            _ if knows.own_copy_goes && knows.is_slow && !view.last_copy => (WORK_HOLD_US, VetoReason::LastCopy),
+            _ if knows.is_urgent => return None,
+            _ => (self.hold(view)?, VetoReason::RecentCalls),
+        };
+        Some(Veto { hold_us: hold_us.min(view.max_hold_us), reason })
+    }
+
+    /// Holds for work on the way, or if the next call is expected within `max_hold` and within a thousand starts.
     fn hold(&self, view: &VetoView) -> Option<Micros> {
         if view.queued > 0 || view.leased > 0 {
-            return Some(view.max_hold_us.min(10_000 * MS));
+            return Some(view.max_hold_us.min(WORK_HOLD_US));
         }
         if view.own_free > 0 {
             return None;
@@ -48,7 +153,7 @@ impl VetoPolicy for DemandVeto {
 }
 
 pub(crate) fn holding_pays(hold_us: Micros, start_us: Micros) -> bool {
-    start_us.saturating_mul(1000) >= hold_us
+    start_us.saturating_mul(STARTS_HELD) >= hold_us
 }
 
 /// Never objects. It shows what vetoes are worth.

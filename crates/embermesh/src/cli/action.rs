@@ -143,6 +143,9 @@ pub(crate) struct SettingsArgs {
     /// Give it these secrets as environment variables, in place of those so far; or `none`. May be repeated
     #[arg(long, value_name = "[VARIABLE=]SECRET", value_delimiter = ',')]
     pub(crate) secret: Vec<String>,
+    /// How long its code may take to load, from 1s to 10m [for a new action: 2m, or its timeout if that is longer]
+    #[arg(long, value_name = "MS", value_parser = quantity::milliseconds)]
+    pub(crate) start_timeout: Option<u64>,
     /// Repeat a failed run that nobody waits for up to N times, 10 at most
     #[arg(long, value_name = "N")]
     pub(crate) retries: Option<u32>,

@@ -4,6 +4,7 @@ use embermesh_types::action::KeyValue;
 use embermesh_types::annotations::{PREFER_LABELS, REQUIRE_AUTH, REQUIRE_LABELS, WEB_EXPORT};
 use embermesh_types::json::Json;
 use embermesh_types::name::DEFAULT_PACKAGE;
+use embermesh_types::overview::Price;
 use hyper::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -164,7 +165,7 @@ async fn get(client: &Client, args: &GetArgs, output: &mut Output<'_>) -> Result
                 .await?
         }
         None => client
-            .get(&format!("{}?code={}", path(&args.name), args.code))
+            .get(&format!("{}?code={}&price=true", path(&args.name), args.code))
             .await
             .hint_on(StatusCode::NOT_FOUND, no_action_hint)?,
     };
@@ -232,7 +233,7 @@ impl Change {
         if let Some(secret) = &settings.web_secure {
             metadata.set_web_secret(secret);
         }
-        metadata.set_retries(settings);
+        metadata.set_starts_and_retries(settings);
         metadata.set_secrets(&settings.secret);
         metadata.set_labels(REQUIRE_LABELS, &settings.require);
         metadata.set_labels(PREFER_LABELS, &settings.prefer);
@@ -324,6 +325,7 @@ struct Action {
     updated: u64,
     #[serde(default)]
     warnings: Vec<String>,
+    price: Option<Price>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -393,5 +395,12 @@ fn action_details(action: &Action) -> String {
         ("annotations", metadata::shown(&action.annotations)),
         ("updated", utc(action.updated)),
     ];
-    details(always.into_iter().chain(counts.into_iter().filter_map(|(name, count)| Some((name, count?.to_string())))))
+    let counts = counts.into_iter().filter_map(|(name, count)| Some((name, count?.to_string())));
+    details(always.into_iter().chain(counts).chain(action.price.map(|price| ("price", price_words(price)))))
+}
+
+fn price_words(Price { start_ms, resume_ms, held_mb }: Price) -> String {
+    let resume = resume_ms.map(|ms| format!(", resumes in {}", human_ms(ms))).unwrap_or_default();
+    let held = held_mb.map(|mb| format!(", holds {mb} MB when paused")).unwrap_or_default();
+    format!("starts in {}{resume}{held}", human_ms(start_ms))
 }

@@ -14,7 +14,7 @@ use self::install::Modules;
 use self::saves::Saves;
 use super::action::Change;
 use super::code::{self, Source};
-use super::{CommandError, Exit};
+use super::{CommandError, Exit, progress};
 use crate::cli::action::RollbackArgs;
 use crate::cli::deploy::DeployArgs;
 use crate::cli::values::ActionName;
@@ -22,7 +22,7 @@ use crate::client::{Answer, Client, encoded};
 use crate::output::{Output, table, utc, visible};
 
 /// Code may load for as long as the longest timeout, after its container has waited for room.
-const TRIAL: Duration = Duration::from_secs(10 * 60);
+const TRIAL: Duration = Duration::from_secs(12 * 60);
 /// What containers call a single source file.
 const SOURCES: [&str; 2] = ["/main__.py", "/main__.js"];
 
@@ -104,9 +104,12 @@ pub(super) async fn rollback(
             earlier.revision.clone()
         }
     };
-    let answer = client
-        .send(Method::POST, &path("rollback", &name), Some(&Rollback { to, force }), TRIAL + client.deadline())
-        .await?;
+    let sent = async {
+        client
+            .send(Method::POST, &path("rollback", &name), Some(&Rollback { to, force }), TRIAL + client.deadline())
+            .await
+    };
+    let answer = with_progress(sent, client, &name, output).await?;
     show(answer, None, output)
 }
 
@@ -124,7 +127,7 @@ impl Deployment<'_> {
         let source = Source::with_modules(file, modules.as_ref().map(Modules::path))?;
         source.remarks.iter().for_each(|remark| output.remark(remark));
         let change = self.settings.clone().with_code(self.client, &self.name, source, settings).await?;
-        show(self.send(&change).await?, Some(file), output)
+        show(with_progress(self.send(&change), self.client, &self.name, output).await?, Some(file), output)
     }
 
     async fn send(&self, change: &Change) -> Result<Answer, CommandError> {
@@ -140,6 +143,18 @@ impl Deployment<'_> {
             _ => Ok(answer.ok()?),
         }
     }
+}
+
+async fn with_progress<T>(
+    sent: impl Future<Output = T>,
+    client: &Client,
+    name: &ActionName,
+    output: &mut Output<'_>,
+) -> T {
+    // Any key may read the overview, and sees its own namespace in it.
+    let namespace = if name.namespace == "_" { "" } else { &name.namespace };
+    let listing = format!("/mesh/v1/overview?namespace={}", encoded(namespace));
+    progress::showing(sent, client, &listing, output, |all| progress::of_trial(all, &name.name)).await
 }
 
 /// A file's name without its ending, or a folder's.

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use embermesh_types::action::KeyValue;
 use embermesh_types::annotations::{
-    FINAL, ON_FAILURE, PROVIDE_API_KEY, RAW_HTTP, REQUIRE_AUTH, RETRIES, RETRY_BACKOFF, SECRET_ENV, WEB_EXPORT,
+    FINAL, ON_FAILURE, PROVIDE_API_KEY, RAW_HTTP, REQUIRE_AUTH, RETRIES, RETRY_BACKOFF, SECRET_ENV, START_TIMEOUT,
+    WEB_EXPORT,
 };
 use embermesh_types::json::Json;
 use serde::{Deserialize, Serialize};
@@ -87,12 +88,13 @@ impl Metadata {
         self.annotations.extend((!given.is_empty()).then(|| KeyValue::new(SECRET_ENV, Json::of(&variables))));
     }
 
-    pub(super) fn set_retries(&mut self, settings: &SettingsArgs) {
+    pub(super) fn set_starts_and_retries(&mut self, settings: &SettingsArgs) {
         let handler = settings.on_failure.as_deref().map(|name| Json::of(if name == "none" { "" } else { name }));
         let given = [
             (RETRIES, settings.retries.as_ref().map(Json::of)),
             (RETRY_BACKOFF, settings.retry_backoff.as_ref().map(Json::of)),
             (ON_FAILURE, handler),
+            (START_TIMEOUT, settings.start_timeout.as_ref().map(Json::of)),
         ];
         self.annotations.extend(given.into_iter().filter_map(|(key, value)| Some(KeyValue::new(key, value?))));
     }

@@ -26,6 +26,7 @@ mod package;
 mod page;
 mod parameters;
 mod poll;
+mod progress;
 mod rule;
 pub(crate) mod schedule;
 mod secret;

@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::all_nodes::{Answers, members, path};
 use super::intent::confirm;
+use super::progress;
 use super::{CommandError, Exit};
 use crate::cli::{DrainArgs, NodesArgs};
 use crate::client::{Answer, Client, ClientError};
@@ -28,7 +29,11 @@ pub(super) async fn drain(client: &Client, args: &DrainArgs, output: &mut Output
         let row = |outcome: &_| outcome_fields(outcome, true).into_iter().map(|(_, value)| value).collect();
         (answers.print(output, &headings, row)?, answers.successes().all(|(_, outcome)| outcome.drained))
     } else {
-        let answer = send(path(args.nodes.node.as_deref(), "drain")).await?;
+        let node = args.nodes.node.as_deref();
+        let listing = format!("/mesh/v1/containers?all_nodes={}", node.is_some());
+        let answer =
+            progress::showing(send(path(node, "drain")), client, &listing, output, |all| progress::of_drain(all, node))
+                .await?;
         let outcome = drain_outcome(&answer)?;
         output.answer(&answer.body, || details(outcome_fields(&outcome, args.force)))?;
         (Exit::Ok, outcome.drained)

@@ -28,6 +28,8 @@ const ROUND_ROBIN_CALLS: u64 = 24;
 const HELD_SLOTS: usize = 8;
 /// Attempts for a step that may fail on a busy machine.
 const TRIES: usize = 3;
+/// How long the action loads whose container a veto saves.
+const LOAD_MS: u64 = 2_000;
 /// How many times a container is paused. Each pause first waits for its one-second veto window.
 pub(super) const PAUSES: usize = 10;
 /// The timeout for calls that wait until all of them run concurrently.
@@ -272,7 +274,7 @@ async fn call_at_once(mesh: &LocalMesh) -> anyhow::Result<u64> {
     Ok(taken)
 }
 
-/// Shows one removal that is vetoed by a peer with demand, and one that commits.
+/// Shows one removal that is vetoed by a peer with a coming tick, and one that commits.
 pub(super) async fn intents(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::Result<String> {
     let first = &mesh.nodes[0];
     let params = json!({});
@@ -287,25 +289,27 @@ pub(super) async fn intents(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::
     ensure!(again.proof.container != unwanted, "the removed container still answers");
     let ended = |outcome: &str| ends.iter().filter(|end| *end == outcome).count() as u64;
     (figures.vetoed, figures.committed) = (ended("vetoed"), ended("committed"));
-    Ok(format!("{reason}; the other removal committed"))
+    Ok(format!("{reason} before a tick, and saved a start of {LOAD_MS} ms; the other removal committed"))
 }
 
-/// Tries to remove a container that a peer calls repeatedly. Returns the veto's reason, and appends each removal's
+/// Tries to remove a container that is slow to start, while a peer has a schedule for it. Returns the veto's reason, and appends each removal's
 /// outcome to `ends`.
 async fn remove_wanted(mesh: &LocalMesh, ends: &mut Vec<String>) -> anyhow::Result<String> {
     let (first, second) = (&mesh.nodes[0], &mesh.nodes[1]);
     let params = json!({});
-    first.create("wanted", "echo", 1).await?;
+    let slow = json!([{"key": "load_ms", "value": LOAD_MS.to_string(), "init": true}]);
+    first
+        .put(
+            "wanted",
+            &json!({"exec": {"kind": "builtin:1", "main": "echo"}, "limits": {"memory": 128}, "parameters": slow}),
+        )
+        .await?;
     let wanted = first.invoke("wanted", &params).await?.proof.container;
     second.await_action("wanted").await?;
-    until_remote(second, "wanted", &params).await?;
-    // The second node's steady calls are the demand that its forecast rests on.
-    for _ in 0..6 {
-        sleep(Duration::from_millis(100)).await;
-        second.invoke("wanted", &params).await?;
-    }
-    second.release("wanted").await?;
+    // Only the second node knows of the coming tick.
+    second.schedule("wanted", "20s").await?;
     let IntentOutcome { outcome, reason, .. } = first.remove(&wanted).await?;
+    second.unschedule("wanted").await?;
     ends.push(outcome.clone());
     ensure!(outcome == "vetoed", MissedVeto { outcome, reason });
     let after = second.invoke("wanted", &params).await?;

@@ -71,6 +71,18 @@ impl LocalNode {
         Ok(())
     }
 
+    /// Has this node call the action by a schedule.
+    pub(crate) async fn schedule(&self, action: &str, every: &str) -> anyhow::Result<()> {
+        let schedule = json!({"target": action, "timing": {"every": every}});
+        self.client.send(Method::PUT, &schedule_path(action), Some(&schedule), DEADLINE).await?.ok()?;
+        Ok(())
+    }
+
+    pub(crate) async fn unschedule(&self, action: &str) -> anyhow::Result<()> {
+        self.client.send(Method::DELETE, &schedule_path(action), None::<&Value>, DEADLINE).await?.ok()?;
+        Ok(())
+    }
+
     pub(crate) async fn set_limits(&self, namespace: &str, limits: &Value) -> anyhow::Result<()> {
         self.client.post(&format!("/mesh/v1/limits/{namespace}"), &json!({"limits": limits})).await?;
         Ok(())
@@ -158,4 +170,8 @@ impl LocalNode {
 /// Counts the distinct containers that served the activations.
 pub(crate) fn containers<'a>(ran: impl IntoIterator<Item = &'a Ran>) -> u64 {
     ran.into_iter().map(|r| r.proof.container.as_str()).collect::<HashSet<_>>().len() as u64
+}
+
+fn schedule_path(action: &str) -> String {
+    format!("/mesh/v1/namespaces/_/schedules/{action}-ticks")
 }

@@ -10,6 +10,7 @@ use embermesh_types::action::{Further, KeyValue, Kind, Limits, UnknownKind};
 use embermesh_types::annotations::PROVIDE_API_KEY;
 use embermesh_types::json::Json;
 use embermesh_types::name::{self, EntityName};
+use embermesh_types::overview::Price;
 use serde::{Deserialize, Serialize};
 
 use super::error::ApiError;
@@ -99,6 +100,7 @@ pub fn summary(entry: &entity::Action) -> Action<'_> {
         annotations: annotations(entry),
         updated: entry.updated_ms,
         warnings: Vec::new(),
+        price: None,
     }
 }
 
@@ -121,6 +123,9 @@ pub struct Action<'a> {
     /// After a change: what the mesh can't do for the action.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) warnings: Vec<String>,
+    /// Only with `price=true`, so that the same revision always reads the same.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) price: Option<Price>,
 }
 
 #[derive(Debug, Serialize)]

@@ -8,6 +8,7 @@ use embermesh_core::api_keys::Right;
 use embermesh_host::blocking::{LARGE_BYTES, aside};
 use embermesh_host::detached::Detached;
 use embermesh_types::annotations::REQUIRE_AUTH;
+use embermesh_types::overview::Price;
 use http::StatusCode;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
@@ -21,6 +22,7 @@ use super::{Shared, action_json, unsupported};
 use crate::actions::registry::ActionChange;
 use crate::actions::registry::entity::{Action, Head};
 use crate::actions::target::Target;
+use crate::containers::prices;
 
 /// Uploads of at least this size share a concurrency limit.
 const LARGE_UPLOAD_BYTES: u64 = 4 << 20;
@@ -64,15 +66,17 @@ pub(super) async fn get(front: Shared, request: Request) -> Answer {
     if inherit {
         Arc::make_mut(&mut entry).head.parameters = target.parameters().into_iter().cloned().collect();
     }
-    show_stored(&front, entry, with_code && sight == Sight::Whole).await
+    let price =
+        request.query().flag("price", false)?.then(|| prices::of(&front.node.context, &entry.namespace, &entry.name));
+    show_stored(&front, entry, with_code && sight == Sight::Whole, price.flatten()).await
 }
 
-pub(super) async fn show_stored(front: &Shared, entry: Arc<Action>, with_code: bool) -> Answer {
+pub(super) async fn show_stored(front: &Shared, entry: Arc<Action>, with_code: bool, price: Option<Price>) -> Answer {
     if !with_code || entry.code().is_none() {
-        return show(entry, None, Vec::new()).await;
+        return show(entry, None, Vec::new(), price).await;
     }
     match front.node.actions.code(&entry).await {
-        Some(code) => show(entry, Some(code), Vec::new()).await,
+        Some(code) => show(entry, Some(code), Vec::new(), price).await,
         None => Err(ApiError::CodeUnavailable { namespace: entry.namespace.clone(), name: entry.name.clone() }),
     }
 }
@@ -126,14 +130,14 @@ pub(super) async fn resolve(front: &Shared, namespace: &str, name: &str) -> Resu
 /// The change has already succeeded, so unavailable code is omitted from the response and causes no error.
 async fn show_changed(front: &Shared, entry: Arc<Action>, with_code: bool, warnings: Vec<String>) -> Answer {
     let code = if with_code { timeout(CODE_WAIT, front.node.actions.code(&entry)).await.ok().flatten() } else { None };
-    show(entry, code, warnings).await
+    show(entry, code, warnings, None).await
 }
 
-async fn show(entry: Arc<Action>, code: Option<Bytes>, warnings: Vec<String>) -> Answer {
+async fn show(entry: Arc<Action>, code: Option<Bytes>, warnings: Vec<String>, price: Option<Price>) -> Answer {
     let about_bytes = code.as_ref().map_or(0, Bytes::len) / 3 * 4 + 1024;
     let write = move || {
         let mut action = action_json::whole(&entry, code.as_deref());
-        action.warnings = warnings;
+        (action.warnings, action.price) = (warnings, price);
         json_sized(StatusCode::OK, &action, about_bytes)
     };
     apart_if(about_bytes >= LARGE_BYTES, write).await

@@ -89,7 +89,7 @@ impl Default for ProtocolSection {
             vetoes: true,
             pause_grace: Duration::from_micros(core.pause_grace_us),
             concurrent_grace: Duration::from_micros(core.concurrent_grace_us),
-            idle_timeout: Duration::from_micros(core.idle_timeout_us),
+            idle_timeout: None,
             queue_per_action: 1000,
             queue_bytes: ByteSize::mib(256),
             wait: Duration::from_micros(core.max_wait_us),

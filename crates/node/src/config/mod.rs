@@ -224,9 +224,10 @@ pub struct ProtocolSection {
     /// Replaces `pause_grace` for containers whose action allows concurrency. Default `60s`.
     #[serde(with = "values::duration")]
     pub concurrent_grace: Duration,
-    /// Paused for this long, a container is proposed for removal. Default `10m`.
-    #[serde(with = "values::duration")]
-    pub idle_timeout: Duration,
+    /// Paused for this long, a container is proposed for removal. Default `10m`, and up to 8 hours for a last copy that is
+    /// slow to start.
+    #[serde(with = "values::optional_duration", skip_serializing_if = "Option::is_none")]
+    pub idle_timeout: Option<Duration>,
     /// The maximum number of queued activations per action. Default 1000.
     pub queue_per_action: u32,
     /// The maximum total body size of the activations queued at this node. Default `256MiB`.

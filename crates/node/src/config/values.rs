@@ -94,6 +94,23 @@ pub(super) mod duration {
     }
 }
 
+pub(super) mod optional_duration {
+    use super::*;
+
+    pub(in crate::config) fn serialize<S: Serializer>(
+        value: &Option<Duration>,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        duration::serialize(&value.unwrap_or_default(), serializer)
+    }
+
+    pub(in crate::config) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Option<Duration>, D::Error> {
+        duration::deserialize(deserializer).map(Some)
+    }
+}
+
 // For `#[serde(deserialize_with)]`.
 
 const ADDRESS: &str = "an address such as \"127.0.0.1:7411\"";

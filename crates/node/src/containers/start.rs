@@ -23,8 +23,6 @@ use super::{Containers, SHUTTING_DOWN, is_shutting_down};
 use crate::actions::registry::entity::{Action, Collected as _, Package};
 use crate::code::Unavailable;
 
-/// The minimum timeout for `/init`, even if the action's timeout is shorter.
-const INIT_AT_LEAST: Duration = Duration::from_secs(10);
 /// How long a start waits for code from peers, with its memory and its start permit. The download goes on for the next one.
 const FETCH_CODE: Duration = Duration::from_secs(20);
 /// How long the disk may take for the files of an archive.
@@ -40,8 +38,7 @@ impl Containers {
         let (containers, cell) = (self.clone(), from_cell.then(|| self.cell(container)));
         tokio::spawn(async move {
             let Err((failure, error)) = containers.start_container(container, &action, &revision, cell).await else {
-                containers.context.step(Input::ContainerReady { container });
-                return containers.trials.answer(&action, Ok(TrialReply::default()));
+                return containers.context.step(Input::ContainerReady { container });
             };
             tracing::warn!(container, action = %action, %error, "a container did not start");
             let logs = match failure {
@@ -54,6 +51,7 @@ impl Containers {
                 }
                 StartFailure::Busy => {}
                 StartFailure::Init => containers.trials.answer(&action, Ok(TrialReply { error, logs })),
+                _ if containers.context.driver().look(|core| core.has_sibling(&action, container)) => {}
                 _ => containers.trials.answer(&action, Err(error)),
             }
             containers.context.step(Input::ContainerFailed { container, failure });
@@ -101,7 +99,7 @@ impl Containers {
             code = self.code_of(action, &entry).await?;
         }
         let compiled = unpacked.as_ref().and_then(|_| self.engine().code_folder(&id));
-        let longest = Duration::from_millis(entry.limits.timeout).max(INIT_AT_LEAST);
+        let longest = Duration::from_millis(entry.start_timeout_ms());
         let deadline_ms = self.context.wall_ms() + u64::try_from(longest.as_millis()).unwrap_or(u64::MAX / 2);
         let key = self.key_of(&entry);
         let local = self.get(container).ok_or_else(given_up)?;
@@ -116,9 +114,10 @@ impl Containers {
             .prepare_init(entry.clone(), secrets, code, unpacked, key.as_ref().map(|key| key.text.clone()), deadline_ms)
             .await?;
         let reply = self.engine().init(&id, body, longest).await.map_err(|e| match e {
-            EngineError::Timeout(limit) => {
-                (StartFailure::Init, format!("Initialization did not answer within {} ms", limit.as_millis()))
-            }
+            EngineError::Timeout(limit) => (
+                StartFailure::Init,
+                format!("Initialization did not answer within {} ms; `--start-timeout` allows more", limit.as_millis()),
+            ),
             other => failed(with_memory_advice(format!("Initialization has failed: {other}"), entry.limits.memory)),
         })?;
         if is_shutting_down(entry.kind, &reply) {

@@ -33,17 +33,19 @@ struct Trial {
 impl Containers {
     /// The longest that [`Self::try_revision`] takes.
     pub(crate) fn trial_patience(&self, entry: &Action) -> Duration {
-        let timeout_us = entry.limits.timeout.saturating_mul(1_000);
+        let timeout_us = entry.start_timeout_ms().saturating_mul(1_000);
         Duration::from_micros(self.context.driver().look(|core| core.trial_patience_us(timeout_us)))
     }
 
-    pub(crate) async fn try_revision(self: Arc<Self>, entry: &Action) -> Verdict {
+    /// `containers` is 0 for one, if no other node starts any. Otherwise the revision waits for those nodes too.
+    pub(crate) async fn try_revision(self: Arc<Self>, entry: &Action, containers: u32) -> Verdict {
+        let hold = HOLD + Duration::from_millis(if containers > 0 { entry.start_timeout_ms() } else { 0 });
         let entry = Arc::new(entry.clone());
         let spec = self.actions.catalog().spec(&entry);
         let trial = spec.action.on_trial(&spec.revision);
         let verdict = self.trials.add(&trial, entry)?;
         Detached::new(async move {
-            self.context.step(Input::TrialBegan { spec });
+            self.context.step(Input::TrialBegan { spec, containers });
             let verdict = tokio::select! {
                 Ok(verdict) = verdict => verdict,
                 () = self.context.lifecycle().stopped() => Err("the node is going down".to_owned()),
@@ -51,7 +53,7 @@ impl Containers {
             let has_passed = verdict.as_ref().is_ok_and(|reply| reply.error.is_empty());
             self.context.clone().lifecycle().for_one_call(async move {
                 if has_passed {
-                    sleep(HOLD).await;
+                    sleep(hold).await;
                 }
                 self.context.step(Input::TrialEnded { trial: trial.clone() });
                 let ended = self.trials.lock().remove(&trial);
@@ -62,6 +64,10 @@ impl Containers {
             verdict
         })
         .await
+    }
+
+    pub(crate) fn trial_passed(&self, trial: &ActionId) {
+        self.trials.answer(trial, Ok(TrialReply::default()));
     }
 
     pub(crate) fn trial_lapsed(&self, trial: &ActionId, lapse: TrialLapse) {

@@ -5,6 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use embermesh_core::node::FORECAST_US;
+use embermesh_core::policy::VetoReason;
+use embermesh_core::price::MOST_START_US;
 use embermesh_core::schedule::{Birth, Cursor, CursorId, Fate, Finding, Jump, Search, tick_id};
 use embermesh_core::{ActivationId, Input};
 use embermesh_host::blocking::aside_if_large;
@@ -29,8 +32,9 @@ use crate::invoke::invocation::{Call, InvokeError};
 const TICK: &str = "__tick";
 /// The longest sleep, after which a change of the wall clock is noticed.
 const LOOK_EVERY_MS: u64 = 1_000;
-/// How long before a tick the core hears of it.
-const FORECAST_MS: u64 = 30_000;
+/// How often the core hears of a tick, and from how long before it: early enough for the slowest start.
+const REPEAT_MS: u64 = FORECAST_US / 1_000;
+const FORECAST_MS: u64 = MOST_START_US / 1_000 + 2 * REPEAT_MS;
 /// The most actions of one tick for which containers are prepared.
 const MOST_EXPECTED: usize = 16;
 
@@ -143,7 +147,7 @@ impl Events {
             return Some(due_ms? - FORECAST_MS);
         }
         self.expect(&schedule, due_ms?);
-        due_ms
+        Some(due_ms? - due_ms?.saturating_sub(now_ms + 1) / REPEAT_MS * REPEAT_MS)
     }
 
     /// Changes a cursor, and counts the fates that this adds.
@@ -173,9 +177,11 @@ impl Events {
                 |owner: &str, name: &str| owner == schedule.namespace || registry.check_shared(owner, name).is_ok();
             match registry.get_called(&namespace, &name).filter(|entry| is_open(&entry.namespace, &entry.name)) {
                 Some(entry) if entry.kind == Kind::Sequence => calls.extend(entry.components().iter().rev().cloned()),
-                Some(entry) if entry.kind.has_containers() => {
-                    self.context.step(Input::CallExpected { spec: self.actions.catalog().spec(&entry), in_us })
-                }
+                Some(entry) if entry.kind.has_containers() => self.context.step(Input::CallExpected {
+                    spec: self.actions.catalog().spec(&entry),
+                    in_us,
+                    reason: VetoReason::Tick,
+                }),
                 _ => {}
             }
         }

@@ -7,6 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use embermesh_core::node::FORECAST_US;
+use embermesh_core::policy::VetoReason;
 use embermesh_core::retry::LONGEST_BACKOFF_MS;
 use embermesh_core::{ActivationId, Input};
 use embermesh_store::ActivationRecord;
@@ -103,9 +105,20 @@ impl Invoker {
     pub(super) async fn back_off(&self, accepted: &AcceptedCall) -> bool {
         let left_ms = accepted.accepted_ms.saturating_sub(self.context.wall_ms()).min(LONGEST_BACKOFF_MS);
         let until = Instant::now() + Duration::from_millis(left_ms);
+        let mut told = None;
         while Instant::now() < until && accepted.transaction_id.contains(RETRY) {
             if self.journal.promises_no_more() || self.context.driver().look(|core| core.draining()) {
                 return !self.context.lifecycle().is_stopping();
+            }
+            let in_us = until.saturating_duration_since(Instant::now()).as_micros() as u64;
+            if told.replace(in_us / FORECAST_US) != Some(in_us / FORECAST_US)
+                && let Some(entry) = self.actions.registry().get_runnable(&accepted.namespace, &accepted.name)
+            {
+                self.context.step(Input::CallExpected {
+                    spec: self.actions.catalog().spec(&entry),
+                    in_us,
+                    reason: VetoReason::Retry,
+                });
             }
             sleep_until(until.min(Instant::now() + LOOK_EVERY)).await;
         }

@@ -134,6 +134,9 @@ impl Run<'_> {
             let mut indeterminate = false;
             for (position, name) in sequence.entry.components().iter().enumerate() {
                 let input = if position == 0 { sequence.call.params.clone() } else { outcome.take_body() };
+                if let Some(next) = sequence.entry.components().get(position + 1) {
+                    self.expect(sequence, name, next);
+                }
                 match self.component(sequence, name, input, depth).await {
                     Ok(record) => {
                         components.add(&record);
@@ -156,6 +159,18 @@ impl Run<'_> {
                 ..Ended::without_run(sequence, outcome)
             })
         })
+    }
+
+    /// Tells the core of the step after this one, if its action is of the sequence's own namespace.
+    fn expect(&self, sequence: &Activation, step: &EntityName, next: &EntityName) {
+        let actions = &self.invoker.actions;
+        let entry = actions.registry().get_called(&next.namespace, &next.name);
+        if let Some(entry) =
+            entry.filter(|entry| entry.kind.has_containers() && entry.namespace == sequence.entry.namespace)
+        {
+            let after = ActionId::new(&step.namespace, &step.name);
+            self.invoker.context.step(Input::StepExpected { after, next: actions.catalog().spec(&entry) });
+        }
     }
 
     async fn component(

@@ -31,6 +31,16 @@ pub(crate) struct Answered {
     pub(crate) renewed_us: u64,
 }
 
+impl Answered {
+    /// For a run whose answer came that long after its send.
+    pub(crate) fn end(&self, after: Duration) -> RemoteEnd {
+        RemoteEnd::Answered {
+            renewed_us: self.renewed_us,
+            transit_us: after.saturating_sub(self.outcome.took).as_micros() as u64,
+        }
+    }
+}
+
 impl Leases {
     /// How long to wait for a remote run with this timeout. Allows for the worst drift between the two clocks.
     pub(super) fn run_patience(&self, longest: Duration) -> Duration {

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use embermesh_core::message::{Notice, Recall, Release};
+use embermesh_core::message::{Notice, Recall, Release, StartAhead};
 use embermesh_core::output::IntentNotice;
+use embermesh_core::policy::VetoReason;
 use embermesh_core::{ContainerId, Input, NodeId, quota};
 use embermesh_proto::v1;
 use embermesh_types::fault_api::Message;
@@ -41,12 +42,20 @@ impl Leases {
         }
     }
 
-    pub(crate) fn spawn_veto(self: &Arc<Self>, to: NodeId, container: ContainerId, round: u32, hold_us: u64) {
+    pub(crate) fn spawn_veto(
+        self: &Arc<Self>,
+        to: NodeId,
+        container: ContainerId,
+        round: u32,
+        hold_us: u64,
+        reason: VetoReason,
+    ) {
         let message = v1::VetoRequest {
             from: self.context.id().to_string(),
             container: Some(convert::container_message(&container)),
             round,
             hold_us,
+            reason: reason.name().to_owned(),
         };
         self.spawn_call(Message::Veto, to, message, |mut c, m| async move { c.veto(m).await.map(|_| None) });
     }
@@ -56,6 +65,13 @@ impl Leases {
         self.spawn_call(Message::Notice, to, message, move |mut c, m| async move {
             Ok(Some(Input::NoticeAnswered { hash, advice: convert::advice(c.notice(m).await?.get_ref()) }))
         });
+    }
+
+    /// Injected faults take it for an intent if it asks for a successor, and otherwise for a notice.
+    pub(crate) fn spawn_start_ahead(self: &Arc<Self>, to: NodeId, send: &StartAhead) {
+        let what = if send.succeeds.is_some() { Message::Intent } else { Message::Notice };
+        let message = convert::start_ahead_message(self.context.id(), send);
+        self.spawn_call(what, to, message, |mut c, m| async move { c.start_ahead(m).await.map(|_| None) });
     }
 
     pub(crate) fn spawn_quota(self: &Arc<Self>, to: NodeId, message: quota::Message) {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use embermesh_core::output::Output;
+use embermesh_core::policy::VetoReason;
 use embermesh_core::{Epoch, Input};
 use embermesh_host::boxed::boxed;
 use embermesh_host::detached::Detached;
@@ -77,6 +78,7 @@ impl Mesh for Service {
             container: convert::container(message.container)?,
             round: message.round,
             hold_us: message.hold_us,
+            reason: VetoReason::named(&message.reason),
         });
         Ok(Response::new(v1::Ack {}))
     }
@@ -89,6 +91,14 @@ impl Mesh for Service {
         });
         let advice = advice.ok_or_else(|| not_answered("notice"))?;
         Ok(Response::new(convert::advice_message(advice)))
+    }
+
+    async fn start_ahead(&self, request: Request<v1::StartAheadRequest>) -> Reply<v1::Ack> {
+        let (from, message) = convert::start_ahead(self.authorized(request)?)?;
+        let entry = self.node.actions.known_at_least(&message.action, &message.revision, &from).await;
+        let spec = entry.map(|entry| self.node.actions.catalog().spec(&entry));
+        self.node.context.step(Input::StartAheadReceived { message: Box::new(message), spec });
+        Ok(Response::new(v1::Ack {}))
     }
 
     async fn quota(&self, request: Request<v1::QuotaMessage>) -> Reply<v1::Ack> {
@@ -127,11 +137,16 @@ impl Mesh for Service {
 
     async fn trial(&self, request: Request<v1::TrialRequest>) -> Reply<v1::TrialReply> {
         let bad = || convert::bad("entry", "an action");
-        let entity =
-            self.node.actions.registry().accepted(wire::decode(&request.into_inner().entry).map_err(|_| bad())?);
+        let entity = self.node.actions.registry().accepted(wire::decode(&request.get_ref().entry).map_err(|_| bad())?);
         let entity = entity.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let action = Action::of(&entity).filter(|action| action.kind.has_containers()).ok_or_else(bad)?;
-        self.node.containers.clone().try_revision(action).await.map(Response::new).map_err(Status::unavailable)
+        self.node
+            .containers
+            .clone()
+            .try_revision(action, request.get_ref().containers)
+            .await
+            .map(Response::new)
+            .map_err(Status::unavailable)
     }
 
     async fn logs(&self, request: Request<v1::LogsRequest>) -> Reply<v1::LogsReply> {

@@ -14,12 +14,16 @@ impl Executor for Parts {
             Output::SendRelease { to, release } => leases.spawn_release(to, &release),
             Output::SendRecall { to, recall } => leases.spawn_recall(to, &recall),
             Output::SendIntent { to, gossip, notice } => leases.spread_intent(to, gossip, &notice),
-            Output::SendVeto { to, container, round, hold_us } => leases.spawn_veto(to, container, round, hold_us),
+            Output::SendVeto { to, container, round, hold_us, reason } => {
+                leases.spawn_veto(to, container, round, hold_us, reason)
+            }
+            Output::SendStartAhead { to, message } => leases.spawn_start_ahead(to, &message),
             Output::SendNotice { to, notice } => leases.spawn_notice(to, &notice),
             Output::SendQuota { to, message } => leases.spawn_quota(to, *message),
             Output::StartContainer { container, action, revision, from_cell } => {
                 containers.spawn_start(container, action, revision, from_cell)
             }
+            Output::TrialPassed { trial } => containers.trial_passed(&trial),
             Output::TrialLapsed { trial, lapse } => containers.trial_lapsed(&trial, lapse),
             Output::StartCell { cell, kind } => containers.spawn_cell(cell, kind),
             Output::RemoveCell { cell } => containers.spawn_remove_cell(cell),
@@ -30,6 +34,7 @@ impl Executor for Parts {
             }
             Output::PublishAdvert { slot, .. } => membership.publish_advert(slot),
             Output::PublishList { page } => membership.publish_page(page),
+            Output::PublishPrices { page } => membership.publish_prices(page),
             Output::Event(event) => context.telemetry().publish_event(event),
             Output::History(record) => context.telemetry().write_history(&record),
             Output::Drained(end) => context.lifecycle().drain_ended(end),

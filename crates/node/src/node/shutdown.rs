@@ -79,7 +79,9 @@ impl Parts {
     /// Stops the node's work and removes its containers during shutdown.
     async fn stop_work(&self, within: Duration) {
         let deadline_us = u64::try_from(within.as_micros()).unwrap_or(u64::MAX);
-        let end = self.operations.drain_with(Input::StopRequested { deadline_us }, within).await;
+        let force = self.operations.leaves_by_force()
+            || matches!(self.context.lifecycle().leaving(), Some(Leaving::Replaced { .. }));
+        let end = self.operations.drain_with(Input::StopRequested { deadline_us, force }, within).await;
         if let Some(end) = end.filter(|end| end.at_peers > 0) {
             tracing::warn!(runs = end.at_peers, "calls that run at peers had not ended in time");
         }

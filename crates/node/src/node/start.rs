@@ -30,7 +30,7 @@ use crate::activations::replication::{self, Replication};
 use crate::api::{ApiCertificate, CertificateError};
 use crate::code::CodeFiles;
 use crate::config::NodeConfig;
-use crate::containers::Containers;
+use crate::containers::{Containers, prices};
 use crate::context::{Context, Lifecycle, NodeIdentity};
 use crate::driver::Driver;
 use crate::events::Events;
@@ -280,6 +280,9 @@ impl Node {
         let (members, context) = (roster::saved(parts.context.identity().data_dir()), parts.context.clone());
         context.step(Input::MembersRecalled { members: members.iter().cloned().collect() });
         lifecycle.track(async move { vital(roster::save_periodically(&context, members)).await });
+        let context = parts.context.clone();
+        prices::recall(&context);
+        lifecycle.track(async move { vital(prices::save_periodically(&context)).await });
         parts.actions.report_limits();
         // Count pending activations against the queue limits before any request can arrive.
         parts.invoker.load_pending(&mut pending, replicated);
@@ -406,6 +409,7 @@ impl Parts {
 fn core_config(config: &NodeConfig, engine: &dyn Engine) -> embermesh_core::Config {
     let us = |d: Duration| u64::try_from(d.as_micros()).unwrap_or(u64::MAX);
     let (node, protocol) = (&config.node, &config.protocol);
+    let usual = embermesh_core::Config::default();
     let dedication = labels::dedication(&node.dedicated).ok();
     let found = [("arch", std::env::consts::ARCH), ("engine", engine.name()), ("node", &node.id), ("zone", &node.zone)];
     let found = found.into_iter().filter(|(_, value)| !value.is_empty()).map(|(key, value)| format!("{key}={value}"));
@@ -426,7 +430,8 @@ fn core_config(config: &NodeConfig, engine: &dyn Engine) -> embermesh_core::Conf
         max_hold_us: us(protocol.max_hold),
         pause_grace_us: us(protocol.pause_grace),
         concurrent_grace_us: us(protocol.concurrent_grace),
-        idle_timeout_us: us(protocol.idle_timeout),
+        idle_timeout_us: protocol.idle_timeout.map_or(usual.idle_timeout_us, us),
+        longest_idle_us: protocol.idle_timeout.map_or(usual.longest_idle_us, us),
         gossip_interval_us: us(config.gossip.interval),
         queue_per_action: protocol.queue_per_action as usize,
         queue_bytes: protocol.queue_bytes.bytes(),
@@ -445,6 +450,6 @@ fn core_config(config: &NodeConfig, engine: &dyn Engine) -> embermesh_core::Conf
         labels: found.chain(runtimes.map(str::to_owned)).chain(given).collect(),
         dedication,
         parallel_starts: config.engine.parallel_starts as usize,
-        ..embermesh_core::Config::default()
+        ..usual
     }
 }

@@ -24,7 +24,9 @@ enum State {
     Preparing(CancellationToken),
     /// The hand-over failed for this reason, and the node serves again.
     Failed(String),
-    Going,
+    Going {
+        by_force: bool,
+    },
 }
 
 impl Departure {
@@ -32,7 +34,7 @@ impl Departure {
         let mut state = self.lock();
         operations.journal.promise_no_more();
         if force {
-            *state = State::Going;
+            *state = State::Going { by_force: true };
             operations.context.lifecycle().request_shutdown(Leaving::Asked);
         } else if matches!(*state, State::Staying | State::Failed(_)) {
             let (attempt, leaver) = (CancellationToken::new(), operations.clone());
@@ -47,12 +49,12 @@ impl Departure {
 
     fn finish(&self, operations: &Operations, attempt: &CancellationToken, prepared: Result<(), String>) {
         let mut state = self.lock();
-        if attempt.is_cancelled() || matches!(*state, State::Going) {
+        if attempt.is_cancelled() || matches!(*state, State::Going { .. }) {
             return;
         }
         match prepared {
             Ok(()) => {
-                *state = State::Going;
+                *state = State::Going { by_force: false };
                 operations.context.lifecycle().request_shutdown(Leaving::Asked);
             }
             Err(reason) => {
@@ -66,7 +68,7 @@ impl Departure {
     /// Ends a drain, and a leave that is still being prepared.
     pub(super) fn cancel(&self, operations: &Operations) -> Result<(), OperatorError> {
         let mut state = self.lock();
-        if matches!(*state, State::Going) || operations.context.lifecycle().is_stopping() {
+        if matches!(*state, State::Going { .. }) || operations.context.lifecycle().is_stopping() {
             let id = operations.context.id();
             return Err(OperatorError::Conflict(format!(
                 "node {id} is shutting down: start it again once it has ended"
@@ -80,6 +82,10 @@ impl Departure {
         operations.context.step(Input::UndrainRequested);
         operations.membership.publish_facts();
         Ok(())
+    }
+
+    pub(super) fn is_by_force(&self) -> bool {
+        matches!(*self.lock(), State::Going { by_force: true })
     }
 
     /// Why the last leave was given up.

@@ -1,10 +1,15 @@
-//! A deployment tries a draft on one node, and publishes it only if its code has loaded there.
+//! A deployment tries a draft on one node, and publishes it only if its code has loaded there. Meanwhile the nodes start
+//! the successors of the containers that are in use.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use embermesh_core::NodeId;
 use embermesh_proto::v1;
 use embermesh_types::deploy_api::Deployed;
+use futures::FutureExt as _;
+use futures::future::join_all;
 use tokio::time::timeout;
 
 use super::Operations;
@@ -36,35 +41,51 @@ impl Operations {
     async fn try_and_publish(&self, draft: Draft, force: bool) -> Result<Arc<Action>, ActionError> {
         let tried_on = match force || !draft.entry.kind.has_containers() {
             true => None,
-            false => Some(self.try_somewhere(&draft.entry).await?),
+            false => Some(self.try_somewhere(&draft.entry, draft.replaces()).await?),
         };
         Ok(self.actions.publish(draft, tried_on).await?.typed()?)
     }
 
-    /// Returns the node on which the code has loaded.
-    async fn try_somewhere(&self, entry: &Action) -> Result<NodeId, ActionError> {
+    /// Returns the node on which the code has loaded, once the successors are ready or the start timeout has passed.
+    async fn try_somewhere(&self, entry: &Action, before: Option<&Arc<Action>>) -> Result<NodeId, ActionError> {
         // The catalog keeps what it is shown, and a draft that lives on would keep its code.
-        let entry = &Arc::new(entry.clone());
-        let spec = self.actions.catalog().spec(entry);
-        let mut obstacles = self.actions.warnings(entry);
-        for node in self.context.driver().look(|core| core.trial_nodes(&spec)).into_iter().take(MOST_NODES) {
-            match self.try_on(&node, entry).await {
-                Ok(reply) if reply.error.is_empty() => return Ok(node),
-                Ok(v1::TrialReply { error, logs }) => return Err(ActionError::TrialFailed { node, error, logs }),
-                Err(why) => obstacles.push(format!("on {node}, {why}")),
+        let (entry, catalog) = (&Arc::new(entry.clone()), self.actions.catalog());
+        let (spec, old) = (catalog.spec(entry), before.map(|before| catalog.spec(before)));
+        let nodes = self.context.driver().look(|core| core.trial_nodes(&spec));
+        let plan =
+            nodes.first().map(|first| self.context.driver().look(|core| core.trial_plan(old.as_deref(), &spec, first)));
+        let plan = plan.filter(|plan| plan.values().sum::<u32>() > 1).unwrap_or_default();
+        let trial = |node: &NodeId| {
+            let (node, containers) = (node.clone(), plan.get(node).copied().unwrap_or(0));
+            async move { self.try_on(&node, entry, containers).await }.boxed().shared()
+        };
+        let planned = BTreeMap::from_iter(plan.keys().map(|node| (node.clone(), trial(node))));
+        let successors = timeout(
+            Duration::from_millis(entry.start_timeout_ms()),
+            join_all(Vec::from_iter(planned.values().cloned())),
+        );
+        let tried = async {
+            let mut obstacles = self.actions.warnings(entry);
+            for node in nodes.into_iter().take(MOST_NODES) {
+                match planned.get(&node).cloned().unwrap_or_else(|| trial(&node)).await {
+                    Ok(reply) if reply.error.is_empty() => return Ok(node),
+                    Ok(v1::TrialReply { error, logs }) => return Err(ActionError::TrialFailed { node, error, logs }),
+                    Err(why) => obstacles.push(format!("on {node}, {why}")),
+                }
             }
-        }
-        if obstacles.is_empty() {
-            obstacles.push("the nodes that it fits are draining, or of an older version".to_owned());
-        }
-        Err(ActionError::NotTried(obstacles.join("; ")))
+            if obstacles.is_empty() {
+                obstacles.push("the nodes that it fits are draining, or of an older version".to_owned());
+            }
+            Err(ActionError::NotTried(obstacles.join("; ")))
+        };
+        Ok(tokio::try_join!(tried, successors.map(Ok))?.0)
     }
 
-    async fn try_on(&self, node: &NodeId, entry: &Arc<Action>) -> Verdict {
+    async fn try_on(&self, node: &NodeId, entry: &Arc<Action>, containers: u32) -> Verdict {
         if node == self.context.id() {
-            return self.containers.clone().try_revision(entry).await;
+            return self.containers.clone().try_revision(entry, containers).await;
         }
-        let request = v1::TrialRequest { entry: wire::encode(&Entity::Action(entry.clone())) };
+        let request = v1::TrialRequest { entry: wire::encode(&Entity::Action(entry.clone())), containers };
         let mut client = self.membership.peers().client_for(node, request.entry.len()).ok_or("the node is gone")?;
         let reply = timeout(self.containers.trial_patience(entry) + CALL_TIMEOUT, client.trial(request)).await;
         Ok(reply.map_err(|_| "the node did not answer")?.map_err(|status| status.message().to_owned())?.into_inner())

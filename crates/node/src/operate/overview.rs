@@ -15,6 +15,7 @@ use tokio::time::{Instant, interval_at, timeout};
 
 use super::Operations;
 use crate::actions::registry::entity::{Action, Head, Schedule, Trigger};
+use crate::containers::prices;
 use crate::peers::Client;
 use crate::peers::INSPECT;
 use crate::telemetry::call_book::{ByAction, STEP};
@@ -147,7 +148,7 @@ impl Operations {
         })
     }
 
-    /// Adds what no part tells: idle functions, limits, and the nodes that gave no answer.
+    /// Adds what no part tells: idle functions, prices, limits, and the nodes that gave no answer.
     fn complete(&self, scope: Scope, parts: impl Iterator<Item = Overview>) -> Overview {
         let (began, registry) = (Instant::now(), self.actions.registry());
         let known =
@@ -156,6 +157,9 @@ impl Operations {
             parts,
             known.iter().map(|entry| ((entry.namespace.clone(), entry.name.clone()), Load::default())).collect(),
         );
+        for function in &mut sum.functions {
+            function.price = prices::of(&self.context, &function.namespace, &function.name);
+        }
         for (name, namespace) in sum.namespaces.iter_mut().filter(|(_, namespace)| !namespace.used.is_empty()) {
             namespace.limits =
                 self.limits(name).limits.into_iter().filter_map(|(limit, most)| Some((limit, most?.read()?))).collect();
@@ -184,7 +188,7 @@ impl Operations {
 }
 
 fn functions(actions: ByAction) -> Vec<Function> {
-    actions.into_iter().map(|((namespace, name), load)| Function { namespace, name, load }).collect()
+    actions.into_iter().map(|((namespace, name), load)| Function { namespace, name, load, price: None }).collect()
 }
 
 fn rest_ms(began: Instant) -> u64 {

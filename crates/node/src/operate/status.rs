@@ -100,6 +100,7 @@ impl Operations {
                 memory_used_mb: self.containers.get(c.id.number).and_then(|local| local.memory_use.mb()),
                 charged_mb: c.container.charge_mb,
                 why: core.why_it_stays(c.id.number),
+                awaits_successor: core.awaited_successor(c.id.number).is_some(),
                 runs: c.container.runs_started,
             };
             core.containers()

@@ -1,8 +1,9 @@
 //! Converts between wire messages and the core's types. A missing or malformed field yields an `InvalidArgument` that
 //! names it. Unknown enum values are interpreted conservatively.
 
+use embermesh_core::ids::IntentId;
 use embermesh_core::input::{Advice, RemoteEnd};
-use embermesh_core::message::{Granted, Notice, Recall, Release, Reserve, Run};
+use embermesh_core::message::{Granted, Notice, Recall, Release, Reserve, Run, StartAhead};
 use embermesh_core::output::{Attempt, Denial, IntentKind, IntentNotice, RunRefusal};
 use embermesh_core::{ActionHash, ActionId, ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId, Revision};
 use embermesh_proto::v1;
@@ -131,6 +132,7 @@ pub(crate) fn reserve(message: v1::ReserveRequest) -> Result<(Reserve, Option<v1
         slots: message.slots.max(1),
         wait_us: message.wait_us,
         start: message.start,
+        demand: message.demand,
         run: message.run.as_ref().map(attempt).transpose()?,
     };
     Ok((reserve, message.run))
@@ -146,6 +148,7 @@ pub(crate) fn reserve_message(send: &Reserve, run: Option<v1::Activation>) -> v1
         slots: send.slots,
         wait_us: send.wait_us,
         start: send.start,
+        demand: send.demand,
         run,
     }
 }
@@ -264,6 +267,24 @@ pub(crate) fn notice_message(notice: &Notice) -> v1::NoticeRequest {
     }
 }
 
+/// The sender, and its request.
+pub(crate) fn start_ahead(message: v1::StartAheadRequest) -> Result<(NodeId, StartAhead), Status> {
+    let (action, revision) = action(message.action)?;
+    let succeeds = message.succeeds.map(|id| container(Some(id))).transpose()?;
+    let succeeds = succeeds.map(|container| IntentId { container, round: message.round });
+    Ok((node_id(&message.from, "from")?, StartAhead { action, revision, containers: message.containers, succeeds }))
+}
+
+pub(crate) fn start_ahead_message(from: &NodeId, send: &StartAhead) -> v1::StartAheadRequest {
+    v1::StartAheadRequest {
+        from: from.to_string(),
+        action: Some(action_message(&send.action, &send.revision)),
+        containers: send.containers,
+        succeeds: send.succeeds.as_ref().map(|intent| container_message(&intent.container)),
+        round: send.succeeds.as_ref().map_or(0, |intent| intent.round),
+    }
+}
+
 fn request_message(request: &RequestId) -> v1::RequestId {
     v1::RequestId { holder: request.holder.as_str().to_owned(), epoch: request.epoch.0, number: request.number }
 }
@@ -282,6 +303,7 @@ pub(crate) fn denial(message: v1::Denial) -> Denial {
         v1::Denial::NoRoom => Denial::NoRoom,
         v1::Denial::NoContainer => Denial::NoContainer,
         v1::Denial::AtLimit => Denial::AtLimit,
+        v1::Denial::WorthWaiting => Denial::WorthWaiting,
         // A newer version may send an unknown reason. The denial is definite regardless of its reason.
         v1::Denial::NoCapacity | v1::Denial::Unspecified => Denial::NoCapacity,
     }
@@ -302,6 +324,7 @@ pub(crate) fn denial_message(denial: Denial) -> v1::Denial {
         Denial::NoRoom => v1::Denial::NoRoom,
         Denial::NoContainer => v1::Denial::NoContainer,
         Denial::AtLimit => v1::Denial::AtLimit,
+        Denial::WorthWaiting => v1::Denial::WorthWaiting,
     }
 }
 

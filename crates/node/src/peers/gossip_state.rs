@@ -63,7 +63,16 @@ impl Membership {
         );
     }
 
-    /// Gossips all advert slots and pages: adopted containers are advertised before gossip runs.
+    /// Like `publish_advert`, for a page of the node's prices.
+    pub(crate) fn publish_prices(&self, page: usize) {
+        let _in_order = self.slots().adverts.lock().unwrap_or_else(PoisonError::into_inner);
+        self.publish(
+            &format!("c/{page}"),
+            &gossiped::prices_text(self.context.driver().look(|core| core.prices().page(page))),
+        );
+    }
+
+    /// Gossips all advert slots and pages: containers are adopted and prices recalled before gossip runs.
     pub(crate) fn publish_adverts(&self) {
         for slot in 0..self.context.driver().look(|core| core.advert_slots().len()) {
             self.publish_advert(slot);
@@ -72,6 +81,11 @@ impl Membership {
             .filter(|page| self.context.driver().look(|core| core.list_page(*page).count() > 0))
         {
             self.publish_page(page);
+        }
+        for page in (0..gossiped::LIST_PAGES)
+            .filter(|page| self.context.driver().look(|core| !core.prices().page(*page).is_empty()))
+        {
+            self.publish_prices(page);
         }
     }
 
@@ -194,6 +208,8 @@ impl Membership {
                 page: page.parse().ok()?,
                 hashes: gossiped::page(value)?,
             });
+        } else if key.starts_with("c/") {
+            self.context.step(Input::PricesReceived { peer, quotes: gossiped::prices(value)? });
         } else if key.starts_with("i/") {
             let notice = gossiped::intent(peer, epoch, value)?;
             self.context.step(Input::IntentReceived { notice });

@@ -55,7 +55,7 @@ pub(crate) trait Sender {
 /// A holder's permission to repeat one request.
 pub(crate) struct Mandate<'a> {
     holder: &'a str,
-    /// The request, without the fields that a backup changes.
+    /// The request, without the fields that a backup changes, or that an older node drops.
     text: Vec<u8>,
     signature: &'a str,
 }
@@ -88,7 +88,7 @@ impl Sender for v1::ReserveRequest {
     }
 
     fn mandate(&self) -> Option<Mandate<'_>> {
-        let fixed = Self { run: None, slots: 0, mandate: String::new(), ..self.clone() };
+        let fixed = Self { run: None, slots: 0, demand: 0, mandate: String::new(), ..self.clone() };
         let text = [b"reserve ", &fixed.encode_to_vec()[..]].concat();
         Some(Mandate { holder: &self.request.as_ref()?.holder, text, signature: &self.mandate })
     }
@@ -133,6 +133,12 @@ impl Sender for v1::IntentRequest {
 impl Sender for v1::VetoRequest {
     fn is_from(&self, caller: &Identity) -> bool {
         self.from == caller.node
+    }
+}
+
+impl Sender for v1::StartAheadRequest {
+    fn is_from(&self, caller: &Identity) -> bool {
+        self.from == caller.node && self.succeeds.as_ref().is_none_or(|container| container.owner == caller.node)
     }
 }
 

@@ -107,19 +107,23 @@ fn other_event(source: &Source, event: &Event, view: &mut mesh_api::EventView) {
             };
             view.detail = Some(format!("{id} to {}{why}", kind_name(*kind)));
         }
-        Event::VetoCounted { intent: id, peer, hold_us } => {
+        Event::VetoCounted { intent: id, peer, hold_us, reason } => {
             intent(id, view, "veto_received");
             view.peer = Some(peer.to_string());
-            view.detail = Some(format!("{id} for {} ms", hold_us / 1000));
+            view.detail = Some(format!("{id} for {} ms: {}", hold_us / 1000, reason.name()));
+        }
+        Event::VetoFollowed { container, peer: id, reason } => {
+            peer(view, "veto_followed", id, reason.name().to_owned());
+            view.container_id = own(container);
         }
         Event::VetoIgnored { peer: id, container, round } => {
             peer(view, "veto_ignored", id, format!("round {round} is not open"));
             view.container_id = Some(container.to_string());
         }
-        Event::VetoSent { owner, intent: id, hold_us } => {
+        Event::VetoSent { owner, intent: id, hold_us, reason } => {
             intent(id, view, "veto_sent");
             view.peer = Some(owner.to_string());
-            view.detail = Some(format!("{id} for {} ms", hold_us / 1000));
+            view.detail = Some(format!("{id} for {} ms: {}", hold_us / 1000, reason.name()));
         }
         Event::IntentClosed { intent: id, kind, end } => {
             let (name, _) = end_words(end);

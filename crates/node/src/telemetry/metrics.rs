@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use embermesh_core::cause::ColdCause;
 use embermesh_core::output::{Event, IntentEnd, Served};
+use embermesh_core::policy::VetoReason;
 use embermesh_core::schedule::Fate;
 use embermesh_types::mesh_api;
 use metrics::{Counter, Gauge, Key, Label, Level, Metadata, Recorder};
@@ -62,6 +63,8 @@ pub(crate) struct Metrics {
     vetoes_sent: Both,
     vetoes_counted: Both,
     vetoes_ignored: Both,
+    veto_reasons: ByReason,
+    vetoes_followed: ByReason,
     pub(crate) served_for_peers: Both,
     pub(crate) malformed_calls: Both,
     /// Gossiped values that could not be parsed. Reported together with dropped datagrams.
@@ -166,6 +169,12 @@ impl Metrics {
             vetoes_sent: counter(r, "embermesh_vetoes_total", "outcome", "sent"),
             vetoes_counted: counter(r, "embermesh_vetoes_total", "outcome", "counted"),
             vetoes_ignored: counter(r, "embermesh_vetoes_total", "outcome", "ignored"),
+            veto_reasons: ByReason::new(r, "embermesh_veto_reasons_total", &VetoReason::ALL.map(VetoReason::name)),
+            vetoes_followed: ByReason::new(
+                r,
+                "embermesh_vetoes_followed_total",
+                &VetoReason::ALL.map(VetoReason::name),
+            ),
             malformed_calls: counter(r, "embermesh_grpc_malformed_total", "", ""),
             malformed_gossip: AtomicU64::new(0),
             served_for_peers: counter(r, "embermesh_runs_for_peers_total", "", ""),
@@ -253,7 +262,11 @@ impl Metrics {
                 _ => self.intents_cancelled.add(),
             },
             Event::VetoSent { .. } => self.vetoes_sent.add(),
-            Event::VetoCounted { .. } => self.vetoes_counted.add(),
+            Event::VetoCounted { reason, .. } => {
+                self.vetoes_counted.add();
+                self.veto_reasons.add(reason.name());
+            }
+            Event::VetoFollowed { reason, .. } => self.vetoes_followed.add(reason.name()),
             Event::VetoIgnored { .. } => self.vetoes_ignored.add(),
             _ => {}
         }
@@ -291,7 +304,7 @@ fn counter(recorder: &PrometheusRecorder, name: &'static str, label: &'static st
     Both { exported: recorder.register_counter(&key(name, label, value), &META), value: AtomicU64::new(0) }
 }
 
-const COUNTERS: [(&str, &str); 22] = [
+const COUNTERS: [(&str, &str); 24] = [
     ("embermesh_traces_dropped_total", "Traced calls whose spans did not reach the collector."),
     ("embermesh_api_refusals_total", "Requests and connections that a secured API refused."),
     ("embermesh_activations_total", "Activations accepted here, by how each was served."),
@@ -303,6 +316,8 @@ const COUNTERS: [(&str, &str); 22] = [
     ("embermesh_leases_total", "Leases asked of this node, by outcome."),
     ("embermesh_intents_total", "Rounds of this node's intents, by outcome."),
     ("embermesh_vetoes_total", "Vetoes sent, counted and ignored."),
+    ("embermesh_veto_reasons_total", "Vetoes that this node counted, by what the peer knew."),
+    ("embermesh_vetoes_followed_total", "Counted vetoes that a call followed before the next round, by reason."),
     ("embermesh_runs_for_peers_total", "Runs started in own containers for other nodes."),
     ("embermesh_grpc_malformed_total", "Malformed calls and actions from peers, and calls meant for another cluster."),
     ("embermesh_peer_refusals_total", "Connections, messages and datagrams that a secured mesh port refused."),

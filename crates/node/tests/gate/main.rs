@@ -122,6 +122,7 @@ async fn copies(round: usize) -> Verdict {
         slots: 1,
         wait_us: 0,
         start: false,
+        demand: 1,
         run: Some(v1::Activation {
             activation_id: ACTIVATION.to_be_bytes().to_vec(),
             attempt: 0,

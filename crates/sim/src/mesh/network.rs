@@ -76,6 +76,22 @@ impl World {
     fn apply_effect(&mut self, host: usize, effect: Effect) {
         match effect {
             Effect::Send(to, input) => self.send(host, &to, input),
+            Effect::StartAhead(to, message) => {
+                self.note(if message.succeeds.is_some() { "successor asked" } else { "start asked ahead" });
+                let spec = self.registries[host].iter().find(|spec| spec.action == message.action).cloned();
+                self.send(host, &to, Input::StartAheadReceived { message, spec });
+            }
+            Effect::Prices { page } => {
+                let (peer, quotes) =
+                    (self.hosts[host].id.clone(), self.hosts[host].node.as_ref().map(|node| node.prices().page(page)));
+                for to in Vec::from_iter(self.hosts.iter().map(|host| host.id.clone()).filter(|id| *id != peer)) {
+                    self.send(
+                        host,
+                        &to,
+                        Input::PricesReceived { peer: peer.clone(), quotes: quotes.clone().unwrap_or_default() },
+                    );
+                }
+            }
             Effect::Call(request) => self.call(host, request),
             Effect::Respond(request, reply, execution) => self.respond(host, &request, reply, execution),
             Effect::Intent { to, gossip, notice } => {
@@ -297,6 +313,7 @@ mod tests {
             slots: 1,
             wait_us: 0,
             start: false,
+            demand: 1,
             run: None,
         };
         let request = message.request.clone();

@@ -22,6 +22,9 @@ pub(crate) fn config(setting: &Setting) -> Config {
         pause_grace_us: 300 * MS,
         concurrent_grace_us: 500 * MS,
         idle_timeout_us: SECOND,
+        longest_idle_us: 2 * SECOND,
+        // In every other case, about half of the starts are slow.
+        slow_start_us: if setting.seed % 4 < 2 && !setting.calm { 70 * MS } else { SECOND },
         gossip_interval_us: 50 * MS,
         queue_per_action: 6,
         queue_bytes: 10_000,
@@ -59,7 +62,7 @@ pub(crate) fn spec(n: usize, revision: u64, limited: bool) -> Arc<ActionSpec> {
         memory_mb: [256, 256, 384, 512, 256][n],
         timeout_us: 400 * MS,
         idempotent: n % 3 == 1,
-        image: "image".into(),
+        start_timeout_us: 1_000_000,
         constraints: Constraints {
             runtime: Some(RUNTIME),
             ..if limited { super::limits::constraints(n) } else { Default::default() }

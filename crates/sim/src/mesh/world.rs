@@ -6,6 +6,7 @@ use std::sync::Arc;
 use embermesh_core::history::{Fact, Glance, Judge, Violation};
 use embermesh_core::message::{Release, Reserve, Run};
 use embermesh_core::output::{Attempt, Event as CoreEvent, IntentEnd, IntentKind, ReserveAnswer, RunAnswer};
+use embermesh_core::policy::VetoReason;
 use embermesh_core::time::{MS, SECOND};
 use embermesh_core::{
     ActionId, ActionSpec, ActivationId, ContainerId, Epoch, Fence, Input, Node, NodeId, Output, RequestId, RunId, Time,
@@ -472,6 +473,7 @@ impl World {
                 slots: 1,
                 wait_us: 0,
                 start: false,
+                demand: 1,
                 run: None,
             },
             spec: Some(spec.clone()),
@@ -534,7 +536,10 @@ impl World {
             }
         };
         let from = self.hosts[from].id.clone();
-        self.deliver(host, Input::VetoReceived { from, container, round, hold_us: 300 * MS });
+        self.deliver(
+            host,
+            Input::VetoReceived { from, container, round, hold_us: 300 * MS, reason: VetoReason::Operator },
+        );
     }
 
     /// The host's clock now.

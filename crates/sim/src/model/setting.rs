@@ -411,7 +411,7 @@ impl Setting {
             memory_mb: 256,
             timeout_us: 20_000,
             idempotent: self.idempotent,
-            image: "image".into(),
+            start_timeout_us: 1_000_000,
             constraints: Default::default(),
         })
     }
@@ -429,6 +429,7 @@ impl Setting {
             pause_grace_us: 4_000,
             concurrent_grace_us: 4_000,
             idle_timeout_us: 6_000,
+            longest_idle_us: 6_000,
             gossip_interval_us: 1_000,
             max_wait_us: 2_000,
             max_memory_wait_us: 5_000,

@@ -10,6 +10,7 @@ use embermesh_core::estimates::Estimates;
 use embermesh_core::history::{Fact, Glance, Judge, Violation};
 use embermesh_core::message::Run;
 use embermesh_core::output::{IntentEnd, Output, RunAnswer, RunRefusal};
+use embermesh_core::price::Prices;
 use embermesh_core::{ActionSpec, Input, Node, RequestId, RunId, Time};
 
 use super::copy_on_write::CopyOnWrite;
@@ -117,7 +118,7 @@ impl State {
     }
 
     pub(super) fn up(&mut self, host: usize) {
-        self.hosts[host].boot(7, |node| node.with_estimates(Estimates::frozen().assuming_start("image", 1_500)));
+        self.hosts[host].boot(7, |node| node.with_estimates(Estimates::frozen()).with_prices(Prices::fixed(1_500)));
         self.step(host, Input::Tick);
     }
 

@@ -47,8 +47,8 @@ impl Key {
         Key(64 + page as u8)
     }
 
-    fn bit(self) -> u128 {
-        1 << self.0
+    pub fn prices(page: usize) -> Key {
+        Key(128 + page as u8)
     }
 
     fn text(self) -> String {
@@ -58,7 +58,8 @@ impl Key {
             2 => "r".to_owned(),
             n @ 3..=10 => format!("i/{}", n - 3),
             n @ 11..=63 => format!("a/{}", n - 11),
-            n => format!("l/{}", n - 64),
+            n @ 64..=127 => format!("l/{}", n - 64),
+            n => format!("c/{}", n - 128),
         }
     }
 }
@@ -233,12 +234,11 @@ impl Gossip {
 
     /// Versions in (from, to] that no later one up to `to` replaces, oldest first.
     fn values(&self, subject: usize, from: u32, to: u32) -> Vec<u32> {
-        let mut replaced = 0;
+        let mut replaced = [false; 256];
         let mut values = Vec::new();
         for version in (from + 1..=to).rev() {
-            let bit = self.logs[subject][version as usize - 1].key.bit();
-            if replaced & bit == 0 {
-                replaced |= bit;
+            let key = self.logs[subject][version as usize - 1].key;
+            if !std::mem::replace(&mut replaced[usize::from(key.0)], true) {
                 values.push(version);
             }
         }

@@ -12,7 +12,7 @@ const MINUTE: Micros = 60 * SECOND;
 const RUSH_AT: Micros = 20 * MINUTE;
 const RESTART_AT: Micros = 45 * MINUTE;
 /// A schedule tells its node of a tick so long before, as the agent's scheduler does.
-const FORECASTS_S: [u64; 1] = [30];
+const FORECASTS_S: [u64; 6] = [180, 150, 120, 90, 60, 30];
 
 /// The calls that are reported together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -84,9 +84,10 @@ pub struct Report {
     pub waited_us: Vec<u64>,
     /// The same for a script's calls that came after their action's first start.
     pub later_waits: Vec<(Part, u64)>,
-    /// Containers that were started, and had no run.
-    pub never_ran: u64,
+    /// Containers that were started, and had no run: outside drains, and during one.
+    pub never_ran: [u64; 2],
     pub vetoes: u64,
+    pub vetoes_followed: u64,
 }
 
 impl Report {

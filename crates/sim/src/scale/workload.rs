@@ -215,7 +215,7 @@ fn spec(namespace: &str, rank: usize, concurrency: u32, memory_mb: u64) -> Arc<A
         memory_mb,
         timeout_us: 60_000_000,
         idempotent: false,
-        image: "image".into(),
+        start_timeout_us: 120_000_000,
         constraints: Constraints { runtime: Some(crate::effect::RUNTIME), ..Constraints::default() },
     })
 }

@@ -66,8 +66,8 @@ struct Host {
     config: Arc<Config>,
     /// What each container holds when it is paused, and its own start time, by its number.
     containers: BTreeMap<u64, (u64, Option<Micros>)>,
-    /// The containers that were started, and have had no run.
-    unused: BTreeSet<u64>,
+    /// The containers that were started, and have had no run; each with whether a node was draining at its start.
+    unused: BTreeMap<u64, bool>,
     /// When each stem cell is ready.
     cells: BTreeMap<u64, u64>,
 }
@@ -298,7 +298,7 @@ impl<'a> World<'a> {
                     None => self.report.answered += self.finish(activation),
                     Some(Caller { request, renewed_us }) => {
                         let to = index(&request.holder);
-                        let end = RemoteEnd::Answered { renewed_us };
+                        let end = RemoteEnd::Answered { renewed_us, transit_us: 500 };
                         self.send(to, Input::RunAnswered { request, end });
                     }
                 }
@@ -404,13 +404,17 @@ impl<'a> World<'a> {
                 self.requests.insert((host, m.request.number), Pending { attempt: m.run, probe, served: "new lease" });
             }
             // The acknowledgements of one-way messages.
-            Output::SendRelease { .. } | Output::SendRecall { .. } | Output::SendVeto { .. } => {
+            Output::SendRelease { .. }
+            | Output::SendRecall { .. }
+            | Output::SendVeto { .. }
+            | Output::SendStartAhead { .. } => {
                 self.report.messages += counted;
             }
             Output::SendIntent { to, .. } => self.report.messages += counted * to.len() as u64,
             Output::Refuse { activation, refusal, .. } if !self.workload.script.is_empty() => {
                 self.refused(*activation, *refusal)
             }
+            Output::Event(CoreEvent::VetoFollowed { .. }) => self.report.vetoes_followed += counted,
             Output::Drained(_) => self.stopped(host),
             Output::Event(CoreEvent::VetoCounted { .. }) => self.report.vetoes += counted,
             Output::Refuse { activation, .. } => {
@@ -433,8 +437,9 @@ impl<'a> World<'a> {
             }
             Output::StartContainer { container, .. } if self.counting => {
                 self.report.started += 1;
-                self.report.never_ran += 1;
-                self.hosts[host].unused.insert(*container);
+                let in_drain = self.hosts.iter().any(|host| host.node.draining());
+                self.report.never_ran[usize::from(in_drain)] += 1;
+                self.hosts[host].unused.insert(*container, in_drain);
             }
             Output::AdoptContainer { container, .. } => {
                 self.step(host, Input::ContainerAdopted { container: *container, paused: false });
@@ -473,6 +478,14 @@ impl<'a> World<'a> {
             Effect::Advert { slot, hash, advert } => {
                 let input = Input::AdvertReceived { peer: name(host), epoch, slot, hash, advert };
                 self.publish(host, Key::advert(slot), format!("{hash},{advert}"), Some(input));
+            }
+            Effect::StartAhead(to, message) => {
+                self.send(index(&to), Input::StartAheadReceived { spec: self.workload.spec(&message.action), message })
+            }
+            Effect::Prices { page } => {
+                let text = gossiped::prices_text(self.hosts[host].node.prices().page(page));
+                let input = gossiped::prices(&text).map(|quotes| Input::PricesReceived { peer: name(host), quotes });
+                self.publish(host, Key::prices(page), text, input);
             }
             Effect::List { page } => {
                 let hashes: Arc<[_]> = self.hosts[host].node.list_page(page).collect();
@@ -528,7 +541,9 @@ impl<'a> World<'a> {
             self.report.waited_us.push(self.now - body.arrived);
         }
         self.report.later_waits.extend(body.part.map(|part| (part, self.now - body.arrived)));
-        self.report.never_ran -= u64::from(self.hosts[host].unused.remove(&container));
+        if let Some(in_drain) = self.hosts[host].unused.remove(&container) {
+            self.report.never_ran[usize::from(in_drain)] -= 1;
+        }
         self.have_run.insert(body.action);
         let runs_us = body.runs_us;
         self.after(

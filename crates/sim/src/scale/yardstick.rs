@@ -58,7 +58,7 @@ impl Runs {
 
     /// The share of the started containers that never ran a call.
     pub fn unused_share(&self) -> f64 {
-        self.mean(|report| report.never_ran as f64) / self.started()
+        self.mean(|report| report.never_ran.iter().sum::<u64>() as f64) / self.started()
     }
 
     pub fn started(&self) -> f64 {
@@ -99,8 +99,12 @@ fn hour_table(working_set: f64, seeds: Range<u64>) -> String {
     row("p99 in s", &|of| format!("{:.1}", of.p99_s()));
     row("starts", &|of| format!("{:.0}", of.started()));
     row("of them never run", &|of| format!("{:.1} %", 100.0 * of.unused_share()));
+    row("never run, and started outside drains", &|of| {
+        format!("{:.1} %", 100.0 * of.mean(|report| report.never_ran[0] as f64) / of.started())
+    });
     row("calls refused", &|of| format!("{:.1}", of.mean(|report| report.refused as f64)));
     row("vetoes", &|of| format!("{:.0}", of.mean(|report| report.vetoes as f64)));
+    row("of them followed by a call", &|of| format!("{:.0}", of.mean(|report| report.vetoes_followed as f64)));
     table
 }
 

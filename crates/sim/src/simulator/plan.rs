@@ -189,7 +189,7 @@ pub(super) fn protocol() -> ProtocolSection {
         max_hold: ms(1_000),
         pause_grace: ms(600),
         concurrent_grace: ms(1_000),
-        idle_timeout: ms(2_000),
+        idle_timeout: Some(ms(2_000)),
         queue_per_action: 12,
         wait: ms(300),
         max_memory_wait: ms(800),

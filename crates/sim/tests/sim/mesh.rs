@@ -54,6 +54,7 @@ fn the_cases_reach_every_part_of_the_protocol() {
         "urgent pause",
         "listed",
         "home asked",
+        "successor asked",
         "container died",
         "restart",
         "over its time-out",

@@ -2,6 +2,7 @@
 
 use embermesh_sim::scale::baseline::{Comparison, Cost, azure, loads};
 use embermesh_sim::scale::gossip::spread_alone;
+use embermesh_sim::scale::yardstick::{Part, Runs};
 use embermesh_sim::scale::{Load, Report, Setting, Sharing, run};
 
 #[test]
@@ -149,4 +150,21 @@ fn stem_cells_shorten_the_waits_of_many_actions_cost_a_single_one_little_and_sta
         assert!(with[0] * 100 <= without[0] * 103 && with[2] == 0, "{load}");
         assert!(with[1] * 100 <= without[1] * most_percent, "{load}");
     }
+}
+
+#[test]
+fn three_nodes_meet_a_rush_about_as_well_as_one_with_all_the_memory() {
+    for start_us in [2_000_000, 20_000_000] {
+        let [mesh, one] = [Sharing::Mesh, Sharing::PerfectPool].map(|sharing| Runs::rush(sharing, start_us, 1..9));
+        assert!(mesh.slowest_s() <= 1.2 * one.slowest_s(), "{} s beside {} s", mesh.slowest_s(), one.slowest_s());
+        assert!(mesh.unused_share() <= 0.05 && mesh.started() <= 1.1 * one.started());
+    }
+}
+
+#[test]
+#[ignore = "needs time"]
+fn callers_wait_half_as_long_through_a_rolling_restart_as_behind_a_load_balancer() {
+    let [mesh, hash, round_robin] = [Sharing::Mesh, Sharing::Hash, Sharing::Nothing]
+        .map(|sharing| Runs::hour(sharing, true, 0.5, 1..2).waited_s(Some(Part::Restart)));
+    assert!(mesh <= 0.5 * hash.min(round_robin), "{mesh} s beside {hash} s and {round_robin} s");
 }

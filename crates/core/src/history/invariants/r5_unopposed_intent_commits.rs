@@ -10,7 +10,7 @@ pub(super) const INVARIANT: Invariant = Invariant {
     ..Invariant::named(
         "R5_unopposed_intent_commits",
         "a round commits unless it is vetoed, the owner notices its end too late, an urgent round replaces it, or the \
-         container is used, claimed for a resume, changes state or is handed over",
+         container is used, claimed for a resume, changes state or is handed over, or still lacks its successor",
     )
 };
 

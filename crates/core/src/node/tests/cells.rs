@@ -48,7 +48,7 @@ fn the_ladder_pays_for_the_whole_start_and_the_event_tells_the_callers_part() {
     rig.invoke(1, &of("python", 0));
     rig.pass(4 * MS);
     assert!(noted(&rig.comes_up(cell), |event| matches!(event, Event::ContainerWarm { cold_us: 4_000, .. })));
-    assert_eq!(rig.node.estimates().start("image"), 94 * MS);
+    assert_eq!(rig.node.prices().get(of("python", 0).action.price_key()).unwrap().start_us, 94 * MS);
 }
 
 #[test]

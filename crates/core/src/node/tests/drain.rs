@@ -243,7 +243,9 @@ fn an_operators_drain_changes_nothing_for_a_node_that_hands_over() {
 
 #[test]
 fn a_node_that_stops_leaves_what_was_promised_to_its_next_life() {
-    for stop in [Input::StopRequested { deadline_us: SECOND }, Input::HandOverRequested { deadline_us: SECOND }] {
+    for stop in
+        [Input::StopRequested { deadline_us: SECOND, force: false }, Input::HandOverRequested { deadline_us: SECOND }]
+    {
         let (mut rig, spec, ..) = Rig::new().with_run(spec(1));
         rig.invoke_journaled(2, &spec, 100, 0);
         assert_eq!(refused(&rig.step(stop)), [(2, Refusal::Draining)]);
@@ -262,7 +264,7 @@ fn undrain_ends_a_drain_and_its_deadline_kills_nothing() {
 #[test]
 fn undrain_does_not_end_a_stop() {
     let mut rig = Rig::new();
-    rig.step(Input::StopRequested { deadline_us: SECOND });
+    rig.step(Input::StopRequested { deadline_us: SECOND, force: false });
     rig.step(Input::UndrainRequested);
     assert!(rig.node.draining());
 }

@@ -3,7 +3,7 @@
 use super::*;
 
 fn expect(rig: &mut Rig, spec: &Arc<ActionSpec>, seconds: u64) -> Vec<Output> {
-    rig.step(Input::CallExpected { spec: spec.clone(), in_us: seconds * SECOND })
+    rig.step(Input::CallExpected { spec: spec.clone(), in_us: seconds * SECOND, reason: VetoReason::Tick })
 }
 
 fn opens_intent(out: &[Output]) -> bool {
@@ -31,7 +31,7 @@ fn none_is_started_if_a_peer_has_one_and_nothing_is_left_of_a_call_that_never_co
 fn an_own_container_is_held_only_while_that_is_cheaper_than_a_start() {
     for (start_us, is_held) in [(SECOND, true), (1_000, false)] {
         let (mut rig, spec, _) = Rig::new().with_warm(spec(1));
-        rig.node.env.estimates = crate::estimates::Estimates::frozen().assuming_start(&spec.image, start_us);
+        rig.node.env.prices = Prices::fixed(start_us);
         expect(&mut rig, &spec, 30);
         assert_eq!(opens_intent(&rig.pass(25 * SECOND)), !is_held);
         assert!(!is_held || opens_intent(&rig.pass(10 * SECOND)));

@@ -146,7 +146,7 @@ fn a_node_that_knows_of_a_warm_copy_asks_its_owner_for_a_slot_before_it_starts_a
     assert_eq!((asked(&out), starts(&out)), (None, 0), "the home has nothing to say to that");
     let out = rig.step(denied(&reserved(&out).unwrap().request, Denial::NoCapacity));
     let Reserve { request, wait_us, .. } = reserved(&out).unwrap().message;
-    assert_eq!(wait_us, rig.node.estimates().start(&spec.image), "a run may end sooner");
+    assert_eq!(wait_us, crate::price::FIRST_START_US, "a run may end sooner");
     let out = rig.step(Input::ReserveDenied { request, denial: Denial::NoCapacity });
     assert_eq!((asked(&out), starts(&out)), (None, 1));
 }

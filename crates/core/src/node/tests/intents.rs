@@ -16,7 +16,13 @@ fn notice(out: &[Output]) -> Option<(Vec<NodeId>, bool, IntentNotice)> {
 }
 
 fn veto(round: u32, container: u64) -> Input {
-    Input::VetoReceived { from: NodeId::new("n2"), container: own(container), round, hold_us: 3 * SECOND }
+    Input::VetoReceived {
+        from: NodeId::new("n2"),
+        container: own(container),
+        round,
+        hold_us: 3 * SECOND,
+        reason: VetoReason::Operator,
+    }
 }
 
 fn ask(container: u64, kind: IntentKind) -> Input {
@@ -118,7 +124,13 @@ fn a_veto_cancels_the_round_and_holds_the_next() {
 fn a_hold_is_no_longer_than_the_bound() {
     let (mut rig, _, container) = idle();
     let hold_us = 600 * SECOND;
-    rig.step(Input::VetoReceived { from: NodeId::new("n2"), container: own(container), round: 1, hold_us });
+    rig.step(Input::VetoReceived {
+        from: NodeId::new("n2"),
+        container: own(container),
+        round: 1,
+        hold_us,
+        reason: VetoReason::Operator,
+    });
     rig.pass(SECOND);
     assert_eq!(opened(&rig.pass(30 * SECOND)), Some((2, IntentKind::Pause)));
 }
@@ -133,8 +145,14 @@ fn a_veto_of_another_round_epoch_or_container_changes_nothing() {
         veto(2, container),
         veto(0, container),
         veto(1, container + 1),
-        Input::VetoReceived { from: from.clone(), container: other_life, round: 1, hold_us: SECOND },
-        Input::VetoReceived { from, container: other_node, round: 1, hold_us: SECOND },
+        Input::VetoReceived {
+            from: from.clone(),
+            container: other_life,
+            round: 1,
+            hold_us: SECOND,
+            reason: VetoReason::Operator,
+        },
+        Input::VetoReceived { from, container: other_node, round: 1, hold_us: SECOND, reason: VetoReason::Operator },
     ];
     let before = rig.node.clone();
     for veto in astray {
@@ -373,9 +391,9 @@ fn a_peer_with_work_on_the_way_vetoes_and_one_without_does_not() {
 fn a_scheduled_call_vetoes_a_removal_if_holding_is_cheaper_than_starting() {
     for (start_us, vetoes) in [(SECOND, true), (1_000, false)] {
         let (mut rig, spec) = (Rig::new(), spec(1));
-        rig.node.env.estimates = crate::estimates::Estimates::frozen().assuming_start(&spec.image, start_us);
+        rig.node.env.prices = Prices::fixed(start_us);
         rig.peer("n2");
-        rig.step(Input::CallExpected { spec: spec.clone(), in_us: 20 * SECOND });
+        rig.step(Input::CallExpected { spec: spec.clone(), in_us: 20 * SECOND, reason: VetoReason::Tick });
         let out = rig.step(removal_at_n2(5, spec.action_hash(), 1));
         assert_eq!(
             out.iter().any(|o| matches!(o, Output::SendVeto { hold_us, .. } if *hold_us >= 20 * SECOND)),
@@ -389,7 +407,13 @@ fn an_operator_can_veto_what_this_node_heard_of() {
     let mut rig = Rig::new();
     let container = ContainerId { owner: NodeId::new("n2"), epoch: Epoch(1), number: 5 };
     let out = rig.step(Input::VetoRequested { container: container.clone(), round: 4, hold_us: None });
-    assert!(out.contains(&Output::SendVeto { to: NodeId::new("n2"), container, round: 4, hold_us: 30 * SECOND }));
+    assert!(out.contains(&Output::SendVeto {
+        to: NodeId::new("n2"),
+        container,
+        round: 4,
+        hold_us: 30 * SECOND,
+        reason: VetoReason::Operator
+    }));
 }
 
 #[test]

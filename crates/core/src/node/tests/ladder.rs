@@ -431,7 +431,10 @@ fn a_slow_resume_is_not_the_last_one() {
         let (_, run) = ran(&rig.step(Input::ResumeEnded { container, ok: true })).unwrap();
         rig.finish(container, run, RunEnd::Answered);
     }
-    assert!(rig.node.env.estimates.resume(Micros::MAX) <= 300 * MS, "peers' paused containers are worth asking for");
+    assert!(
+        rig.node.prices().get(spec.action.price_key()).unwrap().resume_us <= 300 * MS,
+        "peers' paused containers are worth asking for"
+    );
 }
 
 #[test]

@@ -55,5 +55,5 @@ fn other_namespaces_calls_and_trials_need_none_of_the_places() {
     let small = Arc::new(ActionSpec { memory_mb: 128, ..(*named("ns", "small", 1)).clone() });
     assert_eq!(starts(&keep_warm(&mut crowded(), "other", 0..1, 128)), 1);
     assert_eq!(starts(&crowded().invoke(2, &small)), 1);
-    assert_eq!(starts(&crowded().step(Input::TrialBegan { spec: small })), 1);
+    assert_eq!(starts(&crowded().step(Input::TrialBegan { spec: small, containers: 1 })), 1);
 }

@@ -579,7 +579,7 @@ fn one_that_is_withdrawn_or_refused_and_asked_for_again_has_one_end_in_its_histo
     judged(rig.step(Input::ContainerCreated { container }));
     let (_, run) = ran(&judged(rig.ready(container))).unwrap();
     judged(rig.finish(container, run, RunEnd::Withdrawn));
-    judged(rig.step(Input::StopRequested { deadline_us: SECOND }));
+    judged(rig.step(Input::StopRequested { deadline_us: SECOND, force: false }));
     let out = judged(rig.invoke_journaled(1, &spec, 100, 0));
     assert_eq!(refused(&out), [(1, Refusal::Draining)]);
 }

@@ -20,8 +20,7 @@ impl Pool {
 
     pub(super) fn with(config: Config) -> Self {
         let mut rig = Rig::with(config);
-        let estimates = Estimates::frozen().assuming_start("image", 300 * MS);
-        rig.node = rig.node.with_estimates(estimates);
+        rig.node = rig.node.with_estimates(Estimates::frozen()).with_prices(Prices::fixed(300 * MS));
         Self { rig, running: Vec::new(), calls: 0 }
     }
 
@@ -122,7 +121,13 @@ impl Pool {
     pub(super) fn veto(&mut self) {
         for IntentView { notice, .. } in self.rig.node.intents() {
             let (from, container, round) = (NodeId::new("n2"), notice.container, notice.round);
-            self.step(Input::VetoReceived { from, container, round, hold_us: 30 * SECOND });
+            self.step(Input::VetoReceived {
+                from,
+                container,
+                round,
+                hold_us: 30 * SECOND,
+                reason: VetoReason::Operator,
+            });
         }
     }
 }

@@ -169,6 +169,7 @@ fn a_container_that_was_used_much_long_ago_makes_way_for_what_is_used_now() {
         let victim = evicted(&out)[0];
         victims.push(victim);
         let container = started(&rig.step(Input::RemoveEnded { container: victim })).unwrap();
+        rig.pass(300 * MS);
         let mut out = rig.comes_up(container);
         for id in 1..=5 {
             let (_, run) = ran(&out).unwrap();
@@ -187,7 +188,13 @@ fn an_urgent_eviction_that_is_vetoed_takes_its_next_victim() {
     invoke_new(&mut rig);
     let round = rig.node.intents().iter().find(|i| i.notice.urgent).unwrap().notice.round;
     let from = NodeId::new("n2");
-    rig.step(Input::VetoReceived { from, container: own(first), round, hold_us: 30 * SECOND });
+    rig.step(Input::VetoReceived {
+        from,
+        container: own(first),
+        round,
+        hold_us: 30 * SECOND,
+        reason: VetoReason::Operator,
+    });
     let out = rig.pass(300 * MS);
     assert_eq!(evicted(&out), [second]);
     assert!(out.contains(&Output::RemoveContainer { container: second }));

@@ -27,7 +27,12 @@ fn labelled(rig: &mut Rig, peer: &str, label: Option<&str>) {
     rig.peer(peer);
     rig.step(facts(peer, Room::free(4096)));
     if let Some(label) = label {
-        let profile = Arc::new(Profile { memory_mb: 4096, labels: [label.to_owned()].into(), dedication: None });
+        let profile = Arc::new(Profile {
+            memory_mb: 4096,
+            labels: [label.to_owned()].into(),
+            dedication: None,
+            starts_ahead: true,
+        });
         rig.step(Input::PeerProfile { peer: NodeId::new(peer), epoch: Epoch(1), profile });
     }
 }

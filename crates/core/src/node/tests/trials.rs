@@ -11,7 +11,7 @@ fn tried_on(node: &NodeId, old: &ActionSpec) -> Arc<ActionSpec> {
 
 /// Returns the newer revision and its warm container.
 fn trial(rig: &mut Rig, old: &ActionSpec) -> (Arc<ActionSpec>, u64) {
-    let container = started(&rig.step(Input::TrialBegan { spec: newer(old) })).unwrap();
+    let container = started(&rig.step(Input::TrialBegan { spec: newer(old), containers: 1 })).unwrap();
     assert_eq!(ran(&rig.comes_up(container)), None);
     (tried_on(rig.node.id(), old), container)
 }
@@ -82,7 +82,7 @@ fn a_changed_secret_retires_a_container_that_is_still_starting_and_its_call_gets
 #[test]
 fn a_trial_that_ends_during_its_start_loads_no_code() {
     let mut rig = Rig::new();
-    let container = started(&rig.step(Input::TrialBegan { spec: spec(1) })).unwrap();
+    let container = started(&rig.step(Input::TrialBegan { spec: spec(1), containers: 1 })).unwrap();
     rig.step(ended(&spec(1)));
     assert!(rig.step(Input::ContainerCreated { container }).contains(&Output::RemoveContainer { container }));
 }
@@ -94,7 +94,7 @@ fn lapses(out: &[Output]) -> Vec<TrialLapse> {
 #[test]
 fn a_trial_that_finds_no_room_lapses_once() {
     let (mut rig, old, ..) = Rig::with(Config { memory_mb: 256, ..Config::default() }).with_run(spec(1));
-    rig.step(Input::TrialBegan { spec: newer(&old) });
+    rig.step(Input::TrialBegan { spec: newer(&old), containers: 1 });
     assert_eq!(lapses(&rig.pass(10 * SECOND - 1)), []);
     assert_eq!(lapses(&rig.pass(1)), [TrialLapse::NoRoom { within_us: 10 * SECOND }]);
     assert_eq!((lapses(&rig.pass(200 * SECOND)), rig.node.actions.len()), (vec![], 1));
@@ -103,18 +103,18 @@ fn a_trial_that_finds_no_room_lapses_once() {
 #[test]
 fn a_trial_whose_code_never_loads_lapses_and_loses_its_container() {
     let mut rig = Rig::new();
-    let container = started(&rig.step(Input::TrialBegan { spec: spec(1) })).unwrap();
+    let container = started(&rig.step(Input::TrialBegan { spec: spec(1), containers: 1 })).unwrap();
     rig.created(container);
-    assert_eq!(lapses(&rig.pass(130 * SECOND - 1)), []);
+    assert_eq!(lapses(&rig.pass(190 * SECOND - 1)), []);
     let out = rig.pass(1);
-    assert_eq!(lapses(&out)[0].to_string(), "the container did not start within 130s");
+    assert_eq!(lapses(&out)[0].to_string(), "the container did not start within 190s");
     assert!(out.contains(&Output::RemoveContainer { container }));
 }
 
 #[test]
 fn a_trial_gives_its_memory_back_to_a_call_of_the_old_revision() {
     let mut rig = Rig::with(Config { memory_mb: 256, ..Config::default() });
-    let container = started(&rig.step(Input::TrialBegan { spec: newer(&spec(1)) })).unwrap();
+    let container = started(&rig.step(Input::TrialBegan { spec: newer(&spec(1)), containers: 1 })).unwrap();
     rig.created(container);
     rig.invoke(1, &spec(1));
     assert_eq!(lapses(&rig.pass(5 * SECOND)), [TrialLapse::RoomNeeded]);
@@ -131,7 +131,7 @@ fn a_trial_that_has_passed_does_not_lapse() {
 #[test]
 fn a_trial_whose_code_is_on_its_way_starts_again_within_seconds_each_time() {
     let mut rig = Rig::new();
-    let mut out = rig.step(Input::TrialBegan { spec: spec(1) });
+    let mut out = rig.step(Input::TrialBegan { spec: spec(1), containers: 1 });
     for _ in 0..20 {
         let container = started(&out).unwrap();
         out = rig.step(Input::ContainerFailed { container, failure: crate::input::StartFailure::Busy });

@@ -38,6 +38,7 @@ fn container(container_id: &str, state: &str) -> Container {
     Container {
         charged_mb: 0,
         why: String::new(),
+        awaits_successor: false,
         container_id: container_id.to_owned(),
         node_id: "n1".to_owned(),
         namespace: "guest".to_owned(),

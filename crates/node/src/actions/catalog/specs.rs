@@ -31,11 +31,7 @@ impl Specs {
                 memory_mb: entry.limits.memory,
                 timeout_us: entry.limits.timeout.saturating_mul(1000),
                 idempotent: entry.idempotent(),
-                image: entry
-                    .program()
-                    .and_then(|program| program.image.as_deref())
-                    .unwrap_or(entry.kind.as_str())
-                    .into(),
+                start_timeout_us: entry.start_timeout_ms().saturating_mul(1000),
                 constraints: Constraints {
                     instances: entry.limits.instances(),
                     min_warm: entry.limits.min_warm().unwrap_or(0).min(MOST_WARM) as u32,

@@ -6,12 +6,13 @@ use embermesh_core::retry::{LONGEST_BACKOFF_MS, MOST_RETRIES};
 use embermesh_types::action::{KeyValue, Kind};
 use embermesh_types::annotations::{
     IDEMPOTENT, MAX_CONCURRENT, NEEDS_MAJORITY, ON_FAILURE, PREFER_LABELS, REQUIRE_LABELS, RETRIES, RETRY_BACKOFF,
-    SECRET_ENV, is_truthy,
+    SECRET_ENV, START_TIMEOUT, is_truthy,
 };
 use embermesh_types::json::Json;
 use embermesh_types::text::{as_truth, shortened};
 use embermesh_types::{labels, quantity};
 
+use super::entity::Action;
 use super::{RegistryError, check_name, secrets};
 
 const ANNOTATION_SHOWN_CHARS: usize = 100;
@@ -43,7 +44,7 @@ fn understood(annotation: KeyValue) -> Result<KeyValue, RegistryError> {
         let expected = "up to 64 variables with the names of their secrets, such as {\"PASSWORD\": \"db\"}";
         return Err(RegistryError::BadAnnotation { key: SECRET_ENV, value: "malformed".to_owned(), expected });
     }
-    if let Some((key, value, expected)) = after_failure(&annotation.key, &annotation.value.to_text()) {
+    if let Some((key, value, expected)) = setting(&annotation.key, &annotation.value.to_text()) {
         return Ok(KeyValue::new(key, value.ok_or_else(|| bad_annotation(key, &annotation.value, expected))?));
     }
     let among = |keys: [&'static str; 2]| keys.into_iter().find(|key| annotation.key == *key);
@@ -58,8 +59,8 @@ fn understood(annotation: KeyValue) -> Result<KeyValue, RegistryError> {
     Ok(KeyValue { value: Json::of(&said), ..annotation })
 }
 
-/// For an annotation about failed runs: its key, its value if that is valid, and what is expected.
-fn after_failure(key: &str, text: &str) -> Option<(&'static str, Option<Json>, &'static str)> {
+/// For an annotation about starts or failed runs: its key, its value if that is valid, and what is expected.
+fn setting(key: &str, text: &str) -> Option<(&'static str, Option<Json>, &'static str)> {
     let up_to = |most, number: Option<u64>| number.filter(|number| *number <= most).map(|number| Json::of(&number));
     let is_name = || text.is_empty() || text.splitn(2, '/').all(|part| check_name("action name", part).is_ok());
     Some(match key {
@@ -69,6 +70,10 @@ fn after_failure(key: &str, text: &str) -> Option<(&'static str, Option<Json>, &
             up_to(LONGEST_BACKOFF_MS, quantity::milliseconds(text).ok()),
             "a time up to 10m, such as 5s",
         ),
+        START_TIMEOUT => {
+            let ms = quantity::milliseconds(text).ok().filter(|ms| Action::START_TIMEOUTS_MS.contains(ms));
+            (START_TIMEOUT, ms.as_ref().map(Json::of), "a time from 1s to 10m, such as 90s")
+        }
         ON_FAILURE => {
             (ON_FAILURE, is_name().then(|| Json::of(text)), "NAME or PACKAGE/NAME of an action in the same namespace")
         }

@@ -13,7 +13,7 @@ pub(super) fn of(parts: impl Iterator<Item = Overview>, mut actions: ByAction) -
     let mut sum = Overview::default();
     for part in parts {
         let has_memory = part.nodes.iter().any(|node| node.memory_mb > 0);
-        for Function { namespace, name, load } in part.functions {
+        for Function { namespace, name, load, .. } in part.functions {
             sum.starts_saved +=
                 u64::from(has_memory && load.calls.leased > 0 && load.calls.cold + load.containers == 0);
             actions.entry((namespace, name)).or_default().add(&load);

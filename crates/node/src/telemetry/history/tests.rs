@@ -18,7 +18,7 @@ fn play(file: &HistoryFile, epoch: u64) {
         memory_mb: 256,
         timeout_us: 1_000,
         idempotent: false,
-        image: "image".into(),
+        start_timeout_us: 120_000_000,
         constraints: Default::default(),
     });
     let mut node = Node::new(NodeId::new("n1"), Epoch(epoch), Arc::new(Config::default()), 1).with_history();

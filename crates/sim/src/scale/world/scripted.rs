@@ -1,6 +1,7 @@
 //! Plays a script: a load balancer, schedules and restarts.
 
 use embermesh_core::output::Refusal;
+use embermesh_core::policy::VetoReason;
 use embermesh_core::time::SECOND;
 use embermesh_core::{ActionHash, ActivationId, Epoch, Input, Micros};
 
@@ -25,11 +26,18 @@ impl World<'_> {
             }
             Step::Forecast { action, in_us } => {
                 if let Some(host) = self.route(action, true) {
-                    self.step(host, Input::CallExpected { spec: self.workload.actions[action].spec.clone(), in_us });
+                    self.step(
+                        host,
+                        Input::CallExpected {
+                            spec: self.workload.actions[action].spec.clone(),
+                            in_us,
+                            reason: VetoReason::Tick,
+                        },
+                    );
                 }
             }
             Step::Restart { node } if node < self.hosts.len() => {
-                self.step(node, Input::StopRequested { deadline_us: STOP_US });
+                self.step(node, Input::StopRequested { deadline_us: STOP_US, force: false });
                 self.publish_facts(node);
             }
             Step::Restart { .. } => {}
@@ -66,6 +74,8 @@ impl World<'_> {
         let next = Host::new(host, Epoch(self.now), self.hosts[host].config.clone(), self.setting);
         let last = std::mem::replace(&mut self.hosts[host], next);
         self.memory_mb -= last.node.memory_used_mb();
+        let [own, others] = [true, false].map(|own| last.node.prices().quotes(own));
+        self.step(host, Input::PricesRecalled { own, others });
         for peer in self.peers_of(host) {
             self.introduce(host, peer);
             self.introduce(peer, host);

@@ -214,7 +214,7 @@ fn run_as_frame(mesh: &mut World, from: usize, to: usize, named: usize) -> u16 {
 }
 
 /// Each message that names its sender, in that node's name.
-fn messages_of(node: &Node) -> [(&'static str, Vec<u8>); 12] {
+fn messages_of(node: &Node) -> [(&'static str, Vec<u8>); 13] {
     let name = || node.id().to_string();
     let folder = FolderId::of(&node.members().members.iter().find(|member| member.is_self).unwrap().instance).0;
     let request = || Some(v1::RequestId { holder: name(), epoch: 1, number: 1 });
@@ -228,6 +228,7 @@ fn messages_of(node: &Node) -> [(&'static str, Vec<u8>); 12] {
         ("Release", v1::ReleaseRequest { holder: name(), ..Default::default() }.encode_to_vec()),
         ("Recall", v1::RecallRequest { owner: name(), ..Default::default() }.encode_to_vec()),
         ("Intent", v1::IntentRequest { container, ..Default::default() }.encode_to_vec()),
+        ("StartAhead", v1::StartAheadRequest { from: name(), ..Default::default() }.encode_to_vec()),
         ("Veto", v1::VetoRequest { from: name(), ..Default::default() }.encode_to_vec()),
         ("Notice", v1::NoticeRequest { from: name(), ..Default::default() }.encode_to_vec()),
         ("KeepCode", v1::KeepCodeRequest { from: name(), ..Default::default() }.encode_to_vec()),

@@ -1,12 +1,13 @@
 //! An action: what a call runs.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use embermesh_core::retry::Retries;
 use embermesh_engine::Runtime;
 use embermesh_types::action::{Kind, Limits};
 use embermesh_types::annotations::{
-    IDEMPOTENT, ON_FAILURE, PROVIDE_API_KEY, RETRIES, RETRY_BACKOFF, SECRET_ENV, is_truthy,
+    IDEMPOTENT, ON_FAILURE, PROVIDE_API_KEY, RETRIES, RETRY_BACKOFF, SECRET_ENV, START_TIMEOUT, is_truthy,
 };
 use embermesh_types::json::Json;
 use embermesh_types::labels;
@@ -60,6 +61,14 @@ pub struct CodeRef {
 }
 
 impl Action {
+    pub(crate) const START_TIMEOUTS_MS: RangeInclusive<u64> = 1_000..=600_000;
+
+    /// How long its code may take to load. The default is two minutes, or its timeout if that is longer.
+    pub(crate) fn start_timeout_ms(&self) -> u64 {
+        let given = self.annotation(START_TIMEOUT).and_then(Json::read);
+        given.filter(|ms| Self::START_TIMEOUTS_MS.contains(ms)).unwrap_or(self.limits.timeout.max(120_000))
+    }
+
     pub fn program(&self) -> Option<&Program> {
         if let Exec::Container(program) = &self.exec { Some(program) } else { None }
     }

@@ -1,0 +1,115 @@
+//! Starts for which no call waits at their node: a peer's part of a rush, a container for a coming tick, a successor, and
+//! a copy that spares calls a slow link.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use super::{Action, Node};
+use crate::ids::{ActionId, ActionSpec, IntentId, NodeId};
+use crate::message::StartAhead;
+use crate::output::{Fit, Output};
+use crate::parts::peer_view::Peer;
+use crate::time::{Micros, SECOND, Time};
+
+/// The time that calls must lose beyond one start. It stands for the memory of the new copy.
+const COPY_US: Micros = 2 * SECOND;
+
+/// The starts that this node has asked one peer for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct AskedAhead {
+    /// What the peer has with them.
+    containers: u32,
+    starts: u32,
+    at: Time,
+}
+
+impl Node {
+    /// The peers that could start a container of the action.
+    pub(super) fn hosts<'n>(&'n self, action: &'n Action) -> impl Iterator<Item = (&'n NodeId, &'n Peer)> {
+        self.peers.serving().filter(|(_, peer)| {
+            peer.starts_ahead()
+                && self.may_host(peer, action)
+                && peer.profile.as_ref().is_none_or(|profile| profile.has_runtime(&action.spec))
+        })
+    }
+
+    /// For each peer, the starts asked of it that are on their way, or too recent for gossip to show.
+    pub(super) fn starts_asked<'n>(&'n self, action: &'n Action) -> impl Iterator<Item = (&'n NodeId, u32)> {
+        action.asked_ahead.iter().map(|(peer, asked)| {
+            let is_recent = self.now.since(asked.at) < self.cfg().news_within_us();
+            let shown = self.peers.advert(peer, action.hash).map_or(0, |advert| advert.starting);
+            (peer, if is_recent { asked.starts } else { asked.starts.min(shown) })
+        })
+    }
+
+    /// Has a peer start the next container, if it fits better there, or loads beside fewer others. Returns whether it did.
+    pub(super) fn start_at_better_host(&mut self, name: &ActionId) -> bool {
+        let Some(action) = self.actions.get(name).filter(|action| !self.is_limited(&action.spec)) else { return false };
+        let rounds = |starts: u32| Reverse(starts as usize / self.cfg().parallel_starts);
+        let own_starts = self.current(action).filter(|(_, c)| c.is_starting()).count() as u32 + action.claims.count();
+        let (fit, wishes) = (self.own_fit(action), self.wishes(&action.spec));
+        let own = ((fit > Fit::Busy, self.profile().preference(wishes), fit), rounds(own_starts));
+        let ranked = self.hosts(action).filter_map(|(name, peer)| {
+            let advert = self.peers.advert(name, action.hash).unwrap_or_default();
+            let starts = self.starts_asked(action).find(|(other, _)| *other == name).map_or(0, |(_, starts)| starts);
+            let asked =
+                action.asked_ahead.get(name).filter(|asked| self.now.since(asked.at) < 4 * self.start_us(action));
+            let unseen = asked.map_or(0, |asked| asked.containers.saturating_sub(advert.containers()));
+            let has_declined = unseen > 0 && asked.is_some_and(|a| self.now.since(a.at) >= self.cfg().news_within_us());
+            let rank = (
+                self.rank(peer, action, u64::from(unseen) * action.spec.memory_mb),
+                rounds(advert.starting.saturating_add(unseen)),
+            );
+            let next = AskedAhead {
+                containers: advert.containers().saturating_add(unseen + 1),
+                starts: starts + 1,
+                at: self.now,
+            };
+            (!has_declined && rank.0.0 && rank > own).then_some((rank, name, next))
+        });
+        let best = ranked.max_by_key(|(rank, name, _)| (self.is_in_own_zone(name), *rank, action.hash.weight(name)));
+        let Some((peer, next)) = best.map(|(_, peer, next)| (peer.clone(), next)) else { return false };
+        self.actions.change(name, |action| action.asked_ahead.extend([(peer.clone(), next)]));
+        self.send_start_ahead(peer, name, next.containers, None);
+        true
+    }
+
+    pub(super) fn send_start_ahead(
+        &mut self,
+        to: NodeId,
+        name: &ActionId,
+        containers: u32,
+        succeeds: Option<IntentId>,
+    ) {
+        let Some(revision) = self.actions.get(name).map(|action| action.spec.revision.clone()) else { return };
+        let message = Box::new(StartAhead { action: name.clone(), revision, containers, succeeds });
+        self.emit(Output::SendStartAhead { to, message });
+    }
+
+    pub(super) fn on_start_ahead(&mut self, message: StartAhead, spec: Option<Arc<ActionSpec>>) {
+        let Some(spec) = spec.filter(|spec| spec.revision == message.revision && self.drain.is_none()) else { return };
+        self.learn_spec(spec);
+        self.want_containers(&message.action, message.containers);
+        if let Some(intent) = message.succeeds {
+            self.veto_for_successor(&message.action, message.containers, &intent);
+        }
+    }
+
+    /// Whether calls have lost more time than one more container here costs, with the slow starts that it would displace.
+    pub(super) fn copy_pays(&self, action: &Action, lost_us: Micros) -> bool {
+        let suits_here =
+            |(_, peer)| self.rank(peer, action, 0).1 <= self.profile().preference(self.wishes(&action.spec));
+        let gain_us = lost_us.saturating_sub(COPY_US + self.start_us(action));
+        gain_us > 0
+            && self.own_fit(action).loss_us().is_some_and(|loss_us| loss_us < gain_us)
+            && self.hosts(action).all(suits_here)
+    }
+
+    /// Runs on leases have lost that much time on their links.
+    pub(super) fn note_transit(&mut self, name: &ActionId, lost_us: Micros) {
+        if lost_us > COPY_US && self.actions.get(name).is_some_and(|action| self.copy_pays(action, lost_us)) {
+            self.env.estimates.forget_losses(name);
+            self.want_containers(name, 1);
+        }
+    }
+}

@@ -1,0 +1,221 @@
+//! A draining node's containers serve until their successors are warm.
+//!
+//! The owner proposes each one's removal to an *heir*, which starts the successor and vetoes each round until it is ready.
+//! Runs don't cancel these rounds. An heir that is silent and has no successor is replaced.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Action, Node, Timer};
+use crate::container::{Cause, Container, Lifecycle};
+use crate::ids::{ActionId, IntentId, NodeId};
+use crate::output::{Denial, Fit, IntentEnd, IntentKind};
+use crate::policy::{Veto, VetoReason};
+use crate::time::{Micros, SECOND, Time};
+
+/// The peers that are asked for one successor.
+const MOST_HEIRS: usize = 3;
+/// One miss may be a lost message, or gossip that is late.
+const MOST_MISSES: u32 = 2;
+/// A last copy that has run, or come up, this lately counts as in use.
+const IN_USE_US: Micros = 60 * SECOND;
+/// The most containers that wait for successors. Those in use come first, and then the slowest to start.
+const MOST_SUCCESSIONS: usize = 256;
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) struct Succession {
+    /// It is in use or under `min_warm`. Otherwise it is an idle last copy.
+    is_needed: bool,
+    /// With the number of containers that it has once the successor is there.
+    heir: Option<(NodeId, u32)>,
+    declined: BTreeSet<NodeId>,
+    /// The rounds in a row in which the heir was silent, or none was found.
+    misses: u32,
+    next_round: Time,
+    /// The container retires then at the latest, which leaves its runs time before the drain's deadline.
+    until: Time,
+}
+
+impl Node {
+    /// Whether a container serves until its successor is warm, and the peer that starts it, once one is chosen.
+    pub fn awaited_successor(&self, number: u64) -> Option<Option<&NodeId>> {
+        Some(self.successions.get(&number)?.heir.as_ref().map(|(peer, _)| peer))
+    }
+
+    /// Whether the action's containers get successors at a drain or a deployment.
+    pub(super) fn gets_successors(&self, action: &Action) -> bool {
+        self.is_slow(action) || action.spec.constraints.min_warm > 0
+    }
+
+    pub(super) fn awaits_successors(&self, name: &ActionId) -> bool {
+        self.actions.get(name).is_some_and(|action| action.containers.iter().any(|n| self.successions.contains_key(n)))
+    }
+
+    /// Idle containers that the node's next epoch adopts need no successor.
+    pub(super) fn plan_successors(&mut self, deadline_us: Micros) {
+        let plan = |(number, container): (u64, &Container)| {
+            let action = self.actions.get(&container.action).filter(|action| action.trial.is_none())?;
+            let is_needed = container.state() == Lifecycle::Warm && container.runs_started > 0
+                || self.is_last_copy(number) && self.now.since(container.idle_since) < IN_USE_US
+                || self.calls_waiting(&container.action) > 0
+                || self.is_kept_warm(number);
+            let is_worth_it = is_needed || (self.is_last_copy(number) && self.is_slow(action) && !self.hands_over());
+            let runs_us = (self.run_us(action) + 2 * self.cfg().window_us).min(deadline_us / 2);
+            let until = self.now + (deadline_us - runs_us);
+            let new =
+                Succession { is_needed, heir: None, declined: BTreeSet::new(), misses: 0, next_round: self.now, until };
+            match self.successions.get(&number) {
+                Some(begun) => Some((number, Succession { until, ..begun.clone() })),
+                None => (is_worth_it && self.gets_successors(action) && !self.has_all_instances(action))
+                    .then_some((number, new)),
+            }
+        };
+        self.successions = self.pool.iter().filter_map(plan).collect();
+        for number in self.in_order_of_need().into_iter().skip(MOST_SUCCESSIONS) {
+            self.end_succession(number);
+        }
+        self.successors_due();
+    }
+
+    pub(super) fn end_successions(&mut self) {
+        self.in_order_of_need().into_iter().for_each(|number| self.end_succession(number));
+    }
+
+    /// Opens the rounds that are due.
+    pub(super) fn successors_due(&mut self) {
+        for number in self.in_order_of_need() {
+            let (succession, container) = (&self.successions[&number], self.pool.get(number));
+            if self.now >= succession.until || container.is_none_or(Container::is_ending) || self.is_outdated(number) {
+                self.end_succession(number);
+            } else if self.now >= succession.next_round
+                && self.pool[number].intent.as_ref().is_none_or(|i| i.cause == Cause::Idle)
+            {
+                self.ask_heir(number);
+            }
+        }
+        if !self.successions.is_empty() {
+            self.arm(self.now + self.cfg().decide_interval_us, Timer::Successors);
+        }
+    }
+
+    /// The window of a drain's round has closed with these vetoes.
+    pub(super) fn close_drain_round(&mut self, number: u64, by: Vec<(NodeId, Micros)>) {
+        let hash = self.actions.get(&self.pool[number].action).map(|action| action.hash);
+        let Some((succession, hash)) = self.successions.get_mut(&number).zip(hash) else {
+            return self.overtake_intent(number);
+        };
+        if let Some(hold_us) = by.iter().map(|(_, hold_us)| *hold_us).max() {
+            (succession.next_round, succession.misses) = (self.now + hold_us, 0);
+            return self.end_round(number, IntentEnd::Vetoed { by }, |_, _| {});
+        }
+        let Some((heir, containers)) = succession.heir.clone() else { return self.overtake_intent(number) };
+        let advert = self.peers.owners(hash).find(|(peer, _)| **peer == heir && self.peers.is_serving(peer));
+        let advert = advert.map(|(_, advert)| advert).unwrap_or_default();
+        if advert.containers() - advert.starting >= containers {
+            self.end_round(number, IntentEnd::Committed, |_, _| {});
+            return self.end_succession(number);
+        }
+        // If the successor is starting, only the veto was lost.
+        succession.misses += u32::from(advert.containers() < containers);
+        if succession.misses >= MOST_MISSES {
+            (succession.heir, succession.misses) = (None, 0);
+            succession.declined.insert(heir);
+        }
+        self.overtake_intent(number);
+    }
+
+    /// The heir's side. Its veto lasts a few windows at most, so that the owner soon learns if the start has failed.
+    pub(super) fn veto_for_successor(&mut self, name: &ActionId, containers: u32, intent: &IntentId) {
+        let Some(action) = self.actions.get(name) else { return };
+        let ready = self.staying(action).filter(|(_, container)| !container.is_starting()).count();
+        let is_coming = self.staying(action).count() > ready
+            || self.claims.of(name, &action.claims).any(|claim| claim.outlook.wait_us().is_some())
+            || self.expects_permit(name);
+        if ready < containers as usize && is_coming {
+            let window_us = self.cfg().window_us;
+            let hold_us = self.ready_in_us(action).saturating_sub(window_us).min(4 * window_us);
+            self.send_veto(&intent.container, intent.round, Veto { hold_us, reason: VetoReason::Successor });
+        }
+    }
+
+    fn in_order_of_need(&self) -> Vec<u64> {
+        let start_us = |number| Some(self.start_us(self.actions.get(&self.pool.get(number)?.action)?));
+        let mut numbers = Vec::from_iter(self.successions.keys().copied());
+        numbers.sort_by_cached_key(|number| Reverse((self.successions[number].is_needed, start_us(*number))));
+        numbers
+    }
+
+    fn ask_heir(&mut self, number: u64) {
+        let chosen = self.successions[&number].heir.clone().filter(|(heir, _)| self.peers.is_serving(heir));
+        let heir = chosen.or_else(|| self.choose_heir(number));
+        let (next_round, peers) = (self.now + self.cfg().window_us, self.peers.serving().count());
+        // Successors that are starting will be paused, which makes room for this one.
+        let room_comes = self.successions.values().any(|other| other.heir.is_some());
+        let Some(succession) = self.successions.get_mut(&number) else { return };
+        if succession.heir != heir {
+            succession.misses = 0;
+        }
+        (succession.heir, succession.next_round) = (heir.clone(), next_round);
+        let Some((heir, containers)) = heir else {
+            succession.misses += u32::from(!room_comes);
+            if succession.declined.len() >= peers.min(MOST_HEIRS) || succession.misses > MOST_MISSES {
+                self.end_succession(number);
+            }
+            return;
+        };
+        self.overtake_intent(number);
+        let (intent, name) =
+            (self.open_intent(number, IntentKind::Remove, Cause::Drain), self.pool[number].action.clone());
+        self.send_start_ahead(heir, &name, containers, intent);
+    }
+
+    /// Prefers a peer that gets a container by `min_warm` anyway, and then the best fit. Among equals it takes the node that
+    /// started last, which a rolling restart has passed.
+    fn choose_heir(&self, number: u64) -> Option<(NodeId, u32)> {
+        let (succession, action) = (&self.successions[&number], self.actions.get(&self.pool[number].action)?);
+        let shares: BTreeMap<_, _> = self.warm_shares(action, false).into_iter().collect();
+        let askable = |peer| succession.declined.len() < MOST_HEIRS && !succession.declined.contains(peer);
+        let ranked = self.hosts(action).filter(|(name, _)| askable(*name)).filter_map(|(name, peer)| {
+            let advert = self.peers.owners(action.hash).find(|(owner, _)| *owner == name).map(|(_, advert)| advert);
+            // A paused or starting container there is a successor already, unless `min_warm` counts it.
+            let advert = advert.unwrap_or_default();
+            let mut has = advert.warm.saturating_add(if shares.is_empty() { 0 } else { advert.paused });
+            let (mut starts, mut unseen_mb) = (0, 0);
+            for (other, containers) in self.inherited_by(name) {
+                has = has.max(if other.action == action.spec.action { containers } else { 0 });
+                let shown = self.actions.get(&other.action).and_then(|action| self.peers.advert(name, action.hash));
+                unseen_mb +=
+                    if shown.is_none_or(|advert| advert.containers() < containers) { other.memory_mb } else { 0 };
+                starts += 1;
+            }
+            let (rank, rounds) = (self.rank(peer, action, unseen_mb), starts / (2 * self.cfg().parallel_starts));
+            let is_there = has < advert.containers().max(shares.get(name).copied().unwrap_or(0));
+            let fits =
+                if succession.is_needed { rank.2 > Fit::Busy } else { rank.2.loss_us() == Some(0) && rounds == 0 };
+            (is_there || fits).then_some(((is_there, rank, Reverse(rounds), peer.epoch), name, has.saturating_add(1)))
+        });
+        ranked.max().map(|(_, name, containers)| (name.clone(), containers))
+    }
+
+    fn inherited_by<'n>(&'n self, peer: &'n NodeId) -> impl Iterator<Item = (&'n Container, u32)> {
+        self.successions.iter().filter_map(move |(number, succession)| {
+            let (_, containers) = succession.heir.as_ref().filter(|(heir, _)| heir == peer)?;
+            Some((self.pool.get(*number)?, *containers))
+        })
+    }
+
+    /// If the node still drains, the container retires before the step ends.
+    fn end_succession(&mut self, number: u64) {
+        self.successions.remove(&number);
+        let Some(container) = self.pool.get(number) else { return };
+        let name = container.action.clone();
+        if container.is_in_drain_round() {
+            self.overtake_intent(number);
+        }
+        if self.drain.is_some() && !self.awaits_successors(&name) {
+            self.deny_all_waiting(&name, Denial::Draining);
+        }
+        self.arm_idle(number);
+        self.touch(&name);
+    }
+}

@@ -1,0 +1,86 @@
+//! A container starts only if it will have work when it is ready.
+
+use super::*;
+use crate::input::RemoteEnd;
+
+const LOADING: Advert = Advert { warm: 0, paused: 0, starting: 1, free_bucket: 0 };
+
+/// Makes calls at that interval, while no container comes up.
+fn calls(rig: &mut Rig, spec: &Arc<ActionSpec>, count: u128, every_us: Micros) -> Vec<Output> {
+    (0..count).flat_map(|id| [rig.invoke(id, spec), rig.pass(every_us)].concat()).collect()
+}
+
+#[test]
+fn a_burst_that_is_over_before_a_start_would_be_starts_nothing_at_a_peer() {
+    let (mut rig, spec) = Rig::new().beside(spec(1), FREE);
+    rig.hear_price(&spec);
+    assert_eq!(starts(&calls(&mut rig, &spec, 10, 50 * MS)), 0);
+}
+
+#[test]
+fn lasting_demand_starts_what_it_needs_at_once_and_a_burst_of_as_many_calls_does_not() {
+    for (every_us, needed) in [(70 * MS, 4), (MS, 1)] {
+        let (mut rig, spec) = (Rig::new(), spec(1));
+        rig.hear_price(&spec);
+        assert_eq!(starts(&[calls(&mut rig, &spec, 45, every_us), rig.pass(5 * SECOND)].concat()), needed);
+    }
+}
+
+#[test]
+fn a_rush_at_one_node_is_spread_over_its_peers() {
+    let (mut rig, spec) = (Rig::new(), spec(1));
+    rig.hear_price(&spec);
+    rig.peer("n2");
+    rig.step(facts("n2", Room::free(4_096)));
+    let out = calls(&mut rig, &spec, 90, 35 * MS);
+    assert_eq!(
+        (starts(&out), pick!(out, Output::SendStartAhead { message, .. } => message.containers).max()),
+        (4, Some(4))
+    );
+}
+
+#[test]
+fn an_owner_tells_a_peer_to_wait_on_while_that_is_quicker_than_a_start() {
+    let (mut rig, spec) = (Rig::new(), spec(1));
+    rig.warm_slowly(&spec);
+    rig.invoke(1, &spec);
+    assert_eq!(rig.reserve(&spec, Ask { wait_us: SECOND, ..ASK }), None);
+    assert_eq!(denial(answered(&rig.pass(SECOND))), Some(Denial::WorthWaiting));
+}
+
+#[test]
+fn a_call_waits_for_a_peers_first_start_beyond_its_usual_patience() {
+    let (mut rig, spec) = Rig::new().beside(spec(1), LOADING);
+    let mut out = rig.invoke(1, &spec);
+    for _ in 0..90 {
+        let request = reserved(&out).unwrap().request.clone();
+        out = [rig.pass(SECOND), rig.step(denied(&request, Denial::WorthWaiting))].concat();
+        assert_eq!((starts(&out), refused(&out)), (0, vec![]));
+    }
+}
+
+#[test]
+fn a_call_is_not_refused_while_its_code_loads_and_waits_one_start_timeout_more_at_most() {
+    let (mut rig, _, container) = Rig::new().with_start(spec(1));
+    rig.created(container);
+    assert_eq!(refused(&rig.pass(184 * SECOND)), []);
+    assert_eq!(refused(&rig.pass(SECOND)).len(), 1);
+}
+
+#[test]
+fn time_lost_on_a_far_lease_adds_up_to_a_copy_nearby_and_on_a_near_one_it_does_not() {
+    for (transit_us, starts_at) in [(100 * MS, Some(24)), (10 * MS, None)] {
+        let (mut rig, spec, _) = Rig::new().with_lease(spec(1));
+        let call_starts =
+            |nth: &u128| {
+                let request = sent_run(&rig.invoke(1 + nth, &spec)).unwrap().request.clone();
+                rig.pass(transit_us);
+                started(&rig.step(Input::RunAnswered {
+                    request,
+                    end: RemoteEnd::Answered { renewed_us: 5 * SECOND, transit_us },
+                }))
+                .is_some()
+            };
+        assert_eq!((1..1_000).find(call_starts), starts_at);
+    }
+}
