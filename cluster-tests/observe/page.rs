@@ -84,7 +84,7 @@ fn a_veto_is_seen_to_arrive_and_commands_for_another_node_ask_first() {
         page.press("dialog button", "Veto");
         page.sees("vetoed by n1, n2");
     });
-    page.sees("A veto of n1, n2 keeps it for");
+    page.sees("A veto of n1 (operator), n2 (operator) keeps it for");
 
     page.press("dd a", "n1");
     page.press("button", "Drain …");

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use embermesh_core::mutations::{Mutation, set};
 use embermesh_core::time::{MS, SECOND};
+use embermesh_sim::mesh::plan::{Fate, Op};
 use embermesh_sim::mesh::{self, plan};
 use embermesh_sim::model::{Mesh, Setting};
 use embermesh_sim::takeover_model::Bounds;
@@ -192,5 +193,21 @@ fn by_quota(mutation: Mutation, counts: Counts<'_>) -> Option<Caught> {
     [700 * MS, 60 * SECOND]
         .into_iter()
         .find_map(by_model)
+        .or_else(|| by_mesh(mutation, split_plans(), 12, counts))
         .or_else(|| by_mesh(mutation, plan::limited_plans(), CASES, counts))
+}
+
+/// Both sides of a split start an action of one instance, and go on calling it. No other action displaces the excess.
+fn split_plans() -> impl Strategy<Value = plan::Plan> {
+    let call = |nth| {
+        [
+            Op::Invoke { node: nth % 3, action: 0, large: false, service_ms: 10, fate: Fate::Answer },
+            Op::Advance { ms: 20 },
+        ]
+    };
+    let calls = move |count: usize| (0..count).flat_map(call);
+    (0..1_000u64, 0..3usize).prop_map(move |(seed, node)| plan::Plan {
+        setting: plan::Setting { limited: true, ..plan::Setting::calm(seed) },
+        ops: calls(50).chain([Op::Split { node, ms: 2_500 }]).chain(calls(350)).collect(),
+    })
 }

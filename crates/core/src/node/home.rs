@@ -49,7 +49,8 @@ impl Node {
             self.follow(name, advice);
         } else {
             // A busy home answers late, and a short wait costs less than a needless start.
-            let patience_us = (start_us / 2).clamp(100 * MS, 500 * MS).max(2 * self.env.estimates.rtt(&home));
+            let half_us = if self.is_priced(action) { start_us / 2 } else { Micros::MAX };
+            let patience_us = half_us.clamp(100 * MS, 500 * MS).max(2 * self.env.estimates.rtt(&home));
             self.set_home(name, HomeStep::Asked { until: self.now + patience_us });
             self.note(Event::HomeAsked { home: home.clone(), action: name.clone() });
             self.emit(Output::SendNotice { to: home, notice });

@@ -276,10 +276,10 @@ impl Node {
         if denial == Some(Denial::AtLimit) && send.wait_us > 0 {
             return;
         }
-        // Nothing but its timeout says how long a revision's first container may load.
+        // A revision's first start has no estimate, so only the limits of its engine and its code bound the wait.
         let is_first = denial == Some(Denial::WorthWaiting) && !self.is_priced(action);
-        let patience_us =
-            overdue_after(self.start_us(action)).max(if is_first { action.spec.start_timeout_us } else { 0 });
+        let limit_us = if is_first { action.spec.start_timeout_us } else { self.cfg().max_memory_wait_us };
+        let patience_us = overdue_after(self.start_us(action)).max(if self.is_priced(action) { 0 } else { limit_us });
         let denial = denial.map(|denial| if denial == Denial::WorthWaiting { Denial::StillComing } else { denial });
         let asker = reserve.run.or_else(|| self.asker(action).map(|(id, _)| id));
         let waited_us = asker.and_then(|id| self.backlog.get(id)).map_or(0, |asker| now.since(asker.waits_since));

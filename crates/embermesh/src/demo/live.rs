@@ -64,6 +64,17 @@ async fn load(mesh: &mut LocalMesh) -> anyhow::Result<()> {
         let action = json!({"exec": {"kind": "builtin:1", "main": main}, "limits": limits, "annotations": labels});
         first.client.send(Method::PUT, &path(function), Some(&action), DEADLINE).await?.ok()?;
     }
+    // Another node knows of this one's ticks, and vetoes its eviction.
+    let model = json!({
+        "exec": {"kind": "builtin:1", "main": "echo"},
+        "limits": {"memory": 128},
+        "parameters": [{"key": "load_ms", "value": "1500", "init": true}],
+        "annotations": [{"key": "require-labels", "value": "node=n1"}],
+    });
+    first.put("model", &model).await?;
+    mesh.await_action("model").await?;
+    first.invoke("model", &json!({})).await?;
+    mesh.nodes[1].schedule("model", "5s").await?;
     super::print(&first.client.url("/ui/"))?;
     eprintln!("Open this address, or run `embermesh top --api {}`. Ctrl-C ends the mesh.", first.api);
     join_all(FUNCTIONS.into_iter().zip(0..).map(|(function, seed)| call(mesh, function, Rng::new(seed)))).await;

@@ -86,6 +86,7 @@ fn the_figures_of_a_trace_of_three_calls_are_those_that_the_settings_give() {
         ("workload.trace", path),
         ("protocol.vetoes", "false"),
         ("protocol.pause_grace", "1200ms"),
+        ("protocol.idle_timeout", "4s"),
         ("faults.1.for", "4100ms"),
         ("duration", "6s"),
     ];

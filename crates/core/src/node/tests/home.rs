@@ -175,6 +175,7 @@ fn whoever_is_told_that_it_is_still_coming_waits_again_and_does_not_start() {
 #[test]
 fn nobody_waits_for_what_comes_for_ever() {
     let (mut rig, mut waiting) = sent_there();
+    rig.node.env.prices = Prices::fixed(300 * MS);
     for asked in 1.. {
         assert!(asked < 20, "it still waits");
         rig.pass(SECOND / 2);

@@ -356,6 +356,7 @@ fn a_start_that_waits_for_memory_keeps_nobody_from_asking_a_peer() {
 #[test]
 fn a_peers_start_gets_its_time_however_long_the_call_has_waited_for_room() {
     let mut rig = full_of_work();
+    rig.node.env.prices = Prices::fixed(300 * MS);
     rig.invoke(2, &spec(1));
     rig.pass(5_000 * MS);
     let coming =

@@ -84,3 +84,15 @@ fn time_lost_on_a_far_lease_adds_up_to_a_copy_nearby_and_on_a_near_one_it_does_n
         assert_eq!((1..1_000).find(call_starts), starts_at);
     }
 }
+
+#[test]
+fn a_peers_engine_gets_ten_seconds_for_a_first_start() {
+    let (mut rig, spec) = Rig::new().beside(spec(1), LOADING);
+    let mut out = rig.invoke(1, &spec);
+    let gives_up = |_: &u32| {
+        let request = reserved(&out).unwrap().request.clone();
+        out = [rig.pass(SECOND), rig.step(denied(&request, Denial::StillComing))].concat();
+        reserved(&out).is_none()
+    };
+    assert_eq!((1..60).find(gives_up), Some(10));
+}
