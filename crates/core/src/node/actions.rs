@@ -110,7 +110,8 @@ impl Node {
             && !state.asked.is_reserving()
             && state.waiting.is_empty()
             && state.claims.count() == 0 && (state.spec.constraints.min_warm == 0 || state.deleted)
-            && state.published.is_none() && state.warmth.asked(now) == 0
+            && state.published.is_none()
+            && state.warmth.asked(now) == 0
             && state.forecast.next().is_none()
             && state.home == HomeStep::Unasked
             // A dispatched activation may still return to the queue.

@@ -1,8 +1,7 @@
 //! Ending work on this node: nothing new is accepted, what was promised is finished, all containers retire (see
-//! `successors` for those that wait), and at the
-//! deadline what is left is reported, or killed if that was asked for. When the node only makes place for its next life,
-//! what was promised and has not begun is left to that one, as are containers that are idle or paused if it can adopt
-//! them.
+//! `successors` for those that wait), and at the deadline what is left is reported, or killed if that was asked for.
+//! When the node only makes place for its next life, what was promised and has not begun is left to that one, as are
+//! containers that are idle or paused if it can adopt them.
 
 use super::{Node, Timer};
 use crate::container::{Container, Lifecycle};

@@ -1,6 +1,7 @@
 //! A node's own containers, and the memory that they are charged.
 //!
-//! A node may have thousands of paused containers, so only an eviction walks through them. `active` lists all others.
+//! A node may have thousands of paused containers, so `active` lists all others. An eviction walks through the paused
+//! ones, and so does the report of the node's room.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, Index};

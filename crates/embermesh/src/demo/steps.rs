@@ -292,8 +292,8 @@ pub(super) async fn intents(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::
     Ok(format!("{reason} before a tick, and saved a start of {LOAD_MS} ms; the other removal committed"))
 }
 
-/// Tries to remove a container that is slow to start, while a peer has a schedule for it. Returns the veto's reason, and appends each removal's
-/// outcome to `ends`.
+/// Tries to remove a container that is slow to start, while a peer has a schedule for it. Returns the veto's reason,
+/// and appends each removal's outcome to `ends`.
 async fn remove_wanted(mesh: &LocalMesh, ends: &mut Vec<String>) -> anyhow::Result<String> {
     let (first, second) = (&mesh.nodes[0], &mesh.nodes[1]);
     let params = json!({});
