@@ -24,7 +24,6 @@ use crate::relay::Relay;
 use crate::relay_at;
 
 const CONNECT_TRIES: usize = 5;
-const FREEZE_TRIES: usize = 5;
 
 pub(crate) struct Bench {
     pub(crate) docker: Docker,
@@ -74,18 +73,6 @@ impl Bench {
             left.extend(folders.map(|folder| folder.unwrap().path().display().to_string()));
         }
         left
-    }
-
-    /// As with `docker pause`; on a busy machine Docker may need a second try to get it frozen.
-    pub(crate) async fn pause_by_hand(&self) {
-        let mut tries = 0;
-        loop {
-            tries += 1;
-            match self.docker.pause_container(&self.docker_name()).await {
-                Err(error) if tries < FREEZE_TRIES && error.to_string().contains("unable to freeze") => {}
-                paused => return paused.unwrap(),
-            }
-        }
     }
 
     pub(crate) fn image(&self, what: &str) -> String {

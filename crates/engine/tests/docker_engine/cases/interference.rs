@@ -71,15 +71,20 @@ async fn a_paused_container_that_grows_while_somebody_has_resumed_it_is_ended(be
 async fn somebody_who_insists_ends_the_container(bench: &Bench) {
     let mut events = bench.engine.events().unwrap();
     bench.start().await;
-    for _ in 0..6 {
-        bench.pause_by_hand().await;
-        until("somebody gives in", || async {
-            !bench.is_paused().await
-                || bench.ask(json!({"do": "echo"}), SECOND / 20).await.is_err_and(|e| e.to_string().contains("ended"))
-        })
-        .await;
-    }
-    let reason = death(&mut events, LONG).await;
+    let mut pauses = 0;
+    // On a busy host, Docker may show a reverted pause once more. It then refuses the next, and the engine counts one more.
+    let insist = async {
+        loop {
+            pauses += u32::from(bench.docker.pause_container(&bench.docker_name()).await.is_ok());
+            until("the pause is reverted", || async { !bench.is_paused().await }).await;
+        }
+    };
+    let reason = tokio::select! {
+        biased;
+        reason = death(&mut events, 6 * LONG) => reason,
+        never = insist => never,
+    };
+    assert!(pauses > 1, "the first pause ended it");
     assert!(reason.contains("again and again"), "{reason}");
     bench.engine.remove(&bench.id).await.unwrap();
 }
