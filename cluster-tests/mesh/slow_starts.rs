@@ -32,6 +32,8 @@ fn a_node_that_never_ran_an_action_knows_its_price_also_alone_after_a_restart() 
     let (mut mesh, user) = with_model(2, DEPLOY);
     assert!(soon("the price is gossiped", || start_ms(&mesh[2])) >= 5_000);
     expect_words(&user.types(0, "embermesh action get model"), &["price", "starts in"]);
+    let on_page = &mesh[2].get("/mesh/v1/overview").expect(200)["functions"][0];
+    assert!(on_page["price"]["start_ms"].as_u64() >= Some(5_000), "{on_page}");
     mesh.agent(1).kill();
     mesh.agent(2).halt();
     mesh.agent(2).restart();
@@ -72,4 +74,43 @@ fn a_deployment_publishes_once_all_successors_are_warm_and_shows_that() {
         assert_eq!(successor["state"], "warm");
         until("it serves the action", || warm(agent).iter().any(|c| c["container_id"] == successor["container_id"]));
     }
+}
+
+#[test]
+fn a_rollback_publishes_once_its_container_is_warm() {
+    let (mesh, user) = with_model(1, DEPLOY);
+    user.types(0, &format!("{DEPLOY} -p next 1 && embermesh action rollback model"));
+    let ready = warm(&mesh[1]);
+    let ran = mesh[1].run("model", &json!({}));
+    assert!(ready.iter().any(|container| container["container_id"] == ran.container()), "{ready:?}");
+}
+
+#[test]
+fn calls_after_a_new_secret_start_one_container() {
+    let deploy = "embermesh deploy builtin:echo --name model --env load_ms 10000 --secret TOKEN=db";
+    let (mesh, user) = with_model(1, &format!("echo old | embermesh secret set db && {deploy}"));
+    mesh[1].run("model", &json!({}));
+    user.types(0, "echo new | embermesh secret set db");
+    until("the old container is gone", || mesh[1].containers().is_empty());
+    at_once(4, |_| mesh[1].run("model", &json!({})));
+    assert_eq!(mesh[1].containers().len(), 1);
+}
+
+#[test]
+fn a_sequences_next_step_starts_while_the_one_before_it_runs() {
+    let (mut mesh, user) = with_model(1, DEPLOY);
+    user.types(0, "embermesh action update model --env load_ms 4000");
+    until("the old container is gone", || mesh[1].containers().is_empty());
+    user.types(0, "embermesh action create first builtin:sleep && embermesh action create both --sequence first,model");
+    mesh[1].post(&action_path("both"), &json!({"ms": 600_000})).expect(202);
+    until("the next step is warm", || warm(&mesh[1]).len() == 1);
+    mesh.agent(1).kill();
+}
+
+#[test]
+fn a_container_is_kept_for_a_coming_retry() {
+    let create = "embermesh action create model builtin:fail --env load_ms 2000 --retries 1 --retry-backoff 20s";
+    let (mesh, _) = with_model(1, create);
+    mesh[1].post(&action_path("model"), &json!({})).expect(202);
+    until("it is kept", || mesh[1].containers().iter().any(|container| container["why"] == "A retry needs it soon."));
 }

@@ -86,8 +86,9 @@ impl Price {
     }
 
     fn in_whole_ms(self) -> Self {
-        let [start_us, resume_us] = [self.start_us, self.resume_us].map(|us| us.next_multiple_of(MS));
-        Self { start_us, resume_us, run_us: self.run_us / MS * MS, ..self }
+        let [start_us, resume_us, run_us] =
+            [self.start_us, self.resume_us, self.run_us].map(|us| us.next_multiple_of(MS));
+        Self { start_us, resume_us, run_us, ..self }
     }
 }
 

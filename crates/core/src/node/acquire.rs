@@ -253,11 +253,14 @@ impl Node {
         self.memory_wait_us(action) + self.resume_us(action)
     }
 
-    /// A start here, behind those ahead of it. One that displaces containers costs at least the window for that.
+    /// A start here, behind those ahead of it. One that displaces containers costs at least the window for that, and
+    /// their slow starts. Those may never be needed, so they count for one own start at most.
     fn start_cost(&self, action: &Action) -> Micros {
         let rounds = 1 + (self.pool.starting() + self.claims.queued().len()) / self.cfg().parallel_starts;
-        let eviction_us = if self.own_fit(action) == Fit::Ready { 0 } else { self.cfg().urgent_window_us };
-        self.start_us(action).saturating_mul(rounds as u64) + self.memory_wait_us(action).max(eviction_us)
+        let (fit, start_us) = (self.own_fit(action), self.start_us(action));
+        let eviction_us = if fit == Fit::Ready { 0 } else { self.cfg().urgent_window_us };
+        let displaced_us = fit.loss_us().unwrap_or(0).min(start_us);
+        start_us.saturating_mul(rounds as u64) + self.memory_wait_us(action).max(eviction_us) + displaced_us
     }
 
     /// How well another container of the action would fit into this node.

@@ -10,6 +10,7 @@ use super::ahead::AskedAhead;
 use super::forecast::Forecast;
 use super::min_warm::Warmth;
 use super::reserve::{Ask, Lead};
+use super::successors::Predecessors;
 use super::trials::Trial;
 use crate::aside::Aside;
 use crate::cause::ColdCause;
@@ -35,6 +36,7 @@ pub(super) struct Action {
     /// How long calls have lately waited for busy slots, and when that was last counted.
     pub(super) lost: Aside<(Micros, Time)>,
     pub(super) asked_ahead: BTreeMap<NodeId, AskedAhead>,
+    pub(super) predecessors: Predecessors,
     /// Until then, peers may not know that a copy here has gone. Only for slow actions.
     pub(super) gone_news_until: Option<Time>,
     /// A newer revision deleted the action.
@@ -98,6 +100,7 @@ impl Action {
             loaded_at_peer_us: Aside::default(),
             lost: Aside::default(),
             asked_ahead: BTreeMap::new(),
+            predecessors: Predecessors::default(),
             gone_news_until: None,
             deleted: false,
             trial: None,
@@ -180,6 +183,7 @@ impl Actions {
         (action.home, action.lead) = (HomeStep::Unasked, None);
         action.backoff.clear();
         action.asked_ahead.clear();
+        action.predecessors = Predecessors::default();
         action.loaded_at_peer_us.0 = 0;
         action.warmth = Warmth::default();
         let published = action.published.take();

@@ -89,9 +89,9 @@ impl Node {
     pub(super) fn on_start_ahead(&mut self, message: StartAhead, spec: Option<Arc<ActionSpec>>) {
         let Some(spec) = spec.filter(|spec| spec.revision == message.revision && self.drain.is_none()) else { return };
         self.learn_spec(spec);
-        self.want_containers(&message.action, message.containers);
-        if let Some(intent) = message.succeeds {
-            self.veto_for_successor(&message.action, message.containers, &intent);
+        match message.succeeds {
+            Some(intent) => self.start_successor(&message.action, message.containers, &intent),
+            None => self.want_containers(&message.action, message.containers),
         }
     }
 

@@ -5,11 +5,14 @@ use std::collections::BTreeMap;
 use super::acquire::Supply;
 use super::{Action, Node};
 use crate::ids::{ActionId, NodeId};
+use crate::output::Fit;
 use crate::price::Sample;
 use crate::time::{Micros, SECOND};
 
 /// Calls that keep coming for this long are no burst, however slow the start.
 const LASTING_US: Micros = 3 * SECOND;
+/// Assumed for an action that has never run. It is about the median of Azure's functions (Shahrad et al., 2020).
+const USUAL_RUN_US: Micros = 2 * SECOND / 3;
 
 impl Node {
     /// How long the demand takes with `more` slots beside those that it can count on. A start pays if it takes less.
@@ -53,14 +56,23 @@ impl Node {
         let lost_us = lost_us.saturating_sub(now.since(sampled_at) / 8) + self.cfg().decide_interval_us;
         let pays = !is_coming && self.copy_pays(action, lost_us);
         let containers = self.staying(action).count() as u32;
+        let is_short = supply.service_us == 0 && containers < self.first_containers(action);
         // Peers in the line can't tell how long the first run is taking.
         if self.env.estimates.service(name).is_none() && supply.service_us > self.run_us(action) {
             self.add_sample(action.price_key, Sample::Run(supply.service_us));
         }
         self.actions.change(name, |action| action.lost.0 = (if is_coming || pays { 0 } else { lost_us }, now));
-        if pays {
+        if pays || is_short {
             self.want_containers(name, containers + 1);
         }
+    }
+
+    /// What lasting demand starts here before any run has shown its length. That is a guess, so it takes only free memory, and
+    /// one round of starts.
+    fn first_containers(&self, action: &Action) -> u32 {
+        let calls = self.lasting_demand(action).filter(|_| self.own_fit(action) == Fit::Ready).unwrap_or(0);
+        let slots = u64::from(calls) * USUAL_RUN_US / self.start_us(action).max(1);
+        (slots / u64::from(action.spec.concurrency)).min(self.cfg().parallel_starts as u64) as u32
     }
 
     /// The peers' slots that a slow action's queue counts on: all of an owner that lets it wait, and those asked for ahead.

@@ -102,14 +102,15 @@ impl Node {
             .into_iter()
             .filter(|(_, c)| self.usage(c) == Usage::Paused && self.may_take(c, cause));
         // A container that a claim waits to resume goes last, and not at all if room is being made for that claim.
-        // So does one that is kept warm.
+        // So does one that is kept warm. Vetoed ones go just before these, also once vetoes are overruled.
         let is_claimed = |n, c: &Container| {
             self.actions.get(&c.action).is_some_and(|action| action.claims.count() > 0) || self.is_kept_warm(n)
         };
-        let unclaimed = candidates.clone().filter(|(number, container)| !is_claimed(*number, container));
+        let (unvetoed, vetoed): (Vec<_>, Vec<_>) =
+            candidates.clone().filter(|(n, c)| !is_claimed(*n, c)).partition(|(_, c)| self.may_take(c, Cause::Memory));
         let behind = candidates.filter(|(n, c)| cause == Cause::Demand && is_claimed(*n, c) && !pinned.contains(n));
         let (mut victims, mut freed_mb) = (Vec::new(), 0);
-        for (number, container) in unclaimed.chain(behind) {
+        for (number, container) in unvetoed.into_iter().chain(vetoed).chain(behind) {
             victims.push(number);
             freed_mb += container.charge_mb;
             if freed_mb >= needed_mb {

@@ -6,6 +6,7 @@ use super::Node;
 use crate::container::{Container, Lifecycle};
 use crate::ids::NodeId;
 use crate::output::IntentKind;
+use crate::policy::VetoReason;
 use crate::time::{Micros, SECOND};
 
 impl Node {
@@ -50,9 +51,14 @@ impl Node {
             );
         }
         if self.is_kept_warm(number) {
-            let is_expected = self.actions.get(&container.action).is_some_and(|action| self.holds_for_forecast(action));
-            return if is_expected { "A schedule needs it soon." } else { "Its action's min-warm keeps it." }
-                .to_owned();
+            let action = self.actions.get(&container.action).filter(|action| self.holds_for_forecast(action));
+            return match action.and_then(|action| action.forecast.next()) {
+                Some((_, VetoReason::Retry)) => "A retry needs it soon.",
+                Some((_, VetoReason::Sequence)) => "A sequence needs it soon.",
+                Some(_) => "A schedule needs it soon.",
+                None => "Its action's min-warm keeps it.",
+            }
+            .to_owned();
         }
         let Some(due) = self.idle_due(number) else { return "It is kept for its node's next start.".to_owned() };
         let (idle, left) = (time(self.now.since(container.idle_since)), time(due.since(self.now)));

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Action, Node, Timer};
 use crate::container::{Cause, Container, Lifecycle};
-use crate::ids::{ActionId, IntentId, NodeId};
+use crate::ids::{ActionId, ContainerId, IntentId, NodeId};
 use crate::output::{Denial, Fit, IntentEnd, IntentKind};
 use crate::policy::{Veto, VetoReason};
 use crate::time::{Micros, SECOND, Time};
@@ -17,8 +17,12 @@ use crate::time::{Micros, SECOND, Time};
 const MOST_HEIRS: usize = 3;
 /// One miss may be a lost message, or gossip that is late.
 const MOST_MISSES: u32 = 2;
+/// An heir's veto is this short, so that the owner soon learns if the start has failed.
+const HOLD_WINDOWS: u64 = 4;
 /// A last copy that has run, or come up, this lately counts as in use.
 const IN_USE_US: Micros = 60 * SECOND;
+/// An idle copy gets a successor if its start takes so many times `slow_start`. Cheaper ones would delay those in use.
+const EXPENSIVE: u64 = 5;
 /// The most containers that wait for successors. Those in use come first, and then the slowest to start.
 const MOST_SUCCESSIONS: usize = 256;
 
@@ -34,6 +38,25 @@ pub(super) struct Succession {
     next_round: Time,
     /// The container retires then at the latest, which leaves its runs time before the drain's deadline.
     until: Time,
+}
+
+/// The peers' containers that get their successor at this node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(super) struct Predecessors(BTreeMap<ContainerId, (u32, Time)>);
+
+impl Predecessors {
+    /// How many containers this node has with that one's successor. Owners that drain together ask for the same number, so
+    /// each gets the next that is free.
+    fn place(&mut self, container: &ContainerId, asked: u32, now: Time, until: Time) -> u32 {
+        self.0.retain(|_, (_, until)| now < *until);
+        let least = self.0.remove(container).map_or(asked, |(place, _)| place.max(asked));
+        let taken = BTreeSet::from_iter(self.0.values().map(|(place, _)| *place));
+        let place = (least..u32::MAX).find(|place| !taken.contains(place)).unwrap_or(least);
+        if self.0.len() < MOST_SUCCESSIONS {
+            self.0.insert(container.clone(), (place, until));
+        }
+        place
+    }
 }
 
 impl Node {
@@ -59,7 +82,8 @@ impl Node {
                 || self.is_last_copy(number) && self.now.since(container.idle_since) < IN_USE_US
                 || self.calls_waiting(&container.action) > 0
                 || self.is_kept_warm(number);
-            let is_worth_it = is_needed || (self.is_last_copy(number) && self.is_slow(action) && !self.hands_over());
+            let is_expensive = self.start_us(action) >= EXPENSIVE * self.cfg().slow_start_us;
+            let is_worth_it = is_needed || (self.is_last_copy(number) && is_expensive && !self.hands_over());
             let runs_us = (self.run_us(action) + 2 * self.cfg().window_us).min(deadline_us / 2);
             let until = self.now + (deadline_us - runs_us);
             let new =
@@ -124,16 +148,19 @@ impl Node {
         self.overtake_intent(number);
     }
 
-    /// The heir's side. Its veto lasts a few windows at most, so that the owner soon learns if the start has failed.
-    pub(super) fn veto_for_successor(&mut self, name: &ActionId, containers: u32, intent: &IntentId) {
+    /// The heir's side: it starts the successor, and vetoes the round unless that is ready or has failed.
+    pub(super) fn start_successor(&mut self, name: &ActionId, asked: u32, intent: &IntentId) {
+        let (now, window_us) = (self.now, self.cfg().window_us);
+        let Some(action) = self.actions.get_mut(name) else { return };
+        let containers = action.predecessors.place(&intent.container, asked, now, now + 2 * HOLD_WINDOWS * window_us);
+        self.want_containers(name, containers);
         let Some(action) = self.actions.get(name) else { return };
         let ready = self.staying(action).filter(|(_, container)| !container.is_starting()).count();
         let is_coming = self.staying(action).count() > ready
             || self.claims.of(name, &action.claims).any(|claim| claim.outlook.wait_us().is_some())
             || self.expects_permit(name);
         if ready < containers as usize && is_coming {
-            let window_us = self.cfg().window_us;
-            let hold_us = self.ready_in_us(action).saturating_sub(window_us).min(4 * window_us);
+            let hold_us = self.ready_in_us(action).saturating_sub(window_us).min(HOLD_WINDOWS * window_us);
             self.send_veto(&intent.container, intent.round, Veto { hold_us, reason: VetoReason::Successor });
         }
     }

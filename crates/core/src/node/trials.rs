@@ -12,6 +12,7 @@ use crate::container::Lifecycle;
 use crate::ids::{ActionId, ActionSpec, NodeId};
 use crate::input::Advice;
 use crate::output::{Fit, Output, TrialLapse};
+use crate::parts::peer_view::Peer;
 use crate::time::{MS, Micros, SECOND};
 
 /// The time for a start, beside the timeout for loading its code.
@@ -113,7 +114,9 @@ impl Node {
             .get(&old.action)
             .map_or(0, |action| self.current(action).filter(|(_, c)| c.takes_work()).count());
         let in_use = self.peers.owners(old.action_hash()).map(|(_, advert)| advert.warm as usize).sum::<usize>() + own;
-        for (node, share) in self.warm_shares(&next, true) {
+        // An older node keeps a trial's container only if the trial was its own.
+        let shares = self.warm_shares(&next, true).into_iter();
+        for (node, share) in shares.filter(|(node, _)| self.peers.get(node).is_none_or(Peer::starts_ahead)) {
             plan.insert(node.clone(), share);
         }
         let unused_mb = |node: &NodeId| match self.peers.get(node) {

@@ -3,6 +3,7 @@
 use super::pool::{HELD_MB, Pool, functions};
 use super::*;
 use crate::container::Lifecycle::{Paused, Warm};
+use crate::output::IntentKind;
 
 fn removed(out: &[Output]) -> usize {
     out.iter().filter(|o| matches!(o, Output::RemoveContainer { .. })).count()
@@ -96,6 +97,22 @@ fn a_waiting_call_overrules_vetoes_when_no_other_container_is_left() {
     pool.veto();
     pool.pass(10 * MS);
     assert_eq!((pool.states_of(&vetoed), pool.runs_of(&new)), (vec![], 1));
+}
+
+#[test]
+fn a_call_that_has_waited_long_still_evicts_a_vetoed_container_last() {
+    let (mut pool, [vetoed, other, new]) = (Pool::of(300), functions());
+    [&vetoed, &other, &other].into_iter().for_each(|spec| drop(pool.run(spec)));
+    pool.pass(12 * SECOND);
+    pool.step(Input::IntentRequested { container: 1, kind: IntentKind::Remove, force: false });
+    pool.veto();
+    pool.pass(2 * SECOND);
+    pool.run(&named("ns", "slow to pause", 1));
+    let new = Arc::new(ActionSpec { memory_mb: 260, ..ActionSpec::clone(&new) });
+    pool.rig.invoke(99, &new);
+    pool.rig.pass(3 * SECOND);
+    pool.step(Input::PauseEnded { container: 3, charge_mb: Some(20) });
+    assert_eq!((pool.states_of(&vetoed), pool.runs_of(&new)), (vec![Paused], 1));
 }
 
 #[test]

@@ -14,7 +14,14 @@ fn calls(rig: &mut Rig, spec: &Arc<ActionSpec>, count: u128, every_us: Micros) -
 fn a_burst_that_is_over_before_a_start_would_be_starts_nothing_at_a_peer() {
     let (mut rig, spec) = Rig::new().beside(spec(1), FREE);
     rig.hear_price(&spec);
-    assert_eq!(starts(&calls(&mut rig, &spec, 10, 50 * MS)), 0);
+    let mut out = calls(&mut rig, &spec, 10, 50 * MS);
+    let mut asked = reserved(&out).unwrap();
+    for _ in 0..4 {
+        let denial = if asked.wait_us == 0 { Denial::NoCapacity } else { Denial::WorthWaiting };
+        out.extend([rig.step(denied(&asked.request, denial)), rig.pass(400 * MS)].concat());
+        asked = pick!(out, Output::SendReserve(reserve) => reserve.clone()).last().unwrap();
+    }
+    assert_eq!((starts(&out), pick!(out, Output::SendStartAhead { .. } => ()).count(), asked.start), (0, 0, false));
 }
 
 #[test]
@@ -23,6 +30,38 @@ fn lasting_demand_starts_what_it_needs_at_once_and_a_burst_of_as_many_calls_does
         let (mut rig, spec) = (Rig::new(), spec(1));
         rig.hear_price(&spec);
         assert_eq!(starts(&[calls(&mut rig, &spec, 45, every_us), rig.pass(5 * SECOND)].concat()), needed);
+    }
+}
+
+#[test]
+fn lasting_demand_for_an_action_that_never_ran_starts_one_round_in_free_memory() {
+    for (every_us, slots, memory_mb, needed) in [
+        (100 * MS, 1, 4_096, 4),
+        (100 * MS, 1, 512, 2),
+        (100 * MS, 50, 4_096, 1),
+        (MS, 1, 4_096, 1),
+        (SECOND, 1, 4_096, 1),
+    ] {
+        let (mut rig, spec) = (Rig::with(Config { memory_mb, ..Config::default() }), spec(slots));
+        let first = started(&rig.invoke(u128::MAX, &spec)).unwrap();
+        rig.created(first);
+        let out = [calls(&mut rig, &spec, 50, every_us), rig.pass(5 * SECOND)].concat();
+        assert_eq!(1 + starts(&out), needed, "a call every {every_us} µs");
+    }
+}
+
+#[test]
+fn a_start_that_would_displace_a_slow_container_needs_twice_the_backlog() {
+    for (memory_mb, backlog, needed) in [(700, 150, 1), (560, 150, 0), (560, 210, 1)] {
+        let mut rig = Rig::with(Config { memory_mb, ..Config::default() });
+        let other = rig.warm_slowly(&named("ns", "other", 1));
+        rig.pause_idle(other, 90);
+        rig.warm_slowly(&spec(1));
+        let mut out = calls(&mut rig, &spec(1), backlog, 0);
+        if rig.state(other) == Some(Lifecycle::Removing) {
+            out.extend(rig.step(Input::RemoveEnded { container: other }));
+        }
+        assert_eq!(starts(&out), needed, "{backlog} calls in {memory_mb} MB");
     }
 }
 

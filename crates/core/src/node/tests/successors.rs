@@ -31,8 +31,8 @@ fn vetoing(rig: &mut Rig, mut out: Vec<Output>, seconds: u64) {
     }
 }
 
-fn ask_heir(rig: &mut Rig, round: u32) -> (usize, Option<VetoReason>) {
-    let (spec, container) = (spec(1), ContainerId { owner: NodeId::new("n2"), ..own(7) });
+fn ask_heir(rig: &mut Rig, owner: &str, round: u32) -> (usize, Option<VetoReason>) {
+    let (spec, container) = (spec(1), ContainerId { owner: NodeId::new(owner), ..own(7) });
     let message = StartAhead {
         action: spec.action.clone(),
         revision: revision(1),
@@ -93,12 +93,48 @@ fn an_heir_starts_one_successor_and_vetoes_until_it_is_warm_or_has_failed() {
     {
         let mut rig = Rig::new();
         assert_eq!(
-            [1, 2].map(|round| ask_heir(&mut rig, round)),
+            [1, 2].map(|round| ask_heir(&mut rig, "n2", round)),
             [1, 0].map(|starts| (starts, Some(VetoReason::Successor)))
         );
         rig.created(1);
         rig.step(end);
-        assert_eq!(ask_heir(&mut rig, 3), (0, None));
+        assert_eq!(ask_heir(&mut rig, "n2", 3), (0, None));
+    }
+}
+
+#[test]
+fn owners_that_drain_together_get_a_successor_each() {
+    let (mut rig, veto) = (Rig::new(), Some(VetoReason::Successor));
+    assert_eq!(["n2", "n3"].map(|owner| ask_heir(&mut rig, owner, 1)), [(1, veto); 2]);
+    rig.comes_up(1);
+    assert_eq!(["n3", "n2"].map(|owner| ask_heir(&mut rig, owner, 2)), [(0, veto), (0, None)]);
+}
+
+#[test]
+fn an_idle_last_copy_gets_a_successor_only_if_it_is_expensive() {
+    for (start_us, successors) in [(4 * SECOND, 0), (5 * SECOND, 1)] {
+        let mut rig = Rig::new();
+        rig.node = rig.node.with_prices(Prices::fixed(start_us));
+        let container = rig.warm(&spec(1));
+        rig.pause_idle(container, 90);
+        rig.pass(100 * SECOND);
+        rig.peer("n2");
+        rig.step(facts("n2", Room::free(4_096)));
+        assert_eq!(
+            asked(&rig.step(Input::DrainRequested { deadline_us: 30 * SECOND, force: false })).len(),
+            successors
+        );
+    }
+}
+
+#[test]
+fn a_deployment_plans_a_successor_for_each_container_in_use_as_far_as_there_is_room() {
+    for (memory_mb, planned) in [(4_096, 3), (512, 2)] {
+        let rig = Rig::with(Config { memory_mb, ..Config::default() });
+        let (mut rig, old) = rig.beside(spec(1), Advert { warm: 3, paused: 2, ..FREE });
+        rig.hear_price(&old);
+        let plan = rig.node.trial_plan(Some(&old), &newer(&old), &NodeId::new("n1"));
+        assert_eq!(plan.values().sum::<u32>(), planned);
     }
 }
 

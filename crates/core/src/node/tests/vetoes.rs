@@ -31,6 +31,14 @@ fn a_coming_tick_retry_or_step_vetoes_the_eviction_of_a_slow_container_but_no_pa
 }
 
 #[test]
+fn a_call_in_the_journal_vetoes_the_eviction_of_a_slow_container() {
+    let (mut rig, spec, _) = Rig::new().with_lease(spec(1));
+    rig.hear_price(&spec);
+    rig.step(Input::BodyKept { activation: ActivationId(9), action: spec.action.clone(), bytes: 2 });
+    assert_eq!(reasons(&rig.step(intent(IntentKind::Remove, 1, true))), [VetoReason::Journal]);
+}
+
+#[test]
 fn two_owners_do_not_both_drop_the_last_two_copies_whoever_proposes_first() {
     for peer_is_first in [false, true] {
         let mut rig = Rig::new();
