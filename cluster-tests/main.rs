@@ -14,6 +14,7 @@ mod mesh;
 mod observe;
 mod openwhisk;
 mod secure;
+mod services;
 mod shipping;
 #[allow(dead_code, unused_imports, reason = "the nemesis uses parts of it")]
 mod support;

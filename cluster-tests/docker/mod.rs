@@ -11,6 +11,7 @@ mod notes;
 mod promises;
 mod restarts;
 mod reuse;
+mod services;
 mod settling;
 mod stock;
 mod unprivileged;

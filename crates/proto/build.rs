@@ -21,6 +21,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     tonic_prost_build::configure()
         .bytes(".embermesh.v1.Activation.body")
         .bytes(".embermesh.v1.RunFrame.lease")
+        .bytes(".embermesh.v1.ProxyRequest.run")
+        .bytes(".embermesh.v1.ProxyHeader")
         .bytes(".embermesh.v1.RunResult.body")
         .bytes(".embermesh.v1.FetchResultReply.body")
         .bytes(".embermesh.v1.CodeChunk.data")

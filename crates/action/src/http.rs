@@ -132,6 +132,7 @@ enum Call {
     Prepare,
     Init,
     Adopt,
+    Stop,
 }
 
 async fn answer(server: &Server, request: &mut Request) -> Result<Answer, Answer> {
@@ -143,6 +144,7 @@ async fn answer(server: &Server, request: &mut Request) -> Result<Answer, Answer
         Call::Run => server.run_by(epoch, body).await,
         Call::Prepare => Box::pin(server.prepare(body)).await,
         Call::Init => Box::pin(server.init_by(epoch, body)).await,
+        Call::Stop => server.stop().await,
         Call::Adopt => Box::pin(server.adopt(epoch)).await,
     })
 }
@@ -153,6 +155,7 @@ fn called(request: &Request) -> Result<Call, Answer> {
         "/run" => Call::Run,
         "/prepare" => Call::Prepare,
         "/init" => Call::Init,
+        "/stop" => Call::Stop,
         "/adopt" => Call::Adopt,
         path => return Err(Answer::error(404, format!("there is nothing at {path}: POST to /init or /run"))),
     };

@@ -46,6 +46,8 @@
 //! 200 once that waits for code. The values replace those of the container's start. `/init` may then have
 //! `"unpacked": {"home", "source", "compile_cache"}` instead of code: the folders in which the agent has put an archive.
 //!
+//! `POST /stop`: the proxy sends SIGTERM to a service's command, and answers when that has ended.
+//!
 //! # Log lines
 //!
 //! Under an agent, a line that belongs to an activation is written on stdout or stderr as `\x1e<activation

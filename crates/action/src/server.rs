@@ -30,6 +30,11 @@ pub(crate) trait Target: Send + Sync + 'static {
     /// Executes one run. Always closes the run's log before it returns.
     fn run<'a>(&'a self, call: Call<'a>) -> Task<'a, Answer>;
 
+    /// Asks a service to end, and waits for that.
+    fn stop(&self) -> Task<'_, ()> {
+        Box::pin(async {})
+    }
+
     /// Handles adoption by an agent of that epoch. `None` makes the server respond with its own count of runs.
     fn adopt(&self, _epoch: u64) -> Task<'_, Option<Answer>> {
         Box::pin(async { None })
@@ -146,6 +151,11 @@ impl Server {
             Ok(preparation) => self.target.prepare(preparation).await,
             Err(e) => Answer::error(400, format!("the body of /prepare is malformed: {e}")),
         }
+    }
+
+    pub(crate) async fn stop(&self) -> Answer {
+        self.target.stop().await;
+        Answer::new(200, "{}")
     }
 
     pub(crate) async fn adopt(&self, epoch: Option<u64>) -> Answer {

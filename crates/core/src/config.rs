@@ -5,6 +5,9 @@ use std::collections::BTreeSet;
 use crate::placement::Dedication;
 use crate::time::{MS, Micros, SECOND};
 
+/// After an [`Input::Streamed`](crate::Input::Streamed), the driver may leave out further ones for so long.
+pub const STREAM_REPORTS_US: Micros = SECOND;
+
 /// Peers remembered, dead ones included.
 pub const MOST_PEERS: usize = 2048;
 
@@ -49,6 +52,11 @@ pub struct Config {
     pub max_memory_wait_us: Micros,
     /// The least time that a container serves its backlog before it makes way for an action that has none.
     pub turn_us: Micros,
+    /// A stream is cut after so long without a byte.
+    pub stream_idle_us: Micros,
+    pub stream_max_age_us: Micros,
+    /// The longest that a stream holds up an update, a drain or another's turn.
+    pub stream_grace_us: Micros,
     /// The longest an activation waits before it is refused: longer than a caller waits for a 202.
     /// `max_promise_wait_us` is the limit for a journaled activation.
     pub max_queue_wait_us: Micros,
@@ -105,6 +113,9 @@ impl Default for Config {
             max_wait_us: SECOND,
             max_memory_wait_us: 10 * SECOND,
             turn_us: 100 * MS,
+            stream_idle_us: 300 * SECOND,
+            stream_max_age_us: 3_600 * SECOND,
+            stream_grace_us: 20 * SECOND,
             max_queue_wait_us: 65 * SECOND,
             max_promise_wait_us: 600 * SECOND,
             memory_mb: 4096,

@@ -57,6 +57,8 @@ pub struct Container {
     leased: u32,
     /// Runs on no lease, those over their time-out included.
     outside: u32,
+    /// Runs that are streams.
+    streams: u32,
     /// When its last run or lease ended.
     pub idle_since: Time,
     /// Runs started since it began, and ended.
@@ -84,6 +86,8 @@ pub struct Container {
     pub cold_cause: Option<Arc<ColdCause>>,
     /// It has lost its permit or its place on this node, and retires as soon as it can.
     pub is_revoked: bool,
+    /// As its action asks.
+    pub(crate) never_pauses: bool,
     /// What it has used up to that moment, and since the driver last asked.
     meter: Aside<(Time, Used)>,
 }
@@ -113,6 +117,7 @@ pub struct Run {
     pub started_at: Time,
     /// Over its time-out: answered as failed, its slot never returns.
     pub overdue: bool,
+    pub is_stream: bool,
     /// Set if this run is the first after a start or a resume.
     pub fresh: Option<Served>,
     /// The peer that it runs for.
@@ -177,6 +182,7 @@ impl Container {
             runs: BTreeMap::new(),
             leased: 0,
             outside: 0,
+            streams: 0,
             idle_since: now,
             runs_started: 0,
             runs_ended: 0,
@@ -192,6 +198,7 @@ impl Container {
             turn_ends: now,
             cold_cause: None,
             is_revoked: false,
+            never_pauses: false,
             meter: Aside((now, Used::default())),
         }
     }
@@ -211,6 +218,10 @@ impl Container {
 
     pub fn runs(&self) -> &BTreeMap<RunId, Run> {
         &self.runs
+    }
+
+    pub fn streams(&self) -> u32 {
+        self.streams
     }
 
     pub fn leased_slots(&self) -> u32 {
@@ -268,10 +279,10 @@ impl Container {
         self.charge_mb - if kind == IntentKind::Pause { self.paused_mb.min(self.charge_mb) } else { 0 }
     }
 
-    /// Since when the oldest run has been in progress or awaited.
+    /// Since when the oldest run has been in progress or awaited. Streams do not count.
     pub fn busy_since(&self) -> Option<Time> {
         let awaited = self.leases.values().filter(|lease| lease.awaited > 0).map(|lease| lease.granted_at);
-        self.runs.values().next().map(|run| run.started_at).into_iter().chain(awaited).min()
+        self.runs.values().find(|run| !run.is_stream).map(|run| run.started_at).into_iter().chain(awaited).min()
     }
 
     /// Neither run nor lease.
@@ -305,7 +316,18 @@ impl Container {
     pub fn start_own(&mut self, run: RunId, activation: ActivationId, fresh: Option<Served>, now: Time) {
         debug_assert!(self.free() > 0);
         self.outside += 1;
-        self.begin(run, Run { activation, lease: None, started_at: now, overdue: false, fresh, holder: Aside(None) });
+        self.begin(
+            run,
+            Run {
+                activation,
+                lease: None,
+                started_at: now,
+                overdue: false,
+                is_stream: false,
+                fresh,
+                holder: Aside(None),
+            },
+        );
     }
 
     /// Starts a run on a lease: the owner's one check of fence, holder, time and slot.
@@ -338,8 +360,27 @@ impl Container {
         lease.awaited = lease.awaited.saturating_sub(1);
         self.leased -= lease.shrink(keep);
         let holder = Aside(Some(holder.0.clone()));
-        self.begin(run, Run { activation, lease: Some(fence), started_at: now, overdue: false, fresh: None, holder });
+        self.begin(
+            run,
+            Run {
+                activation,
+                lease: Some(fence),
+                started_at: now,
+                overdue: false,
+                is_stream: false,
+                fresh: None,
+                holder,
+            },
+        );
         Ok(())
+    }
+
+    /// Returns the run's activation, unless the run is over or a stream already.
+    pub(crate) fn begin_stream(&mut self, run: RunId) -> Option<ActivationId> {
+        let run = self.runs.get_mut(&run).filter(|run| !run.is_stream)?;
+        run.is_stream = true;
+        self.streams += 1;
+        Some(run.activation)
     }
 
     /// Renews a lease from `now`, unless it was recalled, is too old, or `refuse` says so.
@@ -418,6 +459,7 @@ impl Container {
     fn take_run(&mut self, run: RunId, now: Time) -> Option<Run> {
         self.meter(now);
         let ended = self.runs.remove(&run)?;
+        self.streams -= u32::from(ended.is_stream);
         match ended.lease.and_then(|fence| self.leases.get_mut(&fence)) {
             Some(lease) => lease.running -= 1,
             None => self.outside -= 1,
@@ -449,6 +491,7 @@ impl Container {
     pub fn void(&mut self) -> (BTreeMap<Fence, Lease>, BTreeMap<RunId, Run>) {
         self.leased = 0;
         self.outside = 0;
+        self.streams = 0;
         self.intent = None;
         (std::mem::take(&mut self.leases), std::mem::take(&mut self.runs))
     }

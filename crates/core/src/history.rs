@@ -101,6 +101,10 @@ pub enum Fact {
         request: RequestId,
         heard: Heard,
     },
+    /// The activation has become a stream, which its timeout does not bound.
+    Streams {
+        activation: ActivationId,
+    },
     /// The activation may wait that much longer, because its code is loading.
     AwaitsStart {
         activation: ActivationId,

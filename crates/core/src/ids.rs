@@ -266,6 +266,15 @@ impl fmt::Display for Revision {
     }
 }
 
+/// A run of a service that has become a stream, as one node knows it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum StreamId {
+    /// In an own container, for this node or a peer.
+    Local { container: u64, run: RunId },
+    /// At a peer, by the number of this node's request.
+    Leased { request: u64 },
+}
+
 /// What the core needs to know of one revision of an action.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct ActionSpec {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::ids::{
     ActionHash, ActionId, ActionSpec, ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId, Revision, RunId,
+    StreamId,
 };
 use crate::message::{Granted, Notice, Recall, Release, Reserve, Run, StartAhead};
 use crate::output::{Advert, Denial, IntentKind, IntentNotice, Room, RunRefusal};
@@ -325,6 +326,8 @@ pub enum Input {
         run: RunId,
         end: RunEnd,
     },
+    /// The run is a stream from now on, or its stream has carried bytes. It ends like any run.
+    Streamed(StreamId),
 }
 
 /// How a run in an own container ended.

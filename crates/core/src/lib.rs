@@ -58,7 +58,7 @@ pub mod usage;
 pub use config::Config;
 pub use ids::{
     ActionHash, ActionId, ActionSpec, ActivationId, CellKind, ContainerId, Epoch, Fence, NodeId, RequestId, Revision,
-    RunId,
+    RunId, StreamId,
 };
 pub use input::Input;
 pub use node::Node;

@@ -10,6 +10,7 @@
 //! | `waiting` | the line of peers that wait here for a slot |
 //! | `holder` | leases held at peers, answers to our requests |
 //! | `owner` | Reserve, Run and Release of peers on own containers |
+//! | `streams` | runs of services that last, and when they are cut |
 //! | `engine` | own containers coming up, pausing, ending |
 //! | `intents` | the owner's side of intents |
 //! | `vetoes` | the peers' side |
@@ -64,6 +65,7 @@ mod requests;
 mod reserve;
 mod starts;
 mod stay;
+mod streams;
 mod successors;
 mod trials;
 mod turns;
@@ -82,7 +84,7 @@ use std::sync::Arc;
 use crate::config::Config;
 use crate::estimates::Estimates;
 use crate::history::{Fact, Premises, Record};
-use crate::ids::{ActionHash, ActionId, ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId};
+use crate::ids::{ActionHash, ActionId, ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId, StreamId};
 use crate::input::Input;
 use crate::mutations::{Mutation, is_any_on, on};
 use crate::output::{Event, Output};
@@ -101,6 +103,7 @@ use crate::parts::request_dedup::RequestDedup;
 use crate::parts::requests::Requests;
 use crate::parts::sequences::Sequences;
 use crate::parts::start_notices::StartNotices;
+use crate::parts::streams::Streams;
 use crate::parts::trial_deadlines::TrialDeadlines;
 use crate::parts::warming::Warming;
 use crate::placement::Profile;
@@ -139,6 +142,7 @@ pub struct Node {
     claims: Claims,
     warming: Warming,
     sequences: Sequences,
+    streams: Streams,
     trials: TrialDeadlines,
     quotas: Quotas,
     /// When the quotas' timer fires.
@@ -181,6 +185,7 @@ enum Timer {
     Joined,
     Cells,
     Trial(ActionId),
+    Stream(StreamId),
 }
 
 /// What is not protocol state: numbers fixed at start, policies, measured figures, randomness, the outbox.
@@ -247,6 +252,7 @@ impl Node {
             claims: Claims::default(),
             warming: Warming::default(),
             sequences: Sequences::default(),
+            streams: Streams::default(),
             trials: TrialDeadlines::default(),
             drain: None,
             successions: BTreeMap::new(),
@@ -440,6 +446,7 @@ impl Node {
             Input::ContainerAdopted { container, paused } => self.handle_adopted(container, paused),
             Input::ContainerDied { container } => self.handle_died(container),
             Input::RunFinished { container, run, end } => self.handle_run_finished(container, run, end),
+            Input::Streamed(stream) => self.handle_streamed(stream),
         }
     }
 
@@ -469,6 +476,7 @@ impl Node {
                 Timer::Joined => self.members_changed(),
                 Timer::Trial(trial) => self.trial_due(&trial),
                 Timer::Cells => self.cells_due(),
+                Timer::Stream(stream) => self.stream_due(stream),
             }
         }
     }

@@ -9,7 +9,7 @@ use crate::cause::{ColdCause, Lack, QueueLimit};
 use crate::history::Record;
 use crate::ids::{
     ActionHash, ActionId, ActivationId, CellKind, ContainerId, Epoch, Fence, IntentId, NodeId, RequestId, Revision,
-    RunId,
+    RunId, StreamId,
 };
 use crate::message::{Granted, Notice, Recall, Release, Reserve, Run, StartAhead};
 use crate::policy::VetoReason;
@@ -48,6 +48,12 @@ pub enum Output {
     /// The activation did not run at its last target and never will. Discard the journal's note of that dispatch.
     CameBack {
         activation: ActivationId,
+    },
+
+    /// Hang up on both ends of the stream, and report its run as answered.
+    CutStream {
+        stream: StreamId,
+        why: Cut,
     },
 
     /// The call may go on, unless it is throttled.
@@ -190,6 +196,17 @@ pub enum Output {
     History(Box<Record>),
     /// The drain ended. It succeeded if no work remains.
     Drained(DrainEnd),
+}
+
+/// Why a stream is cut.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
+pub enum Cut {
+    #[error("it carried nothing for `protocol.stream_idle`")]
+    Idle,
+    #[error("it reached `protocol.stream_max_age`")]
+    Age,
+    #[error("its container or node has to go, and `protocol.stream_grace` is over")]
+    Grace,
 }
 
 /// Why a node could not find out whether a revision's code loads.

@@ -16,6 +16,7 @@ pub(crate) mod request_dedup;
 pub(crate) mod requests;
 pub(crate) mod sequences;
 pub(crate) mod start_notices;
+pub(crate) mod streams;
 pub(crate) mod trial_deadlines;
 pub(crate) mod warming;
 

@@ -31,6 +31,10 @@ pub struct Constraints {
     pub tried_on: Option<NodeId>,
     /// The secrets that its containers get at their start.
     pub secrets: Vec<String>,
+    /// Its runs are HTTP requests. None goes along with a Reserve, and none is sent twice.
+    pub is_service: bool,
+    /// Its containers are removed where others would be paused.
+    pub never_pauses: bool,
 }
 
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]

@@ -268,13 +268,19 @@ fn check_code(kind: Kind, main: &str, code: &[u8]) -> Result<(), String> {
         Kind::ActionLoop => Runtime::ActionLoop,
         Kind::Python => Runtime::Python,
         Kind::NodeJs => Runtime::NodeJs,
+        Kind::Service => Runtime::Service,
         _ => return Ok(()),
     };
     proxy::check_code(runtime, main, code)
 }
 
 fn unpack_code(kind: Kind, main: &str, code: std::fs::File, folder: &Path) -> Result<PathBuf, String> {
-    proxy::unpack_code(if kind == Kind::Python { Runtime::Python } else { Runtime::NodeJs }, main, code, folder)
+    let runtime = match kind {
+        Kind::Python => Runtime::Python,
+        Kind::Service => Runtime::Service,
+        _ => Runtime::NodeJs,
+    };
+    proxy::unpack_code(runtime, main, code, folder)
 }
 
 fn log_memory_shares() {

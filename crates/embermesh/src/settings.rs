@@ -93,9 +93,9 @@ fn given_file(args: &AgentArgs) -> Option<&Path> {
 /// Saves the settings that differ from the defaults, so that `embermesh agent` starts the same node again.
 pub(crate) fn save(config: &NodeConfig) -> anyhow::Result<()> {
     let mut config = config.clone();
-    for file in
-        [&mut config.node.history, &mut config.listen.tls_cert, &mut config.listen.tls_key].into_iter().flatten()
-    {
+    let NodeConfig { node, listen, services, .. } = &mut config;
+    let files = [&mut node.history, &mut listen.tls_cert, &mut listen.tls_key, &mut services.certificates];
+    for file in files.into_iter().flatten() {
         *file = path::absolute(&*file)?;
     }
     // A member has no use for this leftover of an open past.
@@ -141,6 +141,7 @@ fn given_over(base: &NodeConfig, variables: &[(OsString, OsString)], args: &Agen
     if let Some(api) = args.api {
         config.listen.api = api.parse().with_context(|| format!("--api `{api}` is no address"))?;
     }
+    config.listen.ingress = args.ingress.or(config.listen.ingress);
     config.listen.advertise = args.advertise.or(config.listen.advertise);
     config.listen.insecure |= args.insecure;
     config.engine.memory = args.memory.or(config.engine.memory);

@@ -13,12 +13,14 @@ pub mod logs;
 mod memory;
 pub mod process;
 mod resident;
+pub mod service;
 mod table;
 
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ::http::{Request, Response};
 use async_trait::async_trait;
 use bytes::Bytes;
 use embermesh_types::action::Kind;
@@ -27,6 +29,7 @@ use futures::future::BoxFuture;
 use archives::CodeFolder;
 use logs::LogSink;
 pub use memory::MemoryUse;
+use service::{Body, ServiceSpec};
 
 /// The user and group of Docker containers and confined processes, if the agent is root.
 const ACTION_USER: (u32, u32) = (65532, 65532);
@@ -56,9 +59,15 @@ pub struct ContainerSpec {
     pub logs: Arc<dyn LogSink>,
     /// The API, if the action may call it. The engine relays it into containers that have no network.
     pub api: Option<Arc<dyn CallbackApi>>,
+    pub service: Option<ServiceSpec>,
 }
 
 impl ContainerSpec {
+    /// A service gets room for the connections of its slots.
+    fn max_files(&self, usual: u64) -> u64 {
+        usual + self.service.as_ref().map_or(0, |_| 4 * u64::from(self.concurrency))
+    }
+
     fn is_cell(&self) -> bool {
         self.action.is_empty()
     }
@@ -86,6 +95,10 @@ pub enum Runtime {
     NodeJs,
     /// A custom image, named by the action, that serves on port 8080.
     Image,
+    /// A shell command that serves HTTP on `$PORT`, in the folder of an archive.
+    Service,
+    /// An image that serves HTTP.
+    ServiceImage,
 }
 
 impl Runtime {
@@ -99,12 +112,17 @@ impl Runtime {
             Kind::Python => Self::Python,
             Kind::NodeJs => Self::NodeJs,
             Kind::Blackbox => Self::Image,
+            Kind::Service => Self::Service,
         })
+    }
+
+    fn is_image(self) -> bool {
+        matches!(self, Runtime::Image | Runtime::ServiceImage)
     }
 
     /// Whether the code is a file that is run as it is.
     fn executes_its_code(self) -> bool {
-        matches!(self, Runtime::Native | Runtime::ActionLoop)
+        matches!(self, Runtime::Native | Runtime::ActionLoop | Runtime::Service)
     }
 
     fn check_concurrency(self, concurrency: u32) -> Result<(), EngineError> {
@@ -129,7 +147,8 @@ impl Runtime {
             Runtime::ActionLoop => "actionloop",
             Runtime::Python => "python",
             Runtime::NodeJs => "nodejs",
-            Runtime::Image => "image",
+            Runtime::Image | Runtime::ServiceImage => "image",
+            Runtime::Service => "service",
         }
     }
 }
@@ -175,12 +194,20 @@ pub trait Engine: Send + Sync + 'static {
         None
     }
 
-    /// `POST /init`, sent once (connecting is retried until `timeout`).
+    /// `POST /init`, sent once (connecting is retried until `timeout`). For a service it returns when the program is ready.
     async fn init(&self, id: &str, body: Bytes, timeout: Duration) -> Result<Reply, EngineError>;
 
     /// `POST /run`, sent once. Dropping the future does not cancel the run: it continues until it finishes or the
     /// container ends.
     fn run<'a>(&'a self, id: &'a str, body: Bytes, timeout: Duration) -> BoxFuture<'a, Result<Reply, EngineError>>;
+
+    /// Sends a request to a service, once, and returns at the response's head. The caller sets the deadline.
+    ///
+    /// The request has a path and a `Host` header. A 101 has hyper's `OnUpgrade` in its extensions. Dropping the future
+    /// or the response's body hangs up on the program.
+    async fn request(&self, id: &str, _request: Request<Body>) -> Result<Response<Body>, EngineError> {
+        Err(EngineError::Unknown(id.to_owned()))
+    }
 
     /// Stops the container, and returns its *charge* in whole MB: what it holds, and can't exceed until it is resumed.
     /// The charge is at least 1 and at most the container's limit. Where nothing can be measured, it is the limit.
@@ -188,6 +215,10 @@ pub trait Engine: Send + Sync + 'static {
 
     /// Gives the container its full limit back, and then lets it run.
     async fn resume(&self, id: &str) -> Result<(), EngineError>;
+
+    /// Sends a service SIGTERM, and waits some seconds for its end. A paused one is left alone unless `may_thaw`.
+    /// Only `remove` may follow.
+    async fn stop(&self, _id: &str, _may_thaw: bool) {}
 
     /// Kills and removes the container. A missing container counts as success.
     async fn remove(&self, id: &str) -> Result<(), EngineError>;
@@ -296,6 +327,10 @@ pub enum EngineError {
 }
 
 impl EngineError {
+    fn no_service() -> Self {
+        Self::Refused("the container runs no service".into())
+    }
+
     fn shutting_down() -> Self {
         Self::Refused("the engine is shutting down".into())
     }

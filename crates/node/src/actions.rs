@@ -20,7 +20,7 @@ use tokio::task::coop::consume_budget;
 use tokio::time::timeout;
 
 use crate::actions::catalog::Catalog;
-use crate::actions::registry::entity::{Action, CodeRef, Collected, Entity, Head, Secret};
+use crate::actions::registry::entity::{Action, CodeRef, Collected, Entity, Head, Program, Secret};
 use crate::actions::registry::wire::{self, DecodeError};
 use crate::actions::registry::{ActionChange, Change, Deleted, Draft, MAX_SEQUENCE_ACTIONS, Registry, RegistryError};
 use crate::code::{Adding, CodeFiles};
@@ -34,6 +34,7 @@ mod exchange;
 pub(crate) mod parameters;
 pub mod registry;
 pub(crate) mod target;
+mod urls;
 mod warnings;
 
 /// The timeout for pushing a change to a peer. Peers that miss the push learn of the change through gossip.
@@ -223,11 +224,16 @@ impl Actions {
                 let adding = actions.code_files.adding();
                 if let Change::Action(change) = &mut change {
                     let known = catalog.registry().get_as::<Action>(&namespace, &name).ok();
-                    let kind = change.kind.or(known.map(|known| known.kind)).unwrap_or(Kind::Builtin);
+                    let kind = change.kind.or(known.as_ref().map(|known| known.kind)).unwrap_or(Kind::Builtin);
                     if let Some(code) = code {
                         change.code = Some(actions.add_code(&adding, change, kind, &code)?);
                     }
-                    actions.check_runtime(kind, change.limits.concurrency.unwrap_or(1))?;
+                    let service = change
+                        .service
+                        .as_ref()
+                        .or_else(|| Some(change.restores.as_ref().or(known.as_ref())?.service()?));
+                    actions
+                        .check_runtime(Program::runtime_of(kind, service), change.limits.concurrency.unwrap_or(1))?;
                 }
                 Ok(apply(catalog.registry(), &namespace, &name, change, actions.context.wall_ms())?)
             })
@@ -252,9 +258,9 @@ impl Actions {
     }
 
     /// Checks only without peers: a peer may support a runtime that this host lacks. Blocks.
-    fn check_runtime(&self, kind: Kind, concurrency: u32) -> Result<(), EngineError> {
+    fn check_runtime(&self, runtime: Option<Runtime>, concurrency: u32) -> Result<(), EngineError> {
         let runs_all = self.membership.peers().live().is_empty() && self.context.identity().memory_mb() > 0;
-        Runtime::of(kind).filter(|_| runs_all).map_or(Ok(()), |runtime| self.engine.supports(runtime, concurrency))
+        runtime.filter(|_| runs_all).map_or(Ok(()), |runtime| self.engine.supports(runtime, concurrency))
     }
 
     /// Deletes an action, a trigger, a rule or a schedule; its entry stays as a tombstone.

@@ -6,6 +6,7 @@ pub(crate) mod logbook;
 pub(crate) mod outcome;
 pub(crate) mod prices;
 pub(crate) mod runtime_request;
+mod service_logs;
 mod start;
 pub(crate) mod trials;
 
@@ -16,7 +17,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use embermesh_core::history::Fact;
 use embermesh_core::input::RunEnd;
-use embermesh_core::{ContainerId, Input, NodeId, RunId};
+use embermesh_core::{ActionId, ContainerId, Input, NodeId, RunId};
+use embermesh_engine::service::ServiceSpec;
 use embermesh_engine::{CallbackApi, ContainerSpec, Engine, EngineError, EngineEvent, MemoryUse, Reply};
 use embermesh_host::blocking::aside_if_large;
 use embermesh_proto::v1::ContainerStart;
@@ -33,6 +35,7 @@ use crate::actions::registry::entity::{Action, Program};
 use crate::containers::logbook::{ContainerLog, LogBook, Unmarked};
 use crate::containers::outcome::{Outcome, ResultLimit};
 use crate::containers::runtime_request::run_body;
+use crate::containers::service_logs::ServiceLogs;
 use crate::context::Context;
 use crate::security::api_keys::{ActionKey, Authenticator};
 
@@ -45,7 +48,7 @@ const SHUTTING_DOWN: &str =
 /// What this node keeps about one of its containers.
 #[derive(Debug)]
 pub(crate) struct LocalContainer {
-    id: Arc<str>,
+    pub(crate) id: Arc<str>,
     pub(crate) entry: Arc<Action>,
     pub(crate) log: Arc<ContainerLog>,
     pub(crate) memory_use: Arc<MemoryUse>,
@@ -102,6 +105,7 @@ enum EngineCall {
 pub(crate) struct Containers {
     engine: Arc<dyn Engine>,
     logbook: Arc<LogBook>,
+    service_logs: ServiceLogs,
     /// Invocations only read this table, so they don't block each other.
     containers: RwLock<ByNumber>,
     cells: Mutex<HashMap<u64, Arc<cells::Cell>>>,
@@ -127,6 +131,7 @@ impl Containers {
         Self {
             engine,
             logbook,
+            service_logs: ServiceLogs::default(),
             containers: RwLock::default(),
             cells: Mutex::default(),
             trials: trials::Trials::default(),
@@ -144,6 +149,10 @@ impl Containers {
 
     pub(crate) fn logbook(&self) -> &Arc<LogBook> {
         &self.logbook
+    }
+
+    pub(crate) fn service_logs(&self) -> &ServiceLogs {
+        &self.service_logs
     }
 
     /// Looks up a local container. Returns `None` if it was removed.
@@ -241,6 +250,11 @@ impl Containers {
             memory_use: memory_use.clone(),
         };
         self.write().insert(container, Arc::new(local));
+        let logs = match program.service {
+            Some(_) => self.service_logs.sink(ActionId::new(&entry.namespace, &entry.name), id.clone(), log),
+            None => log,
+        };
+        let services = &self.context.config().services;
         ContainerSpec {
             id,
             namespace: entry.namespace.clone(),
@@ -253,8 +267,14 @@ impl Containers {
             memory_use,
             concurrency: entry.limits.concurrency,
             max_result_bytes: self.context.limits().json_bytes(),
-            logs: log,
+            logs,
             api: self.api.upgrade().filter(|_| entry.gets_api_key()),
+            service: program.service.clone().map(|settings| ServiceSpec {
+                may_use_host_network: settings.public || self.authenticator.is_none() || services.host_network,
+                reach: services.reach.clone(),
+                env: Vec::new(),
+                settings,
+            }),
         }
     }
 
@@ -279,6 +299,7 @@ impl Containers {
         let containers = self.clone();
         tokio::spawn(async move {
             containers.interrupt_cell(container).await;
+            containers.stop_service(container).await;
             let mut pause = Duration::from_millis(100);
             while containers.engine_call(container, EngineCall::Remove).await.is_none() {
                 tokio::time::sleep(pause).await;
@@ -289,6 +310,14 @@ impl Containers {
             drop(gone);
             containers.context.step(ended);
         });
+    }
+
+    /// A thawed program may grow to its limit, so one that is evicted for want of memory stays frozen.
+    async fn stop_service(&self, container: u64) {
+        if let Some(local) = self.get(container).filter(|local| local.entry.kind == Kind::Service) {
+            let may_thaw = self.context.driver().look(|core| core.room().ready_mb) >= local.entry.limits.memory;
+            self.engine.stop(&local.id, may_thaw).await;
+        }
     }
 
     /// Runs an activation in a local container. Returns no outcome if the run certainly never started.

@@ -12,9 +12,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use embermesh_core::cause::ColdCause;
-use embermesh_core::output::{Output, Refusal, ReserveAnswer, SendReserve, SendRun, Served};
+use embermesh_core::input::{RemoteEnd, RunEnd};
+use embermesh_core::output::{Cut, Output, Refusal, ReserveAnswer, SendReserve, SendRun, Served};
 use embermesh_core::quota::{Namespace, Throttle};
-use embermesh_core::{ActivationId, Input, NodeId, RequestId, RunId, Time};
+use embermesh_core::{ActivationId, Input, NodeId, RequestId, RunId, StreamId, Time};
 use embermesh_host::clock::Clock;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::sleep_until;
@@ -48,6 +49,7 @@ pub(crate) trait Executor: Send + Sync {
 struct Waiting {
     activations: HashMap<ActivationId, oneshot::Sender<Assignment>>,
     calls: HashMap<u64, oneshot::Sender<Option<Throttle>>>,
+    streams: HashMap<StreamId, oneshot::Sender<Cut>>,
     reserves: HashMap<RequestId, Vec<oneshot::Sender<ReserveAnswer>>>,
 }
 
@@ -169,6 +171,20 @@ impl Driver {
         gone
     }
 
+    /// Returns an unexecuted assignment to the core, which then forgets the activation.
+    pub(crate) fn withdraw(&self, assignment: Assignment) {
+        match assignment {
+            Assignment::Local { run, container, .. } => {
+                self.step(Input::RunFinished { container, run, end: RunEnd::Withdrawn });
+            }
+            Assignment::Leased(send) => {
+                self.step(Input::RunAnswered { request: send.request.clone(), end: RemoteEnd::Withdrawn });
+            }
+            Assignment::Reserve(send) => self.step(Input::ReserveWithdrawn { request: send.request.clone() }),
+            Assignment::Sequence(_) | Assignment::Refused(..) | Assignment::Indeterminate => {}
+        }
+    }
+
     /// Asks the core to admit a call. Returns the call's number, and its refusal if any or a channel for that.
     pub(crate) fn step_call(
         &self,
@@ -195,6 +211,17 @@ impl Driver {
     /// A call no longer waits to be admitted.
     pub(crate) fn forget_call(&self, call: u64) {
         self.waiting().calls.remove(&call);
+    }
+
+    /// The channel on which the core cuts the stream, until `forget_stream`.
+    pub(crate) fn watch_stream(&self, stream: StreamId) -> oneshot::Receiver<Cut> {
+        let (sender, receiver) = oneshot::channel();
+        self.waiting().streams.insert(stream, sender);
+        receiver
+    }
+
+    pub(crate) fn forget_stream(&self, stream: StreamId) {
+        self.waiting().streams.remove(&stream);
     }
 
     /// Handles a peer's Reserve. Returns the response or a channel for it. Duplicate requests get the same response.
@@ -304,6 +331,9 @@ impl Driver {
                 Output::AnswerReserve { request, answer } => self.answer_waiting(&request, &answer),
                 Output::Admission { call, throttle } => {
                     drop(self.waiting().calls.remove(&call).map(|task| task.send(throttle)))
+                }
+                Output::CutStream { stream, why } => {
+                    self.waiting().streams.remove(&stream).map(|task| task.send(why));
                 }
                 output if assigned_to(&output).is_some() => self.assign(output),
                 // The executor is gone only after the node has stopped and been dropped.

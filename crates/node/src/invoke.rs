@@ -8,7 +8,7 @@
 
 mod async_invoke;
 pub mod invocation;
-mod record;
+pub(crate) mod record;
 mod recovery;
 mod retry;
 mod sequence;
@@ -324,7 +324,7 @@ impl Invoker {
             if let Some(dispatch) = Dispatch::by(&assignment)
                 && let Err(error) = self.note_start(activation, dispatch).await
             {
-                self.withdraw(assignment);
+                self.context.driver().withdraw(assignment);
                 return Err(error);
             }
             // The large futures are boxed, because every call pays for the size of this one.
@@ -488,24 +488,14 @@ impl Invoker {
         refusal: Refusal,
         asked: &[NodeId],
     ) -> Result<Ended, InvokeError> {
-        let (namespace, name) = (activation.call.namespace.clone(), activation.call.name.clone());
+        if let Some(error) = InvokeError::of(refusal, &activation.call.namespace, &activation.call.name) {
+            return Err(error);
+        }
         let outcome = match refusal {
-            Refusal::QueueFull { retry_after_us, limit } => {
-                return Err(InvokeError::QueueFull { name, limit, retry_after: Duration::from_micros(retry_after_us) });
-            }
-            Refusal::NoCapacity { retry_after_us, lack } => {
-                return Err(InvokeError::NoCapacity { name, lack, retry_after: Duration::from_micros(retry_after_us) });
-            }
-            Refusal::Draining => return Err(InvokeError::Draining),
-            Refusal::Cancelled => return Err(InvokeError::Cancelled),
-            Refusal::Deleted => return Err(InvokeError::Deleted { namespace, name }),
             Refusal::Aborted => Outcome::failed(ActivationStatus::ApplicationError, CANCELLED),
             Refusal::GivenUp => Outcome::failed(ActivationStatus::InternalError, GIVEN_UP),
             Refusal::InitFailed => {
                 self.containers.start_failure(&activation.entry, ActivationStatus::DeveloperError, asked)
-            }
-            Refusal::StartFailed => {
-                self.containers.start_failure(&activation.entry, ActivationStatus::InternalError, asked)
             }
             Refusal::TooLarge { needs_mb } => {
                 let has_mb = self.context.identity().memory_mb();
@@ -515,16 +505,22 @@ impl Invoker {
                 );
                 Outcome::failed(ActivationStatus::InternalError, &cause)
             }
+            _ => self.containers.start_failure(&activation.entry, ActivationStatus::InternalError, asked),
         };
         Ok(Ended::without_run(activation, outcome))
     }
 }
 
 fn argument(target: &Target, params: Bytes) -> Result<Bytes, InvokeError> {
+    check_function(&target.action)?;
     aside_if_large(params.len() + target.parameter_bytes(), || match target.protected_in(&params) {
         Some(key) => Err(InvokeError::ProtectedParameter { key }),
         None => Ok(target.with_inherited(params)),
     })
+}
+
+fn check_function(action: &Action) -> Result<(), InvokeError> {
+    if action.kind == Kind::Service { Err(InvokeError::Service { name: action.name.clone() }) } else { Ok(()) }
 }
 
 impl Drop for HangUp<'_> {

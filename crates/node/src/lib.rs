@@ -17,9 +17,11 @@
 //! | `leases` | leases, intents and vetoes between nodes |
 //! | `activations` | records, and journal entries at a second node |
 //! | [`invoke`] | the path of a call, from request to record |
+//! | `services` | the path of a request to a service, here or over a lease |
 //! | `events` | triggers, rules and schedules |
 //! | [`operate`] | operators' commands, status and injected faults |
 //! | [`api`] | the HTTP API |
+//! | `ingress` | the listener for services |
 //! | `node` | builds, connects and stops all these |
 
 pub mod actions;
@@ -31,12 +33,14 @@ mod containers;
 mod context;
 mod driver;
 mod events;
+mod ingress;
 pub mod invoke;
 mod leases;
 mod node;
 pub mod operate;
 pub mod peers;
 pub mod security;
+mod services;
 pub mod telemetry;
 pub mod tenants;
 

@@ -12,6 +12,7 @@ pub(crate) mod overview;
 pub mod own_view;
 pub(crate) mod remote;
 pub(crate) mod service;
+mod service_logs;
 mod settings;
 mod status;
 mod usage;

@@ -1,5 +1,5 @@
 //! The other nodes: who they are (`membership`, `gossip_state`, `known_peers`), and how to reach them ([`net`],
-//! `channel`, `run_client`). This file has the table of each peer's address, gossiped metadata and connection.
+//! `channel`, `run_client`, `proxy`). This file has the table of each peer's address, gossiped metadata and connection.
 
 pub(crate) mod channel;
 pub(crate) mod cluster;
@@ -12,6 +12,7 @@ pub(crate) mod known_peers;
 pub(crate) mod links;
 pub(crate) mod membership;
 pub mod net;
+pub(crate) mod proxy;
 pub(crate) mod roster;
 pub(crate) mod run_client;
 pub mod run_frame;
@@ -37,6 +38,7 @@ use tonic::codegen::http::{HeaderValue, Uri};
 use crate::peers::channel::{CallError, Channel};
 use crate::peers::exchange::Exchange;
 use crate::peers::net::{Dial, Net};
+use crate::peers::proxy::ProxyClient;
 use crate::peers::run_client::RunClient;
 
 pub(crate) type Client = MeshClient<Channel>;
@@ -73,6 +75,8 @@ pub(crate) struct About {
     /// It answers `ActionDigests`.
     #[serde(default)]
     pub(crate) has_hash_tree: bool,
+    #[serde(default)]
+    pub(crate) has_services: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -96,6 +100,7 @@ pub(crate) struct Peer {
     /// Has a third connection, whose window fills while downloads wait for the disk.
     code_client: Client,
     run_client: Arc<RunClient>,
+    proxy_client: Arc<ProxyClient>,
 }
 
 impl Peer {
@@ -171,6 +176,7 @@ impl Peers {
             trust_digest: None,
             lacks_record_queries: false,
             gone_since: None,
+            proxy_client: ProxyClient::new(net.clone(), mesh, self.cluster.clone()),
             run_client: RunClient::new(client.clone(), net, mesh, self.cluster.clone()),
             client,
             large_client,
@@ -225,6 +231,10 @@ impl Peers {
 
     pub(crate) fn run_client(&self, id: &NodeId) -> Option<Arc<RunClient>> {
         self.lock().get(id).map(|p| p.run_client.clone())
+    }
+
+    pub(crate) fn proxy_client(&self, id: &NodeId) -> Option<Arc<ProxyClient>> {
+        self.lock().get(id).map(|p| p.proxy_client.clone())
     }
 
     /// A client of the `Operator` service on a new connection, which closes when the client is dropped.

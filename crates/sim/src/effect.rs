@@ -133,6 +133,8 @@ impl Effect {
             Output::RemoveCell { cell } => Self::Engine { container: cell, call: EngineCall::RemoveCell },
             // Containers end with their node.
             Output::AdoptContainer { .. } | Output::DiscardFound { .. } => return None,
+            // No simulated run becomes a stream.
+            Output::CutStream { .. } => return None,
             // Reports to clients, the journal and observers.
             Output::Refuse { .. } | Output::Indeterminate { .. } | Output::CameBack { .. } => return None,
             Output::SequenceAnswer(_) | Output::TrialLapsed { .. } | Output::TrialPassed { .. } => return None,

@@ -110,6 +110,9 @@ pub enum Kind {
     /// The action's own image, which serves requests on port 8080.
     #[serde(rename = "blackbox")]
     Blackbox,
+    /// An ordinary HTTP server, as a command or an image.
+    #[serde(rename = "service")]
+    Service,
     /// An action that runs other actions, one after the other.
     #[serde(rename = "sequence")]
     Sequence,
@@ -147,7 +150,7 @@ impl Collection {
 }
 
 impl Kind {
-    /// The kinds that run in containers.
+    /// The kinds of functions that run in containers.
     pub const ALL: [Kind; 6] =
         [Kind::Builtin, Kind::Native, Kind::ActionLoop, Kind::Python, Kind::NodeJs, Kind::Blackbox];
 
@@ -159,6 +162,7 @@ impl Kind {
             Kind::Python => "python:3",
             Kind::NodeJs => "nodejs:20",
             Kind::Blackbox => "blackbox",
+            Kind::Service => "service",
             Kind::Sequence => "sequence",
             Kind::System => "system",
         }
@@ -166,10 +170,10 @@ impl Kind {
 
     /// Whether actions of this kind run in containers. Only those are passed to the core.
     pub fn has_containers(self) -> bool {
-        matches!(self, Kind::Builtin | Kind::Native | Kind::ActionLoop | Kind::Python | Kind::NodeJs | Kind::Blackbox)
+        !matches!(self, Kind::Sequence | Kind::System)
     }
 
-    /// The label of the nodes that have what this kind needs, unless all have.
+    /// The label of the nodes that have what this kind of function needs, unless all have.
     pub fn runtime_label(self) -> Option<&'static str> {
         match self {
             Kind::Python => Some("runtime=python"),
@@ -198,7 +202,7 @@ impl fmt::Display for Kind {
 /// This node does not know the kind.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "The specified runtime '{0}' is not supported by this platform. Valid values are: builtin:1, native:1, actionloop:1, python:3, nodejs:20, blackbox, sequence. Use one of them instead of `{0}`; `NAME:default` means the newest."
+    "The specified runtime '{0}' is not supported by this platform. Valid values are: builtin:1, native:1, actionloop:1, python:3, nodejs:20, blackbox, sequence, service. Use one of them instead of `{0}`; `NAME:default` means the newest."
 )]
 pub struct UnknownKind(pub String);
 
@@ -215,6 +219,7 @@ impl FromStr for Kind {
             "python" | "python3" => Kind::Python,
             "nodejs" | "node" => Kind::NodeJs,
             "blackbox" => Kind::Blackbox,
+            "service" => Kind::Service,
             "sequence" => Kind::Sequence,
             _ => return Err(UnknownKind(text.to_owned())),
         };

@@ -13,6 +13,7 @@ pub mod name;
 pub mod overview;
 pub mod payload;
 pub mod quantity;
+pub mod service;
 pub mod tenant_api;
 pub mod text;
 pub mod trace;

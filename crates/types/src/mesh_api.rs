@@ -203,6 +203,9 @@ pub struct Status {
     pub engine: String,
     pub mesh_addr: String,
     pub api_addr: String,
+    /// Where the node serves services, if it does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ingress_addr: Option<String>,
     pub uptime_ms: u64,
     pub ready: bool,
     /// Why the node is not ready; empty if it is ready.
@@ -400,6 +403,25 @@ pub struct LogTail {
     pub ended: bool,
     /// The node at which it runs now.
     pub runs_at: Option<String>,
+}
+
+/// `GET /mesh/v1/namespaces/{namespace}/logs?service`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct ServiceLog {
+    pub lines: Vec<ServiceLine>,
+    /// As `after`, it asks for the lines that follow these.
+    pub next: String,
+    /// One for each node that did not answer.
+    pub errors: Vec<String>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct ServiceLine {
+    /// Unix time. It rises with each line of one service at one node.
+    pub time_us: u64,
+    pub container: String,
+    pub stderr: bool,
+    pub text: String,
 }
 
 /// `GET /mesh/v1/addresses`: where the APIs of the nodes in service listen.

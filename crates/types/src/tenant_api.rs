@@ -8,6 +8,8 @@ use crate::json::Json;
 
 /// The one limit that is a list of labels.
 pub const REQUIRE: &str = "require";
+/// The list of the domains in which a namespace's services may have hosts.
+pub const DOMAINS: &str = "domains";
 /// Begins the names of the numbers that only a custom policy reads.
 pub const CUSTOM: &str = "x_";
 

@@ -115,6 +115,10 @@ pub(super) struct Child {
 }
 
 impl Child {
+    pub(super) fn pid(&self) -> Pid {
+        Pid::from_raw(self.pid)
+    }
+
     /// Waits for the process to exit and returns how it did: `exit code 1`, `killed by SIGSEGV`.
     pub(super) async fn ended(&self) -> String {
         let mut exit = self.exit.clone();

@@ -39,6 +39,7 @@ impl Contents {
         let (mut top, mut depth) = (Path::new(""), 0);
         loop {
             let starts = match runtime {
+                Runtime::Service => true,
                 Runtime::Python => self.has(&top.join("__main__.py")) || self.has(&top.join("main__.py")),
                 _ => self.has(&top.join("package.json")) || self.has_named_module(top, main),
             };
@@ -57,7 +58,7 @@ impl Contents {
     pub(super) fn check(&self, runtime: Runtime, main: &str) -> Result<(), String> {
         let top = self.top(runtime, main).map_err(|found| lacks_entry(runtime, &found))?;
         match self.entries.get(&top.join("package.json")) {
-            _ if runtime == Runtime::Python || self.has_named_module(top, main) => Ok(()),
+            _ if runtime != Runtime::NodeJs || self.has_named_module(top, main) => Ok(()),
             Some(Entry::Package(file)) if !self.has_module(top, file) => Err(format!(
                 "the archive lacks `{}`, the main of its package.json: build the action before you pack it; {}",
                 shown(file),

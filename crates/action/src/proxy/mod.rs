@@ -7,6 +7,7 @@
 //! | `native` | an executable made with the SDK; after `/init` its own socket is used |
 //! | `actionloop` | an executable that reads requests on stdin and answers on fd 3 |
 //! | `python`, `nodejs` | an interpreter with a launcher, which this crate carries, over a socket on fd 3 |
+//! | `service` | the shell command in `main`, which serves HTTP by itself |
 //!
 //! Code comes with `/init`: `value.code`, text or base64 (`binary`). `main` names the function; `main` by default.
 //! Python and Node.js code may be a zip, tar or tar.gz archive.
@@ -41,6 +42,7 @@ mod native;
 mod options;
 mod output;
 mod pump;
+mod service;
 
 use std::collections::BTreeMap;
 use std::env;
@@ -155,6 +157,7 @@ async fn serve(options: ContainerOptions, examples: Examples, child: ChildPid) -
         Runtime::Builtin => Box::new(HandlerTarget::new(examples, host.gate.clone())),
         Runtime::Native => Box::new(native::Native::new(host.clone())),
         Runtime::ActionLoop => Box::new(actionloop::ActionLoop::new(host.clone())),
+        Runtime::Service => Box::new(service::Service::new(host.clone())),
         Runtime::Python => Box::new(launched::Launched::new(host.clone(), launched::Language::Python)),
         Runtime::NodeJs => Box::new(launched::Launched::new(host.clone(), launched::Language::NodeJs)),
     };

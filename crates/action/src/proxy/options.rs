@@ -17,6 +17,8 @@ pub enum Runtime {
     Python,
     /// Node.js source.
     NodeJs,
+    /// A shell command that serves HTTP.
+    Service,
 }
 
 impl Runtime {
@@ -35,9 +37,10 @@ impl FromStr for Runtime {
             "actionloop" => Self::ActionLoop,
             "python" => Self::Python,
             "nodejs" => Self::NodeJs,
+            "service" => Self::Service,
             _ => {
                 return Err(format!(
-                    "--runtime {text:?} is not known: use builtin, native, actionloop, python or nodejs"
+                    "--runtime {text:?} is not known: use builtin, native, actionloop, python, nodejs or service"
                 ));
             }
         })
@@ -52,6 +55,7 @@ impl fmt::Display for Runtime {
             Self::ActionLoop => "actionloop",
             Self::Python => "python",
             Self::NodeJs => "nodejs",
+            Self::Service => "service",
         })
     }
 }

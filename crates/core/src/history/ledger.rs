@@ -153,6 +153,7 @@ impl Ledger {
             life.last = Aside((record.step, record.at));
         }
         match &record.what {
+            Fact::Streams { activation } => self.activations.entry(*activation).or_default().asked.0.1 = 0,
             Fact::AwaitsStart { activation, for_us } => {
                 self.activations.entry(*activation).or_default().asked.0.1 += for_us
             }

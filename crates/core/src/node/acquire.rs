@@ -17,7 +17,7 @@ const MOST_STEPS: usize = 64;
 /// The slots that a queue can count on.
 #[derive(Debug, Default)]
 pub(super) struct Supply {
-    /// Of own warm containers and held leases, busy or not.
+    /// Of own warm containers and held leases, busy or not, without those of streams.
     pub(super) slots: u32,
     /// Asked for at peers that can still be expected to answer.
     pub(super) reserving: u32,
@@ -186,7 +186,7 @@ impl Node {
         let mut supply = Supply::default();
         for (_, container) in self.current(action) {
             if container.takes_work() {
-                supply.slots += container.slots;
+                supply.slots += container.slots - container.streams();
             } else if self.is_under_way(container) {
                 supply.under_way += container.slots;
             }

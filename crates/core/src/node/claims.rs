@@ -237,11 +237,15 @@ impl Node {
             return;
         }
         self.serve_claims();
+        self.offer_turns_of_streams();
         let (since, holdings) = (self.now - self.cfg().max_memory_wait_us, self.holdings());
         let has_permit = self.pool.starting() < self.cfg().parallel_starts;
         let is_late = |node: &Node, claim: &Claim| {
             let is_coming = has_permit && claim.outlook.is_coming();
-            claim.asked_at <= since && !is_coming && !node.awaits_other_namespace(claim, &holdings)
+            claim.asked_at <= since
+                && !is_coming
+                && !node.awaits_other_namespace(claim, &holdings)
+                && !node.awaits_grace()
         };
         let late: Vec<_> = self.claims.all().filter(|claim| is_late(self, claim)).map(|c| c.action.clone()).collect();
         self.drop_claims(is_late);

@@ -66,6 +66,7 @@ impl Node {
             self.end_drain(self.left());
         }
         self.drain = None;
+        self.review_streams();
         self.end_successions();
         self.note(Event::Undrained);
     }
@@ -94,6 +95,7 @@ impl Node {
             self.plan_successors(deadline_us);
         }
         self.arm(deadline, Timer::Drain);
+        self.review_streams();
         for name in self.actions.keys().cloned().collect::<Vec<_>>() {
             self.refuse_unpromised(&name);
             if !self.awaits_successors(&name) {
@@ -144,9 +146,15 @@ impl Node {
         !(drain.finishes() && (waits() || self.backlog.awaits(name)))
     }
 
-    /// Whether a draining node still runs this activation: the journal keeps it.
+    /// Whether a draining node still runs this activation: the journal keeps it, or it is a request to a service.
     pub(super) fn finishes(&self, id: ActivationId) -> bool {
-        self.backlog.is_kept(id) && self.drain.as_ref().is_some_and(Drain::finishes)
+        let action = self.backlog.get(id).and_then(|activation| self.actions.get(&activation.action));
+        let is_owed = self.backlog.is_kept(id) || action.is_some_and(|action| action.spec.constraints.is_service);
+        is_owed && self.drain.as_ref().is_some_and(Drain::finishes)
+    }
+
+    pub(super) fn drain_deadline(&self) -> Option<Time> {
+        self.drain.as_ref().map(|drain| drain.deadline)
     }
 
     /// Why a draining node does not run this activation.

@@ -211,6 +211,7 @@ impl Node {
                 self.moved(number, Lifecycle::Retiring);
                 self.note(Event::ContainerRetiring { container: number, action: name.clone() });
                 self.recall_all(number);
+                self.review_streams_in(number);
                 self.touch(&name);
                 self.end_if_retired(number);
             }
@@ -290,6 +291,7 @@ impl Node {
         }
         let kind = match self.pool.get(number).map(|c| c.state()) {
             Some(Lifecycle::Paused) => IntentKind::Remove,
+            _ if self.never_pauses(number) => IntentKind::Remove,
             _ => IntentKind::Pause,
         };
         // The gossip ring has limited places. Further removals wait for a window to close.
@@ -314,6 +316,9 @@ impl Node {
             return None;
         }
         let due = match container.state() {
+            Lifecycle::Warm if container.never_pauses => {
+                container.idle_since + self.idle_timeout_us(&self.keep_view(number)?)
+            }
             Lifecycle::Warm => container.idle_since + self.cfg().pause_after_us(container.slots),
             Lifecycle::Paused => {
                 let view = self.keep_view(number)?;
@@ -322,6 +327,10 @@ impl Node {
             _ => return None,
         };
         Some(due.max(container.rounds.hold_until))
+    }
+
+    pub(super) fn never_pauses(&self, number: u64) -> bool {
+        self.pool.get(number).is_some_and(|container| container.never_pauses)
     }
 
     pub(super) fn is_outdated(&self, number: u64) -> bool {

@@ -5,7 +5,7 @@
 
 use super::{Node, Timer};
 use crate::history::Fact;
-use crate::ids::{ActionId, ActivationId, Epoch, Fence, NodeId, RequestId};
+use crate::ids::{ActionId, ActivationId, Epoch, Fence, NodeId, RequestId, StreamId};
 use crate::input::RemoteEnd;
 use crate::message::{Granted, Recall, Release, Run};
 use crate::output::{Attempt, Denial, Event, Output, RunRefusal, SendRun};
@@ -13,6 +13,13 @@ use crate::parts::held_leases::{HeldLease, LeaseKey};
 use crate::parts::requests::{OutRequest, OutReserve, OutRun};
 use crate::time::Time;
 use crate::usage::Used;
+
+/// What is left of the request that carried a run.
+struct Sent {
+    at: Time,
+    unsure: bool,
+    is_stream: bool,
+}
 
 impl Node {
     /// A held lease that has a free slot now, for a body of that size.
@@ -42,7 +49,9 @@ impl Node {
         let name = activation.action.clone();
         let Some(action) = self.actions.get(&name) else { return };
         let (timeout_us, waiting) = (action.spec.timeout_us, action.queue.len() as u32);
+        let is_service = action.spec.constraints.is_service;
         let (request, open_from) = self.next_request(&key.0);
+        let number = request.number;
         let Some((lease, served, cold)) = self.held.begin_run(&key, waiting, &mut self.actions) else { return };
         let message = Run {
             request,
@@ -59,6 +68,9 @@ impl Node {
         self.record(|_| Fact::Asked { to: send.to.clone(), owner_epoch: send.owner_epoch });
         self.emit(Output::SendRun(send.clone()));
         self.requests.add_run(send, key, self.now, &mut self.actions);
+        if is_service {
+            self.requests.forbid_retry(number);
+        }
     }
 
     pub(super) fn on_granted(&mut self, request: &RequestId, granted: Granted) {
@@ -199,10 +211,10 @@ impl Node {
                 let (Some(key), Some(id)) = (reserve.lease.clone(), reserve.run) else { return };
                 let (sent_at, action, unsure) = (reserve.sent_at, reserve.send.action.clone(), reserve.unsure);
                 self.close_request(request.number);
-                self.run_ended(id, &key, &action, sent_at, end, unsure);
+                self.run_ended(id, &key, &action, Sent { at: sent_at, unsure, is_stream: false }, end);
             }
             Some(OutRequest::Run(run)) => {
-                let OutRun { sent_at, unsure, send: SendRun { served, .. }, .. } = **run;
+                let OutRun { sent_at, unsure, is_stream, send: SendRun { served, .. }, .. } = **run;
                 let (id, key, action) = (run.send.attempt.activation, run.lease.clone(), run.send.action.clone());
                 if end == RemoteEnd::Withdrawn {
                     self.drop_request(request.number);
@@ -210,7 +222,11 @@ impl Node {
                 } else {
                     self.close_request(request.number);
                 }
-                self.run_ended(id, &key, &action, sent_at, end, unsure);
+                if is_stream {
+                    self.held.end_stream(&key);
+                    self.forget_stream(StreamId::Leased { request: request.number });
+                }
+                self.run_ended(id, &key, &action, Sent { at: sent_at, unsure, is_stream }, end);
             }
             // A run's result arrived without a grant. Treat the outcome as unknown.
             Some(OutRequest::Reserve(_)) => self.on_reserve_failed(request, false),
@@ -218,15 +234,8 @@ impl Node {
         }
     }
 
-    fn run_ended(
-        &mut self,
-        id: ActivationId,
-        key: &LeaseKey,
-        name: &ActionId,
-        sent_at: Time,
-        end: RemoteEnd,
-        unsure: bool,
-    ) {
+    fn run_ended(&mut self, id: ActivationId, key: &LeaseKey, name: &ActionId, sent: Sent, end: RemoteEnd) {
+        let Sent { at: sent_at, unsure, is_stream } = sent;
         let margin = self.cfg().margin_us;
         let ttl = self.cfg().ttl_us;
         let now = self.now;
@@ -243,8 +252,10 @@ impl Node {
         }
         match end {
             RemoteEnd::Answered { transit_us, .. } => {
-                let lost_us = self.env.estimates.served_by_peer(name, now.since(sent_at), transit_us, now);
-                self.note_transit(name, lost_us);
+                if !is_stream {
+                    let lost_us = self.env.estimates.served_by_peer(name, now.since(sent_at), transit_us, now);
+                    self.note_transit(name, lost_us);
+                }
                 if let Some(spec) = self.actions.get(name).map(|action| &action.spec) {
                     let used = Used::of_run(spec.memory_mb, spec.concurrency, now.since(sent_at));
                     self.env.usage.borrowed.entry(key.0.clone()).or_default().add(used);

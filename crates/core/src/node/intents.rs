@@ -281,6 +281,7 @@ impl Node {
             self.env.evictions.forget(hash);
         }
         self.reassess(number);
+        self.review_streams_in(number);
         self.env.memory_moved = true;
         self.record(|node| Fact::Closed {
             intent: closed.clone(),

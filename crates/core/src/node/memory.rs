@@ -86,6 +86,7 @@ impl Node {
             // An operator's round runs its course.
             _ if intent.is_some_and(|intent| intent.cause != Cause::Idle) => Usage::Busy,
             (Lifecycle::Paused, _) => Usage::Paused,
+            _ if container.streams() > 0 => Usage::Busy,
             (Lifecycle::Warm, _) if container.busy_since().is_none() && self.calls_waiting(&container.action) == 0 => {
                 Usage::Idle
             }
@@ -102,8 +103,9 @@ impl Node {
         })
     }
 
-    pub(super) fn add_container(&mut self, number: u64, container: Container) {
+    pub(super) fn add_container(&mut self, number: u64, mut container: Container) {
         let name = container.action.clone();
+        container.never_pauses = self.actions.get(&name).is_some_and(|action| action.spec.constraints.never_pauses);
         self.record(|_| Fact::Made {
             container: number,
             action: container.action.published(),

@@ -6,7 +6,7 @@ use super::{Node, Timer};
 use crate::cause::QueueLimit;
 
 use crate::history::{End, Fact};
-use crate::ids::{ActionId, ActionSpec, ActivationId, NodeId, RunId};
+use crate::ids::{ActionId, ActionSpec, ActivationId, NodeId, RunId, StreamId};
 use crate::input::{Calls, RunEnd};
 use crate::mutations::{Mutation, on};
 use crate::output::{Attempt, Event, Output, Refusal, Served};
@@ -52,7 +52,10 @@ impl Node {
             self.touch(&name);
             return self.turn_away(id, refusal, attempt);
         }
-        let activation = Activation::new(name.clone(), self.next_arrival(), body_bytes, attempt, self.now, self.cfg());
+        let is_service = action.spec.constraints.is_service;
+        let mut activation =
+            Activation::new(name.clone(), self.next_arrival(), body_bytes, attempt, self.now, self.cfg());
+        activation.has_small_body &= !is_service;
         if let Some(complete) = self.backlog.add(id, Box::new(activation), journaled) {
             self.touch(&complete);
         }
@@ -194,6 +197,7 @@ impl Node {
     }
 
     pub(super) fn handle_run_finished(&mut self, number: u64, run: RunId, end: RunEnd) {
+        self.forget_stream(StreamId::Local { container: number, run });
         // Timers of this step may have changed the outlook of claims, on which it depends whether to give way.
         if self.env.memory_moved {
             self.serve_claims();
@@ -213,7 +217,9 @@ impl Node {
             RunEnd::Answered | RunEnd::Spoiled => {
                 let Some(ended) = container.end_run(run, now) else { return };
                 let (is_first, vetoes) = (container.runs_ended == 1, std::mem::take(&mut container.vetoed_by.0));
-                self.env.estimates.served(&name, now.since(ended.started_at));
+                if !ended.is_stream {
+                    self.env.estimates.served(&name, now.since(ended.started_at));
+                }
                 if is_first {
                     self.measure(number, None);
                 }

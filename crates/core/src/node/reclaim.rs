@@ -77,9 +77,12 @@ impl Node {
     fn pause_idle(&mut self, wanted_mb: u64, rest_us: Micros, cause: Cause) -> Option<Time> {
         let mut short_mb = wanted_mb.checked_sub(self.survey().coming_mb).filter(|short_mb| *short_mb > 0)?;
         let idle = self.pool.active().filter(|(_, c)| self.usage(c) == Usage::Idle && self.may_take(c, cause));
-        let mut idle: Vec<_> = idle.map(|(n, c)| (c.idle_since, n, c.frees_mb(IntentKind::Pause))).collect();
+        // A container that has to be removed instead goes last, and only for a call that waits.
+        let idle = idle.filter(|(_, c)| !c.never_pauses || rest_us == 0);
+        let mut idle: Vec<_> =
+            idle.map(|(n, c)| (c.never_pauses, c.idle_since, n, c.frees_mb(IntentKind::Pause))).collect();
         idle.sort_unstable();
-        for (idle_since, number, frees_mb) in idle {
+        for (_, idle_since, number, frees_mb) in idle {
             if self.now.since(idle_since) < rest_us {
                 return Some(idle_since);
             }
@@ -141,7 +144,8 @@ impl Node {
     pub(super) fn open_urgent(&mut self, number: u64, kind: IntentKind, cause: Cause) {
         self.take_back_idle(number);
         self.overtake_intent(number);
-        self.open_intent(number, kind, cause);
+        self.open_intent(number, if self.never_pauses(number) { IntentKind::Remove } else { kind }, cause);
+        self.review_streams_in(number);
         self.touch_container(number);
     }
 }

@@ -62,7 +62,7 @@ impl Node {
         }
         let Some(due) = self.idle_due(number) else { return "It is kept for its node's next start.".to_owned() };
         let (idle, left) = (time(self.now.since(container.idle_since)), time(due.since(self.now)));
-        let next = if container.state() == Lifecycle::Paused { "removal" } else { "pause" };
+        let next = if container.state() == Lifecycle::Paused || container.never_pauses { "removal" } else { "pause" };
         format!("It has waited {idle} for a call. Its {next} is proposed in {left}, or sooner if memory is short.")
     }
 }

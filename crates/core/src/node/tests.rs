@@ -33,6 +33,7 @@ mod sequences;
 mod shares;
 mod slow_starts;
 mod starts;
+mod streams;
 mod successors;
 mod tenants;
 mod trials;

@@ -157,6 +157,9 @@ impl Node {
 
     /// An estimate of the rest of a container's start and runs. What has overrun is expected to take as long again.
     fn busy_for_us(&self, container: &Container) -> Micros {
+        if container.streams() > 0 {
+            return self.cfg().stream_grace_us;
+        }
         let run_us = self.env.estimates.service(&container.action).unwrap_or(0);
         let (since, takes_us) = match container.state() {
             Lifecycle::Starting | Lifecycle::Initializing => {
@@ -170,19 +173,20 @@ impl Node {
     }
 
     /// No memory is kept free for the end of a start or run that has already lasted half of a claim's patience, unless
-    /// the claim will outwait it.
+    /// the claim will outwait it. Streams end only for another namespace.
     fn is_worth_waiting_for(&self, container: &Container, claim: &Claim) -> bool {
         let since = match container.state() {
             Lifecycle::Starting | Lifecycle::Initializing => container.created_at,
             _ => container.runs().values().next().map_or(self.now, |run| run.started_at),
         };
-        self.now.since(since) < self.cfg().max_memory_wait_us / 2 || self.is_foreign_backlog(container, claim)
+        let ends_soon = container.streams() == 0 && self.now.since(since) < self.cfg().max_memory_wait_us / 2;
+        ends_soon || self.is_foreign_backlog(container, claim)
     }
 
     fn is_foreign_backlog(&self, container: &Container, claim: &Claim) -> bool {
         container.action.namespace() != claim.action.namespace()
             && container.state() == Lifecycle::Warm
-            && self.calls_waiting(&container.action) > 0
+            && (self.calls_waiting(&container.action) > 0 || container.streams() > 0)
     }
 
     /// Whether another namespace's backlog owes the claim a turn. Such a claim outwaits the backlog's runs.

@@ -44,6 +44,8 @@ pub(crate) struct HeldLease {
     pub(crate) revision: Revision,
     pub(crate) slots: u32,
     pub(crate) running: u32,
+    /// Those runs that are streams. No queue counts on their slots.
+    streams: u32,
     /// Most runs at once since the last send.
     peak: u32,
     /// Nothing is sent on it from this moment on.
@@ -94,8 +96,9 @@ impl HeldLeases {
                 neighbours = self.leases.range(key..=&(key.0.clone(), LAST_FENCE));
                 (found, owner_suits) = (neighbours.next(), suits(&key.0));
             }
-            slots +=
-                found.filter(|(_, lease)| owner_suits && lease.is_valid(now, revision)).map_or(0, |(_, l)| l.slots);
+            slots += found
+                .filter(|(_, lease)| owner_suits && lease.is_valid(now, revision))
+                .map_or(0, |(_, l)| l.slots - l.streams);
         }
         slots
     }
@@ -138,6 +141,14 @@ impl HeldLeases {
         if let Some(lease) = self.leases.get_mut(key) {
             lease.fresh = served == Served::NewLease;
         }
+    }
+
+    pub(crate) fn begin_stream(&mut self, key: &LeaseKey) {
+        self.leases.get_mut(key).into_iter().for_each(|lease| lease.streams += 1);
+    }
+
+    pub(crate) fn end_stream(&mut self, key: &LeaseKey) {
+        self.leases.get_mut(key).into_iter().for_each(|lease| lease.streams = lease.streams.saturating_sub(1));
     }
 
     pub(crate) fn end_run(&mut self, key: &LeaseKey, actions: &mut impl PerAction<Held>) {
@@ -192,7 +203,7 @@ impl HeldLeases {
                 return Err(format!("the index of {action}'s leases with room is out of date"));
             }
             let leases = held.iter().filter(|key| suits(&key.0)).filter_map(|key| self.get(key));
-            let slots = leases.filter(|lease| lease.is_valid(now, revision)).map(|lease| lease.slots);
+            let slots = leases.filter(|lease| lease.is_valid(now, revision)).map(|lease| lease.slots - lease.streams);
             if !held.is_empty() && slots.sum::<u32>() != self.slots(held, revision, now, &suits) {
                 return Err(format!("the slots of {action}'s leases are miscounted"));
             }
@@ -220,6 +231,7 @@ impl HeldLease {
             revision: reserve.revision.clone(),
             slots,
             running,
+            streams: 0,
             peak: running,
             expires_at,
             recalled: false,

@@ -86,6 +86,10 @@ impl Pool {
         self.containers().flat_map(|container| container.runs().keys()).chain(self.voided.keys()).copied()
     }
 
+    pub(crate) fn voided_activation(&self, run: RunId) -> Option<ActivationId> {
+        self.voided.get(&run).copied()
+    }
+
     pub(crate) fn charged_mb(&self) -> u64 {
         self.charged_mb
     }

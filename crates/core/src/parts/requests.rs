@@ -78,6 +78,7 @@ pub(crate) struct OutRun {
     pub(crate) sent_at: Time,
     pub(crate) tries: u32,
     pub(crate) unsure: bool,
+    pub(crate) is_stream: bool,
 }
 
 impl Requests {
@@ -107,10 +108,11 @@ impl Requests {
         })
     }
 
-    /// When the oldest of an action's runs at peers was sent.
+    /// When the oldest of an action's runs at peers was sent. Streams do not count.
     pub(crate) fn running_since(&self, asked: &Asked) -> Option<Time> {
         // Requests are numbered as they are sent, so the first is the oldest.
-        asked.running.iter().find_map(|number| Some(self.get(*number)?.sent_at()))
+        let mut running = asked.running.iter().filter_map(|number| self.get(*number));
+        running.find(|request| !matches!(request, OutRequest::Run(run) if run.is_stream)).map(OutRequest::sent_at)
     }
 
     /// Whether the peer has to keep an answer for this node.
@@ -161,8 +163,14 @@ impl Requests {
         if let Some(asked) = actions.of(&send.action) {
             asked.running.insert(number);
         }
-        self.by_number
-            .insert(number, OutRequest::Run(Box::new(OutRun { lease, sent_at: now, tries: 1, unsure: false, send })));
+        let run = OutRun { lease, sent_at: now, tries: 1, unsure: false, is_stream: false, send };
+        self.by_number.insert(number, OutRequest::Run(Box::new(run)));
+    }
+
+    /// Returns the run, unless it is over or a stream already.
+    pub(crate) fn begin_stream(&mut self, number: u64) -> Option<&OutRun> {
+        let OutRequest::Run(run) = self.by_number.get_mut(&number)? else { return None };
+        (!std::mem::replace(&mut run.is_stream, true)).then_some(run)
     }
 
     /// A Reserve that carries a run has made a lease, and stays until that run ends.

@@ -53,6 +53,16 @@ pub(crate) enum ActionCommand {
     /// Delete an action; its containers end once they are idle
     Delete(ActionArgs),
 
+    /// Show the last lines that a service has printed, on all nodes
+    Logs {
+        #[command(flatten)]
+        args: ActionArgs,
+
+        /// Go on showing new lines
+        #[arg(short, long)]
+        follow: bool,
+    },
+
     /// List an action's revisions: the current one, and the ten before it
     History(ActionArgs),
 

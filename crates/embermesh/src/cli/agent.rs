@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, ValueEnum};
 use embermesh_core::policy::Policies;
-use embermesh_node::config::{ByteSize, EngineKind};
+use embermesh_node::config::{ByteSize, EngineKind, address};
 use embermesh_types::labels;
 use serde::Deserialize as _;
 
@@ -42,6 +42,10 @@ pub(crate) struct AgentArgs {
     // A string, since clap keeps it under the same id as the operator's `--api`.
     #[arg(long, value_name = "ADDR:PORT", value_parser = values::api_address)]
     pub(crate) api: Option<String>,
+
+    /// Address at which this node serves all services of the mesh, by their host names [default: none]
+    #[arg(long, value_name = "ADDR:PORT", value_parser = |text: &str| address::ip_and_port(text, address::INGRESS_PORT))]
+    pub(crate) ingress: Option<SocketAddr>,
 
     /// A node of the mesh to join; may be repeated. One that does not answer is tried again
     #[arg(long, value_name = "HOST:PORT", value_parser = values::peer, value_delimiter = ',')]

@@ -1,24 +1,31 @@
 //! Options of `embermesh deploy`.
 
 use clap::Args;
+use clap::builder::BoolishValueParser;
+use embermesh_types::service;
 
 use super::action::SettingsArgs;
-use super::values::ActionName;
+use super::values::{self, ActionName, OrNone};
 
 const DEPLOY_EXAMPLES: &str = "\
 One container of the new revision is started while the old revision serves. If its code does not
 load, nothing changes. Otherwise that container takes the first call. Settings that are not given
 stay as they are, as with `action update`.
 
+With --run, or with --image and --port, the action is a service: an ordinary HTTP server, which
+every agent with --ingress serves by its host name. A new service has a --concurrency of 80.
+
 Examples:
   embermesh deploy hello.py
   embermesh deploy ./cart --name shop/cart --install --secret DB_PASSWORD
-  embermesh deploy . --watch";
+  embermesh deploy . --watch
+  embermesh deploy ./api --run 'uvicorn app:app --port $PORT' --host api.example.org --public
+  embermesh deploy shop --image shop:3 --port 8080";
 
 #[derive(Debug, Clone, Args)]
 #[command(after_help = DEPLOY_EXAMPLES, mut_arg("sequence", |arg| arg.hide(true)))]
 pub(crate) struct DeployArgs {
-    /// The code, as for `action create`
+    /// The code, as for `action create`; or the name of a service that runs an image
     #[arg(value_name = "FILE|FOLDER")]
     pub(crate) file: String,
 
@@ -36,4 +43,50 @@ pub(crate) struct DeployArgs {
 
     #[command(flatten)]
     pub(crate) settings: SettingsArgs,
+
+    #[command(flatten)]
+    pub(crate) service: ServiceArgs,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Args)]
+#[command(next_help_heading = "Services")]
+#[group(conflicts_with_all = ["kind", "main"])]
+pub(crate) struct ServiceArgs {
+    /// The shell command that starts an HTTP server on $PORT, in the folder
+    #[arg(long, value_name = "COMMAND", conflicts_with = "image")]
+    pub(crate) run: Option<String>,
+    /// The port on which the server listens in its container; or `none`
+    #[arg(long, value_parser = port_or_none)]
+    pub(crate) port: Option<OrNone<u16>>,
+    /// Its host names, in place of those so far; or `none`. May be repeated
+    #[arg(long, value_name = "NAME,…", value_delimiter = ',', value_parser = values::host_or_none)]
+    pub(crate) host: Vec<OrNone<String>>,
+    /// A path that answers 2xx once the server is ready; or `none` [for a new service: / below 500]
+    #[arg(long, value_name = "PATH", value_parser = path_or_none)]
+    pub(crate) ready: Option<OrNone<String>>,
+    /// A path for monitors, which the nodes answer without waking the server; or `none`
+    #[arg(long, value_name = "PATH", value_parser = path_or_none)]
+    pub(crate) health: Option<OrNone<String>>,
+    /// Let anybody call it without a key
+    #[arg(long, value_name = "yes|no", num_args = 0..=1, require_equals = true, default_missing_value = "yes")]
+    #[arg(value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    pub(crate) public: Option<bool>,
+    /// The server speaks HTTP/2 without TLS, as for gRPC
+    #[arg(long, value_name = "yes|no", num_args = 0..=1, require_equals = true, default_missing_value = "yes")]
+    #[arg(value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    pub(crate) h2c: Option<bool>,
+    /// Never freeze it between requests. An idle container is still removed, unless --min-warm keeps it
+    #[arg(long, value_name = "yes|no", num_args = 0..=1, require_equals = true, default_missing_value = "yes")]
+    #[arg(value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    pub(crate) no_pause: Option<bool>,
+}
+
+fn port_or_none(text: &str) -> Result<OrNone<u16>, String> {
+    values::or_none(text, |text| {
+        text.trim().parse().ok().filter(|port| *port > 0).ok_or_else(|| format!("`{text}` is no port: give 1 to 65535"))
+    })
+}
+
+fn path_or_none(text: &str) -> Result<OrNone<String>, String> {
+    values::or_none(text, service::path)
 }

@@ -28,6 +28,9 @@ pub(crate) enum LimitsCommand {
         /// Run its actions only on nodes with these labels
         #[arg(long, value_name = "LABEL,…", value_delimiter = ',', value_parser = values::label_or_none)]
         require: Vec<OrNone<String>>,
+        /// The domains in which its services may have hosts, in place of those so far
+        #[arg(long, value_name = "DOMAIN,…", value_delimiter = ',', value_parser = values::host_or_none)]
+        domains: Vec<OrNone<String>>,
         /// A number for an agent with a policy of its own. May be repeated
         #[arg(long, value_name = "NAME=N", value_parser = custom)]
         custom: Vec<(String, OrNone<u64>)>,

@@ -110,6 +110,10 @@ pub(crate) fn count_or_none(text: &str) -> Result<OrNone<u64>, String> {
     or_none(text, count)
 }
 
+pub(crate) fn host_or_none(text: &str) -> Result<OrNone<String>, String> {
+    or_none(text, embermesh_types::service::host)
+}
+
 pub(crate) fn label_or_none(text: &str) -> Result<OrNone<String>, String> {
     or_none(text, labels::label)
 }

@@ -5,6 +5,7 @@ use embermesh_types::annotations::{PREFER_LABELS, REQUIRE_AUTH, REQUIRE_LABELS, 
 use embermesh_types::json::Json;
 use embermesh_types::name::DEFAULT_PACKAGE;
 use embermesh_types::overview::Price;
+use embermesh_types::service::Service;
 use hyper::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -12,7 +13,7 @@ use serde_json::{Map, Value, json};
 use super::code::{self, Source};
 use super::error::HintOn;
 use super::metadata::{self, Metadata, Present};
-use super::{CommandError, Exit, deploy, kind, page};
+use super::{CommandError, Exit, deploy, kind, page, service_logs};
 use crate::cli::action::{ActionArgs, CreateArgs, GetArgs, ListArgs, SettingsArgs, UpdateArgs};
 use crate::cli::values::ActionName;
 use crate::cli::{ActionCommand, Format};
@@ -29,6 +30,7 @@ pub(super) async fn run(
         ActionCommand::Update(args) => update(client, &args, output).await,
         ActionCommand::Get(args) => get(client, &args, output).await,
         ActionCommand::List(args) => list(client, &args, output).await,
+        ActionCommand::Logs { args, follow } => service_logs::run(client, &args.name, follow, output).await,
         ActionCommand::History(args) => deploy::history(client, &args.name, output).await,
         ActionCommand::Rollback(args) => deploy::rollback(client, args, output).await,
         ActionCommand::Delete(args) => delete(client, &args, output).await,
@@ -82,9 +84,9 @@ async fn update(client: &Client, args: &UpdateArgs, output: &mut Output<'_>) -> 
     let (present, before) = (before.parse::<Present>()?, before.parse::<Before>()?.exec);
     change.metadata.keep_other_sort(&present);
     if let Some(source) = read(args.file.as_deref(), output)? {
-        let mut exec = with_new_code(&before, source, settings)?;
-        keep_main(&before, &mut exec);
-        change.exec = Some(exec);
+        change.set_code(&before, source, settings)?;
+    } else if changes_exec && before["service"].is_object() && settings.kind.is_none() {
+        change.exec = Some(code::service_exec(Value::Null, settings.image.as_deref(), None)?);
     } else if changes_exec {
         change.exec = Some(with_settings(before.clone(), settings));
     }
@@ -128,6 +130,9 @@ fn not_asked_for(before: &Value, after: &Action, settings: &SettingsArgs) -> Vec
 /// Builds the `exec` object for new code. An action keeps its image unless the user selects another image or kind.
 fn with_new_code(before: &Value, source: Source<'_>, settings: &SettingsArgs) -> Result<Value, CommandError> {
     let (kind, main) = (settings.kind.as_deref(), settings.main.as_deref());
+    if before["service"].is_object() && kind.is_none() && !code::is_builtin(source.file) {
+        return code::service_exec(Value::Null, settings.image.as_deref(), Some(source));
+    }
     let own_image = before["image"].as_str().filter(|_| kind.is_none() && !code::is_builtin(source.file));
     match settings.image.as_deref().or(own_image) {
         Some(image) => code::image_exec(image, Some(source), main),
@@ -165,7 +170,7 @@ async fn get(client: &Client, args: &GetArgs, output: &mut Output<'_>) -> Result
                 .await?
         }
         None => client
-            .get(&format!("{}?code={}&price=true", path(&args.name), args.code))
+            .get(&format!("{}?code={}&price=true&urls=true", path(&args.name), args.code))
             .await
             .hint_on(StatusCode::NOT_FOUND, no_action_hint)?,
     };
@@ -173,7 +178,12 @@ async fn get(client: &Client, args: &GetArgs, output: &mut Output<'_>) -> Result
         return code::print(&answer.parse::<Before>()?.exec, output);
     }
     let action: Action = answer.parse()?;
-    if args.url {
+    if args.url && action.exec.service.is_some() {
+        let off =
+            || CommandError::Conflict("this node has no ingress: start its agent with --ingress ADDR:PORT".into());
+        // The first one works only on the node's host.
+        output.line(action.urls.get(1).or(action.urls.first()).ok_or_else(off)?)?;
+    } else if args.url {
         let mut name = args.name.clone();
         // The URL of a web action has no `_`.
         if name.namespace == "_" && action.web_path(&name).is_some() {
@@ -252,24 +262,26 @@ impl Change {
         })
     }
 
-    /// Adds the code, and keeps what an update keeps if the action exists.
-    pub(super) async fn with_code(
-        mut self,
-        client: &Client,
-        name: &ActionName,
-        source: Source<'_>,
-        settings: &SettingsArgs,
-    ) -> Result<Self, CommandError> {
-        let before = match client.get(&format!("{}?inherit=false&code=false", path(name))).await {
+    /// Keeps what an update keeps if the action exists. Returns its `exec`, or else `null`.
+    pub(super) async fn base_on_present(&mut self, client: &Client, name: &ActionName) -> Result<Value, CommandError> {
+        match client.get(&format!("{}?inherit=false&code=false", path(name))).await {
             Ok(before) => {
                 self.metadata.keep_other_sort(&before.parse()?);
-                before.parse::<Before>()?.exec
+                Ok(before.parse::<Before>()?.exec)
             }
-            Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Value::Null,
-            Err(error) => return Err(error.into()),
-        };
-        keep_main(&before, self.exec.insert(with_new_code(&before, source, settings)?));
-        Ok(self)
+            Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(Value::Null),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    pub(super) fn set_code(
+        &mut self,
+        before: &Value,
+        source: Source<'_>,
+        settings: &SettingsArgs,
+    ) -> Result<(), CommandError> {
+        keep_main(before, self.exec.insert(with_new_code(before, source, settings)?));
+        Ok(())
     }
 
     fn is_empty(&self) -> bool {
@@ -326,6 +338,8 @@ struct Action {
     #[serde(default)]
     warnings: Vec<String>,
     price: Option<Price>,
+    #[serde(default)]
+    urls: Vec<String>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -333,6 +347,8 @@ struct Action {
 struct Exec {
     kind: String,
     main: String,
+    image: Option<String>,
+    service: Option<Service>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -396,7 +412,12 @@ fn action_details(action: &Action) -> String {
         ("updated", utc(action.updated)),
     ];
     let counts = counts.into_iter().filter_map(|(name, count)| Some((name, count?.to_string())));
-    details(always.into_iter().chain(counts).chain(action.price.map(|price| ("price", price_words(price)))))
+    let image = || action.exec.image.clone().map(|image| ("image", image));
+    let service = action.exec.service.iter().flat_map(|service| image().into_iter().chain(service.settings()));
+    let service = service.chain(action.urls.iter().map(|url| ("url", url.clone())));
+    details(
+        always.into_iter().chain(counts).chain(service).chain(action.price.map(|price| ("price", price_words(price)))),
+    )
 }
 
 fn price_words(Price { start_ms, resume_ms, held_mb }: Price) -> String {

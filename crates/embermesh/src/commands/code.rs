@@ -103,6 +103,24 @@ pub(super) fn image_exec(image: &str, source: Option<Source<'_>>, main: Option<&
     Ok(exec)
 }
 
+/// Builds the `exec` object of a service. With `null` for its settings, it keeps them.
+pub(super) fn service_exec(
+    settings: Value,
+    image: Option<&str>,
+    source: Option<Source<'_>>,
+) -> Result<Value, CommandError> {
+    let mut exec = json!({ "kind": Kind::Service, "service": settings, "image": image });
+    if let Some(Source { file, bytes, .. }) = source {
+        if ArchiveFormat::of(&bytes).is_none() {
+            return Err(CommandError::Input(format!(
+                "a service needs a folder, a zip or a tar.gz, and `{file}` is none: give its folder, or --kind for a function"
+            )));
+        }
+        set_binary(&mut exec, &bytes);
+    }
+    Ok(exec)
+}
+
 /// Prints the code in an `exec` object as it was uploaded.
 pub(super) fn print(exec: &Value, output: &mut Output<'_>) -> Result<Exit, CommandError> {
     let code = exec["code"]

@@ -2,13 +2,16 @@
 
 mod install;
 mod saves;
+mod service;
 
 use std::path::Path;
 use std::time::Duration;
 
 use embermesh_types::deploy_api::{Deployed, History, Rollback};
+use embermesh_types::service::Service;
 use hyper::{Method, StatusCode};
 use serde::Deserialize;
+use serde_json::json;
 
 use self::install::Modules;
 use self::saves::Saves;
@@ -120,14 +123,40 @@ pub(super) fn path(route: &str, name: &ActionName) -> String {
 
 impl Deployment<'_> {
     async fn deploy(&self, modules: &mut Option<Modules>, output: &mut Output<'_>) -> Result<Exit, CommandError> {
-        let DeployArgs { file, settings, install, .. } = self.args;
-        if *install && modules.as_ref().is_none_or(Modules::are_outdated) {
-            *modules = Some(Modules::install(self, output).await?);
+        let DeployArgs { file, settings, .. } = self.args;
+        let before = self.settings.clone().base_on_present(self.client, &self.name).await?;
+        let service = service::wanted(self.args, &before)?;
+        let source = match &service {
+            Some(Service { run: None, .. }) => None,
+            _ => Some(self.source(modules, service.is_some(), output).await?),
+        };
+        if source.is_none() && Path::new(file).exists() {
+            output.remark(&format!("note: the service runs an image, so `{file}` is not uploaded"));
         }
-        let source = Source::with_modules(file, modules.as_ref().map(Modules::path))?;
-        source.remarks.iter().for_each(|remark| output.remark(remark));
-        let change = self.settings.clone().with_code(self.client, &self.name, source, settings).await?;
+        // Installing may take minutes, in which somebody may have changed the action.
+        let mut change = self.settings.clone();
+        let before = change.base_on_present(self.client, &self.name).await?;
+        match (service::wanted(self.args, &before)?, source) {
+            (None, Some(source)) => change.set_code(&before, source, settings)?,
+            (service, source) => {
+                change.exec = Some(code::service_exec(json!(service), settings.image.as_deref(), source)?);
+            }
+        }
         show(with_progress(self.send(&change), self.client, &self.name, output).await?, Some(file), output)
+    }
+
+    async fn source(
+        &self,
+        modules: &mut Option<Modules>,
+        is_service: bool,
+        output: &mut Output<'_>,
+    ) -> Result<Source<'_>, CommandError> {
+        if self.args.install && modules.as_ref().is_none_or(Modules::are_outdated) {
+            *modules = Some(Modules::install(self, is_service, output).await?);
+        }
+        let source = Source::with_modules(&self.args.file, modules.as_ref().map(Modules::path))?;
+        source.remarks.iter().for_each(|remark| output.remark(remark));
+        Ok(source)
     }
 
     async fn send(&self, change: &Change) -> Result<Answer, CommandError> {
@@ -139,6 +168,10 @@ impl Deployment<'_> {
             "`embermesh package create NAME` makes a package; a node of an older version takes only `action update`";
         match answer.status {
             StatusCode::NOT_FOUND => Err(CommandError::Hinted(answer.into_error(), hint.to_owned())),
+            StatusCode::BAD_REQUEST if String::from_utf8_lossy(&answer.body).contains("runtime 'service'") => {
+                let hint = "this node's version has no services: upgrade it, or ask another";
+                Err(CommandError::Hinted(answer.into_error(), hint.to_owned()))
+            }
             StatusCode::UNPROCESSABLE_ENTITY => Ok(answer),
             _ => Ok(answer.ok()?),
         }
@@ -157,12 +190,13 @@ async fn with_progress<T>(
     progress::showing(sent, client, &listing, output, |all| progress::of_trial(all, &name.name)).await
 }
 
-/// A file's name without its ending, or a folder's.
+/// A file's name without its ending, or a folder's. What is neither may be the name of a service that runs an image.
 fn name_of(file: &str) -> Result<ActionName, CommandError> {
     let path = Path::new(file);
     let name = match path.canonicalize() {
         _ if code::is_builtin(file) => file.split_once(':').map(|(_, name)| name.into()),
         Ok(folder) if folder.is_dir() => path.file_name().or(folder.file_name()).map(ToOwned::to_owned),
+        Err(_) if file.starts_with(char::is_alphanumeric) && file.parse::<ActionName>().is_ok() => Some(file.into()),
         _ => path.file_stem().map(ToOwned::to_owned),
     };
     let name = name.and_then(|name| name.to_str()?.trim_end_matches(".tar").parse().ok());
@@ -180,15 +214,17 @@ fn show(answer: Answer, file: Option<&str>, output: &mut Output<'_>) -> Result<E
         return Ok(Exit::Failure);
     }
     let answer = answer.ok()?;
-    let Deployed { action, outcome, current, warnings } = answer.parse()?;
+    let Deployed { action, outcome, current, warnings, urls } = answer.parse()?;
     let tried = current
         .tried_on
         .filter(|_| outcome != "unchanged")
         .map(|node| format!(", started on {node}"))
         .unwrap_or_default();
     let changes: String = current.changes.iter().map(|change| format!("\n  {}", visible(change))).collect();
-    output
-        .answer(&answer.body, || format!("{outcome} action {action} (version {}{tried}){changes}", current.version))?;
+    let urls: String = urls.iter().map(|url| format!("\n{}", visible(url))).collect();
+    output.answer(&answer.body, || {
+        format!("{outcome} action {action} (version {}{tried}){changes}{urls}", current.version)
+    })?;
     warnings.iter().for_each(|warning| output.remark(&format!("warning: {warning}")));
     Ok(Exit::Ok)
 }

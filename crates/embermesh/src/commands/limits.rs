@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use embermesh_host::clock::wall_ms;
 use embermesh_node::config::ByteSize;
 use embermesh_types::json::Json;
-use embermesh_types::tenant_api::{CUSTOM, LimitsBody, LimitsInUse, REQUIRE, Usage, Used};
+use embermesh_types::tenant_api::{CUSTOM, DOMAINS, LimitsBody, LimitsInUse, REQUIRE, Usage, Used};
 use hyper::{Method, StatusCode};
 
 use super::error::HintOn as _;
@@ -20,12 +20,14 @@ pub(super) async fn run(
     output: &mut Output<'_>,
 ) -> Result<Exit, CommandError> {
     let namespace = match command {
-        LimitsCommand::Set { namespace, numbers, require, custom } => {
+        LimitsCommand::Set { namespace, numbers, require, domains, custom } => {
             let numbers = numbers.0.into_iter().map(|(limit, most)| (limit.name().to_owned(), most));
             let numbers = numbers.chain(custom.into_iter().map(|(name, most)| (format!("{CUSTOM}{name}"), most)));
             let mut limits: BTreeMap<_, _> = numbers.map(|(name, most)| (name, most.as_ref().map(Json::of))).collect();
-            if !require.is_empty() {
-                limits.insert(REQUIRE.to_owned(), Option::<Vec<_>>::from_iter(require).as_ref().map(Json::of));
+            for (name, list) in
+                [(REQUIRE, require), (DOMAINS, domains)].into_iter().filter(|(_, list)| !list.is_empty())
+            {
+                limits.insert(name.to_owned(), Option::<Vec<_>>::from_iter(list).as_ref().map(Json::of));
             }
             if limits.is_empty() {
                 return Err(CommandError::Usage(

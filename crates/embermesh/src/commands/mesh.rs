@@ -231,6 +231,9 @@ fn status_details(s: &Status) -> String {
         ("engine", s.engine.clone()),
         ("mesh address", s.mesh_addr.clone()),
         ("API address", s.api_addr.clone()),
+    ]);
+    rows.extend(s.ingress_addr.clone().map(|address| ("ingress address", address)));
+    rows.extend([
         ("instance", s.instance.clone()),
         ("epoch", s.epoch.to_string()),
         ("peers live", s.peers_live.to_string()),

@@ -30,6 +30,7 @@ mod progress;
 mod rule;
 pub(crate) mod schedule;
 mod secret;
+mod service_logs;
 #[cfg(test)]
 mod tests;
 mod top;

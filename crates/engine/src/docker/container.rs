@@ -13,6 +13,7 @@ mod cell;
 mod freezer_state;
 mod lines;
 mod pausing;
+mod service;
 mod start;
 
 use std::collections::VecDeque;
@@ -34,7 +35,8 @@ use crate::folder::Folder;
 use crate::http::{Address, Answer, Client, Connecting};
 use crate::last_lines::{AFTER_EXIT, AFTER_FAILED_START, LastLines};
 use crate::memory::{Account, Held};
-use crate::{CallbackApi, ContainerSpec, EngineError, Reply, Runtime, call};
+use crate::service::server::Server;
+use crate::{CallbackApi, ContainerSpec, EngineError, Reply, call};
 use freezer_state::Freezer;
 use pausing::Pausing;
 
@@ -56,8 +58,11 @@ pub(super) struct Container {
     account: Account,
     /// Set once the container has started, if its cgroup is readable.
     meter: OnceLock<Meter>,
-    /// An image that serves TCP, without a folder.
+    /// An image that serves TCP.
     custom_image: bool,
+    /// Only a service has these two.
+    pub(super) server: Option<Server>,
+    keeper_id: OnceLock<String>,
     concurrency: usize,
     max_answer_bytes: usize,
     pub(super) folder: Folder,
@@ -93,11 +98,13 @@ impl Container {
             label: spec.id.clone(),
             account: Account::new(spec),
             meter: OnceLock::new(),
-            custom_image: spec.runtime == Runtime::Image,
+            custom_image: spec.runtime.is_image(),
+            server: Server::of(spec),
+            keeper_id: OnceLock::new(),
             concurrency: spec.concurrency as usize,
             max_answer_bytes: call::max_answer_bytes(spec),
             folder,
-            api: spec.api.clone().filter(|_| spec.runtime != Runtime::Image),
+            api: spec.api.clone().filter(|_| !spec.runtime.is_image()),
             is_cell: spec.is_cell().into(),
             image: OnceLock::new(),
             starting: AsyncMutex::default(),
@@ -119,6 +126,10 @@ impl Container {
     /// Docker's id for the container, once it is created.
     pub(super) fn docker_id(&self) -> Option<&str> {
         self.docker_id.get().map(String::as_str)
+    }
+
+    fn has_folder(&self) -> bool {
+        !self.custom_image || self.server.is_some()
     }
 
     pub(super) fn has_ended(&self) -> bool {
@@ -233,6 +244,9 @@ impl Container {
                 // A failed start reports its own error.
                 return;
             }
+            if let Some(server) = &container.server {
+                container.removal.run_until_cancelled(server.until_ready()).await;
+            }
             tokio::select! {
                 biased;
                 () = container.removal.cancelled() => {}
@@ -282,7 +296,11 @@ impl Container {
                 }
             }
         }
-        if !self.custom_image {
+        if let Some((server, keeper)) = self.server.as_ref().zip(self.keeper_id.get()) {
+            server.close();
+            engine.api.remove(keeper).await?;
+        }
+        if self.has_folder() {
             self.folder.remove().await.map_err(EngineError::Indeterminate)?;
         }
         engine.table.remove(&self.id);

@@ -13,6 +13,7 @@ use embermesh_host::boxed::boxed;
 use embermesh_host::supervision::vital;
 use futures::StreamExt;
 use futures::future::BoxFuture;
+use http::{Request, Response};
 use tokio::sync::{Mutex as AsyncMutex, Semaphore, mpsc, oneshot, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -29,6 +30,7 @@ use super::{DockerEngineConfig, Pull, meter, monitor, network, spec};
 use crate::archives::{Archives, CodeFolder};
 use crate::folder::{Folder, Needs, Roots};
 use crate::http::Connecting;
+use crate::service::Body;
 use crate::table::ContainerTable;
 use crate::{ContainerSpec, Engine, EngineError, EngineEvent, Found, Reply, Runtime};
 
@@ -144,10 +146,11 @@ impl Engine for DockerEngine {
     fn supports(&self, runtime: Runtime, concurrency: u32) -> Result<(), EngineError> {
         runtime.check_concurrency(concurrency)?;
         match runtime {
-            Runtime::Image if self.shared.isolation.is_missing() => {
+            Runtime::Service => Err(runs_no_commands()),
+            Runtime::Image | Runtime::ServiceImage if self.shared.isolation.is_missing() => {
                 Err(EngineError::Refused(format!("containers on `{}` reach each other", self.shared.config.network)))
             }
-            Runtime::Image => self.shared.supports_custom_images(),
+            Runtime::Image | Runtime::ServiceImage => self.shared.supports_custom_images(),
             _ => Ok(()),
         }
     }
@@ -181,7 +184,10 @@ impl Engine for DockerEngine {
 
     async fn init(&self, id: &str, body: Bytes, timeout: Duration) -> Result<Reply, EngineError> {
         let container = self.shared.table.get(id)?;
-        let reply = container.post("/init", body, timeout, Connecting::UntilTimeout).await;
+        let reply = match container.await_service(timeout).await {
+            Some(ready) => ready,
+            None => container.post("/init", body, timeout, Connecting::UntilTimeout).await,
+        };
         // For the first run's record.
         container.sample_memory();
         reply
@@ -189,6 +195,16 @@ impl Engine for DockerEngine {
 
     fn run<'a>(&'a self, id: &'a str, body: Bytes, timeout: Duration) -> BoxFuture<'a, Result<Reply, EngineError>> {
         boxed(|| async move { self.shared.table.get(id)?.post("/run", body, timeout, Connecting::Once).await })
+    }
+
+    async fn request(&self, id: &str, request: Request<Body>) -> Result<Response<Body>, EngineError> {
+        self.shared.table.get(id)?.request(request).await
+    }
+
+    async fn stop(&self, id: &str, may_thaw: bool) {
+        if let Ok(container) = self.shared.table.get(id) {
+            container.stop(&self.shared, may_thaw).await;
+        }
     }
 
     async fn pause(&self, id: &str) -> Result<u64, EngineError> {
@@ -213,6 +229,13 @@ impl Engine for DockerEngine {
     }
 
     async fn hand_over(&self, idle: &[String]) {
+        // A service's network ends with this agent.
+        let services = self.shared.table.close().into_iter().filter(|container| container.server.is_some());
+        let ends = services.map(|container| async move {
+            container.stop(&self.shared, true).await;
+            container.remove(&self.shared).await
+        });
+        timeout(SHUTDOWN, futures::future::join_all(ends)).await.ok();
         self.shared.hand_over(idle);
         self.shared.stop.cancel();
     }
@@ -255,6 +278,7 @@ impl Engine for DockerEngine {
     async fn shutdown(&self) {
         let containers = self.shared.table.close();
         let end = async {
+            futures::future::join_all(containers.iter().map(|container| container.stop(&self.shared, true))).await;
             let ends = containers.iter().map(|container| container.remove(&self.shared));
             for outcome in futures::future::join_all(ends).await {
                 if let Err(error) = outcome {
@@ -394,6 +418,13 @@ impl Shared {
     pub(super) fn leftovers(&self) -> MutexGuard<'_, Vec<Leftover>> {
         self.leftovers.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+pub(super) fn runs_no_commands() -> EngineError {
+    EngineError::Refused(
+        "the Docker engine runs a service only from an image: give --image, or start a node with --engine process"
+            .to_owned(),
+    )
 }
 
 /// Removes all containers of a cluster, whichever node owned them, and the bridge if it is unused. Meant for tools that

@@ -75,7 +75,8 @@ impl ImageStore {
             Runtime::Builtin | Runtime::Native | Runtime::ActionLoop => images.native.clone(),
             Runtime::Python => Some(images.python.clone()),
             Runtime::NodeJs => Some(images.nodejs.clone()),
-            Runtime::Image => {
+            Runtime::Service => return Err(super::engine::runs_no_commands()),
+            Runtime::Image | Runtime::ServiceImage => {
                 let missing = || EngineError::Refused("the action names no image".to_owned());
                 Some(spec.image.clone().ok_or_else(missing)?)
             }

@@ -7,7 +7,7 @@ use bollard::models::{ContainerCreateBody, HostConfig, HostConfigLogConfig, Moun
 
 use super::DockerEngineConfig;
 use super::flavour::Flavour;
-use super::labels::Owner;
+use super::labels::{Owner, cluster_labels};
 use crate::cgroup::cpu_shares;
 use crate::folder::{API_SOCKET, Folder};
 use crate::{ACTION_USER, ContainerSpec, Runtime};
@@ -18,6 +18,7 @@ pub(super) const PROGRAM: &str = "/embermesh";
 pub(super) const SOCKET_FOLDER: &str = "/run/embermesh";
 /// Where the proxy relays calls of the API, on the container's own loopback.
 const RELAYED_API_URL: &str = "http://127.0.0.1:3233";
+const KEEPER_MEMORY_BYTES: i64 = 64 << 20;
 const PYTHON: &str = "/usr/bin/python3";
 const NODEJS: &str = "/usr/bin/node";
 const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -59,7 +60,7 @@ pub(super) fn body(
         ..ContainerCreateBody::default()
     };
     let limits = limits(config, flavour, spec);
-    if spec.runtime == Runtime::Image {
+    if spec.runtime.is_image() {
         // A custom image keeps its own user, command, environment and files. It can't gain privileges.
         return ContainerCreateBody {
             env: Some(contract_env(config, spec)),
@@ -96,6 +97,41 @@ pub(super) fn body(
     }
 }
 
+/// The create request for the keeper of a service's network. It exits with its agent, and the engine then removes it.
+pub(super) fn keeper_body(
+    config: &DockerEngineConfig,
+    flavour: Flavour,
+    image: String,
+    command: Vec<String>,
+    folder: &Folder,
+    network: Option<String>,
+) -> ContainerCreateBody {
+    let (binds, mounts) = socket_folder_mount(folder.path(), flavour);
+    ContainerCreateBody {
+        image: Some(image),
+        labels: Some(cluster_labels(&config.cluster)),
+        user: Some("0:0".to_owned()),
+        entrypoint: Some(vec![PROGRAM.to_owned()]),
+        cmd: Some(command),
+        stop_timeout: Some(0),
+        host_config: Some(HostConfig {
+            network_mode: network,
+            userns_mode: Some("host".to_owned()),
+            auto_remove: Some(true),
+            memory: Some(KEEPER_MEMORY_BYTES),
+            readonly_rootfs: Some(true),
+            binds,
+            mounts,
+            cap_drop: Some(vec!["ALL".to_owned()]),
+            // It gives these up once the firewall stands.
+            cap_add: Some(["NET_ADMIN", "SETGID", "SETUID"].map(str::to_owned).into()),
+            security_opt: Some(vec!["no-new-privileges".to_owned()]),
+            ..HostConfig::default()
+        }),
+        ..ContainerCreateBody::default()
+    }
+}
+
 /// Mounts the container's folder. A mount fails if Docker can't see the folder, whereas a bind would silently create
 /// one owned by root. SELinux needs a bind, because only a bind can be labelled.
 fn socket_folder_mount(folder: &Path, flavour: Flavour) -> (Option<Vec<String>>, Option<Vec<Mount>>) {
@@ -120,7 +156,7 @@ pub(super) fn socket_on_host(folder: &Folder, inside: &Path) -> Option<PathBuf> 
 
 fn limits(config: &DockerEngineConfig, flavour: Flavour, spec: &ContainerSpec) -> HostConfig {
     let memory = i64::try_from(spec.memory_mb << 20).unwrap_or(i64::MAX);
-    let files = i64::try_from(config.max_files).unwrap_or(i64::MAX);
+    let files = i64::try_from(spec.max_files(config.max_files)).unwrap_or(i64::MAX);
     let log = [("max-size", "1m"), ("max-file", "1"), ("compress", "false")];
     HostConfig {
         memory: Some(memory),

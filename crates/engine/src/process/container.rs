@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use http::{Request, Response};
 use nix::sys::signal::Signal;
 use tokio::process::{Child, ChildStdin};
 use tokio::sync::{Notify, SetOnce, oneshot, watch};
@@ -27,12 +28,15 @@ use super::engine::Shared;
 use super::freeze::{self, FreezeError};
 use super::launch;
 use super::members::Scope;
+use super::network::Network;
 use super::output::Output;
 use crate::call::{self, max_answer_bytes};
 use crate::folder::Folder;
 use crate::http::{Address, Answer, Client, Connecting};
 use crate::last_lines::{AFTER_EXIT, AFTER_FAILED_START, LastLines};
 use crate::logs::Stream;
+use crate::service::server::Server;
+use crate::service::{Body, GRACE};
 use crate::{ContainerSpec, EngineError, Reply};
 
 /// How long a launched container may take to accept connections.
@@ -49,6 +53,9 @@ pub(super) struct Container {
     id: Arc<str>,
     pub(super) folder: Folder,
     client: Client,
+    /// Only a service has these two.
+    server: Option<Server>,
+    network: OnceLock<Network>,
     /// The supervisor's stdin. Closing it makes the supervisor kill the container.
     stdin: Mutex<Option<ChildStdin>>,
     /// Set once the container accepts connections.
@@ -76,6 +83,8 @@ impl Container {
             id: spec.id.clone(),
             client: Client::new(Address::Unix(folder.socket()), spec.concurrency as usize + 1, max_answer_bytes(spec)),
             folder,
+            server: Server::of(spec),
+            network: OnceLock::new(),
             stdin: Mutex::default(),
             control: OnceLock::new(),
             cgroup: OnceLock::new(),
@@ -115,6 +124,37 @@ impl Container {
             return Err(EngineError::Died(reason));
         }
         Ok(reply)
+    }
+
+    pub(super) async fn init(self: &Arc<Self>, body: Bytes, patience: Duration) -> Result<Reply, EngineError> {
+        let began = Instant::now();
+        let reply = self.post("/init", body, patience, Connecting::UntilTimeout).await?;
+        if let Some(server) = self.server.as_ref().filter(|_| reply.status == 200) {
+            let container = self.clone();
+            let processes =
+                move || container.control().and_then(|control| control.processes().ok()).unwrap_or_default();
+            server.await_readiness(&self.ended, patience.saturating_sub(began.elapsed()), processes).await?;
+        }
+        Ok(reply)
+    }
+
+    pub(super) async fn request(&self, request: Request<Body>) -> Result<Response<Body>, EngineError> {
+        self.server.as_ref().ok_or_else(EngineError::no_service)?.request(&self.ended, request).await
+    }
+
+    pub(super) async fn pause(self: Arc<Self>) -> Result<u64, EngineError> {
+        self.server.iter().for_each(Server::close_idle);
+        self.with_control(Control::pause).await
+    }
+
+    pub(super) async fn stop(self: &Arc<Self>, may_thaw: bool) {
+        let Some(server) = self.server.as_ref().filter(|server| server.was_ready()) else { return };
+        server.close_idle();
+        if (may_thaw || self.activity() == Some(Activity::Running))
+            && self.clone().with_control(|control| Ok(control.resume()?)).await.is_ok()
+        {
+            self.post("/stop", Bytes::new(), GRACE, Connecting::Once).await.ok();
+        }
     }
 
     pub(super) async fn prepare(&self, spec: &ContainerSpec) -> Result<(), EngineError> {
@@ -252,7 +292,11 @@ async fn launch(engine: &Arc<Shared>, container: &Arc<Container>, spec: Containe
             Some(Err(error)) => tracing::warn!(container = %spec.id, %error, "a container runs without a cgroup"),
             None => {}
         }
-        launch::start(&engine, &spec, &starting.folder, starting.cgroup.get())
+        if let Some((server, service)) = starting.server.as_ref().zip(spec.service.as_ref()) {
+            let network = Network::new(&engine.binary, service)?;
+            server.set_place(starting.network.get_or_init(|| network).place.clone());
+        }
+        launch::start(&engine, &spec, &starting.folder, starting.cgroup.get(), starting.network.get())
     });
     let mut child = launched.await.map_err(|error| format!("the launch was cancelled: {error}"))??;
     *container.stdin.lock().unwrap_or_else(PoisonError::into_inner) = child.stdin.take();
@@ -313,6 +357,9 @@ async fn serve(engine: &Shared, container: &Container, process: &mut Process) {
     container.last_lines.wait_for_readers(AFTER_EXIT).await;
     let reason = container.reason(status);
     container.ended.set(reason.clone()).ok();
+    if let Some(server) = &container.server {
+        container.removal.run_until_cancelled(server.until_ready()).await;
+    }
     tokio::select! {
         biased;
         () = container.removal.cancelled() => {}
@@ -347,6 +394,7 @@ async fn clean_up(
 
 async fn clean(container: &Container, process: &mut Option<Process>) -> Result<(), String> {
     container.client.close();
+    container.server.iter().for_each(Server::close);
     if let Some(process) = process {
         terminate(container, process).await?;
     }

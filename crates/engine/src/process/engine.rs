@@ -9,18 +9,19 @@ use bytes::Bytes;
 use embermesh_host::boxed::boxed;
 use embermesh_host::supervision::vital;
 use futures::future::BoxFuture;
+use http::{Request, Response};
 use tokio::sync::{mpsc, oneshot};
 
 use super::cgroups::Cgroups;
 use super::confinement::Confinement;
 use super::container::{self, Container};
-use super::control::Control;
 use super::interpreters::Interpreters;
 use super::launch::{Binary, COMPILED_LAUNCHER};
 use super::{Isolation, ProcessEngineConfig, watcher};
 use crate::archives::{Archives, CodeFolder};
 use crate::folder::{Needs, Roots};
 use crate::http::Connecting;
+use crate::service::Body;
 use crate::table::ContainerTable;
 use crate::{ContainerSpec, Engine, EngineError, EngineEvent, Reply, Runtime};
 
@@ -178,7 +179,7 @@ impl Engine for ProcessEngine {
 
     async fn init(&self, id: &str, body: Bytes, timeout: Duration) -> Result<Reply, EngineError> {
         let container = self.shared.table.get(id)?;
-        let reply = container.post("/init", body, timeout, Connecting::UntilTimeout).await?;
+        let reply = container.init(body, timeout).await?;
         // For the first run's record.
         container.sample_memory().await;
         Ok(reply)
@@ -188,8 +189,18 @@ impl Engine for ProcessEngine {
         boxed(|| async move { self.shared.table.get(id)?.post("/run", body, timeout, Connecting::Once).await })
     }
 
+    async fn request(&self, id: &str, request: Request<Body>) -> Result<Response<Body>, EngineError> {
+        self.shared.table.get(id)?.request(request).await
+    }
+
+    async fn stop(&self, id: &str, may_thaw: bool) {
+        if let Ok(container) = self.shared.table.get(id) {
+            container.stop(may_thaw).await;
+        }
+    }
+
     async fn pause(&self, id: &str) -> Result<u64, EngineError> {
-        self.shared.table.get(id)?.with_control(Control::pause).await
+        self.shared.table.get(id)?.pause().await
     }
 
     async fn resume(&self, id: &str) -> Result<(), EngineError> {
@@ -209,6 +220,7 @@ impl Engine for ProcessEngine {
 
     async fn shutdown(&self) {
         let containers = self.shared.table.close();
+        futures::future::join_all(containers.iter().map(|container| container.stop(true))).await;
         let ends = containers.iter().map(|container| container.remove());
         for outcome in futures::future::join_all(ends).await {
             if let Err(error) = outcome {

@@ -83,7 +83,9 @@ impl Interpreters {
     /// The installed interpreters that code of `runtime` may start. ActionLoop code may be a script for either.
     pub(super) fn used_by(&self, runtime: Runtime) -> Vec<Interpreter> {
         match runtime {
-            Runtime::ActionLoop => self.python.find().into_iter().chain(self.nodejs.find()).collect(),
+            Runtime::ActionLoop | Runtime::Service => {
+                self.python.find().into_iter().chain(self.nodejs.find()).collect()
+            }
             _ => self.find(runtime).into_iter().flatten().collect(),
         }
     }
@@ -92,10 +94,12 @@ impl Interpreters {
     /// takes to start the first time; the error says what is missing and what to install.
     pub(super) fn find(&self, runtime: Runtime) -> Result<Option<Interpreter>, String> {
         match runtime {
-            Runtime::Builtin | Runtime::Native | Runtime::ActionLoop => Ok(None),
+            Runtime::Builtin | Runtime::Native | Runtime::ActionLoop | Runtime::Service => Ok(None),
             Runtime::Python => self.python.find().map(Some),
             Runtime::NodeJs => self.nodejs.find().map(Some),
-            Runtime::Image => Err("the process engine runs no images: start the node with --engine docker".to_owned()),
+            Runtime::Image | Runtime::ServiceImage => {
+                Err("the process engine runs no images: start the node with --engine docker".to_owned())
+            }
         }
     }
 }

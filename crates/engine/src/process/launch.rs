@@ -18,8 +18,10 @@ use super::confinement::Confinement;
 use super::engine::Shared;
 use super::failure::is_refusal;
 use super::interpreters::Interpreter;
+use super::network::Network;
 use super::supervisor::{self, spawn_retrying};
 use crate::folder::Folder;
+use crate::service::USUAL_ENV;
 use crate::{ContainerSpec, Runtime};
 
 /// In the `work` folder of a Python container.
@@ -38,9 +40,15 @@ impl Binary {
         File::open(path).map(Self)
     }
 
-    fn command(&self) -> Command {
+    pub(super) fn program(&self) -> Command {
         let mut command = Command::new(format!("/proc/self/fd/{}", self.0.as_raw_fd()));
-        std::os::unix::process::CommandExt::arg0(&mut command, "embermesh").arg(supervisor::COMMAND);
+        std::os::unix::process::CommandExt::arg0(&mut command, "embermesh");
+        command
+    }
+
+    fn command(&self) -> Command {
+        let mut command = self.program();
+        command.arg(supervisor::COMMAND);
         command
     }
 
@@ -118,6 +126,7 @@ pub(super) fn start(
     spec: &ContainerSpec,
     folder: &Folder,
     cgroup: Option<&Cgroup>,
+    network: Option<&Network>,
 ) -> Result<tokio::process::Child, String> {
     let Shared { config, binary, isolation, .. } = engine;
     let interpreter = engine.interpreters.find(spec.runtime)?;
@@ -139,11 +148,14 @@ pub(super) fn start(
         .and_then(|()| pass_on_launcher(engine, spec, &folder.work()))
         .map_err(|error| format!("cannot make the folder {}: {error}", folder.path().display()))?;
     let work = folder.work();
+    if let Some(keeper) = network.and_then(|network| network.keeper.as_ref()?.id()) {
+        command.args(["--network", &keeper.to_string()]);
+    }
     command
         .args(engine.batch.then_some("--batch"))
         .args(["--isolation", isolation.as_str()])
         .args(cgroup_arguments(cgroup))
-        .args(["--files", &config.max_files.to_string()])
+        .args(["--files", &spec.max_files(config.max_files).to_string()])
         .args(["--processes", &config.max_processes.to_string()])
         .arg("--")
         .arg("--socket")
@@ -171,6 +183,9 @@ pub(super) fn start(
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
+    if let Some(network) = network {
+        command.envs(USUAL_ENV).env("PORT", network.place.port.to_string());
+    }
     if spec.concurrency > 1 {
         command.env("__OW_ALLOW_CONCURRENT", "true");
     }
@@ -228,10 +243,8 @@ fn module_paths(runtime: Runtime) -> impl Iterator<Item = (&'static str, OsStrin
     let inherited = |name| Some((name, env::var_os(name)?));
     // The target of `pip install --user`. It must be explicit, because a container has a different HOME.
     let user_base = || Some(("PYTHONUSERBASE", embermesh_host::names::home_dir()?.join(".local").into()));
-    let variables = match runtime {
-        Runtime::NodeJs => [inherited("NODE_PATH"), None],
-        Runtime::Python => [inherited("PYTHONPATH"), inherited("PYTHONUSERBASE").or_else(user_base)],
-        _ => [None, None],
-    };
-    variables.into_iter().flatten()
+    let uses = |interpreter| runtime == interpreter || runtime == Runtime::Service;
+    let python =
+        uses(Runtime::Python).then(|| [inherited("PYTHONPATH"), inherited("PYTHONUSERBASE").or_else(user_base)]);
+    python.into_iter().flatten().chain(uses(Runtime::NodeJs).then(|| inherited("NODE_PATH"))).flatten()
 }

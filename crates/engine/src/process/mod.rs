@@ -14,6 +14,7 @@
 //! - `members`, `freeze`: which processes are in a container; stopping, continuing, killing them.
 //! - `cgroups`: a cgroup for each container, where the host gives the agent one.
 //! - `control`: measures, pauses and resumes one container; `watcher` kills those that exceed their limits.
+//! - `network`: where a service's command listens.
 //! - `interpreters`: where Python and Node.js are.
 //!
 //! Containers don't outlive the agent. When the pipe closes for any reason, the supervisor kills the container and the
@@ -29,6 +30,7 @@ mod freeze;
 mod interpreters;
 mod launch;
 mod members;
+mod network;
 mod output;
 mod root_fs;
 pub mod supervisor;

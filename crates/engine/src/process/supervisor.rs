@@ -6,7 +6,7 @@
 //! The supervisor is single-threaded. A multi-threaded process can't enter a user namespace, no thread can be created
 //! after entering a PID namespace, and the proxy's parent-death signal is tied to the spawning thread.
 //!
-//! Arguments: `[PLACE] [--batch] --isolation NAME --files N --processes N -- ARGUMENTS`; the last are for
+//! Arguments: `[PLACE] [--batch] [--network PID] --isolation NAME --files N --processes N -- ARGUMENTS`; the last are for
 //! `__container`. `PLACE` is `[--cgroup FILE]… [--confine JSON]`. `[PLACE] --probe NAME` exits with 0 if this host allows
 //! that isolation and confinement, and `--probe-batch` if it allows batch scheduling.
 //! `PLACE --enter ARGUMENTS` joins the cgroups, confines the process, and then runs this program with the arguments.
@@ -31,7 +31,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::confinement::Confinement;
 use super::failure::{FAILED, Failure, REFUSED, is_refusal};
 use super::members::Scope;
-use super::{Isolation, cgroups, freeze, root_fs};
+use super::{Isolation, cgroups, freeze, network, root_fs};
 
 /// The subcommand that runs the supervisor.
 pub(super) const COMMAND: &str = "__supervise";
@@ -100,6 +100,8 @@ struct Options {
     isolation: Isolation,
     place: Place,
     batch: bool,
+    /// The pid of the keeper whose network the container joins.
+    network: Option<u64>,
     files: u64,
     processes: u64,
     container: Vec<String>,
@@ -108,7 +110,7 @@ struct Options {
 impl Task {
     fn parse(mut args: impl Iterator<Item = String>) -> Result<Task, String> {
         let (mut isolation, mut place, mut batch) = (None, Place::default(), false);
-        let (mut files, mut processes) = (None, None);
+        let (mut files, mut processes, mut network) = (None, None, None);
         while let Some(name) = args.next() {
             if name == "--" {
                 let missing = || "an option is missing: --isolation, --files, --processes".to_owned();
@@ -116,6 +118,7 @@ impl Task {
                     isolation: isolation.ok_or_else(missing)?,
                     place,
                     batch,
+                    network,
                     files: files.ok_or_else(missing)?,
                     processes: processes.ok_or_else(missing)?,
                     container: args.collect(),
@@ -138,6 +141,7 @@ impl Task {
                 "--probe" => return Ok(Task::Probe(value.parse()?, place)),
                 "--confine" => place.confinement = Some(value),
                 "--cgroup" => place.cgroups.push(value),
+                "--network" => network = Some(number()?),
                 "--files" => files = Some(number()?),
                 "--processes" => processes = Some(number()?),
                 _ => return Err(format!("unknown option {name}")),
@@ -149,6 +153,9 @@ impl Task {
 
 fn run(options: &Options) -> Result<u8, Failure> {
     prepare(options)?;
+    if let Some(keeper) = options.network {
+        network::join(keeper).map_err(|error| Failure::of("cannot join the service's network", error))?;
+    }
     isolate(options.isolation, options.place.confinement.is_some())?;
     if options.isolation == Isolation::UserAndPidNamespace {
         // The kernel counts this limit per user namespace, so here it covers only this container. Otherwise it would
@@ -247,7 +254,7 @@ fn isolate(isolation: Isolation, confined: bool) -> Result<(), Failure> {
 }
 
 /// Enters a new user namespace, in which this process has the given ids. Its files still belong to the agent's user.
-pub(super) fn enter_user_namespace((user, group): (u32, u32)) -> io::Result<()> {
+pub(crate) fn enter_user_namespace((user, group): (u32, u32)) -> io::Result<()> {
     let (outer_user, outer_group) = (getuid(), getgid());
     unshare(CloneFlags::CLONE_NEWUSER)?;
     fs::write("/proc/self/setgroups", "deny")?;

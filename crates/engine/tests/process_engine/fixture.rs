@@ -35,6 +35,7 @@ impl LogSink for Lines {
 pub(crate) fn spec(id: &str, logs: Arc<dyn LogSink>) -> ContainerSpec {
     ContainerSpec {
         api: None,
+        service: None,
         id: id.into(),
         namespace: "guest".to_owned(),
         action: "test".to_owned(),

@@ -41,17 +41,33 @@ impl Actions {
             return Vec::from_iter(unheard);
         }
         let spec = self.catalog().spec(entry);
+        let fits_nowhere = self.fits_nowhere(entry);
+        if entry.service().is_some() {
+            return fits_nowhere.into_iter().chain(self.without_services()).chain(self.url_warnings(entry)).collect();
+        }
+        let asks = &spec.constraints;
+        let is_bound = asks.instances.is_some() || asks.min_warm > 0 || asks.needs_majority || !asks.require.is_empty();
+        let hidden = self.older().filter(|_| !asks.secrets.is_empty()).map(|older| format!("an action with secrets does not reach {older}, whose version is older: upgrade them, or send users to other nodes"));
+        fits_nowhere.into_iter().chain(self.older_nodes().filter(|_| is_bound)).chain(hidden).chain(unheard).collect()
+    }
+
+    pub(crate) fn fits_nowhere(&self, entry: &Arc<Action>) -> Option<String> {
+        let spec = self.catalog().spec(entry);
         let misfits = self.context.driver().look(|core| {
             let why = core
                 .profiles()
                 .map(|(node, profile)| Some(format!("{node} {}", misfit(profile?, core.wishes(&spec))?)));
             why.collect::<Option<Vec<_>>>()
         });
-        let fits_nowhere = misfits.map(|why| format!("the action fits no live node: {}", first_few(why)));
-        let asks = &spec.constraints;
-        let is_bound = asks.instances.is_some() || asks.min_warm > 0 || asks.needs_majority || !asks.require.is_empty();
-        let hidden = self.older().filter(|_| !asks.secrets.is_empty()).map(|older| format!("an action with secrets does not reach {older}, whose version is older: upgrade them, or send users to other nodes"));
-        fits_nowhere.into_iter().chain(self.older_nodes().filter(|_| is_bound)).chain(hidden).chain(unheard).collect()
+        misfits.map(|why| format!("the action fits no live node: {}", first_few(why)))
+    }
+
+    fn without_services(&self) -> Option<String> {
+        let older = self.membership.peers().folders(|peer| peer.live && !peer.about.has_services);
+        let names = (!older.is_empty()).then(|| first_few(older.keys().map(ToString::to_string).collect()))?;
+        Some(format!(
+            "a service does not reach {names}, whose version is older: upgrade them, or send users to other nodes"
+        ))
     }
 
     /// A warning if live nodes take no part in limits and placement.

@@ -21,7 +21,7 @@ use crate::tenants::Seat;
 /// Includes the wait for a turn.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The first byte of a TLS handshake. No HTTP method begins with it.
-const TLS_HANDSHAKE: u8 = 22;
+pub(crate) const TLS_HANDSHAKE: u8 = 22;
 
 #[derive(Debug)]
 pub(super) struct Acceptor {
@@ -96,6 +96,6 @@ impl Acceptor {
 }
 
 /// A process that calls an address of its own host has that address as its source, and uses the loopback device.
-pub(super) fn is_remote(from: IpAddr, to: IpAddr) -> bool {
+pub(crate) fn is_remote(from: IpAddr, to: IpAddr) -> bool {
     !from.to_canonical().is_loopback() && from != to
 }

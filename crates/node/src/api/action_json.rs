@@ -11,6 +11,7 @@ use embermesh_types::annotations::PROVIDE_API_KEY;
 use embermesh_types::json::Json;
 use embermesh_types::name::{self, EntityName};
 use embermesh_types::overview::Price;
+use embermesh_types::service::Service;
 use serde::{Deserialize, Serialize};
 
 use super::error::ApiError;
@@ -34,6 +35,7 @@ pub(super) fn parse(body: &[u8], own_namespace: &str) -> Result<(ActionChange, O
     let change = ActionChange {
         kind,
         image: exec.image,
+        service: exec.service,
         main: exec.main,
         borrows: request.borrows.then_some(true),
         limits: LimitsChange {
@@ -80,7 +82,8 @@ pub fn whole<'a>(entry: &'a entity::Action, code: Option<&'a [u8]>) -> Action<'a
         _ => Cow::from(&*entry.parameters),
     };
     let (image, main) = entry.program().map_or((None, ""), |program| (program.image.as_deref(), &program.main));
-    let exec = Exec { kind: entry.kind, image, code, binary, main, components };
+    let exec =
+        Exec { kind: entry.kind, image, code, binary, main, components, service: entry.service().map(AsRef::as_ref) };
     Action { exec: Some(exec), parameters: Some(parameters), ..summary(entry) }
 }
 
@@ -101,6 +104,7 @@ pub fn summary(entry: &entity::Action) -> Action<'_> {
         updated: entry.updated_ms,
         warnings: Vec::new(),
         price: None,
+        urls: Vec::new(),
     }
 }
 
@@ -126,6 +130,9 @@ pub struct Action<'a> {
     /// Only with `price=true`, so that the same revision always reads the same.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) price: Option<Price>,
+    /// Where this node serves a service. Only with `urls=true`, for the same reason.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) urls: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -141,6 +148,8 @@ struct Exec<'a> {
     main: &'a str,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     components: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    service: Option<&'a Service>,
 }
 
 #[derive(Debug, Serialize)]
@@ -176,6 +185,7 @@ struct AskedExec<'a> {
     binary: Option<bool>,
     main: Option<String>,
     components: Option<Vec<String>>,
+    service: Option<Service>,
 }
 
 #[derive(Debug, Default, Deserialize)]

@@ -31,6 +31,14 @@ const UPLOAD_WAIT: Duration = Duration::from_secs(30);
 /// How long the response to a change waits for code to be fetched from other nodes.
 const CODE_WAIT: Duration = Duration::from_secs(3);
 
+/// What this node says of an action beside its revision.
+#[derive(Default)]
+pub(super) struct Notes {
+    warnings: Vec<String>,
+    price: Option<Price>,
+    urls: Vec<String>,
+}
+
 pub(super) async fn list(front: Shared, request: Request) -> Answer {
     let mut actions = front.node.actions.registry().collection::<Action>(request.namespace()?);
     if request.grant()?.check_right(Right::Write).is_err() {
@@ -68,15 +76,17 @@ pub(super) async fn get(front: Shared, request: Request) -> Answer {
     }
     let price =
         request.query().flag("price", false)?.then(|| prices::of(&front.node.context, &entry.namespace, &entry.name));
-    show_stored(&front, entry, with_code && sight == Sight::Whole, price.flatten()).await
+    let urls = if request.query().flag("urls", false)? { front.node.actions.urls(&entry) } else { Vec::new() };
+    let notes = Notes { price: price.flatten(), urls, ..Notes::default() };
+    show_stored(&front, entry, with_code && sight == Sight::Whole, notes).await
 }
 
-pub(super) async fn show_stored(front: &Shared, entry: Arc<Action>, with_code: bool, price: Option<Price>) -> Answer {
+pub(super) async fn show_stored(front: &Shared, entry: Arc<Action>, with_code: bool, notes: Notes) -> Answer {
     if !with_code || entry.code().is_none() {
-        return show(entry, None, Vec::new(), price).await;
+        return show(entry, None, notes).await;
     }
     match front.node.actions.code(&entry).await {
-        Some(code) => show(entry, Some(code), Vec::new(), price).await,
+        Some(code) => show(entry, Some(code), notes).await,
         None => Err(ApiError::CodeUnavailable { namespace: entry.namespace.clone(), name: entry.name.clone() }),
     }
 }
@@ -130,14 +140,14 @@ pub(super) async fn resolve(front: &Shared, namespace: &str, name: &str) -> Resu
 /// The change has already succeeded, so unavailable code is omitted from the response and causes no error.
 async fn show_changed(front: &Shared, entry: Arc<Action>, with_code: bool, warnings: Vec<String>) -> Answer {
     let code = if with_code { timeout(CODE_WAIT, front.node.actions.code(&entry)).await.ok().flatten() } else { None };
-    show(entry, code, warnings, None).await
+    show(entry, code, Notes { warnings, ..Notes::default() }).await
 }
 
-async fn show(entry: Arc<Action>, code: Option<Bytes>, warnings: Vec<String>, price: Option<Price>) -> Answer {
+async fn show(entry: Arc<Action>, code: Option<Bytes>, notes: Notes) -> Answer {
     let about_bytes = code.as_ref().map_or(0, Bytes::len) / 3 * 4 + 1024;
     let write = move || {
         let mut action = action_json::whole(&entry, code.as_deref());
-        (action.warnings, action.price) = (warnings, price);
+        (action.warnings, action.price, action.urls) = (notes.warnings, notes.price, notes.urls);
         json_sized(StatusCode::OK, &action, about_bytes)
     };
     apart_if(about_bytes >= LARGE_BYTES, write).await

@@ -1,5 +1,6 @@
-//! `/mesh/v1/namespaces`: what a user can do with calls that have not ended.
+//! `/mesh/v1/namespaces`: what a user can do with calls that have not ended, and the logs of services.
 
+use embermesh_core::ActionId;
 use embermesh_core::input::Calls;
 use embermesh_types::mesh_api::LogTail;
 use http::StatusCode;
@@ -53,4 +54,21 @@ pub(super) async fn logs(front: Shared, request: Request) -> Answer {
     };
     let bytes = tail.logs.iter().map(String::len).sum();
     json_large(StatusCode::OK, tail, bytes).await
+}
+
+pub(super) async fn service_log(front: Shared, request: Request) -> Answer {
+    let (namespace, query) = (request.namespace()?, request.query());
+    let name = query.text("service")?.ok_or_else(|| OperatorError::BadRequest("give `service`, a name".to_owned()))?;
+    let action = actions::resolve(&front, namespace, &name).await?.action;
+    if action.service().is_none() || action.namespace != namespace {
+        let why = format!(
+            "`{name}` is no service of this namespace: `embermesh activation poll {name}` shows a function's logs"
+        );
+        return Err(OperatorError::BadRequest(why).into());
+    }
+    let (service, after) = (ActionId::new(namespace, &action.name), query.text("after")?.unwrap_or_default());
+    let _turn = front.surveys.turn(request.grant()?).await?;
+    let log = front.node.operations.service_log(&service, &after).await?;
+    let bytes = log.lines.iter().map(|line| line.text.len()).sum();
+    json_large(StatusCode::OK, log, bytes).await
 }

@@ -17,7 +17,7 @@ use crate::config::ListenSection;
 use crate::security::trust::{PROVIDER, Trust};
 
 /// How soon a renewed certificate is served.
-const RELOAD_EVERY: Duration = Duration::from_secs(2);
+pub(crate) const RELOAD_EVERY: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(crate) enum ApiCertificate {
@@ -34,6 +34,11 @@ pub enum CertificateError {
         path.display()
     )]
     Unusable { path: PathBuf, cause: String },
+    #[error(
+        "{} can't be used ({cause}): services.certificates names a folder with pairs of a PEM chain NAME.crt and its unencrypted key NAME.key",
+        path.display()
+    )]
+    OfServices { path: PathBuf, cause: String },
 }
 
 impl ApiCertificate {
@@ -79,7 +84,7 @@ impl ApiCertificate {
     }
 }
 
-async fn read([chain, key]: &[PathBuf; 2]) -> Result<[String; 2], CertificateError> {
+pub(crate) async fn read([chain, key]: &[PathBuf; 2]) -> Result<[String; 2], CertificateError> {
     Ok([read_text(chain).await?, read_text(key).await?])
 }
 
@@ -88,7 +93,7 @@ async fn read_text(file: &Path) -> Result<String, CertificateError> {
     text::decode(bytes).map_err(|_| unusable(file, "it is not text; `openssl` converts DER and PKCS #12 to PEM"))
 }
 
-fn parse(
+pub(crate) fn parse(
     [chain_file, key_file]: &[PathBuf; 2],
     [chain, key]: &[String; 2],
 ) -> Result<Arc<ServerConfig>, CertificateError> {

@@ -11,7 +11,7 @@ use super::strangers::source_of;
 
 /// The open connections.
 #[derive(Debug)]
-pub(super) struct Crowd<Id> {
+pub(crate) struct Crowd<Id> {
     members: HashMap<Id, Member>,
     arrivals: u64,
 }
@@ -24,22 +24,22 @@ struct Member {
 }
 
 impl<Id: Eq + Hash> Crowd<Id> {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { members: HashMap::new(), arrivals: 0 }
     }
 
-    pub(super) fn join(&mut self, id: Id, from: IpAddr, closing: CancellationToken) {
+    pub(crate) fn join(&mut self, id: Id, from: IpAddr, closing: CancellationToken) {
         self.arrivals += 1;
         self.members.insert(id, Member { source: source_of(from), arrival: self.arrivals, closing });
     }
 
-    pub(super) fn leave(&mut self, id: Id) {
+    pub(crate) fn leave(&mut self, id: Id) {
         self.members.remove(&id);
     }
 
     /// Asks up to `count` more connections to close: each time the oldest of the source that has the most. Every source
     /// keeps half of an equal share, even while the connections that were asked before are slow to close.
-    pub(super) fn thin_out(&self, count: usize) {
+    pub(crate) fn thin_out(&self, count: usize) {
         let mut newest_first: Vec<_> = self.members.values().collect();
         newest_first.sort_unstable_by_key(|member| Reverse(member.arrival));
         let mut counts = HashMap::<IpAddr, usize>::new();

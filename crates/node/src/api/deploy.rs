@@ -27,8 +27,13 @@ pub(super) async fn deploy(front: Shared, mut request: Request) -> Answer {
 pub(super) async fn history(front: Shared, request: Request) -> Answer {
     let newest = newest(&front, &request).await?;
     if let Some(wanted) = request.query().text("version")? {
-        return actions::show_stored(&front, revision(&newest, &wanted)?, request.query().flag("code", true)?, None)
-            .await;
+        return actions::show_stored(
+            &front,
+            revision(&newest, &wanted)?,
+            request.query().flag("code", true)?,
+            actions::Notes::default(),
+        )
+        .await;
     }
     aside(|| {
         let all: Vec<_> = newest.revisions().collect();

@@ -189,7 +189,7 @@ impl ApiError {
             | Self::BadQuery { .. }
             | Self::Excluding(..)
             | Self::Records(RecordsError::TooFar)
-            | Self::Invoke(InvokeError::ProtectedParameter { .. })
+            | Self::Invoke(InvokeError::ProtectedParameter { .. } | InvokeError::Service { .. })
             | Self::BadJson { .. }
             | Self::NotUtf8 { .. }
             | Self::NotText { .. }
@@ -327,6 +327,7 @@ fn registry_status(error: &RegistryError) -> StatusCode {
     match error {
         RegistryError::Conflict { .. }
         | RegistryError::Overtaken { .. }
+        | RegistryError::HostTaken { .. }
         | RegistryError::SecretInUse { .. }
         | RegistryError::RevisionsExhausted { .. } => StatusCode::CONFLICT,
         RegistryError::NotFound { .. } | RegistryError::NoRevision { .. } => StatusCode::NOT_FOUND,
@@ -336,7 +337,8 @@ fn registry_status(error: &RegistryError) -> StatusCode {
             | ReferenceError::BindsAction(_)
             | ReferenceError::PackageToBinding,
         ) => StatusCode::CONFLICT,
-        RegistryError::Reference(ReferenceError::NotShared(_) | ReferenceError::BuiltIn(_)) => StatusCode::FORBIDDEN,
+        RegistryError::Reference(ReferenceError::NotShared(_) | ReferenceError::BuiltIn(_))
+        | RegistryError::HostNotGranted { .. } => StatusCode::FORBIDDEN,
         RegistryError::Reference(_)
         | RegistryError::BadName { .. }
         | RegistryError::BadVersion { .. }
@@ -349,6 +351,7 @@ fn registry_status(error: &RegistryError) -> StatusCode {
         | RegistryError::InstancesOverConcurrency { .. }
         | RegistryError::NotConcurrent { .. }
         | RegistryError::KindMissing
+        | RegistryError::BadService(_)
         | RegistryError::SecretMissing { .. }
         | RegistryError::BadSecretName
         | RegistryError::CodeMissing { .. }

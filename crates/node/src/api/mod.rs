@@ -61,7 +61,7 @@ mod activations;
 mod body;
 pub(crate) mod callback;
 mod calls;
-mod certificate;
+pub(crate) mod certificate;
 mod content;
 mod crowd;
 mod deploy;
@@ -98,13 +98,17 @@ mod unsupported;
 mod web;
 
 use acceptor::Acceptor;
+pub(crate) use acceptor::{TLS_HANDSHAKE, is_remote};
 use access::Guard;
 pub(crate) use certificate::ApiCertificate;
 pub use certificate::CertificateError;
+pub(crate) use crowd::Crowd;
 use request::ApiState;
 pub(crate) use room::Rooms;
 use router::Router;
+pub(crate) use server::{ACCEPT_PAUSE, concerns_one_connection};
 use strangers::Strangers;
+pub(crate) use web::caller::describe as describe_caller;
 
 /// The limit on concurrent large uploads. Each holds several copies of its code in memory.
 const LARGE_UPLOADS: usize = 2;
@@ -162,7 +166,9 @@ impl Front {
             Some(authenticator) => {
                 ApiState::secured(Guard { authenticator, refusals: node.context.metrics().api_refusals.clone() })
             }
-            None => ApiState::new(local_pages_only).with_names(&node.context.config().listen.names),
+            None => ApiState::new(local_pages_only)
+                .with_names(&node.context.config().listen.names)
+                .with_catalog(node.actions.catalog().clone()),
         };
         Self {
             state: state.with_rooms(node.rooms.clone()).with_tenants(node.actions.tenants().clone()),

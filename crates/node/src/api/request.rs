@@ -24,6 +24,7 @@ use super::content;
 use super::error::ApiError;
 use super::query::Query;
 use super::room::{Claim, Rooms};
+use crate::actions::catalog::Catalog;
 use crate::invoke::invocation::InvokeError;
 use crate::security::api_keys::Caller;
 use crate::tenants::{Seat, Tenants};
@@ -49,6 +50,7 @@ pub(super) struct ApiState {
     pub(super) guard: Option<Guard>,
     pub(super) rooms: Arc<Rooms>,
     tenants: Option<Arc<Tenants>>,
+    catalog: Option<Arc<Catalog>>,
 }
 
 /// A request with decoded path parameters and an unread body.
@@ -112,11 +114,16 @@ impl ApiState {
             guard: None,
             rooms,
             tenants: None,
+            catalog: None,
         }
     }
 
     pub(super) fn with_rooms(self, rooms: Arc<Rooms>) -> Self {
         Self { rooms, ..self }
+    }
+
+    pub(super) fn with_catalog(self, catalog: Arc<Catalog>) -> Self {
+        Self { catalog: Some(catalog), ..self }
     }
 
     pub(super) fn with_tenants(self, tenants: Arc<Tenants>) -> Self {
@@ -184,11 +191,20 @@ impl ApiState {
             return Ok(());
         }
         let shown = |value| String::from_utf8_lossy(value).into_owned();
-        match (http.headers.get("origin").filter(|origin| !is_local(origin, &self.names)), self.foreign_host(http)) {
+        let is_foreign = |origin: &&[u8]| !is_local(origin, &self.names) || self.is_of_service(origin, http);
+        match (http.headers.get("origin").filter(is_foreign), self.foreign_host(http)) {
             (Some(origin), _) => Err(ApiError::ForeignPage { origin: shown(origin) }),
             (_, Some(host)) => Err(ApiError::ForeignHost { host: shown(host) }),
             _ => Ok(()),
         }
+    }
+
+    /// A service's pages have names under `.localhost` too, and their scripts must not command the mesh.
+    fn is_of_service(&self, origin: &[u8], http: &server::Request) -> bool {
+        let origin = Uri::try_from(origin).unwrap_or_default();
+        let Some((page, catalog)) = origin.authority().zip(self.catalog.as_ref()) else { return false };
+        let host = page.host().trim_end_matches('.').to_ascii_lowercase();
+        http.headers.text("host") != Some(page.as_str()) && catalog.registry().service_at(&host).is_some()
     }
 
     /// By default nginx sends the name of its `upstream` block, in HTTP/1.0. No browser speaks that version, and no

@@ -72,6 +72,7 @@ fn mesh_api() -> Vec<Route<Front>> {
         route(GET, "/mesh/v1/usage", AnyKey, tenants::usage),
         route(POST, "/mesh/v1/namespaces/{namespace}/cancel", Write, calls::cancel),
         route(GET, "/mesh/v1/namespaces/{namespace}/logs/{id}", AnyKey, calls::logs),
+        route(GET, "/mesh/v1/namespaces/{namespace}/logs", Write, calls::service_log),
         route(PUT, "/mesh/v1/namespaces/{namespace}/deploy/{name}", Write, deploy::deploy),
         route(PUT, "/mesh/v1/namespaces/{namespace}/deploy/{package}/{name}", Write, deploy::deploy),
         route(GET, "/mesh/v1/namespaces/{namespace}/history/{name}", Write, deploy::history),

@@ -37,7 +37,7 @@ const LAST_CALLS: Duration = Duration::from_millis(250);
 /// How long shutdown waits for in-flight requests.
 const CLOSING: Duration = Duration::from_secs(5);
 /// The retry delay after a failed accept. The likely cause is a lack of file descriptors.
-pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// A BPF filter that blocks new connections. It loads the TCP flags byte and drops the packet if SYN is set.
 const NO_NEW_CONNECTIONS: [SockFilter; 4] = [
     SockFilter::new(0x30, 0, 0, 13),
@@ -249,7 +249,7 @@ pub(super) async fn connection<S: AsRef<ApiState>>(
     }
 }
 
-fn concerns_one_connection(error: &io::Error) -> bool {
+pub(crate) fn concerns_one_connection(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
     matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset)
 }

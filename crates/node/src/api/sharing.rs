@@ -33,7 +33,7 @@ impl Sight {
         hide_values(head);
         match exec {
             Exec::Container(program) => {
-                program.image = None;
+                (program.image, program.service) = (None, None);
                 program.code.iter_mut().for_each(|code| code.hash.clear());
             }
             Exec::Sequence(components) => components.clear(),

@@ -28,7 +28,7 @@ use crate::security::guest::GUEST;
 
 mod argument;
 mod auth;
-mod caller;
+pub(super) mod caller;
 mod error;
 mod media;
 mod response;

@@ -6,6 +6,8 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 pub const MESH_PORT: u16 = 7411;
 /// HTTP.
 pub const API_PORT: u16 = 3233;
+/// HTTP for services.
+pub const INGRESS_PORT: u16 = 8080;
 
 /// Parses an address to listen on or to advertise. The host must be an IP address or `localhost`.
 pub fn ip_and_port(text: &str, usual_port: u16) -> Result<SocketAddr, String> {

@@ -32,6 +32,7 @@ impl Default for ListenSection {
         Self {
             mesh: SocketAddr::from(([127, 0, 0, 1], MESH_PORT)),
             api: SocketAddr::from(([127, 0, 0, 1], API_PORT)),
+            ingress: None,
             advertise: None,
             insecure: false,
             tls_cert: None,
@@ -96,6 +97,9 @@ impl Default for ProtocolSection {
             max_memory_wait: Duration::from_micros(core.max_memory_wait_us),
             permit_ttl: Duration::from_micros(core.permit_ttl_us),
             drain_deadline: Duration::from_secs(30),
+            stream_idle: Duration::from_micros(core.stream_idle_us),
+            stream_max_age: Duration::from_micros(core.stream_max_age_us),
+            stream_grace: Duration::from_micros(core.stream_grace_us),
         }
     }
 }

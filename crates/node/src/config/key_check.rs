@@ -6,7 +6,7 @@ use serde::forward_to_deserialize_any;
 
 use super::{
     DockerSection, EngineSection, GossipSection, JournalSection, LimitsSection, ListenSection, NodeConfig, NodeSection,
-    ProtocolSection, StoreSection, TracingSection,
+    ProtocolSection, ServicesSection, StoreSection, TracingSection,
 };
 
 /// The section names and top-level keys.
@@ -21,6 +21,7 @@ pub(super) fn of_section(name: &str) -> Option<&'static [&'static str]> {
         "listen" => fields::<ListenSection>(),
         "engine" => fields::<EngineSection>(),
         "docker" => fields::<DockerSection>(),
+        "services" => fields::<ServicesSection>(),
         "protocol" => fields::<ProtocolSection>(),
         "gossip" => fields::<GossipSection>(),
         "limits" => fields::<LimitsSection>(),

@@ -39,12 +39,28 @@ pub struct NodeConfig {
     pub listen: ListenSection,
     pub engine: EngineSection,
     pub docker: DockerSection,
+    pub services: ServicesSection,
     pub protocol: ProtocolSection,
     pub gossip: GossipSection,
     pub limits: LimitsSection,
     pub store: StoreSection,
     pub journal: JournalSection,
     pub tracing: TracingSection,
+}
+
+/// How this node serves and runs services.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct ServicesSection {
+    /// A folder with pairs of `NAME.crt` and `NAME.key`, with which the ingress serves TLS. Default none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub certificates: Option<PathBuf>,
+    /// Lets private services listen on a port of this host, if it can't give them a network. Default false.
+    #[serde(deserialize_with = "values::truth")]
+    pub host_network: bool,
+    /// The host's and link-local addresses that services with a network of their own may connect to. Default none.
+    #[serde(deserialize_with = "values::networks")]
+    pub reach: Vec<IpNet>,
 }
 
 /// Where the spans of calls go.
@@ -94,6 +110,9 @@ pub struct ListenSection {
     /// HTTP/JSON. Default `127.0.0.1:3233`.
     #[serde(deserialize_with = "values::api_address")]
     pub api: SocketAddr,
+    /// HTTP for services. Default none.
+    #[serde(deserialize_with = "values::ingress_address", skip_serializing_if = "Option::is_none")]
+    pub ingress: Option<SocketAddr>,
     /// The mesh address advertised to peers, if it differs from `mesh`. Port 0 means the port of `mesh`. Default none.
     #[serde(deserialize_with = "values::advertised_address", skip_serializing_if = "Option::is_none")]
     pub advertise: Option<SocketAddr>,
@@ -109,7 +128,7 @@ pub struct ListenSection {
     /// Further names or addresses by which users call the API, such as a load balancer's. Default none.
     #[serde(deserialize_with = "values::names")]
     pub names: Vec<String>,
-    /// The proxies that may tell a web action's caller. Default none.
+    /// The proxies that may tell the caller of a web action or a service. Default none.
     #[serde(deserialize_with = "values::networks")]
     pub trusted_proxies: Vec<IpNet>,
 }
@@ -244,6 +263,15 @@ pub struct ProtocolSection {
     /// How long a drain waits for runs to end. Default `30s`.
     #[serde(with = "values::duration")]
     pub drain_deadline: Duration,
+    /// A service's stream is cut after so long without a byte. Default `5m`.
+    #[serde(with = "values::duration")]
+    pub stream_idle: Duration,
+    /// A stream is cut at this age. Default `1h`.
+    #[serde(with = "values::duration")]
+    pub stream_max_age: Duration,
+    /// The longest that a stream holds up an update, a drain or another's turn. Default `20s`.
+    #[serde(with = "values::duration")]
+    pub stream_grace: Duration,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -324,6 +352,7 @@ impl NodeConfig {
             ("node.history", &mut self.node.history),
             ("listen.tls_cert", &mut self.listen.tls_cert),
             ("listen.tls_key", &mut self.listen.tls_key),
+            ("services.certificates", &mut self.services.certificates),
         ];
         let set = optional.into_iter().filter_map(|(key, path)| Some((key, path.as_mut()?)));
         let others = [("node.data_dir", &mut self.node.data_dir), ("docker.socket", &mut self.docker.socket)];

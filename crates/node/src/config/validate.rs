@@ -162,6 +162,18 @@ impl Problems {
         };
         bind("mesh", listen.mesh);
         bind("api", listen.api);
+        if let Some(address) = listen.ingress {
+            self.unless(is_secured || listen.insecure || address.ip().is_loopback(), || {
+                format!(
+                    "listen.ingress {address} is reachable from other hosts, and an open mesh has no keys: everyone who \
+                     reaches it can call every service. Secure the node with `embermesh init` or `join`. Or bind to \
+                     loopback, or accept that with --insecure"
+                )
+            });
+            self.unless(![listen.mesh, listen.api].contains(&address) || address.port() == 0, || {
+                format!("listen.ingress {address} is also listen.mesh or listen.api: give it a port of its own")
+            });
+        }
         self.unless(listen.tls_cert.is_some() == listen.tls_key.is_some(), || {
             "only one of listen.tls_cert and listen.tls_key is set: set both, or neither".to_owned()
         });
@@ -194,6 +206,9 @@ impl Problems {
             ("protocol.max_hold", p.max_hold),
             ("protocol.max_memory_wait", p.max_memory_wait),
             ("protocol.drain_deadline", p.drain_deadline),
+            ("protocol.stream_idle", p.stream_idle),
+            ("protocol.stream_max_age", p.stream_max_age),
+            ("protocol.stream_grace", p.stream_grace),
         ] {
             self.positive(key, value);
         }

@@ -123,6 +123,10 @@ pub(super) fn api_address<'de, D: Deserializer<'de>>(deserializer: D) -> Result<
     deserializer.deserialize_any(Text(ADDRESS, |text| address::ip_and_port(text, API_PORT)))
 }
 
+pub(super) fn ingress_address<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<SocketAddr>, D::Error> {
+    deserializer.deserialize_any(Text(ADDRESS, |text| address::ip_and_port(text, address::INGRESS_PORT))).map(Some)
+}
+
 pub(super) fn advertised_address<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<SocketAddr>, D::Error> {
     deserializer.deserialize_any(Text(ADDRESS, |text| address::ip_and_port(text, 0))).map(Some)
 }

@@ -44,6 +44,7 @@ impl Containers {
             max_result_bytes: self.context.limits().json_bytes(),
             logs: cell.log.clone(),
             api: None,
+            service: None,
         };
         tokio::spawn(async move {
             let start = async {

@@ -54,7 +54,8 @@ pub(crate) fn init_body(
     let mut body = ObjectWriter::with_capacity(code.map_or(0, <[u8]>::len) / 3 * 4 + 4096);
     let is_source = matches!(action.kind, Kind::Python | Kind::NodeJs | Kind::Blackbox)
         && action.code().is_none_or(|code| !code.archive);
-    let main = action.program().map_or("", |program| &program.main);
+    let command = action.service().and_then(|service| service.run.as_deref());
+    let main = command.unwrap_or(action.program().map_or("", |program| &program.main));
     let code = code.map_or(Code::Text(""), |code| match std::str::from_utf8(code) {
         Ok(text) if is_source => Code::Text(text),
         _ => Code::Base64(code),
@@ -72,7 +73,7 @@ pub(crate) fn init_body(
     body.finish()
 }
 
-fn environment<'a>(
+pub(super) fn environment<'a>(
     action: &'a Action,
     package: Option<&'a Package>,
     secrets: &'a BTreeMap<String, String>,

@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout};
 
 use super::cells::Cell;
 use super::outcome::{init_error, with_memory_advice};
-use super::runtime_request::init_body;
+use super::runtime_request::{environment, init_body};
 use super::{Containers, SHUTTING_DOWN, is_shutting_down};
 use crate::actions::registry::entity::{Action, Collected as _, Package};
 use crate::code::Unavailable;
@@ -75,12 +75,15 @@ impl Containers {
             }
             return Err((StartFailure::Engine, format!("revision {revision} is no longer the newest")));
         };
-        let has_code = entry.code_bytes() > 0 || matches!(entry.kind, Kind::Builtin | Kind::Blackbox);
+        let has_code = entry.code_bytes() > 0 || matches!(entry.kind, Kind::Builtin | Kind::Blackbox | Kind::Service);
         let Some(program) = entry.program().filter(|_| has_code) else {
             return Err((StartFailure::Init, "Missing main/no code to execute.".to_owned()));
         };
-        let (asked, spec) = (Instant::now(), self.register_container(container, &entry, program));
+        let (asked, mut spec) = (Instant::now(), self.register_container(container, &entry, program));
         let id = spec.id.clone();
+        if let Some(service) = spec.service.as_mut().filter(|_| program.image.is_some()) {
+            service.env = self.environment_of_image(container, &entry).await?;
+        }
         let archive = archive_of(&entry);
         let mut code = if archive.is_some() { None } else { self.code_of(action, &entry).await? };
         self.bring_up(&spec, cell).await?;
@@ -104,12 +107,7 @@ impl Containers {
         let key = self.key_of(&entry);
         let local = self.get(container).ok_or_else(given_up)?;
         let failed = |error: String| (StartFailure::Init, local.log.masked(&error));
-        let secrets = self
-            .actions
-            .secrets_of(&entry)
-            .await
-            .map_err(|error| failed(format!("Initialization has failed: {error}")))?;
-        local.log.mask(secrets.values());
+        let secrets = self.masked_secrets(container, &entry).await?;
         let body = self
             .prepare_init(entry.clone(), secrets, code, unpacked, key.as_ref().map(|key| key.text.clone()), deadline_ms)
             .await?;
@@ -133,6 +131,35 @@ impl Containers {
         }
         local.start.get_or_init(|| [asked, began, Instant::now()]);
         Ok(())
+    }
+
+    /// The action's secrets, which are masked in the container's output from now on.
+    async fn masked_secrets(&self, container: u64, action: &Action) -> Result<BTreeMap<String, String>, Failure> {
+        let secrets = self.actions.secrets_of(action).await;
+        let secrets = secrets.map_err(|error| (StartFailure::Init, format!("Initialization has failed: {error}")))?;
+        self.get(container).ok_or_else(given_up)?.log.mask(secrets.values());
+        Ok(secrets)
+    }
+
+    async fn package_of(&self, action: &Action) -> Option<Arc<Package>> {
+        self.actions.find::<Package>(&action.namespace, name::split(&action.name).0?).await.ok()
+    }
+
+    /// A service's image has no `/init` that could bring its variables.
+    async fn environment_of_image(&self, container: u64, action: &Action) -> Result<Vec<(String, String)>, Failure> {
+        let (secrets, package) = (self.masked_secrets(container, action).await?, self.package_of(action).await);
+        let env =
+            environment(action, package.as_deref(), &secrets, None, self.context.wall_ms() + action.start_timeout_ms());
+        // Docker's error would quote the value.
+        if let Some((name, _)) =
+            env.iter().find(|(name, value)| name.is_empty() || name.contains(['=', '\0']) || value.contains('\0'))
+        {
+            return Err((
+                StartFailure::Init,
+                format!("{name:?} can't be a variable: it needs a name without `=`, and no NUL"),
+            ));
+        }
+        Ok(env.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())
     }
 
     async fn bring_up(&self, spec: &ContainerSpec, cell: Option<Arc<Cell>>) -> Result<(), Failure> {
@@ -197,11 +224,7 @@ impl Containers {
         api_key: Option<String>,
         deadline_ms: u64,
     ) -> Result<Bytes, Failure> {
-        let package = match name::split(&action.name).0 {
-            Some(package) => self.actions.find::<Package>(&action.namespace, package).await.ok(),
-            None => None,
-        };
-
+        let package = self.package_of(&action).await;
         let encode = move || {
             init_body(&action, package.as_deref(), &secrets, code.as_deref(), unpacked, api_key.as_deref(), deadline_ms)
         };
@@ -244,7 +267,7 @@ impl Containers {
 
 /// The archive that this node unpacks for its containers. An image unpacks its own.
 fn archive_of(action: &Action) -> Option<Packed> {
-    let program = action.program().filter(|_| matches!(action.kind, Kind::Python | Kind::NodeJs))?;
+    let program = action.program().filter(|_| matches!(action.kind, Kind::Python | Kind::NodeJs | Kind::Service))?;
     let hash = program.code.as_ref().filter(|code| code.archive)?.hash.clone();
     Some(Packed { namespace: action.namespace.clone(), hash, kind: action.kind, main: program.main.clone() })
 }

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_core::history::Fact;
-use embermesh_core::input::{RemoteEnd, RunEnd};
 use embermesh_core::mutations::{Mutation, on};
 use embermesh_core::output::{SendReserve, SendRun};
 use embermesh_core::{ActivationId, Input, NodeId, RunId};
@@ -319,28 +318,14 @@ impl Invoker {
         }
     }
 
-    /// Returns an unexecuted assignment to the core, which then forgets the activation.
-    pub(crate) fn withdraw(&self, assignment: Assignment) {
-        match assignment {
-            Assignment::Local { run, container, .. } => {
-                self.context.step(Input::RunFinished { container, run, end: RunEnd::Withdrawn });
-            }
-            Assignment::Leased(send) => {
-                self.context.step(Input::RunAnswered { request: send.request.clone(), end: RemoteEnd::Withdrawn });
-            }
-            Assignment::Reserve(send) => self.context.step(Input::ReserveWithdrawn { request: send.request.clone() }),
-            Assignment::Sequence(_) | Assignment::Refused(..) | Assignment::Indeterminate => {}
-        }
-    }
-
     async fn take_back(&self, id: ActivationId, next: Next) {
         match next {
-            StepOutput::Now(assignment) => self.withdraw(assignment),
+            StepOutput::Now(assignment) => self.context.driver().withdraw(assignment),
             StepOutput::Later(mailbox) => {
                 if !self.context.driver().cancel(id)
                     && let Ok(assignment) = mailbox.await
                 {
-                    self.withdraw(assignment);
+                    self.context.driver().withdraw(assignment);
                 }
             }
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_core::cause::{Lack, QueueLimit};
+use embermesh_core::output::Refusal;
 use embermesh_store::ActivationRecord;
 use embermesh_types::trace::TraceParent;
 
@@ -49,6 +50,8 @@ pub enum Invoked {
 pub enum InvokeError {
     #[error("action `{namespace}/{name}` does not exist: check the name; one just made at another node takes a moment")]
     NotFound { namespace: String, name: String },
+    #[error("`{name}` is a service, which takes only HTTP requests: `embermesh action get {name} --url` tells where")]
+    Service { name: String },
     #[error("Request defines parameters that are not allowed (e.g., reserved properties).")]
     ProtectedParameter { key: String },
     #[error("too many activations of `{name}` are waiting: {}; try again in {} ms", limit_text(*limit), retry_after.as_millis())]
@@ -78,6 +81,27 @@ pub enum InvokeError {
 }
 
 impl InvokeError {
+    /// `None` for a refusal that counts as a failure of the call.
+    pub(crate) fn of(refusal: Refusal, namespace: &str, name: &str) -> Option<Self> {
+        let name = name.to_owned();
+        Some(match refusal {
+            Refusal::QueueFull { retry_after_us, limit } => {
+                Self::QueueFull { name, limit, retry_after: Duration::from_micros(retry_after_us) }
+            }
+            Refusal::NoCapacity { retry_after_us, lack } => {
+                Self::NoCapacity { name, lack, retry_after: Duration::from_micros(retry_after_us) }
+            }
+            Refusal::Draining => Self::Draining,
+            Refusal::Cancelled => Self::Cancelled,
+            Refusal::Deleted => Self::Deleted { namespace: namespace.to_owned(), name },
+            Refusal::Aborted
+            | Refusal::GivenUp
+            | Refusal::InitFailed
+            | Refusal::StartFailed
+            | Refusal::TooLarge { .. } => return None,
+        })
+    }
+
     /// As the metric of refusals shows it: one of the metrics' `CALL_REFUSALS`.
     pub(crate) fn reason(&self) -> &'static str {
         match self {

@@ -14,6 +14,7 @@ use embermesh_store::annotations::{Annotations, RecordedLimits, UsualAnnotations
 use embermesh_store::journal::AcceptedCall;
 use embermesh_store::{ActivationRecord, ActivationResponse, ActivationStatus};
 use embermesh_types::action::Limits;
+use embermesh_types::calls::Calls;
 use embermesh_types::name;
 use tokio::time::timeout;
 
@@ -103,19 +104,7 @@ impl Invoker {
     /// Counts the call for its action.
     pub(super) fn book(&self, activation: &Activation, ended: &Ended, took: Duration) {
         self.context.telemetry().calls().count(&activation.call.namespace, &activation.call.name, |calls| {
-            calls.end(took.as_micros() as u64);
-            calls.failed += u64::from(ended.outcome.status != ActivationStatus::Success);
-            if let Some(cause) = &ended.cold {
-                *calls.cold_reasons.entry(cause.name().to_owned()).or_default() += 1;
-            }
-            match ended.served {
-                None => {}
-                Some(Served::Cold) => calls.cold += 1,
-                Some(_) if ended.cold.is_some() => calls.cold += 1,
-                Some(Served::Local) => calls.local += 1,
-                Some(Served::HeldLease | Served::NewLease) => calls.leased += 1,
-                Some(Served::Resumed) => calls.resumed += 1,
-            }
+            tally(calls, took, ended.outcome.status != ActivationStatus::Success, ended.served, ended.cold.as_deref());
         });
     }
 
@@ -265,6 +254,29 @@ impl Invoker {
         if let (true, Some(lost @ 1..)) = (record.logs.is_empty(), ended.outcome.log_lines) {
             record.logs.push(missing_lines(lost as usize));
         }
+    }
+}
+
+/// Adds a call that has ended to the counts of its action.
+pub(crate) fn tally(
+    calls: &mut Calls,
+    took: Duration,
+    has_failed: bool,
+    served: Option<Served>,
+    cold: Option<&ColdCause>,
+) {
+    calls.end(took.as_micros() as u64);
+    calls.failed += u64::from(has_failed);
+    if let Some(cause) = cold {
+        *calls.cold_reasons.entry(cause.name().to_owned()).or_default() += 1;
+    }
+    match served {
+        None => {}
+        Some(Served::Cold) => calls.cold += 1,
+        Some(_) if cold.is_some() => calls.cold += 1,
+        Some(Served::Local) => calls.local += 1,
+        Some(Served::HeldLease | Served::NewLease) => calls.leased += 1,
+        Some(Served::Resumed) => calls.resumed += 1,
     }
 }
 

@@ -151,6 +151,7 @@ impl Invoker {
         let (Activation { entry, call, .. }, (transaction, retried)) =
             (&**failed, retried(&failed.call.transaction_id));
         let handler = self.actions.resolve(&entry.namespace, name).await.map_err(|error| error.to_string())?;
+        super::check_function(&handler.action).map_err(|error| error.to_string())?;
         let params = Some(&call.params).filter(|params| params.len() <= MOST_SHOWN_BYTES);
         let mut news = ObjectWriter::with_capacity(256);
         news.member("action", &format!("/{}/{}", entry.namespace, entry.name));

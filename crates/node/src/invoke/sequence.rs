@@ -59,6 +59,8 @@ struct Run<'a> {
 enum Failure {
     Reference(ReferenceError),
     Refused(InvokeError),
+    /// Unlike a refusal, this is not worth waiting out.
+    NoFunction(InvokeError),
 }
 
 impl Drop for Place {
@@ -189,6 +191,7 @@ impl Run<'_> {
             RegistryError::Reference(error @ ReferenceError::NotShared(_)) => Failure::Reference(error),
             _ => missing(),
         })?;
+        super::check_function(&target.action).map_err(Failure::NoFunction)?;
         let id = self.invoker.context.identity().new_activation_id();
         let EntityName { namespace, name } = name.clone();
         let params = aside_if_large(input.len() + target.parameter_bytes(), || target.with_inherited(input));
@@ -269,6 +272,7 @@ impl Failure {
     fn outcome(&self) -> Outcome {
         match self {
             Self::Reference(error) => Outcome::failed(ActivationStatus::ApplicationError, &error.to_string()),
+            Self::NoFunction(error) => Outcome::failed(ActivationStatus::ApplicationError, &error.to_string()),
             Self::Refused(_) => Outcome::failed(ActivationStatus::InternalError, "Sequence failed."),
         }
     }
@@ -276,7 +280,7 @@ impl Failure {
     fn detail(&self) -> Option<String> {
         match self {
             Self::Reference(error) => error.detail(),
-            Self::Refused(error) => Some(error.to_string()),
+            Self::Refused(error) | Self::NoFunction(error) => Some(error.to_string()),
         }
     }
 }

@@ -16,6 +16,7 @@ use tonic::Request;
 
 use super::Leases;
 use crate::containers::outcome::Outcome;
+use crate::context::Context;
 use crate::peers::{Client, convert, never_sent, run_client, transfer_time};
 
 /// How long the origin keeps waiting after the action's timeout has passed on the owner's clock.
@@ -41,12 +42,12 @@ impl Answered {
     }
 }
 
-impl Leases {
-    /// How long to wait for a remote run with this timeout. Allows for the worst drift between the two clocks.
-    pub(super) fn run_patience(&self, longest: Duration) -> Duration {
-        longest.mul_f64(1.0 + 2.1 * self.context.config().protocol.clock_rate_bound) + RUN_GRACE
-    }
+/// How long to wait for a remote run with this timeout. Allows for the worst drift between the two clocks.
+pub(crate) fn run_patience(context: &Context, longest: Duration) -> Duration {
+    longest.mul_f64(1.0 + 2.1 * context.config().protocol.clock_rate_bound) + RUN_GRACE
+}
 
+impl Leases {
     /// The client for a message of that size. A backup may take over a run in one of its own containers.
     pub(super) fn client_for(&self, owner: &NodeId, bytes: usize) -> Option<Client> {
         match self.membership.peers() {
@@ -62,7 +63,7 @@ impl Leases {
         run: impl Fn() -> v1::Activation,
         bytes: usize,
     ) -> Result<Answered, RemoteEnd> {
-        let longest = self.run_patience(Duration::from_micros(send.timeout_us));
+        let longest = run_patience(&self.context, Duration::from_micros(send.timeout_us));
         if self.faults.is_some() && boxed(|| self.loses_run(&send.to, convert::run_message(send, run()))).await {
             return Err(RemoteEnd::Unknown);
         }
@@ -123,7 +124,7 @@ impl Leases {
         let Some(mut client) = self.membership.peers().client(&send.to) else {
             return Err(Input::ReserveFailed { request, never_sent: true });
         };
-        let longest = self.run_patience(Duration::from_micros(send.timeout_us));
+        let longest = run_patience(&self.context, Duration::from_micros(send.timeout_us));
         let message = convert::reserve_message(send, Some(run));
         let mut granted = false;
         let stale = |input: &Input| matches!(input, Input::ReserveDenied { denial: Denial::StaleRevision, .. });

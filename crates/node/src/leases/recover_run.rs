@@ -17,8 +17,8 @@ use prost::Message as _;
 use tokio::time::{Instant, timeout};
 use tonic::Status;
 
-use super::Leases;
 use super::holder::reserve_input;
+use super::{Leases, run_patience};
 use crate::containers::outcome::Outcome;
 use crate::peers::{Client, convert, never_sent, run_client, transfer_time};
 
@@ -63,7 +63,7 @@ impl Leases {
             () = self.context.lifecycle().stopped() => return RecoveredRun::Stopped,
         };
         let Some(client) = client else { return RecoveredRun::Unknown };
-        let longest = self.run_patience(longest) + transfer_time(accepted.params.len());
+        let longest = run_patience(&self.context, longest) + transfer_time(accepted.params.len());
         let asking = async {
             let body = v1::Activation {
                 activation_id: accepted.id.0.to_be_bytes().to_vec(),

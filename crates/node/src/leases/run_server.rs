@@ -11,7 +11,6 @@ use embermesh_http::{Response, multiplex};
 use embermesh_proto::v1;
 use http::StatusCode;
 use prost::Message as _;
-use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
@@ -22,22 +21,14 @@ use crate::peers::run_client::PATH;
 use crate::peers::run_frame::Decoder;
 use crate::security::peer_authorization::authorize;
 
-/// From a connection's arrival until it has shown what it carries.
+/// How long the offer of frames may take.
 const OPENING: Duration = Duration::from_secs(10);
-/// How the `POST` that offers frames begins. HTTP/2 begins with `PRI`.
-const OFFER: &[u8] = b"PO";
 
 impl Leases {
-    /// Serves a connection that offers frames, and passes any other on to `grpc`.
-    pub(crate) async fn serve_connection(self: Arc<Self>, mut connection: Accepted, grpc: mpsc::Sender<Accepted>) {
+    /// Serves a connection that offers frames.
+    pub(crate) async fn serve_frames(self: Arc<Self>, connection: Accepted) {
         let caller = connection.caller.clone();
-        let opening = async {
-            if !connection.begins_with(OFFER).await.ok()? {
-                grpc.send(connection).await.ok();
-                return None;
-            }
-            self.accept_frames(Connection::new(connection)).await
-        };
+        let opening = self.accept_frames(Connection::new(connection));
         let opened = tokio::select! {
             biased;
             opened = timeout(OPENING, opening) => opened,

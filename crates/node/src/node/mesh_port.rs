@@ -1,4 +1,4 @@
-//! Serves the mesh port: authenticates connections, and passes each to gRPC or to the server of multiplexed runs.
+//! Serves the mesh port: authenticates connections, and passes each to gRPC, to multiplexed runs or to services.
 
 use std::io;
 use std::net::SocketAddr;
@@ -8,6 +8,7 @@ use std::time::Duration;
 use embermesh_proto::v1::mesh_server::MeshServer;
 use futures::stream::{self, Stream, StreamExt as _};
 use tokio::sync::mpsc;
+use tokio::time::timeout;
 use tonic::codegen::http;
 use tonic::service::InterceptorLayer;
 use tower::util::MapResponseLayer;
@@ -15,8 +16,13 @@ use tower::util::MapResponseLayer;
 use super::Parts;
 use super::mesh_service::Service;
 use crate::peers::net::{self, Accepted, Caller, Listener};
-use crate::peers::{MAX_LARGE_MESSAGE_BYTES, cluster};
+use crate::peers::{MAX_LARGE_MESSAGE_BYTES, cluster, proxy};
 use crate::security::trust::acceptor;
+
+/// From a connection's arrival until it has shown what it carries.
+const OPENING: Duration = Duration::from_secs(10);
+/// How the `POST` that offers frames begins. HTTP/2 begins with `PRI`.
+const OFFER: &[u8] = b"PO";
 
 /// Serves peers until `shutdown` ends.
 pub(super) async fn serve(
@@ -37,7 +43,7 @@ pub(super) async fn serve(
     let (grpc, mut for_grpc) = mpsc::channel(1);
     let serving = node.clone();
     node.context.lifecycle().until_stopped(connections.for_each(move |connection| {
-        serving.context.lifecycle().track(serving.leases.clone().serve_connection(connection, grpc.clone()));
+        serving.context.lifecycle().track(sort(serving.clone(), connection, grpc.clone()));
         std::future::ready(())
     }));
     let connections = stream::poll_fn(move |context| for_grpc.poll_recv(context));
@@ -68,6 +74,24 @@ pub(super) async fn serve(
         Err(error) => tracing::warn!(%error, "no gRPC reflection"),
     }
     router.serve_with_incoming_shutdown(connections.map(io::Result::Ok), shutdown).await
+}
+
+async fn sort(node: Arc<Parts>, mut connection: Accepted, grpc: mpsc::Sender<Accepted>) {
+    let first = tokio::select! {
+        biased;
+        first = timeout(OPENING, connection.peek(OFFER.len())) => first,
+        () = node.context.lifecycle().stopped() => return,
+    };
+    let Ok(Ok(first)) = first else { return };
+    match &first[..] {
+        OFFER => Box::pin(node.leases.clone().serve_frames(connection)).await,
+        proxy::PREFACE => Box::pin(node.services.clone().serve_holder(connection)).await,
+        _ => tokio::select! {
+            biased;
+            _ = timeout(OPENING, grpc.send(connection)) => {}
+            () = node.context.lifecycle().stopped() => {}
+        },
+    }
 }
 
 /// Whether a request was rejected for an invalid field, an undecodable or oversized message, an unknown method or a

@@ -44,6 +44,7 @@ impl Executor for Parts {
             | Output::Refuse { .. }
             | Output::Indeterminate { .. }
             | Output::AnswerReserve { .. }
+            | Output::CutStream { .. }
             | Output::Admission { .. } => {}
             // The caller of the step consumes these.
             Output::AnswerRun { .. }

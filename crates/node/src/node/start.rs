@@ -16,6 +16,7 @@ use embermesh_store::journal::JournalOptions;
 use embermesh_store::{CodeError, CodeStore, Journal, Store, StoreError};
 use embermesh_types::action::Kind;
 use embermesh_types::labels;
+use embermesh_types::service::{COMMAND_LABEL, IMAGE_LABEL};
 use futures::future::BoxFuture;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -34,6 +35,7 @@ use crate::containers::{Containers, prices};
 use crate::context::{Context, Lifecycle, NodeIdentity};
 use crate::driver::Driver;
 use crate::events::Events;
+use crate::ingress::{Certificates, Ingress};
 use crate::invoke::Invoker;
 use crate::leases::Leases;
 use crate::operate::Operations;
@@ -49,6 +51,7 @@ use crate::security::api_keys::host_key::HostKeyError;
 use crate::security::trust::sealed::SealedDatagrams;
 use crate::security::trust::upkeep::{self, Upkeep};
 use crate::security::trust::{Dialer, Keyring, TrustError};
+use crate::services::Services;
 use crate::telemetry::Telemetry;
 use crate::telemetry::history::{HistoryError, HistoryFile, HistorySink};
 use crate::telemetry::metrics::Metrics;
@@ -121,7 +124,7 @@ impl Node {
         Box::pin(Self::set_up(config, dependencies))
     }
 
-    async fn set_up(config: NodeConfig, dependencies: Dependencies) -> Result<Self, StartError> {
+    async fn set_up(mut config: NodeConfig, dependencies: Dependencies) -> Result<Self, StartError> {
         #[cfg(feature = "mutations")]
         if let Ok(name) = std::env::var("PLANTED_BUG") {
             embermesh_core::mutations::plant(&name).map_err(std::io::Error::other)?;
@@ -150,6 +153,16 @@ impl Node {
         let listen = |what, at| move |source| StartError::Listen { what, at, source };
         let api_listener = net.listen_api(config.listen.api).await.map_err(listen("the API", config.listen.api))?;
         let api = api_listener.as_ref().map_or(Ok(config.listen.api), TcpListener::local_addr)?;
+        let ingress_listener = match config.listen.ingress {
+            Some(at) => net.listen_api(at).await.map_err(listen("the ingress", at))?,
+            None => None,
+        };
+        // The port may have been 0.
+        config.listen.ingress = ingress_listener.as_ref().map(TcpListener::local_addr).transpose()?;
+        let certificates = match config.listen.ingress.and(config.services.certificates.as_ref()) {
+            Some(folder) => Some(Certificates::load(folder).await?),
+            None => None,
+        };
         let metrics = Metrics::new();
         let keyring = Keyring::load(&config, &data_dir, clock.clone(), blocking, metrics.trust.clone(), on_core_panic)?;
         let dialer = Dialer::new(net.clone(), keyring.clone());
@@ -238,6 +251,13 @@ impl Node {
                 membership.clone(),
                 context.clone(),
             ));
+            let services = Arc::new(Services::new(
+                actions.clone(),
+                containers.clone(),
+                membership.clone(),
+                keyring.clone(),
+                context.clone(),
+            ));
             let events = Arc::new(Events::new(
                 Arc::new(Cursors::new(replication.clone())),
                 actions.clone(),
@@ -262,6 +282,7 @@ impl Node {
             Parts {
                 operations,
                 events,
+                services,
                 invoker,
                 replication,
                 records,
@@ -301,6 +322,9 @@ impl Node {
             lifecycle.until_stopped(Upkeep { membership, entries, trust, datagrams, context }.run());
         }
         parts.actions.report_kept_warm();
+        if let Some(listener) = ingress_listener {
+            parts.open_ingress(listener, certificates);
+        }
         parts.invoker.recover(pending);
         lifecycle.until_stopped(parts.events.clone().keep_time());
         lifecycle.until_stopped(parts.events.clone().run_ticks());
@@ -332,6 +356,18 @@ impl Parts {
                 }
             });
         }
+    }
+
+    fn open_ingress(&self, listener: TcpListener, certificates: Option<Certificates>) {
+        let authenticator = self.security.authenticator().cloned();
+        let ingress = Ingress::new(
+            certificates,
+            authenticator,
+            self.actions.clone(),
+            self.services.clone(),
+            self.context.clone(),
+        );
+        self.context.lifecycle().track(vital(Box::pin(Arc::new(ingress).serve(listener))));
     }
 
     fn spawn_maintenance(self: &Arc<Self>) {
@@ -380,6 +416,7 @@ impl Parts {
             max_message_bytes: crate::peers::MAX_LARGE_MESSAGE_BYTES,
             has_schedules: true,
             has_hash_tree: true,
+            has_services: true,
         });
         self.membership.publish_profile();
         self.publish_status();
@@ -415,6 +452,8 @@ fn core_config(config: &NodeConfig, engine: &dyn Engine) -> embermesh_core::Conf
     let found = found.into_iter().filter(|(_, value)| !value.is_empty()).map(|(key, value)| format!("{key}={value}"));
     let offers = |kind| Runtime::of(kind).is_some_and(|runtime| engine.offers(runtime));
     let runtimes = Kind::ALL.into_iter().filter_map(|kind| kind.runtime_label().filter(|_| offers(kind)));
+    let services = [(Runtime::Service, COMMAND_LABEL), (Runtime::ServiceImage, IMAGE_LABEL)].into_iter();
+    let runtimes = runtimes.chain(services.filter(|(runtime, _)| engine.offers(*runtime)).map(|(_, label)| label));
     let given = node.labels.iter().chain(dedication.as_ref().map(|dedication| &dedication.label)).cloned();
     let memory_mb = config.engine.memory_or_share().as_mb();
     let cells_mb = config.engine.cell_memory.map_or(memory_mb / 8, |size| size.as_mb());
@@ -437,6 +476,9 @@ fn core_config(config: &NodeConfig, engine: &dyn Engine) -> embermesh_core::Conf
         queue_bytes: protocol.queue_bytes.bytes(),
         max_wait_us: us(protocol.wait),
         max_memory_wait_us: us(protocol.max_memory_wait),
+        stream_idle_us: us(protocol.stream_idle),
+        stream_max_age_us: us(protocol.stream_max_age),
+        stream_grace_us: us(protocol.stream_grace),
         memory_mb,
         cells_mb,
         cell_runtimes: [Kind::Python, Kind::NodeJs]

@@ -35,6 +35,7 @@ impl Operations {
             outcome: outcome.to_owned(),
             current: entry.view(before.as_deref()),
             warnings: self.actions.warnings(&entry),
+            urls: self.actions.urls(&entry),
         })
     }
 
@@ -65,7 +66,10 @@ impl Operations {
             join_all(Vec::from_iter(planned.values().cloned())),
         );
         let tried = async {
-            let mut obstacles = self.actions.warnings(entry);
+            let mut obstacles = match entry.service() {
+                Some(_) => Vec::from_iter(self.actions.fits_nowhere(entry)),
+                None => self.actions.warnings(entry),
+            };
             for node in nodes.into_iter().take(MOST_NODES) {
                 match planned.get(&node).cloned().unwrap_or_else(|| trial(&node)).await {
                     Ok(reply) if reply.error.is_empty() => return Ok(node),

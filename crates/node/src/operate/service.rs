@@ -6,7 +6,7 @@ use std::time::Duration;
 use embermesh_core::input::Calls;
 use embermesh_core::output::IntentKind;
 use embermesh_core::trust::Identity;
-use embermesh_core::{Input, NodeId};
+use embermesh_core::{ActionId, Input, NodeId};
 use embermesh_host::detached::Detached;
 use embermesh_proto::v1;
 use embermesh_proto::v1::operate_request::Command;
@@ -39,7 +39,7 @@ impl Operator for Service {
             return Err(Status::not_found(format!("node {node_id} is gone, and node {own} now has its address")));
         }
         let command = command.ok_or_else(|| Status::unimplemented("this version does not know the command"))?;
-        if !matches!(command, Command::Tail(_)) {
+        if !matches!(command, Command::Tail(_) | Command::ServiceLog(_)) {
             tracing::info!(?command, "a peer passed on an operator's command");
         }
         match run(&self.operations, command).await {
@@ -97,6 +97,9 @@ pub(super) async fn run(operations: &Arc<Operations>, command: Command) -> Resul
         }
         Command::Tail(v1::TailCommand { namespace, activation_id, skip }) => {
             json!(operations.tail_here(&namespace, id_of(&activation_id)?, skip as usize))
+        }
+        Command::ServiceLog(v1::ServiceLogCommand { namespace, action, after_us }) => {
+            json!(operations.containers.service_logs().after(&ActionId::new(&namespace, &action), after_us))
         }
         Command::Pause(container) => json!(operations.open_intent(&container, IntentKind::Pause, false).await?),
         Command::Veto(container) => json!(operations.veto_next(&container).await?),

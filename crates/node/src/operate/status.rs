@@ -171,6 +171,7 @@ impl Operations {
             engine: self.containers.engine().name().to_owned(),
             mesh_addr: self.context.identity().mesh_addr().to_string(),
             api_addr: self.context.identity().api_addr().to_string(),
+            ingress_addr: self.context.config().listen.ingress.map(|at| at.to_string()),
             uptime_ms: u64::try_from(self.context.lifecycle().uptime().as_millis()).unwrap_or(u64::MAX),
             ready: not_ready.is_empty(),
             not_ready,

@@ -7,7 +7,7 @@
 //! Callers rely on [`CallError`] to tell whether the peer may have accepted the request. If a request on a reused
 //! connection was provably not accepted, it is retried on a new connection.
 
-mod drive;
+pub(super) mod drive;
 
 use std::fmt;
 use std::future::Future;
@@ -18,10 +18,11 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use h2::client::SendRequest;
-use h2::{Reason, RecvStream};
+use h2::client::{ResponseFuture, SendRequest};
+use h2::{Reason, RecvStream, SendStream};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame};
+use tokio::io::AsyncWriteExt as _;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tonic::codegen::Service;
@@ -29,7 +30,7 @@ use tonic::codegen::http::{self, HeaderValue};
 
 use super::cluster;
 use super::net::Net;
-use drive::{Heard, drive};
+use drive::{Heard, PING_PATIENCE, drive};
 
 /// The connect timeout. It is shorter than any run's timeout, so a run does not time out during its first connect.
 const CONNECT: Duration = Duration::from_secs(2);
@@ -41,11 +42,33 @@ const CONNECTION_WINDOW: u32 = 16 << 20;
 const STREAMS_AT_FIRST: usize = 100;
 const MAX_HEADER_BYTES: u32 = 16 << 10;
 
+const GRPC: Settings = Settings {
+    preface: b"",
+    stream_window: STREAM_WINDOW,
+    connection_window: CONNECTION_WINDOW,
+    frame_bytes: 16 << 10,
+    ping_patience: PING_PATIENCE,
+    most_stream_errors: Some(1024),
+};
+
+/// What depends on the traffic that a connection carries.
+pub(super) struct Settings {
+    /// Sent before HTTP/2 begins.
+    pub(super) preface: &'static [u8],
+    pub(super) stream_window: u32,
+    pub(super) connection_window: u32,
+    pub(super) frame_bytes: u32,
+    pub(super) ping_patience: Duration,
+    /// The connection closes after so many, such as late frames for a stream that was reset.
+    pub(super) most_stream_errors: Option<usize>,
+}
+
 /// Calls one peer. Clones share the connection.
 #[derive(Clone)]
 pub(crate) struct Channel(Arc<Shared>);
 
 struct Shared {
+    settings: Settings,
     net: Arc<dyn Net>,
     to: SocketAddr,
     /// This node's cluster name, sent with each request.
@@ -83,7 +106,23 @@ pub(crate) enum CallError {
 
 impl Channel {
     pub(crate) fn new(net: Arc<dyn Net>, to: SocketAddr, cluster: HeaderValue) -> Self {
-        Self(Arc::new(Shared { net, to, cluster, link: Mutex::default() }))
+        Self::with(GRPC, net, to, cluster)
+    }
+
+    pub(super) fn with(settings: Settings, net: Arc<dyn Net>, to: SocketAddr, cluster: HeaderValue) -> Self {
+        Self(Arc::new(Shared { settings, net, to, cluster, link: Mutex::default() }))
+    }
+
+    /// Opens a stream on which the caller sends what it likes.
+    pub(super) async fn open_stream(&self) -> Result<(ResponseFuture, SendStream<Bytes>), CallError> {
+        let (Open { sender, heard }, _) = self.0.connection().await?;
+        let mut head = http::Request::new(());
+        (*head.method_mut(), *head.uri_mut()) = (http::Method::POST, http::Uri::from_static("http://peer/"));
+        head.headers_mut().insert(cluster::HEADER, self.0.cluster.clone());
+        sender.ready().await.and_then(|mut sender| sender.send_request(head, false)).map_err(|error| {
+            self.0.forget(&heard);
+            self.0.not_sent(&error)
+        })
     }
 
     /// Connects without sending a request, to check that the address accepts connections.
@@ -178,10 +217,13 @@ impl Shared {
     async fn connect(self: Arc<Self>, notify: watch::Sender<Option<Connected>>) {
         let connected = async {
             let heard = Arc::new(Heard::default());
-            let stream = self.net.connect(self.to).await.map_err(|e| e.to_string())?;
+            let mut stream = self.net.connect(self.to).await.map_err(|e| e.to_string())?;
+            stream.write_all(self.settings.preface).await.map_err(|e| e.to_string())?;
             let (sender, connection) = h2::client::Builder::new()
-                .initial_window_size(STREAM_WINDOW)
-                .initial_connection_window_size(CONNECTION_WINDOW)
+                .initial_window_size(self.settings.stream_window)
+                .initial_connection_window_size(self.settings.connection_window)
+                .max_frame_size(self.settings.frame_bytes)
+                .max_local_error_reset_streams(self.settings.most_stream_errors)
                 .initial_max_send_streams(STREAMS_AT_FIRST)
                 .max_header_list_size(MAX_HEADER_BYTES)
                 .enable_push(false)
@@ -195,7 +237,7 @@ impl Shared {
         let outcome = match connected {
             Ok((open, connection)) => {
                 *self.lock() = Link::Open(open.clone());
-                tokio::spawn(drive(connection, open.heard.clone(), Arc::downgrade(&self)));
+                tokio::spawn(drive(connection, open.heard.clone(), self.settings.ping_patience, Arc::downgrade(&self)));
                 Ok(open)
             }
             Err(why) => {
@@ -236,7 +278,7 @@ async fn try_on(open: Open, head: http::Request<()>, message: Bytes) -> Result<h
 
 /// Whether the peer reported, by `GOAWAY` or `REFUSED_STREAM`, that it did not process this stream. HTTP/2 guarantees
 /// that such a request is safe to retry.
-fn was_refused(error: &h2::Error) -> bool {
+pub(crate) fn was_refused(error: &h2::Error) -> bool {
     error.is_remote() && (error.is_go_away() || error.reason() == Some(Reason::REFUSED_STREAM))
 }
 

@@ -345,7 +345,11 @@ pub(crate) fn refusal(message: v1::RunRefusal) -> RemoteEnd {
 }
 
 pub(crate) fn refusal_message(refusal: RunRefusal) -> v1::RunReply {
-    let reason = match refusal {
+    v1::RunReply { end: Some(v1::run_reply::End::Refusal(refusal_reason(refusal).into())) }
+}
+
+pub(crate) fn refusal_reason(refusal: RunRefusal) -> v1::RunRefusal {
+    match refusal {
         RunRefusal::WrongEpoch => v1::RunRefusal::WrongEpoch,
         RunRefusal::StaleRequest => v1::RunRefusal::StaleRequest,
         RunRefusal::StaleRevision => v1::RunRefusal::StaleRevision,
@@ -355,8 +359,7 @@ pub(crate) fn refusal_message(refusal: RunRefusal) -> v1::RunReply {
         RunRefusal::Retiring => v1::RunRefusal::Retiring,
         RunRefusal::Full => v1::RunRefusal::Full,
         RunRefusal::NotStarted => v1::RunRefusal::NotStarted,
-    };
-    v1::RunReply { end: Some(v1::run_reply::End::Refusal(reason.into())) }
+    }
 }
 
 pub(crate) fn advice(message: &v1::NoticeReply) -> Advice {

@@ -121,11 +121,11 @@ impl Accepted {
     }
 
     /// Waits for the connection's first bytes, which stay unread. The caller bounds the wait.
-    pub(crate) async fn begins_with(&mut self, prefix: &[u8]) -> io::Result<bool> {
-        let mut first = vec![0; prefix.len()];
+    pub(crate) async fn peek(&mut self, bytes: usize) -> io::Result<Bytes> {
+        let mut first = vec![0; bytes];
         self.stream.read_exact(&mut first).await?;
         self.peeked = first.into();
-        Ok(self.peeked == prefix)
+        Ok(self.peeked.clone())
     }
 }
 
@@ -194,7 +194,7 @@ mod tests {
             let mut trickle = BufReader::with_capacity(1, io::Cursor::new(Vec::from(sent)));
             tokio::io::AsyncBufReadExt::fill_buf(&mut trickle).await.unwrap();
             let mut connection = Accepted::new(Box::new(trickle), Caller::Plaintext([127, 0, 0, 1].into()));
-            let (mut read, begins) = (String::new(), connection.begins_with(b"PO").await.unwrap());
+            let (mut read, begins) = (String::new(), connection.peek(2).await.unwrap() == "PO");
             connection.read_to_string(&mut read).await.unwrap();
             assert_eq!((read.as_str(), begins), (sent, begins_so));
         }

@@ -426,6 +426,7 @@ fn name_of(error: &InvokeError) -> &'static str {
         InvokeError::NoCapacity { lack: Lack::Permit, .. } => "no permit",
         InvokeError::NoCapacity { .. } => "no capacity",
         InvokeError::Throttled(refusal) => refusal.throttle.limit.name(),
+        InvokeError::Service { .. } => "a service",
         InvokeError::Draining => "draining",
         InvokeError::Deleted { .. } => "deleted",
         InvokeError::Cancelled => "cancelled",

@@ -43,14 +43,19 @@ struct Platform {
 }
 
 impl Modules {
-    pub(super) async fn install(deployment: &Deployment<'_>, output: &mut Output<'_>) -> Result<Self, CommandError> {
+    pub(super) async fn install(
+        deployment: &Deployment<'_>,
+        is_service: bool,
+        output: &mut Output<'_>,
+    ) -> Result<Self, CommandError> {
         let folder = Path::new(&deployment.args.file);
-        let is_python = folder.join("__main__.py").exists();
+        let is_python = folder.join(if is_service { REQUIREMENTS } else { "__main__.py" }).exists();
         let (manifest, kind, probe) =
             if is_python { (REQUIREMENTS, "python", PYTHON_PROBE) } else { (PACKAGE, "nodejs", NODEJS_PROBE) };
         if !folder.join(manifest).is_file() {
             return Err(CommandError::Usage(format!(
-                "--install needs a folder with __main__.py and {REQUIREMENTS}, or with {PACKAGE}, and `{}` is none",
+                "--install needs a folder with {}{REQUIREMENTS}, or with {PACKAGE}, and `{}` is none",
+                if is_service { "" } else { "__main__.py and " },
                 folder.display()
             )));
         }

@@ -170,7 +170,7 @@ async fn update_of_an_unknown_action_sends_no_settings() {
 async fn actions_are_shown_in_detail_and_as_a_list() {
     let server = TestServer::start(|line, _| match line {
         "GET /api/v1/namespaces/_/actions?limit=5&skip=0" => Reply::Json(200, format!("[{}]", action())),
-        "GET /api/v1/namespaces/guest/actions/hello?code=false&price=true" => Reply::Json(200, action()),
+        "GET /api/v1/namespaces/guest/actions/hello?code=false&price=true&urls=true" => Reply::Json(200, action()),
         "DELETE /api/v1/namespaces/_/actions/a%20b?code=false" => Reply::Json(200, action()),
         other => Reply::Json(400, format!(r#"{{"error":"{other}"}}"#)),
     })

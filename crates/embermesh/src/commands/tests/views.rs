@@ -302,6 +302,7 @@ async fn status_as_table_and_json() {
         engine: "process".to_owned(),
         mesh_addr: "127.0.0.1:7411".to_owned(),
         api_addr: "127.0.0.1:3233".to_owned(),
+        ingress_addr: None,
         uptime_ms: 7_500_000,
         ready: false,
         not_ready: vec!["draining".to_owned(), "no gossip for 5 s".to_owned()],

@@ -48,6 +48,9 @@ impl Container {
         engine: &Arc<Shared>,
         was_idle: bool,
     ) -> Result<u32, EngineError> {
+        if self.server.is_some() {
+            return Err(EngineError::Refused("a service's network has ended with the previous agent run".into()));
+        }
         let id = self.docker_id().ok_or_else(|| EngineError::Unknown(self.id.to_string()))?;
         self.find_meter(engine, id).await;
         self.connect(engine, id).await?;
@@ -105,6 +108,9 @@ impl Container {
 
     /// Finds the container's address and creates its client.
     pub(super) async fn connect(&self, engine: &Shared, id: &str) -> Result<(), EngineError> {
+        if self.server.is_some() {
+            return Ok(());
+        }
         let address = match self.custom_image {
             false => Address::Unix(self.folder.socket()),
             true => Address::Tcp(SocketAddr::new(own_address(engine, self, id).await?, PORT)),

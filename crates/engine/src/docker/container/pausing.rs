@@ -49,6 +49,7 @@ impl Container {
     pub(in super::super) async fn pause(self: &Arc<Self>, engine: &Shared) -> Result<u64, EngineError> {
         let mut pausing = self.pausing.lock().await;
         let id = self.ready_id()?;
+        self.server.iter().for_each(|server| server.close_idle());
         self.want(&mut pausing, true);
         if engine.is_unavailable() {
             return Ok(self.account.limit_mb);

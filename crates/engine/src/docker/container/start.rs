@@ -29,6 +29,8 @@ pub(in crate::docker) async fn start_container(
 ) {
     let _starting = container.starting.lock().await;
     let outcome = match create_and_start(&engine, &container, &spec).await {
+        // `init` waits for a service, and reports its early end.
+        Ok(()) if container.server.is_some() => Ok(()),
         Ok(()) => tokio::select! {
             biased;
             outcome = ready(&engine, &container) => outcome,
@@ -38,7 +40,7 @@ pub(in crate::docker) async fn start_container(
         Err(error) => Err(error),
     };
     let outcome = match outcome {
-        Ok(()) => match container.begin_serving() {
+        Ok(()) => match container.begin_serving().filter(|_| container.server.is_none()) {
             Some(reason) => {
                 let error = format!("the container ended while it started: {reason}");
                 Some((caller, EngineError::Refused(error)))
@@ -81,7 +83,7 @@ async fn create_and_start(
 ) -> Result<(), EngineError> {
     // Obtaining an image may take minutes, so this is the only step that can be cancelled.
     let image = unless_removed(container, engine.images.choose(spec)).await?;
-    if !container.custom_image {
+    if container.has_folder() {
         let folder = container.folder.clone();
         let made = tokio::task::spawn_blocking(move || folder.create_for_socket(spec::owner())).await;
         let failed = |why: String| {
@@ -121,8 +123,11 @@ async fn create(
         })?),
         false => None,
     };
-    let body =
+    let mut body =
         spec::body(&engine.config, engine.flavour, &engine.owner, spec, image.name(), &container.folder, network);
+    if let Some(service) = &spec.service {
+        Box::pin(container.set_up_service(engine, service, &mut body)).await?;
+    }
     engine.api.create(&engine.owner.name(&spec.id), body).await
 }
 

@@ -24,24 +24,28 @@ impl Specs {
         let key = Arc::as_ptr(entry).addr();
         let known = self.0.read().unwrap_or_else(PoisonError::into_inner).get(&key).map(|(_, spec)| spec.clone());
         known.unwrap_or_else(|| {
+            // A runtime is only preferred, and an older node must never be asked for a service.
+            let needed = entry.service().and(entry.runtime_label()).map(str::to_owned);
             let spec = Arc::new(ActionSpec {
                 action: ActionId::new(&entry.namespace, &entry.name),
                 revision: Revision::from(&entry.revision),
                 concurrency: entry.limits.concurrency,
                 memory_mb: entry.limits.memory,
                 timeout_us: entry.limits.timeout.saturating_mul(1000),
-                idempotent: entry.idempotent(),
+                idempotent: entry.idempotent() && entry.service().is_none(),
                 start_timeout_us: entry.start_timeout_ms().saturating_mul(1000),
                 constraints: Constraints {
                     instances: entry.limits.instances(),
                     min_warm: entry.limits.min_warm().unwrap_or(0).min(MOST_WARM) as u32,
                     needs_majority: entry.has_flag(NEEDS_MAJORITY),
-                    require: entry.labels(REQUIRE_LABELS),
+                    require: entry.labels(REQUIRE_LABELS).into_iter().chain(needed).collect(),
                     prefer: entry.labels(PREFER_LABELS),
                     arch: entry.code().and_then(|code| code.arch.clone()),
-                    runtime: entry.kind.runtime_label(),
+                    runtime: entry.runtime_label(),
                     tried_on: entry.tried_on.as_deref().map(NodeId::new),
                     secrets: entry.secrets().into_values().collect(),
+                    is_service: entry.service().is_some(),
+                    never_pauses: entry.service().is_some_and(|service| service.no_pause),
                 },
             });
             let mut specs = self.0.write().unwrap_or_else(PoisonError::into_inner);

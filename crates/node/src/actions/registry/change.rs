@@ -6,6 +6,7 @@ use embermesh_core::schedule::{Missed, Overlap};
 use embermesh_types::action::{Collection, EntryRevision, Further, KeyValue, Kind};
 use embermesh_types::event_api::Timing;
 use embermesh_types::name::EntityName;
+use embermesh_types::service::Service;
 
 use super::entity::{Action, CodeRef};
 
@@ -52,8 +53,10 @@ pub struct ActionChange {
     pub kind: Option<Kind>,
     pub main: Option<String>,
     pub code: Option<CodeRef>,
-    /// Only for kind `blackbox`.
+    /// Only for the kinds `blackbox` and `service`.
     pub image: Option<String>,
+    /// Replaces all settings of a service.
+    pub service: Option<Service>,
     /// Only for sequences.
     pub components: Option<Vec<EntityName>>,
     pub borrows: Option<bool>,
@@ -62,7 +65,7 @@ pub struct ActionChange {
     pub further_limits: Further,
     /// An earlier revision, which takes the place of the current one as the base of the change.
     pub restores: Option<Arc<Action>>,
-    /// Skips the checks of code, labels and secrets, so that any backup can be restored.
+    /// Skips the checks of code, labels, domains and secrets, so that any backup can be restored.
     pub is_import: bool,
 }
 

@@ -3,7 +3,7 @@
 //!
 //! | entity | its name | `components` | `further` fields | other |
 //! | --- | --- | --- | --- | --- |
-//! | action | | a sequence's | `arch`, `borrows`, `history` | |
+//! | action | | a sequence's | `arch`, `borrows`, `history`, `service` | |
 //! | package | | | `shared`, `borrows` | `binding` |
 //! | trigger | | | `born` | |
 //! | rule | | trigger, action | `active_for` | |
@@ -43,6 +43,7 @@ const ORIGIN: &str = "origin";
 /// Versions before 0.3 stored `publish` too, and it meant nothing.
 const SHARED: &str = "shared";
 const BORROWS: &str = "borrows";
+const SERVICE: &str = "service";
 const BORN: &str = "born";
 const ACTIVE_FOR: &str = "active_for";
 const TIMING: &str = "timing";

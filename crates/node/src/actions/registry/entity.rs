@@ -108,6 +108,8 @@ pub struct NamespaceLimits {
     /// As the operator wrote them.
     pub set: BTreeMap<String, Json>,
     pub limits: quota::Limits,
+    /// In which its services may have hosts.
+    pub domains: Option<Vec<String>>,
 }
 
 /// The type of one collection's entities.

@@ -1,6 +1,7 @@
 //! Checks an entity that a user submits against this node's limits.
 
 use embermesh_types::action::{KeyValue, Kind, Limits};
+use embermesh_types::service::Service;
 
 use super::entity::{Action, Entity, Program};
 use super::{RegistryError, RegistryLimits};
@@ -38,20 +39,34 @@ fn check_program(action: &Action, program: &Program, limits: &RegistryLimits) ->
     if action.kind == Kind::ActionLoop && asked.concurrency > 1 {
         return Err(RegistryError::NotConcurrent { kind: action.kind, concurrency: asked.concurrency });
     }
-    if action.kind == Kind::Builtin {
+    if let Some(service) = &program.service {
+        check_service(action, program, service)?;
+    } else if action.kind == Kind::Builtin {
         if !program.main.is_empty() && !BUILTINS.contains(&program.main.as_str()) {
             return Err(RegistryError::UnknownBuiltin { main: program.main.clone() });
         }
     } else if action.kind != Kind::Blackbox && program.code.is_none() {
         return Err(RegistryError::CodeMissing { kind: action.kind });
     }
-    if program.image.is_some() != (action.kind == Kind::Blackbox) {
+    if program.service.is_none() && program.image.is_some() != (action.kind == Kind::Blackbox) {
         return Err(RegistryError::ImageAndKind { kind: action.kind });
     }
     if action.code_bytes() > limits.code_max_bytes {
         return Err(RegistryError::CodeTooLarge { bytes: action.code_bytes(), limit: limits.code_max_bytes });
     }
     Ok(())
+}
+
+fn check_service(action: &Action, program: &Program, service: &Service) -> Result<(), RegistryError> {
+    let why = match (&service.run, &program.image, &program.code) {
+        _ if action.gets_api_key() => "only functions get `provide-api-key`: give it a key with --secret",
+        (Some(_), None, Some(code)) if code.archive => return Ok(()),
+        (None, Some(_), None) => return Ok(()),
+        (Some(_), None, _) => "its command needs code: give a folder, a zip or a tar.gz",
+        (None, Some(_), Some(_)) => "an image takes no code: build that into the image",
+        _ => "it needs either a command or an image: give `embermesh deploy` --run or --image",
+    };
+    Err(RegistryError::BadService(why.to_owned()))
 }
 
 /// Init parameters have to fit into the environment of a container.

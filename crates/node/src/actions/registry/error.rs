@@ -79,6 +79,14 @@ pub enum RegistryError {
     SecretInUse { name: String, actions: String },
     #[error("a secret's name has 1 to 128 of A-Z, a-z, 0-9, _, . and -: write it like DB_PASSWORD")]
     BadSecretName,
+    #[error("the service is not valid: {0}")]
+    BadService(String),
+    #[error("the host `{host}` belongs to {holder}: take it from there first, or choose another")]
+    HostTaken { host: String, holder: String },
+    #[error(
+        "the host `{host}` is in no domain of namespace `{namespace}`: an administrator lists those with `embermesh limits set {namespace} --domains DOMAIN,…`"
+    )]
+    HostNotGranted { host: String, namespace: String },
     #[error(transparent)]
     Reference(#[from] ReferenceError),
     #[error(transparent)]

@@ -8,6 +8,7 @@ use embermesh_types::name::EntityName;
 use super::conflicts::Conflicts;
 use super::entity::{Action, Collected, Entity, Rule, Schedule};
 use super::hash_tree::HashTree;
+use super::hosts::Hosts;
 
 /// Code beyond this is left to the slow search for unused files.
 const MOST_RELEASED: usize = 100_000;
@@ -27,6 +28,7 @@ pub(super) struct Known {
     /// The same for schedules.
     pub(super) schedules: usize,
     pub(super) tree: HashTree,
+    pub(super) hosts: Hosts,
     /// The highest revision counter of a forgotten tombstone, which a peer may still have.
     pub(super) forgotten_counter: u64,
     /// The revision counters of the latest drafts. Containers may bear them, even if they were never published.
@@ -92,6 +94,7 @@ impl Known {
             old.code_hashes().for_each(|hash| self.release(hash.to_owned()));
         }
         self.tree.insert(&entry);
+        self.hosts.insert(&entry);
         self.live += usize::from(Action::of(&entry).is_some());
         self.schedules += usize::from(Schedule::of(&entry).is_some());
         self.size += usize::from(!entry.is_deleted());
@@ -147,6 +150,7 @@ impl Known {
             self.entries.remove(namespace);
         }
         self.tree.remove(&old);
+        self.hosts.remove(&old);
         self.live -= usize::from(Action::of(&old).is_some());
         self.schedules -= usize::from(Schedule::of(&old).is_some());
         self.size -= usize::from(!old.is_deleted());

@@ -7,6 +7,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 
+use embermesh_core::quota::Limit;
 use embermesh_core::{Epoch, revisions};
 use embermesh_host::blocking::aside_if_large;
 use embermesh_store::{Store, StoreError, StoredEntry};
@@ -25,6 +26,7 @@ pub mod entity;
 mod entity_checks;
 mod error;
 pub(crate) mod hash_tree;
+mod hosts;
 mod inventory;
 mod known;
 mod name_checks;
@@ -33,7 +35,8 @@ mod references;
 mod secrets;
 mod system;
 
-use embermesh_types::action::{Collection, EntryRevision};
+use embermesh_types::action::{Collection, EntryRevision, Kind};
+use embermesh_types::service::USUAL_SLOTS;
 use entity::{Action, Collected, Entity, Head, Package, Rule};
 use known::Known;
 
@@ -375,7 +378,9 @@ impl Registry {
         };
         let mut newer = self.read().tree.entities(buckets);
         newer.retain(lacks);
-        let may_be_unknown = |entry: &Entity| !matches!(entry.collection, Collection::Actions | Collection::Packages);
+        let may_be_unknown = |entry: &Entity| {
+            !matches!(entry.collection, Collection::Actions | Collection::Packages) || is_service(entry)
+        };
         newer.sort_by_key(|entry| {
             (!highest.contains_key(&(entry.namespace.as_str(), entry.name.as_str())), may_be_unknown(entry))
         });
@@ -456,6 +461,11 @@ impl Registry {
             (None, Change::Action(action)) => namespace_limits::fit_defaults(action, &self.limits_of(namespace)),
             (None, _) => {}
         }
+        if let Change::Action(action) = &mut change
+            && !live.is_some_and(is_service)
+        {
+            self.fit_new_service(namespace, action)?;
+        }
         let is_import = matches!(&change, Change::Action(action) if action.is_import);
         let entry = codec::changed(change, (namespace, name), live.map(|live| &**live), revision, now_ms)?;
         codec::check_shape(&entry)?;
@@ -465,12 +475,27 @@ impl Registry {
         // A backup has no secrets, so they are set after its import.
         if let Some(action) = Action::of(&entity).filter(|_| !is_import) {
             self.check_secrets_of(action)?;
+            hosts::new_claims(action, live).try_for_each(|host| self.check_granted(action, host))?;
         }
         Ok(entity)
     }
 
+    /// Gives an action that becomes a service its default concurrency, as far as the limits allow.
+    fn fit_new_service(&self, namespace: &str, change: &mut ActionChange) -> Result<(), RegistryError> {
+        if change.kind == Some(Kind::Service) && change.restores.is_none() && change.limits.concurrency.is_none() {
+            let allowed = self.limits_of(namespace).get(Limit::ActionConcurrency).and_then(|most| most.try_into().ok());
+            let usual = USUAL_SLOTS.min(self.limits.concurrency_max).min(allowed.unwrap_or(u32::MAX));
+            let annotations = change.metadata.annotations.as_deref().unwrap_or_default();
+            change.limits.concurrency = annotation_checks::concurrency_of(annotations)?.or(Some(usual));
+        }
+        Ok(())
+    }
+
     fn check_among_others(&self, entry: &Entity, live: Option<&Entity>) -> Result<(), RegistryError> {
         self.check_references(entry, live)?;
+        if let Some(action) = Action::of(entry) {
+            hosts::new_claims(action, live).try_for_each(|host| self.check_free(action, host))?;
+        }
         self.check_within(&self.limits_of(&entry.namespace), entry, live)?;
         let entries = self.read().size;
         // An operator can still limit the namespace that has filled the registry.
@@ -550,6 +575,10 @@ pub struct Merged {
 
 /// Proof that the `change` lock is held.
 struct Serial<'a>(#[expect(dead_code, reason = "held, not read")] MutexGuard<'a, ()>);
+
+fn is_service(entry: &Entity) -> bool {
+    Action::of(entry).is_some_and(|action| action.kind == Kind::Service)
+}
 
 fn check_collection(entry: &Entity, collection: Collection) -> Result<(), ReferenceError> {
     match entry.collection == collection {

@@ -48,6 +48,8 @@ pub enum ReferenceError {
     BuiltIn(EntityName),
     #[error("trigger {0} has {MAX_TRIGGER_RULES} rules, which is the limit: delete some, or use another trigger")]
     TooManyRules(EntityName),
+    #[error("`{0}` is a service, which takes only HTTP requests at its URL: name a function")]
+    Service(EntityName),
 }
 
 impl ReferenceError {
@@ -69,6 +71,7 @@ impl ReferenceError {
             }
             Self::BuiltIn(_)
             | Self::TooManyRules(_)
+            | Self::Service(_)
             | Self::ReservedPackageName
             | Self::PackageNotEmpty(_)
             | Self::PackageToBinding
@@ -90,10 +93,13 @@ impl Registry {
         codec::last_known_action(&self.called_earlier(caller, called)?)
     }
 
-    /// The same if it may still run: it is not deleted, and a borrowed one is still shared.
+    /// The same if it may still run: it is neither deleted nor a service now, and a borrowed one is still shared.
     pub(crate) fn get_runnable(&self, caller: &str, called: &str) -> Option<Arc<Action>> {
         let (entity, (owner, _)) = (self.called_earlier(caller, called)?, name::called(caller, called));
-        Action::of(&entity).filter(|action| owner == caller || self.check_shared(owner, &action.name).is_ok()).cloned()
+        Action::of(&entity)
+            .filter(|action| action.kind != Kind::Service)
+            .filter(|action| owner == caller || self.check_shared(owner, &action.name).is_ok())
+            .cloned()
     }
 
     /// It may be a tombstone.
@@ -136,7 +142,11 @@ impl Registry {
             Entity::Rule(rule) => self.check_rule(rule)?,
             _ => {}
         }
-        Ok(())
+        // What calls a function that has become a service can still be disabled or paused.
+        let new = callees(entity).iter().filter(|name| before.is_none_or(|before| !callees(before).contains(name)));
+        let mut called = new.filter_map(|name| self.get_called(&name.namespace, &name.name));
+        let service = called.find(|action| action.kind == Kind::Service);
+        service.map_or(Ok(()), |service| Err(ReferenceError::Service(service.full_name()).into()))
     }
 
     /// An action is changed in a package that exists, and not through a binding.
@@ -202,5 +212,15 @@ impl Registry {
             self.check_components(sequence, found.components(), depth + 1, actions)?;
         }
         Ok(())
+    }
+}
+
+/// The names that an entity invokes.
+fn callees(entity: &Entity) -> &[EntityName] {
+    match entity {
+        Entity::Action(action) => action.components(),
+        Entity::Rule(rule) => std::slice::from_ref(&rule.action),
+        Entity::Schedule(schedule) => std::slice::from_ref(&schedule.target),
+        _ => &[],
     }
 }

@@ -12,6 +12,7 @@ use super::entity::{CodeRef, Secret};
 use super::*;
 
 mod conflicts;
+mod services;
 
 /// The built-in action `guest/a`, but for these fields of its stored entry.
 pub(crate) fn parsed<T: Collected>(fields: &Value) -> Arc<T> {

@@ -10,7 +10,7 @@ const REAL_IP: &str = "x-real-ip";
 
 /// Appends `peer` to `X-Forwarded-For`, and sets `X-Real-IP` to the nearest address that is no trusted proxy. A call
 /// through a Unix socket has no peer.
-pub(super) fn describe(headers: &mut HeaderMap, peer: Option<IpAddr>, has_tls: bool, proxies: &[IpNet]) {
+pub(crate) fn describe(headers: &mut HeaderMap, peer: Option<IpAddr>, has_tls: bool, proxies: &[IpNet]) {
     let Some(peer) = peer.map(|peer| peer.to_canonical()) else {
         headers.remove(REAL_IP);
         return;

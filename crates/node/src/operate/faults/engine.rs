@@ -7,6 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use embermesh_engine::archives::CodeFolder;
+use embermesh_engine::service::Body;
 use embermesh_engine::{ContainerSpec, Engine, EngineError, EngineEvent, Found, Reply, Runtime};
 use futures::future::BoxFuture;
 use tokio::time::sleep;
@@ -64,6 +65,15 @@ impl Engine for FaultyEngine {
 
     fn run<'a>(&'a self, id: &'a str, body: Bytes, timeout: Duration) -> BoxFuture<'a, Result<Reply, EngineError>> {
         self.inner.run(id, body, timeout)
+    }
+
+    async fn request(&self, id: &str, request: http::Request<Body>) -> Result<http::Response<Body>, EngineError> {
+        self.inner.request(id, request).await
+    }
+
+    async fn stop(&self, id: &str, may_thaw: bool) {
+        self.goes_on().await;
+        self.inner.stop(id, may_thaw).await;
     }
 
     async fn pause(&self, id: &str) -> Result<u64, EngineError> {

@@ -24,10 +24,10 @@ pub(super) const PING_PATIENCE: Duration = Duration::from_secs(2);
 
 /// Counts the completed reads on a connection.
 #[derive(Debug, Default)]
-pub(super) struct Heard(AtomicU64);
+pub(crate) struct Heard(AtomicU64);
 
 impl Heard {
-    pub(super) fn listen_to(self: &Arc<Self>, stream: Box<dyn Stream>) -> Listened {
+    pub(crate) fn listen_to(self: &Arc<Self>, stream: Box<dyn Stream>) -> Listened {
         Listened { stream, heard: self.clone() }
     }
 
@@ -37,19 +37,24 @@ impl Heard {
 }
 
 /// Drives the connection until it closes, the peer stops responding, or all its users are dropped.
-pub(super) async fn drive(mut connection: Connection<Listened, Bytes>, heard: Arc<Heard>, of: Weak<Shared>) {
+pub(super) async fn drive(
+    mut connection: Connection<Listened, Bytes>,
+    heard: Arc<Heard>,
+    patience: Duration,
+    of: Weak<Shared>,
+) {
     let _ending = Ending { heard: heard.clone(), of };
     let pings = connection.ping_pong();
     tokio::select! {
         // Read first: after a pause of this process, the pong may already have arrived.
         biased;
         ended = connection => if let Err(error) = ended { tracing::debug!(%error, "a connection to a peer has broken") },
-        () = silence(pings, &heard) => tracing::debug!("a connection to a peer has fallen silent"),
+        () = silence(pings, &heard, patience) => tracing::debug!("a connection to a peer has fallen silent"),
     }
 }
 
 /// Returns when a ping fails, or times out while no other data arrives.
-async fn silence(pings: Option<PingPong>, heard: &Heard) {
+pub(crate) async fn silence(pings: Option<PingPong>, heard: &Heard, patience: Duration) {
     let Some(mut pings) = pings else { return std::future::pending().await };
     loop {
         sleep(PING_EVERY).await;
@@ -58,7 +63,7 @@ async fn silence(pings: Option<PingPong>, heard: &Heard) {
             return;
         }
         loop {
-            match timeout(PING_PATIENCE, poll_fn(|context| pings.poll_pong(context))).await {
+            match timeout(patience, poll_fn(|context| pings.poll_pong(context))).await {
                 Ok(Ok(_)) => break,
                 Ok(Err(_)) => return,
                 // The pong may be queued behind other data.
@@ -84,7 +89,7 @@ impl Drop for Ending {
 }
 
 /// A stream that counts its reads.
-pub(super) struct Listened {
+pub(crate) struct Listened {
     stream: Box<dyn Stream>,
     heard: Arc<Heard>,
 }

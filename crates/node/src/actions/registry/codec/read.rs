@@ -5,16 +5,16 @@ use std::sync::Arc;
 
 use embermesh_core::quota;
 use embermesh_core::schedule::{MOST_TICKS, Policy};
-use embermesh_engine::Runtime;
 use embermesh_store::{StoredEntry, StoredKind};
 use embermesh_types::action::{EntryRevision, Kind};
 use embermesh_types::labels;
 use embermesh_types::name::EntityName;
-use embermesh_types::tenant_api::REQUIRE;
+use embermesh_types::service::{self, Service};
+use embermesh_types::tenant_api::{DOMAINS, REQUIRE};
 
 use super::{
-    ACTIVE_FOR, ARCH, BORN, BORROWS, CATCH_UP, MISSED, ORIGIN, OVERLAP, PAUSED, SHARED, SINCE, SecretForm, TIMING,
-    collection, field,
+    ACTIVE_FOR, ARCH, BORN, BORROWS, CATCH_UP, MISSED, ORIGIN, OVERLAP, PAUSED, SERVICE, SHARED, SINCE, SecretForm,
+    TIMING, collection, field,
 };
 use crate::actions::registry::RegistryError;
 use crate::actions::registry::entity::{
@@ -92,9 +92,10 @@ fn action(head: Head, kind: Kind) -> Action {
         archive: entry.archive,
         arch: entry.further.get(ARCH).and_then(|arch| arch[hash].as_str()).map(str::to_owned),
     });
-    let exec = match Runtime::of(kind) {
+    let service = (kind == Kind::Service).then(|| Arc::new(field::<Service>(entry, SERVICE).unwrap_or_default()));
+    let exec = match Program::runtime_of(kind, service.as_deref()) {
         Some(runtime) => {
-            Exec::Container(Program { runtime, main: entry.main.clone(), image: entry.image.clone(), code })
+            Exec::Container(Program { runtime, main: entry.main.clone(), image: entry.image.clone(), code, service })
         }
         None if kind == Kind::Sequence => Exec::Sequence(entry.components.clone()),
         None => Exec::System,
@@ -132,7 +133,8 @@ fn limits(head: Head) -> NamespaceLimits {
         numbers: set.iter().filter_map(|(name, value)| Some((name.clone(), value.read()?))).collect(),
         require: set.get(REQUIRE).and_then(|value| labels::wanted(value).ok()).unwrap_or_default(),
     };
-    NamespaceLimits { head: Head { annotations: Arc::default(), ..head }, set, limits }
+    let domains = set.get(DOMAINS).map(|value| service::domains(value).unwrap_or_default());
+    NamespaceLimits { head: Head { annotations: Arc::default(), ..head }, set, limits, domains }
 }
 
 fn born(entry: &StoredEntry) -> EntryRevision {

@@ -3,10 +3,11 @@
 use embermesh_store::StoredEntry;
 use embermesh_store::code::is_hash;
 use embermesh_types::action::Collection;
+use embermesh_types::service::Service;
 use embermesh_types::text::shortened;
 
 use super::history::code_hashes;
-use super::{LIMITS_ENTRY, SCHEDULE_PREFIX, SECRET_PREFIX, collection};
+use super::{LIMITS_ENTRY, SCHEDULE_PREFIX, SECRET_PREFIX, SERVICE, collection, field};
 use crate::actions::registry::{
     MAX_METADATA_BYTES, MAX_SEQUENCE_ACTIONS, ReferenceError, RegistryError, name_checks, secrets,
 };
@@ -59,6 +60,7 @@ pub(crate) fn check_shape(entry: &StoredEntry) -> Result<(), RegistryError> {
     if let Some(image) = entry.image.as_deref().filter(|image| !is_image(image)) {
         return Err(RegistryError::BadImage { image: image.chars().take(IMAGE_MAX_BYTES).collect() });
     }
+    field(entry, SERVICE).iter().try_for_each(Service::check).map_err(RegistryError::BadService)?;
     let metadata = serde_json::to_vec(&(&entry.parameters, &entry.annotations));
     let bytes = metadata.map_or(usize::MAX, |json| json.len());
     if bytes > MAX_METADATA_BYTES {

@@ -41,6 +41,8 @@ pub fn encode(entity: &Entity) -> Vec<u8> {
     // An image unpacks its archive itself, under nodes of any version.
     let is_unpacked_by_proxy = entry.archive && entry.kind != StoredKind::Action(Kind::Blackbox);
     let json = match is_unpacked_by_proxy || entry.parameters.iter().any(|parameter| parameter.init) {
+        // Older nodes skip this kind, but would find it malformed in an envelope that they know.
+        _ if entry.kind == StoredKind::Action(Kind::Service) => serde_json::to_vec(entry),
         _ if is_guarded => serde_json::to_vec(&Envelope { kind: Json::of(GUARDED_KIND), entry }),
         true => serde_json::to_vec(&Envelope { kind: Json::of(ENVELOPE_KIND), entry }),
         false => serde_json::to_vec(entry),

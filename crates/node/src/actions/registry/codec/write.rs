@@ -4,14 +4,15 @@ use std::sync::Arc;
 
 use embermesh_store::{StoredEntry, StoredKind};
 use embermesh_types::action::{EntryRevision, Further, Kind, Limits};
+use embermesh_types::service::Service;
 use embermesh_types::text::shortened;
 use serde::Serialize;
 use serde_json::json;
 
 use super::history::{succeed, without_history};
 use super::{
-    ACTIVE_FOR, ARCH, BORN, BORROWS, CATCH_UP, MISSED, ORIGIN, OVERLAP, PAUSED, SHARED, SINCE, SecretForm, TIMING,
-    set_field,
+    ACTIVE_FOR, ARCH, BORN, BORROWS, CATCH_UP, MISSED, ORIGIN, OVERLAP, PAUSED, SERVICE, SHARED, SINCE, SecretForm,
+    TIMING, field, set_field,
 };
 use crate::actions::registry::change::{ActionChange, Change, Metadata, PackageChange, RuleChange, ScheduleChange};
 use crate::actions::registry::entity::{CodeRef, Head};
@@ -69,6 +70,8 @@ pub(crate) fn published(draft: &Head, tried_on: Option<&str>, now_ms: u64) -> St
 
 pub(crate) fn tombstone(last: &Head, revision: EntryRevision, now_ms: u64) -> StoredEntry {
     let StoredEntry { namespace, name, version, kind, publish, limits, further, .. } = without_history(&last.stored);
+    // An older node has to read it too: it may still have a function that the service replaced.
+    let kind = if kind == StoredKind::Action(Kind::Service) { StoredKind::Action(Kind::Blackbox) } else { kind };
     StoredEntry {
         namespace,
         name,
@@ -122,9 +125,13 @@ fn action(entry: &mut StoredEntry, mut change: ActionChange, live: Option<&Head>
 
     // New code or a new kind resets `main` to the default, unless the change sets it.
     update(&mut entry.main, change.main.or((kind != old_kind || change.code.is_some()).then(String::new)));
-    entry.image = change.image.or(entry.image.take().filter(|_| kind == Kind::Blackbox));
-    if kind == Kind::Builtin || !kind.has_containers() {
-        // Built-in actions ship with the node, so code left from an earlier kind is dropped.
+    let serves_image = service(entry, kind, change.service)?.is_some_and(|service| service.run.is_none());
+    entry.image = change.image.or(entry.image.take().filter(|_| kind == Kind::Blackbox || serves_image));
+    if kind == Kind::Builtin
+        || !kind.has_containers()
+        || serves_image && change.code.as_ref().is_none_or(|code| code.bytes == 0)
+    {
+        // These have no code, so what is left from an earlier kind is dropped.
         (entry.code_hash, entry.code_bytes, entry.archive) = (None, 0, false);
     } else if let Some(CodeRef { hash, bytes, archive, arch }) = change.code {
         set_field(entry, ARCH, arch.map(|label| json!({ &hash: label })));
@@ -144,6 +151,16 @@ fn action(entry: &mut StoredEntry, mut change: ActionChange, live: Option<&Head>
         succeed(entry, &live.stored);
     }
     metadata(entry, change.metadata)
+}
+
+/// Returns the settings that the entry has now, if it is a service.
+fn service(entry: &mut StoredEntry, kind: Kind, given: Option<Service>) -> Result<Option<Service>, RegistryError> {
+    if kind == Kind::Service {
+        update_field(entry, SERVICE, given);
+        return Ok(Some(field(entry, SERVICE).unwrap_or_default()));
+    }
+    entry.further.remove(SERVICE);
+    given.map_or(Ok(None), |_| Err(RegistryError::BadService(format!("its kind is {kind}: give the kind `service`"))))
 }
 
 fn package(entry: &mut StoredEntry, change: PackageChange) -> Result<(), RegistryError> {

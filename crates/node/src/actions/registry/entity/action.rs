@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use embermesh_core::retry::Retries;
 use embermesh_engine::Runtime;
@@ -12,6 +13,7 @@ use embermesh_types::annotations::{
 use embermesh_types::json::Json;
 use embermesh_types::labels;
 use embermesh_types::name::EntityName;
+use embermesh_types::service::{COMMAND_LABEL, IMAGE_LABEL, Service};
 
 use super::Head;
 
@@ -46,6 +48,8 @@ pub struct Program {
     pub image: Option<String>,
     /// Built-in actions have none, and images need none.
     pub code: Option<CodeRef>,
+    /// `None` for a function.
+    pub service: Option<Arc<Service>>,
 }
 
 /// A reference to a file of code.
@@ -60,6 +64,15 @@ pub struct CodeRef {
     pub arch: Option<String>,
 }
 
+impl Program {
+    pub(crate) fn runtime_of(kind: Kind, service: Option<&Service>) -> Option<Runtime> {
+        match service {
+            Some(Service { run: None, .. }) if kind == Kind::Service => Some(Runtime::ServiceImage),
+            _ => Runtime::of(kind),
+        }
+    }
+}
+
 impl Action {
     pub(crate) const START_TIMEOUTS_MS: RangeInclusive<u64> = 1_000..=600_000;
 
@@ -71,6 +84,16 @@ impl Action {
 
     pub fn program(&self) -> Option<&Program> {
         if let Exec::Container(program) = &self.exec { Some(program) } else { None }
+    }
+
+    pub fn service(&self) -> Option<&Arc<Service>> {
+        self.program()?.service.as_ref()
+    }
+
+    /// The label of the nodes that can run it, unless all can.
+    pub(crate) fn runtime_label(&self) -> Option<&'static str> {
+        let of_service = self.service().map(|service| if service.run.is_some() { COMMAND_LABEL } else { IMAGE_LABEL });
+        of_service.or(self.kind.runtime_label())
     }
 
     pub fn code(&self) -> Option<&CodeRef> {
@@ -91,9 +114,9 @@ impl Action {
         self.annotation(key).is_some_and(|value| value.get() == "true")
     }
 
-    /// Whether the user allows retrying a run whose outcome is unknown.
+    /// Whether the user allows retrying a run whose outcome is unknown. A service's request is never sent twice.
     pub fn idempotent(&self) -> bool {
-        self.has_flag(IDEMPOTENT)
+        self.has_flag(IDEMPOTENT) && self.kind != Kind::Service
     }
 
     pub fn retries(&self) -> Retries {

@@ -51,6 +51,8 @@ impl Action {
             ("publish", self.publish.to_string()),
             ("sequence", Vec::from_iter(self.components().iter().map(ToString::to_string)).join(",")),
         ];
+        let own =
+            Vec::from_iter(own.into_iter().chain(self.service().into_iter().flat_map(|service| service.settings())));
         let limits = json!(self.limits);
         let limits = limits.as_object().into_iter().flatten().map(|(name, value)| (name.as_str(), value.to_string()));
         limits.chain(own).filter(|(_, value)| !value.is_empty()).map(|(name, value)| (name.to_owned(), value)).collect()

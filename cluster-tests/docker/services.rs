@@ -1,0 +1,70 @@
+//! Images that are ordinary HTTP servers.
+
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::engine::{DockerMesh, Image, docker};
+use crate::support::user::User;
+use crate::support::{expect_words, soon, until};
+
+/// Begins as nginx does, tries its database, and has last words.
+const PRELUDE: &str = "import os, signal, socket
+os.mkdir('/cache'); os.chown('/cache', 101, 101); os.setgid(101); os.setuid(101)
+ip, port = os.environ['DATABASE'].split(':')
+os.environ['GREETING'] = f\"{os.environ['PORT']} {socket.socket().connect_ex((ip, int(port))) == 0}\"
+signal.signal(15, lambda *_: (print('saved'), os._exit(0)))
+";
+
+fn server_image(python: &Image) -> Image {
+    let program = PRELUDE.to_owned() + &include_str!("../services/server.py").replace("127.0.0.1", "0.0.0.0");
+    let draft = docker(&["create", "--expose=8123", "--entrypoint=/usr/bin/python3", &python.0, "-c", &program]);
+    let image = Image(format!("{}-server", python.0));
+    docker(&["commit", draft.trim(), &image.0]);
+    docker(&["rm", draft.trim()]);
+    image
+}
+
+#[test]
+#[ignore = "needs Docker and Python"]
+fn an_image_serves_only_through_the_node_reaches_the_host_only_if_allowed_and_starts_anew_after_a_crash_of_the_agent() {
+    let python = Image::build("python.sh", "service", &[]);
+    let image = server_image(&python);
+    let mut mesh = DockerMesh::with(1, |node| {
+        node.arg("--ingress=127.0.0.1:0").set("EMBERMESH_PROTOCOL_CONCURRENT_GRACE", "200ms")
+    });
+    let (user, deploy) = (User::of(&mesh), format!("embermesh deploy web --image {}", image.0));
+    let greeting = |mesh: &DockerMesh| {
+        let call = format!("curl -s -m 60 -H 'Host: web.guest.localhost' {} || true", mesh[1].status()["ingress_addr"]);
+        soon("it answers", || serde_json::from_str::<Value>(&user.types(0, &call)).ok()?.get("greeting").cloned())
+    };
+    expect_words(&user.types(0, &format!("! {deploy}")), &["exit status 1"]);
+    until("the failed container is gone", || mesh.docker.containers().is_empty());
+
+    let bridge = mesh.place.cluster.clone();
+    let of_bridge = |format| docker(&["network", "inspect", "-f", format, &bridge]).trim().to_owned();
+    let host = of_bridge("{{(index .IPAM.Config 0).Gateway}}");
+    let database = TcpListener::bind((host.as_str(), 0)).unwrap();
+    user.types(0, &format!("{deploy} --env DATABASE={}", database.local_addr().unwrap()));
+    until("it is paused", || mesh[1].containers().iter().any(|container| container["state"] == "paused"));
+    assert_eq!(greeting(&mesh), "8123 False");
+
+    mesh.agent(1).settings = mesh[1].settings.clone().set("EMBERMESH_SERVICES_REACH", &format!("{host}/32"));
+    mesh.agent(1).kill_and_restart();
+    until("its containers are gone", || mesh.docker.containers().is_empty());
+    assert_eq!(greeting(&mesh), "8123 True");
+    let own = of_bridge("{{range .Containers}}{{.IPv4Address}}{{end}}");
+    let own = SocketAddr::new(own.split('/').next().unwrap().parse().unwrap(), 8123);
+    assert!(TcpStream::connect_timeout(&own, Duration::from_secs(1)).is_err());
+
+    // A slow Docker may use up the grace, or lose the last line.
+    let mut ports = 9000..;
+    until("a replaced program has saved its work", || {
+        let port = ports.next().unwrap();
+        User::of(&mesh).types(0, &format!("{deploy} --port {port}"));
+        assert_eq!(greeting(&mesh), format!("{port} True"));
+        until("the old one is gone", || mesh.docker.containers().len() == 2);
+        User::of(&mesh).types(0, "embermesh action logs web").contains("saved")
+    });
+}

@@ -1,0 +1,46 @@
+//! Keys and domains in a secured mesh.
+
+use std::fs;
+
+use super::{DEPLOY, SERVER};
+use crate::support::{Host, Hosts, expect_words, until};
+
+#[test]
+#[ignore = "needs root"]
+fn a_service_needs_a_granted_domain_and_its_callers_a_key_of_its_namespace_unless_it_is_public() {
+    let hosts = Hosts::new(2);
+    let (node, laptop) = (hosts.host(1), hosts.host(2));
+    node.sh("mkdir web tls
+             openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=shop -keyout tls/a.key -out tls/a.crt
+             export EMBERMESH_PROTOCOL_CONCURRENT_GRACE=1s
+             EMBERMESH_SERVICES_CERTIFICATES=tls EMBERMESH_SERVICES_HOST_NETWORK=true embermesh init --ingress 0.0.0.0:8080");
+    fs::write(node.home.join("web/server.py"), SERVER).unwrap();
+    let [own, other, idle] = ["shop", "other", "shop --rights write"]
+        .map(|options| node.sh(&format!("embermesh key create {options}")).trim().to_owned());
+    let (deploy, grant) =
+        (format!("{DEPLOY} --host www.shop.example --auth {own}"), "embermesh limits set shop --domains");
+    expect_words(&node.sh(&format!("! {deploy} 2>&1")), &["in no domain of namespace `shop`", grant]);
+    node.sh(&format!("! {grant} shop.example --auth {own}"));
+    node.sh(&format!("{grant} shop.example; {deploy}"));
+
+    let call = |from: &Host, scheme: &str, key: &str| {
+        let options = format!("-sSik -m 60 -u ada:pw -H 'X-Embermesh-Key: {key}' --connect-to ::{}:8080", node.ip);
+        from.sh(&format!("curl {options} {scheme}://www.shop.example/a?b"))
+    };
+    let is_paused = || node.ok(&["containers"]).contains("paused");
+    until("the container is paused", is_paused);
+    for (key, status) in [("", " 401 "), ("wrong:key", " 401 "), (&other, " 403 "), (&idle, " 403 ")] {
+        expect_words(&call(laptop, "https", key), &[status]);
+    }
+    expect_words(&call(laptop, "http", &own), &[" 400 ", "without TLS"]);
+    expect_words(&call(laptop, "http", ""), &[" 308 ", "location: https://www.shop.example/a?b"]);
+    assert!(is_paused());
+    for said in [call(laptop, "https", &own), call(node, "http", &own)] {
+        assert!(said.contains("Basic YWRhOnB3") && !said.contains(&own), "{said}");
+    }
+    node.sh(&format!("{deploy} --public"));
+    expect_words(&call(laptop, "https", ""), &[" 200 "]);
+    node.sh(&format!("{grant} none"));
+    expect_words(&call(laptop, "https", &own), &[" 404 "]);
+    expect_words(&node.sh(&format!("{deploy} 2>&1")), &["warning: the host `www.shop.example` is in no domain"]);
+}

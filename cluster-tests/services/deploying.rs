@@ -1,0 +1,64 @@
+//! `deploy` and the other commands of actions, for a service.
+
+use serde_json::json;
+
+use super::{DEPLOY, HOST, SERVER, Site};
+use crate::support::user::User;
+use crate::support::{Mesh, Plan, expect_words};
+
+#[test]
+#[ignore = "needs Python"]
+fn a_service_has_a_url_at_once_and_keeps_its_settings_through_deployments_rollbacks_and_backups() {
+    let site = Site::start(Plan::nodes(1));
+    let (user, port) = (&site.user, site.ingress(1).port());
+    let said = site.deploy("--host Shop.example --public --ready /ready --env GREETING=one");
+    expect_words(&said, &[&format!("\nhttp://{HOST}:{port}\nhttp://shop.example:{port}\n")]);
+    expect_words(&user.types(0, &format!("curl -sS http://{HOST}:{port}")), &["/ready"]);
+    let greeting = || site.about(1, "/ -H 'Host: shop.example'")["greeting"].clone();
+
+    expect_words(&user.types(0, "embermesh deploy web"), &["unchanged"]);
+    user.types(0, "embermesh deploy web --env GREETING=two");
+    assert_eq!(greeting(), "two");
+    expect_words(&user.types(0, "embermesh deploy web --host none --public=no"), &["public true → false"]);
+    expect_words(&site.curl(1, 0, "/ -H 'Host: shop.example'"), &["no service has the host `shop.example`"]);
+    user.types(0, "embermesh action rollback web 0.0.1 && embermesh action update web web");
+    assert_eq!(greeting(), "one");
+
+    user.types(0, "embermesh export > backup && embermesh action delete web");
+    site.curl(1, 22, "/ --fail");
+    user.types(0, "embermesh import backup");
+    assert_eq!(greeting(), "one");
+    let shown = user.types(0, "embermesh action get web | tr -s ' '");
+    expect_words(&shown, &["concurrency 80", "run exec python3 server.py", "public true", "url http://web."]);
+    assert_eq!(user.types(0, "embermesh action get web --url"), format!("http://shop.example:{port}\n"));
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn what_a_service_cannot_be_or_do_is_refused_with_the_reason() {
+    let mesh = Mesh::of(1);
+    let user = User::of(&mesh);
+    user.saves("web/server.py", SERVER);
+    user.types(0, "embermesh action create web builtin:echo && embermesh action create old --sequence web");
+    expect_words(&user.types(0, &format!("{DEPLOY} --host a.example")), &["--ingress 127.0.0.1:8080", HOST]);
+    for (line, words) in [
+        ("invoke web", "is a service"),
+        ("invoke old", "is a service"),
+        ("action create new --sequence web", "is a service"),
+        ("trigger create t && embermesh rule create r t web", "is a service"),
+        ("deploy web --name other --run true --host a.example", "belongs to the service `web`"),
+        ("deploy web --name other --public", "give --run"),
+        ("deploy web/server.py --run true", "give its folder"),
+        ("deploy web --host http://a.example", "no host name"),
+        ("deploy web --host web.shop.localhost", "given out by the mesh"),
+        ("deploy web --ready healthz", "like /healthz"),
+        ("deploy web --web true", "for functions"),
+        ("action get web --url", "--ingress"),
+    ] {
+        expect_words(&user.types(0, &format!("! (embermesh {line})")), &[words]);
+    }
+    let from_its_page = format!("curl -si -H 'Origin: http://{HOST}:8080' http://$n1/mesh/v1/status");
+    expect_words(&user.types(0, &from_its_page), &[" 403 "]);
+    user.types(0, "embermesh deploy builtin:echo --name web");
+    mesh[1].run("old", &json!({}));
+}

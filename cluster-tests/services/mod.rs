@@ -1,0 +1,82 @@
+//! Services: ordinary HTTP servers behind the ingress of every node.
+
+mod access;
+mod deploying;
+mod ingress;
+mod networks;
+mod programs;
+mod requests;
+mod streams;
+
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+
+use serde_json::Value;
+
+use crate::support::user::User;
+use crate::support::{Mesh, Plan, SOON};
+
+const SERVER: &str = include_str!("server.py");
+const DEPLOY: &str = "embermesh deploy web --run 'exec python3 server.py'";
+const HOST: &str = "web.guest.localhost";
+
+/// A mesh whose nodes have an ingress, and a user who has `server.py` in the folder `web`.
+struct Site {
+    mesh: Mesh,
+    user: User,
+}
+
+impl Site {
+    #[track_caller]
+    fn start(plan: Plan) -> Self {
+        let mesh = plan.arg("--ingress=127.0.0.1:0").start();
+        let user = User::of(&mesh);
+        user.saves("web/server.py", SERVER);
+        Self { mesh, user }
+    }
+
+    /// Deploys the service `web` at the first node, and returns what the command printed.
+    #[track_caller]
+    fn deploy(&self, options: &str) -> String {
+        let said = self.user.types(0, &format!("{DEPLOY} {options}"));
+        self.mesh.await_action("web");
+        said
+    }
+
+    fn ingress(&self, node: usize) -> SocketAddr {
+        self.mesh[node].status()["ingress_addr"].as_str().unwrap().parse().unwrap()
+    }
+
+    /// Calls `web` with curl, which has to exit with `code`. The path comes first in `arguments`.
+    #[track_caller]
+    fn curl(&self, node: usize, code: i32, arguments: &str) -> String {
+        let at = self.ingress(node);
+        self.user.types(code, &format!("curl -sSg --path-as-is -m 60 --connect-to ::{at} http://{HOST}{arguments}"))
+    }
+
+    /// What the server says about such a request.
+    #[track_caller]
+    fn about(&self, node: usize, arguments: &str) -> Value {
+        let said = self.curl(node, 0, arguments);
+        serde_json::from_str(&said).expect(&said)
+    }
+
+    /// Sends the text on a new connection.
+    fn send(&self, node: usize, text: &str) -> TcpStream {
+        let mut stream = TcpStream::connect(self.ingress(node)).unwrap();
+        stream.set_read_timeout(Some(SOON)).unwrap();
+        stream.write_all(text.as_bytes()).unwrap();
+        stream
+    }
+}
+
+/// Reads up to the first `end`, and no further.
+#[track_caller]
+fn read_until(stream: &mut TcpStream, end: &str) -> String {
+    let (mut read, mut byte) = (String::new(), [0]);
+    while !read.ends_with(end) {
+        stream.read_exact(&mut byte).expect(&read);
+        read.push(byte[0].into());
+    }
+    read
+}

@@ -1,0 +1,60 @@
+//! How a service's command is started, probed and stopped, and where its output goes.
+
+use std::fs;
+
+use super::{SERVER, Site};
+use crate::support::{Plan, expect_words, until};
+
+#[test]
+#[ignore = "needs Python"]
+fn a_command_finds_the_scripts_and_modules_that_were_installed_on_another_machine() {
+    let site = Site::start(Plan::nodes(1));
+    site.user.saves("web/bin/serve", "#!/elsewhere/bin/python3.9\nimport server\n");
+    site.user.types(0, "embermesh deploy web --env PORT=1 --run 'GREETING=$GUNICORN_CMD_ARGS serve'");
+    assert_eq!(site.about(1, "/")["greeting"], "--timeout=0");
+    site.user.types(0, "embermesh deploy web --env GUNICORN_CMD_ARGS=own");
+    assert_eq!(site.about(1, "/")["greeting"], "own");
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_failed_trial_shows_the_output_and_what_kept_the_program_from_being_ready() {
+    let site = Site::start(Plan::nodes(1));
+    let fails = |options: &str| site.user.types(0, &format!("! embermesh deploy web {options}"));
+    expect_words(&fails("--run 'echo no database; exit 3'"), &["no database", "exit code 3"]);
+    for (options, words) in [
+        ("--run 'PORT=0 python3 server.py'", "it listens on 127.0.0.1:"),
+        ("--run 'python3 server.py' --ready /moved", "GET /moved answers 302"),
+    ] {
+        // On a busy host, Python may need longer to listen at all.
+        let mut tries = [2, 8, 30].into_iter().map(|seconds| fails(&format!("{options} --start-timeout {seconds}s")));
+        assert!(tries.any(|said| said.contains(words)), "{options}");
+    }
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_paused_program_gets_sigterm_and_time_to_end_and_any_node_shows_its_last_words() {
+    let site = Site::start(Plan::nodes(2).memory_of(2, "128MiB").set("EMBERMESH_PROTOCOL_CONCURRENT_GRACE", "200ms"));
+    let handler = "import signal\nsignal.signal(15, lambda *_: (time.sleep(0.5), print('saved'), os._exit(0)))\n";
+    site.user.saves("web/server.py", &format!("{handler}{SERVER}"));
+    site.user.types(0, "embermesh deploy web --run 'echo begun; python3 server.py; true'");
+    site.mesh.await_action("web");
+    let mut follower = site.user.shell("exec embermesh action logs web --follow --api $n2 > lines").spawn().unwrap();
+    let lines = || fs::read_to_string(site.user.home.join("lines")).unwrap_or_default();
+    until("it is paused", || site.mesh[1].containers()[0]["state"] == "paused" && lines().contains("begun"));
+    site.deploy("");
+    until("it has saved its work", || lines().contains("saved"));
+    follower.kill().and_then(|()| follower.wait()).unwrap();
+    assert_eq!(lines().matches("begun").count(), 1);
+    let of_function = "embermesh action create f builtin:echo && ! embermesh action logs f";
+    expect_words(&site.user.types(0, of_function), &["is no service"]);
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_program_that_ignores_sigterm_is_killed() {
+    let site = Site::start(Plan::nodes(1));
+    site.user.types(0, "embermesh deploy web --run 'trap \"\" TERM; python3 server.py' && embermesh action delete web");
+    until("its container is gone", || site.mesh[1].containers().is_empty());
+}

@@ -1,0 +1,118 @@
+"""An ordinary HTTP server for the tests of services.
+
+/events?count=N&every=S  server-sent events, without an end if there is no count
+/upgrade                 answers 101, then sends back every byte
+/echo                    sends the body back, piece by piece
+/bytes?count=N           that many bytes
+/broken                  a chunked body that breaks off
+/trailer                 sends back the one trailer of an empty body
+/moved                   a redirect with cookies and hop-by-hop headers
+any other path           JSON about the request and this process, after ?sleep=S
+"""
+
+import itertools
+import json
+import os
+import time
+import uuid
+from collections.abc import Iterable, Iterator
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from urllib.parse import parse_qsl
+
+PIECE = 65536
+INSTANCE = uuid.uuid4().hex
+seen: list[str] = []
+hung_up: list[str] = []
+
+
+class Handler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+
+    def answer(self) -> None:
+        seen.append(self.path)
+        path, _, query = self.path.partition("?")
+        try:
+            self.route(path, dict(parse_qsl(query)))
+        except (OSError, ValueError):
+            hung_up.append(self.path)
+            self.close_connection = True
+
+    do_GET = do_POST = do_PUT = do_OPTIONS = answer
+
+    def route(self, path: str, query: dict[str, str]) -> None:
+        if path == "/events":
+            self.stream("text/event-stream", events(query))
+        elif path == "/upgrade":
+            self.head(101, "Connection: Upgrade", f"Upgrade: {self.headers['Upgrade']}")
+            while piece := self.rfile.read1(PIECE):
+                self.wfile.write(piece)
+            raise ConnectionResetError
+        elif path == "/echo":
+            self.stream("application/octet-stream", self.body())
+        elif path == "/bytes":
+            sizes = range(int(query["count"]), 0, -PIECE)
+            self.stream("application/octet-stream", (b"x" * min(left, PIECE) for left in sizes))
+        elif path == "/broken":
+            self.head(200, "Transfer-Encoding: chunked")
+            self.wfile.write(b"4\r\nhalf\r\n")
+            self.close_connection = True
+        elif path == "/trailer":
+            self.head(200, "Transfer-Encoding: chunked", f"Trailer: {self.headers['Trailer']}")
+            self.wfile.write(b"".join(self.rfile.readline() for _ in range(3)))
+        elif path == "/moved":
+            hop = ["Connection: X-Hop", "X-Hop: 1", "Keep-Alive: timeout=5"]
+            self.head(302, "Location: /there", "Set-Cookie: a=1", "Set-Cookie: b=2", "Content-Length: 0", *hop)
+        else:
+            time.sleep(float(query.get("sleep", 0)))
+            self.describe()
+
+    def describe(self) -> None:
+        about = {
+            "line": self.requestline,
+            "headers": {name.lower(): value for name, value in self.headers.items()},
+            "bytes": sum(map(len, self.body())),
+            "instance": INSTANCE,
+            "greeting": os.environ.get("GREETING"),
+            "seen": seen[-100:],
+            "hung_up": hung_up[-100:],
+        }
+        text = json.dumps(about).encode()
+        self.head(200, "Content-Type: application/json", f"Content-Length: {len(text)}")
+        self.wfile.write(text)
+
+    def body(self) -> Iterator[bytes]:
+        if self.headers["Transfer-Encoding"]:
+            while size := int(self.rfile.readline(), 16):
+                yield self.rfile.read(size + 2)[:-2]
+            self.rfile.readline()
+        for left in range(int(self.headers["Content-Length"] or 0), 0, -PIECE):
+            yield self.rfile.read(min(left, PIECE))
+
+    def head(self, status: int, *headers: str) -> None:
+        self.send_response(status)
+        for header in headers:
+            self.send_header(*header.split(": "))
+        self.end_headers()
+
+    def stream(self, kind: str, pieces: Iterable[bytes]) -> None:
+        self.head(200, f"Content-Type: {kind}", "Transfer-Encoding: chunked")
+        for piece in itertools.chain(pieces, [b""]):
+            self.wfile.write(b"%x\r\n%s\r\n" % (len(piece), piece))
+
+
+def events(query: dict[str, str]) -> Iterator[bytes]:
+    for number in range(int(query.get("count", 10**9))):
+        yield b"data: %d\n\n" % number
+        time.sleep(float(query.get("every", 0.05)))
+
+
+class Server(ThreadingHTTPServer):
+    request_queue_size = 256
+
+    def server_bind(self) -> None:
+        # The usual one also looks the host's name up.
+        self.socket.bind(self.server_address)
+
+
+Server(("127.0.0.1", int(os.environ["PORT"])), Handler).serve_forever()

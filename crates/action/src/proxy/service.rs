@@ -1,0 +1,126 @@
+//! A service's command. The proxy starts and stops it; the agent probes it and sends its requests straight to its port.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::sync::OnceLock;
+use std::time::Duration;
+use std::{env, fs, io};
+
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
+use tokio::task::AbortHandle;
+
+use super::{Host, Runtime, code};
+use crate::contract::{InitRequest, Preparation};
+use crate::server::{Answer, Call, Initialised, Target, Task};
+
+const EXIT_POLL: Duration = Duration::from_millis(10);
+/// Where `pip install --target` and a packed virtualenv have their scripts.
+const PYTHON_SCRIPTS: [&str; 2] = ["bin", "virtualenv/bin"];
+const MAX_SCRIPT_BYTES: u64 = 1 << 20;
+
+#[derive(Debug)]
+pub(super) struct Service {
+    host: Host,
+    /// The command's process group, and the task that ends the container with the command.
+    started: OnceLock<(Pid, AbortHandle)>,
+}
+
+impl Service {
+    pub(super) fn new(host: Host) -> Self {
+        Self { host, started: OnceLock::new() }
+    }
+
+    async fn start(&self, init: &InitRequest<'_>) -> Result<Initialised, String> {
+        let folder = match (&init.unpacked, code::archive_format(init)) {
+            (Some(places), _) => places.source.clone(),
+            (None, Some(format)) => {
+                code::unpack(init, format, Runtime::Service, &self.host.options.workdir.join("action"))?
+            }
+            (None, None) => return Err("the code of a service is no archive: deploy its folder".to_owned()),
+        };
+        let scripts = PYTHON_SCRIPTS.map(|name| folder.join(name));
+        // A link in the archive may lead to the host's scripts.
+        let is_own =
+            |path: &&PathBuf| path.ancestors().take_while(|path| *path != folder).all(|path| !path.is_symlink());
+        for script in scripts.iter().filter(is_own).flat_map(|scripts| entries(scripts)) {
+            use_local_python(&script).map_err(|error| format!("cannot adapt {}: {error}", script.display()))?;
+        }
+        let packages = entries(&folder.join("virtualenv/lib")).map(|python| python.join("site-packages"));
+        let mut env = init.env();
+        env.remove("PORT");
+        let mut command = self.host.command(Path::new("/bin/sh"));
+        command.args(["-c", init.main.as_str()]).current_dir(&folder).stdin(Stdio::null()).process_group(0).envs(&env);
+        command.envs([
+            search_path("PATH", scripts.into_iter().chain([folder.join("node_modules/.bin")]), &env)?,
+            search_path("PYTHONPATH", [folder.clone()].into_iter().chain(packages), &env)?,
+        ]);
+        let (host, child) = (self.host.clone(), self.host.children.spawn(command).await?);
+        let group = child.pid();
+        let watcher = tokio::spawn(async move { host.ended(&child.ended().await) });
+        self.started.get_or_init(|| (group, watcher.abort_handle()));
+        Ok(Initialised::default())
+    }
+}
+
+impl Target for Service {
+    fn prepare(&self, _: Preparation) -> Task<'_, Answer> {
+        Box::pin(async { Answer::new(200, "{}") })
+    }
+
+    fn init<'a>(&'a self, init: &'a InitRequest<'a>) -> Task<'a, Result<Initialised, String>> {
+        Box::pin(self.start(init))
+    }
+
+    fn run<'a>(&'a self, call: Call<'a>) -> Task<'a, Answer> {
+        call.log.close_uncounted();
+        Box::pin(async { Answer::error(502, "a service takes HTTP requests, and no invocations") })
+    }
+
+    /// A shell passes no signal on, and ends before its children do. So the whole group is signalled and awaited.
+    fn stop(&self) -> Task<'_, ()> {
+        Box::pin(async {
+            let Some((group, watcher)) = self.started.get() else { return };
+            let mut signal = (!watcher.is_finished()).then_some(Signal::SIGTERM);
+            watcher.abort();
+            while killpg(*group, signal.take()).is_ok() {
+                tokio::time::sleep(EXIT_POLL).await;
+            }
+        })
+    }
+}
+
+fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path())
+}
+
+/// The variable with `first` before the folders that the action or the host gives it.
+fn search_path(
+    name: &'static str,
+    first: impl Iterator<Item = PathBuf>,
+    of_action: &BTreeMap<String, String>,
+) -> Result<(&'static str, OsString), String> {
+    let given = of_action.get(name).map(OsString::from).or_else(|| env::var_os(name));
+    let joined = env::join_paths(first.chain(given.iter().flat_map(env::split_paths)));
+    Ok((name, joined.map_err(|error| format!("the container's folder can't be put on {name}: {error}"))?))
+}
+
+/// pip writes the path of the installing machine's Python into each script.
+fn use_local_python(script: &Path) -> io::Result<()> {
+    if !script.symlink_metadata().is_ok_and(|file| file.is_file() && file.len() <= MAX_SCRIPT_BYTES) {
+        return Ok(());
+    }
+    let text = fs::read_to_string(script).unwrap_or_default();
+    let Some((first, rest)) = text.split_once('\n') else { return Ok(()) };
+    // With a long path, the script begins in the shell, by lines that Python takes for a string.
+    if first.starts_with("#!") && (first.contains("/python") || rest.starts_with("'''exec'")) {
+        // This replaces the file, which other containers may share.
+        code::write_file(script, &format!("#!/usr/bin/env python3\n{rest}")).map_err(io::Error::other)?;
+        fs::set_permissions(script, fs::Permissions::from_mode(0o755))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,107 @@
+//! Streams: runs of a service that last as long as their caller likes, such as WebSockets.
+//!
+//! A stream keeps its slot like any run, but no queue counts on that slot, and its duration is no sample of the run time.
+//! Origin and owner each cut it when it is idle or old, or after a grace when they need it to end.
+
+use super::{Node, Timer};
+use crate::container::{Container, Lifecycle};
+use crate::history::Fact;
+use crate::ids::{ActivationId, StreamId};
+use crate::output::Output;
+use crate::time::Time;
+
+impl Node {
+    pub(super) fn handle_streamed(&mut self, id: StreamId) {
+        if self.streams.note_move(id, self.now) {
+            return;
+        }
+        let Some(activation) = self.mark_stream(id) else { return };
+        if self.backlog.get(activation).is_some() {
+            self.record(|_| Fact::Streams { activation });
+        }
+        self.streams.add(id, self.now);
+        self.review_stream(id);
+    }
+
+    fn mark_stream(&mut self, id: StreamId) -> Option<ActivationId> {
+        match id {
+            StreamId::Local { container, run } => {
+                // The run of a container that has failed still needs its limits.
+                let Some(activation) = self.pool.get_mut(container).and_then(|c| c.begin_stream(run)) else {
+                    return self.pool.voided_activation(run);
+                };
+                self.env.memory_moved = true;
+                self.touch_container(container);
+                Some(activation)
+            }
+            StreamId::Leased { request } => {
+                let run = self.requests.begin_stream(request)?;
+                self.held.begin_stream(&run.lease);
+                let (name, activation) = (run.send.action.clone(), run.send.attempt.activation);
+                self.touch(&name);
+                Some(activation)
+            }
+        }
+    }
+
+    pub(super) fn forget_stream(&mut self, id: StreamId) {
+        let timer = self.streams.remove(id);
+        self.disarm(timer, Timer::Stream(id));
+    }
+
+    /// The container has begun to retire or to give way, or gives way no more.
+    pub(super) fn review_streams_in(&mut self, container: u64) {
+        let Some(runs) = self.pool.get(container).filter(|c| c.streams() > 0).map(Container::runs) else { return };
+        for run in Vec::from_iter(runs.iter().filter(|(_, run)| run.is_stream).map(|(id, _)| *id)) {
+            self.review_stream(StreamId::Local { container, run });
+        }
+    }
+
+    /// A drain has begun or ended.
+    pub(super) fn review_streams(&mut self) {
+        Vec::from_iter(self.streams.ids()).into_iter().for_each(|id| self.review_stream(id));
+    }
+
+    fn review_stream(&mut self, id: StreamId) {
+        let has_to_end = match id {
+            StreamId::Local { container, .. } => self.pool.get(container).is_none_or(sheds_streams),
+            StreamId::Leased { .. } => self.drain.is_some(),
+        };
+        let grace_ends = has_to_end.then(|| self.end_of_grace());
+        self.streams.set_grace(id, grace_ends);
+        self.stream_due(id);
+    }
+
+    /// Scattered, so that the callers do not all come back at once. A drain keeps a third of its time for the removals.
+    fn end_of_grace(&mut self) -> Time {
+        let left_us = self.drain_deadline().filter(|at| *at > self.now).map(|at| at.since(self.now) / 3 * 2);
+        let grace_us = self.cfg().stream_grace_us.min(left_us.unwrap_or(u64::MAX));
+        self.now + (grace_us - grace_us / 2000 * self.random(1000) as u64)
+    }
+
+    pub(super) fn stream_due(&mut self, id: StreamId) {
+        let Some((at, why)) = self.streams.end(id, self.cfg()) else { return };
+        if at <= self.now {
+            self.forget_stream(id);
+            return self.emit(Output::CutStream { stream: id, why });
+        }
+        let before = self.streams.set_timer(id, at);
+        self.disarm(before, Timer::Stream(id));
+        self.arm(at, Timer::Stream(id));
+    }
+
+    /// Other containers are asked for their turn when a run ends, which a stream may never do.
+    pub(super) fn offer_turns_of_streams(&mut self) {
+        let streaming = self.pool.active().filter(|(_, container)| container.streams() > 0);
+        Vec::from_iter(streaming.map(|(number, _)| number)).into_iter().for_each(|number| self.offer_turn(number));
+    }
+
+    /// Whether memory comes free at the end of a grace. Claims outwait that.
+    pub(super) fn awaits_grace(&self) -> bool {
+        self.pool.active().any(|(_, container)| container.streams() > 0 && sheds_streams(container))
+    }
+}
+
+fn sheds_streams(container: &Container) -> bool {
+    container.state() != Lifecycle::Warm || container.gives_way()
+}

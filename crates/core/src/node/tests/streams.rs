@@ -1,0 +1,170 @@
+//! Requests to services, and those that become streams.
+
+use super::*;
+use crate::ids::StreamId;
+use crate::input::RemoteEnd;
+use crate::output::{Cut, RunRefusal};
+use crate::placement::Constraints;
+
+const MINUTE: Micros = 60 * SECOND;
+
+fn service(slots: u32) -> Arc<ActionSpec> {
+    let constraints = Constraints { is_service: true, ..Constraints::default() };
+    Arc::new(ActionSpec { constraints, ..(*spec(slots)).clone() })
+}
+
+fn cuts(out: &[Output]) -> Vec<Cut> {
+    pick!(out, Output::CutStream { why, .. } => *why).collect()
+}
+
+fn with_room_for_one() -> Rig {
+    Rig::with(Config { memory_mb: 256, ..Config::default() })
+}
+
+impl Rig {
+    fn with_stream(self, slots: u32) -> (Self, Arc<ActionSpec>, u64, RunId) {
+        let (mut rig, spec, container, run) = self.with_run(service(slots));
+        rig.step(Input::Streamed(StreamId::Local { container, run }));
+        (rig, spec, container, run)
+    }
+
+    fn with_request_sent(self) -> (Self, Arc<ActionSpec>, SendRun) {
+        let (mut rig, spec, reserve) = self.with_reserve_sent(service(1));
+        assert_eq!(reserve.run, None, "no request goes along with a Reserve");
+        let run = sent_run(&rig.step(granted_by("n2", &reserve, Fence { epoch: Epoch(1), counter: 1 }, 1))).unwrap();
+        (rig, spec, run)
+    }
+}
+
+#[test]
+fn a_request_of_unknown_outcome_is_not_sent_again_and_a_refused_one_waits_again() {
+    for (end, queued) in [(RemoteEnd::Unknown, 0), (RemoteEnd::Refused(RunRefusal::Retiring), 1)] {
+        let (mut rig, _, run) = Rig::without_memory().with_request_sent();
+        let out = rig.step(Input::RunAnswered { request: run.request.clone(), end });
+        assert_eq!((sent_run(&out), rig.node.queued()), (None, queued));
+        assert_eq!(out.contains(&Output::Indeterminate { activation: ActivationId(1) }), queued == 0);
+    }
+}
+
+#[test]
+fn an_idle_stream_is_cut_and_leaves_its_container_and_the_run_time_as_they_were() {
+    let (mut rig, spec, container, run) = Rig::new().with_stream(2);
+    let run_us = rig.node.estimates().service(&spec.action);
+    assert_eq!(cuts(&rig.pass(5 * MINUTE)), []);
+    assert_eq!(cuts(&rig.pass(SECOND)), [Cut::Idle]);
+    rig.finish(container, run, RunEnd::Answered);
+    assert_eq!((rig.free(container), rig.node.estimates().service(&spec.action)), (2, run_us));
+}
+
+#[test]
+fn a_stream_that_moves_lasts_until_its_greatest_age() {
+    let (mut rig, _, container, run) = Rig::new().with_stream(2);
+    for _ in 0..59 {
+        assert_eq!(cuts(&rig.pass(MINUTE)), []);
+        rig.step(Input::Streamed(StreamId::Local { container, run }));
+    }
+    assert_eq!(cuts(&rig.pass(MINUTE)), [Cut::Age]);
+}
+
+#[test]
+fn a_stream_that_has_ended_leaves_nothing_behind() {
+    let (mut rig, _, container, run) = Rig::new().with_stream(2);
+    rig.finish(container, run, RunEnd::Answered);
+    rig.step(Input::Streamed(StreamId::Local { container, run }));
+    assert_eq!(rig.node.streams.ids().count(), 0);
+    assert!(!rig.node.timers.iter().any(|(_, timer)| matches!(timer, Timer::Stream(_))));
+}
+
+#[test]
+fn no_request_waits_for_the_slot_of_a_stream_and_an_old_stream_makes_no_wait_look_long() {
+    let (mut rig, spec, ..) = Rig::new().with_stream(1);
+    assert_eq!(starts(&rig.invoke(2, &spec)), 1);
+
+    let (mut rig, spec, ..) = Rig::new().with_stream(2);
+    rig.pass(MINUTE);
+    assert!(ran(&rig.invoke(2, &spec)).is_some());
+    assert_eq!(starts(&rig.invoke(3, &spec)), 0);
+}
+
+#[test]
+fn a_holder_counts_neither_on_the_slot_nor_on_the_duration_of_a_stream() {
+    let (mut rig, spec, run) = Rig::without_memory().with_request_sent();
+    let supply = |rig: &Rig| rig.node.supply(&rig.node.actions[&spec.action]);
+    let before = supply(&rig);
+    rig.step(Input::Streamed(StreamId::Leased { request: run.request.number }));
+    rig.pass(3 * SECOND);
+    assert_eq!((before.slots, supply(&rig).slots, supply(&rig).service_us), (1, 0, before.service_us));
+    rig.run_ended(&run.request, 0);
+    assert_eq!((supply(&rig).slots, supply(&rig).service_us), (1, before.service_us));
+}
+
+#[test]
+fn an_update_cuts_streams_in_the_second_half_of_the_grace_and_requests_outwait_it() {
+    let (mut rig, spec, container, run) = with_room_for_one().with_stream(2);
+    rig.invoke(2, &newer(&spec));
+    let (first, second) = (rig.pass(10 * SECOND), rig.pass(10 * SECOND));
+    assert_eq!((cuts(&first), cuts(&second), rig.node.queued()), (vec![], vec![Cut::Grace], 1));
+    rig.finish(container, run, RunEnd::Answered);
+    assert_eq!(starts(&rig.step(Input::RemoveEnded { container })), 1);
+}
+
+#[test]
+fn a_drain_cuts_streams_at_peers_before_its_deadline_unless_it_is_called_off() {
+    for is_called_off in [false, true] {
+        let (mut rig, _, run) = Rig::without_memory().with_request_sent();
+        rig.step(Input::Streamed(StreamId::Leased { request: run.request.number }));
+        rig.step(Input::DrainRequested { deadline_us: 6 * SECOND, force: false });
+        if is_called_off {
+            rig.step(Input::UndrainRequested);
+        }
+        assert_eq!(cuts(&rig.pass(4 * SECOND)).is_empty(), is_called_off);
+    }
+}
+
+#[test]
+fn a_drain_serves_the_requests_that_wait() {
+    let (mut rig, _, container) = Rig::new().with_start(service(1));
+    assert_eq!(refused(&rig.step(Input::DrainRequested { deadline_us: MINUTE, force: false })), []);
+    let (_, run) = ran(&rig.comes_up(container)).unwrap();
+    rig.finish(container, run, RunEnd::Answered);
+    assert_eq!(drained(&rig.step(Input::RemoveEnded { container })), Some(vec![]));
+}
+
+#[test]
+fn streams_give_way_only_to_another_namespace() {
+    for (namespace, gives_way) in [("ns", false), ("other", true)] {
+        let (mut rig, _, container, run) = with_room_for_one().with_stream(2);
+        rig.invoke(2, &named(namespace, "b", 1));
+        let out = rig.pass(22 * SECOND);
+        assert_eq!((cuts(&out).len(), refused(&out).is_empty()), (gives_way.into(), gives_way));
+        let out = rig.finish(container, run, RunEnd::Answered);
+        assert!(!gives_way || out.contains(&Output::PauseContainer { container }));
+    }
+}
+
+#[test]
+fn a_container_that_gave_way_in_vain_keeps_its_streams() {
+    let (mut rig, _, container, _) = with_room_for_one().with_stream(2);
+    rig.invoke(2, &named("other", "b", 1));
+    rig.pass(2 * SECOND);
+    assert_eq!(rig.free(container), 0);
+    rig.step(Input::InvokeCancelled { activation: ActivationId(2) });
+    assert_eq!((cuts(&rig.pass(MINUTE)), rig.free(container)), (vec![], 1));
+}
+
+#[test]
+fn a_service_that_never_pauses_is_removed_for_idleness_or_for_memory() {
+    for needs_memory in [false, true] {
+        let mut spec = (*service(2)).clone();
+        spec.constraints.never_pauses = true;
+        let (mut rig, _, container) = with_room_for_one().with_warm(spec.into());
+        rig.pass(2 * MINUTE);
+        assert_eq!(rig.state(container), Some(Lifecycle::Warm));
+        if needs_memory {
+            rig.invoke(1, &named("ns", "b", 1));
+        } else {
+            rig.pass(rig.node.cfg().longest_idle_us);
+        }
+        assert_eq!(rig.state(container), Some(Lifecycle::Removing));
+    }
+}

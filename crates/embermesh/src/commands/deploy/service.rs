@@ -1,0 +1,54 @@
+//! Decides whether a deployment is that of a service, and with which settings.
+
+use std::path::Path;
+
+use embermesh_types::service::Service;
+use serde::Deserialize as _;
+use serde_json::Value;
+
+use crate::cli::deploy::{DeployArgs, ServiceArgs};
+use crate::commands::{CommandError, code};
+
+/// The options over the settings in `before`, the action's present `exec`. `None` for a function.
+pub(super) fn wanted(args: &DeployArgs, before: &Value) -> Result<Option<Service>, CommandError> {
+    let DeployArgs { file, settings, service: given, .. } = args;
+    let stays = settings.kind.is_none() && !code::is_builtin(file);
+    let old = Service::deserialize(&before["service"]).ok().filter(|_| stays);
+    // An image with code is a function.
+    let is_new_image = settings.image.is_some()
+        && before.is_null()
+        && stays
+        && !file.contains(['.', '/'])
+        && !Path::new(file).exists();
+    if old.is_none() && *given == ServiceArgs::default() && !is_new_image {
+        return Ok(None);
+    }
+    if old.is_none() && given.run.is_none() && settings.image.is_none() {
+        return Err(CommandError::Usage(
+            "these options are for a service: give --run COMMAND or --image IMAGE".to_owned(),
+        ));
+    }
+    let for_functions = [
+        ("--main", settings.main.is_some()),
+        ("--web", settings.web.is_some() || settings.web_secure.is_some()),
+        ("--retries", settings.retries.is_some() || settings.retry_backoff.is_some()),
+        ("--on-failure", settings.on_failure.is_some()),
+        ("--param", !settings.metadata.param.is_empty() || settings.metadata.param_file.is_some()),
+    ];
+    if let Some((option, _)) = for_functions.iter().find(|(_, is_given)| *is_given) {
+        return Err(CommandError::Usage(format!("{option} is for functions, and this is a service: leave it out")));
+    }
+    let (old, given) = (old.unwrap_or_default(), given.clone());
+    let service = Service {
+        run: given.run.or(old.run).filter(|_| settings.image.is_none()),
+        port: given.port.unwrap_or(old.port),
+        hosts: if given.host.is_empty() { old.hosts } else { given.host.into_iter().flatten().collect() },
+        public: given.public.unwrap_or(old.public),
+        ready: given.ready.unwrap_or(old.ready),
+        health: given.health.unwrap_or(old.health),
+        h2c: given.h2c.unwrap_or(old.h2c),
+        no_pause: given.no_pause.unwrap_or(old.no_pause),
+    };
+    service.check().map_err(|why| CommandError::Usage(format!("the service is not valid: {why}")))?;
+    Ok(Some(service))
+}

@@ -1,0 +1,40 @@
+//! `action logs`.
+
+use std::time::Duration;
+
+use embermesh_host::clock::log_stamp;
+use embermesh_types::json::Json;
+use embermesh_types::mesh_api::ServiceLog;
+use tokio::time::sleep;
+
+use super::{CommandError, Exit};
+use crate::cli::values::ActionName;
+use crate::client::{Client, encoded};
+use crate::output::Output;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+pub(super) async fn run(
+    client: &Client,
+    name: &ActionName,
+    follow: bool,
+    output: &mut Output<'_>,
+) -> Result<Exit, CommandError> {
+    let path = format!("/mesh/v1/namespaces/{}/logs?service={}", encoded(&name.namespace), encoded(&name.name));
+    let mut last = ServiceLog::default();
+    loop {
+        let log: ServiceLog = client.get(&format!("{path}&after={}", encoded(&last.next))).await?.parse()?;
+        for line in &log.lines {
+            let text = format!("{} {} {}", log_stamp(line.time_us / 1000).trim_end(), line.container, line.text);
+            output.answer_lines(Json::of(line).get().as_bytes(), &[text])?;
+        }
+        for error in log.errors.iter().filter(|error| !last.errors.contains(error)) {
+            output.remark(&format!("lines may be missing: {error}"));
+        }
+        if !follow {
+            return Ok(if log.errors.is_empty() { Exit::Ok } else { Exit::Unavailable });
+        }
+        last = log;
+        sleep(POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,121 @@
+//! A service's container. It joins the network of a second, small container, which runs its [`keeper`].
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bollard::models::ContainerCreateBody;
+use bollard::query_parameters::KillContainerOptionsBuilder;
+use http::{Request, Response};
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+
+use super::Container;
+use crate::docker::api::{Failure, QUERY_TIMEOUT};
+use crate::docker::engine::Shared;
+use crate::docker::spec;
+use crate::folder::API_SOCKET;
+use crate::service::door::{self, Door};
+use crate::service::keeper::{self, Uplink};
+use crate::service::server::Place;
+use crate::service::{Body, GRACE, ServiceSpec, USUAL_ENV, USUAL_PORT};
+use crate::{EngineError, Reply};
+
+const EXIT_POLL: Duration = Duration::from_millis(100);
+/// What servers need that begin as root, and then become another user.
+const CAPABILITIES: [&str; 7] = ["CHOWN", "DAC_OVERRIDE", "FOWNER", "KILL", "NET_BIND_SERVICE", "SETGID", "SETUID"];
+
+impl Container {
+    /// Starts the keeper, and turns the create request of a custom image into that of a service.
+    pub(super) async fn set_up_service(
+        &self,
+        engine: &Shared,
+        service: &ServiceSpec,
+        body: &mut ContainerCreateBody,
+    ) -> Result<(), Failure> {
+        let image = engine.api.docker.inspect_image(body.image.as_deref().unwrap_or_default());
+        let image = engine.api.within(QUERY_TIMEOUT, image).await?.config.unwrap_or_default();
+        let exposed =
+            image.exposed_ports.iter().flatten().filter_map(|port| port.trim_end_matches("/tcp").parse().ok());
+        let port =
+            service.settings.port.unwrap_or(if let [only] = Vec::from_iter(exposed)[..] { only } else { USUAL_PORT });
+
+        let host = body.host_config.get_or_insert_default();
+        if self.keeper_id.get().is_none() {
+            let door = Some(Arc::new(self.start_keeper(engine, service, host.network_mode.take()).await?));
+            self.server.iter().for_each(|server| server.set_place(Place { port, door: door.clone() }));
+        }
+        host.network_mode = self.keeper_id.get().map(|id| format!("container:{id}"));
+        host.cap_add = Some(CAPABILITIES.map(str::to_owned).into());
+        // As PID 1, a program without a handler would ignore SIGTERM.
+        host.init = Some(true);
+
+        let mut env = BTreeMap::from(USUAL_ENV);
+        env.extend(image.env.iter().flatten().filter_map(|variable| variable.split_once('=')));
+        env.extend(service.env.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+        env.remove("PORT");
+        body.env =
+            Some(env.iter().map(|(name, value)| format!("{name}={value}")).chain([format!("PORT={port}")]).collect());
+        Ok(())
+    }
+
+    async fn start_keeper(
+        &self,
+        engine: &Shared,
+        service: &ServiceSpec,
+        network: Option<String>,
+    ) -> Result<Door, Failure> {
+        let failed = |error: io::Error| Failure::Refused(format!("its network can't be set up: {error}"));
+        let image = engine.images.of_this_program().await.map_err(|error| failed(io::Error::other(error)))?;
+        let (folder, reach) = (self.folder.clone(), service.reach.clone());
+        let prepared = spawn_blocking(move || {
+            let uplink =
+                Uplink::Docker { socket: [spec::SOCKET_FOLDER, API_SOCKET].iter().collect(), user: spec::owner() };
+            Ok((folder.listen_for_api(spec::owner())?, keeper::arguments(uplink, &reach)?))
+        });
+        let (listener, command) = prepared.await.unwrap_or_else(|error| Err(error.into())).map_err(failed)?;
+        let body = spec::keeper_body(&engine.config, engine.flavour, image, command.into(), &self.folder, network);
+        let id = engine.api.create(&format!("{}-network", engine.owner.name(&self.id)), body).await?;
+        engine.api.start(self.keeper_id.get_or_init(|| id)).await?;
+        let open = async {
+            let stream = timeout(door::PATIENCE, listener.accept()).await??.0.into_std()?;
+            spawn_blocking(|| Door::open(stream)).await?
+        };
+        open.await.map_err(failed)
+    }
+
+    /// Returns when a service is ready. `None` for a function.
+    pub(in crate::docker) async fn await_service(&self, patience: Duration) -> Option<Result<Reply, EngineError>> {
+        let ready = self.server.as_ref()?.await_readiness(&self.ended, patience, Vec::new).await;
+        Some(ready.map(|()| Reply { status: 200, body: Default::default(), log_lines: None }))
+    }
+
+    pub(in crate::docker) async fn request(&self, request: Request<Body>) -> Result<Response<Body>, EngineError> {
+        self.server.as_ref().ok_or_else(EngineError::no_service)?.request(&self.ended, request).await
+    }
+
+    pub(in crate::docker) async fn stop(self: &Arc<Self>, engine: &Arc<Shared>, may_thaw: bool) {
+        let Some(server) = self.server.as_ref().filter(|server| server.was_ready()) else { return };
+        if self.wants_pause() && !may_thaw {
+            return;
+        }
+        server.close_idle();
+        let stop = async {
+            let id = self.ready_id()?;
+            let is_first = !self.removal.is_cancelled();
+            self.removal.cancel();
+            if is_first {
+                self.resume(engine).await?;
+                let _resumed = self.pausing.lock().await;
+                let signal = KillContainerOptionsBuilder::new().signal("SIGTERM").build();
+                engine.api.within(GRACE, engine.api.docker.kill_container(id, Some(signal))).await?;
+            }
+            while engine.api.inspect(id).await?.state.is_some_and(|state| state.running == Some(true)) {
+                sleep(EXIT_POLL).await;
+            }
+            Ok::<_, EngineError>(())
+        };
+        timeout(GRACE, stop).await.ok();
+    }
+}

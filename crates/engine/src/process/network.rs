@@ -1,0 +1,107 @@
+//! The network of a service's command: one of its own where the host has pasta, else a free port of the host.
+
+use std::net::{IpAddr, Ipv4Addr, TcpListener};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::process::Stdio;
+use std::sync::{Arc, Once};
+use std::{env, fs, io};
+
+use nix::mount::{MsFlags, mount};
+use nix::sched::{CloneFlags, setns, unshare};
+use nix::unistd::geteuid;
+use tokio::process::{Child, Command};
+
+use super::launch::Binary;
+use super::supervisor::spawn_retrying;
+use crate::service::door::Door;
+use crate::service::keeper::{self, Uplink};
+use crate::service::server::Place;
+use crate::service::{ServiceSpec, USUAL_PORT};
+
+const RESOLVERS: &str = "/etc/resolv.conf";
+/// Where the resolvers behind one on the host's loopback are listed.
+const UPSTREAM_RESOLVERS: [&str; 2] = ["/run/systemd/resolve/resolv.conf", "/run/NetworkManager/no-stub-resolv.conf"];
+
+pub(super) struct Network {
+    pub(super) place: Place,
+    /// It is not reaped before this is dropped, so its pid names no other process.
+    pub(super) keeper: Option<Child>,
+}
+
+impl Network {
+    /// Blocks; must be called inside the runtime.
+    pub(super) fn new(binary: &Binary, service: &ServiceSpec) -> Result<Self, String> {
+        let why = match Self::own(binary, service) {
+            Ok(network) => return Ok(network),
+            Err(why) => why,
+        };
+        if !service.may_use_host_network {
+            return Err(format!(
+                "a private service needs a network of its own, and this host gives none ({why}). On a port of the host \
+                 it can be reached without a key: allow that with the setting services.host_network, or deploy it with --public"
+            ));
+        }
+        static WARNED: Once = Once::new();
+        WARNED.call_once(|| {
+            tracing::warn!(%why, "services listen on ports of this host: its programs reach them directly, and so do other hosts unless they bind 127.0.0.1");
+        });
+        let free = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|listener| listener.local_addr());
+        let port = free.map_err(|error| format!("the host has no free port: {error}"))?.port();
+        Ok(Self { place: Place { port, door: None }, keeper: None })
+    }
+
+    fn own(binary: &Binary, service: &ServiceSpec) -> io::Result<Self> {
+        let path = env::var_os("PATH").unwrap_or_default();
+        let pasta = env::split_paths(&path)
+            .map(|folder| folder.join("pasta"))
+            .find(|file| file.is_absolute() && file.is_file());
+        let pasta = pasta.ok_or_else(|| io::Error::other("`pasta` is not on PATH: install the package `passt`"))?;
+        other_resolvers()?;
+        let (ours, theirs) = UnixStream::pair()?;
+        let mut command = Command::from(binary.program());
+        command
+            .args(keeper::arguments(Uplink::Pasta(pasta), &service.reach)?)
+            .env_clear()
+            .current_dir("/")
+            .process_group(0);
+        command.stdin(OwnedFd::from(theirs)).stdout(Stdio::null()).stderr(Stdio::null());
+        let keeper = Some(spawn_retrying(|| command.spawn())?);
+        drop(command);
+        let door = Some(Arc::new(Door::open(ours)?));
+        Ok(Self { place: Place { port: service.settings.port.unwrap_or(USUAL_PORT), door }, keeper })
+    }
+}
+
+/// Moves a supervisor into the network of the keeper with this pid.
+pub(super) fn join(keeper: u64) -> io::Result<()> {
+    let [user, network] = ["user", "net"].map(|kind| fs::File::open(format!("/proc/{keeper}/ns/{kind}")));
+    if !geteuid().is_root() {
+        setns(user?, CloneFlags::CLONE_NEWUSER)?;
+    }
+    setns(network?, CloneFlags::CLONE_NEWNET)?;
+    if let Some(file) = other_resolvers()? {
+        let none = None::<&str>;
+        unshare(CloneFlags::CLONE_NEWNS)?;
+        mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_SLAVE, none)?;
+        mount(Some(file), RESOLVERS, none, MsFlags::MS_BIND, none)?;
+    }
+    Ok(())
+}
+
+/// The file that replaces the host's list of resolvers, if those are out of reach from another network.
+fn other_resolvers() -> io::Result<Option<&'static Path>> {
+    let listed = |file: &str| -> Vec<IpAddr> {
+        let text = fs::read_to_string(file).unwrap_or_default();
+        text.lines().filter_map(|line| line.strip_prefix("nameserver")?.trim().parse().ok()).collect()
+    };
+    let serves = |file: &&str| listed(file).iter().any(|ip| ip.is_ipv4() && !ip.is_loopback());
+    if listed(RESOLVERS).is_empty() || serves(&RESOLVERS) {
+        return Ok(None);
+    }
+    match UPSTREAM_RESOLVERS.into_iter().find(serves) {
+        Some(file) => Ok(Some(Path::new(file))),
+        None => Err(io::Error::other(format!("{RESOLVERS} names no IPv4 resolver outside the host's loopback"))),
+    }
+}

@@ -1,0 +1,53 @@
+//! Services: containers whose program is an ordinary HTTP server. Both engines use these parts.
+//!
+//! - `server`: one program as the agent sees it: where it listens, whether it is ready, its requests.
+//! - `pool`: the connections to it.
+//! - `listeners`: the listening sockets of a network.
+//! - `keeper`: the process that holds a service's own network; `door` is the agent's way into that network.
+//! - `firewall`: what may leave that network; `pasta` connects it to the outside where Docker does not.
+
+pub(crate) mod door;
+mod firewall;
+pub mod keeper;
+mod listeners;
+mod pasta;
+mod pool;
+pub(crate) mod server;
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use embermesh_types::service::Service;
+use ipnet::IpNet;
+
+/// `$PORT` in a network of its own, unless the service or its image names another.
+pub(crate) const USUAL_PORT: u16 = 8080;
+/// The time between SIGTERM and SIGKILL.
+pub(crate) const GRACE: Duration = Duration::from_secs(10);
+/// Variables that a service has unless it sets them. gunicorn would take a paused worker for a hung one, and kill it.
+pub(crate) const USUAL_ENV: [(&str, &str); 2] = [("GUNICORN_CMD_ARGS", "--timeout=0"), ("PYTHONUNBUFFERED", "1")];
+
+/// The body of a request or a response.
+pub type Body = http_body_util::combinators::UnsyncBoxBody<bytes::Bytes, BodyError>;
+pub type BodyError = Box<dyn std::error::Error + Send + Sync>;
+
+/// What an engine needs to know about a service.
+#[derive(Clone)]
+pub struct ServiceSpec {
+    pub settings: Arc<Service>,
+    /// An image's variables, with its secrets. A command gets its own with `/init`.
+    pub env: Vec<(String, String)>,
+    /// Whether a command may listen on a port of the host, if it can't have a network of its own.
+    pub may_use_host_network: bool,
+    /// The host's and link-local addresses to which it may connect from a network of its own.
+    pub reach: Vec<IpNet>,
+}
+
+impl fmt::Debug for ServiceSpec {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ServiceSpec").field("settings", &self.settings).finish_non_exhaustive()
+    }
+}

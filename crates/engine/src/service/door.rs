@@ -1,0 +1,83 @@
+//! The agent's connection to a [`keeper`](super::keeper), and the only way into that one's network. All calls block.
+
+use std::io::{self, BufRead, BufReader, IoSliceMut, Read, Write};
+use std::net::{Shutdown, SocketAddr};
+use std::os::fd::{AsRawFd, FromRawFd, RawFd};
+use std::os::unix::net::UnixStream;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use nix::errno::Errno;
+use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
+use tokio::net::TcpSocket;
+
+use super::keeper::{IPV4_SOCKET, IPV6_SOCKET, LISTENERS};
+
+pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+const MAX_LINE_BYTES: u64 = 64 << 10;
+
+pub(crate) struct Door {
+    stream: UnixStream,
+    /// Held from a question to its answer.
+    turn: Mutex<()>,
+}
+
+impl Door {
+    /// Waits until the keeper has set its network up.
+    pub(crate) fn open(stream: UnixStream) -> io::Result<Self> {
+        stream.set_nonblocking(false)?;
+        stream.set_read_timeout(Some(PATIENCE))?;
+        let door = Self { stream, turn: Mutex::default() };
+        door.read_line::<Result<(), String>>()?.map_err(io::Error::other)?;
+        Ok(door)
+    }
+
+    /// A socket of the keeper's network that can connect to `address`.
+    pub(super) fn socket(&self, address: SocketAddr) -> io::Result<TcpSocket> {
+        let socket = self.ask(if address.is_ipv4() { IPV4_SOCKET } else { IPV6_SOCKET }, Self::read_socket)?;
+        socket.ok_or_else(|| io::Error::other("no socket can be opened"))
+    }
+
+    pub(super) fn listeners(&self) -> io::Result<Vec<SocketAddr>> {
+        self.ask(LISTENERS, Self::read_line)
+    }
+
+    /// Makes the keeper exit.
+    pub(super) fn close(&self) {
+        self.stream.shutdown(Shutdown::Both).ok();
+    }
+
+    fn ask<T>(&self, question: u8, read: fn(&Self) -> io::Result<T>) -> io::Result<T> {
+        let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        (&self.stream).write_all(&[question]).and_then(|()| read(self)).map_err(|error| {
+            // A late answer would be taken for the next one.
+            self.close();
+            io::Error::new(io::ErrorKind::NetworkDown, format!("the service's network is gone: {error}"))
+        })
+    }
+
+    fn read_line<T: serde::de::DeserializeOwned>(&self) -> io::Result<T> {
+        let line = BufReader::new((&self.stream).take(MAX_LINE_BYTES)).lines().next();
+        Ok(serde_json::from_str(&line.ok_or(io::ErrorKind::UnexpectedEof)??)?)
+    }
+
+    #[allow(unsafe_code, reason = "nix returns a received descriptor as a number")]
+    fn read_socket(&self) -> io::Result<Option<TcpSocket>> {
+        loop {
+            let (mut byte, mut control) = ([0], nix::cmsg_space!(RawFd));
+            let mut data = [IoSliceMut::new(&mut byte)];
+            let message =
+                match recvmsg::<()>(self.stream.as_raw_fd(), &mut data, Some(&mut control), MsgFlags::MSG_CMSG_CLOEXEC)
+                {
+                    Err(Errno::EINTR) => continue,
+                    Ok(message) if message.bytes == 0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+                    message => message?,
+                };
+            let Some(ControlMessageOwned::ScmRights(files)) = message.cmsgs().into_iter().flatten().next() else {
+                return Ok(None);
+            };
+            // SAFETY: the kernel has just made this descriptor, and nothing else knows it.
+            return Ok(files.first().map(|file| unsafe { TcpSocket::from_raw_fd(*file) }));
+        }
+    }
+}

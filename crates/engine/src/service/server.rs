@@ -1,0 +1,253 @@
+//! A service's program as the agent sees it.
+
+use std::error::Error as _;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use embermesh_types::service::Service;
+use http::header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING, USER_AGENT};
+use http::{HeaderValue, Request, Response, Uri, Version};
+use hyper::body::Body as _;
+use tokio::net::TcpStream;
+use tokio::sync::SetOnce;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::door::Door;
+use super::pool::{Connection, Pool};
+use super::{Body, listeners};
+use crate::{ContainerSpec, EngineError};
+
+/// Only a full backlog makes connecting slow.
+const CONNECT: Duration = Duration::from_secs(30);
+/// Within these bounds, the pause between two probes is a twentieth of the time that the start has taken.
+const LEAST_PAUSE: Duration = Duration::from_millis(5);
+const MOST_PAUSE: Duration = Duration::from_millis(250);
+const MOST_NAMED: usize = 8;
+
+pub(crate) struct Server {
+    settings: Arc<Service>,
+    place: OnceLock<Place>,
+    /// Set once the program is ready.
+    address: SetOnce<SocketAddr>,
+    pool: Arc<Pool>,
+}
+
+/// Where a program is told to listen.
+#[derive(Clone)]
+pub(crate) struct Place {
+    pub(crate) port: u16,
+    /// `None` on the host's network.
+    pub(crate) door: Option<Arc<Door>>,
+}
+
+impl Server {
+    /// `None` for a function.
+    pub(crate) fn of(spec: &ContainerSpec) -> Option<Self> {
+        Some(Self::new(spec.service.as_ref()?.settings.clone(), spec.concurrency as usize))
+    }
+
+    pub(super) fn new(settings: Arc<Service>, slots: usize) -> Self {
+        Self { settings, place: OnceLock::new(), address: SetOnce::new(), pool: Pool::new(slots) }
+    }
+
+    pub(crate) fn set_place(&self, place: Place) {
+        self.place.get_or_init(|| place);
+    }
+
+    /// Probes the program until it is ready. On the host's network, only the sockets of `processes` count.
+    pub(crate) async fn await_readiness(
+        &self,
+        ended: &SetOnce<String>,
+        patience: Duration,
+        processes: impl Fn() -> Vec<i32> + Clone + Send + 'static,
+    ) -> Result<(), EngineError> {
+        let place = self.place.get().ok_or_else(starting)?;
+        let (began, mut obstacle) = (Instant::now(), "it was not started".to_owned());
+        let probes = async {
+            loop {
+                obstacle = match self.find(place, processes.clone()).await {
+                    Ok((address, connection)) => {
+                        if !obstacle.starts_with("GET") {
+                            obstacle = format!("GET {} got no answer", self.ready_path());
+                        }
+                        match self.probe(connection).await {
+                            Ok(()) => return address,
+                            Err(why) => format!("GET {} {why}", self.ready_path()),
+                        }
+                    }
+                    Err(why) => why,
+                };
+                sleep((began.elapsed() / 20).clamp(LEAST_PAUSE, MOST_PAUSE)).await;
+            }
+        };
+        let address = tokio::select! {
+            biased;
+            reason = ended.wait() => return Err(EngineError::Died(reason.clone())),
+            address = timeout(patience, Box::pin(probes)) => address,
+        };
+        let late =
+            |_| EngineError::Refused(format!("the program was not ready within its --start-timeout: {obstacle}"));
+        self.address.set(address.map_err(late)?).ok();
+        Ok(())
+    }
+
+    pub(crate) fn was_ready(&self) -> bool {
+        self.address.initialized()
+    }
+
+    /// An exit before this is the start's to report.
+    pub(crate) async fn until_ready(&self) {
+        self.address.wait().await;
+    }
+
+    pub(crate) async fn request(
+        &self,
+        ended: &SetOnce<String>,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, EngineError> {
+        if let Some(reason) = ended.get() {
+            return Err(EngineError::Refused(format!("the container had ended: {reason}")));
+        }
+        let (place, address) = self.place.get().zip(self.address.get()).ok_or_else(starting)?;
+        let mut request = self.framed(request);
+        // Each repetition uses up an idle connection.
+        loop {
+            let (connection, is_new) = match self.pool.take() {
+                Some(connection) => (connection, false),
+                None => (Box::pin(self.connect(place, *address)).await.map_err(not_connected)?, true),
+            };
+            let mut failure = match self.pool.send(connection, request).await {
+                Ok(response) => return Ok(response),
+                Err(failure) => failure,
+            };
+            request = match failure.take_message() {
+                Some(request) if !is_new => request,
+                Some(_) => return Err(EngineError::Busy("the program closed a new connection".to_owned())),
+                None => return Err(EngineError::Indeterminate(with_cause(failure.error()))),
+            };
+        }
+    }
+
+    /// A connection that is kept over a pause would be closed at the thaw, under the first request.
+    pub(crate) fn close_idle(&self) {
+        self.pool.clear();
+    }
+
+    /// Ends the program's own network too.
+    pub(crate) fn close(&self) {
+        self.pool.clear();
+        if let Some(Place { door: Some(door), .. }) = self.place.get() {
+            door.close();
+        }
+    }
+
+    async fn find(
+        &self,
+        place: &Place,
+        processes: impl Fn() -> Vec<i32> + Send + 'static,
+    ) -> Result<(SocketAddr, Connection), String> {
+        let Place { port, door } = place.clone();
+        let listed =
+            spawn_blocking(move || door.map_or_else(|| listeners::of(processes, port), |door| door.listeners()));
+        let listed = listed.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+        let named = Vec::from_iter(listed.iter().take(MOST_NAMED).map(ToString::to_string)).join(", ");
+        let mut obstacle = match place.door {
+            _ if listed.is_empty() => format!("it listens on no port, and $PORT is {port}"),
+            Some(_) => format!("it listens on {named} instead of port {port}: have it use $PORT, or give --port"),
+            None => format!("it listens on {named} instead of port {port}: have it use $PORT"),
+        };
+        for listener in listed.iter().filter(|listener| listener.port() == port) {
+            let ips: &[IpAddr] = match listener.ip() {
+                IpAddr::V4(Ipv4Addr::UNSPECIFIED) => &[Ipv4Addr::LOCALHOST.into()],
+                IpAddr::V6(Ipv6Addr::UNSPECIFIED) => &[Ipv6Addr::LOCALHOST.into(), Ipv4Addr::LOCALHOST.into()],
+                ip => &[ip],
+            };
+            for ip in ips {
+                let address = SocketAddr::new(*ip, port);
+                match self.connect(place, address).await {
+                    Ok(connection) => return Ok((address, connection)),
+                    Err(error) => obstacle = format!("it takes no connection on {listener}: {error}"),
+                }
+            }
+        }
+        Err(obstacle)
+    }
+
+    fn ready_path(&self) -> &str {
+        self.settings.ready.as_deref().unwrap_or("/")
+    }
+
+    async fn probe(&self, connection: Connection) -> Result<(), String> {
+        // A program may refuse names that are not its own.
+        let host = self.settings.hosts.first().map_or("localhost", String::as_str);
+        let request = Request::get(self.ready_path()).header(HOST, host).header(USER_AGENT, "embermesh-probe");
+        let request = request.body(Body::default()).map_err(|error| format!("can't be sent: {error}"))?;
+        let status = match self.pool.send(connection, self.framed(request)).await {
+            Ok(response) => response.status(),
+            // A gRPC server may reset a request that is no call.
+            Err(failure) if self.settings.ready.is_none() && is_reset(failure.error()) => return Ok(()),
+            Err(failure) => {
+                let cause = with_cause(failure.error());
+                return Err(format!("failed ({cause}): it has to speak plain HTTP/1.1, or HTTP/2 with --h2c"));
+            }
+        };
+        let is_ready = if self.settings.ready.is_some() { status.is_success() } else { status.as_u16() < 500 };
+        if is_ready { Ok(()) } else { Err(format!("answers {status}; --ready names the path to ask")) }
+    }
+
+    async fn connect(&self, place: &Place, address: SocketAddr) -> io::Result<Connection> {
+        let connect = async {
+            let stream = match place.door.clone() {
+                Some(door) => spawn_blocking(move || door.socket(address)).await??.connect(address).await?,
+                None => TcpStream::connect(address).await?,
+            };
+            stream.set_nodelay(true)?;
+            Connection::new(stream, self.settings.h2c).await.map_err(io::Error::other)
+        };
+        timeout(CONNECT, connect).await?
+    }
+
+    /// Gives the request the form of the program's protocol.
+    fn framed(&self, request: Request<Body>) -> Request<Body> {
+        let (mut head, body) = request.into_parts();
+        head.version = if self.settings.h2c { Version::HTTP_2 } else { Version::HTTP_11 };
+        if self.settings.h2c {
+            let host = head.headers.remove(HOST);
+            let uri =
+                Uri::builder().scheme("http").authority(host.as_ref().map_or(&b"localhost"[..], HeaderValue::as_bytes));
+            let uri = uri.path_and_query(head.uri.path_and_query().map_or("/", |path| path.as_str())).build();
+            head.uri = uri.unwrap_or(head.uri);
+        } else if !body.is_end_stream()
+            && body.size_hint().exact().is_none()
+            && !head.headers.contains_key(CONTENT_LENGTH)
+        {
+            // Otherwise hyper would leave out the body of a GET.
+            head.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+        }
+        Request::from_parts(head, body)
+    }
+}
+
+fn starting() -> EngineError {
+    EngineError::Refused("the container is still starting".to_owned())
+}
+
+/// A shortage of ports, files or backlog is no reason to give the container up.
+fn not_connected(error: io::Error) -> EngineError {
+    let text = format!("no connection to the program: {error}");
+    match error.kind() {
+        io::ErrorKind::ConnectionRefused | io::ErrorKind::NetworkDown => EngineError::Refused(text),
+        _ => EngineError::Busy(text),
+    }
+}
+
+fn is_reset(error: &hyper::Error) -> bool {
+    error.source().and_then(|cause| cause.downcast_ref::<h2::Error>()).is_some_and(|it| it.is_reset() && it.is_remote())
+}
+
+fn with_cause(error: &hyper::Error) -> String {
+    error.source().map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"))
+}

@@ -1,0 +1,52 @@
+//! Services and their hosts.
+
+use embermesh_types::service::Service;
+
+use super::*;
+
+fn service(hosts: &[&str]) -> ActionChange {
+    let service = Some(Service { hosts: hosts.iter().map(ToString::to_string).collect(), ..Service::default() });
+    ActionChange { kind: Some(Kind::Service), image: Some("shop:3".to_owned()), service, ..ActionChange::default() }
+}
+
+#[test]
+fn all_nodes_give_a_host_that_was_claimed_twice_to_the_same_service_among_those_with_its_domain() {
+    let [a, b] = ["n1", "n2"].map(registry_of);
+    let claims = [(&a, "early"), (&b, "late")].map(|(at, of)| at.create(of, "s", service(&["x.example"]), 1).unwrap());
+    for registry in [&a, &b] {
+        claims.iter().for_each(|claim| drop(take(registry, claim)));
+        let holder = || registry.service_at("x.example").map(|action| action.namespace.clone());
+        assert_eq!(holder().unwrap(), "early");
+        let third = registry.create("a", "s", ActionChange { is_import: true, ..service(&["x.example"]) }, 2);
+        assert!(matches!(third, Err(RegistryError::HostTaken { .. })));
+        let elsewhere = Change::Limits { set: vec![pair("domains", json!(["y.example"]))], dropped: Vec::new() };
+        registry.create("early", LIMITS_ENTRY, elsewhere, 2).unwrap();
+        assert_eq!(holder().unwrap(), "late");
+        registry.update("late", "s", echo(), false, 3).unwrap();
+        assert_eq!(holder(), None);
+    }
+}
+
+#[test]
+fn services_with_similar_names_get_valid_hosts_of_their_own() {
+    let registry = registry_of("n1");
+    registry.create("c", "b", Change::Package(PackageChange::default()), 1).unwrap();
+    for (namespace, name) in
+        [("c", "a.b"), ("b.c", "a"), ("c", "b/a"), ("c", "ab"), ("c", "aB"), ("C", "ab"), ("c", "_")]
+    {
+        let made = as_action(&registry.create(namespace, name, service(&[]), 1).unwrap());
+        let host = made.hosts().remove(0);
+        assert_eq!(embermesh_types::service::host(&host).as_ref(), Ok(&host));
+        assert_eq!(registry.all::<Action>(|other| other.hosts().contains(&host)), [made]);
+    }
+}
+
+#[test]
+fn a_service_travels_under_a_kind_that_older_nodes_skip_and_its_deletion_under_one_that_they_know() {
+    let (registry, mut change) = (registry_of("n1"), service(&[]));
+    change.metadata.parameters = Some(vec![KeyValue { init: true, ..pair("A", json!(1)) }]);
+    let made = registry.create("guest", "s", change, 1).unwrap();
+    let deleted = registry.delete(Collection::Actions, "guest", "s", 2).unwrap().tombstones.remove(0);
+    let kinds = [made, deleted].map(|it| serde_json::from_slice::<Value>(&wire::encode(&it)).unwrap()["kind"].take());
+    assert_eq!(kinds, ["service", "blackbox"]);
+}

@@ -1,0 +1,115 @@
+//! The listener for services: a reverse proxy that finds the service by the request's host name.
+//!
+//! | module | job |
+//! | --- | --- |
+//! | `listener` | accepts connections, and bounds their number |
+//! | `connection` | one connection: TLS, HTTP/1.1 or HTTP/2, and its end |
+//! | `activity`, `socket` | notice that a client has gone quiet, or does not read |
+//! | `certificates` | the operator's certificates |
+//! | `heads`, `client` | what is checked, removed and added in the heads |
+//! | `failed_starts` | what the health path knows of a service |
+//! | `refusal` | the answers that the node gives itself |
+
+use std::sync::Arc;
+
+use embermesh_core::api_keys::Right;
+use embermesh_engine::service::Body;
+use embermesh_types::service::KEY_HEADER;
+use http::request::Parts;
+use http::{Method, Request, Response, StatusCode};
+use http_body_util::BodyExt as _;
+use hyper::body::{Body as _, Incoming};
+
+use self::client::Client;
+use self::failed_starts::FailedStarts;
+use self::refusal::Refusal;
+use crate::actions::Actions;
+use crate::actions::registry::entity::Action;
+use crate::context::Context;
+use crate::security::api_keys::Authenticator;
+use crate::services::{self, Services};
+
+mod activity;
+mod certificates;
+mod client;
+mod connection;
+mod failed_starts;
+mod heads;
+mod listener;
+mod refusal;
+mod socket;
+
+pub(crate) use certificates::Certificates;
+
+pub(crate) struct Ingress {
+    failed_starts: FailedStarts,
+    certificates: Option<Certificates>,
+    /// `None` in an open mesh.
+    authenticator: Option<Arc<Authenticator>>,
+    actions: Arc<Actions>,
+    services: Arc<Services>,
+    context: Arc<Context>,
+}
+
+impl Ingress {
+    pub(crate) fn new(
+        certificates: Option<Certificates>,
+        authenticator: Option<Arc<Authenticator>>,
+        actions: Arc<Actions>,
+        services: Arc<Services>,
+        context: Arc<Context>,
+    ) -> Self {
+        Self { failed_starts: FailedStarts::default(), certificates, authenticator, actions, services, context }
+    }
+
+    async fn answer(&self, request: Request<Incoming>, client: &Client) -> Result<Response<Body>, Refusal> {
+        let (mut head, body) = request.into_parts();
+        let authority = heads::check(&head)?;
+        let host = authority.host().trim_end_matches('.').to_ascii_lowercase();
+        let action = self.actions.registry().service_at(&host);
+        let Some((action, service)) = action.as_ref().and_then(|action| Some((action, action.service()?))) else {
+            return Err(Refusal::UnknownHost(host));
+        };
+        if client.is_exposed() && self.certificates.is_some() && !head.headers.contains_key(KEY_HEADER) {
+            return Err(Refusal::Moved(format!("https://{authority}{}", heads::target(&head))));
+        }
+        self.authorize(&head, client, Some(&*action.namespace).filter(|_| !service.public))?;
+        if service.health.as_deref() == Some(head.uri.path()) && matches!(head.method, Method::GET | Method::HEAD) {
+            return self.health(action);
+        }
+        heads::to_program(&mut head, &authority, !body.is_end_stream());
+        client.describe(&mut head.headers, &authority, &self.context.config().listen.trusted_proxies);
+        let request = Request::from_parts(head, body.map_err(Into::into).boxed_unsync());
+        let called = self.services.call(action.clone(), request).await;
+        if matches!(called, Err(services::Error::NotRun(_))) {
+            self.failed_starts.note(action);
+        }
+        heads::to_client(called?)
+    }
+
+    /// `owner` is the namespace of a private service.
+    fn authorize(&self, head: &Parts, client: &Client, owner: Option<&str>) -> Result<(), Refusal> {
+        let key = head.headers.get(KEY_HEADER);
+        if key.is_some() && client.is_exposed() {
+            return Err(Refusal::Plaintext);
+        }
+        let Some((authenticator, owner)) = self.authenticator.as_ref().zip(owner) else { return Ok(()) };
+        let key = key.ok_or(Refusal::NoKey)?.to_str().unwrap_or_default();
+        let grant = authenticator.identify(key, client.is_local()).ok_or(Refusal::WrongKey)?.grant;
+        grant.check_right(Right::Invoke).and(grant.check_namespace(owner)).map_err(|_| Refusal::Denied)
+    }
+
+    /// A probe that reached the program would keep its container from ever being idle.
+    fn health(&self, action: &Arc<Action>) -> Result<Response<Body>, Refusal> {
+        if self.context.driver().look(|core| core.draining()) {
+            return Err(Refusal::Unhealthy("this node is draining; use another one"));
+        }
+        if self.failed_starts.has(action) {
+            return Err(Refusal::Unhealthy("the service did not start for a recent request"));
+        }
+        match self.actions.fits_nowhere(action) {
+            Some(_) => Err(Refusal::Unhealthy("no live node can run this service")),
+            None => Ok(refusal::plain(StatusCode::OK, "ok")),
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! The other end of a connection, and the headers that describe it to a program.
+
+use std::net::IpAddr;
+
+use http::header::FORWARDED;
+use http::uri::Authority;
+use http::{HeaderMap, HeaderName, HeaderValue};
+use ipnet::IpNet;
+
+use super::heads::join_lines;
+use crate::api::{describe_caller, is_remote};
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Client {
+    address: IpAddr,
+    is_remote: bool,
+    is_proxy: bool,
+    pub(super) has_tls: bool,
+}
+
+impl Client {
+    pub(super) fn new(from: IpAddr, to: IpAddr, proxies: &[IpNet]) -> Self {
+        let address = from.to_canonical();
+        let is_proxy = proxies.iter().any(|network| network.contains(&address));
+        Self { address, is_remote: is_remote(from, to), is_proxy, has_tls: false }
+    }
+
+    /// Whether the caller is on this host.
+    pub(super) fn is_local(&self) -> bool {
+        !self.is_remote && !self.is_proxy
+    }
+
+    /// Whether a network that the operator does not vouch for can read the connection.
+    pub(super) fn is_exposed(&self) -> bool {
+        self.is_remote && !self.is_proxy && !self.has_tls
+    }
+
+    /// Adds to what a trusted proxy says of the caller, and replaces what anybody else says.
+    pub(super) fn describe(&self, headers: &mut HeaderMap, authority: &Authority, proxies: &[IpNet]) {
+        let is_believed = |name: &str| self.is_proxy && !name.contains('_');
+        let claims = headers.keys().filter(|name| describes_caller(name.as_str()) && !is_believed(name.as_str()));
+        for name in Vec::from_iter(claims.cloned()) {
+            headers.remove(name);
+        }
+        // Programs prefer `Forwarded`, so one of this hop alone would hide a proxy's `X-Forwarded-*`.
+        let adds_forwarded = !self.is_proxy || headers.contains_key(FORWARDED);
+        describe_caller(headers, Some(self.address), self.has_tls, proxies);
+        if let Ok(host) = HeaderValue::from_str(authority.as_str()) {
+            headers.entry(HeaderName::from_static("x-forwarded-host")).or_insert(host);
+        }
+        let scheme = if self.has_tls { "https" } else { "http" };
+        let hop = match self.address {
+            IpAddr::V4(address) => format!("for={address};host=\"{authority}\";proto={scheme}"),
+            IpAddr::V6(address) => format!("for=\"[{address}]\";host=\"{authority}\";proto={scheme}"),
+        };
+        if adds_forwarded && let Ok(hop) = HeaderValue::try_from(hop) {
+            headers.append(FORWARDED, hop);
+        }
+        join_lines(headers, FORWARDED, b", ");
+        join_lines(headers, HeaderName::from_static("x-forwarded-for"), b", ");
+    }
+}
+
+/// WSGI and CGI read `_` in a name like `-`.
+fn describes_caller(name: &str) -> bool {
+    let mut words = name.split(['-', '_']);
+    matches!(
+        [words.next(), words.next(), words.next()],
+        [Some("forwarded"), None, _] | [Some("x"), Some("forwarded"), _] | [Some("x"), Some("real"), Some("ip")]
+    )
+}

@@ -1,0 +1,100 @@
+//! Serves one connection, whose first bytes tell TLS from plain text, and HTTP/2 from HTTP/1.1.
+
+use std::convert::Infallible;
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use embermesh_engine::service::{Body, BodyError};
+use http::header::CONTENT_LENGTH;
+use http::{Method, Request, Response, Version};
+use hyper::body::{Body as _, Incoming};
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto::Builder;
+use tokio::time::timeout;
+use tokio_rustls::LazyConfigAcceptor;
+use tokio_util::sync::CancellationToken;
+
+use super::Ingress;
+use super::activity::{Exchange, Tracked};
+use super::client::Client;
+use super::socket::Socket;
+use crate::actions::registry::entity::Action;
+use crate::api::TLS_HANDSHAKE;
+use crate::peers::net::Stream;
+
+const MAX_HEAD_BYTES: u32 = 64 << 10;
+const MOST_STREAMS: u32 = 100;
+/// A connection's window covers those of all its streams, so that a request which waits holds up no other.
+const STREAM_WINDOW_BYTES: u32 = 256 << 10;
+/// How long a connection that has to close may go on with its exchanges.
+const CLOSING: Duration = Duration::from_secs(30);
+
+impl Ingress {
+    /// Returns at an upgrade, which takes the socket along.
+    pub(super) async fn converse(self: Arc<Self>, socket: Socket, closing: CancellationToken) -> Result<(), BodyError> {
+        let activity = socket.activity.clone();
+        let mut has_to_close = pin!(closing.run_until_cancelled(activity.gone_quiet(self.longest_exchange())));
+        let (stream, client) = tokio::select! {
+            opened = Box::pin(self.open(socket)) => opened?,
+            _ = &mut has_to_close => return Ok(()),
+        };
+        let mut builder = Builder::new(TokioExecutor::new());
+        builder.http1().max_buf_size(MAX_HEAD_BYTES as usize);
+        builder
+            .http2()
+            .max_header_list_size(MAX_HEAD_BYTES)
+            .max_concurrent_streams(MOST_STREAMS)
+            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(MOST_STREAMS * STREAM_WINDOW_BYTES);
+        let service = service_fn(|request| self.clone().exchange(request, client, activity.begin()));
+        let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
+        tokio::select! {
+            biased;
+            ended = &mut connection => return ended,
+            _ = has_to_close => connection.as_mut().graceful_shutdown(),
+        }
+        if activity.is_used() { timeout(CLOSING, connection).await? } else { Ok(()) }
+    }
+
+    async fn open(&self, socket: Socket) -> io::Result<(Box<dyn Stream>, Client)> {
+        let (stream, mut first) = (&socket.stream, [0]);
+        stream.set_nodelay(true)?;
+        let proxies = &self.context.config().listen.trusted_proxies;
+        let mut client = Client::new(stream.peer_addr()?.ip(), stream.local_addr()?.ip(), proxies);
+        stream.peek(&mut first).await?;
+        let Some(certificates) = self.certificates.as_ref().filter(|_| first == [TLS_HANDSHAKE]) else {
+            return Ok((Box::new(socket), client));
+        };
+        let begun = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), socket).await?;
+        let config = certificates.config(begun.client_hello().server_name()).ok_or(io::ErrorKind::NotFound)?;
+        client.has_tls = true;
+        Ok((Box::new(begun.into_stream(config).await?), client))
+    }
+
+    async fn exchange(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+        client: Client,
+        exchange: Exchange,
+    ) -> Result<Response<Tracked>, Infallible> {
+        let (version, is_head) = (request.version(), request.method() == Method::HEAD);
+        let response = self.answer(request, &client).await.unwrap_or_else(|refusal| {
+            tracing::debug!(?client, %refusal, "the ingress refused a request");
+            refusal.response(version)
+        });
+        let (head, body) = response.into_parts();
+        let body = if is_head || matches!(head.status.as_u16(), 204 | 304) { Body::default() } else { body };
+        let has_length = body.size_hint().exact().is_some() || head.headers.contains_key(CONTENT_LENGTH);
+        Ok(Response::from_parts(head, exchange.until_end_of(body, version == Version::HTTP_10 && !has_length)))
+    }
+
+    /// A client of HTTP/2 that opens no window would hold on to a response even after its stream was cut.
+    fn longest_exchange(&self) -> Duration {
+        let (config, start) = (self.context.config(), Duration::from_millis(*Action::START_TIMEOUTS_MS.end()));
+        let waits = [config.protocol.wait, config.limits.timeout_max, config.protocol.stream_max_age];
+        waits.into_iter().fold(start, Duration::saturating_add)
+    }
+}

@@ -1,0 +1,89 @@
+//! Accepts connections, and bounds their number apart from the API's.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use nix::sys::resource::{Resource, getrlimit};
+use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::Ingress;
+use super::socket::Socket;
+use crate::api::{ACCEPT_PAUSE, Crowd, concerns_one_connection};
+
+/// Further connections wait in the listener's backlog.
+const MOST_CONNECTIONS: u64 = 16_384;
+const THIN_OUT_EVERY: Duration = Duration::from_secs(1);
+/// For the last bytes of responses. Their runs have ended with the drain that comes before a stop.
+const LAST_WRITES: Duration = Duration::from_secs(3);
+
+impl Ingress {
+    /// Serves until the node stops.
+    pub(crate) async fn serve(self: Arc<Self>, listener: TcpListener) {
+        let (lifecycle, ingress) = (self.context.lifecycle(), self.clone());
+        lifecycle.until_stopped(async move {
+            if let Some(certificates) = &ingress.certificates {
+                certificates.follow_files().await;
+            }
+        });
+        let (mut connections, closing) = (JoinSet::new(), CancellationToken::new());
+        tokio::select! {
+            () = lifecycle.stopped() => closing.cancel(),
+            () = self.accept(listener, &mut connections, &closing) => {}
+        }
+        timeout(LAST_WRITES, async { while connections.join_next().await.is_some() {} }).await.ok();
+    }
+
+    async fn accept(
+        self: &Arc<Self>,
+        listener: TcpListener,
+        connections: &mut JoinSet<()>,
+        closing: &CancellationToken,
+    ) {
+        // Each may need a second file for its program, and half of the files stay for the rest of the node.
+        let files = getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(files, _)| files);
+        let most = MOST_CONNECTIONS.min(files / 4) as usize;
+        let (places, headroom) = (Arc::new(Semaphore::new(most)), most.div_ceil(16));
+        let (mut crowd, mut thin_out_at, mut fails) = (Crowd::new(), Instant::now(), false);
+        loop {
+            let next = async { (places.clone().acquire_owned().await, listener.accept().await) };
+            let (place, accepted) = tokio::select! {
+                biased;
+                Some(ended) = connections.join_next_with_id() => {
+                    crowd.leave(ended.map_or_else(|failed| failed.id(), |(id, ())| id));
+                    continue;
+                }
+                () = sleep_until(thin_out_at), if places.available_permits() < headroom => {
+                    crowd.thin_out(headroom);
+                    thin_out_at = Instant::now() + THIN_OUT_EVERY;
+                    continue;
+                }
+                (Ok(place), accepted) = next => (place, accepted),
+            };
+            match accepted {
+                Ok((stream, from)) => {
+                    let socket = Socket::new(stream, place, self.context.config().protocol.stream_idle);
+                    let closing = closing.child_token();
+                    let conversation = Box::pin(self.clone().converse(socket, closing.clone()));
+                    let task = connections.spawn(async move {
+                        if let Err(error) = conversation.await {
+                            tracing::debug!(%from, %error, "a connection to the ingress broke off");
+                        }
+                    });
+                    crowd.join(task.id(), from.ip(), closing);
+                    fails = false;
+                }
+                Err(error) if concerns_one_connection(&error) => {}
+                Err(error) => {
+                    if !std::mem::replace(&mut fails, true) {
+                        tracing::warn!(%error, "the ingress can accept no connection; retrying");
+                    }
+                    sleep(ACCEPT_PAUSE).await;
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! The answers that the node gives in the place of a service.
+
+use embermesh_engine::service::Body;
+use embermesh_types::service::KEY_HEADER;
+use embermesh_types::text::shortened;
+use http::header::{CACHE_CONTROL, CONNECTION, CONTENT_TYPE, LOCATION, RETRY_AFTER, WWW_AUTHENTICATE};
+use http::{HeaderValue, Response, StatusCode, Version};
+use http_body_util::{BodyExt as _, Full};
+
+use crate::services;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Refusal {
+    #[error("the request is malformed: {0}")]
+    Malformed(&'static str),
+    #[error("{0} is not supported")]
+    Unsupported(&'static str),
+    #[error("no service has the host `{}`: `embermesh action get NAME` shows a service's URLs", shortened(.0, 255))]
+    UnknownHost(String),
+    #[error("this port demands TLS: call it with https://")]
+    Moved(String),
+    #[error("this request carried an API key without TLS, so the network could read it: revoke it, and use https://")]
+    Plaintext,
+    #[error("this service is private: send an API key of its namespace in the header `{KEY_HEADER}`")]
+    NoKey,
+    #[error("the key in `{KEY_HEADER}` is mistyped, revoked or of another mesh")]
+    WrongKey,
+    #[error("the key in `{KEY_HEADER}` lacks the right `invoke` in this service's namespace")]
+    Denied,
+    #[error("{0}")]
+    Unhealthy(&'static str),
+    #[error("the service answered with a `Transfer-Encoding` other than `chunked`: it has to use `Content-Encoding`")]
+    ResponseCoding,
+    #[error(transparent)]
+    Call(#[from] services::Error),
+}
+
+impl Refusal {
+    pub(super) fn response(&self, version: Version) -> Response<Body> {
+        let mut response = plain(self.status(), &format!("embermesh: {self}"));
+        let header = match self {
+            Self::Moved(url) => HeaderValue::try_from(url).ok().map(|url| (LOCATION, url)),
+            Self::NoKey | Self::WrongKey => {
+                Some((WWW_AUTHENTICATE, HeaderValue::from_static("Api-Key realm=\"Embermesh\"")))
+            }
+            Self::Call(error) => {
+                error.retry_after().map(|after| (RETRY_AFTER, (after.as_secs_f64().ceil() as u64).max(1).into()))
+            }
+            _ => None,
+        };
+        response.headers_mut().extend(header);
+        // What follows a malformed request can't be trusted, and a new connection may reach a node that is not draining.
+        if version < Version::HTTP_2 && matches!(self.status().as_u16(), 400 | 501 | 503) {
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        }
+        response
+    }
+
+    fn status(&self) -> StatusCode {
+        match self {
+            Self::Malformed(_) | Self::Plaintext => StatusCode::BAD_REQUEST,
+            Self::Unsupported(_) => StatusCode::NOT_IMPLEMENTED,
+            Self::UnknownHost(_) => StatusCode::NOT_FOUND,
+            Self::Moved(_) => StatusCode::PERMANENT_REDIRECT,
+            Self::NoKey | Self::WrongKey => StatusCode::UNAUTHORIZED,
+            Self::Denied => StatusCode::FORBIDDEN,
+            Self::Unhealthy(_) => StatusCode::SERVICE_UNAVAILABLE,
+            Self::ResponseCoding => StatusCode::BAD_GATEWAY,
+            Self::Call(error) => error.status(),
+        }
+    }
+}
+
+pub(super) fn plain(status: StatusCode, line: &str) -> Response<Body> {
+    let mut response = Response::new(Full::from(format!("{line}\n")).map_err(Into::into).boxed_unsync());
+    *response.status_mut() = status;
+    let headers = [(CONTENT_TYPE, "text/plain; charset=utf-8"), (CACHE_CONTROL, "no-store")];
+    response.headers_mut().extend(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
+    response
+}

@@ -1,0 +1,185 @@
+//! The path of a request to a service. It gets a slot like any run, and holds it until the response has ended.
+//!
+//! ```text
+//! call ─► queue ─┬────────────────────────► local ─► engine
+//!                └─► holder ══ wire ══► owner ─┘
+//! ```
+//!
+//! The caller's task does the work up to the response's head. A body that is not there by then gets a task of its own,
+//! so that it can be cut while nobody reads it. Dropping a value hangs up: each one gives back what it holds.
+
+mod error;
+mod holder;
+mod local;
+mod owner;
+mod pump;
+mod queue;
+mod relay;
+mod slot;
+mod upload;
+mod wire;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use embermesh_core::Input;
+use embermesh_engine::service::Body;
+use http::{Request, Response, request};
+use hyper::body::Body as _;
+use hyper::upgrade::OnUpgrade;
+use tokio::time::Instant;
+
+pub(crate) use self::error::Error;
+use self::pump::{Sink, Tunnel, pump};
+use self::slot::Slot;
+use self::upload::Upload;
+use crate::actions::Actions;
+use crate::actions::registry::entity::Action;
+use crate::containers::Containers;
+use crate::context::Context;
+use crate::driver::Assignment;
+use crate::invoke::invocation::InvokeError;
+use crate::invoke::record::tally;
+use crate::peers::membership::Membership;
+use crate::security::trust::Keyring;
+use crate::tenants::Ticket;
+
+/// Serves requests to services, as their origin and for peers.
+pub(crate) struct Services {
+    actions: Arc<Actions>,
+    containers: Arc<Containers>,
+    membership: Arc<Membership>,
+    keyring: Option<Arc<Keyring>>,
+    context: Arc<Context>,
+}
+
+/// A request in a form that can be offered to one slot after another.
+struct Offer {
+    head: request::Parts,
+    upload: Upload,
+}
+
+/// What follows the head of a response.
+enum Rest {
+    Body(Body),
+    Tunnel(Tunnel),
+}
+
+/// `None` if the request certainly did not run, and can be offered again.
+type Sent = Result<Option<Response<Rest>>, Error>;
+
+impl Offer {
+    fn may_upgrade(&self) -> bool {
+        self.upload.whole().is_some() && self.head.headers.contains_key(http::header::UPGRADE)
+    }
+}
+
+impl Services {
+    pub(crate) fn new(
+        actions: Arc<Actions>,
+        containers: Arc<Containers>,
+        membership: Arc<Membership>,
+        keyring: Option<Arc<Keyring>>,
+        context: Arc<Context>,
+    ) -> Self {
+        Self { actions, containers, membership, keyring, context }
+    }
+
+    /// Sends the request to a container of the service, here or at a peer, at most once. Dropping the future or the
+    /// response's body hangs up. After a 101, the request's `OnUpgrade` is joined with the program's connection.
+    pub(crate) async fn call(&self, action: Arc<Action>, request: Request<Body>) -> Result<Response<Body>, Error> {
+        let arrived = Instant::now();
+        let (mut head, body) = request.into_parts();
+        let upgrade = head.extensions.remove::<OnUpgrade>();
+        let ticket = self.admit(&action, upload::kept_bytes(&body).unwrap_or(0)).await?;
+        let offer = Offer { head, upload: Upload::read(body, Duration::from_millis(action.limits.timeout)).await? };
+        let (response, mut slot) = self.dispatch(&action, &offer, arrived).await?;
+        slot.charge_to(ticket, action.limits.memory);
+        let (head, rest) = response.into_parts();
+        let body = match (rest, upgrade) {
+            (Rest::Body(body), _) => self.relay(body, slot, offer.upload),
+            (Rest::Tunnel(program), Some(caller)) => {
+                let moved = slot.moved();
+                let joined = async move { Tunnel::of(caller.await?).join(program, &moved).await };
+                self.context.lifecycle().for_one_call(slot.until_end(joined));
+                Body::default()
+            }
+            (Rest::Tunnel(_), None) => return Err(Error::unasked_upgrade()),
+        };
+        Ok(Response::from_parts(head, body))
+    }
+
+    async fn admit(&self, action: &Action, bytes: u64) -> Result<Option<Ticket>, Error> {
+        let Some(tenant) = self.actions.tenants().get(&action.namespace) else { return Ok(None) };
+        tenant.admit(bytes).await.map(Some).map_err(|refusal| self.refused(action, refusal.into()))
+    }
+
+    /// Executes the core's assignments until one brings a response, and counts the request.
+    async fn dispatch(
+        &self,
+        action: &Arc<Action>,
+        offer: &Offer,
+        arrived: Instant,
+    ) -> Result<(Response<Rest>, Slot), Error> {
+        let (activation, driver) = (self.context.identity().new_activation_id(), self.context.driver());
+        let (spec, body_bytes) =
+            (self.actions.catalog().spec(action), offer.upload.whole().map_or(0, |body| body.len() as u64));
+        let mut input = Input::InvokeRequested { activation, spec, body_bytes, attempt: 0, journaled: false };
+        let (result, served, cold) = loop {
+            let assignment = queue::wait(&self.context, activation, driver.step_for(input, activation)).await;
+            let waited = arrived.elapsed();
+            let (sent, slot, served, cold) = match assignment {
+                Assignment::Local { run, container, served, cold, .. } => {
+                    let mut slot = Slot::local(&self.context, container, run);
+                    (self.send_local(container, offer, &mut slot).await, slot, served, cold)
+                }
+                Assignment::Leased(send) => {
+                    let mut slot = Slot::leased(&self.context, &send);
+                    (Box::pin(self.send_leased(&send, offer, &mut slot)).await, slot, send.served, send.cold.clone())
+                }
+                Assignment::Refused(refusal, _) => match InvokeError::of(refusal, &action.namespace, &action.name) {
+                    Some(error) => return Err(self.refused(action, error)),
+                    None => break (Err(Error::without_run(refusal)), None, None),
+                },
+                other => {
+                    driver.withdraw(other);
+                    break (Err(Error::no_service()), None, None);
+                }
+            };
+            let Some(sent) = sent.transpose() else {
+                input = slot.give_back();
+                continue;
+            };
+            self.context.metrics().served(served);
+            self.context.metrics().wait_seconds.record(waited);
+            let sent = sent.map_err(|error| offer.upload.failure().unwrap_or(error));
+            break (sent.map(|response| (response, slot)), Some(served), cold);
+        };
+        let status = result.as_ref().map_or_else(Error::status, |(response, _)| response.status());
+        let took = arrived.elapsed();
+        self.context.metrics().invoke_seconds.record(took);
+        self.context.telemetry().calls().count(&action.namespace, &action.name, |calls| {
+            tally(calls, took, status.is_server_error(), served, cold.as_deref());
+        });
+        result
+    }
+
+    fn refused(&self, action: &Action, error: InvokeError) -> Error {
+        self.context.telemetry().refused(&action.namespace, &action.name, error.reason(), &error);
+        Error::Refused(error)
+    }
+
+    /// The body for the caller. The slot and the upload last as long as it does.
+    fn relay(&self, body: Body, slot: Slot, upload: Upload) -> Body {
+        let body = match relay::whole_now(body) {
+            Ok(whole) => return relay::full(whole),
+            Err(body) => body,
+        };
+        let ((caller, relayed), moved) = (relay::channel(body.size_hint().exact()), slot.moved());
+        self.context.lifecycle().for_one_call(slot.until_end(async move {
+            let _upload = upload;
+            pump(body, Sink::Caller(caller), &moved).await
+        }));
+        relayed
+    }
+}

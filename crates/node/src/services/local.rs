@@ -1,0 +1,51 @@
+//! Sends a request to one of this node's containers.
+
+use std::time::Duration;
+
+use embermesh_engine::EngineError;
+use http::{Request, StatusCode};
+use tokio::time::sleep;
+
+use super::pump::Tunnel;
+use super::slot::Slot;
+use super::{Error, Offer, Rest, Sent, Services};
+
+/// The pause before the next try at a container that takes no connection just now. The action's timeout ends the tries.
+const BUSY_PAUSE: Duration = Duration::from_millis(20);
+
+impl Services {
+    pub(super) async fn send_local(&self, container: u64, offer: &Offer, slot: &mut Slot) -> Sent {
+        let Some(local) = self.containers.get(container) else { return Ok(None) };
+        if local.entry.service().is_none() {
+            return Err(Error::no_service());
+        }
+        slot.enter(local.aborted.subscribe());
+        let moved = slot.moved();
+        let head = async {
+            let mut response = loop {
+                let request = Request::from_parts(offer.head.clone(), offer.upload.lend(&moved));
+                match self.containers.engine().request(&local.id, request).await {
+                    Ok(response) => break response,
+                    Err(EngineError::Busy(_)) if offer.upload.is_intact() => sleep(BUSY_PAUSE).await,
+                    Err(EngineError::Refused(_) | EngineError::Away(_) | EngineError::Unknown(_))
+                        if offer.upload.is_intact() =>
+                    {
+                        return Ok(None);
+                    }
+                    Err(EngineError::Died(_)) => return Err(Error::Failed("its container ended".to_owned())),
+                    Err(error) => return Err(Error::Failed(error.to_string())),
+                }
+            };
+            if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+                return Ok(Some(response.map(Rest::Body)));
+            }
+            if !offer.may_upgrade() {
+                return Err(Error::unasked_upgrade());
+            }
+            let connection =
+                hyper::upgrade::on(&mut response).await.map_err(|error| Error::Failed(error.to_string()))?;
+            Ok(Some(response.map(|_| Rest::Tunnel(Tunnel::of(connection)))))
+        };
+        slot.until_head(Duration::from_millis(local.entry.limits.timeout), head).await
+    }
+}

@@ -1,0 +1,223 @@
+//! A request's hold on its slot: tells the core when the run becomes a stream and when it ends, and obeys the core's cut.
+
+use std::future::pending;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use embermesh_core::config::STREAM_REPORTS_US;
+use embermesh_core::history::Fact;
+use embermesh_core::input::{RemoteEnd, RunEnd};
+use embermesh_core::output::{Cut, SendRun};
+use embermesh_core::{ActivationId, Input, RequestId, RunId, StreamId};
+use embermesh_engine::service::BodyError;
+use http::header::CONTENT_TYPE;
+use http::{Response, StatusCode};
+use tokio::sync::{Notify, oneshot, watch};
+use tokio::time::{Instant, sleep_until};
+
+use super::{Error, Rest, Sent};
+use crate::context::Context;
+use crate::driver::StepOutput;
+use crate::tenants::Ticket;
+
+/// Dropping it ends the run.
+pub(super) struct Slot {
+    context: Arc<Context>,
+    place: Place,
+    is_held: bool,
+    began: Instant,
+    moved: Arc<Notify>,
+    /// Of a stream: when the core last heard of it, and the core's cut.
+    stream: Option<(Instant, oneshot::Receiver<Cut>)>,
+    /// With the action's memory in MB.
+    ticket: Option<(Ticket, u64)>,
+}
+
+/// Where the run is, and how it ends if it ends now.
+enum Place {
+    /// `aborted` is set once the request has been passed to the engine.
+    Local {
+        container: u64,
+        run: RunId,
+        end: RunEnd,
+        aborted: Option<watch::Receiver<Vec<RunId>>>,
+    },
+    Leased {
+        request: RequestId,
+        activation: ActivationId,
+        end: RemoteEnd,
+    },
+}
+
+impl Slot {
+    pub(super) fn local(context: &Arc<Context>, container: u64, run: RunId) -> Self {
+        Self::new(context, Place::Local { container, run, end: RunEnd::Answered, aborted: None })
+    }
+
+    pub(super) fn leased(context: &Arc<Context>, send: &SendRun) -> Self {
+        let (request, activation) = (send.request.clone(), send.attempt.activation);
+        Self::new(context, Place::Leased { request, activation, end: RemoteEnd::Withdrawn })
+    }
+
+    fn new(context: &Arc<Context>, place: Place) -> Self {
+        let (context, began) = (context.clone(), Instant::now());
+        Self { context, place, is_held: true, began, moved: Arc::default(), stream: None, ticket: None }
+    }
+
+    pub(super) fn age(&self) -> Duration {
+        self.began.elapsed()
+    }
+
+    /// To be notified whenever bytes pass, in either direction.
+    pub(super) fn moved(&self) -> Arc<Notify> {
+        self.moved.clone()
+    }
+
+    pub(super) fn charge_to(&mut self, ticket: Option<Ticket>, memory_mb: u64) {
+        self.ticket = ticket.map(|ticket| (ticket, memory_mb));
+    }
+
+    /// The request goes to its container, in which users may cancel runs.
+    pub(super) fn enter(&mut self, cancelled: watch::Receiver<Vec<RunId>>) {
+        if let Place::Local { container, run, aborted, .. } = &mut self.place {
+            self.context.record_history(Fact::Entered { container: *container, run: *run });
+            *aborted = Some(cancelled);
+        }
+    }
+
+    /// Notes what is known by now of a run at a peer.
+    pub(super) fn note(&mut self, known: RemoteEnd) {
+        if let Place::Leased { end, .. } = &mut self.place {
+            *end = known;
+        }
+    }
+
+    /// The input that tells the core that the request did not run.
+    pub(super) fn give_back(mut self) -> Input {
+        if let Place::Local { end, .. } = &mut self.place {
+            *end = RunEnd::NeverStarted;
+        }
+        self.release()
+    }
+
+    /// Waits for the response's head, for `timeout` after the latest piece of the request.
+    pub(super) async fn until_head(&mut self, timeout: Duration, head: impl Future<Output = Sent>) -> Sent {
+        let (mut head, mut deadline, moved) = (pin!(head), pin!(sleep_until(self.began + timeout)), self.moved());
+        let response = loop {
+            tokio::select! {
+                biased;
+                sent = &mut head => break sent?,
+                why = self.cut() => return Err(Error::Failed(why)),
+                () = moved.notified() => {
+                    deadline.as_mut().reset(Instant::now() + timeout);
+                    if self.age() >= self.context.config().protocol.ttl {
+                        self.report_stream();
+                    }
+                }
+                () = &mut deadline => return Err(Error::Timeout(timeout)),
+            }
+        };
+        if response.as_ref().is_some_and(opens_stream) {
+            self.report_stream();
+        }
+        Ok(response)
+    }
+
+    /// Holds the slot until the rest of the exchange is over, or drops that rest at a cut.
+    pub(super) async fn until_end(mut self, rest: impl Future<Output = Result<(), BodyError>>) {
+        let (mut rest, moved) = (Box::pin(rest), self.moved());
+        let lasts_at = self.began + self.context.config().protocol.ttl;
+        let ended = loop {
+            let is_stream = self.stream.is_some();
+            tokio::select! {
+                biased;
+                why = self.cut() => break Err(why.into()),
+                () = moved.notified(), if is_stream => self.report_stream(),
+                () = sleep_until(lasts_at), if !is_stream => self.report_stream(),
+                ended = &mut rest => break ended,
+            }
+        };
+        if let Err(why) = ended {
+            tracing::debug!(%why, "a service's response broke off");
+        }
+    }
+
+    fn report_stream(&mut self) {
+        let (id, now) = (self.stream_id(), Instant::now());
+        match &mut self.stream {
+            Some((reported, _)) if now - *reported < Duration::from_micros(STREAM_REPORTS_US) => return,
+            Some((reported, _)) => *reported = now,
+            None => self.stream = Some((now, self.context.driver().watch_stream(id))),
+        }
+        self.context.step(Input::Streamed(id));
+    }
+
+    /// Returns why the run has to end. It must not be called again after that.
+    async fn cut(&mut self) -> String {
+        let by_core = async { self.stream.as_mut().map(|(_, cut)| cut)?.await.ok() };
+        let by_user = async {
+            let Place::Local { run, aborted: Some(aborted), .. } = &mut self.place else { return false };
+            aborted.wait_for(|runs| runs.contains(run)).await.is_ok()
+        };
+        tokio::select! {
+            biased;
+            Some(why) = by_core => why.to_string(),
+            true = by_user => "it was cancelled".to_owned(),
+            else => pending().await,
+        }
+    }
+
+    fn stream_id(&self) -> StreamId {
+        match &self.place {
+            Place::Local { container, run, .. } => StreamId::Local { container: *container, run: *run },
+            Place::Leased { request, .. } => StreamId::Leased { request: request.number },
+        }
+    }
+
+    fn release(&mut self) -> Input {
+        self.is_held = false;
+        if self.stream.is_some() {
+            self.context.driver().forget_stream(self.stream_id());
+        }
+        if let Some((ticket, memory_mb)) = &self.ticket {
+            ticket.charge(*memory_mb, self.age());
+        }
+        match self.place {
+            Place::Local { container, run, end, ref aborted } => {
+                if aborted.is_some() {
+                    self.context.record_history(Fact::Left { container, run });
+                }
+                Input::RunFinished { container, run, end }
+            }
+            Place::Leased { ref request, end, .. } => Input::RunAnswered { request: request.clone(), end },
+        }
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        if !self.is_held {
+            return;
+        }
+        let (input, driver) = (self.release(), self.context.driver());
+        match self.place {
+            Place::Local { .. } | Place::Leased { end: RemoteEnd::Answered { .. } | RemoteEnd::Withdrawn, .. } => {
+                driver.step(input);
+            }
+            // Once cancelled, the activation is not queued again.
+            Place::Leased { activation, .. } => {
+                driver.cancel(activation);
+                // The core would send it again if its action has become a function.
+                if let StepOutput::Now(assignment) = driver.step_for(input, activation) {
+                    driver.withdraw(assignment);
+                }
+            }
+        }
+    }
+}
+
+fn opens_stream(response: &Response<Rest>) -> bool {
+    response.status() == StatusCode::SWITCHING_PROTOCOLS
+        || response.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream"))
+}
