@@ -86,6 +86,8 @@ pub struct Container {
     pub cold_cause: Option<Arc<ColdCause>>,
     /// It has lost its permit or its place on this node, and retires as soon as it can.
     pub is_revoked: bool,
+    /// Its program may take a while to end.
+    pub(crate) is_service: bool,
     /// As its action asks.
     pub(crate) never_pauses: bool,
     /// What it has used up to that moment, and since the driver last asked.
@@ -198,6 +200,7 @@ impl Container {
             turn_ends: now,
             cold_cause: None,
             is_revoked: false,
+            is_service: false,
             never_pauses: false,
             meter: Aside((now, Used::default())),
         }
@@ -261,9 +264,14 @@ impl Container {
         self.is_revoked || matches!(self.state, Lifecycle::Retiring | Lifecycle::Failed | Lifecycle::Removing)
     }
 
-    /// Whether its removal has lasted `STUCK_CALL_US` or more.
+    /// Whether its removal may be waiting for the program, which has `STUCK_CALL_US` after its SIGTERM.
+    pub(crate) fn is_exiting(&self, now: Time) -> bool {
+        self.is_service && self.state == Lifecycle::Removing && now.since(self.since) < 2 * STUCK_CALL_US
+    }
+
+    /// Whether its removal has taken the engine `STUCK_CALL_US` or more.
     pub(crate) fn is_stuck(&self, now: Time) -> bool {
-        self.state == Lifecycle::Removing && now.since(self.since) >= STUCK_CALL_US
+        self.state == Lifecycle::Removing && now.since(self.since) >= STUCK_CALL_US && !self.is_exiting(now)
     }
 
     /// Brings its use up to date. Has to precede each change of its runs or its charge.

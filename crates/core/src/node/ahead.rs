@@ -97,12 +97,16 @@ impl Node {
 
     /// Whether calls have lost more time than one more container here costs, with the slow starts that it would displace.
     pub(super) fn copy_pays(&self, action: &Action, lost_us: Micros) -> bool {
-        let suits_here =
-            |(_, peer)| self.rank(peer, action, 0).1 <= self.profile().preference(self.wishes(&action.spec));
         let gain_us = lost_us.saturating_sub(COPY_US + self.start_us(action));
         gain_us > 0
             && self.own_fit(action).loss_us().is_some_and(|loss_us| loss_us < gain_us)
-            && self.hosts(action).all(suits_here)
+            && self.suits_best(action)
+    }
+
+    /// Whether the action prefers no peer with room to this node.
+    pub(super) fn suits_best(&self, action: &Action) -> bool {
+        let own = self.profile().preference(self.wishes(&action.spec));
+        self.hosts(action).all(|(_, peer)| self.rank(peer, action, 0).1 <= own)
     }
 
     /// Runs on leases have lost that much time on their links.

@@ -245,7 +245,7 @@ impl Node {
             claim.asked_at <= since
                 && !is_coming
                 && !node.awaits_other_namespace(claim, &holdings)
-                && !node.awaits_grace()
+                && !node.awaits_grace(claim.memory_mb)
         };
         let late: Vec<_> = self.claims.all().filter(|claim| is_late(self, claim)).map(|c| c.action.clone()).collect();
         self.drop_claims(is_late);

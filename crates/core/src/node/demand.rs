@@ -70,7 +70,8 @@ impl Node {
     /// What lasting demand starts here before any run has shown its length. That is a guess, so it takes only free memory, and
     /// one round of starts.
     fn first_containers(&self, action: &Action) -> u32 {
-        let calls = self.lasting_demand(action).filter(|_| self.own_fit(action) == Fit::Ready).unwrap_or(0);
+        let belongs_here = |_: &u32| self.own_fit(action) == Fit::Ready && self.suits_best(action);
+        let calls = self.lasting_demand(action).filter(belongs_here).unwrap_or(0);
         let slots = u64::from(calls) * USUAL_RUN_US / self.start_us(action).max(1);
         (slots / u64::from(action.spec.concurrency)).min(self.cfg().parallel_starts as u64) as u32
     }

@@ -20,6 +20,7 @@ pub(super) enum Usage {
     Idle,
     /// A pause or removal is under way, which frees this much.
     Leaving(u64),
+    /// Only a removal frees its charge. That holds for an idle one that never pauses too.
     Paused,
 }
 
@@ -78,6 +79,8 @@ impl Node {
         let intent = container.intent.as_ref();
         let going = intent.filter(|intent| container.unused() && (intent.urgent() || intent.awaits_permit));
         match (container.state(), going) {
+            // Claims make other room rather than wait for a program that is slow to end.
+            _ if container.is_exiting(self.now) && self.now.since(container.since) >= SECOND => Usage::Busy,
             (Lifecycle::Removing, _) if !container.is_stuck(self.now) => Usage::Leaving(container.charge_mb),
             (Lifecycle::Pausing, _) if self.is_under_way(container) => {
                 Usage::Leaving(container.frees_mb(IntentKind::Pause))
@@ -88,7 +91,11 @@ impl Node {
             (Lifecycle::Paused, _) => Usage::Paused,
             _ if container.streams() > 0 => Usage::Busy,
             (Lifecycle::Warm, _) if container.busy_since().is_none() && self.calls_waiting(&container.action) == 0 => {
-                Usage::Idle
+                if container.never_pauses {
+                    Usage::Paused
+                } else {
+                    Usage::Idle
+                }
             }
             _ => Usage::Busy,
         }
@@ -105,7 +112,9 @@ impl Node {
 
     pub(super) fn add_container(&mut self, number: u64, mut container: Container) {
         let name = container.action.clone();
-        container.never_pauses = self.actions.get(&name).is_some_and(|action| action.spec.constraints.never_pauses);
+        if let Some(constraints) = self.actions.get(&name).map(|action| &action.spec.constraints) {
+            (container.is_service, container.never_pauses) = (constraints.is_service, constraints.never_pauses);
+        }
         self.record(|_| Fact::Made {
             container: number,
             action: container.action.published(),

@@ -225,7 +225,7 @@ impl Node {
         }
     }
 
-    /// The container that should give way next, and how long it has been idle: 0 if it is busy or wanted.
+    /// The container that should give way next, and how long it has been idle: 0 if it is busy or wanted. Streams go last.
     pub(super) fn victim(&self, kind: IntentKind, among: impl Fn(&Container) -> bool) -> Option<(Micros, u64)> {
         let offer = |(number, container): (u64, &Container)| {
             let is_free = container.intent.as_ref().is_none_or(|intent| intent.cause == Cause::Idle);
@@ -241,7 +241,7 @@ impl Node {
         };
         let paused = self.pool.paused().take_while(|_| kind == IntentKind::Remove).filter_map(offer);
         let warm = self.pool.active().filter(|(_, container)| container.state() == Lifecycle::Warm).filter_map(offer);
-        let oldest_turn = |number: &u64| std::cmp::Reverse(self.pool[*number].turn_ends);
+        let oldest_turn = |n: &u64| std::cmp::Reverse((self.pool[*n].streams() > 0, self.pool[*n].turn_ends));
         (paused.clone().find(|(idle_us, _)| *idle_us > 0))
             .or_else(|| warm.chain(paused).max_by_key(|(idle_us, number)| (*idle_us, oldest_turn(number))))
     }

@@ -5,7 +5,7 @@
 
 use super::Node;
 use super::memory::Usage;
-use crate::container::{Cause, Container};
+use crate::container::{Cause, Container, Lifecycle};
 use crate::output::{Event, IntentKind};
 use crate::time::{Micros, Time};
 
@@ -77,12 +77,9 @@ impl Node {
     fn pause_idle(&mut self, wanted_mb: u64, rest_us: Micros, cause: Cause) -> Option<Time> {
         let mut short_mb = wanted_mb.checked_sub(self.survey().coming_mb).filter(|short_mb| *short_mb > 0)?;
         let idle = self.pool.active().filter(|(_, c)| self.usage(c) == Usage::Idle && self.may_take(c, cause));
-        // A container that has to be removed instead goes last, and only for a call that waits.
-        let idle = idle.filter(|(_, c)| !c.never_pauses || rest_us == 0);
-        let mut idle: Vec<_> =
-            idle.map(|(n, c)| (c.never_pauses, c.idle_since, n, c.frees_mb(IntentKind::Pause))).collect();
+        let mut idle: Vec<_> = idle.map(|(n, c)| (c.idle_since, n, c.frees_mb(IntentKind::Pause))).collect();
         idle.sort_unstable();
-        for (_, idle_since, number, frees_mb) in idle {
+        for (idle_since, number, frees_mb) in idle {
             if self.now.since(idle_since) < rest_us {
                 return Some(idle_since);
             }
@@ -100,9 +97,13 @@ impl Node {
         if needed_mb == 0 || (cause == Cause::Demand && self.pool.active().any(|(_, container)| pausing(container))) {
             return;
         }
+        // A container that never pauses goes after the paused ones, and only for a call that waits.
+        let awake = self.pool.active().filter(|(_, c)| c.never_pauses && c.state() == Lifecycle::Warm);
+        let awake = Vec::from_iter(awake.filter(|_| cause == Cause::Demand));
         let candidates = self
             .by_worth(needed_mb)
             .into_iter()
+            .chain(awake)
             .filter(|(_, c)| self.usage(c) == Usage::Paused && self.may_take(c, cause));
         // A container that a claim waits to resume goes last, and not at all if room is being made for that claim.
         // So does one that is kept warm. Vetoed ones go just before these, also once vetoes are overruled.

@@ -96,9 +96,11 @@ impl Node {
         Vec::from_iter(streaming.map(|(number, _)| number)).into_iter().for_each(|number| self.offer_turn(number));
     }
 
-    /// Whether memory comes free at the end of a grace. Claims outwait that.
-    pub(super) fn awaits_grace(&self) -> bool {
-        self.pool.active().any(|(_, container)| container.streams() > 0 && sheds_streams(container))
+    /// Whether so much memory comes free at the end of a grace, for streams or after a SIGTERM. Claims outwait that.
+    pub(super) fn awaits_grace(&self, needed_mb: u64) -> bool {
+        let has_grace = |c: &Container| (c.streams() > 0 && sheds_streams(c)) || c.is_exiting(self.now);
+        let freed_mb: u64 = self.pool.active().filter(|(_, c)| has_grace(c)).map(|(_, c)| c.charge_mb).sum();
+        freed_mb > 0 && needed_mb <= self.survey().unused_mb + freed_mb
     }
 }
 

@@ -93,7 +93,7 @@ impl Node {
             return;
         }
         let (mut holdings, mut unused_mb) = (self.holdings(), self.survey().unused_mb);
-        if self.usage(container) == Usage::Idle {
+        if matches!(self.usage(container), Usage::Idle | Usage::Paused) {
             // Its caller may be back at once.
             holdings.add(container);
             unused_mb -= container.charge_mb;

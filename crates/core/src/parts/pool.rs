@@ -116,7 +116,7 @@ impl Pool {
     /// Pauses and removals that the engine is busy with; one that is stuck takes no permit from the others.
     pub(crate) fn engine_calls(&self, now: Time) -> usize {
         let busy = self.active().filter(|(_, c)| matches!(c.state(), Lifecycle::Pausing | Lifecycle::Removing));
-        busy.filter(|(_, c)| now.since(c.since) < STUCK_CALL_US).count()
+        busy.filter(|(_, c)| now.since(c.since) < STUCK_CALL_US && !c.is_exiting(now)).count()
     }
 
     /// Intents to remove a container that are not urgent.

@@ -168,3 +168,34 @@ fn a_service_that_never_pauses_is_removed_for_idleness_or_for_memory() {
         assert_eq!(rig.state(container), Some(Lifecycle::Removing));
     }
 }
+
+#[test]
+fn a_service_that_never_pauses_is_evicted_after_the_paused_containers() {
+    let (mut rig, mut spec) = (Rig::with(Config { memory_mb: 512, ..Config::default() }), (*service(2)).clone());
+    spec.constraints.never_pauses = true;
+    let [awake, paused] = [spec.into(), named("ns", "b", 1)].map(|spec| rig.warm(&spec));
+    rig.pause_idle(paused, 90);
+    rig.invoke(1, &named("ns", "c", 1));
+    assert_eq!([awake, paused].map(|number| rig.state(number)), [Lifecycle::Warm, Lifecycle::Removing].map(Some));
+}
+
+#[test]
+fn a_service_that_is_slow_to_exit_holds_up_no_pause() {
+    let mut rig = Rig::with(Config { memory_mb: 600, parallel_starts: 1, ..Config::default() });
+    let [exiting, idle] = [service(2), named("ns", "b", 1)].map(|spec| rig.warm(&spec));
+    rig.step(Input::ActionChanged { spec: newer(&service(2)) });
+    rig.invoke(1, &named("other", "c", 1));
+    rig.pass(2 * SECOND);
+    assert_eq!([exiting, idle].map(|number| rig.state(number)), [Lifecycle::Removing, Lifecycle::Pausing].map(Some));
+}
+
+#[test]
+fn a_claim_outwaits_only_a_grace_that_frees_enough_for_it() {
+    for (memory_mb, refusals) in [(256, 0), (512, 1)] {
+        let (mut rig, ..) = Rig::with(Config { memory_mb: 512, ..Config::default() }).with_run(named("ns", "b", 1));
+        rig.warm(&service(2));
+        rig.step(Input::ActionChanged { spec: newer(&service(2)) });
+        rig.invoke(2, &Arc::new(ActionSpec { memory_mb, ..(*named("ns", "c", 1)).clone() }));
+        assert_eq!(refused(&rig.pass(12 * SECOND)).len(), refusals);
+    }
+}
