@@ -118,7 +118,7 @@ pub(crate) struct SettingsArgs {
     pub(crate) kind: Option<String>,
 
     /// A container image that serves the action on port 8080 (kind blackbox), for nodes whose engine
-    /// is docker
+    /// is docker. With `deploy --port`, the image of an ordinary HTTP server
     #[arg(long, conflicts_with = "kind")]
     pub(crate) image: Option<String>,
 

@@ -157,7 +157,8 @@ fn check_format(file: &str, bytes: &[u8], kind: Option<&str>) -> Result<(), Comm
                 list(format, bytes).map_err(|e| CommandError::Input(format!("`{file}` can't be unpacked: {e}")))?;
             Err(CommandError::Usage(format!(
                 "the kind of `{file}` can't be detected, since it has no __main__.py, package.json or index.js at its top or in \
-                 its only folder ({}): add one, or give --kind nodejs:default and --main FILE.FUNCTION",
+                 its only folder ({}): add one, or give --kind nodejs:default and --main FILE.FUNCTION. A web server \
+                 takes `deploy --run COMMAND`",
                 contents.top(Runtime::Python, "").err().unwrap_or_default()
             )))
         }
