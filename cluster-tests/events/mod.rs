@@ -15,13 +15,13 @@ const OWN: &str = "/api/v1/namespaces/_";
 
 /// Waits until a node shows the schedule so.
 #[track_caller]
-fn shown(api: &Api, name: &str, what: &str, holds: impl Fn(&ScheduleView) -> bool) -> ScheduleView {
+pub(crate) fn shown(api: &Api, name: &str, what: &str, holds: impl Fn(&ScheduleView) -> bool) -> ScheduleView {
     soon(what, || {
         serde_json::from_value(api.get(&format!("/mesh/v1/namespaces/_/schedules/{name}")).json()).ok().filter(&holds)
     })
 }
 
-fn count(view: &ScheduleView, fate: Fate) -> u64 {
+pub(crate) fn count(view: &ScheduleView, fate: Fate) -> u64 {
     view.counts.get(&fate).copied().unwrap_or(0)
 }
 

@@ -6,6 +6,7 @@ mod ingress;
 mod networks;
 mod programs;
 mod requests;
+mod schedules;
 mod streams;
 
 use std::io::{Read as _, Write as _};

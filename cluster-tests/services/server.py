@@ -7,6 +7,7 @@
 /broken                  a chunked body that breaks off
 /trailer                 sends back the one trailer of an empty body
 /moved                   a redirect with cookies and hop-by-hop headers
+/held                    answers once /release has been requested
 any other path           JSON about the request and this process, after ?sleep=S
 """
 
@@ -63,6 +64,10 @@ class Handler(BaseHTTPRequestHandler):
         elif path == "/moved":
             hop = ["Connection: X-Hop", "X-Hop: 1", "Keep-Alive: timeout=5"]
             self.head(302, "Location: /there", "Set-Cookie: a=1", "Set-Cookie: b=2", "Content-Length: 0", *hop)
+        elif path == "/held":
+            while "/release" not in seen:
+                time.sleep(0.02)
+            self.describe()
         else:
             time.sleep(float(query.get("sleep", 0)))
             self.describe()

@@ -12,6 +12,7 @@ pub(crate) mod record;
 mod recovery;
 mod retry;
 mod sequence;
+mod service_tick;
 pub(crate) mod system;
 mod trace;
 
@@ -261,6 +262,16 @@ impl Invoker {
         mut call: Call,
     ) -> Result<mpsc::Receiver<Arc<ActivationRecord>>, InvokeError> {
         call.params = argument(&target, call.params)?;
+        self.submit_unchanged(id, target, call).await
+    }
+
+    /// Like `submit`, without inherited parameters. Only this takes a service.
+    pub(crate) async fn submit_unchanged(
+        self: &Arc<Self>,
+        id: ActivationId,
+        target: Target,
+        mut call: Call,
+    ) -> Result<mpsc::Receiver<Arc<ActivationRecord>>, InvokeError> {
         call.trace = call.trace.or_else(|| self.sample(id));
         let ticket = match self.actions.tenants().get(&call.namespace) {
             Some(tenant) => Some(self.admit(tenant, &call.name, call.params.len() as u64).await?),
@@ -274,7 +285,7 @@ impl Invoker {
 
     /// Asks the core for the first assignment.
     pub(crate) fn ask(&self, activation: &Activation, journaled: bool) -> Next {
-        if matches!(activation.entry.kind, Kind::Sequence | Kind::System) {
+        if matches!(activation.entry.kind, Kind::Sequence | Kind::System | Kind::Service) {
             return StepOutput::Now(self.admit_sequence(activation));
         }
         let input = Input::InvokeRequested {
@@ -308,7 +319,10 @@ impl Invoker {
             }
         };
         tracing::debug!(parent: &span, status = ?ended.outcome.status, served = ?ended.served, "activation ended");
-        self.count(activation, &ended);
+        // A request to a service has been counted already.
+        if activation.entry.kind != Kind::Service {
+            self.count(activation, &ended);
+        }
         Ok(self.record(activation, ended))
     }
 
@@ -335,6 +349,9 @@ impl Invoker {
                 Assignment::Leased(send) => self.run_leased(activation, &send).await.noting(&send.to, &mut asked),
                 Assignment::Reserve(send) => {
                     Box::pin(self.reserve_and_run(activation, &send)).await.noting(&send.to, &mut asked)
+                }
+                Assignment::Sequence(place) if activation.entry.kind == Kind::Service => {
+                    return Box::pin(self.run_service_tick(activation, place)).await;
                 }
                 Assignment::Sequence(place) => return Box::pin(self.run_sequence(activation, place)).await,
                 Assignment::Refused(refusal, mut peers) => {

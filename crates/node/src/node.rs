@@ -38,11 +38,12 @@ use crate::activations::replication::Replication;
 use crate::api::{self, Backend};
 use crate::config::NodeConfig;
 use crate::containers::Containers;
+use crate::containers::outcome::Outcome;
 use crate::context::Context;
 use crate::events::{EventError, Events, Put, schedules};
-use crate::invoke::Invoker;
 use crate::invoke::invocation::{Call, InvokeError, Invoked, Wait};
 use crate::invoke::system::SystemActions;
+use crate::invoke::{Activation, Invoker};
 use crate::leases::Leases;
 use crate::operate::{Operations, OperatorError};
 use crate::peers::links;
@@ -50,6 +51,7 @@ use crate::peers::membership::Membership;
 use crate::security::Security;
 use crate::security::api_keys::{Caller, KeyKind};
 use crate::security::trust::{Keyring, Trust};
+use crate::services::Services;
 
 pub use start::{Dependencies, StartError};
 
@@ -60,6 +62,7 @@ pub struct Node(Arc<Parts>);
 struct Parts {
     operations: Arc<Operations>,
     events: Arc<Events>,
+    services: Arc<Services>,
     invoker: Arc<Invoker>,
     replication: Arc<Replication>,
     records: Arc<Records>,
@@ -276,6 +279,10 @@ impl SystemActions for Parts {
             keys.identify(key, true).filter(|caller| caller.kind != KeyKind::Host)
         });
         self.events.alarm(feed, params, &caller.ok_or("the parameter authKey is no valid API key")?.grant).await
+    }
+
+    async fn send_tick(&self, tick: &Activation) -> Outcome {
+        self.services.send_tick(tick).await
     }
 
     fn api_url(&self) -> String {

@@ -16,6 +16,7 @@ mod pump;
 mod queue;
 mod relay;
 mod slot;
+pub(crate) mod tick;
 mod upload;
 mod wire;
 
@@ -88,10 +89,20 @@ impl Services {
     /// Sends the request to a container of the service, here or at a peer, at most once. Dropping the future or the
     /// response's body hangs up. After a 101, the request's `OnUpgrade` is joined with the program's connection.
     pub(crate) async fn call(&self, action: Arc<Action>, request: Request<Body>) -> Result<Response<Body>, Error> {
-        let arrived = Instant::now();
+        let (arrived, bytes) = (Instant::now(), upload::kept_bytes(request.body()).unwrap_or(0));
+        let ticket = self.admit(&action, bytes).await?;
+        self.call_admitted(action, request, ticket, arrived).await
+    }
+
+    async fn call_admitted(
+        &self,
+        action: Arc<Action>,
+        request: Request<Body>,
+        ticket: Option<Ticket>,
+        arrived: Instant,
+    ) -> Result<Response<Body>, Error> {
         let (mut head, body) = request.into_parts();
         let upgrade = head.extensions.remove::<OnUpgrade>();
-        let ticket = self.admit(&action, upload::kept_bytes(&body).unwrap_or(0)).await?;
         let offer = Offer { head, upload: Upload::read(body, Duration::from_millis(action.limits.timeout)).await? };
         let (response, mut slot) = self.dispatch(&action, &offer, arrived).await?;
         slot.charge_to(ticket, action.limits.memory);

@@ -10,6 +10,7 @@ const EXAMPLES: &str = "\
 Examples:
   embermesh schedule create nightly report --cron '30 2 * * *' --timezone Europe/Berlin -p kind=daily
   embermesh schedule create poll fetch --every 10s --overlap queue
+  embermesh schedule create sweep my-service --every 1h -p path=/jobs/sweep
   embermesh schedule create launch announce --at '2030-01-31 09:00'";
 
 #[derive(Debug, Clone, Subcommand)]
@@ -19,7 +20,7 @@ pub(crate) enum ScheduleCommand {
     Create {
         #[command(flatten)]
         change: ChangeArgs,
-        /// The action to call, or the trigger to fire
+        /// The action to call, or the trigger to fire. A service gets a request, by the parameters `method`, `path` and `body`
         target: ActionName,
     },
     /// Change a schedule; what is not given stays

@@ -20,16 +20,15 @@ use tokio::sync::mpsc;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep};
 
-use super::schedules::cursor_ids;
+use super::schedules::{check_request, cursor_ids};
 use super::{EventError, Events};
 use crate::actions::parameters;
 use crate::actions::registry::entity::{Collected as _, Schedule};
 use crate::activations::records::{Gathered, Scope, Sought};
 use crate::context::activation_id::hex;
 use crate::invoke::invocation::{Call, InvokeError};
+use crate::services::tick;
 
-/// The parameter with a tick's time.
-const TICK: &str = "__tick";
 /// The longest sleep, after which a change of the wall clock is noticed.
 const LOOK_EVERY_MS: u64 = 1_000;
 /// How often the core hears of a tick, and from how long before it: early enough for the slowest start.
@@ -224,7 +223,7 @@ impl Events {
             .calendar()
             .ok()
             .filter(|_| !schedule.is_alarm())
-            .map(|calendar| KeyValue::new(TICK, Json::of(&calendar.shown(at_ms))));
+            .map(|calendar| KeyValue::new(tick::TIME, Json::of(&calendar.shown(at_ms))));
         let defaults = schedule.parameters.iter().chain(&time);
         let params =
             aside_if_large(parameters::bytes_of(defaults.clone()), || parameters::with_defaults(defaults, &empty));
@@ -237,7 +236,12 @@ impl Events {
             subject: schedule.namespace.clone(),
         };
         let Some(trigger) = self.own_trigger(&schedule.namespace, &schedule.target) else {
-            return self.submit(id, &schedule.target, call).await.map(Fired::Action);
+            let (target, call) = self.address(&schedule.target, call).await?;
+            if target.action.kind != Kind::Service {
+                return Ok(Fired::Action(self.invoker.submit(id, target, call).await?));
+            }
+            check_request(&schedule.namespace, &target.action, &schedule.parameters)?;
+            return Ok(Fired::Action(self.invoker.submit_unchanged(id, target, call).await?));
         };
         let idle =
             || EventError::Invalid(format!("trigger {} has no active rule: create or enable one", schedule.target));

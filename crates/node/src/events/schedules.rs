@@ -6,16 +6,18 @@ use std::sync::Arc;
 
 use embermesh_core::ActivationId;
 use embermesh_core::schedule::{Birth, Cursor, CursorId, MOST_TICKS, Plan, Policy, Timetable as _};
-use embermesh_types::action::{Collection, EntryRevision};
+use embermesh_types::action::{Collection, EntryRevision, KeyValue, Kind};
 use embermesh_types::event_api::ScheduleBody;
+use embermesh_types::json::ObjectWriter;
 use embermesh_types::name::EntityName;
 
 use super::cron_calendar::Calendar;
 use super::{EventError, Events, Put};
-use crate::actions::registry::entity::{Schedule, Trigger};
+use crate::actions::registry::entity::{Action, Schedule, Trigger};
 use crate::actions::registry::{Change, Metadata, RegistryError, ScheduleChange};
 use crate::context::activation_id::hash;
 use crate::invoke::invocation::InvokeError;
+use crate::services::tick;
 
 impl Schedule {
     /// What a PUT would make it from.
@@ -80,6 +82,20 @@ pub(crate) fn change_of(body: ScheduleBody, namespace: &str) -> ScheduleChange {
     }
 }
 
+/// Fails unless a schedule of the namespace can send the service a request with these parameters.
+pub(super) fn check_request(namespace: &str, service: &Action, parameters: &[KeyValue]) -> Result<(), EventError> {
+    // A shared package does not open a service to other namespaces.
+    if service.namespace != namespace {
+        let name = service.full_name();
+        return Err(EventError::Invalid(format!(
+            "{name} is a service of another namespace: create the schedule there"
+        )));
+    }
+    let mut params = ObjectWriter::with_capacity(256);
+    parameters.iter().for_each(|parameter| params.member(&parameter.key, &parameter.value));
+    tick::request_of(service, &params.finish()).map(drop).map_err(EventError::Invalid)
+}
+
 impl Events {
     pub(crate) async fn schedule(
         &self,
@@ -129,6 +145,9 @@ impl Events {
             }
             _ => {}
         }
+        if !put.is_import {
+            self.check_changed_request(&name.namespace, &change, before.as_deref())?;
+        }
         if has_new_timing || before.zip(change.is_paused).is_some_and(|(before, paused)| paused != before.is_paused) {
             change.since_ms = Some(now_ms);
         }
@@ -158,6 +177,20 @@ impl Events {
 
     pub(super) fn own_trigger(&self, namespace: &str, name: &EntityName) -> Option<Arc<Trigger>> {
         self.actions.registry().get_as(namespace, &name.name).ok().filter(|_| name.namespace == namespace)
+    }
+
+    /// Other changes pass, so that the schedule of a function that has become a service can be paused.
+    fn check_changed_request(
+        &self,
+        namespace: &str,
+        change: &ScheduleChange,
+        before: Option<&Schedule>,
+    ) -> Result<(), EventError> {
+        let given = change.metadata.parameters.as_deref();
+        let target = change.target.as_ref().or(given.and(before).map(|before| &before.target));
+        let action = target.and_then(|target| self.actions.registry().get_called(&target.namespace, &target.name));
+        let Some(service) = action.filter(|action| action.kind == Kind::Service) else { return Ok(()) };
+        check_request(namespace, &service, given.or(before.map(|before| &before.parameters[..])).unwrap_or_default())
     }
 
     /// Asks the peers, because the change of an outdated revision could name a cursor that is gone.

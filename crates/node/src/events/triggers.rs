@@ -12,13 +12,13 @@ use embermesh_types::action::KeyValue;
 use embermesh_types::name::EntityName;
 use futures::future::join_all;
 use serde_json::json;
-use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::{EventError, Events, Put};
 use crate::actions::parameters;
 use crate::actions::registry::entity::{Rule, Trigger};
 use crate::actions::registry::{Change, Metadata, RuleChange};
+use crate::actions::target::Target;
 use crate::context::activation_id::hex;
 use crate::invoke::invocation::{Call, InvokeError};
 
@@ -105,22 +105,19 @@ impl Events {
     }
 
     /// Makes `call` a call of the action that a rule or a schedule names.
-    pub(super) async fn submit(
-        &self,
-        id: ActivationId,
-
-        action: &EntityName,
-        call: Call,
-    ) -> Result<mpsc::Receiver<Arc<ActivationRecord>>, EventError> {
+    pub(super) async fn address(&self, action: &EntityName, call: Call) -> Result<(Target, Call), EventError> {
         self.actions.check_borrowed(&call.namespace, action)?;
         let target = self.actions.resolve(&action.namespace, &action.name).await?;
-        Ok(self.invoker.submit(id, target, Call { name: action.called_by(&call.namespace), ..call }).await?)
+        Ok((target, Call { name: action.called_by(&call.namespace), ..call }))
     }
 
     /// `None` for an inactive rule.
     async fn run_rule(&self, trigger: &Trigger, rule: &Rule, call: &Call) -> Option<Result<ActivationId, EventError>> {
         let id = rule.is_active_for(trigger).then(|| self.context.identity().new_activation_id())?;
-        Some(self.submit(id, &rule.action, call.clone()).await.map(|_| id))
+        Some(match self.address(&rule.action, call.clone()).await {
+            Ok((target, call)) => self.invoker.submit(id, target, call).await.map(|_| id).map_err(Into::into),
+            Err(error) => Err(error),
+        })
     }
 
     fn record_of(&self, id: ActivationId, trigger: &Trigger, call: &Call) -> ActivationRecord {

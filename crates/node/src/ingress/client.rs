@@ -9,6 +9,7 @@ use ipnet::IpNet;
 
 use super::heads::join_lines;
 use crate::api::{describe_caller, is_remote};
+use crate::services::tick::TIME_HEADER;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Client {
@@ -38,7 +39,8 @@ impl Client {
     /// Adds to what a trusted proxy says of the caller, and replaces what anybody else says.
     pub(super) fn describe(&self, headers: &mut HeaderMap, authority: &Authority, proxies: &[IpNet]) {
         let is_believed = |name: &str| self.is_proxy && !name.contains('_');
-        let claims = headers.keys().filter(|name| describes_caller(name.as_str()) && !is_believed(name.as_str()));
+        let is_claim = |name: &str| describes_caller(name) && !is_believed(name) || marks_tick(name);
+        let claims = headers.keys().filter(|name| is_claim(name.as_str()));
         for name in Vec::from_iter(claims.cloned()) {
             headers.remove(name);
         }
@@ -68,4 +70,8 @@ fn describes_caller(name: &str) -> bool {
         [words.next(), words.next(), words.next()],
         [Some("forwarded"), None, _] | [Some("x"), Some("forwarded"), _] | [Some("x"), Some("real"), Some("ip")]
     )
+}
+
+fn marks_tick(name: &str) -> bool {
+    name.len() == TIME_HEADER.len() && name.split(['-', '_']).eq(TIME_HEADER.split('-'))
 }

@@ -196,6 +196,7 @@ impl Invoker {
         }
         // If a slot is free now, the acceptance and the dispatch share one transaction.
         let dispatch = match &first {
+            _ if activation.entry.service().is_some() => Some(Dispatch::Sequence { attempt: 0 }),
             StepOutput::Now(assignment) => Dispatch::by(assignment),
             StepOutput::Later(_) => None,
         };

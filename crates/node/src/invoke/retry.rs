@@ -44,6 +44,7 @@ impl Invoker {
         record: &mut Arc<ActivationRecord>,
         is_indeterminate: bool,
     ) -> Option<Arc<Activation>> {
+        super::check_function(&failed.entry).ok()?;
         let (transaction, retried) = retried(&failed.call.transaction_id);
         let mut pause_ms =
             failed.entry.retries().pause_ms(retried, is_indeterminate, activation_id::hash(failed.hex.as_bytes()));

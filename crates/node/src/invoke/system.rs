@@ -13,11 +13,12 @@ use crate::containers::outcome::Outcome;
 /// As in OpenWhisk. Parsed JSON takes many times its size.
 const MOST_BYTES: usize = 1 << 20;
 
-/// What system actions need of later parts.
+/// What system actions and the ticks of services need of later parts.
 #[async_trait]
 pub(crate) trait SystemActions: Send + Sync {
     async fn alarm(&self, feed: &str, params: Map<String, Value>) -> Result<Value, String>;
     fn api_url(&self) -> String;
+    async fn send_tick(&self, tick: &Activation) -> Outcome;
 }
 
 impl Invoker {

@@ -142,7 +142,7 @@ impl Registry {
             Entity::Rule(rule) => self.check_rule(rule)?,
             _ => {}
         }
-        // What calls a function that has become a service can still be disabled or paused.
+        // What calls a function that has become a service can still be disabled.
         let new = callees(entity).iter().filter(|name| before.is_none_or(|before| !callees(before).contains(name)));
         let mut called = new.filter_map(|name| self.get_called(&name.namespace, &name.name));
         let service = called.find(|action| action.kind == Kind::Service);
@@ -215,12 +215,11 @@ impl Registry {
     }
 }
 
-/// The names that an entity invokes.
+/// The names that an entity invokes, and that have to be functions.
 fn callees(entity: &Entity) -> &[EntityName] {
     match entity {
         Entity::Action(action) => action.components(),
         Entity::Rule(rule) => std::slice::from_ref(&rule.action),
-        Entity::Schedule(schedule) => std::slice::from_ref(&schedule.target),
         _ => &[],
     }
 }
