@@ -12,7 +12,8 @@ use crate::support::{Plan, Settings, expect_words, until};
 fn a_request_arrives_as_it_was_sent_but_for_the_headers_of_its_hop_and_its_caller() {
     let site = Site::start(Plan::nodes(2).memory_of(2, "0").set("EMBERMESH_LISTEN_TRUSTED_PROXIES", "127.0.0.2"));
     site.deploy("");
-    let claims = "-H 'X-Forwarded-For: 192.0.2.1' -H 'X_Forwarded_For: 192.0.2.2' -H 'X-Forwarded-Proto: https'";
+    let claims = "-H 'X-Forwarded-For: 192.0.2.1' -H 'X_Forwarded_For: 192.0.2.2' -H 'X-Forwarded-Proto: https' \
+                  -H 'X-Embermesh-Tick: now' -H 'X_Embermesh_Tick: now'";
     let own = "-H User-Agent: -H Accept: -H 'Authorization: Bearer t' -H 'Cookie: a=1' -H 'Cookie: b=2'";
     for node in [1, 2] {
         for hop in ["-H 'Connection: x-hop, host' -H 'X-Hop: 1'", "--http2-prior-knowledge", "--http2", "--http1.0"] {
@@ -35,6 +36,7 @@ fn a_request_arrives_as_it_was_sent_but_for_the_headers_of_its_hop_and_its_calle
     let proxied = site.about(1, &format!("/ --interface 127.0.0.2 {claims}"));
     let told = ["x-forwarded-for", "x-real-ip", "x-forwarded-proto"].map(|name| &proxied["headers"][name]);
     assert_eq!(told, ["192.0.2.1, 127.0.0.2", "192.0.2.1", "https"]);
+    assert!(!proxied["headers"].to_string().contains("tick"), "{proxied}");
 }
 
 #[test]
@@ -64,10 +66,17 @@ fn ambiguous_oversized_and_slow_heads_never_reach_the_program() {
     }
     let endless = format!("{post}\r\nA: {}", "a".repeat(64 << 10));
     expect_words(&read_until(&mut site.send(1, &endless[..64 << 10]), "\r\n"), &[" 431 "]);
+    for (reason, count) in [("malformed", 11), ("unsupported", 2), ("unknown_host", 1)] {
+        let line = format!("embermesh_ingress_refusals_total{{reason=\"{reason}\"}} {count}\n");
+        until(&line, || site.user.types(0, "curl -sS http://$n1/metrics").contains(&line));
+    }
     // The chunks count, and the connection ends with them.
-    let both = format!("POST / HTTP/1.1\r\nHost: {HOST}\r\nContent-Length: 60\r\nTransfer-Encoding: chunked\r\n\r\n");
-    let answers = read_to_string(site.send(1, &format!("{both}0\r\n\r\n{post}\r\n\r\n"))).unwrap();
-    assert!(answers.contains("\"bytes\": 0") && !answers.contains("\"content-length\""), "{answers}");
+    let (length, chunks) = ("Content-Length: 60", "Transfer-Encoding: chunked");
+    for (first, second) in [(length, chunks), (chunks, length)] {
+        let both = format!("POST / HTTP/1.1\r\nHost: {HOST}\r\n{first}\r\n{second}\r\n\r\n");
+        let answers = read_to_string(site.send(1, &format!("{both}0\r\n\r\n{post}\r\n\r\n"))).unwrap();
+        assert!(answers.contains("\"bytes\": 0") && !answers.contains("\"content-length\""), "{answers}");
+    }
     for mut stream in slow {
         stream.read_to_end(&mut Vec::new()).unwrap();
     }

@@ -53,7 +53,7 @@ impl Ingress {
         let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
         tokio::select! {
             biased;
-            ended = &mut connection => return ended,
+            ended = &mut connection => return ended.inspect_err(|error| self.count_if_malformed(error)),
             _ = has_to_close => connection.as_mut().graceful_shutdown(),
         }
         if activity.is_used() { timeout(CLOSING, connection).await? } else { Ok(()) }
@@ -83,12 +83,22 @@ impl Ingress {
         let (version, is_head) = (request.version(), request.method() == Method::HEAD);
         let response = self.answer(request, &client).await.unwrap_or_else(|refusal| {
             tracing::debug!(?client, %refusal, "the ingress refused a request");
+            if let Some(reason) = refusal.reason() {
+                self.context.metrics().ingress_refused(reason);
+            }
             refusal.response(version)
         });
         let (head, body) = response.into_parts();
         let body = if is_head || matches!(head.status.as_u16(), 204 | 304) { Body::default() } else { body };
         let has_length = body.size_hint().exact().is_some() || head.headers.contains_key(CONTENT_LENGTH);
         Ok(Response::from_parts(head, exchange.until_end_of(body, version == Version::HTTP_10 && !has_length)))
+    }
+
+    /// hyper itself answers a head of HTTP/1 that it can't parse, and ends the connection.
+    fn count_if_malformed(&self, error: &BodyError) {
+        if error.downcast_ref().is_some_and(hyper::Error::is_parse) {
+            self.context.metrics().ingress_refused("malformed");
+        }
     }
 
     /// A client of HTTP/2 that opens no window would hold on to a response even after its stream was cut.

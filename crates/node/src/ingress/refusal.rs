@@ -56,6 +56,20 @@ impl Refusal {
         response
     }
 
+    /// As the metric shows it. Calls have metrics of their own, and a redirect or a probe's answer refuses nobody.
+    pub(super) fn reason(&self) -> Option<&'static str> {
+        Some(match self {
+            Self::Malformed(_) => "malformed",
+            Self::Unsupported(_) => "unsupported",
+            Self::UnknownHost(_) => "unknown_host",
+            Self::Plaintext => "plaintext",
+            Self::NoKey => "no_key",
+            Self::WrongKey => "wrong_key",
+            Self::Denied => "forbidden",
+            Self::Moved(_) | Self::Unhealthy(_) | Self::ResponseCoding | Self::Call(_) => return None,
+        })
+    }
+
     fn status(&self) -> StatusCode {
         match self {
             Self::Malformed(_) | Self::Plaintext => StatusCode::BAD_REQUEST,

@@ -19,8 +19,11 @@ use super::metrics::security::{ApiRefusals, REASONS, TrustMetrics};
 use histogram::Histogram;
 
 const META: Metadata<'static> = Metadata::new(module_path!(), Level::INFO, Some(module_path!()));
+/// The reasons for which the ingress refuses a request before it becomes a call.
+const INGRESS_REFUSALS: [&str; 7] =
+    ["malformed", "unsupported", "unknown_host", "plaintext", "no_key", "wrong_key", "forbidden"];
 /// The reasons for which a call is refused.
-const CALL_REFUSALS: [&str; 19] = [
+const CALL_REFUSALS: [&str; 20] = [
     "memory",
     "too_large",
     "all_busy",
@@ -35,6 +38,7 @@ const CALL_REFUSALS: [&str; 19] = [
     "memory_mb",
     "queued_bytes",
     "connections",
+    "streams",
     "instances",
     "permit",
     "placement",
@@ -50,6 +54,7 @@ pub(crate) struct Metrics {
     cold_starts: Both,
     cold_causes: ByReason,
     refusals: ByReason,
+    ingress_refusals: ByReason,
     evictions: Counter,
     /// By [`Fate`].
     pub(crate) ticks: [Counter; Fate::NAMES.len()],
@@ -157,6 +162,7 @@ impl Metrics {
             cold_starts: counter(r, "embermesh_cold_starts_total", "", ""),
             cold_causes: ByReason::new(r, "embermesh_cold_start_reasons_total", &ColdCause::NAMES),
             refusals: ByReason::new(r, "embermesh_refusals_total", &CALL_REFUSALS),
+            ingress_refusals: ByReason::new(r, "embermesh_ingress_refusals_total", &INGRESS_REFUSALS),
             ticks: Fate::NAMES.map(|fate| r.register_counter(&key("embermesh_ticks_total", "fate", fate), &META)),
             evictions: r.register_counter(&key("embermesh_evictions_total", "", ""), &META),
             traces_dropped: r.register_counter(&key("embermesh_traces_dropped_total", "", ""), &META),
@@ -240,6 +246,10 @@ impl Metrics {
         self.refusals.add(reason);
     }
 
+    pub(crate) fn ingress_refused(&self, reason: &str) {
+        self.ingress_refusals.add(reason);
+    }
+
     pub(crate) fn indeterminate(&self) {
         self.indeterminate.add();
     }
@@ -304,9 +314,10 @@ fn counter(recorder: &PrometheusRecorder, name: &'static str, label: &'static st
     Both { exported: recorder.register_counter(&key(name, label, value), &META), value: AtomicU64::new(0) }
 }
 
-const COUNTERS: [(&str, &str); 24] = [
+const COUNTERS: [(&str, &str); 25] = [
     ("embermesh_traces_dropped_total", "Traced calls whose spans did not reach the collector."),
     ("embermesh_api_refusals_total", "Requests and connections that a secured API refused."),
+    ("embermesh_ingress_refusals_total", "Requests that the ingress refused before they became calls of a service."),
     ("embermesh_activations_total", "Activations accepted here, by how each was served."),
     ("embermesh_cold_starts_total", "Containers started that became warm."),
     ("embermesh_cold_start_reasons_total", "Containers started for this node's calls, here or at peers, by cause."),
