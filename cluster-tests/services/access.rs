@@ -1,9 +1,9 @@
-//! Keys and domains in a secured mesh.
+//! Keys and domains.
 
 use std::fs;
 
-use super::{DEPLOY, SERVER};
-use crate::support::{Host, Hosts, expect_words, until};
+use super::{DEPLOY, SERVER, Site};
+use crate::support::{Host, Hosts, Plan, expect_words, until};
 
 #[test]
 #[ignore = "needs root"]
@@ -35,6 +35,10 @@ fn a_service_needs_a_granted_domain_and_its_callers_a_key_of_its_namespace_unles
     expect_words(&call(laptop, "http", &own), &[" 400 ", "without TLS"]);
     expect_words(&call(laptop, "http", ""), &[" 308 ", "location: https://www.shop.example/a?b"]);
     assert!(is_paused());
+    let metrics = node.sh(&format!("curl -sSk -u {own} https://{}:3233/metrics", node.ip));
+    for (reason, count) in [("no_key", 1), ("wrong_key", 1), ("forbidden", 2), ("plaintext", 1)] {
+        expect_words(&metrics, &[&format!("embermesh_ingress_refusals_total{{reason=\"{reason}\"}} {count}\n")]);
+    }
     for said in [call(laptop, "https", &own), call(node, "http", &own)] {
         assert!(said.contains("Basic YWRhOnB3") && !said.contains(&own), "{said}");
     }
@@ -43,4 +47,32 @@ fn a_service_needs_a_granted_domain_and_its_callers_a_key_of_its_namespace_unles
     node.sh(&format!("{grant} none"));
     expect_words(&call(laptop, "https", &own), &[" 404 "]);
     expect_words(&node.sh(&format!("{deploy} 2>&1")), &["warning: the host `www.shop.example` is in no domain"]);
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_domain_outlasts_limits_clear_and_is_closed_to_the_namespace_that_has_its_parent() {
+    let site = Site::start(Plan::nodes(1));
+    let limits = |line: &str| site.user.types(0, &format!("embermesh limits {line}"));
+    let statuses = || {
+        ["www.example", "a.shop.example"]
+            .map(|host| site.curl(1, 0, &format!("/ -H 'Host: {host}' -o body -w %{{http_code}}")))
+    };
+    limits("set guest --domains example");
+    site.deploy("--host www.example,a.shop.example");
+    limits("set shop --domains shop.example --weight 7");
+    assert_eq!(statuses(), ["200", "404"]);
+    let refused = site.user.types(0, &format!("! {DEPLOY} --host shop.example"));
+    expect_words(&refused, &["`shop.example` belongs to a domain of another namespace"]);
+
+    expect_words(&limits("clear shop"), &["its domains stay", "shop.example"]);
+    assert!(!limits("list").contains("weight"));
+    for (line, status) in [
+        ("set guest --domains example,a.shop.example", "200"),
+        ("set guest --domains none", "404"),
+        ("set shop --domains none", "200"),
+    ] {
+        limits(line);
+        assert_eq!(statuses(), ["200", status], "{line}");
+    }
 }

@@ -43,7 +43,7 @@ pub(crate) enum LimitsCommand {
     },
     /// List the namespaces that have limits
     List,
-    /// Remove all limits of a namespace
+    /// Remove all limits of a namespace; its domains stay
     Clear {
         /// The namespace
         #[arg(value_parser = values::namespace)]

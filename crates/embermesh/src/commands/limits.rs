@@ -38,7 +38,12 @@ pub(super) async fn run(
             namespace
         }
         LimitsCommand::Clear { namespace } => {
-            ask(client, Method::PUT, &path(&namespace), Some(LimitsBody::default())).await?;
+            let left = ask(client, Method::PUT, &path(&namespace), Some(LimitsBody::default())).await?;
+            if left.parse::<LimitsBody>()?.limits.contains_key(DOMAINS) {
+                output.remark(&format!(
+                    "note: its domains stay; `embermesh limits set {namespace} --domains none` removes them"
+                ));
+            }
             namespace
         }
         LimitsCommand::Show { namespace } => namespace,

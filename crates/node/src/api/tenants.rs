@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use embermesh_host::detached::Detached;
 use embermesh_types::action::KeyValue;
 use embermesh_types::json::Json;
-use embermesh_types::tenant_api::LimitsBody;
+use embermesh_types::tenant_api::{DOMAINS, LimitsBody};
 use http::{Method, StatusCode};
 
 use super::request::{Answer, Request, json};
@@ -30,7 +30,8 @@ pub(super) async fn in_use(front: Shared, request: Request) -> Answer {
     json(StatusCode::OK, &front.node.operations.limits_in_use(request.namespace()?).await)
 }
 
-/// A POST changes the limits that it names, and a PUT removes all others.
+/// A POST changes the limits that it names, and a PUT removes all others. Domains go only by name, since services go
+/// offline with them.
 pub(super) async fn set(front: Shared, mut request: Request) -> Answer {
     let (LimitsBody { limits }, namespace) = (mesh::body(&mut request).await?, request.namespace()?.to_owned());
     let named = limits.into_iter().map(|(name, value)| KeyValue::new(&name, value.unwrap_or_else(|| Json::of(&()))));
@@ -49,7 +50,7 @@ pub(super) async fn set(front: Shared, mut request: Request) -> Answer {
             ))
             .into());
         }
-        dropped.extend(present.into_keys());
+        dropped.extend(present.into_keys().filter(|name| name != DOMAINS));
     }
     let change = Change::Limits { set: named, dropped };
     Detached::new(async move {

@@ -4,6 +4,7 @@
 //! that are apart may accept two claims of one host. Then the first by namespace and name wins, on all nodes alike.
 
 use std::collections::HashMap;
+use std::iter::successors;
 use std::sync::Arc;
 
 use embermesh_types::service::{is_host_label, is_in_domain};
@@ -12,27 +13,39 @@ use super::entity::{Action, Collected as _, Entity, NamespaceLimits};
 use super::known::Known;
 use super::{LIMITS_ENTRY, Registry, RegistryError};
 
-/// The services that claim each host.
 #[derive(Debug, Default)]
-pub(super) struct Hosts(HashMap<String, Vec<Arc<Action>>>);
+pub(super) struct Hosts {
+    /// The services that claim each host.
+    claims: HashMap<String, Vec<Arc<Action>>>,
+    /// The namespaces that have each domain.
+    grants: HashMap<String, Vec<String>>,
+}
 
 impl Hosts {
     pub(super) fn insert(&mut self, entity: &Entity) {
+        for domain in domains(entity).unwrap_or_default() {
+            self.grants.entry(domain.clone()).or_default().push(entity.namespace.clone());
+        }
         let Some(action) = Action::of(entity) else { return };
         for host in action.hosts() {
-            self.0.entry(host).or_default().push(action.clone());
+            self.claims.entry(host).or_default().push(action.clone());
         }
     }
 
     pub(super) fn remove(&mut self, entity: &Entity) {
+        for domain in domains(entity).unwrap_or_default() {
+            retain_at(&mut self.grants, domain, |namespace| *namespace != entity.namespace);
+        }
         let Some(action) = Action::of(entity) else { return };
         for host in action.hosts() {
-            let mut claims = self.0.remove(&host).unwrap_or_default();
-            claims.retain(|other| !Arc::ptr_eq(other, action));
-            if !claims.is_empty() {
-                self.0.insert(host, claims);
-            }
+            retain_at(&mut self.claims, &host, |other| !Arc::ptr_eq(other, action));
         }
+    }
+
+    /// Whether the longest granted domain of the host belongs only to other namespaces.
+    fn is_foreign(&self, host: &str, namespace: &str) -> bool {
+        let mut domains = successors(Some(host), |name| Some(name.split_once('.')?.1));
+        domains.find_map(|domain| self.grants.get(domain)).is_some_and(|all| all.iter().all(|other| other != namespace))
     }
 }
 
@@ -53,15 +66,13 @@ impl Registry {
     /// `host` is in lower case, and has no port.
     pub(crate) fn service_at(&self, host: &str) -> Option<Arc<Action>> {
         let known = self.read();
-        let granted = known.hosts.0.get(host)?.iter().filter(|action| self.is_granted(&known, action, host));
+        let granted =
+            known.hosts.claims.get(host)?.iter().filter(|action| self.check_domain(&known, action, host).is_ok());
         granted.min_by_key(|action| (&action.namespace, &action.name)).cloned()
     }
 
     pub(crate) fn check_granted(&self, action: &Action, host: &str) -> Result<(), RegistryError> {
-        match self.is_granted(&self.read(), action, host) {
-            true => Ok(()),
-            false => Err(RegistryError::HostNotGranted { host: host.to_owned(), namespace: action.namespace.clone() }),
-        }
+        self.check_domain(&self.read(), action, host)
     }
 
     pub(crate) fn check_free(&self, action: &Action, host: &str) -> Result<(), RegistryError> {
@@ -73,14 +84,22 @@ impl Registry {
         Err(RegistryError::HostTaken { host: host.to_owned(), holder })
     }
 
-    /// In an open mesh, a namespace without a list of domains may claim any host.
-    fn is_granted(&self, known: &Known, action: &Action, host: &str) -> bool {
-        let limits = known.get(&action.namespace, LIMITS_ENTRY).and_then(NamespaceLimits::of);
-        match limits.and_then(|limits| limits.domains.as_ref()) {
-            _ if !action.claims().iter().any(|claim| claim == host) => true,
-            Some(domains) => domains.iter().any(|domain| is_in_domain(host, domain)),
-            None => self.keyring.is_none(),
+    /// In an open mesh, a namespace without a list of domains may claim any host outside those of others.
+    fn check_domain(&self, known: &Known, action: &Action, host: &str) -> Result<(), RegistryError> {
+        if !action.claims().iter().any(|claim| claim == host) {
+            return Ok(());
         }
+        let own = known.get(&action.namespace, LIMITS_ENTRY).and_then(domains);
+        if !own.map_or(self.keyring.is_none(), |own| own.iter().any(|domain| is_in_domain(host, domain))) {
+            return Err(RegistryError::HostNotGranted { host: host.to_owned(), namespace: action.namespace.clone() });
+        }
+        if known.hosts.is_foreign(host, &action.namespace) {
+            return Err(RegistryError::HostTaken {
+                host: host.to_owned(),
+                holder: "a domain of another namespace".to_owned(),
+            });
+        }
+        Ok(())
     }
 }
 
@@ -88,6 +107,19 @@ impl Registry {
 pub(super) fn new_claims<'a>(action: &'a Action, before: Option<&'a Entity>) -> impl Iterator<Item = &'a String> {
     let old = before.and_then(Action::of).map_or(&[][..], |before| before.claims());
     action.claims().iter().filter(|host| !old.contains(host))
+}
+
+fn domains(entity: &Entity) -> Option<&[String]> {
+    NamespaceLimits::of(entity)?.domains.as_deref()
+}
+
+/// Leaves no empty list in the index.
+fn retain_at<T>(index: &mut HashMap<String, Vec<T>>, key: &str, stays: impl FnMut(&T) -> bool) {
+    let Some(list) = index.get_mut(key) else { return };
+    list.retain(stays);
+    if list.is_empty() {
+        index.remove(key);
+    }
 }
 
 /// A name as one label of a host name. If it has to be respelled, a hash keeps it apart from similar names.
