@@ -17,6 +17,7 @@ static ALONE: Mutex<()> = Mutex::new(());
 fn the_demo_shows_every_step_and_leaves_nothing_running() {
     let (figures, cluster) = demo(&[]);
     assert_eq!(figures["engine"], "process");
+    assert!(figures["stream_piece_us"]["p50"].as_f64().unwrap() > 0.0, "{figures}");
     assert!(!running(&cluster), "agents of {cluster} are left");
 }
 

@@ -66,6 +66,7 @@ pub fn main_with(policies: Policies) -> ExitCode {
         Some("__proxy") => return bench::bare_proxy::serve(args),
         Some("__manual") => return cli::manual::write_pages(),
         Some("__echo") => return demo::echo::serve(),
+        Some(demo::service::COMMAND) => return demo::service::serve(),
         Some(chaos::HOLD) => return chaos::hold(args),
         _ => {}
     }

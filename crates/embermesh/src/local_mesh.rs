@@ -303,7 +303,7 @@ fn client_of(api: SocketAddr) -> anyhow::Result<Client> {
 }
 
 /// Quotes a path for a shell.
-fn shell_word(path: &Path) -> String {
+pub(crate) fn shell_word(path: &Path) -> String {
     let path = path.display().to_string();
     if path.chars().all(|c| c.is_ascii_alphanumeric() || "/._-+".contains(c)) {
         return path;

@@ -20,6 +20,9 @@ pub(super) struct Figures {
     /// The first call of a new Python function, with processes, where Python is installed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) python_first_call_ms: Option<Quantiles>,
+    /// The round trip of one piece of a stream, through a peer to a service. With processes only.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) stream_piece_us: Option<Quantiles>,
     pub(super) local_warm_us: Quantiles,
     pub(super) remote_new_lease_us: Quantiles,
     pub(super) remote_held_lease_us: Quantiles,

@@ -4,6 +4,7 @@ pub(crate) mod echo;
 mod figures;
 mod live;
 mod replay;
+pub(crate) mod service;
 pub(crate) mod steps;
 
 use std::io::Write as _;
@@ -83,8 +84,9 @@ async fn show(args: &DemoArgs) -> anyhow::Result<()> {
 
 /// Starts the agents and waits until the mesh has formed.
 async fn start(&DemoArgs { nodes, docker, keep: kept, .. }: &DemoArgs) -> anyhow::Result<LocalMesh> {
-    let memory = "4GiB".to_owned();
-    let mut mesh = LocalMesh::new(Setup { name: "demo", nodes, docker, memory, kept, ..Setup::default() }).await?;
+    let (memory, args) = ("4GiB".to_owned(), vec!["--ingress=127.0.0.1:0".into()]);
+    let mut mesh =
+        LocalMesh::new(Setup { name: "demo", nodes, docker, memory, args, kept, ..Setup::default() }).await?;
     mesh.start().await?;
     Ok(mesh)
 }
@@ -108,6 +110,11 @@ async fn all_steps(mesh: &mut LocalMesh, figures: &mut Figures, progress: &Progr
     step.end(&steps::concurrency(mesh, figures).await.context("step `concurrency`")?);
     let step = progress.begin("herd", "first calls at all nodes in the same moment");
     step.end(&steps::herd(mesh, figures).await.context("step `herd`")?);
+    // The Docker engine runs only images as services.
+    if !mesh.docker {
+        let step = progress.begin("stream", "one request to an HTTP server, through a peer");
+        step.end(&steps::stream(mesh, figures).await.context("step `stream`")?);
+    }
     let step = progress.begin("intents", "a removal with a veto, and one without");
     step.end(&steps::intents(mesh, figures).await.context("step `intents`")?);
     let step = progress.begin("recovery", "SIGKILL for a node that holds slots");

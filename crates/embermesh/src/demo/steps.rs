@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::figures::{Burst, Figures, Turns};
+use super::service;
 use crate::local_mesh::interpreter::PYTHON;
 use crate::local_mesh::requests::{Proof, Ran, containers};
 use crate::local_mesh::{LocalMesh, LocalNode};
@@ -25,6 +26,7 @@ const BURST: usize = 200;
 /// The pause lengths between round-robin calls. Each length gets `ROUND_ROBIN_CALLS` calls.
 const PAUSES_MS: [u64; 3] = [0, 20, 100];
 const ROUND_ROBIN_CALLS: u64 = 24;
+const STREAM_PIECES: u64 = 100;
 const HELD_SLOTS: usize = 8;
 /// Attempts for a step that may fail on a busy machine.
 const TRIES: usize = 3;
@@ -272,6 +274,29 @@ async fn call_at_once(mesh: &LocalMesh) -> anyhow::Result<u64> {
     let taken = containers(&ran).max(mesh.containers_of("herd").await?);
     ensure!(taken < mesh.nodes.len() as u64, "each of the {} nodes started a container of its own", mesh.nodes.len());
     Ok(taken)
+}
+
+/// Shows that a node without a container of a service streams a request to a peer's, and the response back.
+pub(super) async fn stream(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::Result<String> {
+    let (first, second) = (&mesh.nodes[0], &mesh.nodes[1]);
+    let through_peer = async || {
+        first.put(service::NAME, &service::action()?).await?;
+        service::converse(first, 1).await?;
+        second.await_action(service::NAME).await?;
+        let round_trips = service::converse(second, STREAM_PIECES).await?;
+        let is_at_first = first.containers().await?.iter().any(|container| container.action == service::NAME);
+        ensure!(
+            is_at_first && mesh.containers_of(service::NAME).await? == 1,
+            "a node other than {} ran the service",
+            first.id
+        );
+        anyhow::Ok(round_trips.in_us())
+    };
+    let took = *figures.stream_piece_us.insert(with_retries(mesh, service::NAME, through_peer).await?);
+    Ok(format!(
+        "{STREAM_PIECES} pieces of one request went through {} to {}'s HTTP server and back, one by one; p50 {:.0} µs",
+        second.id, first.id, took.p50
+    ))
 }
 
 /// Shows one removal that is vetoed by a peer with a coming tick, and one that commits.
