@@ -34,6 +34,20 @@ fn a_failed_trial_shows_the_output_and_what_kept_the_program_from_being_ready() 
 
 #[test]
 #[ignore = "needs Python"]
+fn a_trial_soon_tells_of_another_port_and_still_waits_for_the_right_one() {
+    let site = Site::start(Plan::nodes(1));
+    let line = "exec embermesh deploy web --run 'PORT=0 python3 server.py' --start-timeout 5m 2> said";
+    let mut deploy = site.user.shell(line).spawn().unwrap();
+    let said = || fs::read_to_string(site.user.home.join("said")).unwrap_or_default();
+    until("it tells where the server listens", || said().contains("so far, it listens on 127.0.0.1:"));
+    expect_words(&site.user.types(0, "embermesh action logs web"), &["not ready yet", "have it use $PORT"]);
+    site.user.types(0, "! embermesh action logs other");
+    assert!(deploy.try_wait().unwrap().is_none());
+    deploy.kill().and_then(|()| deploy.wait()).unwrap();
+}
+
+#[test]
+#[ignore = "needs Python"]
 fn a_paused_program_gets_sigterm_and_time_to_end_and_any_node_shows_its_last_words() {
     let site = Site::start(Plan::nodes(2).memory_of(2, "128MiB").set("EMBERMESH_PROTOCOL_CONCURRENT_GRACE", "200ms"));
     let handler = "import signal\nsignal.signal(15, lambda *_: (time.sleep(0.5), print('saved'), os._exit(0)))\n";

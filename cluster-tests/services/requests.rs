@@ -95,6 +95,43 @@ fn a_timeout_ends_one_request_and_neither_the_container_nor_a_stream() {
 
 #[test]
 #[ignore = "needs Python"]
+fn an_upload_that_is_reset_without_an_error_does_not_look_whole() {
+    let site = Site::start(Plan::nodes(1));
+    site.deploy("--instances 1");
+    let frame =
+        |kind, flags, stream, load: &[u8]| [&[0, 0, load.len() as u8, kind, flags, 0, 0, 0, stream], load].concat();
+    // The body's end races with the hang-up.
+    for path in ["/a", "/b", "/c", "/d", "/e"] {
+        let head = [b"\x83\x86\x04\x02", path.as_bytes(), &[1, HOST.len() as u8], HOST.as_bytes()].concat();
+        let mut upload = site.send(1, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
+        upload.write_all(&[frame(4, 0, 0, b""), frame(1, 4, 1, &head), frame(0, 0, 1, b"half")].concat()).unwrap();
+        until("the request has arrived", || site.times("seen", path) == 1);
+        upload.write_all(&frame(3, 0, 1, &[0; 4])).unwrap();
+        until("the program misses the body's end", || site.times("hung_up", path) == 1);
+    }
+    assert_eq!(site.about(1, "/ --http2-prior-knowledge -T - < web/server.py")["bytes"], SERVER.len());
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn after_three_timeouts_in_a_row_a_server_is_probed_and_replaced_only_if_it_hangs() {
+    let site = Site::start(owner_and_holder());
+    let noted = "seen.append(self.path)";
+    site.user.saves("web/server.py", &SERVER.replace(noted, &format!("{noted}; time.sleep(600 * ('/hang' in seen))")));
+    site.deploy("--timeout 5s --instances 1 --ready /ready");
+    let instance = site.about(1, "/")["instance"].clone();
+    let time_out = |node, path: &str| {
+        at_once(3, |_| expect_words(&site.curl(node, 0, &format!("{path} -i")), &[" 504 "]));
+        site.await_busy_slots(0);
+    };
+    time_out(1, "/?sleep=600");
+    assert_eq!((&site.about(1, "/")["instance"], site.times("seen", "/ready")), (&instance, 2));
+    time_out(2, "/hang");
+    assert_ne!(site.about(2, "/")["instance"], instance);
+}
+
+#[test]
+#[ignore = "needs Python"]
 fn a_caller_who_hangs_up_leaves_the_queue_or_frees_the_slot() {
     let site = Site::start(owner_and_holder());
     site.deploy("--instances 1 --concurrency 1 --timeout 5m");

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::Signal;
 
 use super::requests::owner_and_holder;
-use super::{HOST, Site, read_until};
-use crate::support::{SOON, expect_words, until};
+use super::{DEPLOY, HOST, Site, read_until};
+use crate::support::{SOON, Settings, expect_words, until};
 
 const ENDLESS: &str = "/bytes?count=1000000000000";
 
@@ -120,4 +120,23 @@ fn the_slots_of_an_origin_that_falls_silent_come_free() {
     site.mesh[2].signal(Signal::SIGSTOP);
     site.await_busy_slots(0);
     site.mesh.agent(2).kill();
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn the_streams_of_one_namespace_leave_room_for_requests_and_for_the_streams_of_another() {
+    let wrapper = || ["prlimit", "--nofile=256"].map(Into::into).into();
+    let site = Site::start(owner_and_holder().each(|node| Settings { wrapper: wrapper(), ..node }));
+    site.user.types(0, &format!("{DEPLOY} --name /shop/web"));
+    site.deploy("--instances 1");
+    let mut sockets = Vec::from_iter((0..68).map(|_| upgraded(&site, 2)));
+    for node in [1, 2] {
+        for stream in ["/events -i", "/upgrade -i -H 'Connection: Upgrade' -H 'Upgrade: websocket'"] {
+            expect_words(&site.curl(node, 0, stream), &[" 502 ", "no room for more WebSockets"]);
+        }
+        site.about(node, "/");
+    }
+    expect_words(&site.curl(1, 0, "/events?count=1 -H 'Host: web.shop.localhost'"), &["data: 0"]);
+    expect_echo(&mut sockets.remove(0));
+    until("its seat is free", || site.curl(2, 0, "/events?count=1").contains("data: 0"));
 }

@@ -209,6 +209,11 @@ pub trait Engine: Send + Sync + 'static {
         Err(EngineError::Unknown(id.to_owned()))
     }
 
+    /// Repeats a service's readiness probe, once. The caller sets the deadline. `Refused` says that it is not ready.
+    async fn probe(&self, id: &str) -> Result<(), EngineError> {
+        Err(EngineError::Unknown(id.to_owned()))
+    }
+
     /// Stops the container, and returns its *charge* in whole MB: what it holds, and can't exceed until it is resumed.
     /// The charge is at least 1 and at most the container's limit. Where nothing can be measured, it is the limit.
     async fn pause(&self, id: &str) -> Result<u64, EngineError>;

@@ -1,7 +1,7 @@
 //! Services: containers whose program is an ordinary HTTP server. Both engines use these parts.
 //!
 //! - `server`: one program as the agent sees it: where it listens, whether it is ready, its requests.
-//! - `pool`: the connections to it.
+//! - `pool`: the connections to it; `received` tells a whole body from a broken one.
 //! - `listeners`: the listening sockets of a network.
 //! - `keeper`: the process that holds a service's own network; `door` is the agent's way into that network.
 //! - `firewall`: what may leave that network; `pasta` connects it to the outside where Docker does not.
@@ -12,6 +12,7 @@ pub mod keeper;
 mod listeners;
 mod pasta;
 mod pool;
+mod received;
 pub(crate) mod server;
 #[cfg(test)]
 mod tests;
@@ -23,6 +24,10 @@ use std::time::Duration;
 use embermesh_types::service::Service;
 use ipnet::IpNet;
 
+pub use self::received::Received;
+
+/// Begins a line in a service's output that says what its start is waiting for.
+pub const NOT_READY: &str = "embermesh: not ready yet: ";
 /// `$PORT` in a network of its own, unless the service or its image names another.
 pub(crate) const USUAL_PORT: u16 = 8080;
 /// The time between SIGTERM and SIGKILL.

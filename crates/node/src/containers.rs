@@ -11,6 +11,7 @@ mod start;
 pub(crate) mod trials;
 
 use std::collections::HashMap;
+use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 use std::time::Duration;
 
@@ -54,6 +55,8 @@ pub(crate) struct LocalContainer {
     pub(crate) memory_use: Arc<MemoryUse>,
     /// The runs that users have cancelled. The container takes no further run after such a one.
     pub(crate) aborted: watch::Sender<Vec<RunId>>,
+    /// Of a service: the requests that have timed out since its last response or probe.
+    pub(crate) timeouts: AtomicU32,
     /// When its start began, when its initialisation began, and when that ended.
     start: OnceLock<[Instant; 3]>,
 }
@@ -246,6 +249,7 @@ impl Containers {
             entry: entry.clone(),
             log: log.clone(),
             aborted: watch::Sender::default(),
+            timeouts: AtomicU32::new(0),
             start: OnceLock::new(),
             memory_use: memory_use.clone(),
         };

@@ -13,11 +13,10 @@
 use std::sync::Arc;
 
 use embermesh_core::api_keys::Right;
-use embermesh_engine::service::Body;
+use embermesh_engine::service::{Body, Received};
 use embermesh_types::service::KEY_HEADER;
 use http::request::Parts;
 use http::{Method, Request, Response, StatusCode};
-use http_body_util::BodyExt as _;
 use hyper::body::{Body as _, Incoming};
 
 use self::client::Client;
@@ -64,6 +63,7 @@ impl Ingress {
 
     async fn answer(&self, request: Request<Incoming>, client: &Client) -> Result<Response<Body>, Refusal> {
         let (mut head, body) = request.into_parts();
+        let body = Received::new(body, head.version);
         let authority = heads::check(&head)?;
         let host = authority.host().trim_end_matches('.').to_ascii_lowercase();
         let action = self.actions.registry().service_at(&host);
@@ -79,7 +79,7 @@ impl Ingress {
         }
         heads::to_program(&mut head, &authority, !body.is_end_stream());
         client.describe(&mut head.headers, &authority, &self.context.config().listen.trusted_proxies);
-        let request = Request::from_parts(head, body.map_err(Into::into).boxed_unsync());
+        let request = Request::from_parts(head, Body::new(body));
         let called = self.services.call(action.clone(), request).await;
         if matches!(called, Err(services::Error::NotRun(_))) {
             self.failed_starts.note(action);

@@ -15,6 +15,7 @@ mod owner;
 mod pump;
 mod queue;
 mod relay;
+mod seats;
 mod slot;
 pub(crate) mod tick;
 mod upload;
@@ -32,7 +33,9 @@ use tokio::time::Instant;
 
 pub(crate) use self::error::Error;
 use self::pump::{Sink, Tunnel, pump};
-use self::slot::Slot;
+use self::seats::Seats;
+pub(crate) use self::seats::most_connections;
+use self::slot::{Slot, opens_stream};
 use self::upload::Upload;
 use crate::actions::Actions;
 use crate::actions::registry::entity::Action;
@@ -47,6 +50,7 @@ use crate::tenants::Ticket;
 
 /// Serves requests to services, as their origin and for peers.
 pub(crate) struct Services {
+    seats: Seats,
     actions: Arc<Actions>,
     containers: Arc<Containers>,
     membership: Arc<Membership>,
@@ -83,7 +87,7 @@ impl Services {
         keyring: Option<Arc<Keyring>>,
         context: Arc<Context>,
     ) -> Self {
-        Self { actions, containers, membership, keyring, context }
+        Self { seats: Seats::among(most_connections()), actions, containers, membership, keyring, context }
     }
 
     /// Sends the request to a container of the service, here or at a peer, at most once. Dropping the future or the
@@ -104,8 +108,7 @@ impl Services {
         let (mut head, body) = request.into_parts();
         let upgrade = head.extensions.remove::<OnUpgrade>();
         let offer = Offer { head, upload: Upload::read(body, Duration::from_millis(action.limits.timeout)).await? };
-        let (response, mut slot) = self.dispatch(&action, &offer, arrived).await?;
-        slot.charge_to(ticket, action.limits.memory);
+        let (response, slot) = self.dispatch(&action, &offer, ticket.map(Arc::new), arrived).await?;
         let (head, rest) = response.into_parts();
         let body = match (rest, upgrade) {
             (Rest::Body(body), _) => self.relay(body, slot, offer.upload),
@@ -130,23 +133,26 @@ impl Services {
         &self,
         action: &Arc<Action>,
         offer: &Offer,
+        ticket: Option<Arc<Ticket>>,
         arrived: Instant,
     ) -> Result<(Response<Rest>, Slot), Error> {
         let (activation, driver) = (self.context.identity().new_activation_id(), self.context.driver());
         let (spec, body_bytes) =
             (self.actions.catalog().spec(action), offer.upload.whole().map_or(0, |body| body.len() as u64));
         let mut input = Input::InvokeRequested { activation, spec, body_bytes, attempt: 0, journaled: false };
+        let charged = |slot: Slot| slot.charged_to(ticket.clone(), action.limits.memory);
         let (result, served, cold) = loop {
             let assignment = queue::wait(&self.context, activation, driver.step_for(input, activation)).await;
             let waited = arrived.elapsed();
             let (sent, slot, served, cold) = match assignment {
                 Assignment::Local { run, container, served, cold, .. } => {
-                    let mut slot = Slot::local(&self.context, container, run);
+                    let mut slot = charged(Slot::local(&self.context, container, run));
                     (self.send_local(container, offer, &mut slot).await, slot, served, cold)
                 }
                 Assignment::Leased(send) => {
-                    let mut slot = Slot::leased(&self.context, &send);
-                    (Box::pin(self.send_leased(&send, offer, &mut slot)).await, slot, send.served, send.cold.clone())
+                    let mut slot = charged(Slot::leased(&self.context, &send));
+                    let sent = Box::pin(self.send_leased(&send, offer, &mut slot)).await;
+                    (self.seat_stream(&action.namespace, sent, &mut slot), slot, send.served, send.cold.clone())
                 }
                 Assignment::Refused(refusal, _) => match InvokeError::of(refusal, &action.namespace, &action.name) {
                     Some(error) => return Err(self.refused(action, error)),
@@ -173,6 +179,18 @@ impl Services {
             tally(calls, took, status.is_server_error(), served, cold.as_deref());
         });
         result
+    }
+
+    /// Hangs up on a response that opens a stream for which there is no seat.
+    fn seat_stream(&self, namespace: &str, sent: Sent, slot: &mut Slot) -> Sent {
+        if matches!(&sent, Ok(Some(response)) if opens_stream(response)) {
+            slot.seat = Some(self.seats.take(namespace).ok_or_else(|| {
+                let why = "the node has no room for more WebSockets and event streams of this namespace; try later";
+                self.context.telemetry().refused(namespace, "", "streams", &why);
+                Error::Failed(why.to_owned())
+            })?);
+        }
+        sent
     }
 
     fn refused(&self, action: &Action, error: InvokeError) -> Error {

@@ -112,7 +112,7 @@ pub(super) async fn rollback(
             .send(Method::POST, &path("rollback", &name), Some(&Rollback { to, force }), TRIAL + client.deadline())
             .await
     };
-    let answer = with_progress(sent, client, &name, output).await?;
+    let answer = with_progress(sent, client, &name, false, output).await?;
     show(answer, None, output)
 }
 
@@ -142,7 +142,8 @@ impl Deployment<'_> {
                 change.exec = Some(code::service_exec(json!(service), settings.image.as_deref(), source)?);
             }
         }
-        show(with_progress(self.send(&change), self.client, &self.name, output).await?, Some(file), output)
+        let answer = with_progress(self.send(&change), self.client, &self.name, service.is_some(), output).await?;
+        show(answer, Some(file), output)
     }
 
     async fn source(
@@ -182,12 +183,16 @@ async fn with_progress<T>(
     sent: impl Future<Output = T>,
     client: &Client,
     name: &ActionName,
+    is_service: bool,
     output: &mut Output<'_>,
 ) -> T {
     // Any key may read the overview, and sees its own namespace in it.
     let namespace = if name.namespace == "_" { "" } else { &name.namespace };
     let listing = format!("/mesh/v1/overview?namespace={}", encoded(namespace));
-    progress::showing(sent, client, &listing, output, |all| progress::of_trial(all, &name.name)).await
+    progress::showing(sent, client, &listing, output, async |all| {
+        progress::of_trial(all, client, name, is_service).await
+    })
+    .await
 }
 
 /// A file's name without its ending, or a folder's. What is neither may be the name of a service that runs an image.

@@ -31,9 +31,8 @@ pub(super) async fn drain(client: &Client, args: &DrainArgs, output: &mut Output
     } else {
         let node = args.nodes.node.as_deref();
         let listing = format!("/mesh/v1/containers?all_nodes={}", node.is_some());
-        let answer =
-            progress::showing(send(path(node, "drain")), client, &listing, output, |all| progress::of_drain(all, node))
-                .await?;
+        let describe = async |all: &[_]| progress::of_drain(all, node);
+        let answer = progress::showing(send(path(node, "drain")), client, &listing, output, describe).await?;
         let outcome = drain_outcome(&answer)?;
         output.answer(&answer.body, || details(outcome_fields(&outcome, args.force)))?;
         (Exit::Ok, outcome.drained)

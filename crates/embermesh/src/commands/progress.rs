@@ -3,10 +3,13 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use embermesh_types::mesh_api::Container;
+use embermesh_engine::service::NOT_READY;
+use embermesh_types::mesh_api::{Container, ServiceLog};
 use serde::Deserialize;
 use tokio::time::sleep;
 
+use super::service_logs;
+use crate::cli::values::ActionName;
 use crate::client::Client;
 use crate::output::Output;
 
@@ -23,14 +26,14 @@ pub(super) async fn showing<T>(
     client: &Client,
     path: &str,
     output: &mut Output<'_>,
-    describe: impl Fn(&[Container]) -> Option<String>,
+    describe: impl AsyncFn(&[Container]) -> Option<String>,
 ) -> T {
     let (mut work, mut shown) = (pin!(work), None);
     loop {
         let look = async {
             sleep(LOOK_EVERY).await;
             let answer = client.get(path).await.ok()?;
-            describe(&answer.parse::<Listing>().ok()?.containers)
+            describe(&answer.parse::<Listing>().ok()?.containers).await
         };
         let line = tokio::select! {
             done = &mut work => return done,
@@ -48,9 +51,24 @@ pub(super) fn of_drain(containers: &[Container], node: Option<&str>) -> Option<S
 }
 
 /// A trial's action is called `NAME (trial REVISION)`.
-pub(super) fn of_trial(containers: &[Container], name: &str) -> Option<String> {
-    let prefix = format!("{name} (trial ");
+pub(super) async fn of_trial(
+    containers: &[Container],
+    client: &Client,
+    name: &ActionName,
+    is_service: bool,
+) -> Option<String> {
+    let prefix = format!("{} (trial ", name.name);
     let tried = containers.iter().filter(|c| c.action.starts_with(&prefix));
-    let (ready, all) = (tried.clone().filter(|c| matches!(&*c.state, "warm" | "paused")).count(), tried.count());
-    (ready < all).then(|| format!("{ready} of {all} container(s) of the new revision are ready"))
+    let (ready, late): (Vec<_>, Vec<_>) = tried.partition(|c| matches!(&*c.state, "warm" | "paused"));
+    let first = late.first()?;
+    let why = if is_service { obstacle(first, client, name).await } else { None };
+    let why = why.map(|why| format!("; so far, {why}")).unwrap_or_default();
+    Some(format!("{} of {} container(s) of the new revision are ready{why}", ready.len(), ready.len() + late.len()))
+}
+
+/// What the start of a service's container is waiting for.
+async fn obstacle(container: &Container, client: &Client, name: &ActionName) -> Option<String> {
+    let log: ServiceLog = client.get(&service_logs::path(name)).await.ok()?.parse().ok()?;
+    let mut own = log.lines.iter().rev().filter(|line| line.container == container.container_id);
+    own.find_map(|line| line.text.strip_prefix(NOT_READY)).map(str::to_owned)
 }

@@ -20,7 +20,7 @@ pub(super) async fn run(
     follow: bool,
     output: &mut Output<'_>,
 ) -> Result<Exit, CommandError> {
-    let path = format!("/mesh/v1/namespaces/{}/logs?service={}", encoded(&name.namespace), encoded(&name.name));
+    let path = path(name);
     let mut last = ServiceLog::default();
     loop {
         let log: ServiceLog = client.get(&format!("{path}&after={}", encoded(&last.next))).await?.parse()?;
@@ -37,4 +37,8 @@ pub(super) async fn run(
         last = log;
         sleep(POLL_INTERVAL).await;
     }
+}
+
+pub(super) fn path(name: &ActionName) -> String {
+    format!("/mesh/v1/namespaces/{}/logs?service={}", encoded(&name.namespace), encoded(&name.name))
 }

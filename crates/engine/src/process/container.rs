@@ -142,6 +142,10 @@ impl Container {
         self.server.as_ref().ok_or_else(EngineError::no_service)?.request(&self.ended, request).await
     }
 
+    pub(super) async fn probe(&self) -> Result<(), EngineError> {
+        self.server.as_ref().ok_or_else(EngineError::no_service)?.probe_again().await
+    }
+
     pub(super) async fn pause(self: Arc<Self>) -> Result<u64, EngineError> {
         self.server.iter().for_each(Server::close_idle);
         self.with_control(Control::pause).await

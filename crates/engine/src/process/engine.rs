@@ -193,6 +193,10 @@ impl Engine for ProcessEngine {
         self.shared.table.get(id)?.request(request).await
     }
 
+    async fn probe(&self, id: &str) -> Result<(), EngineError> {
+        self.shared.table.get(id)?.probe().await
+    }
+
     async fn stop(&self, id: &str, may_thaw: bool) {
         if let Ok(container) = self.shared.table.get(id) {
             container.stop(may_thaw).await;

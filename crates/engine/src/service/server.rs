@@ -17,7 +17,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::door::Door;
 use super::pool::{Connection, Pool};
-use super::{Body, listeners};
+use super::{Body, NOT_READY, listeners};
+use crate::logs::{LogSink, Stream};
 use crate::{ContainerSpec, EngineError};
 
 /// Only a full backlog makes connecting slow.
@@ -26,6 +27,8 @@ const CONNECT: Duration = Duration::from_secs(30);
 const LEAST_PAUSE: Duration = Duration::from_millis(5);
 const MOST_PAUSE: Duration = Duration::from_millis(250);
 const MOST_NAMED: usize = 8;
+/// How long a start is silent about what it waits for, at first and after each line.
+const SILENCE: Duration = Duration::from_secs(3);
 
 pub(crate) struct Server {
     settings: Arc<Service>,
@@ -33,6 +36,7 @@ pub(crate) struct Server {
     /// Set once the program is ready.
     address: SetOnce<SocketAddr>,
     pool: Arc<Pool>,
+    logs: Arc<dyn LogSink>,
 }
 
 /// Where a program is told to listen.
@@ -46,11 +50,11 @@ pub(crate) struct Place {
 impl Server {
     /// `None` for a function.
     pub(crate) fn of(spec: &ContainerSpec) -> Option<Self> {
-        Some(Self::new(spec.service.as_ref()?.settings.clone(), spec.concurrency as usize))
+        Some(Self::new(spec.service.as_ref()?.settings.clone(), spec.concurrency as usize, spec.logs.clone()))
     }
 
-    pub(super) fn new(settings: Arc<Service>, slots: usize) -> Self {
-        Self { settings, place: OnceLock::new(), address: SetOnce::new(), pool: Pool::new(slots) }
+    pub(super) fn new(settings: Arc<Service>, slots: usize, logs: Arc<dyn LogSink>) -> Self {
+        Self { settings, place: OnceLock::new(), address: SetOnce::new(), pool: Pool::new(slots), logs }
     }
 
     pub(crate) fn set_place(&self, place: Place) {
@@ -67,6 +71,7 @@ impl Server {
         let place = self.place.get().ok_or_else(starting)?;
         let (began, mut obstacle) = (Instant::now(), "it was not started".to_owned());
         let probes = async {
+            let (mut told, mut told_at) = (String::new(), began);
             loop {
                 obstacle = match self.find(place, processes.clone()).await {
                     Ok((address, connection)) => {
@@ -80,6 +85,10 @@ impl Server {
                     }
                     Err(why) => why,
                 };
+                if told != obstacle && told_at.elapsed() >= SILENCE {
+                    self.logs.line(Stream::Stderr, None, &format!("{NOT_READY}{obstacle}"));
+                    (told, told_at) = (obstacle.clone(), Instant::now());
+                }
                 sleep((began.elapsed() / 20).clamp(LEAST_PAUSE, MOST_PAUSE)).await;
             }
         };
@@ -92,6 +101,12 @@ impl Server {
             |_| EngineError::Refused(format!("the program was not ready within its --start-timeout: {obstacle}"));
         self.address.set(address.map_err(late)?).ok();
         Ok(())
+    }
+
+    pub(crate) async fn probe_again(&self) -> Result<(), EngineError> {
+        let (place, address) = self.place.get().zip(self.address.get()).ok_or_else(starting)?;
+        let connection = self.connect(place, *address).await.map_err(not_connected)?;
+        self.probe(connection).await.map_err(|why| EngineError::Refused(format!("GET {} {why}", self.ready_path())))
     }
 
     pub(crate) fn was_ready(&self) -> bool {

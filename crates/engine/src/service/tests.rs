@@ -7,23 +7,34 @@ use std::time::Duration;
 use bytes::Bytes;
 use embermesh_types::service::Service;
 use http::{Request, Response};
-use http_body_util::{BodyExt, Full};
+use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use tokio::net::TcpListener;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{SetOnce, watch};
 use tokio::time::timeout;
 
+use super::pool::{Connection, Pool};
 use super::server::{Place, Server};
 use super::{Body, listeners};
+use crate::logs::{LogSink, Stream};
 
 const SOON: Duration = Duration::from_secs(60);
+
+#[derive(Debug)]
+struct Unread;
+
+impl LogSink for Unread {
+    fn line(&self, _: Stream, _: Option<&str>, _: &str) {}
+    fn end(&self, _: Stream, _: &str) {}
+}
 
 /// A ready program, and the number of its open connections. It answers with the request's URI, but never at `/hang`.
 async fn program(h2c: bool) -> (Server, watch::Receiver<u32>) {
     let (listener, (open, count)) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), watch::channel(0));
-    let server = Server::new(Arc::new(Service { h2c, ..Service::default() }), 8);
+    let server = Server::new(Arc::new(Service { h2c, ..Service::default() }), 8, Arc::new(Unread));
     server.set_place(Place { port: listener.local_addr().unwrap().port(), door: None });
     let answer = service_fn(|request: Request<hyper::body::Incoming>| async move {
         if request.uri().path() == "/hang" {
@@ -69,6 +80,35 @@ async fn a_connection_of_either_protocol_is_closed_when_it_idles_or_its_caller_h
             () = until_open(1) => {}
         }
         until_open(0).await;
+    }
+}
+
+#[tokio::test]
+async fn a_response_that_is_reset_without_an_error_is_whole_only_if_it_had_ended() {
+    let frame =
+        |kind, flags, stream, load: &[u8]| [&[0, 0, load.len() as u8, kind, flags, 0, 0, 0, stream], load].concat();
+    let begun = [frame(4, 0, 0, b""), frame(1, 4, 1, b"\x88"), frame(0, 0, 1, b"text")].concat();
+    let (last_data, trailers, reset) = (frame(0, 1, 1, b""), frame(1, 5, 1, b"\0\x01a\x01b"), frame(3, 0, 1, &[0; 4]));
+    for end in [last_data, trailers, Vec::new()] {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (mut program, _) = listener.accept().await.unwrap();
+        let answer = async {
+            let mut read = Vec::new();
+            // The type, the flags and the stream of the request's head.
+            while !read.ends_with(&[1, 4, 0, 0, 0, 1]) {
+                read.push(program.read_u8().await.unwrap());
+            }
+            program.write_all(&[&begun[..], &end, &reset].concat()).await.unwrap();
+        };
+        let ask = async {
+            let endless = Body::new(StreamBody::new(tokio_stream::pending()));
+            let request = Request::post("http://shop.example/").body(endless).unwrap();
+            let response = Pool::new(1).send(Connection::new(stream, true).await.unwrap(), request).await.unwrap();
+            response.collect().await.ok().map(|body| body.to_bytes().to_vec())
+        };
+        let ((), body) = timeout(SOON, async { tokio::join!(answer, ask) }).await.unwrap();
+        assert_eq!(body, (!end.is_empty()).then(|| b"text".to_vec()));
     }
 }
 

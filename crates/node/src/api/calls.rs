@@ -59,16 +59,21 @@ pub(super) async fn logs(front: Shared, request: Request) -> Answer {
 pub(super) async fn service_log(front: Shared, request: Request) -> Answer {
     let (namespace, query) = (request.namespace()?, request.query());
     let name = query.text("service")?.ok_or_else(|| OperatorError::BadRequest("give `service`, a name".to_owned()))?;
-    let action = actions::resolve(&front, namespace, &name).await?.action;
-    if action.service().is_none() || action.namespace != namespace {
+    let action = actions::resolve(&front, namespace, &name).await.map(|target| target.action);
+    if action.as_ref().is_ok_and(|action| action.service().is_none() || action.namespace != namespace) {
         let why = format!(
             "`{name}` is no service of this namespace: `embermesh activation poll {name}` shows a function's logs"
         );
         return Err(OperatorError::BadRequest(why).into());
     }
-    let (service, after) = (ActionId::new(namespace, &action.name), query.text("after")?.unwrap_or_default());
+    let service = ActionId::new(namespace, action.as_ref().map_or(&*name, |action| &*action.name));
+    let after = query.text("after")?.unwrap_or_default();
     let _turn = front.surveys.turn(request.grant()?).await?;
     let log = front.node.operations.service_log(&service, &after).await?;
+    // A service in its first trial has lines, but is no action yet.
+    if log.next.is_empty() {
+        action?;
+    }
     let bytes = log.lines.iter().map(|line| line.text.len()).sum();
     json_large(StatusCode::OK, log, bytes).await
 }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use nix::sys::resource::{Resource, getrlimit};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -13,9 +12,8 @@ use tokio_util::sync::CancellationToken;
 use super::Ingress;
 use super::socket::Socket;
 use crate::api::{ACCEPT_PAUSE, Crowd, concerns_one_connection};
+use crate::services::most_connections;
 
-/// Further connections wait in the listener's backlog.
-const MOST_CONNECTIONS: u64 = 16_384;
 const THIN_OUT_EVERY: Duration = Duration::from_secs(1);
 /// For the last bytes of responses. Their runs have ended with the drain that comes before a stop.
 const LAST_WRITES: Duration = Duration::from_secs(3);
@@ -43,9 +41,8 @@ impl Ingress {
         connections: &mut JoinSet<()>,
         closing: &CancellationToken,
     ) {
-        // Each may need a second file for its program, and half of the files stay for the rest of the node.
-        let files = getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(files, _)| files);
-        let most = MOST_CONNECTIONS.min(files / 4) as usize;
+        // Further connections wait in the listener's backlog. Upgraded ones leave the crowd, and `services` bounds them.
+        let most = most_connections();
         let (places, headroom) = (Arc::new(Semaphore::new(most)), most.div_ceil(16));
         let (mut crowd, mut thin_out_at, mut fails) = (Crowd::new(), Instant::now(), false);
         loop {

@@ -1,17 +1,23 @@
-//! Sends a request to one of this node's containers.
+//! Sends a request to one of this node's containers, and gives up a container that hangs.
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use embermesh_engine::EngineError;
 use http::{Request, StatusCode};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::pump::Tunnel;
 use super::slot::Slot;
 use super::{Error, Offer, Rest, Sent, Services};
+use crate::containers::LocalContainer;
 
 /// The pause before the next try at a container that takes no connection just now. The action's timeout ends the tries.
 const BUSY_PAUSE: Duration = Duration::from_millis(20);
+/// After so many timeouts in a row, the readiness probe is repeated.
+const MOST_TIMEOUTS: u32 = 3;
+const PROBE_PATIENCE: Duration = Duration::from_secs(10);
 
 impl Services {
     pub(super) async fn send_local(&self, container: u64, offer: &Offer, slot: &mut Slot) -> Sent {
@@ -46,6 +52,33 @@ impl Services {
                 hyper::upgrade::on(&mut response).await.map_err(|error| Error::Failed(error.to_string()))?;
             Ok(Some(response.map(|_| Rest::Tunnel(Tunnel::of(connection)))))
         };
-        slot.until_head(Duration::from_millis(local.entry.limits.timeout), head).await
+        let sent = slot.until_head(Duration::from_millis(local.entry.limits.timeout), head).await;
+        match sent {
+            Ok(Some(_)) => local.timeouts.store(0, Relaxed),
+            Err(Error::Timeout(_)) if local.timeouts.fetch_add(1, Relaxed) == MOST_TIMEOUTS - 1 => {
+                self.spawn_probe(local.clone(), slot.hand_over());
+            }
+            _ => {}
+        }
+        self.seat_stream(&local.entry.namespace, sent, slot)
+    }
+
+    /// The slot keeps the container from being paused under the probe.
+    fn spawn_probe(&self, local: Arc<LocalContainer>, slot: Slot) {
+        let containers = self.containers.clone();
+        self.context.lifecycle().for_one_call(async move {
+            let fails = async {
+                let why = match timeout(PROBE_PATIENCE, containers.engine().probe(&local.id)).await {
+                    Ok(Err(EngineError::Refused(why))) => why,
+                    Ok(_) => return false,
+                    Err(_) => format!("no answer within {PROBE_PATIENCE:?}"),
+                };
+                let (container, action) = (&local.id, &local.entry.name);
+                tracing::warn!(%container, %action, %why, "retiring a service's container that is no longer ready");
+                true
+            };
+            slot.spoil_if(fails).await;
+            local.timeouts.store(0, Relaxed);
+        });
     }
 }

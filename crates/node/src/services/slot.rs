@@ -16,6 +16,7 @@ use http::{Response, StatusCode};
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
 
+use super::seats::Seat;
 use super::{Error, Rest, Sent};
 use crate::context::Context;
 use crate::driver::StepOutput;
@@ -31,10 +32,12 @@ pub(super) struct Slot {
     /// Of a stream: when the core last heard of it, and the core's cut.
     stream: Option<(Instant, oneshot::Receiver<Cut>)>,
     /// With the action's memory in MB.
-    ticket: Option<(Ticket, u64)>,
+    ticket: Option<(Arc<Ticket>, u64)>,
+    pub(super) seat: Option<Seat>,
 }
 
 /// Where the run is, and how it ends if it ends now.
+#[derive(Clone)]
 enum Place {
     /// `aborted` is set once the request has been passed to the engine.
     Local {
@@ -62,7 +65,7 @@ impl Slot {
 
     fn new(context: &Arc<Context>, place: Place) -> Self {
         let (context, began) = (context.clone(), Instant::now());
-        Self { context, place, is_held: true, began, moved: Arc::default(), stream: None, ticket: None }
+        Self { context, place, is_held: true, began, moved: Arc::default(), stream: None, ticket: None, seat: None }
     }
 
     pub(super) fn age(&self) -> Duration {
@@ -74,8 +77,9 @@ impl Slot {
         self.moved.clone()
     }
 
-    pub(super) fn charge_to(&mut self, ticket: Option<Ticket>, memory_mb: u64) {
+    pub(super) fn charged_to(mut self, ticket: Option<Arc<Ticket>>, memory_mb: u64) -> Self {
         self.ticket = ticket.map(|ticket| (ticket, memory_mb));
+        self
     }
 
     /// The request goes to its container, in which users may cancel runs.
@@ -98,7 +102,25 @@ impl Slot {
         if let Place::Local { end, .. } = &mut self.place {
             *end = RunEnd::NeverStarted;
         }
+        self.ticket = None;
         self.release()
+    }
+
+    /// Lets the run outlast its request. The tenant's charge ends with the request.
+    pub(super) fn hand_over(&mut self) -> Self {
+        let mut next = Self::new(&self.context, self.place.clone());
+        (next.stream, self.is_held) = (self.stream.take(), false);
+        next
+    }
+
+    /// Holds the slot until it is known whether its container has to go. Only a stream may do so beyond the timeout.
+    pub(super) async fn spoil_if(mut self, has_to_go: impl Future<Output = bool>) {
+        self.report_stream();
+        if has_to_go.await
+            && let Place::Local { end, .. } = &mut self.place
+        {
+            *end = RunEnd::Spoiled;
+        }
     }
 
     /// Waits for the response's head, for `timeout` after the latest piece of the request.
@@ -180,9 +202,6 @@ impl Slot {
         if self.stream.is_some() {
             self.context.driver().forget_stream(self.stream_id());
         }
-        if let Some((ticket, memory_mb)) = &self.ticket {
-            ticket.charge(*memory_mb, self.age());
-        }
         match self.place {
             Place::Local { container, run, end, ref aborted } => {
                 if aborted.is_some() {
@@ -197,6 +216,9 @@ impl Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
+        if let Some((ticket, memory_mb)) = &self.ticket {
+            ticket.charge(*memory_mb, self.age());
+        }
         if !self.is_held {
             return;
         }
@@ -217,7 +239,7 @@ impl Drop for Slot {
     }
 }
 
-fn opens_stream(response: &Response<Rest>) -> bool {
+pub(super) fn opens_stream(response: &Response<Rest>) -> bool {
     response.status() == StatusCode::SWITCHING_PROTOCOLS
         || response.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream"))
 }

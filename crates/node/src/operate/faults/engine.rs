@@ -71,6 +71,10 @@ impl Engine for FaultyEngine {
         self.inner.request(id, request).await
     }
 
+    async fn probe(&self, id: &str) -> Result<(), EngineError> {
+        self.inner.probe(id).await
+    }
+
     async fn stop(&self, id: &str, may_thaw: bool) {
         self.goes_on().await;
         self.inner.stop(id, may_thaw).await;
