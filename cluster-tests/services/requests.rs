@@ -8,7 +8,7 @@ use std::thread;
 use serde_json::json;
 
 use super::{DEPLOY, HOST, SERVER, Site, read_until};
-use crate::support::{Hosts, Plan, at_once, expect_words, until};
+use crate::support::{Hosts, Plan, Settings, at_once, expect_words, until};
 
 pub(super) fn owner_and_holder() -> Plan {
     Plan::nodes(2).memory_of(2, "0")
@@ -128,6 +128,21 @@ fn after_three_timeouts_in_a_row_a_server_is_probed_and_replaced_only_if_it_hang
     assert_eq!((&site.about(1, "/")["instance"], site.times("seen", "/ready")), (&instance, 2));
     time_out(2, "/hang");
     assert_ne!(site.about(2, "/")["instance"], instance);
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_request_that_times_out_or_whose_caller_hangs_up_is_charged() {
+    let example = |node: Settings| Settings { program: node.program.with_file_name("examples/credits"), ..node };
+    for (node, deadline, patience) in [(1, "--timeout 1s", 60), (2, "--timeout 5m", 2)] {
+        let site = Site::start(owner_and_holder().each(example));
+        site.user.types(0, "embermesh limits set guest --custom credits=100");
+        site.deploy(deadline);
+        // No request gets a response from the program.
+        until("the credits are spent", || {
+            site.curl(node, 0, &format!("/?sleep=600 -m {patience} || true")).contains("of its 100 MB·s")
+        });
+    }
 }
 
 #[test]
