@@ -84,10 +84,10 @@ def processor_us() -> tuple[float, float]:
     return (user + nice) * tick_us, (system + irq + softirq) * tick_us
 
 
-def wrk(folder: Path, target: Target, connections: int, seconds: int) -> Figures:
+def wrk(folder: Path, target: Target, connections: int, seconds: int, *options: str) -> Figures:
     (port, paths, body), script = target, folder / "post.lua"
     script.write_text(WRK.format(paths=json.dumps(paths)[1:-1], body=json.dumps(body, separators=(",", ":"))))
-    command = ["wrk", "-t1", f"-c{connections}", f"-d{seconds}s", "-s", str(script), f"http://127.0.0.1:{port}"]
+    command = ["wrk", *options, "-t1", f"-c{connections}", f"-d{seconds}s", f"-s{script}", f"http://127.0.0.1:{port}"]
     before = processor_us()
     p50_us, p99_us, rate, calls = map(float, subprocess.check_output(command, text=True).splitlines()[-1].split())
     user_us, kernel_us = ((end - start) / max(calls, 1) for start, end in zip(before, processor_us(), strict=True))
@@ -104,12 +104,14 @@ def print_by_functions(title: str, counts: list[int], rows: dict[str, list[str]]
     print_table([title, *(f"{count:,}" for count in counts)], ([name, *row] for name, row in rows.items()))
 
 
-def in_turns(folder: Path, targets: dict[str, Target], connections: int, rounds: int, seconds: int) -> Runs:
+def in_turns(
+    folder: Path, targets: dict[str, Target], connections: int, rounds: int, seconds: int, *options: str
+) -> Runs:
     runs: Runs = {name: [] for name in targets}
     for _ in range(rounds):
         # The order changes, because a target's work can reach into the next one's time.
         for name in random.sample(list(targets), len(targets)):
-            runs[name].append(wrk(folder, targets[name], connections, seconds))
+            runs[name].append(wrk(folder, targets[name], connections, seconds, *options))
     return runs
 
 

@@ -3,13 +3,27 @@
 
 import argparse
 import json
+import subprocess
 import tempfile
 import time
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
-from agent import ACTION, ACTIONS, BLOCKING, PATIENCE_S, WAIT, builtin, call, free_port, holder, warm_agent
+from agent import (
+    ACTION,
+    ACTIONS,
+    BLOCKING,
+    PATIENCE_S,
+    WAIT,
+    agent,
+    builtin,
+    call,
+    free_port,
+    holder,
+    warm_agent,
+    warm_function,
+)
 
 LIMITS = "/mesh/v1/limits/guest"
 OVERVIEW = "/mesh/v1/overview"
@@ -95,6 +109,32 @@ def check_entities(author: HTTPConnection, reader: HTTPConnection) -> None:
         expect(f"both read {path.split('/_/')[1]} alike", json.loads(read), json.loads(written))
 
 
+def check_service(new: str, old: str, folder: Path) -> None:
+    """The older node is the home of some of these services, and has the most room."""
+    mesh, port = f"127.0.0.1:{free_port()}", free_port()
+    (folder / "site").mkdir()
+    (folder / "site/index.html").write_text("Hello")
+    with (
+        agent([old], folder / "old", 4096, [f"--mesh={mesh}"]) as older,
+        agent([new], folder / "new", 512, [*joining(mesh), f"--ingress=127.0.0.1:{port}"]) as api,
+    ):
+        warm_function(older, "noop", builtin("echo"))
+        call(api, "POST", BLOCKING, {})
+        deploy = [new, f"--api=http://127.0.0.1:{api.port}", "deploy", str(folder / "site"), "--force", "--instances=1"]
+        for name in "abcdef":
+            subprocess.check_output([*deploy, f"--name={name}", "--run=python3 -m http.server -b 127.0.0.1 $PORT"])
+            ingress = HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)
+            ingress.request("GET", "/", headers={"Host": f"{name}.guest.localhost"})
+            expect(f"service {name} starts beside the older node", ingress.getresponse().read(), b"Hello")
+        call(api, "DELETE", ACTIONS + "a", {})
+        call(api, "PUT", ACTIONS + "twice", {"exec": PYTHON})
+        expect("that node runs later functions", ask(older, "POST", ACTIONS + "twice" + WAIT, {"n": 2})[0], 200)
+
+
+def joining(mesh: str) -> list[str]:
+    return [f"--mesh=127.0.0.1:{free_port()}", f"--join={mesh}"]
+
+
 def check(owners_program: str, holders_program: str, folder: Path) -> None:
     mesh = free_port()
     with (
@@ -146,6 +186,8 @@ def main() -> None:
         print(f"owner {owners}, holder {holders}")
         with tempfile.TemporaryDirectory() as folder:
             check(owners, holders, Path(folder))
+    with tempfile.TemporaryDirectory() as folder:
+        check_service(programs[1], programs[0], Path(folder))
 
 
 if __name__ == "__main__":
