@@ -120,7 +120,7 @@ def check_service(new: str, old: str, folder: Path) -> None:
     ):
         warm_function(older, "noop", builtin("echo"))
         call(api, "POST", BLOCKING, {})
-        deploy = [new, f"--api=http://127.0.0.1:{api.port}", "deploy", str(folder / "site"), "--force", "--instances=1"]
+        deploy = [new, f"--api=http://127.0.0.1:{api.port}", "deploy", str(folder / "site"), "--instances=1"]
         for name in "abcdef":
             subprocess.check_output([*deploy, f"--name={name}", "--run=python3 -m http.server -b 127.0.0.1 $PORT"])
             ingress = HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)
