@@ -128,8 +128,8 @@ impl Leases {
             let (client, place) = (self.client_for(to, message.encoded_len())?, fate.place.clone());
             Some(spawn_stray(delay, send(client, message.clone()).map(move |_| drop(place)).boxed()))
         };
-        for delay in fate.strays.drain(..) {
-            stray(delay);
+        for delay in &fate.strays {
+            stray(*delay);
         }
         if !fate.is_lost && !fate.wait.is_zero() {
             fate.stand_in = stray(fate.wait + STAND_IN_LAG);
@@ -139,6 +139,11 @@ impl Leases {
 }
 
 impl Fate {
+    /// A copy may arrive although the message itself finds no connection, so its sender must not take it for never sent.
+    pub(super) fn is_copied(&self) -> bool {
+        !self.strays.is_empty()
+    }
+
     /// If this returns `true`, the caller must not send the message, and must take its outcome for unknown.
     pub(super) async fn loses(self) -> bool {
         if !self.wait.is_zero() {

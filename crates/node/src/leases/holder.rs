@@ -15,6 +15,7 @@ use tokio::time::timeout;
 use tonic::Request;
 
 use super::Leases;
+use super::faults::Fate;
 use crate::containers::outcome::Outcome;
 use crate::context::Context;
 use crate::peers::{Client, convert, never_sent, run_client, transfer_time};
@@ -64,15 +65,23 @@ impl Leases {
         bytes: usize,
     ) -> Result<Answered, RemoteEnd> {
         let longest = run_patience(&self.context, Duration::from_micros(send.timeout_us));
-        if self.faults.is_some() && boxed(|| self.loses_run(&send.to, convert::run_message(send, run()))).await {
-            return Err(RemoteEnd::Unknown);
+        let mut is_copied = false;
+        if self.faults.is_some() {
+            let fate = self.fate_of_run(&send.to, &convert::run_message(send, run()));
+            is_copied = fate.is_copied();
+            if boxed(|| fate.loses()).await {
+                return Err(RemoteEnd::Unknown);
+            }
         }
+        let failed = |end| if is_copied && end == RemoteEnd::NeverSent { RemoteEnd::Unknown } else { end };
         let reply = if bytes < LARGE_BYTES {
-            let owner = self.membership.peers().run_client(&send.to).ok_or(RemoteEnd::NeverSent)?;
-            owner.run(send, run, longest).await?
+            let owner = self.membership.peers().run_client(&send.to).ok_or(failed(RemoteEnd::NeverSent))?;
+            owner.run(send, run, longest).await.map_err(failed)?
         } else {
-            let owner = self.client_for(&send.to, bytes).ok_or(RemoteEnd::NeverSent)?;
-            boxed(|| run_client::call(owner, convert::run_message(send, run()), longest + transfer_time(bytes))).await?
+            let owner = self.client_for(&send.to, bytes).ok_or(failed(RemoteEnd::NeverSent))?;
+            boxed(|| run_client::call(owner, convert::run_message(send, run()), longest + transfer_time(bytes)))
+                .await
+                .map_err(failed)?
         };
         let end = match large_body_bytes(&reply) {
             0 => run_end(reply),
@@ -84,16 +93,12 @@ impl Leases {
         end
     }
 
-    async fn loses_run(&self, to: &NodeId, message: v1::RunRequest) -> bool {
-        self.disturb(Message::Run, to, &message, |mut client, message| async move { client.run(message).await })
-            .loses()
-            .await
+    fn fate_of_run(&self, to: &NodeId, message: &v1::RunRequest) -> Fate {
+        self.disturb(Message::Run, to, message, |mut client, message| async move { client.run(message).await })
     }
 
-    async fn loses_reserve(&self, to: &NodeId, message: &v1::ReserveRequest) -> bool {
+    fn fate_of_reserve(&self, to: &NodeId, message: &v1::ReserveRequest) -> Fate {
         self.disturb(Message::Reserve, to, message, |mut client, message| async move { client.reserve(message).await })
-            .loses()
-            .await
     }
 
     /// How a run ended. Fetches its result if the reply has left that out.
@@ -129,13 +134,18 @@ impl Leases {
         let mut granted = false;
         let stale = |input: &Input| matches!(input, Input::ReserveDenied { denial: Denial::StaleRevision, .. });
         let conversation = async {
-            if self.loses_reserve(&send.to, &message).await {
+            let fate = self.fate_of_reserve(&send.to, &message);
+            let is_copied = fate.is_copied();
+            if fate.loses().await {
                 return Err(Input::ReserveFailed { request: request.clone(), never_sent: false });
             }
             let mut replies = match client.reserve(Request::new(message)).await {
                 Ok(replies) => replies.into_inner(),
                 Err(status) => {
-                    return Err(Input::ReserveFailed { request: request.clone(), never_sent: never_sent(&status) });
+                    return Err(Input::ReserveFailed {
+                        request: request.clone(),
+                        never_sent: never_sent(&status) && !is_copied,
+                    });
                 }
             };
             loop {
@@ -188,10 +198,13 @@ impl Leases {
         let mut client = self.membership.peers().client(&send.to).ok_or(true)?;
         let message = convert::reserve_message(send, None);
         let answer = async {
-            if self.loses_reserve(&send.to, &message).await {
+            let fate = self.fate_of_reserve(&send.to, &message);
+            let is_copied = fate.is_copied();
+            if fate.loses().await {
                 return Err(false);
             }
-            let mut replies = client.reserve(Request::new(message)).await.map_err(|s| never_sent(&s))?.into_inner();
+            let mut replies =
+                client.reserve(Request::new(message)).await.map_err(|s| never_sent(&s) && !is_copied)?.into_inner();
             let first = replies.message().await.map_err(|_| false)?.ok_or(false)?;
             reserve_input(&send.request, first).ok_or(false)
         };
