@@ -8,7 +8,7 @@ use crate::support::{Host, Hosts, expect_words, until};
 
 /// Prints which of its arguments take a connection.
 const CONNECT: &str = "import socket, sys
-print(*[ip for ip in sys.argv[1:] if socket.socket().connect_ex((ip, 5432)) == 0])";
+print(*[ip for ip in sys.argv[1:] if socket.socket().connect_ex((ip, 53 if '.53.' in ip else 5432)) == 0])";
 
 /// Starts a secured mesh, and returns the command that calls `web` with a key.
 fn set_up(node: &Host) -> String {
@@ -37,16 +37,17 @@ fn with_pasta_a_command_opens_no_port_of_the_host_and_reaches_that_and_link_loca
     let hosts = Hosts::new(2);
     let (node, other) = (hosts.host(1), hosts.host(2));
     let _databases = [node, other].map(|host| host.inside(|| TcpListener::bind("0.0.0.0:5432").unwrap()));
-    other.sh("ip addr add 169.254.9.9/32 dev eth0");
+    let _resolver = other.inside(|| TcpListener::bind("0.0.0.0:53").unwrap());
+    other.sh("for ip in 9.9 53.1 53.2; do ip addr add 169.254.$ip/32 dev eth0; done");
     node.sh("ip route add default via 10.9.0.2; mkdir -p /run/systemd/resolve
-             echo nameserver 10.9.0.2 > /run/systemd/resolve/resolv.conf");
+             echo nameserver 169.254.53.1 > /run/systemd/resolve/resolv.conf");
     let call = set_up(node);
     fs::write(node.home.join("web/connect.py"), CONNECT).unwrap();
-    let (ports, all) = (node.sh("ss -Hltn | wc -l"), "10.9.0.2 10.9.0.1 169.254.9.9 169.254.77.1");
+    let (ports, all) = (node.sh("ss -Hltn | wc -l"), "10.9.0.2 169.254.53.1 10.9.0.1 169.254.9.9 169.254.77.1");
     node.sh(&format!(
-        "embermesh deploy web --port 80 --run 'GREETING=$(python3 connect.py {all} 127.0.0.1) python3 server.py'"
+        "embermesh deploy web --port 80 --run 'GREETING=$(python3 connect.py {all} 127.0.0.1 169.254.53.2) python3 server.py'"
     ));
-    expect_words(&node.sh(&call), &[r#""greeting": "10.9.0.2""#]);
+    expect_words(&node.sh(&call), &[r#""greeting": "10.9.0.2 169.254.53.1""#]);
     assert_eq!(node.sh("ss -Hltn | wc -l"), ports);
 
     let has_pasta = || node.sh("cat /proc/[0-9]*/cmdline || true").contains("--config-net");

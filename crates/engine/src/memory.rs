@@ -29,7 +29,7 @@ impl MemoryUse {
 pub(super) struct Held {
     /// What the limit applies to.
     pub(super) inside: u64,
-    /// The process that exists only to serve this container: its supervisor, or Docker's shim.
+    /// The processes that exist only to serve this container: its supervisor or Docker's shim, and those of its network.
     pub(super) helper: u64,
 }
 

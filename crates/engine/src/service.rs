@@ -13,6 +13,7 @@ mod listeners;
 mod pasta;
 mod pool;
 mod received;
+pub(crate) mod resolvers;
 pub(crate) mod server;
 #[cfg(test)]
 mod tests;

@@ -183,7 +183,12 @@ impl Container {
     async fn find_meter(&self, engine: &Shared, id: &str) {
         let Ok(inspected) = engine.api.inspect(id).await else { return };
         self.image.get_or_init(|| inspected.image.unwrap_or_default());
-        if let Some(meter) = inspected.state.and_then(|state| Meter::of(&state, id)) {
+        if let Some(mut meter) = inspected.state.and_then(|state| Meter::of(&state, id)) {
+            if let Some(keeper) = self.keeper_id.get()
+                && let Ok(inspected) = engine.api.inspect(keeper).await
+            {
+                meter.add_keeper(&inspected.state.unwrap_or_default(), keeper);
+            }
             self.meter.get_or_init(|| meter);
         }
     }

@@ -18,8 +18,8 @@ use crate::resident::Resident;
 #[derive(Debug, Clone)]
 pub(super) struct Meter {
     memory: MemoryController,
-    /// containerd's shim, or Podman's conmon.
-    shim: Option<i32>,
+    /// containerd's shim, or Podman's conmon, and the processes that hold the container's own network.
+    helpers: Vec<i32>,
 }
 
 impl Meter {
@@ -29,11 +29,20 @@ impl Meter {
         let memory = Placement::of(pid).memory().filter(|it| it.folder.to_string_lossy().contains(docker_id))?;
         let parent = value_of(&fs::read_to_string(format!("/proc/{pid}/status")).ok()?, "PPid:")?;
         let command = fs::read_to_string(format!("/proc/{parent}/cmdline")).unwrap_or_default();
-        Some(Self { memory, shim: i32::try_from(parent).ok().filter(|_| command.contains(docker_id)) })
+        let shim = i32::try_from(parent).ok().filter(|_| command.contains(docker_id));
+        Some(Self { memory, helpers: Vec::from_iter(shim) })
+    }
+
+    /// Counts the container that holds the network too. It has one process.
+    pub(super) fn add_keeper(&mut self, state: &ContainerState, docker_id: &str) {
+        if let Some(keeper) = Self::of(state, docker_id) {
+            self.helpers.extend(keeper.helpers);
+            self.helpers.extend(state.pid.and_then(|pid| i32::try_from(pid).ok()));
+        }
     }
 
     pub(super) fn held(&self) -> Option<Held> {
-        Some(Held { inside: self.memory.usage().ok()?.held, helper: Resident::of(self.shim.as_slice()).private })
+        Some(Held { inside: self.memory.usage().ok()?.held, helper: Resident::of(&self.helpers).private })
     }
 }
 

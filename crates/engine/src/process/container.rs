@@ -342,7 +342,8 @@ async fn ready(
         }
         () = accepts => {}
     }
-    container.control.get_or_init(|| Control::new(process.pid, container.cgroup.get().cloned(), limits));
+    let keeper = container.network.get().and_then(|network| network.keeper.as_ref()?.id()).map(u32::cast_signed);
+    container.control.get_or_init(|| Control::new(process.pid, keeper, container.cgroup.get().cloned(), limits));
     Ok(())
 }
 

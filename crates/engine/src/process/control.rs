@@ -17,6 +17,8 @@ use crate::resident::{self, Resident};
 #[derive(Debug)]
 pub(super) struct Control {
     supervisor: i32,
+    /// The supervisor, and the processes that hold a service's network.
+    helpers: Vec<i32>,
     pub(super) scope: Scope,
     pub(super) cgroup: Option<Cgroup>,
     limits: Limits,
@@ -56,8 +58,10 @@ pub(super) enum Activity {
 }
 
 impl Control {
-    pub(super) fn new(supervisor: i32, cgroup: Option<Cgroup>, limits: Limits) -> Self {
-        Self { supervisor, scope: Scope::of(supervisor), cgroup, limits, state: Mutex::new(State::Running) }
+    pub(super) fn new(supervisor: i32, keeper: Option<i32>, cgroup: Option<Cgroup>, limits: Limits) -> Self {
+        let pasta = keeper.and_then(members::walk).unwrap_or_default();
+        let helpers = [&[supervisor], keeper.as_slice(), &pasta].concat();
+        Self { supervisor, helpers, scope: Scope::of(supervisor), cgroup, limits, state: Mutex::new(State::Running) }
     }
 
     /// Returns the charge in MB.
@@ -83,7 +87,7 @@ impl Control {
         let account = &self.limits.account;
         let Some(Cgroup { memory, .. }) = &self.cgroup else { return account.charge(self.held_in_proc(pids)).mb };
         let Ok(usage) = memory.usage() else { return account.limit_mb };
-        let charge = account.charge(self.with_supervisor(usage.held));
+        let charge = account.charge(self.with_helpers(usage.held));
         // The cap leaves room for cached files. Dropping them would slow down every container that maps them.
         if let Err(error) = memory.set_limit((charge.inside_bytes + usage.cache).min(account.limit_mb << 20)) {
             tracing::debug!(%error, "a paused container can't be capped, so it is charged its limit");
@@ -138,7 +142,7 @@ impl Control {
         self.check_oom_kills()?;
         let account = &self.limits.account;
         let held = account.sample(|| match &self.cgroup {
-            Some(cgroup) => Some(self.with_supervisor(cgroup.memory.usage().ok()?.held)),
+            Some(cgroup) => Some(self.with_helpers(cgroup.memory.usage().ok()?.held)),
             None => Some(self.held_in_proc(pids)),
         })?;
         match held.map(|held| held.inside.div_ceil(1 << 20)) {
@@ -165,10 +169,10 @@ impl Control {
         }
         // A mapped file in memory appears in both.
         let Resident { private, shared } = Resident::of(pids);
-        self.with_supervisor(private + shared.max(files))
+        self.with_helpers(private + shared.max(files))
     }
 
-    fn with_supervisor(&self, inside: u64) -> Held {
-        Held { inside, helper: Resident::of(&[self.supervisor]).private }
+    fn with_helpers(&self, inside: u64) -> Held {
+        Held { inside, helper: Resident::of(&self.helpers).private }
     }
 }

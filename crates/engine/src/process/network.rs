@@ -1,9 +1,8 @@
 //! The network of a service's command: one of its own where the host has pasta, else a free port of the host.
 
-use std::net::{IpAddr, Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, TcpListener};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::path::Path;
 use std::process::Stdio;
 use std::sync::{Arc, Once};
 use std::{env, fs, io};
@@ -18,11 +17,7 @@ use super::supervisor::spawn_retrying;
 use crate::service::door::Door;
 use crate::service::keeper::{self, Uplink};
 use crate::service::server::Place;
-use crate::service::{ServiceSpec, USUAL_PORT};
-
-const RESOLVERS: &str = "/etc/resolv.conf";
-/// Where the resolvers behind one on the host's loopback are listed.
-const UPSTREAM_RESOLVERS: [&str; 2] = ["/run/systemd/resolve/resolv.conf", "/run/NetworkManager/no-stub-resolv.conf"];
+use crate::service::{ServiceSpec, USUAL_PORT, resolvers};
 
 pub(super) struct Network {
     pub(super) place: Place,
@@ -58,7 +53,7 @@ impl Network {
             .map(|folder| folder.join("pasta"))
             .find(|file| file.is_absolute() && file.is_file());
         let pasta = pasta.ok_or_else(|| io::Error::other("`pasta` is not on PATH: install the package `passt`"))?;
-        other_resolvers()?;
+        resolvers::replacement()?;
         let (ours, theirs) = UnixStream::pair()?;
         let mut command = Command::from(binary.program());
         command
@@ -81,27 +76,11 @@ pub(super) fn join(keeper: u64) -> io::Result<()> {
         setns(user?, CloneFlags::CLONE_NEWUSER)?;
     }
     setns(network?, CloneFlags::CLONE_NEWNET)?;
-    if let Some(file) = other_resolvers()? {
+    if let Some(file) = resolvers::replacement()? {
         let none = None::<&str>;
         unshare(CloneFlags::CLONE_NEWNS)?;
         mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_SLAVE, none)?;
-        mount(Some(file), RESOLVERS, none, MsFlags::MS_BIND, none)?;
+        mount(Some(file), resolvers::FILE, none, MsFlags::MS_BIND, none)?;
     }
     Ok(())
-}
-
-/// The file that replaces the host's list of resolvers, if those are out of reach from another network.
-fn other_resolvers() -> io::Result<Option<&'static Path>> {
-    let listed = |file: &str| -> Vec<IpAddr> {
-        let text = fs::read_to_string(file).unwrap_or_default();
-        text.lines().filter_map(|line| line.strip_prefix("nameserver")?.trim().parse().ok()).collect()
-    };
-    let serves = |file: &&str| listed(file).iter().any(|ip| ip.is_ipv4() && !ip.is_loopback());
-    if listed(RESOLVERS).is_empty() || serves(&RESOLVERS) {
-        return Ok(None);
-    }
-    match UPSTREAM_RESOLVERS.into_iter().find(serves) {
-        Some(file) => Ok(Some(Path::new(file))),
-        None => Err(io::Error::other(format!("{RESOLVERS} names no IPv4 resolver outside the host's loopback"))),
-    }
 }

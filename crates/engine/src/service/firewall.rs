@@ -22,7 +22,7 @@ const SYN_ACK: u8 = 0x12;
 type Encoded = Vec<u8>;
 
 /// Filters what leaves this process's network. `host` has the host's addresses, and `reach` the exceptions.
-pub(super) fn install(host: &[IpAddr], reach: &[IpNet]) -> io::Result<()> {
+pub(super) fn install(host: &[IpAddr], resolvers: &[IpAddr], reach: &[IpNet]) -> io::Result<()> {
     let (accept, tcp, udp) = (verdict(libc::NF_ACCEPT), protocol(libc::IPPROTO_TCP), protocol(libc::IPPROTO_UDP));
     let reject = expression(
         "reject",
@@ -45,12 +45,15 @@ pub(super) fn install(host: &[IpAddr], reach: &[IpNet]) -> io::Result<()> {
     add_rule(&[&tcp, &accepts_connection, &verdict(libc::NF_DROP)])?;
     // IPv6 finds its router by ICMP, and a resolver often has a closed address.
     add_rule(&[&protocol(libc::IPPROTO_ICMPV6), &accept])?;
-    add_rule(&[&tcp, &to_dns, &accept])?;
-    add_rule(&[&udp, &to_dns, &accept])?;
+    let allow_dns =
+        |at: &[u8]| [&tcp, &udp].iter().try_for_each(|protocol| add_rule(&[at, protocol, &to_dns, &accept]));
+    resolvers.iter().try_for_each(|ip| allow_dns(&destination((*ip).into())))?;
     reach.iter().try_for_each(|net| add_rule(&[&destination(*net), &accept]))?;
     CLOSED
         .split_whitespace()
         .try_for_each(|net| add_rule(&[&destination(net.parse().map_err(io::Error::other)?), &reject]))?;
+    // Docker's settings may name a resolver on the host.
+    allow_dns(&[])?;
     host.iter().try_for_each(|ip| add_rule(&[&destination((*ip).into()), &reject]))
 }
 

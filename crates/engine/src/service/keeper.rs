@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use tokio::net::TcpSocket;
 
 use super::pasta::{self, Pasta};
-use super::{firewall, listeners};
+use super::{firewall, listeners, resolvers};
 
 /// The subcommand that runs the keeper.
 pub const COMMAND: &str = "__network";
@@ -45,6 +45,7 @@ pub(crate) enum Uplink {
 struct Plan {
     uplink: Uplink,
     host: Vec<IpAddr>,
+    resolvers: Vec<IpAddr>,
     reach: Vec<IpNet>,
 }
 
@@ -56,7 +57,10 @@ pub(crate) fn arguments(uplink: Uplink, reach: &[IpNet]) -> io::Result<[String; 
     });
     // Each container adds a link-local address, and the firewall closes those anyway.
     let host = host.filter(|ip| !matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local())).collect();
-    Ok([COMMAND.to_owned(), serde_json::to_string(&Plan { uplink, host, reach: reach.to_vec() })?])
+    Ok([
+        COMMAND.to_owned(),
+        serde_json::to_string(&Plan { uplink, host, resolvers: resolvers::all(), reach: reach.to_vec() })?,
+    ])
 }
 
 /// `args` are those after `__network`. To be called before the process has any other thread.
@@ -104,7 +108,9 @@ fn set_up(plan: &Plan) -> io::Result<Option<Pasta>> {
     }
     // An agent that runs in a container does not see this address of the host.
     host.extend(pasta::default_gateway());
-    firewall::install(&host, &reach).map_err(|error| {
+    // A container's list may differ from its host's.
+    let resolvers = [plan.resolvers.clone(), resolvers::all()].concat();
+    firewall::install(&host, &resolvers, &reach).map_err(|error| {
         io::Error::other(format!("its firewall needs the kernel's nf_tables, which answers: {error}"))
     })?;
     Ok(pasta)
