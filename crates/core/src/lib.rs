@@ -16,6 +16,7 @@
 //! | [`gossiped`] | adverts and intents as gossip carries them |
 //! | [`estimates`], [`price`], [`policy`] | measured figures, and the decisions that users may replace |
 //! | [`history`] | what happened, as nodes tell it, and the invariants that judge it |
+//! | [`service`] | the bound on streams, and when a server is probed again |
 //! | [`cause`] | why a call was cold or refused |
 //! | [`quota`], [`placement`], [`usage`] | limits in the whole mesh; labels of nodes; who used what |
 //! | [`api_keys`] | API keys and their rights |
@@ -51,6 +52,7 @@ pub mod replication;
 pub mod retry;
 pub mod revisions;
 pub mod schedule;
+pub mod service;
 pub mod time;
 pub mod trust;
 pub mod usage;

@@ -11,13 +11,13 @@ mod start;
 pub(crate) mod trials;
 
 use std::collections::HashMap;
-use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_core::history::Fact;
 use embermesh_core::input::RunEnd;
+use embermesh_core::service::Timeouts;
 use embermesh_core::{ActionId, ContainerId, Input, NodeId, RunId};
 use embermesh_engine::service::ServiceSpec;
 use embermesh_engine::{CallbackApi, ContainerSpec, Engine, EngineError, EngineEvent, MemoryUse, Reply};
@@ -55,8 +55,7 @@ pub(crate) struct LocalContainer {
     pub(crate) memory_use: Arc<MemoryUse>,
     /// The runs that users have cancelled. The container takes no further run after such a one.
     pub(crate) aborted: watch::Sender<Vec<RunId>>,
-    /// Of a service: the requests that have timed out since its last response or probe.
-    pub(crate) timeouts: AtomicU32,
+    timeouts: Mutex<Timeouts>,
     /// When its start began, when its initialisation began, and when that ended.
     start: OnceLock<[Instant; 3]>,
 }
@@ -65,6 +64,10 @@ impl LocalContainer {
     /// Other runtimes than ours keep a run's values in their environment, so they get an empty one too.
     fn traceparent<'t>(&self, of_call: &'t str) -> Option<&'t str> {
         (!of_call.is_empty() || matches!(self.entry.kind, Kind::Blackbox | Kind::Native)).then_some(of_call)
+    }
+
+    pub(crate) fn timeouts(&self) -> MutexGuard<'_, Timeouts> {
+        self.timeouts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn init_ms(&self) -> Option<u64> {
@@ -249,7 +252,7 @@ impl Containers {
             entry: entry.clone(),
             log: log.clone(),
             aborted: watch::Sender::default(),
-            timeouts: AtomicU32::new(0),
+            timeouts: Mutex::default(),
             start: OnceLock::new(),
             memory_use: memory_use.clone(),
         };
@@ -316,10 +319,9 @@ impl Containers {
         });
     }
 
-    /// A thawed program may grow to its limit, so one that is evicted for want of memory stays frozen.
     async fn stop_service(&self, container: u64) {
         if let Some(local) = self.get(container).filter(|local| local.entry.kind == Kind::Service) {
-            let may_thaw = self.context.driver().look(|core| core.room().ready_mb) >= local.entry.limits.memory;
+            let may_thaw = self.context.driver().look(|core| core.may_thaw(container));
             self.engine.stop(&local.id, may_thaw).await;
         }
     }

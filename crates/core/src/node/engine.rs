@@ -351,7 +351,26 @@ impl Node {
         }
     }
 
+    /// A paused service can act on its SIGTERM only if it is thawed, and then it may grow to its limit.
+    fn charge_for_exit(&mut self, number: u64) {
+        let Some(service) = self.pool.get(number).filter(|c| c.is_service && c.state() == Lifecycle::Paused) else {
+            return;
+        };
+        let spare_mb = self.free_mb().saturating_sub(self.cells.charged_mb());
+        if service.memory_mb <= service.charge_mb + spare_mb && self.claims.queued().is_empty() {
+            self.charge(number, service.memory_mb);
+        }
+    }
+
+    /// Whether a container that is being removed may run until it has exited.
+    pub fn may_thaw(&self, number: u64) -> bool {
+        self.pool.get(number).is_some_and(|container| container.charge_mb >= container.memory_mb)
+    }
+
     pub(super) fn moved(&mut self, number: u64, to: Lifecycle) -> bool {
+        if matches!(to, Lifecycle::Retiring | Lifecycle::Removing) {
+            self.charge_for_exit(number);
+        }
         let (now, turn_us, was_kept_warm) = (self.now, self.cfg().turn_us, self.is_kept_warm(number));
         let Some(from) = self.pool.transition(number, to, now, turn_us) else { return false };
         let name = self.pool[number].action.clone();

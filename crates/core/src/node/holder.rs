@@ -250,15 +250,18 @@ impl Node {
             }
             self.record_belief(key);
         }
+        // A service's caller who hangs up leaves the end unknown.
+        if let Some(spec) = self.actions.get(name).map(|action| &action.spec)
+            && (matches!(end, RemoteEnd::Answered { .. }) || end == RemoteEnd::Unknown && spec.constraints.is_service)
+        {
+            let used = Used::of_run(spec.memory_mb, spec.concurrency, now.since(sent_at));
+            self.env.usage.borrowed.entry(key.0.clone()).or_default().add(used);
+        }
         match end {
             RemoteEnd::Answered { transit_us, .. } => {
                 if !is_stream {
                     let lost_us = self.env.estimates.served_by_peer(name, now.since(sent_at), transit_us, now);
                     self.note_transit(name, lost_us);
-                }
-                if let Some(spec) = self.actions.get(name).map(|action| &action.spec) {
-                    let used = Used::of_run(spec.memory_mb, spec.concurrency, now.since(sent_at));
-                    self.env.usage.borrowed.entry(key.0.clone()).or_default().add(used);
                 }
                 self.answered(id);
             }

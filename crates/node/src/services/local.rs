@@ -1,7 +1,6 @@
 //! Sends a request to one of this node's containers, and gives up a container that hangs.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use embermesh_engine::EngineError;
@@ -15,8 +14,6 @@ use crate::containers::LocalContainer;
 
 /// The pause before the next try at a container that takes no connection just now. The action's timeout ends the tries.
 const BUSY_PAUSE: Duration = Duration::from_millis(20);
-/// After so many timeouts in a row, the readiness probe is repeated.
-const MOST_TIMEOUTS: u32 = 3;
 const PROBE_PATIENCE: Duration = Duration::from_secs(10);
 
 impl Services {
@@ -54,8 +51,8 @@ impl Services {
         };
         let sent = slot.until_head(Duration::from_millis(local.entry.limits.timeout), head).await;
         match sent {
-            Ok(Some(_)) => local.timeouts.store(0, Relaxed),
-            Err(Error::Timeout(_)) if local.timeouts.fetch_add(1, Relaxed) == MOST_TIMEOUTS - 1 => {
+            Ok(Some(_)) => local.timeouts().reset(),
+            Err(Error::Timeout(_)) if local.timeouts().add() => {
                 self.spawn_probe(local.clone(), slot.hand_over());
             }
             _ => {}
@@ -78,7 +75,7 @@ impl Services {
                 true
             };
             slot.spoil_if(fails).await;
-            local.timeouts.store(0, Relaxed);
+            local.timeouts().reset();
         });
     }
 }

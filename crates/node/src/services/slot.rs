@@ -116,9 +116,11 @@ impl Slot {
     /// Holds the slot until it is known whether its container has to go. Only a stream may do so beyond the timeout.
     pub(super) async fn spoil_if(mut self, has_to_go: impl Future<Output = bool>) {
         self.report_stream();
-        if has_to_go.await
-            && let Place::Local { end, .. } = &mut self.place
-        {
+        let has_to_go = tokio::select! {
+            has_to_go = has_to_go => has_to_go,
+            _ = self.cut() => false,
+        };
+        if has_to_go && let Place::Local { end, .. } = &mut self.place {
             *end = RunEnd::Spoiled;
         }
     }

@@ -32,7 +32,7 @@ impl Specs {
                 concurrency: entry.limits.concurrency,
                 memory_mb: entry.limits.memory,
                 timeout_us: entry.limits.timeout.saturating_mul(1000),
-                idempotent: entry.idempotent() && entry.service().is_none(),
+                idempotent: entry.idempotent(),
                 start_timeout_us: entry.start_timeout_ms().saturating_mul(1000),
                 constraints: Constraints {
                     instances: entry.limits.instances(),
