@@ -204,15 +204,17 @@ fn no_request_fails_or_loses_its_body_through_recalls_a_deployment_and_the_owner
     };
     thread::scope(|scope| {
         let _ends = SetOnDrop(&is_over);
-        for node in [2, 3] {
+        for node in [1, 2, 3] {
             scope.spawn(move || call(node, "Content-Length: 1\r\n\r\nx"));
             scope.spawn(move || call(node, "Transfer-Encoding: chunked\r\n\r\n1\r\nx\r\n0\r\n\r\n"));
         }
         await_more();
-        site.deploy("--timeout 2m");
+        site.deploy("--timeout 2m --health /up");
         await_more();
         site.user.types(0, "embermesh drain --deadline 50s");
         await_more();
+        assert!(site.mesh[1].containers().is_empty());
+        expect_words(&site.curl(1, 0, "/up -i"), &[" 503 ", "draining"]);
     });
 }
 

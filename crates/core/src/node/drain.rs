@@ -2,8 +2,10 @@
 //! `successors` for those that wait), and at the deadline what is left is reported, or killed if that was asked for.
 //! When the node only makes place for its next life, what was promised and has not begun is left to that one, as are
 //! containers that are idle or paused if it can adopt them.
+//!
+//! A service's callers are browsers, which try no other node. So their requests are still accepted, and go to peers.
 
-use super::{Node, Timer};
+use super::{Action, Node, Timer};
 use crate::container::{Container, Lifecycle};
 use crate::history::Fact;
 use crate::ids::{ActionId, ActivationId};
@@ -18,6 +20,8 @@ pub(super) struct Drain {
     deadline: Time,
     way: Way,
     forced: Option<Forced>,
+    /// The number of the last arrival before the drain.
+    last_arrival: u64,
     /// The end was reported.
     ended: bool,
 }
@@ -41,6 +45,15 @@ enum Way {
 }
 
 impl Drain {
+    fn ends_process(&self) -> bool {
+        matches!(self.way, Way::Stop | Way::HandOver)
+    }
+
+    /// Whether the requests that wait for a service are still served, here if need be.
+    fn finishes_requests(&self, now: Time) -> bool {
+        !self.ended && self.forced.is_none() && now < self.deadline
+    }
+
     /// Whether what was promised is still begun.
     fn finishes(&self) -> bool {
         match self.way {
@@ -52,16 +65,14 @@ impl Drain {
 
 impl Node {
     pub(super) fn handle_drain(&mut self, deadline_us: Micros, force: bool) {
-        // The end of the process has been decided on.
-        let ends = |drain: &Drain| matches!(drain.way, Way::Stop | Way::HandOver);
-        if !self.drain.as_ref().is_some_and(ends) {
+        if !self.drain.as_ref().is_some_and(Drain::ends_process) {
             self.drain_to(deadline_us, Way::Drain { force }, force);
         }
     }
 
     /// Containers that have begun to retire still end. A drain that has not ended reports what is left.
     pub(super) fn handle_undrain(&mut self) {
-        let Some(drain) = self.drain.as_ref().filter(|drain| matches!(drain.way, Way::Drain { .. })) else { return };
+        let Some(drain) = self.drain.as_ref().filter(|drain| !drain.ends_process()) else { return };
         if !drain.ended {
             self.end_drain(self.left());
         }
@@ -87,7 +98,7 @@ impl Node {
         if matches!(way, Way::HandOver) {
             self.record(|_| Fact::HandsOver);
         }
-        self.drain = Some(Drain { deadline, way, forced: None, ended: false });
+        self.drain = Some(Drain { deadline, way, forced: None, last_arrival: self.arrivals, ended: false });
         self.shrink_cells(0, &[]);
         if force {
             self.end_successions();
@@ -126,7 +137,10 @@ impl Node {
             self.drop_claims_of(name);
         }
         let Some(action) = self.actions.get(name) else { return };
-        let held = action.held.iter().filter(|key| self.held.get(key).is_some_and(|lease| !lease.recalled));
+        let more_may_come = !self.drain.as_ref().is_some_and(Drain::ends_process);
+        let needs_leases = self.forwards(action) && (more_may_come || !action.queue.is_empty());
+        let held =
+            action.held.iter().filter(|key| !needs_leases && self.held.get(key).is_some_and(|lease| !lease.recalled));
         let (held, containers): (Vec<_>, Vec<_>) = (
             held.cloned().collect(),
             action.containers.iter().copied().filter(|n| !self.successions.contains_key(n)).collect(),
@@ -142,15 +156,30 @@ impl Node {
     /// Whether nothing of the action is started here any more.
     pub(super) fn drains(&self, name: &ActionId) -> bool {
         let Some(drain) = &self.drain else { return false };
-        let waits = || self.actions.get(name).is_some_and(|action| !action.queue.is_empty());
-        !(drain.finishes() && (waits() || self.backlog.awaits(name)))
+        let action = self.actions.get(name);
+        let waits = action.is_some_and(|action| !action.queue.is_empty());
+        match action.filter(|action| action.spec.constraints.is_service) {
+            Some(service) => !(waits && drain.finishes_requests(self.now)) || self.forwards(service),
+            None => !(drain.finishes() && (waits || self.backlog.awaits(name))),
+        }
+    }
+
+    /// Whether a draining node takes new requests to this service, because a peer can run them.
+    pub(super) fn forwards(&self, action: &Action) -> bool {
+        let has_time = |drain: &Drain| !drain.ends_process() || drain.finishes_requests(self.now);
+        action.spec.constraints.is_service
+            && self.drain.as_ref().is_some_and(has_time)
+            && self.hosts(action).next().is_some()
     }
 
     /// Whether a draining node still runs this activation: the journal keeps it, or it is a request to a service.
     pub(super) fn finishes(&self, id: ActivationId) -> bool {
+        let Some(drain) = &self.drain else { return false };
         let action = self.backlog.get(id).and_then(|activation| self.actions.get(&activation.action));
-        let is_owed = self.backlog.is_kept(id) || action.is_some_and(|action| action.spec.constraints.is_service);
-        is_owed && self.drain.as_ref().is_some_and(Drain::finishes)
+        match action.filter(|action| action.spec.constraints.is_service) {
+            Some(service) => drain.finishes_requests(self.now) || self.forwards(service),
+            None => self.backlog.is_kept(id) && drain.finishes(),
+        }
     }
 
     pub(super) fn drain_deadline(&self) -> Option<Time> {
@@ -218,7 +247,9 @@ impl Node {
             return;
         }
         let kept = self.backlog.kept() == 0 || !drain.finishes();
-        if kept && self.requests.is_empty() && self.backlog.is_idle() {
+        // Forwarded requests may never cease, and they lose nothing while the process lives.
+        let only_forwards = !drain.ends_process() && self.backlog.first_arrival() > Some(drain.last_arrival);
+        if kept && (only_forwards || self.requests.is_empty() && self.backlog.is_idle()) {
             self.end_drain(DrainEnd::default());
         }
     }
@@ -241,7 +272,7 @@ impl Node {
         if self.successions.contains_key(&number) && !self.is_outdated(number) {
             return self.touch_container(number);
         }
-        if self.hands_over() && !self.is_outdated(number) {
+        if self.pool.get(number).is_some_and(|container| self.is_adoptable(container)) && !self.is_outdated(number) {
             match self.pool.get_mut(number) {
                 Some(container) if container.state() == Lifecycle::Paused => return self.overtake_intent(number),
                 Some(container) if container.state() == Lifecycle::Warm => container.stays = true,
@@ -256,13 +287,18 @@ impl Node {
         self.drain.as_ref().is_some_and(|d| d.way == Way::HandOver)
     }
 
+    /// A service's network ends with this process.
+    pub(super) fn is_adoptable(&self, container: &Container) -> bool {
+        self.hands_over() && !container.is_service
+    }
+
     /// Containers that stay for the next life of this node: nothing runs in them, and nothing will.
     pub fn handed_over(&self) -> Vec<u64> {
         let stays = |c: &Container| {
             c.state() == Lifecycle::Paused || (c.state() == Lifecycle::Retiring && c.stays && c.unused())
         };
-        let hands_over = self.hands_over();
-        self.pool.iter().filter(|(_, c)| hands_over && stays(c)).map(|(n, _)| n).collect()
+
+        self.pool.iter().filter(|(_, c)| self.is_adoptable(c) && stays(c)).map(|(n, _)| n).collect()
     }
 
     /// Containers that the drain waits for.

@@ -26,7 +26,8 @@ impl Node {
         if journaled && self.backlog.is_aborted(id) {
             return self.turn_away(id, Refusal::Aborted, attempt);
         }
-        if self.drain.is_some() && !self.finishes(id) {
+        let is_unowed = self.drain.is_some() && !self.finishes(id);
+        if is_unowed && !spec.constraints.is_service {
             let refusal = self.drain_refusal(id);
             return self.turn_away(id, refusal, attempt);
         }
@@ -37,6 +38,10 @@ impl Node {
         if action.deleted {
             // The activation was accepted before its action was deleted, and is being resubmitted.
             return self.turn_away(id, Refusal::Deleted, attempt);
+        }
+        if is_unowed && !self.forwards(action) {
+            self.touch(&name);
+            return self.turn_away(id, Refusal::Draining, attempt);
         }
         let queued = action.queue.len();
         let more_bytes = if self.backlog.is_kept(id) { 0 } else { body_bytes };

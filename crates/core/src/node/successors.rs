@@ -83,7 +83,7 @@ impl Node {
                 || self.calls_waiting(&container.action) > 0
                 || self.is_kept_warm(number);
             let is_expensive = self.start_us(action) >= EXPENSIVE * self.cfg().slow_start_us;
-            let is_worth_it = is_needed || (self.is_last_copy(number) && is_expensive && !self.hands_over());
+            let is_worth_it = is_needed || (self.is_last_copy(number) && is_expensive && !self.is_adoptable(container));
             let runs_us = (self.run_us(action) + 2 * self.cfg().window_us).min(deadline_us / 2);
             let until = self.now + (deadline_us - runs_us);
             let new =

@@ -108,6 +108,11 @@ impl Backlog {
         self.activations.is_empty()
     }
 
+    /// The number of arrival of the oldest activation.
+    pub(crate) fn first_arrival(&self) -> Option<u64> {
+        self.activations.values().map(|activation| activation.seq).min()
+    }
+
     /// Whether an activation of the action waits or runs.
     pub(crate) fn has_any_of(&self, name: &ActionId) -> bool {
         self.activations.values().any(|activation| activation.action == *name)

@@ -3,7 +3,7 @@
 use super::*;
 use crate::ids::StreamId;
 use crate::input::RemoteEnd;
-use crate::output::{Cut, RunRefusal};
+use crate::output::{Cut, Refusal, RunRefusal};
 use crate::placement::Constraints;
 
 const MINUTE: Micros = 60 * SECOND;
@@ -15,6 +15,15 @@ fn service(slots: u32) -> Arc<ActionSpec> {
 
 fn cuts(out: &[Output]) -> Vec<Cut> {
     pick!(out, Output::CutStream { why, .. } => *why).collect()
+}
+
+fn endings() -> [Input; 3] {
+    let (deadline_us, force) = (MINUTE, false);
+    [
+        Input::DrainRequested { deadline_us, force },
+        Input::StopRequested { deadline_us, force },
+        Input::HandOverRequested { deadline_us },
+    ]
 }
 
 fn with_room_for_one() -> Rig {
@@ -122,12 +131,44 @@ fn a_drain_cuts_streams_at_peers_before_its_deadline_unless_it_is_called_off() {
 }
 
 #[test]
-fn a_drain_serves_the_requests_that_wait() {
-    let (mut rig, _, container) = Rig::new().with_start(service(1));
-    assert_eq!(refused(&rig.step(Input::DrainRequested { deadline_us: MINUTE, force: false })), []);
-    let (_, run) = ran(&rig.comes_up(container)).unwrap();
-    rig.finish(container, run, RunEnd::Answered);
-    assert_eq!(drained(&rig.step(Input::RemoveEnded { container })), Some(vec![]));
+fn without_a_peer_a_drain_or_a_stop_serves_the_requests_that_wait_and_refuses_new_ones() {
+    for ending in endings() {
+        let (mut rig, spec, container) = Rig::new().with_start(service(1));
+        assert_eq!(refused(&rig.step(ending)), []);
+        assert_eq!(refused(&rig.invoke(2, &spec)), [(2, Refusal::Draining)]);
+        let (_, run) = ran(&rig.comes_up(container)).unwrap();
+        assert!(rig.finish(container, run, RunEnd::Answered).contains(&Output::RemoveContainer { container }));
+        assert_eq!(drained(&rig.step(Input::RemoveEnded { container })), Some(vec![]));
+    }
+}
+
+#[test]
+fn a_draining_node_forwards_new_requests_and_waits_for_them_only_if_its_process_ends() {
+    for (ending, waits) in endings().into_iter().zip([false, true, true]) {
+        let (rig, spec, container, run) = Rig::new().with_run(service(1));
+        let (mut rig, spec) = rig.beside(spec, FREE);
+        rig.step(ending);
+        let reserve = reserved(&rig.invoke(2, &spec)).unwrap();
+        let sent = sent_run(&rig.step(granted_by("n2", &reserve, Fence { epoch: Epoch(1), counter: 1 }, 1))).unwrap();
+        rig.finish(container, run, RunEnd::Answered);
+        assert_eq!(drained(&rig.step(Input::RemoveEnded { container })).is_none(), waits);
+        assert_eq!(drained(&rig.run_ended(&sent.request, 0)).is_some(), waits);
+        let out = rig.invoke(3, &spec);
+        assert_eq!((sent_run(&out).is_none(), refused(&out).len(), starts(&out)), (waits, waits.into(), 0));
+    }
+}
+
+#[test]
+fn a_paused_service_is_thawed_for_its_exit_only_with_memory_that_is_charged_to_it() {
+    let mut rig = Rig::with(Config { memory_mb: 400, ..Config::default() });
+    let both = ["a", "b"].map(|name| {
+        let container = rig.warm(&Arc::new(ActionSpec { action: ActionId::new("ns", name), ..(*service(1)).clone() }));
+        rig.pause_idle(container, 20);
+        container
+    });
+    rig.step(Input::DrainRequested { deadline_us: MINUTE, force: false });
+    assert_eq!(both.into_iter().filter(|container| rig.node.may_thaw(*container)).count(), 1);
+    assert_eq!(rig.node.pool.charged_mb(), 276);
 }
 
 #[test]
@@ -140,6 +181,16 @@ fn streams_give_way_only_to_another_namespace() {
         let out = rig.finish(container, run, RunEnd::Answered);
         assert!(!gives_way || out.contains(&Output::PauseContainer { container }));
     }
+}
+
+#[test]
+fn an_update_does_not_extend_the_grace_of_a_container_that_gives_way() {
+    let (mut rig, spec, ..) = with_room_for_one().with_stream(2);
+    rig.invoke(2, &named("other", "b", 1));
+    rig.pass(10 * SECOND);
+    let before = rig.node.streams.clone();
+    rig.step(Input::ActionChanged { spec: newer(&spec) });
+    assert_eq!((before.ids().count(), &rig.node.streams), (1, &before));
 }
 
 #[test]
