@@ -29,6 +29,7 @@ fn a_request_arrives_as_it_was_sent_but_for_the_headers_of_its_hop_and_its_calle
         }
         assert_eq!(site.about(node, "/ -X GET -H 'Transfer-Encoding: chunked' -d abc")["bytes"], 3);
         assert_eq!(site.about(node, "/ -H 'Expect: 100-continue' --expect100-timeout 90 -d abc")["bytes"], 3);
+        assert_eq!(site.about(node, r#"'/?a={"b":"<"}'"#)["line"], "GET /?a={%22b%22:%22%3C%22} HTTP/1.1");
         let moved = site.curl(node, 0, "/moved -i -H 'Host: WEB.guest.localhost.:80'");
         expect_words(&moved, &[" 302 ", "location: /there", "set-cookie: a=1\r\nset-cookie: b=2"]);
         assert!(!moved.contains("x-hop") && !moved.contains("keep-alive"), "{moved}");
@@ -49,6 +50,8 @@ fn ambiguous_oversized_and_slow_heads_never_reach_the_program() {
     for (status, head) in [
         (400, format!("{post}\r\nContent-Length: 1\r\nContent-Length: 2")),
         (400, format!("{post}\r\nContent-Length: +1")),
+        (400, format!("{post}\r\nContent-Length: 5\r\nTransfer-Encoding: chunked")),
+        (400, format!("{post}\r\nTransfer-Encoding: chunked\r\nContent-Length: 5")),
         (400, format!("{post}\r\nTransfer-Encoding : chunked")),
         (400, format!("{post}\r\nTransfer-Encoding: chunked, gzip")),
         (501, format!("{post}\r\nTransfer-Encoding: gzip, chunked")),
@@ -66,16 +69,9 @@ fn ambiguous_oversized_and_slow_heads_never_reach_the_program() {
     }
     let endless = format!("{post}\r\nA: {}", "a".repeat(64 << 10));
     expect_words(&read_until(&mut site.send(1, &endless[..64 << 10]), "\r\n"), &[" 431 "]);
-    for (reason, count) in [("malformed", 11), ("unsupported", 2), ("unknown_host", 1)] {
+    for (reason, count) in [("malformed", 13), ("unsupported", 2), ("unknown_host", 1)] {
         let line = format!("embermesh_ingress_refusals_total{{reason=\"{reason}\"}} {count}\n");
         until(&line, || site.user.types(0, "curl -sS http://$n1/metrics").contains(&line));
-    }
-    // The chunks count, and the connection ends with them.
-    let (length, chunks) = ("Content-Length: 60", "Transfer-Encoding: chunked");
-    for (first, second) in [(length, chunks), (chunks, length)] {
-        let both = format!("POST / HTTP/1.1\r\nHost: {HOST}\r\n{first}\r\n{second}\r\n\r\n");
-        let answers = read_to_string(site.send(1, &format!("{both}0\r\n\r\n{post}\r\n\r\n"))).unwrap();
-        assert!(answers.contains("\"bytes\": 0") && !answers.contains("\"content-length\""), "{answers}");
     }
     for mut stream in slow {
         stream.read_to_end(&mut Vec::new()).unwrap();
@@ -104,7 +100,7 @@ fn idle_connections_make_way_for_a_caller_when_the_ingress_is_full() {
 
 #[test]
 #[ignore = "needs Python"]
-fn the_health_path_wakes_nothing_and_fails_at_a_node_that_stops_while_its_last_request_ends() {
+fn the_health_path_wakes_nothing_and_a_node_that_stops_closes_its_port_while_its_last_request_ends() {
     let plan = Plan::nodes(1).set("EMBERMESH_PROTOCOL_CONCURRENT_GRACE", "1s");
     let mut site = Site::start(plan.set("EMBERMESH_PROTOCOL_DRAIN_DEADLINE", "60s"));
     site.deploy("--health /up");
@@ -115,8 +111,9 @@ fn the_health_path_wakes_nothing_and_fails_at_a_node_that_stops_while_its_last_r
 
     let mut last = site.send(1, &format!("POST /last HTTP/1.1\r\nHost: {HOST}\r\nTransfer-Encoding: chunked\r\n\r\n"));
     until("the request has arrived", || site.about(1, "/")["seen"].to_string().contains("/last"));
+    let ingress = site.ingress(1);
     site.mesh[1].signal(nix::sys::signal::SIGTERM);
-    until("the probe fails", || site.curl(1, 0, "/up -i").contains(" 503 "));
+    until("the port is closed", || std::net::TcpStream::connect(ingress).is_err());
     last.write_all(b"2\r\nab\r\n0\r\n\r\n").unwrap();
     expect_words(&read_to_string(last).unwrap(), &[" 200 ", "\"bytes\": 2"]);
     site.mesh.agent(1).expect_clean_end();

@@ -6,7 +6,7 @@
 //! | `connection` | one connection: TLS, HTTP/1.1 or HTTP/2, and its end |
 //! | `activity`, `socket` | notice that a client has gone quiet, or does not read |
 //! | `certificates` | the operator's certificates |
-//! | `heads`, `client` | what is checked, removed and added in the heads |
+//! | `head_filter`, `heads`, `client` | what is checked, removed and added in the heads |
 //! | `failed_starts` | what the health path knows of a service |
 //! | `refusal` | the answers that the node gives itself |
 
@@ -17,7 +17,7 @@ use embermesh_engine::service::{Body, Received};
 use embermesh_types::service::KEY_HEADER;
 use http::request::Parts;
 use http::{Method, Request, Response, StatusCode};
-use hyper::body::{Body as _, Incoming};
+use hyper::body::Incoming;
 
 use self::client::Client;
 use self::failed_starts::FailedStarts;
@@ -33,6 +33,7 @@ mod certificates;
 mod client;
 mod connection;
 mod failed_starts;
+mod head_filter;
 mod heads;
 mod listener;
 mod refusal;
@@ -77,7 +78,7 @@ impl Ingress {
         if service.health.as_deref() == Some(head.uri.path()) && matches!(head.method, Method::GET | Method::HEAD) {
             return self.health(action);
         }
-        heads::to_program(&mut head, &authority, !body.is_end_stream());
+        heads::to_program(&mut head, &authority);
         client.describe(&mut head.headers, &authority, &self.context.config().listen.trusted_proxies);
         let request = Request::from_parts(head, Body::new(body));
         let called = self.services.call(action.clone(), request).await;

@@ -1,7 +1,6 @@
 //! A node's background tasks, and the signals that end them: drain, leave and stop.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use embermesh_core::output::DrainEnd;
@@ -34,7 +33,7 @@ pub(crate) struct Lifecycle {
     /// Set to the reason once the node has to leave.
     leaving: watch::Sender<Option<Leaving>>,
     /// Set during shutdown. Queued asynchronous activations then stay in the journal for the next start.
-    stopping: AtomicBool,
+    stopping: CancellationToken,
     stop: CancellationToken,
 }
 
@@ -46,7 +45,7 @@ impl Lifecycle {
             blocking,
             drained: watch::channel(None).0,
             leaving: watch::channel(None).0,
-            stopping: AtomicBool::new(false),
+            stopping: CancellationToken::new(),
             stop: CancellationToken::new(),
         }
     }
@@ -117,7 +116,11 @@ impl Lifecycle {
     }
 
     pub(crate) fn is_stopping(&self) -> bool {
-        self.stopping.load(Ordering::Relaxed)
+        self.stopping.is_cancelled()
+    }
+
+    pub(crate) async fn shutdown_begun(&self) {
+        self.stopping.cancelled().await;
     }
 
     pub(crate) fn leaving(&self) -> Option<Leaving> {
@@ -130,7 +133,7 @@ impl Lifecycle {
     }
 
     pub(crate) fn begin_shutdown(&self) {
-        self.stopping.store(true, Ordering::Relaxed);
+        self.stopping.cancel();
     }
 
     pub(crate) async fn stop_tasks(&self) {

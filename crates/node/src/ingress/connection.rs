@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 use super::Ingress;
 use super::activity::{Exchange, Tracked};
 use super::client::Client;
+use super::head_filter::HeadFilter;
 use super::socket::Socket;
 use crate::actions::registry::entity::Action;
 use crate::api::TLS_HANDSHAKE;
@@ -50,13 +51,19 @@ impl Ingress {
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(MOST_STREAMS * STREAM_WINDOW_BYTES);
         let service = service_fn(|request| self.clone().exchange(request, client, activity.begin()));
-        let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
+        let mut connection =
+            pin!(builder.serve_connection_with_upgrades(TokioIo::new(HeadFilter::new(stream)), service));
         tokio::select! {
             biased;
             ended = &mut connection => return ended.inspect_err(|error| self.count_if_malformed(error)),
             _ = has_to_close => connection.as_mut().graceful_shutdown(),
         }
-        if activity.is_used() { timeout(CLOSING, connection).await? } else { Ok(()) }
+        match activity.is_used() {
+            // The drain's deadline bounds it.
+            true if self.context.lifecycle().is_stopping() => connection.await,
+            true => timeout(CLOSING, connection).await?,
+            false => Ok(()),
+        }
     }
 
     async fn open(&self, socket: Socket) -> io::Result<(Box<dyn Stream>, Client)> {

@@ -53,7 +53,7 @@ pub(super) fn target(head: &Parts) -> Uri {
 }
 
 /// Makes the head one of HTTP/1.1, whatever the client speaks.
-pub(super) fn to_program(head: &mut Parts, authority: &Authority, has_body: bool) {
+pub(super) fn to_program(head: &mut Parts, authority: &Authority) {
     let headers = &mut head.headers;
     // After an upgrade to h2c, further requests would reach the program unchecked.
     let upgrades = head.version == Version::HTTP_11
@@ -66,10 +66,6 @@ pub(super) fn to_program(head: &mut Parts, authority: &Authority, has_body: bool
     }
     if takes_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
-    }
-    // Without this, hyper would send a GET without its body.
-    if has_body && !headers.contains_key(CONTENT_LENGTH) {
-        headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
     }
     headers.remove(KEY_HEADER);
     // hyper sends `100 Continue` when the body is first read.

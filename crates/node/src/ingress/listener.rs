@@ -19,7 +19,7 @@ const THIN_OUT_EVERY: Duration = Duration::from_secs(1);
 const LAST_WRITES: Duration = Duration::from_secs(3);
 
 impl Ingress {
-    /// Serves until the node stops.
+    /// Closes the port as soon as the node begins to stop, because any client may safely repeat a refused connection elsewhere.
     pub(crate) async fn serve(self: Arc<Self>, listener: TcpListener) {
         let (lifecycle, ingress) = (self.context.lifecycle(), self.clone());
         lifecycle.until_stopped(async move {
@@ -29,9 +29,10 @@ impl Ingress {
         });
         let (mut connections, closing) = (JoinSet::new(), CancellationToken::new());
         tokio::select! {
-            () = lifecycle.stopped() => closing.cancel(),
+            () = lifecycle.shutdown_begun() => closing.cancel(),
             () = self.accept(listener, &mut connections, &closing) => {}
         }
+        lifecycle.stopped().await;
         timeout(LAST_WRITES, async { while connections.join_next().await.is_some() {} }).await.ok();
     }
 
