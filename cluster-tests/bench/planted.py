@@ -37,6 +37,7 @@ CATCHES = {
     "schedule": "InheritedTickFires ClockRepeatsTicks MissInSilence",
     "new-backup": "LoserDropsUncopied",
     "spare-permits": "SparePermitsKept",
+    "streams": "PausedUnderStream StreamLosesSlot StreamOutlastsGrace HangUpUnnoticed BrokenBodyEnds",
     "orphans": "RemovalForgotten",
 }
 

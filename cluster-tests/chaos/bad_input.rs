@@ -35,9 +35,14 @@ fn an_unknown_key_is_named_with_the_near_one_wherever_it_stands() {
 fn an_impossible_scenario_is_refused_with_every_reason_before_anything_starts() {
     let tool = Tool::new();
     let fault = |rest: &str| format!("duration='10s'\n[mesh]\nnodes=3\n[[faults]]\nat='2s'\nfor='2s'\n{rest}\n");
+    let service = |streams, rest| format!("duration='10s'\nworkload.actions=[{{name='a', streams={streams}}}]\n{rest}");
     for (text, reason) in [
         (fault("kind='kill'\nnodes=['n4']"), "there is no node `n4`: the mesh has n1 to n3"),
         (fault("kind='wipe'\nnodes=['n1','n2','n3']"), "no node would be left"),
+        (service("{hang_up=0.6, stall=0.6}", ""), "give shares that add up to at most 1"),
+        (service("{}", "workload.schedule='1s'"), "put another one first"),
+        (service("{}", "workload.namespace='A_b'"), "make its host name"),
+        (service("{}", "mesh.secured=true"), "or give --simulate"),
         (fault("kind='message'"), "give `how` as one of drop, drop-reply"),
         (fault("kind='message'\nhow='throttle'"), "`bandwidth`"),
         (fault("kind='disk'\nnodes=['n1']\non='grant'"), "`on` does not apply"),

@@ -76,6 +76,17 @@ fn limits_hold_while_their_home_is_killed() {
     assert!(findings.checks.iter().any(|check| check.name.starts_with("P1_") && check.word() == "held"));
 }
 
+#[test]
+fn streams_that_lose_their_callers_and_containers_free_their_slots_and_never_look_whole() {
+    let (_, findings, said) = example("streams", "");
+    for promise in ["L9_", "A6_"] {
+        assert!(
+            findings.checks.iter().any(|check| check.name.starts_with(promise) && check.word() == "held"),
+            "{said}"
+        );
+    }
+}
+
 /// Runs it with `changes` to its keys, and expects exactly the violations that it names.
 #[track_caller]
 fn example(name: &str, changes: &str) -> (Tool, Findings, String) {

@@ -177,6 +177,8 @@ fn subjects(record: &Record) -> Vec<Subject> {
         | Fact::Moved { container, .. }
         | Fact::Gone { container }
         | Fact::Entered { container, .. }
+        | Fact::RunStreams { container, .. }
+        | Fact::RunCut { container, .. }
         | Fact::RunEnded { container, .. } => vec![own(container)],
         _ => Vec::new(),
     }

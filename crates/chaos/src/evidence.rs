@@ -158,7 +158,7 @@ pub struct Request {
 
 impl Request {
     pub(crate) fn is_throttled(&self) -> bool {
-        self.said.starts_with("Too many requests in the last minute")
+        self.said.contains("Too many requests in the last minute")
     }
 
     /// Whether the node has done all that it may for the call.
@@ -204,6 +204,10 @@ pub enum Outcome {
     Unreached,
     /// The connection broke.
     Broken,
+    /// A stream broke off, and its caller could tell.
+    Cut,
+    /// A stream ended like a whole one, and was not.
+    Garbled,
     /// No answer in time.
     Silent,
     /// The API does not allow this response.

@@ -29,6 +29,8 @@ pub const ALL: &[(&str, &str)] = scenarios!(
     "schedule",
     "catch-up",
     "long-runs",
+    "streams",
+    "stalled-readers",
     "orphans"
 );
 

@@ -5,6 +5,7 @@
 //! | [`scenario`], [`fault`] | the description of a run |
 //! | [`validate`], [`generate`], [`examples`] | its problems; one from a seed; those that ship |
 //! | [`load`] | its calls, drawn or from a trace |
+//! | [`stream`] | both ends of a call that is a stream |
 //! | [`table`] | the part of its faults that a node applies itself |
 //! | [`evidence`] | what a run leaves in its folder |
 //! | [`checks`], [`counterexample`] | the verdicts, and the events behind a violation |
@@ -27,6 +28,7 @@ pub mod report;
 pub mod scenario;
 pub mod schedule;
 pub mod shrink;
+pub mod stream;
 pub mod table;
 mod timeline;
 pub mod validate;

@@ -10,7 +10,8 @@ use embermesh_node::config::ByteSize;
 use embermesh_types::text;
 use serde::Deserialize;
 
-use crate::scenario::{MEMORY_MB, Scenario};
+use crate::scenario::{Action, MEMORY_MB, Readers, Scenario};
+use crate::stream::Reader;
 use crate::validate::LONGEST_RUN_MS;
 
 /// How the names of the actions begin with which `memory` faults hold memory.
@@ -26,13 +27,15 @@ pub struct Call {
     pub action: usize,
     pub ms: u64,
     pub blocking: bool,
+    /// Only for a stream.
+    pub reader: Reader,
     /// It only asks whether the mesh has healed.
     pub is_probe: bool,
 }
 
 impl Call {
     pub fn probe(node: usize, action: usize) -> Self {
-        Self { at: Duration::ZERO, node, action, ms: 1, blocking: true, is_probe: true }
+        Self { at: Duration::ZERO, node, action, ms: 1, blocking: true, reader: Reader::Reads, is_probe: true }
     }
 }
 
@@ -114,7 +117,7 @@ fn drawn(at: &mut Duration, scenario: &Scenario, rng: &mut Rng) -> Call {
     let [least, most] = work.actions[action].ms;
     let (ms, blocking) = (rng.between(least, most), rng.fraction() < work.blocking);
     let node = index_of(rng.pick(&work.actions[action].called_at), scenario).unwrap_or(anywhere);
-    Call { at: *at, node, action, ms, blocking, is_probe: false }
+    Call { at: *at, node, action, ms, blocking, reader: reader(&work.actions[action], rng), is_probe: false }
 }
 
 fn replayed(row: &Row, scenario: &Scenario, rng: &mut Rng) -> Call {
@@ -129,7 +132,16 @@ fn replayed(row: &Row, scenario: &Scenario, rng: &mut Rng) -> Call {
         action,
         ms: row.ms.map_or_else(|| rng.between(least, most), |ms| (ms as u64).min(LONGEST_RUN_MS)),
         blocking: row.blocking.unwrap_or_else(|| rng.fraction() < work.blocking),
+        reader: reader(&work.actions[action], rng),
         is_probe: false,
+    }
+}
+
+fn reader(action: &Action, rng: &mut Rng) -> Reader {
+    match action.streams.map(|readers| (readers, rng.fraction())) {
+        Some((Readers { hang_up, .. }, drawn)) if drawn < hang_up => Reader::HangsUp,
+        Some((Readers { hang_up, stall }, drawn)) if drawn < hang_up + stall => Reader::Stalls,
+        _ => Reader::Reads,
     }
 }
 
@@ -138,7 +150,15 @@ fn ballast(scenario: &Scenario) -> VecDeque<Call> {
     for (action, ballast) in scenario.actions().iter().enumerate().skip(scenario.workload.actions.len()) {
         let node = index_of(ballast.runs_at.as_ref(), scenario).unwrap_or(0);
         for fault in scenario.faults.iter().filter(|fault| ballast.runs_at.iter().any(|id| fault.nodes.contains(id))) {
-            let call = Call { at: fault.at.0, node, action, ms: fault.lasts.as_ms(), blocking: true, is_probe: false };
+            let call = Call {
+                at: fault.at.0,
+                node,
+                action,
+                ms: fault.lasts.as_ms(),
+                blocking: true,
+                reader: Reader::Reads,
+                is_probe: false,
+            };
             calls.extend(iter::repeat_n(
                 call,
                 fault.memory.map_or(0, |size| size.as_mb().min(most_mb) / MEMORY_MB) as usize,

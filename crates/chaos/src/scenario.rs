@@ -97,10 +97,20 @@ pub struct Action {
     pub called_at: Vec<String>,
     /// Its code, as for `action create`. The default is a built-in action that waits, and notes its runs.
     pub file: Option<PathBuf>,
+    /// Makes it a service, each of whose calls is a stream that lasts for its run time.
+    pub streams: Option<Readers>,
     #[serde(skip_serializing_if = "toml::Table::is_empty")]
     pub params: toml::Table,
     #[serde(skip_serializing_if = "toml::Table::is_empty")]
     pub annotations: toml::Table,
+}
+
+/// The shares of a service's callers that do not simply read their streams.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Readers {
+    pub hang_up: f64,
+    pub stall: f64,
 }
 
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
@@ -166,6 +176,7 @@ impl Default for Action {
             runs_at: None,
             called_at: Vec::new(),
             file: None,
+            streams: None,
             params: toml::Table::new(),
             annotations: toml::Table::new(),
         }
@@ -186,7 +197,7 @@ impl Action {
 
     /// Whether the run can tell from notes and answers how often, and for which call, the action ran.
     pub fn is_traceable(&self) -> bool {
-        self.file.is_none() && !self.annotations.contains_key("idempotent")
+        self.file.is_none() && self.streams.is_none() && !self.annotations.contains_key("idempotent")
     }
 }
 
@@ -331,6 +342,10 @@ impl Scenario {
 
     pub fn to_toml(&self) -> Result<String, toml::ser::Error> {
         toml::to_string(self)
+    }
+
+    pub fn has_streams(&self) -> bool {
+        self.workload.actions.iter().any(|action| action.streams.is_some())
     }
 
     pub fn node_ids(&self) -> Vec<String> {

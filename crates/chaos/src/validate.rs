@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 
 use embermesh_core::quota::Limit;
 use embermesh_node::config::ByteSize;
+use embermesh_types::service::is_host_label;
 
 use crate::fault::{Fault, How, Kind, word};
 use crate::load::BALLAST;
-use crate::scenario::{Action, MEMORY_MB, Scenario, Span};
+use crate::scenario::{Action, MEMORY_MB, Readers, Scenario, Span};
 
 const MAX_NODES: u32 = 16;
 const LONGEST: Span = Span::ms(24 * 3600 * 1000);
@@ -66,12 +67,17 @@ impl Scenario {
             work.schedule.is_none_or(|period| period.as_ms() >= 1_000),
             "`workload.schedule` is too short: give 1s or more".to_owned(),
         );
+        demand(
+            work.schedule.is_none() || work.actions.first().is_none_or(|action| action.streams.is_none()),
+            "`workload.schedule` calls the first action, which has `streams`: put another one first".to_owned(),
+        );
         let known = Limit::OF_NAMESPACES.map(Limit::name);
         for name in work.limits.keys() {
             demand(known.contains(&name.as_str()), format!("`workload.limits` has `{name}`: use {}", known.join(", ")));
         }
         demand(self.node_ids().len() == mesh.nodes as usize, format!("`mesh.ids` must name {} nodes", mesh.nodes));
         problems.extend(work.actions.iter().filter_map(action_problem));
+        problems.extend(self.actions().iter().filter_map(streams_problem));
         problems.extend(
             self.unknown(work.actions.iter().flat_map(|action| action.called_at.iter().chain(&action.runs_at))),
         );
@@ -250,6 +256,20 @@ fn action_problem(action: &Action) -> Option<String> {
         return None;
     };
     Some(format!("action `{name}`: {why}"))
+}
+
+fn streams_problem(action: &Action) -> Option<String> {
+    let Readers { hang_up, stall } = action.streams?;
+    let why = if ![hang_up, stall, hang_up + stall].iter().all(|share| (0.0..=1.0).contains(share)) {
+        format!("`hang_up` is {hang_up} and `stall` is {stall}: give shares that add up to at most 1")
+    } else if action.file.is_some() {
+        "the run brings its own server for `streams`: leave `file` out".to_owned()
+    } else if !is_host_label(&action.name) || !is_host_label(action.namespace()) {
+        "its name and namespace make its host name: use small letters, digits and -".to_owned()
+    } else {
+        return None;
+    };
+    Some(format!("action `{}`: {why}", action.name))
 }
 
 fn is_plain(name: &str) -> bool {

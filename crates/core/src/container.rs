@@ -233,7 +233,8 @@ impl Container {
 
     /// Slots that are neither leased nor busy; none unless it takes new work.
     pub fn free(&self) -> u32 {
-        if self.takes_work() { self.slots - self.leased - self.outside } else { 0 }
+        let forgotten = if on(Mutation::StreamLosesSlot) { self.streams } else { 0 };
+        if self.takes_work() { (self.slots + forgotten).saturating_sub(self.leased + self.outside) } else { 0 }
     }
 
     /// Slots without a run, leased or not. Excludes leased slots that await their first run.
@@ -295,7 +296,8 @@ impl Container {
 
     /// Neither run nor lease.
     pub fn unused(&self) -> bool {
-        self.leases.is_empty() && self.runs.is_empty()
+        let forgotten = if on(Mutation::PausedUnderStream) { self.streams } else { 0 };
+        self.leases.is_empty() && self.runs.len() == forgotten as usize
     }
 
     /// Whether a retiring container may be removed: it has no lease, and no run except timed-out ones.

@@ -14,11 +14,14 @@ mod invariants;
 mod judge;
 mod ledger;
 mod permits;
+mod streams;
 mod table;
 mod turns;
 
 use crate::container::{Cause, Lifecycle};
-use crate::ids::{ActionId, ActivationId, ContainerId, Epoch, Fence, IntentId, NodeId, RequestId, Revision, RunId};
+use crate::ids::{
+    ActionId, ActivationId, ContainerId, Epoch, Fence, IntentId, NodeId, RequestId, Revision, RunId, StreamId,
+};
 use crate::input::{Input, RemoteEnd, RunEnd};
 use crate::output::{Attempt, Denial, Event, IntentEnd, IntentKind, Output, ReserveAnswer, RunRefusal};
 use crate::time::{Micros, Time};
@@ -69,6 +72,9 @@ pub struct Premises {
     /// The time in which containers beyond a limit stop serving, once the nodes agree on who lives.
     #[cfg_attr(feature = "serde", serde(default))]
     pub excess_within_us: Micros,
+    /// The longest that a stream goes uncut in a container that retires or gives way.
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub stream_grace_us: Micros,
 }
 
 /// What a history record states. Containers are named by their number where they are the node's own.
@@ -237,6 +243,16 @@ pub enum Fact {
     RunJoined {
         run: RunId,
         attempt: Attempt,
+    },
+    /// The run is a stream from now on.
+    RunStreams {
+        container: u64,
+        run: RunId,
+    },
+    /// The driver is told to hang up on the stream.
+    RunCut {
+        container: u64,
+        run: RunId,
     },
     RunEnded {
         container: u64,
@@ -436,6 +452,9 @@ impl Fact {
                 Some(Fact::GrantRepeated { request: request.clone(), fence: granted.fence })
             }
             Output::SendRecall { to, recall } => Some(Fact::Recalled { holder: to.clone(), fence: recall.fence }),
+            &Output::CutStream { stream: StreamId::Local { container, run }, .. } => {
+                Some(Fact::RunCut { container, run })
+            }
             Output::Event(event) => Fact::of_event(event),
             _ => None,
         }

@@ -86,6 +86,20 @@ pub enum Mutation {
     ClockRepeatsTicks,
     /// Ticks that came too late are not shown.
     MissInSilence,
+    /// A container that has only streams counts as unused.
+    PausedUnderStream,
+    /// The slot of a stream counts as free.
+    StreamLosesSlot,
+    /// A container that retires or gives way waits for its streams.
+    StreamOutlastsGrace,
+    /// An owner does not notice that the origin of a quiet stream has hung up.
+    HangUpUnnoticed,
+    /// An owner keeps the connection of an origin that answers no ping.
+    SilentOriginKept,
+    /// A body that breaks off ends like a whole one.
+    BrokenBodyEnds,
+    /// All streams from an owner share the window of one.
+    StreamsShareWindow,
 }
 
 impl Mutation {
@@ -134,6 +148,14 @@ impl Mutation {
         Mutation::RefusesWithoutPoll,
     ];
 
+    /// Those in this crate's streams, which the model and the mesh see.
+    pub const STREAMS: [Mutation; 3] =
+        [Mutation::PausedUnderStream, Mutation::StreamLosesSlot, Mutation::StreamOutlastsGrace];
+
+    /// Those on the path of a request to a service, which the simulator sees (`crates/sim/tests/planted.rs`).
+    pub const PROXY: [Mutation; 4] =
+        [Mutation::HangUpUnnoticed, Mutation::SilentOriginKept, Mutation::BrokenBodyEnds, Mutation::StreamsShareWindow];
+
     /// Those in the driver, which real nodes have to show (`crates/node/tests/gate`).
     pub const DRIVER: [Mutation; 3] =
         [Mutation::PromisedBeforeDisk, Mutation::JoinedRunsAgain, Mutation::RemovalForgotten];
@@ -154,9 +176,16 @@ mod switch {
 
     /// Switches on the bug of that name.
     pub fn plant(name: &str) -> Result<(), String> {
-        let all =
-            [&Mutation::CORE[..], &Mutation::REPLICATION, &Mutation::SCHEDULE, &Mutation::QUOTA, &Mutation::DRIVER]
-                .concat();
+        let all = [
+            &Mutation::CORE[..],
+            &Mutation::REPLICATION,
+            &Mutation::SCHEDULE,
+            &Mutation::QUOTA,
+            &Mutation::STREAMS,
+            &Mutation::PROXY,
+            &Mutation::DRIVER,
+        ]
+        .concat();
         let known = all.iter().find(|mutation| format!("{mutation:?}") == name);
         known
             .map(|mutation| set(Some(*mutation)))

@@ -568,6 +568,7 @@ impl Node {
                     rounds_within_us: node.cfg().rounds_within_us(),
                     news_within_us: node.cfg().news_within_us(),
                     excess_within_us: 2 * node.cfg().permit_kept_us(),
+                    stream_grace_us: node.cfg().stream_grace_us,
                 })
             });
         }

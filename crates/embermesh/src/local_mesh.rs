@@ -4,6 +4,7 @@
 pub(crate) mod interpreter;
 pub(crate) mod requests;
 mod secured;
+pub(crate) mod service;
 
 use std::ffi::OsString;
 use std::net::{SocketAddr, TcpListener, UdpSocket};

@@ -20,6 +20,7 @@ use bytes::Bytes;
 use embermesh_core::output::IntentKind;
 use embermesh_core::{Epoch, NodeId, Time};
 use embermesh_engine::CallbackApi;
+use embermesh_engine::service::Body;
 use embermesh_store::{ActivationFilter, ActivationRecord, ActivationSummary, Journal, StoreError};
 use embermesh_types::action::Collection;
 use embermesh_types::event_api::{ScheduleBody, ScheduleView};
@@ -27,6 +28,7 @@ use embermesh_types::fault_api::FaultsRequest;
 use embermesh_types::mesh_api;
 use embermesh_types::name::EntityName;
 use futures::future::BoxFuture;
+use http::{Request, Response, StatusCode};
 use serde_json::{Map, Value};
 use tokio::net::UnixListener;
 
@@ -182,6 +184,17 @@ impl Node {
     /// Runs an action. Dropping the future of a blocking call counts as a disconnect.
     pub fn invoke(&self, call: Call, wait: Wait) -> BoxFuture<'_, Result<Invoked, InvokeError>> {
         self.0.invoker.invoke(call, wait)
+    }
+
+    /// Sends a request to a service, as the ingress does after its checks. The error is the node's own answer.
+    pub fn request(
+        &self,
+        service: Arc<Action>,
+        request: Request<Body>,
+    ) -> BoxFuture<'_, Result<Response<Body>, (StatusCode, String)>> {
+        Box::pin(async move {
+            self.0.services.call(service, request).await.map_err(|error| (error.status(), error.to_string()))
+        })
     }
 
     /// This node's record of an activation.

@@ -9,7 +9,7 @@ use embermesh_core::output::{
     Advert, Attempt, IntentNotice, ReserveAnswer, RunAnswer, RunRefusal, SendReserve, SendRun,
 };
 use embermesh_core::{
-    ActionHash, ActionId, ActionSpec, ActivationId, Epoch, Input, Micros, NodeId, Output, RequestId, RunId,
+    ActionHash, ActionId, ActionSpec, ActivationId, Epoch, Input, Micros, NodeId, Output, RequestId, RunId, StreamId,
 };
 
 /// The label of the interpreter that simulated actions need.
@@ -52,6 +52,7 @@ pub(crate) enum Effect {
         run: RunId,
         activation: ActivationId,
     },
+    Cut(StreamId),
 }
 
 /// A Reserve or a Run.
@@ -131,10 +132,9 @@ impl Effect {
             Output::RemoveContainer { container } => Self::Engine { container, call: EngineCall::Remove },
             Output::StartCell { cell, .. } => Self::Engine { container: cell, call: EngineCall::StartCell },
             Output::RemoveCell { cell } => Self::Engine { container: cell, call: EngineCall::RemoveCell },
+            Output::CutStream { stream, .. } => Self::Cut(stream),
             // Containers end with their node.
             Output::AdoptContainer { .. } | Output::DiscardFound { .. } => return None,
-            // No simulated run becomes a stream.
-            Output::CutStream { .. } => return None,
             // Reports to clients, the journal and observers.
             Output::Refuse { .. } | Output::Indeterminate { .. } | Output::CameBack { .. } => return None,
             Output::SequenceAnswer(_) | Output::TrialLapsed { .. } | Output::TrialPassed { .. } => return None,

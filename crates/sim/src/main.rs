@@ -29,7 +29,8 @@ struct Args {
     #[arg(long, value_name = "M", value_parser = parse_minutes)]
     minutes: Option<Duration>,
     /// Play this folder's scenario.toml and write the evidence beside it, for `embermesh chaos run --simulate`.
-    #[arg(long, value_name = "DIR", exclusive = true)]
+    #[arg(long, value_name = "DIR")]
+    #[arg(conflicts_with_all = ["seed", "seeds", "minutes", "mode", "nodes", "seconds", "jobs", "only", "trace", "out"])]
     play: Option<PathBuf>,
 
     /// What to check: safety only, or also that all work finishes after the faults end.

@@ -10,6 +10,7 @@
 //! | `gossip` | membership, facts and adverts, late and sometimes stale |
 //! | `limits` | cases whose namespaces and actions have limits |
 //! | `engine` | containers and the runs in them |
+//! | `streams` | runs of services that last: their heads, cuts and hang-ups |
 
 mod engine;
 mod gossip;
@@ -17,6 +18,7 @@ mod limits;
 mod network;
 pub mod plan;
 mod setup;
+mod streams;
 mod world;
 
 use std::collections::BTreeMap;

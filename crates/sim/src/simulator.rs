@@ -6,6 +6,7 @@
 //! | `plan` | the plan drawn from a seed: nodes, clocks, calls, faults |
 //! | `features` | the plan's limits, schedule and stem cells |
 //! | `ticks` | makes and judges that schedule |
+//! | `streams` | the plan's service, and the calls of any service |
 //! | `runner` | executes a plan and runs the final checks |
 //! | `scenario` | plays a chaos scenario instead, and leaves a report's evidence |
 //! | `nemesis` | injects the faults of both |
@@ -29,6 +30,7 @@ mod plan;
 mod runner;
 mod scenario;
 mod store;
+mod streams;
 mod ticks;
 mod world;
 

@@ -41,7 +41,9 @@ struct Caught {
 /// The invariants that a bug breaks. Reporting any other does not count as catching it.
 fn broken_by(mutation: Mutation) -> &'static [&'static str] {
     match mutation {
-        Mutation::CommitWithoutRecheck => &["R1_nothing_begins_on_a_used_container"],
+        Mutation::StreamLosesSlot => &["L0_runs_within_slots", "L1_owner_table_within_slots"],
+        Mutation::StreamOutlastsGrace => &["R9_retiring_container_ends"],
+        Mutation::PausedUnderStream | Mutation::CommitWithoutRecheck => &["R1_nothing_begins_on_a_used_container"],
         Mutation::NoGrace | Mutation::CountsFromLastSend => &["L3_holder_stops_before_owner_frees"],
         Mutation::DuplicateTakesTwoSlots => &["L4_one_grant_per_request_id", "A2_indeterminate_iff_unknown"],
         Mutation::RestartForgetsEpoch | Mutation::OldEpochBelieved => &["G2_epoch_never_regresses"],
@@ -73,6 +75,10 @@ fn broken_by(mutation: Mutation) -> &'static [&'static str] {
         Mutation::MissInSilence => &["T2_no_silent_miss"],
         Mutation::LoserDropsUncopied => &["A5_accepted_has_one_outcome"],
         Mutation::PromisedBeforeDisk | Mutation::JoinedRunsAgain | Mutation::RemovalForgotten => &[],
+        Mutation::HangUpUnnoticed
+        | Mutation::SilentOriginKept
+        | Mutation::BrokenBodyEnds
+        | Mutation::StreamsShareWindow => &[],
         Mutation::WrongCertificate
         | Mutation::DatagramReplayed
         | Mutation::TokenUsedTwice
@@ -86,11 +92,14 @@ fn each_planted_bug_is_caught_by_name() {
     std::panic::set_hook(Box::new(|_| {}));
     let mut missed = Vec::new();
     println!("| planted bug | breaks | first seen |\n| --- | --- | --- |");
-    for mutation in Mutation::CORE.into_iter().chain(Mutation::QUOTA) {
+    for mutation in Mutation::CORE.into_iter().chain(Mutation::STREAMS).chain(Mutation::QUOTA) {
         set(Some(mutation));
         let counts = |invariant: &str| broken_by(mutation).contains(&invariant);
         let caught = if Mutation::QUOTA.contains(&mutation) {
             by_quota(mutation, &counts)
+        } else if Mutation::STREAMS.contains(&mutation) {
+            // Each has a driver of its own for streams, so both have to see the bug.
+            by_mesh(mutation, plan::stream_plans(), CASES, &counts).and(by_model(mutation, &counts))
         } else if mutation == Mutation::AllAreSpare {
             rules::one_keeper(3)
                 .is_err()
@@ -135,14 +144,17 @@ type Counts<'a> = &'a dyn Fn(&str) -> bool;
 fn by_model(mutation: Mutation, counts: Counts<'_>) -> Option<Caught> {
     let mut states = 0;
     let may_show = |setting: &Setting| match mutation {
-        Mutation::CommitWithoutRecheck => setting.faults.operator > 0,
+        Mutation::CommitWithoutRecheck | Mutation::PausedUnderStream | Mutation::StreamLosesSlot => {
+            setting.faults.operator > 0
+        }
         Mutation::RestartForgetsEpoch
         | Mutation::OldEpochServed
         | Mutation::OldEpochBelieved
         | Mutation::RevivedByGossip => setting.faults.crash > 0,
         _ => true,
     };
-    for setting in Setting::small().into_iter().take(CONFIGURATIONS).filter(may_show) {
+    let settings = if Mutation::STREAMS.contains(&mutation) { Setting::with_streams() } else { Setting::small() };
+    for setting in settings.into_iter().take(CONFIGURATIONS).filter(may_show) {
         let name = setting.name;
         let report = Mesh::new(setting).check(LIMIT, 2);
         states += report.states;

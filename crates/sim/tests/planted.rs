@@ -4,6 +4,8 @@
 //! seeds, as a table. Bugs that need rarer orders of events are the gate's (tests/gate.rs).
 #![allow(clippy::unwrap_used)]
 
+#[path = "sim/examples.rs"]
+mod examples;
 #[path = "sim/scenarios/trust_rules.rs"]
 mod trust_rules;
 
@@ -103,6 +105,30 @@ fn the_program_makes_a_failure_small_tells_how_to_play_it_again_and_writes_a_tim
     assert!(lines.len() < 3_000, "{} lines", lines.len());
     let longest = lines.iter().map(|line| line.len()).max();
     assert!(longest < Some(600), "a line of {longest:?} bytes");
+}
+
+#[test]
+fn the_scenario_of_streams_catches_each_of_their_bugs_by_name() {
+    for (bug, promise) in [
+        ("HangUpUnnoticed", "L9_"),
+        ("SilentOriginKept", "L9_"),
+        ("StreamOutlastsGrace", "R9_"),
+        ("PausedUnderStream", "R1_"),
+        ("StreamLosesSlot", "L0_"),
+        ("BrokenBodyEnds", "A6_"),
+    ] {
+        let (_, findings) = examples::play_with(Some(bug), "streams", &[]);
+        let broken =
+            Vec::from_iter(findings.checks.iter().filter(|check| check.is_violated()).map(|check| &check.name));
+        println!("| {bug} | {broken:?} |");
+        assert!(broken.iter().any(|name| name.starts_with(promise)), "{bug} breaks only {broken:?}");
+    }
+}
+
+#[test]
+fn stalled_readers_delay_the_streams_that_share_their_window() {
+    let (_, findings) = examples::play_with(Some("StreamsShareWindow"), "stalled-readers", &[]);
+    assert!(examples::longest_delay_ms(&findings, "feed") > 1_000);
 }
 
 /// The other tests here plant their bugs in child processes, so this one has the switch to itself.

@@ -108,6 +108,7 @@ impl Evidence {
         checks.extend(self.warmth_is_kept(story, lost_warmth));
         checks.extend(self.accepted_are_kept(story));
         checks.extend(self.ticks_fire_once(story).into_iter().flatten());
+        checks.extend(self.scenario.has_streams().then(|| self.broken_bodies_show()));
         checks.extend(self.left_out());
         checks
     }
@@ -202,6 +203,18 @@ impl Evidence {
             }
         }
         self.by_notes(violations, format!("{} calls", self.requests.len()))
+    }
+
+    fn broken_bodies_show(&self) -> Check {
+        let mut violations = Violations::new(
+            "A6_broken_body_never_looks_whole",
+            "a stream that ends without an error has all that its service sent",
+        );
+        let ended = |outcome| self.requests.iter().filter(move |request| request.outcome == outcome);
+        for request in ended(Outcome::Garbled) {
+            violations.add(format!("call {} at {}: {}", request.n, request.node, request.said));
+        }
+        violations.resting_on(ended(Outcome::Cut).count(), "a body broke off")
     }
 
     /// L0, judged by the containers' own counts.

@@ -56,6 +56,9 @@ pub(super) fn of(record: &Record) -> String {
             format!("refuses a run on lease L{}: {}", fence.counter, word(refusal))
         }
         Fact::Entered { container, run } => format!("hands run {} to container {container}", run.0),
+        Fact::Streams { activation } => format!("takes {} for a stream", call(activation)),
+        Fact::RunStreams { container, run } => format!("takes run {} in container {container} for a stream", run.0),
+        Fact::RunCut { container, run } => format!("cuts run {} in container {container}", run.0),
         Fact::RunEnded { container, run, end } => {
             format!("ends run {} in container {container} as {}", run.0, word(end))
         }

@@ -19,6 +19,7 @@ mod l5_no_run_after_expiry;
 mod l6_release_matches_fence;
 mod l7_no_slot_leak;
 mod l8_only_idle_slots_are_taken_back;
+mod l9_abandoned_stream_ends;
 mod m1_memory_within_limit;
 mod o1_no_orphan;
 mod o2_hands_off_others;
@@ -32,6 +33,7 @@ mod r5_unopposed_intent_commits;
 mod r6_removed_is_final;
 mod r7_veto_bounded;
 mod r8_nothing_between_commit_and_engine;
+mod r9_retiring_container_ends;
 mod s1_container_never_rebound;
 
 pub use g3_views_converge::believes;
@@ -102,6 +104,7 @@ pub const INVARIANTS: &[Invariant] = &[
     l6_release_matches_fence::INVARIANT,
     l7_no_slot_leak::INVARIANT,
     l8_only_idle_slots_are_taken_back::INVARIANT,
+    l9_abandoned_stream_ends::INVARIANT,
     r1_nothing_begins_on_a_used_container::INVARIANT,
     r2_countable_veto_stops_commit::INVARIANT,
     r3_other_vetoes_change_nothing::INVARIANT,
@@ -110,6 +113,7 @@ pub const INVARIANTS: &[Invariant] = &[
     r6_removed_is_final::INVARIANT,
     r7_veto_bounded::INVARIANT,
     r8_nothing_between_commit_and_engine::INVARIANT,
+    r9_retiring_container_ends::INVARIANT,
     s1_container_never_rebound::INVARIANT,
     g1_advert_is_hint_only::INVARIANT,
     g2_epoch_never_regresses::INVARIANT,

@@ -158,6 +158,7 @@ mod tests {
             rounds_within_us: 1,
             news_within_us: 1,
             excess_within_us: 1,
+            stream_grace_us: 1,
         };
         let mut judge = Judge::default();
         let records = std::iter::once(Fact::Began(premises)).chain(all).zip(1..).map(|(what, step)| Record {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::beliefs::Beliefs;
 use super::permits::Permits;
+use super::streams::Stream;
 use super::table::Container;
 use super::turns::Turns;
 use super::{End, Fact, Heard, Premises, Record};
@@ -74,6 +75,7 @@ pub(super) struct Life {
     /// The newest epoch of each peer that gossip showed to this incarnation.
     pub(super) shown: BTreeMap<NodeId, Epoch>,
     pub(super) turns: Turns,
+    pub(super) streams: BTreeMap<RunId, Stream>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -223,6 +225,7 @@ impl Ledger {
         }
         life.apply_to_container(record);
         life.apply_to_turns(record);
+        life.apply_to_streams(record, &self.activations, self.late_us);
     }
 
     /// Applies records made outside the node's steps, even before the first. They belong to no incarnation.
@@ -298,6 +301,7 @@ impl Ledger {
             bodies: BTreeMap::new(),
             shown: BTreeMap::new(),
             turns: Turns::default(),
+            streams: BTreeMap::new(),
         };
         self.lives.insert(record.node.clone(), life);
     }

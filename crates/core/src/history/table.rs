@@ -61,6 +61,7 @@ pub(super) struct Round {
     pub(super) window_us: Aside<u64>,
     pub(super) last_word: bool,
     pub(super) drains: bool,
+    pub(super) gives_way: bool,
     pub(super) awaits_permit: bool,
     /// Vetoes that count, each with its hold.
     pub(super) vetoes: BTreeMap<NodeId, u64>,
@@ -176,6 +177,7 @@ impl Life {
                     window_us: Aside(*window_us),
                     last_word: *last_word,
                     drains: *cause == Cause::Drain,
+                    gives_way: matches!(cause, Cause::Demand | Cause::Limit),
                     awaits_permit: false,
                     vetoes: BTreeMap::new(),
                 });

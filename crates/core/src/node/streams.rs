@@ -7,6 +7,7 @@ use super::{Node, Timer};
 use crate::container::{Container, Lifecycle};
 use crate::history::Fact;
 use crate::ids::{ActivationId, StreamId};
+use crate::mutations::{Mutation, on};
 use crate::output::Output;
 use crate::time::Time;
 
@@ -30,6 +31,7 @@ impl Node {
                 let Some(activation) = self.pool.get_mut(container).and_then(|c| c.begin_stream(run)) else {
                     return self.pool.voided_activation(run);
                 };
+                self.record(|_| Fact::RunStreams { container, run });
                 self.env.memory_moved = true;
                 self.touch_container(container);
                 Some(activation)
@@ -105,5 +107,5 @@ impl Node {
 }
 
 fn sheds_streams(container: &Container) -> bool {
-    container.state() != Lifecycle::Warm || container.gives_way()
+    (container.state() != Lifecycle::Warm || container.gives_way()) && !on(Mutation::StreamOutlastsGrace)
 }

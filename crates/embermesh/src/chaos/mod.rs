@@ -1,8 +1,8 @@
 //! Chaos runs on real agents. The crate `embermesh-chaos` describes and judges them.
 //!
 //! `command`, `sweep` and `shrink` are the commands, and `plan` makes a scenario of their options. `run` executes it on
-//! a `testbed`, such as a `running` mesh: `traffic` makes the calls, and `nemesis` injects the faults, with
-//! `containers`, `disk` and `hold`.
+//! a `testbed`, such as a `running` mesh: `traffic` and `streams` make the calls, and `nemesis` injects the faults,
+//! with `containers`, `disk` and `hold`.
 
 pub(crate) mod command;
 mod containers;
@@ -16,6 +16,7 @@ mod run;
 mod running;
 pub(crate) mod shrink;
 mod simulator;
+pub(crate) mod streams;
 pub(crate) mod sweep;
 mod testbed;
 mod traffic;

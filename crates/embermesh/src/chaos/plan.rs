@@ -44,6 +44,12 @@ impl Plan {
         if stage != Stage::RunningMesh && !plan.scenario.mesh.ids.is_empty() {
             refuse(&["`mesh.ids` names the nodes of a running mesh: give --running, or leave it out".to_owned()])?;
         }
+        let mesh = &plan.scenario.mesh;
+        let sees_this_program = stage == Stage::OwnAgents && mesh.engine == EngineKind::Process && !mesh.secured;
+        if plan.scenario.has_streams() && stage != Stage::Simulator && !sees_this_program {
+            let why = "this program serves `streams`, and containers can't run it with Docker, `secured` or --running";
+            refuse(&[format!("{why}: leave that out, or give --simulate")])?;
+        }
         for file in
             plan.scenario.workload.actions.iter().flat_map(|action| &action.file).filter(|_| stage != Stage::Simulator)
         {

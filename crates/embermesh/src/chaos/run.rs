@@ -77,6 +77,9 @@ pub async fn run_scenario(
     })
     .await?;
     mesh.secured = scenario.mesh.secured;
+    if scenario.has_streams() {
+        mesh.nodes.iter_mut().for_each(|node| node.args.push("--ingress=127.0.0.1:0".into()));
+    }
     let mut mounted = Vec::new();
     let done = {
         let work = async {

@@ -11,6 +11,7 @@ use anyhow::{Context as _, bail, ensure};
 use embermesh_chaos::evidence::{NOTES, Outcome, Record, Request, Stage};
 use embermesh_chaos::load::{self, Call, Calls};
 use embermesh_chaos::scenario::{Action, Scenario};
+use embermesh_chaos::stream::Script;
 use embermesh_types::mesh_api::Containers;
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
@@ -18,10 +19,11 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::streams;
 use crate::client::{Answer, Client, ClientError, encoded};
 use crate::commands::exec_of;
 use crate::harness::eventually;
-use crate::local_mesh::{DEADLINE, LocalMesh, LocalNode};
+use crate::local_mesh::{DEADLINE, LocalMesh, LocalNode, service};
 
 /// Longer than any call may take: an activation waits for at most 65 s in its queue, and its node may be stopped for 30.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(100);
@@ -153,7 +155,11 @@ pub(super) async fn prepare(mesh: &LocalMesh, scenario: &Scenario) -> anyhow::Re
 }
 
 async fn put(client: &Client, action: &Action) -> anyhow::Result<()> {
-    let exec = action.file.as_deref().map_or(Ok(json!({"kind": "builtin:1", "main": "note"})), exec_of)?;
+    let exec = match &action.file {
+        Some(file) => exec_of(file)?,
+        None if action.streams.is_some() => service::exec(streams::COMMAND)?,
+        None => json!({"kind": "builtin:1", "main": "note"}),
+    };
     let Action { concurrency, memory_mb, timeout, instances, .. } = action;
     let limits =
         json!({"concurrency": concurrency, "memory": memory_mb, "timeout": timeout.as_ms(), "instances": instances});
@@ -249,21 +255,18 @@ impl Shared {
         is_served
     }
 
-    async fn send(&self, call: Call, mut params: Value) -> Request {
+    async fn send(&self, call: Call, params: Value) -> Request {
         let n = self.next.fetch_add(1, Ordering::Relaxed);
         let ((id, client), action) = (&self.nodes[call.node], &self.actions[call.action]);
         self.counts.made.fetch_add(1, Ordering::Relaxed);
         let mut request = Request::new(n, call, id, &action.name, self.now_ms());
-        if action.file.is_none() {
-            (params["n"], params["ms"]) = (n.into(), call.ms.into());
+        if action.streams.is_some() {
+            (request.outcome, request.said) =
+                streams::call(client, action, Script { n, ms: call.ms, reader: call.reader }).await;
+        } else {
+            classify(&mut request, action, self.invoke(n, call, params).await);
         }
-        if let Some(notes) = self.notes.as_ref().filter(|_| action.is_traceable()) {
-            params["file"] = json!(notes);
-        }
-        let path = format!("{}?blocking={}", path(action), call.blocking);
-        let answer = client.send(Method::POST, &path, Some(&params), CALL_TIMEOUT).await;
         request.to_ms = self.now_ms();
-        classify(&mut request, action, answer);
         let count = match request.outcome {
             Outcome::Answered | Outcome::Accepted => &self.counts.succeeded,
             Outcome::Refused | Outcome::Unreached => &self.counts.refused,
@@ -271,6 +274,18 @@ impl Shared {
         };
         count.fetch_add(1, Ordering::Relaxed);
         request
+    }
+
+    async fn invoke(&self, n: u64, call: Call, mut params: Value) -> Result<Answer, ClientError> {
+        let ((_, client), action) = (&self.nodes[call.node], &self.actions[call.action]);
+        if action.file.is_none() {
+            (params["n"], params["ms"]) = (n.into(), call.ms.into());
+        }
+        if let Some(notes) = self.notes.as_ref().filter(|_| action.is_traceable()) {
+            params["file"] = json!(notes);
+        }
+        let path = format!("{}?blocking={}", path(action), call.blocking);
+        client.send(Method::POST, &path, Some(&params), CALL_TIMEOUT).await
     }
 
     /// Polls for a record until it exists or the traffic stops. The run lists all records afterwards.

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_core::message::Run;
+use embermesh_core::mutations::{Mutation, on};
 use embermesh_proto::v1;
 use h2::client::ResponseFuture;
 use h2::server::SendResponse;
@@ -49,7 +50,12 @@ pub(crate) struct ProxyClient {
 
 impl ProxyClient {
     pub(super) fn new(net: Arc<dyn Net>, owner: SocketAddr, cluster: HeaderValue) -> Arc<Self> {
-        Arc::new(Self { channel: Channel::with(SETTINGS, net, owner, cluster), encoder: Mutex::default() })
+        let connection_window =
+            if on(Mutation::StreamsShareWindow) { STREAM_WINDOW } else { SETTINGS.connection_window };
+        Arc::new(Self {
+            channel: Channel::with(Settings { connection_window, ..SETTINGS }, net, owner, cluster),
+            encoder: Mutex::default(),
+        })
     }
 
     pub(crate) fn run_frame(&self, run: &Run, activation: v1::Activation) -> Bytes {
@@ -84,7 +90,7 @@ pub(crate) async fn serve(
             .ok()
     };
     let Ok(Some(mut connection)) = timeout(OPENING, opening).await else { return };
-    let pings = connection.ping_pong();
+    let pings = connection.ping_pong().filter(|_| !on(Mutation::SilentOriginKept));
     let accepting = async {
         while let Some(Ok((request, respond))) = connection.accept().await {
             on_stream(request, respond);

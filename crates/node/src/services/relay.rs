@@ -4,6 +4,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use embermesh_core::mutations::{Mutation, on};
 use embermesh_engine::service::{Body, BodyError};
 use futures::{FutureExt as _, Stream, StreamExt as _, stream};
 use http::HeaderMap;
@@ -38,7 +39,8 @@ pub(super) fn whole_now(mut body: Body) -> Result<Bytes, Body> {
 pub(super) fn channel(bytes: Option<u64>) -> (Pieces, Body) {
     let (sender, mut receiver) = mpsc::channel::<Option<Frame<Bytes>>>(2);
     let frames = stream::poll_fn(move |context| {
-        receiver.poll_recv(context).map(|piece| piece.ok_or_else(|| "the body broke off".into()).transpose())
+        let piece = ready!(receiver.poll_recv(context)).or(on(Mutation::BrokenBodyEnds).then_some(None));
+        Poll::Ready(piece.ok_or_else(|| "the body broke off".into()).transpose())
     });
     (sender, Body::new(Frames { frames: frames.fuse(), left: bytes }))
 }

@@ -6,6 +6,7 @@
 use std::future::poll_fn;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use embermesh_core::mutations::{Mutation, on};
 use embermesh_engine::service::{Body, BodyError};
 use embermesh_proto::v1;
 use h2::server::SendResponse;
@@ -73,6 +74,9 @@ impl Sender {
 
     /// Returns when the stream or its connection has broken.
     pub(super) async fn closed(&mut self) {
+        if on(Mutation::HangUpUnnoticed) {
+            return std::future::pending().await;
+        }
         poll_fn(|context| self.0.poll_reset(context)).await.ok();
     }
 }

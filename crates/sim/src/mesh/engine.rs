@@ -16,7 +16,7 @@ pub(crate) struct Container {
     up: bool,
     dead: bool,
     /// Runs in progress, each with whether its node has given it up.
-    runs: BTreeMap<RunId, bool>,
+    pub(crate) runs: BTreeMap<RunId, bool>,
 }
 
 pub(crate) enum EngineEvent {
@@ -24,6 +24,11 @@ pub(crate) enum EngineEvent {
     Lifecycle(Input),
     /// The container responds. Its node receives the response a little later.
     Answers {
+        container: u64,
+        run: RunId,
+    },
+    /// The container sends the head or a piece of a stream.
+    Streams {
         container: u64,
         run: RunId,
     },
@@ -44,7 +49,7 @@ pub(crate) enum EngineEvent {
 }
 
 impl World {
-    fn engine_after(&mut self, host: usize, delay: u64, event: EngineEvent) {
+    pub(crate) fn engine_after(&mut self, host: usize, delay: u64, event: EngineEvent) {
         let epoch = self.hosts[host].epoch;
         self.after(delay, Event::Engine { host, epoch, event });
     }
@@ -83,6 +88,10 @@ impl World {
         };
         entry.runs.insert(run, false);
         self.record(host, Fact::Entered { container, run });
+        if fate == Fate::Streams {
+            let delay = self.random.below(100 * MS);
+            self.engine_after(host, delay, EngineEvent::Streams { container, run });
+        }
         let event = match fate {
             Fate::TooLong => EngineEvent::TimesOut { container, run },
             Fate::Lost => EngineEvent::Breaks { container, run },
@@ -144,6 +153,7 @@ impl World {
                 let delay = self.random.below(5 * MS);
                 self.engine_after(host, delay, EngineEvent::Ends { container, run, end });
             }
+            EngineEvent::Streams { container, run } => self.stream_moves(host, container, run),
             EngineEvent::TimesOut { container, run } => {
                 self.note("over its time-out");
                 self.give_up(host, container, run, RunEnd::TimedOut);

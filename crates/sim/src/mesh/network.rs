@@ -10,6 +10,7 @@ use embermesh_core::output::{Attempt, Denial, Output, RunRefusal};
 use embermesh_core::time::MS;
 use embermesh_core::{ActivationId, Epoch, Input, NodeId, RequestId, RunId};
 
+use super::streams::PeerStream;
 use super::world::{Event, World};
 use crate::effect::{Effect, Execution, Request, call_failure, remote_end};
 
@@ -20,22 +21,24 @@ pub(crate) struct Call {
     pub(crate) from: usize,
     from_epoch: Epoch,
     pub(crate) to: usize,
-    request: Request,
+    pub(crate) request: Request,
     /// Copies of the request that reached the intended incarnation.
     reached: u32,
     /// Its connection broke on the way back.
     broken: bool,
     /// The caller has received the final response or the failure.
-    done: bool,
+    pub(crate) done: bool,
     /// When the previous response arrives.
     answered_at: u64,
+    /// Set once the owner has sent the head of a stream.
+    pub(crate) stream: Option<PeerStream>,
 }
 
 /// A running or finished run for a peer. A duplicate request joins it.
 pub(crate) struct PeerRun {
     pub(crate) attempt: Attempt,
-    renewed_us: u64,
-    calls: Vec<CallId>,
+    pub(crate) renewed_us: u64,
+    pub(crate) calls: Vec<CallId>,
     ended: Option<RemoteEnd>,
 }
 
@@ -109,6 +112,7 @@ impl World {
             }
             Effect::List { page } => self.hosts[host].publish_page(page),
             Effect::Engine { container, call } => self.call_engine(host, container, call),
+            Effect::Cut(stream) => self.cut_stream(host, stream),
             Effect::RunLocal { container, run, activation } => self.start_run(host, container, run, activation),
         }
     }
@@ -144,7 +148,17 @@ impl World {
     fn call(&mut self, from: usize, request: Request) {
         let Some(to) = self.host_of(&request.to) else { return };
         let (id, from_epoch, timeout_us) = (self.calls.len(), self.hosts[from].epoch, request.timeout_us);
-        self.calls.push(Call { from, from_epoch, to, request, reached: 0, broken: false, done: false, answered_at: 0 });
+        self.calls.push(Call {
+            from,
+            from_epoch,
+            to,
+            request,
+            reached: 0,
+            broken: false,
+            done: false,
+            answered_at: 0,
+            stream: None,
+        });
         let unreachable = self.hosts[to].node.is_none() || self.is_cut(from, to);
         let refused = if unreachable { self.random.below(3) > 0 } else { self.chance(10) };
         if refused {
@@ -232,7 +246,7 @@ impl World {
         }
     }
 
-    fn reply(&mut self, id: CallId, reply: Input) {
+    pub(crate) fn reply(&mut self, id: CallId, reply: Input) {
         let delay = self.delay();
         let lost = self.chance(80) || self.is_cut(self.calls[id].from, self.calls[id].to);
         let fails_promptly = self.chance(500);
@@ -251,7 +265,7 @@ impl World {
     }
 
     /// Whether the incarnation that made the call still waits for it.
-    fn is_awaited(&self, call: &Call) -> bool {
+    pub(crate) fn is_awaited(&self, call: &Call) -> bool {
         !call.done && self.hosts[call.from].node.is_some() && self.hosts[call.from].epoch == call.from_epoch
     }
 
@@ -268,6 +282,9 @@ impl World {
         if refuses_duplicate || !self.is_awaited(call) {
             return;
         }
+        if matches!(reply, Input::Streamed(_)) {
+            return self.stream_arrives(id, reply);
+        }
         let (from, attempt) = (call.from, call.request.attempt);
         self.calls[id].done = attempt.is_none() || !matches!(reply, Input::ReserveGranted { .. });
         let is_open = |world: &Self| {
@@ -281,6 +298,12 @@ impl World {
     }
 
     pub(crate) fn call_fails(&mut self, id: CallId, never_sent: bool) {
+        match &self.calls[id] {
+            // No timeout applies after the head. If the owner has gone, the origin's core has to cut the stream.
+            Call { stream: Some(PeerStream { has_head: true, .. }), broken: false, .. } => return,
+            Call { stream: Some(_), .. } => return self.hang_up(id),
+            _ => {}
+        }
         let awaited = self.is_awaited(&self.calls[id]);
         self.calls[id].done = true;
         if awaited {

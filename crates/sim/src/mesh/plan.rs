@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 
-use super::setup::ACTIONS;
+use super::setup::{ACTIONS, SERVICES};
 
 /// How the world of a case is set up.
 #[derive(Debug, Clone)]
@@ -20,11 +20,22 @@ pub struct Setting {
     pub calm: bool,
     /// Namespaces and actions have limits.
     pub limited: bool,
+    /// The first actions are services.
+    pub has_services: bool,
 }
 
 impl Setting {
     pub fn calm(seed: u64) -> Self {
-        Self { seed, nodes: 3, rates: [0; 3], wait_ms: 1_000, always_vetoes: false, calm: true, limited: false }
+        Self {
+            seed,
+            nodes: 3,
+            rates: [0; 3],
+            wait_ms: 1_000,
+            always_vetoes: false,
+            calm: true,
+            limited: false,
+            has_services: false,
+        }
     }
 }
 
@@ -44,6 +55,8 @@ pub enum Fate {
     Lost,
     /// The first container does not accept the run.
     NeverStartsOnce,
+    /// It becomes a stream.
+    Streams,
 }
 
 #[derive(Debug, Clone)]
@@ -156,6 +169,7 @@ pub fn plans() -> impl Strategy<Value = Plan> {
             always_vetoes,
             calm: false,
             limited: false,
+            has_services: false,
         },
     );
     (setting, prop::collection::vec(op(), 10..120)).prop_map(|(setting, ops)| Plan { setting, ops })
@@ -176,6 +190,21 @@ pub fn limited_plans() -> impl Strategy<Value = Plan> {
             ops.extend([fault, Op::Traffic { action, ms }]);
         }
         Plan { setting: Setting { calm, limited: true, ..plan.setting }, ops }
+    })
+}
+
+/// Most requests to services are streams, of up to a dozen leases' length. A third of the cases have limits.
+pub fn stream_plans() -> impl Strategy<Value = Plan> {
+    (plans(), prop::bool::weighted(0.33)).prop_map(|(Plan { setting, mut ops }, limited)| {
+        for op in &mut ops {
+            if let Op::Invoke { action: 0..SERVICES, service_ms, fate, .. } = op
+                && *fate != Fate::NeverStartsOnce
+            {
+                (*fate, *service_ms) =
+                    if *service_ms < 8 { (Fate::Answer, *service_ms) } else { (Fate::Streams, *service_ms * 16) };
+            }
+        }
+        Plan { setting: Setting { has_services: true, limited, ..setting }, ops }
     })
 }
 

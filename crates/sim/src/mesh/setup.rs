@@ -46,26 +46,33 @@ pub(crate) fn config(setting: &Setting) -> Config {
         advert_interval_us: 100 * MS,
         decide_interval_us: 50 * MS,
         permit_ttl_us: 600 * MS,
+        stream_idle_us: 500 * MS,
+        stream_max_age_us: 3 * SECOND,
+        stream_grace_us: 600 * MS,
         ..Config::default()
     }
 }
 
 /// How many actions there are.
 pub(crate) const ACTIONS: usize = 5;
+/// So many of them are services, in a case that has any.
+pub(crate) const SERVICES: usize = 3;
 
 /// With one slot and run at most once; with two and idempotent; with three; and the same in another size.
-pub(crate) fn spec(n: usize, revision: u64, limited: bool) -> Arc<ActionSpec> {
+pub(crate) fn spec(n: usize, setting: &Setting) -> Arc<ActionSpec> {
+    let is_service = setting.has_services && n < SERVICES;
     Arc::new(ActionSpec {
         action: ActionId::new(["red", "green", "red"][n % 3], &format!("a{n}")),
-        revision: Revision { counter: revision, node: NodeId::new("n0") },
+        revision: Revision { counter: 1, node: NodeId::new("n0") },
         concurrency: [1, 2, 3][n % 3],
         memory_mb: [256, 256, 384, 512, 256][n],
         timeout_us: 400 * MS,
-        idempotent: n % 3 == 1,
+        idempotent: n % 3 == 1 && !is_service,
         start_timeout_us: 1_000_000,
         constraints: Constraints {
             runtime: Some(RUNTIME),
-            ..if limited { super::limits::constraints(n) } else { Default::default() }
+            is_service,
+            ..if setting.limited { super::limits::constraints(n) } else { Default::default() }
         },
     })
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use embermesh_core::history::{Fact, Glance, Judge, Violation};
 use embermesh_core::message::{Release, Reserve, Run};
-use embermesh_core::output::{Attempt, Event as CoreEvent, IntentEnd, IntentKind, ReserveAnswer, RunAnswer};
+use embermesh_core::output::{Attempt, Cut, Event as CoreEvent, IntentEnd, IntentKind, ReserveAnswer, RunAnswer};
 use embermesh_core::policy::VetoReason;
 use embermesh_core::time::{MS, SECOND};
 use embermesh_core::{
@@ -90,6 +90,10 @@ pub(crate) enum Event {
         call: CallId,
         never_sent: bool,
     },
+    /// The origin of a stream ends it.
+    HangsUp {
+        call: CallId,
+    },
     Engine {
         host: usize,
         epoch: Epoch,
@@ -118,7 +122,7 @@ impl World {
             limited: setting.limited,
             judges_majority: setting.limited && setting.calm,
             hosts: (0..setting.nodes).map(host).collect(),
-            registries: vec![(0..ACTIONS).map(|n| spec(n, 1, setting.limited)).collect(); setting.nodes],
+            registries: vec![(0..ACTIONS).map(|n| spec(n, setting)).collect(); setting.nodes],
             events: EventQueue::new(),
             random: Rng::for_gate(setting.seed),
             calls: Vec::new(),
@@ -158,6 +162,7 @@ impl World {
                         origin.cancelled = true;
                     }
                     self.deliver(host, Input::InvokeCancelled { activation: id });
+                    self.hang_up_on(|call| call.request.attempt.is_some_and(|attempt| attempt.activation == id));
                 }
             }
             Op::Restart { node, down_ms } => self.restart(node % nodes, down_ms * MS),
@@ -278,7 +283,7 @@ impl World {
             Event::Input { to, .. } | Event::Pull { to, .. } => self.hosts[*to].driver.stalled_until,
             Event::Engine { host, .. } => self.hosts[*host].driver.stalled_until,
             Event::Arrives { call } => self.hosts[self.calls[*call].to].driver.stalled_until,
-            Event::Reply { call, .. } | Event::Fails { call, .. } => {
+            Event::Reply { call, .. } | Event::Fails { call, .. } | Event::HangsUp { call } => {
                 self.hosts[self.calls[*call].from].driver.stalled_until
             }
             Event::Up { .. } => 0,
@@ -301,6 +306,7 @@ impl World {
                     self.engine_event(host, event);
                 }
             }
+            Event::HangsUp { call } => self.hang_up(call),
             Event::Pull { to, from } => self.pull(to, from),
             Event::Up { host } => self.up(host),
         }
@@ -394,6 +400,8 @@ impl World {
                 Output::SendIntent { notice, .. } if notice.urgent && notice.kind == IntentKind::Pause => {
                     "urgent pause"
                 }
+                Output::CutStream { why: Cut::Idle, .. } => "idle stream cut",
+                Output::CutStream { why: Cut::Age, .. } => "old stream cut",
                 Output::PublishList { .. } => "listed",
                 Output::Event(CoreEvent::IntentClosed { end, .. }) => match end {
                     IntentEnd::Committed => "round Committed",
@@ -420,7 +428,7 @@ impl World {
         let id = ActivationId(self.bodies.len() as u128 + 1);
         self.bodies.insert(id, Body { service_us, fate, tries: 0 });
         let spec = self.registries[host][action].clone();
-        let journaled = id.0.is_multiple_of(3);
+        let journaled = id.0.is_multiple_of(3) && !spec.constraints.is_service;
         self.origins.insert(id, Origin { host, action: spec.action.clone(), journaled, cancelled: false });
         let body_bytes = if large { 2_000 } else { 100 };
         self.submit(host, id, spec, body_bytes, 0);
@@ -444,6 +452,7 @@ impl World {
         }
         self.note("restart");
         self.break_calls_to(host);
+        self.hang_up_on(|call| call.from == host);
         self.after(down_us, Event::Up { host });
     }
 
@@ -502,7 +511,8 @@ impl World {
 
     fn update(&mut self, host: usize, action: usize) {
         self.revision += 1;
-        let newer = spec(action, self.revision, self.limited);
+        let mut newer = self.registries[host][action].clone();
+        Arc::make_mut(&mut newer).revision.counter = self.revision;
         for to in 0..self.hosts.len() {
             let delay = if to == host { 0 } else { self.random.below(100 * MS) };
             let input = Input::ActionChanged { spec: newer.clone() };

@@ -1,5 +1,7 @@
 //! The transitions of the model: which moves are enabled, and their effects.
 
+use std::sync::Arc;
+
 use embermesh_core::history::Fact;
 use embermesh_core::input::RunEnd;
 use embermesh_core::output::IntentKind;
@@ -8,6 +10,8 @@ use embermesh_core::{ActivationId, Epoch, Input, RunId};
 use super::network::Message;
 use super::state::{Op, State};
 use crate::effect::EngineCall;
+
+const DRAIN_US: u64 = 6_000;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Move {
@@ -37,6 +41,12 @@ pub enum Move {
         nth: usize,
         end: RunEnd,
     },
+    /// A run becomes a stream.
+    Stream {
+        host: usize,
+        container: u64,
+        run: RunId,
+    },
     /// Gossip delivers the state of `from` to `to`.
     Pull {
         to: usize,
@@ -54,6 +64,11 @@ pub enum Move {
     Intent {
         container: u64,
         kind: IntentKind,
+    },
+    /// All nodes learn of a new revision.
+    Update,
+    Drain {
+        host: usize,
     },
     Crash {
         host: usize,
@@ -95,8 +110,13 @@ impl State {
         }
         for host in hosts.clone() {
             let here = &self.hosts[host];
-            for (nth, (_, op)) in here.driver.ops.keys().enumerate() {
+            for (nth, &(container, op)) in here.driver.ops.keys().enumerate() {
                 moves.push(Move::Engine { host, nth });
+                if let Op::Run(run) = op
+                    && self.specs[0].constraints.is_service
+                {
+                    moves.push(Move::Stream { host, container, run });
+                }
                 if matches!(op, Op::Run(_)) && self.faults.run > 0 {
                     for end in [RunEnd::Lost, RunEnd::NeverStarted] {
                         moves.push(Move::RunFails { host, nth, end });
@@ -114,6 +134,9 @@ impl State {
         }
         if self.slow_gossip || !hosts.clone().any(|host| self.wake_at(host).is_some()) {
             moves.extend(self.pulls().map(|(to, from)| Move::Pull { to, from }));
+        }
+        if self.faults.retire > 0 {
+            moves.extend(hosts.clone().map(|host| Move::Drain { host }).chain([Move::Update]));
         }
         if self.faults.stale > 0 {
             let newer = |from: &usize| self.hosts[*from].epoch > Epoch(2);
@@ -167,6 +190,18 @@ impl State {
                 self.faults.run -= 1;
                 self.end_op(host, nth, end);
             }
+            Move::Stream { host, container, run } => self.begin_stream(host, container, run),
+            Move::Update => {
+                self.faults.retire -= 1;
+                Arc::make_mut(&mut Arc::make_mut(&mut self.specs)[0]).revision.counter += 1;
+                for host in 0..self.hosts.len() {
+                    self.step(host, Input::ActionChanged { spec: self.specs[0].clone() });
+                }
+            }
+            Move::Drain { host } => {
+                self.faults.retire -= 1;
+                self.step(host, Input::DrainRequested { deadline_us: DRAIN_US, force: false });
+            }
             Move::Pull { to, from } => self.pull(to, from),
             Move::StalePull { to, from } => {
                 self.faults.stale -= 1;
@@ -192,10 +227,13 @@ impl State {
 
     /// Whether everything in flight may be delayed past the next deadline.
     fn may_wait(&self) -> bool {
-        let ops = self.hosts.iter().flat_map(|host| &host.driver.ops);
-        let mut ops = ops.map(|((_, op), lag)| (matches!(op, Op::Run(_)), *lag));
+        let mut ops = self.hosts.iter().flat_map(|host| &host.driver.ops);
         self.in_flight.iter().all(|f| f.lag < self.delays.message)
-            && ops.all(|(run, lag)| lag < if run { self.delays.run } else { self.delays.engine })
+            && ops.all(|((_, op), lag)| match op {
+                Op::Call(_) => *lag < self.delays.engine,
+                Op::Run(_) => *lag < self.delays.run,
+                Op::Stream(_) => true,
+            })
     }
 
     fn next_moment(&self) -> Option<u64> {
@@ -211,8 +249,8 @@ impl State {
         for lag in self.in_flight.iter_mut().map(|f| &mut f.lag) {
             *lag += 1;
         }
-        for lag in self.hosts.iter_mut().flat_map(|h| h.driver.ops.values_mut()) {
-            *lag += 1;
+        for ((_, op), lag) in self.hosts.iter_mut().flat_map(|h| &mut h.driver.ops) {
+            *lag += u8::from(!matches!(op, Op::Stream(_)));
         }
         for host in (0..self.hosts.len()).filter(|host| Some(*host) != stalled) {
             self.step(host, Input::Tick);
@@ -257,7 +295,7 @@ impl State {
                     self.hosts[host].driver.ops.keys().filter(|(c, _)| *c == container).copied().collect();
                 for (_, op) in inside {
                     self.hosts[host].driver.ops.remove(&(container, op));
-                    if let Op::Run(run) = op {
+                    if let Op::Run(run) | Op::Stream(run) = op {
                         self.end_run(host, container, run, RunEnd::Lost);
                     }
                 }
@@ -269,7 +307,7 @@ impl State {
                     self.step(host, Input::ContainerReady { container });
                 }
             }
-            Op::Run(run) => self.end_run(host, container, run, end),
+            Op::Run(run) | Op::Stream(run) => self.end_run(host, container, run, end),
         }
     }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use embermesh_core::history::Fact;
 use embermesh_core::input::{RemoteEnd, RunEnd};
-use embermesh_core::{Epoch, Input, NodeId, RequestId, RunId};
+use embermesh_core::{Epoch, Input, NodeId, RequestId, RunId, StreamId};
 
 use super::setting::Goal;
 use super::state::{Driver, Op, State};
@@ -76,6 +76,7 @@ impl State {
             }
             Effect::List { page } => self.hosts[host].publish_page(page),
             Effect::Engine { container, call } => self.begin_op(host, container, Op::Call(call)),
+            Effect::Cut(stream) => self.cut(host, stream),
             Effect::RunLocal { container, run, .. } => self.begin_run(host, container, run),
         }
     }
@@ -87,6 +88,35 @@ impl State {
     fn begin_run(&mut self, host: usize, container: u64, run: RunId) {
         self.begin_op(host, container, Op::Run(run));
         self.record(host, Fact::Entered { container, run });
+    }
+
+    /// The head of a response makes its run a stream: at the owner now, and at the origin when it arrives.
+    pub(super) fn begin_stream(&mut self, host: usize, container: u64, run: RunId) {
+        self.hosts[host].driver.ops.remove(&(container, Op::Run(run)));
+        self.begin_op(host, container, Op::Stream(run));
+        if let Some(PeerRun { request, waits: true, .. }) = self.hosts[host].driver.runs.get(&run).cloned() {
+            let head = Input::Streamed(StreamId::Leased { request: request.number });
+            self.reply(request, head);
+        }
+        self.step(host, Input::Streamed(StreamId::Local { container, run }));
+    }
+
+    fn cut(&mut self, host: usize, stream: StreamId) {
+        match stream {
+            StreamId::Local { container, run } => {
+                if self.hosts[host].driver.runs.get(&run).is_some_and(|run| !run.waits) {
+                    self.reached(Goal::AbandonedCut);
+                }
+                self.engine(host, container, Op::Stream(run), RunEnd::Answered);
+            }
+            StreamId::Leased { request: number } => {
+                let request = RequestId { holder: self.hosts[host].id.clone(), epoch: self.hosts[host].epoch, number };
+                let run = self.hosts[0].driver.runs.values().find(|run| run.request == request);
+                let end = remote_end(RunEnd::Answered, run.map_or(0, |run| run.renewed_us));
+                self.break_off(&request);
+                self.step(host, Input::RunAnswered { request, end });
+            }
+        }
     }
 
     fn send(&mut self, to: &NodeId, message: Message) {
@@ -141,11 +171,12 @@ impl State {
         self.send(&request.holder.clone(), Message::Reply { for_epoch: request.epoch, request, input });
     }
 
-    /// Answers of one call arrive in order: the grant first.
+    /// Answers of one call arrive in order: the grant or the head first.
     pub(super) fn may_arrive(&self, envelope: &Envelope) -> bool {
         match &*envelope.message {
             Message::Reply { request, input: Input::RunAnswered { .. }, .. } => !self.in_flight.iter().any(|f| {
-                matches!(&*f.message, Message::Reply { request: r, input: Input::ReserveGranted { .. }, .. } if r == request)
+                let Message::Reply { request: other, input, .. } = &*f.message else { return false };
+                other == request && matches!(input, Input::ReserveGranted { .. } | Input::Streamed(_))
             }),
             _ => true,
         }

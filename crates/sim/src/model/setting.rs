@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use embermesh_core::placement::Constraints;
 use embermesh_core::{ActionId, ActionSpec, Config, NodeId, Revision};
 
 use crate::effect::PAUSED_MB;
@@ -22,6 +23,8 @@ pub struct Setting {
     /// Bodies follow on the lease instead of travelling with the Reserve.
     pub large: bool,
     pub idempotent: bool,
+    /// The actions are services, and any run may become a stream.
+    pub streams: bool,
     /// Clock rates in parts per million off the true one.
     pub rates: [i64; 3],
     /// Peers veto every intent that they receive.
@@ -61,6 +64,8 @@ pub struct Faults {
     pub operator: u8,
     /// Gossip shows a node in its previous epoch.
     pub stale: u8,
+    /// The first action gets a new revision, or any node drains.
+    pub retire: u8,
 }
 
 /// A coverage goal: an event that a configuration may be required to reach.
@@ -93,6 +98,11 @@ pub enum Goal {
     /// A pause made room, and a paused container took its limit back.
     Reclaimed,
     GaveWay,
+    /// A stream was cut at the end of its grace.
+    CutByOwner,
+    CutByOrigin,
+    /// An owner cut a stream for which no origin waited any more.
+    AbandonedCut,
 }
 
 impl Goal {
@@ -101,7 +111,7 @@ impl Goal {
     }
 }
 
-const CALM: Faults = Faults { lose: 0, repeat: 0, crash: 0, stall: 0, run: 0, operator: 0, stale: 0 };
+const CALM: Faults = Faults { lose: 0, repeat: 0, crash: 0, stall: 0, run: 0, operator: 0, stale: 0, retire: 0 };
 
 const BASE: Setting = Setting {
     name: "",
@@ -112,6 +122,7 @@ const BASE: Setting = Setting {
     invokes: [0, 1, 1],
     large: false,
     idempotent: false,
+    streams: false,
     rates: [0; 3],
     always_vetoes: false,
     delays: Delays { message: 1, engine: 1, run: 1 },
@@ -337,6 +348,40 @@ impl Setting {
         ]
     }
 
+    /// A stream may outlast any number of deadlines, and its owner need never notice that its origin has gone.
+    pub fn with_streams() -> Vec<Setting> {
+        use Goal::*;
+        let one = Setting {
+            nodes: 2,
+            invokes: [0, 1, 0],
+            streams: true,
+            delays: Delays { message: 0, engine: 0, run: 0 },
+            ..BASE
+        };
+        vec![
+            Setting {
+                name: "a peer's stream, an update or a drain",
+                faults: Faults { retire: 1, ..CALM },
+                delays: Delays { message: 1, ..one.delays },
+                expects: &[CutByOwner, CutByOrigin, RunOutlivesLease, Removed],
+                ..one.clone()
+            },
+            Setting {
+                name: "a peer's stream, a message lost and a node that goes down",
+                faults: Faults { lose: 1, crash: 1, ..CALM },
+                expects: &[AbandonedCut, Indeterminate, RestartWithLease, Removed],
+                ..one.clone()
+            },
+            Setting {
+                name: "streams of a peer and the owner, one slot, an operator's intent",
+                invokes: [1, 1, 0],
+                faults: Faults { operator: 1, ..CALM },
+                expects: &[Denied, TakenBack, RunOutlivesLease, GrantInWindow, Removed],
+                ..one
+            },
+        ]
+    }
+
     /// Configurations that are run manually. Some take more than a quarter of an hour on one core.
     pub fn large() -> Vec<Setting> {
         use Goal::*;
@@ -412,7 +457,7 @@ impl Setting {
             timeout_us: 20_000,
             idempotent: self.idempotent,
             start_timeout_us: 1_000_000,
-            constraints: Default::default(),
+            constraints: Constraints { is_service: self.streams, ..Constraints::default() },
         })
     }
 
@@ -444,6 +489,9 @@ impl Setting {
             answers_per_holder: 8,
             advert_interval_us: 0,
             decide_interval_us: 16_000,
+            stream_max_age_us: 14_000,
+            // Too short for the core to scatter the cuts, which it does at random.
+            stream_grace_us: 1_500,
             ..Config::default()
         }
     }

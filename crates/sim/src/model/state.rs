@@ -9,9 +9,9 @@ use embermesh_core::container::Cause;
 use embermesh_core::estimates::Estimates;
 use embermesh_core::history::{Fact, Glance, Judge, Violation};
 use embermesh_core::message::Run;
-use embermesh_core::output::{IntentEnd, Output, RunAnswer, RunRefusal};
+use embermesh_core::output::{Cut, IntentEnd, Output, RunAnswer, RunRefusal};
 use embermesh_core::price::Prices;
-use embermesh_core::{ActionSpec, Input, Node, RequestId, RunId, Time};
+use embermesh_core::{ActionSpec, Input, Node, RequestId, RunId, StreamId, Time};
 
 use super::copy_on_write::CopyOnWrite;
 use super::network::{Envelope, PeerRun};
@@ -58,6 +58,7 @@ pub(super) struct Driver {
 pub(super) enum Op {
     Call(EngineCall),
     Run(RunId),
+    Stream(RunId),
 }
 
 impl State {
@@ -312,6 +313,8 @@ impl State {
                 RunRefusal::UnknownLease => Goal::FenceRefused,
                 _ => return,
             },
+            Output::CutStream { stream: StreamId::Local { .. }, why: Cut::Grace } => Goal::CutByOwner,
+            Output::CutStream { stream: StreamId::Leased { .. }, why: Cut::Grace } => Goal::CutByOrigin,
             Output::Indeterminate { .. } => Goal::Indeterminate,
             _ => return,
         };

@@ -522,6 +522,7 @@ impl<'a> World<'a> {
                 };
                 self.after(delay, Event::Engine { host, epoch, input });
             }
+            Effect::Cut(_) => unreachable!("these loads have no services"),
             Effect::RunLocal { container, run, activation } => self.begin(host, container, run, activation, None),
         }
     }

@@ -8,11 +8,16 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use embermesh_chaos::evidence::Note;
+use embermesh_chaos::stream::Script;
+use embermesh_engine::service::Body;
 use embermesh_engine::{ContainerSpec, Engine, EngineError, EngineEvent, Found, Reply, Runtime};
 use futures::future::BoxFuture;
+use futures::stream;
+use http_body_util::{BodyExt as _, StreamBody};
+use hyper::{Request, Response};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use super::observer::Observer;
@@ -88,6 +93,8 @@ struct Container {
     ready: bool,
     paused: bool,
     runs: Vec<Run>,
+    /// Each open request to a service has a receiver, by which it sees the container end.
+    requests: watch::Sender<()>,
 }
 
 #[derive(Debug)]
@@ -281,20 +288,7 @@ impl SimulatedEngine {
         let caller = (called.fate != Fate::Breaks).then_some(caller);
         self.observer.add_note(body.note("begin", id, container.runs.len() + 1));
         container.runs.push(Run { ends_at, body, caller });
-        let running = container.runs.len();
-        let violation = match container {
-            c if running > c.slots as usize => {
-                Some(format!("L0_runs_within_slots: {running} runs in {} slots of {id}", c.slots))
-            }
-            c if c.paused || !c.ready => Some(format!(
-                "R1_nothing_begins_on_a_used_container: {activation} came while {id} was paused or not ready"
-            )),
-            c if !called.action.is_empty() && called.action != c.action => Some(format!(
-                "S1_container_never_rebound: {id} serves {} and got a call of {}",
-                c.action, called.action
-            )),
-            _ => None,
-        };
+        let violation = container.judge_arrival(id, &activation, &called.action);
         drop(table);
         self.observer.ran(&activation, called.call, id, violation);
         Ok(answer)
@@ -302,6 +296,25 @@ impl SimulatedEngine {
 
     fn table(&self) -> MutexGuard<'_, Table> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Container {
+    /// What is wrong with the run that has just come. `action` is the one that it is meant for, or empty.
+    fn judge_arrival(&self, id: &str, activation: &str, action: &str) -> Option<String> {
+        let running = self.runs.len() + self.requests.receiver_count();
+        match self {
+            c if running > c.slots as usize => {
+                Some(format!("L0_runs_within_slots: {running} runs in {} slots of {id}", c.slots))
+            }
+            c if c.paused || !c.ready => Some(format!(
+                "R1_nothing_begins_on_a_used_container: {activation} came while {id} was paused or not ready"
+            )),
+            c if !action.is_empty() && action != c.action => {
+                Some(format!("S1_container_never_rebound: {id} serves {} and got a call of {}", c.action, action))
+            }
+            _ => None,
+        }
     }
 }
 
@@ -346,6 +359,7 @@ impl Engine for SimulatedEngine {
                 ready: false,
                 paused: false,
                 runs: Vec::new(),
+                requests: watch::Sender::default(),
             };
             if table.containers.insert(spec.id.to_string(), container).is_some() {
                 self.observer.fail(format!("R6_removed_is_final: {} was started twice", spec.id));
@@ -396,10 +410,25 @@ impl Engine for SimulatedEngine {
         })
     }
 
+    async fn request(&self, id: &str, request: Request<Body>) -> Result<Response<Body>, EngineError> {
+        let script =
+            Script::of_path(request.uri().path()).ok_or_else(|| EngineError::Refused("no script".to_owned()))?;
+        let table = self.table();
+        let container = table.containers.get(id).ok_or_else(|| EngineError::Unknown(id.to_owned()))?;
+        let (life, name) = (container.requests.subscribe(), format!("stream {}", script.n));
+        self.observer.ran(&name, script.n, id, container.judge_arrival(id, &name, ""));
+        Ok(script.response().map(|body| until_death(body, life)))
+    }
+
     async fn pause(&self, id: &str) -> Result<u64, EngineError> {
         let taken = self.take_call(2, 15).await?;
         if taken.done {
-            self.change(id, |c| c.paused = true)?;
+            self.change(id, |c| {
+                c.paused = true;
+                if !c.requests.is_closed() {
+                    self.observer.fail(format!("R1_nothing_begins_on_a_used_container: {id} is paused under a stream"));
+                }
+            })?;
         }
         taken.told()?;
         self.table().containers.get(id).map(|c| c.paused_mb).ok_or_else(|| EngineError::Unknown(id.to_owned()))
@@ -479,6 +508,18 @@ impl Engine for SimulatedEngine {
         self.table().end(&found.id);
         Ok(())
     }
+}
+
+/// Breaks the body off when its container ends.
+fn until_death(body: Body, life: watch::Receiver<()>) -> Body {
+    Body::new(StreamBody::new(stream::unfold((body, life), |(mut body, mut life)| async move {
+        let frame = tokio::select! {
+            biased;
+            _ = life.changed() => Err("the container ended".into()),
+            frame = body.frame() => frame?,
+        };
+        Some((frame, (body, life)))
+    })))
 }
 
 fn answer(container: &str, running: usize, body: &RunBody) -> Reply {

@@ -13,6 +13,7 @@ use serde_json::json;
 
 use super::plan::{ActionSetting, Mode, Options, Setting};
 use super::runner::NAMESPACE;
+use super::streams::Service;
 use crate::rng::Rng;
 
 /// The first seeds of safety mode draw no features. Planted bugs are sought in them, and limits make leases rarer.
@@ -26,6 +27,7 @@ pub struct Features {
     limits: Vec<(Limit, u64)>,
     pub(super) guard: Option<Guard>,
     pub(super) schedule: Option<Schedule>,
+    pub(super) service: Option<Service>,
     /// The actions are in Python and Node.js, for which nodes keep stem cells.
     has_cells: bool,
 }
@@ -49,8 +51,8 @@ pub(super) struct Schedule {
 }
 
 impl Features {
-    pub(super) fn draw(options: &Options, setting: &mut Setting) -> Self {
-        let (mut features, mut random) = (Self::default(), Rng::new(options.seed, "features"));
+    pub(super) fn draw(options: &Options, setting: &mut Setting, service: Option<Service>) -> Self {
+        let (mut features, mut random) = (Self { service, ..Self::default() }, Rng::new(options.seed, "features"));
         if options.mode == Mode::Safety && options.seed < PLAIN_SEEDS {
             return features;
         }
@@ -93,7 +95,8 @@ impl Features {
         let limits = (!self.limits.is_empty()).then(|| (LIMITS_ENTRY.to_owned(), limits));
         let actions =
             actions.iter().enumerate().map(|(n, action)| (action.name.clone(), self.change_of(n, action).into()));
-        limits.into_iter().chain(actions).map(|(name, change)| (NAMESPACE.to_owned(), name, change)).collect()
+        let entries = limits.into_iter().chain(actions).map(|(name, change)| (NAMESPACE.to_owned(), name, change));
+        entries.chain(self.service.iter().map(Service::entry)).collect()
     }
 
     fn change_of(&self, n: usize, action: &ActionSetting) -> ActionChange {
@@ -134,6 +137,9 @@ impl fmt::Display for Features {
         }
         if let Some(Schedule { action, work_ms, missed, overlap, .. }) = &self.schedule {
             write!(f, "; a schedule runs {action} for {work_ms} ms, missed {missed:?}, overlap {overlap:?}")?;
+        }
+        if let Some(service) = &self.service {
+            write!(f, "; {service}")?;
         }
         f.write_str(if self.has_cells { "; stem cells" } else { "" })
     }

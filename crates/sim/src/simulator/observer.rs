@@ -6,8 +6,9 @@ use std::fmt::Write as _;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use embermesh_chaos::evidence::Note;
+use embermesh_chaos::evidence::{Note, Outcome};
 use embermesh_chaos::schedule::TICK;
+use embermesh_chaos::stream::{Ending, Script};
 use embermesh_core::cause::Lack;
 use embermesh_core::history::{Fact, Glance, Judge, Record, Violation};
 use embermesh_core::output::IntentEnd;
@@ -238,6 +239,21 @@ impl Observer {
         state.line(&line);
     }
 
+    pub(super) fn stream_ended(&self, Script { n, reader, .. }: Script, (outcome, said): Ending) {
+        let mut state = self.state();
+        state.line(&format!("call {n} ends: {outcome:?} {said}"));
+        state.count(&format!("stream: {reader:?}, {outcome:?}"));
+        let called = state.calls.entry(n).or_default();
+        (called.ended, called.refused) = (true, outcome == Outcome::Refused);
+        let broken = match outcome {
+            Outcome::Refused if called.runs > 0 => "A2_indeterminate_iff_unknown",
+            Outcome::Odd => "A4_every_request_answered",
+            Outcome::Garbled => "A6_broken_body_never_looks_whole",
+            _ => return,
+        };
+        state.fail(format!("{broken}: call {n} ends as {outcome:?}: {said}"));
+    }
+
     /// Accepted asynchronous activations, each with its call and the node that accepted it.
     pub(super) fn promised(&self) -> Vec<(ActivationId, u64, usize)> {
         self.state().promised.iter().map(|(id, (call, at))| (*id, *call, *at)).collect()
@@ -400,6 +416,7 @@ fn counter_of(what: &Fact) -> Option<&'static str> {
         Fact::Closed { end: IntentEnd::Late, .. } => "round late",
         Fact::TakenOver { .. } => "activation taken over",
         Fact::Injected { .. } => "message hit",
+        Fact::RunCut { .. } => "stream cut by its owner",
         Fact::Began(_) => "life of a node",
         Fact::RunBegan { lease: Some(_), .. } => "run on a lease",
         Fact::RunBegan { lease: None, .. } => "run without a lease",

@@ -8,12 +8,14 @@ use std::time::Duration;
 use embermesh_chaos::fault::{Fault, How, Kind, Way};
 use embermesh_chaos::generate;
 use embermesh_chaos::scenario::Span;
+use embermesh_chaos::stream::Reader;
 use embermesh_host::rng;
 use embermesh_node::config::{JournalSection, LimitsSection, ProtocolSection};
 
 use super::engine::Fate;
 use super::features::Features;
 use super::host::name_of;
+use super::streams::Service;
 use crate::azure::Shape;
 use crate::rng::Rng;
 
@@ -101,6 +103,7 @@ pub struct Event {
 #[derive(Debug, Clone)]
 pub enum Op {
     Call { node: usize, action: usize, wait: Waiting, work_ms: u64, fate: Fate },
+    Stream { node: usize, ms: u64, reader: Reader },
     Fault(Box<Fault>),
 }
 
@@ -124,10 +127,12 @@ impl Plan {
         let length_ms = u64::try_from(options.length.as_millis()).unwrap_or(u64::MAX);
         let mut events = calls(&mut random, &mut setting, length_ms);
         events.extend(faults(&mut random, &setting, length_ms));
+        let (service, streams) = Service::draw(options, &mut setting).unzip();
+        events.extend(streams.into_iter().flatten());
         events.sort_by_key(|event| event.at_ms);
         let kept = |number: &usize| options.only.as_ref().is_none_or(|only| only.contains(number));
         let events = events.into_iter().enumerate().filter(|(number, _)| kept(number)).collect();
-        let features = Features::draw(options, &mut setting);
+        let features = Features::draw(options, &mut setting, service);
         Self { seed: options.seed, mode: options.mode, length: options.length, setting, features, events }
     }
 }
@@ -354,7 +359,7 @@ fn two(random: &mut Rng, nodes: usize) -> (usize, usize) {
 
 impl Event {
     pub fn is_fault(&self) -> bool {
-        !matches!(self.what, Op::Call { .. })
+        matches!(self.what, Op::Fault(_))
     }
 }
 

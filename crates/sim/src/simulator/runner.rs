@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use embermesh_chaos::fault::{Fault, word};
+use embermesh_chaos::stream::Script;
 use embermesh_core::container::Lifecycle;
 use embermesh_core::{Node as Core, Time};
 use embermesh_node::Node;
@@ -21,7 +22,7 @@ use super::nemesis::Nemesis;
 use super::plan::{ActionSetting, Mode, NodeSetting, Op, Plan, Setting, Waiting};
 use super::ticks::Ticks;
 use super::world::{Missed, World};
-use super::{Outcome, libc_overrides};
+use super::{Outcome, libc_overrides, streams};
 
 pub const NAMESPACE: &str = "guest";
 /// The time allowed for all nodes to join and receive all actions.
@@ -97,7 +98,8 @@ impl Runner {
         if let Some(schedule) = &self.plan.features.schedule {
             self.ticks = Some(Ticks::create(&mut self.world, schedule)?);
         }
-        self.nemesis = Nemesis::new(&self.world, vec![NAMESPACE.to_owned()]);
+        let namespaces = BTreeSet::from([NAMESPACE, self.namespace_of_service()].map(str::to_owned));
+        self.nemesis = Nemesis::new(&self.world, Vec::from_iter(namespaces));
         let ready = self.world.elapsed();
         self.world.observer().trace("the mesh is ready");
         let mut events = std::mem::take(&mut self.plan.events).into_iter().peekable();
@@ -141,6 +143,7 @@ impl Runner {
                 let name = self.plan.setting.actions[action].name.clone();
                 self.call(node, action, wait, Parameters { call: number as u64 + 1, action: name, work_ms, fate });
             }
+            Op::Stream { node, ms, reader } => self.stream(node, Script { n: number as u64 + 1, ms, reader }),
             Op::Fault(fault) => {
                 let Fault { kind, how, way, .. } = *fault;
                 self.world.observer().trace(&format!("FAULT {number}: {fault}"));
@@ -197,6 +200,29 @@ impl Runner {
             };
             observer.ended(number, node, waits != Wait::No, &result);
         });
+    }
+
+    fn stream(&mut self, node: usize, script: Script) {
+        if self.nemesis.is_away(&self.world, node) {
+            return;
+        }
+        self.calls += 1;
+        let (observer, namespace) = (self.world.observer().clone(), self.namespace_of_service());
+        observer.calls(script.n, node, false);
+        observer.trace(&format!(
+            "call {} is a stream at {}: {} ms, {:?}",
+            script.n,
+            name_of(node),
+            script.ms,
+            script.reader
+        ));
+        self.world.begin(node, async move |own| {
+            observer.stream_ended(script, streams::call(&own, namespace, streams::NAME, script).await);
+        });
+    }
+
+    fn namespace_of_service(&self) -> &'static str {
+        self.plan.features.service.as_ref().map_or(NAMESPACE, |service| service.namespace)
     }
 
     fn check(&mut self) -> Result<(), Missed> {

@@ -25,6 +25,7 @@ use super::nemesis::Nemesis;
 use super::observer::Collected;
 use super::plan::{NodeSetting, Setting};
 use super::runner::prepare;
+use super::streams::as_service;
 use super::world::{Missed, World};
 
 /// How long the run waits at least for the mesh to heal, and then for it to rest.
@@ -217,6 +218,7 @@ fn entries(scenario: &Scenario) -> Vec<(String, String, Change)> {
             metadata: Metadata::annotated(action.all_annotations()),
             ..ActionChange::default()
         };
+        let change = if action.streams.is_some() { as_service(change) } else { change };
         (action.namespace().to_owned(), action.name, change.into())
     };
     (!work.limits.is_empty()).then_some(limits).into_iter().chain(scenario.actions().into_iter().map(entry)).collect()

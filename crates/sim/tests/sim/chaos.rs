@@ -2,13 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::process::Command;
 
 use embermesh_chaos::checks::Check;
-use embermesh_chaos::evidence::SCENARIO;
 use embermesh_chaos::examples;
 use embermesh_chaos::report::{Findings, Report};
-use embermesh_chaos::scenario::Scenario;
+
+use crate::examples::{longest_delay_ms, play_with};
 
 #[test]
 fn each_example_breaks_what_it_says_with_a_short_counterexample_and_together_they_meet_every_situation() {
@@ -112,19 +111,17 @@ fn the_figures_of_a_trace_of_three_calls_are_those_that_the_settings_give() {
     );
 }
 
+#[test]
+fn stalled_readers_delay_no_lease_veto_or_other_streams() {
+    let (_, findings) = play("stalled-readers", &[]);
+    // A pause, a resume, and the round trips of a lease and a run.
+    let delays_ms = ["feed", "quick"].map(|action| longest_delay_ms(&findings, action));
+    assert!(delays_ms.iter().all(|ms| *ms <= 50), "{delays_ms:?}");
+    let [leases, vetoed, lost] =
+        ["leases_granted", "intents_vetoed", "lost_warmth"].map(|name| findings.figures.get(name).unwrap());
+    assert!(leases > 20.0 && vetoed > 0.0 && lost == 0.0, "{:?}", findings.figures.totals);
+}
+
 fn play(name: &str, changes: &[(&str, &str)]) -> (Report, Findings) {
-    let example = Scenario::parse(examples::named(name).unwrap()).unwrap();
-    let scenario = changes.iter().fold(example, |scenario, (key, value)| scenario.with(key, value).unwrap());
-    let report = Report::create(None).unwrap();
-    fs::write(report.folder().join(SCENARIO), scenario.to_toml().unwrap()).unwrap();
-    assert!(
-        Command::new(env!("CARGO_BIN_EXE_embermesh-sim"))
-            .arg("--play")
-            .arg(report.folder())
-            .status()
-            .unwrap()
-            .success()
-    );
-    let findings = report.judge().unwrap();
-    (report, findings)
+    play_with(None, name, changes)
 }

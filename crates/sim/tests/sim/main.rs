@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod chaos;
+mod examples;
 mod mesh;
 mod model;
 mod quota;

@@ -13,21 +13,17 @@ proptest! {
         let violation = run(&plan).violation;
         prop_assert!(violation.is_none(), "{}", violation.unwrap());
     }
+
+    #[test]
+    fn every_invariant_holds_with_streams(plan in plan::stream_plans()) {
+        let violation = run(&plan).violation;
+        prop_assert!(violation.is_none(), "{}", violation.unwrap());
+    }
 }
 
 /// Each way of being served, refused and ended must occur. Otherwise the cases could pass and prove nothing.
 #[test]
 fn the_cases_reach_every_part_of_the_protocol() {
-    let mut seen = std::collections::BTreeMap::new();
-    let mut runner = proptest::test_runner::TestRunner::deterministic();
-    for _ in 0..80 {
-        let plan = plan::plans().new_tree(&mut runner).unwrap().current();
-        let outcome = run(&plan);
-        assert_eq!(outcome.violation, None);
-        for (what, times) in outcome.seen {
-            *seen.entry(what).or_insert(0) += times;
-        }
-    }
     let expected = [
         "answered here",
         "answered by a peer",
@@ -61,6 +57,35 @@ fn the_cases_reach_every_part_of_the_protocol() {
         "never started",
         "withdrawn",
     ];
+    expect_to_reach(plan::plans(), &expected);
+}
+
+#[test]
+fn the_cases_with_streams_reach_each_of_their_ends() {
+    let expected = [
+        "stream on a lease",
+        "stream given up",
+        "stream's origin went down",
+        "stream gave way",
+        "stream cut in a retiring container",
+        "stream cut by its origin",
+        "idle stream cut",
+        "old stream cut",
+    ];
+    expect_to_reach(plan::stream_plans(), &expected);
+}
+
+fn expect_to_reach(plans: impl Strategy<Value = Plan>, expected: &[&str]) {
+    let mut seen = std::collections::BTreeMap::new();
+    let mut runner = proptest::test_runner::TestRunner::deterministic();
+    for _ in 0..80 {
+        let plan = plans.new_tree(&mut runner).unwrap().current();
+        let outcome = run(&plan);
+        assert_eq!(outcome.violation, None);
+        for (what, times) in outcome.seen {
+            *seen.entry(what).or_insert(0) += times;
+        }
+    }
     let missing: Vec<_> = expected.iter().filter(|what| !seen.contains_key(**what)).collect();
     assert!(missing.is_empty(), "never happened: {missing:?}; happened: {seen:?}");
 }

@@ -25,6 +25,11 @@ fn every_path_of_the_other_small_and_prompt_configurations_does_so_too() {
     walk_all_paths(others);
 }
 
+#[test]
+fn every_path_with_streams_does_so_too() {
+    walk_all_paths(Setting::with_streams());
+}
+
 /// Each kind of fault with one peer. Two peers get none.
 fn quick() -> Vec<Setting> {
     let is_quick = |setting: &Setting| {
@@ -86,7 +91,13 @@ mod long {
     #[test]
     #[ignore = "takes minutes: see CONTRIBUTING.md"]
     fn every_state_of_all_configurations_keeps_every_invariant() {
-        check(Setting::small().into_iter().chain(Setting::prompt()).chain(Setting::large()));
+        check(
+            Setting::small()
+                .into_iter()
+                .chain(Setting::prompt())
+                .chain(Setting::with_streams())
+                .chain(Setting::large()),
+        );
     }
 }
 

@@ -1,5 +1,6 @@
 //! Ring 2: the deterministic simulator, as its program plays it. Each seed has a process of its own.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
@@ -107,8 +108,8 @@ fn processes_that_play_the_same_seed_at_once_write_the_same_trace_byte_for_byte(
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn five_processes_at_once_write_the_same_trace_too() {
-    // Seed 44 has limits, a schedule and stem cells.
-    compare_traces(5, &[("7", "safety"), ("11", "liveness"), ("44", "safety")]);
+    // Seed 44 has limits, a schedule and stem cells, and seed 200 has streams.
+    compare_traces(5, &[("7", "safety"), ("11", "liveness"), ("44", "safety"), ("200", "safety")]);
 }
 
 fn compare_traces(processes: usize, seeds: &[(&str, &str)]) {
@@ -147,12 +148,24 @@ fn two_hundred_seeds_keep_every_invariant_and_reach_every_part_of_the_protocol()
     assert!(missing.is_empty(), "never happened: {missing:?}");
 }
 
+/// Liveness mode makes all checks of safety mode too, and lasts long enough for L9.
+#[test]
+fn seeds_with_streams_keep_every_invariant_and_each_kind_of_reader_meets_each_end() {
+    let Summary { counts, .. } = all_hold(Mode::Liveness, 200..220);
+    for reader in ["Reads", "HangsUp", "Stalls"] {
+        for end in ["Answered", "Cut", "Refused"] {
+            assert!(counts.contains_key(&format!("stream: {reader}, {end}")), "{reader}, {end}: {counts:?}");
+        }
+    }
+    assert!(counts.contains_key("stream cut by its owner"), "{counts:?}");
+}
+
 fn unreached(safety_seeds: u64, liveness_seeds: u64) -> Vec<&'static str> {
-    let played = [all_hold(Mode::Safety, safety_seeds), all_hold(Mode::Liveness, liveness_seeds)];
+    let played = [all_hold(Mode::Safety, 0..safety_seeds), all_hold(Mode::Liveness, 0..liveness_seeds)];
     REACHED.iter().copied().filter(|what| played.iter().all(|summary| !summary.counts.contains_key(*what))).collect()
 }
 
-fn all_hold(mode: Mode, seeds: u64) -> Summary {
+fn all_hold(mode: Mode, seeds: Range<u64>) -> Summary {
     let campaign = Campaign {
         program: PathBuf::from(PROGRAM),
         mode,
@@ -162,7 +175,7 @@ fn all_hold(mode: Mode, seeds: u64) -> Summary {
         enough: 3,
         mutation: None,
     };
-    let summary = campaign.run(0..seeds, None, |_, _, _| {}).unwrap();
+    let summary = campaign.run(seeds, None, |_, _, _| {}).unwrap();
     let failed = summary.failures.iter().map(|(seed, why)| format!("{why}\n{}\n", campaign.reproduction(*seed, None)));
     assert!(summary.failures.is_empty(), "{}", failed.collect::<String>());
     println!("{mode:?}: {} seeds, {:.0} times real time in one process", summary.seeds, summary.speed());

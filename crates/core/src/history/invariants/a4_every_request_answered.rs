@@ -13,7 +13,8 @@ pub(super) const INVARIANT: Invariant = Invariant {
     ..Invariant::named(
         "A4_every_request_answered",
         "each activation ends exactly once, within the wait limit and timeout of three attempts, unless its origin \
-         goes down or a backup takes it over; the limit grows by the start timeout if its code is loading",
+         goes down or a backup takes it over; the limit grows by the start timeout if its code is loading, and a stream \
+         has none",
     )
 };
 

@@ -25,6 +25,10 @@ fn look(ledger: &Ledger, glance: &Glance<'_>) -> Checked {
                 return Err(format!("{} is missing from the history", view.id));
             };
             differs(&view.id, view.container, by_records)?;
+            let mut runs = view.container.runs().iter().filter(|(_, run)| !run.overdue);
+            if let Some((run, _)) = runs.find(|(id, run)| run.is_stream != life.streams.contains_key(id)) {
+                return Err(format!("{} and the history differ on whether {run:?} is a stream", view.id));
+            }
         }
         if let Some((number, _)) = told.next() {
             return Err(format!("{:?} does not have container {number}, which the history has", node.id()));

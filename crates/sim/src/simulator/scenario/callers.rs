@@ -6,12 +6,13 @@ use std::time::Duration;
 use embermesh_chaos::evidence::{Outcome, Record, Request};
 use embermesh_chaos::load::Call;
 use embermesh_chaos::scenario::Action;
+use embermesh_chaos::stream::{Ending, Script};
 use embermesh_node::invoke::invocation::{self, InvokeError, Invoked, Wait};
 use embermesh_store::{ActivationRecord, ActivationStatus, Store as _};
 use serde_json::json;
 
 use crate::simulator::observer::may_still_run;
-use crate::simulator::{Answered, Parameters, Pending, World, name_of};
+use crate::simulator::{Answered, Parameters, Pending, World, name_of, streams};
 
 /// After this time the API turns a blocking call into a 202.
 const BLOCKS_FOR: Duration = Duration::from_secs(60);
@@ -34,7 +35,12 @@ struct Open {
     at: usize,
     call: Call,
     /// `None` while the call waits for a stopped node.
-    answer: Option<Pending<Result<Invoked, InvokeError>>>,
+    answer: Option<Pending<Answer>>,
+}
+
+enum Answer {
+    Function(Result<Invoked, InvokeError>),
+    Stream(Ending),
 }
 
 impl Callers {
@@ -117,7 +123,13 @@ impl Callers {
     }
 }
 
-fn send(world: &World, call: Call, action: &Action, n: u64) -> Option<Pending<Result<Invoked, InvokeError>>> {
+fn send(world: &World, call: Call, action: &Action, n: u64) -> Option<Pending<Answer>> {
+    if action.streams.is_some() {
+        let (action, script) = (action.clone(), Script { n, ms: call.ms, reader: call.reader });
+        return world.begin(call.node, async move |node| {
+            Answer::Stream(streams::call(&node, action.namespace(), &action.name, script).await)
+        });
+    }
     let parameters =
         Parameters { call: if action.is_traceable() { n } else { 0 }, work_ms: call.ms, ..Parameters::default() };
     let namespace = action.namespace().to_owned();
@@ -130,18 +142,22 @@ fn send(world: &World, call: Call, action: &Action, n: u64) -> Option<Pending<Re
         trace: None,
     };
     world.begin(call.node, async move |node| {
-        node.invoke(invocation, if call.blocking { Wait::For(BLOCKS_FOR) } else { Wait::No }).await
+        Answer::Function(node.invoke(invocation, if call.blocking { Wait::For(BLOCKS_FOR) } else { Wait::No }).await)
     })
 }
 
-fn classify(request: &mut Request, answer: Result<Invoked, InvokeError>) -> Outcome {
+fn classify(request: &mut Request, answer: Answer) -> Outcome {
     let record = match answer {
-        Ok(Invoked::Ended(record)) => record,
-        Ok(Invoked::Accepted { activation_id }) => {
+        Answer::Stream((outcome, said)) => {
+            request.said = said;
+            return outcome;
+        }
+        Answer::Function(Ok(Invoked::Ended(record))) => record,
+        Answer::Function(Ok(Invoked::Accepted { activation_id })) => {
             request.activation_id = Some(activation_id);
             return Outcome::Accepted;
         }
-        Err(error) => {
+        Answer::Function(Err(error)) => {
             request.said = error.to_string();
             return if may_still_run(&error, request.blocking) { Outcome::Unpromised } else { Outcome::Refused };
         }
