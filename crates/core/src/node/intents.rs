@@ -281,7 +281,10 @@ impl Node {
             self.env.evictions.forget(hash);
         }
         self.reassess(number);
-        self.review_streams_in(number);
+        // Whatever overtakes the round needs the container to go too, and must not begin its streams' grace anew.
+        if end != IntentEnd::Overtaken {
+            self.review_streams_in(number);
+        }
         self.env.memory_moved = true;
         self.record(|node| Fact::Closed {
             intent: closed.clone(),
