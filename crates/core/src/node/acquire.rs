@@ -132,6 +132,9 @@ impl Node {
         if self.cfg().alone && self.peers.is_empty() && self.is_too_large(name) {
             return self.refuse_queue(name, Refusal::TooLarge { needs_mb: action.spec.memory_mb }, false);
         }
+        if action.spec.constraints.is_service && self.drains(name) && !self.forwards(action) {
+            return self.refuse_unpromised(name);
+        }
         if let Some(refusal) = self.hopeless(action) {
             return self.refuse_queue(name, refusal, false);
         }
@@ -186,7 +189,7 @@ impl Node {
         let mut supply = Supply::default();
         for (_, container) in self.current(action) {
             if container.takes_work() {
-                supply.slots += container.slots - container.streams();
+                supply.slots += container.slots.saturating_sub(container.streams());
             } else if self.is_under_way(container) {
                 supply.under_way += container.slots;
             }

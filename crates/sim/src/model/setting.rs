@@ -362,7 +362,7 @@ impl Setting {
             Setting {
                 name: "a peer's stream, an update or a drain",
                 faults: Faults { retire: 1, ..CALM },
-                delays: Delays { message: 1, ..one.delays },
+
                 expects: &[CutByOwner, CutByOrigin, RunOutlivesLease, Removed],
                 ..one.clone()
             },
@@ -373,10 +373,15 @@ impl Setting {
                 ..one.clone()
             },
             Setting {
-                name: "streams of a peer and the owner, one slot, an operator's intent",
-                invokes: [1, 1, 0],
+                name: "a peer's stream, an operator's intent",
                 faults: Faults { operator: 1, ..CALM },
-                expects: &[Denied, TakenBack, RunOutlivesLease, GrantInWindow, Removed],
+                expects: &[RunOutlivesLease, GrantInWindow, Removed],
+                ..one.clone()
+            },
+            Setting {
+                name: "streams of a peer and the owner, one slot",
+                invokes: [1, 1, 0],
+                expects: &[Denied, TakenBack, RunOutlivesLease, Removed],
                 ..one
             },
         ]

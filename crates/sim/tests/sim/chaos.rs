@@ -112,7 +112,7 @@ fn the_figures_of_a_trace_of_three_calls_are_those_that_the_settings_give() {
 }
 
 #[test]
-fn stalled_readers_delay_no_lease_veto_or_other_streams() {
+fn stalled_readers_delay_no_lease_veto_or_other_stream() {
     let (_, findings) = play("stalled-readers", &[]);
     // A pause, a resume, and the round trips of a lease and a run.
     let delays_ms = ["feed", "quick"].map(|action| longest_delay_ms(&findings, action));

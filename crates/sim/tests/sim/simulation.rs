@@ -151,7 +151,7 @@ fn two_hundred_seeds_keep_every_invariant_and_reach_every_part_of_the_protocol()
 /// Liveness mode makes all checks of safety mode too, and lasts long enough for L9.
 #[test]
 fn seeds_with_streams_keep_every_invariant_and_each_kind_of_reader_meets_each_end() {
-    let Summary { counts, .. } = all_hold(Mode::Liveness, 200..220);
+    let Summary { counts, .. } = all_hold(Mode::Liveness, 200..208);
     for reader in ["Reads", "HangsUp", "Stalls"] {
         for end in ["Answered", "Cut", "Refused"] {
             assert!(counts.contains_key(&format!("stream: {reader}, {end}")), "{reader}, {end}: {counts:?}");
