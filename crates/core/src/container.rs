@@ -88,6 +88,8 @@ pub struct Container {
     pub is_revoked: bool,
     /// Its program may take a while to end.
     pub(crate) is_service: bool,
+    /// The part of its charge that lets a paused service exit. No limit of its namespace counts it.
+    pub(crate) exit_mb: u64,
     /// As its action asks.
     pub(crate) never_pauses: bool,
     /// What it has used up to that moment, and since the driver last asked.
@@ -201,6 +203,7 @@ impl Container {
             cold_cause: None,
             is_revoked: false,
             is_service: false,
+            exit_mb: 0,
             never_pauses: false,
             meter: Aside((now, Used::default())),
         }

@@ -323,6 +323,8 @@ impl Containers {
         if let Some(local) = self.get(container).filter(|local| local.entry.kind == Kind::Service) {
             let may_thaw = self.context.driver().look(|core| core.may_thaw(container));
             self.engine.stop(&local.id, may_thaw).await;
+            // `service_logs` has these lines, so the agent's log is spared them.
+            drop(local.log.take_own());
         }
     }
 

@@ -117,7 +117,7 @@ impl Node {
         }
     }
 
-    fn refuse_unpromised(&mut self, name: &ActionId) {
+    pub(super) fn refuse_unpromised(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name) else { return };
         for id in action.queue.values().copied().collect::<Vec<_>>() {
             if !self.finishes(id) {
@@ -183,7 +183,7 @@ impl Node {
     }
 
     pub(super) fn drain_deadline(&self) -> Option<Time> {
-        self.drain.as_ref().map(|drain| drain.deadline)
+        self.drain.as_ref().filter(|drain| !drain.ended).map(|drain| drain.deadline)
     }
 
     /// Why a draining node does not run this activation.

@@ -353,12 +353,14 @@ impl Node {
 
     /// A paused service can act on its SIGTERM only if it is thawed, and then it may grow to its limit.
     fn charge_for_exit(&mut self, number: u64) {
-        let Some(service) = self.pool.get(number).filter(|c| c.is_service && c.state() == Lifecycle::Paused) else {
+        let spare_mb = self.free_mb().saturating_sub(self.cells.charged_mb());
+        let Some(service) = self.pool.get_mut(number).filter(|c| c.is_service && c.state() == Lifecycle::Paused) else {
             return;
         };
-        let spare_mb = self.free_mb().saturating_sub(self.cells.charged_mb());
-        if service.memory_mb <= service.charge_mb + spare_mb && self.claims.queued().is_empty() {
-            self.charge(number, service.memory_mb);
+        let (memory_mb, exit_mb) = (service.memory_mb, service.memory_mb.saturating_sub(service.charge_mb));
+        if exit_mb <= spare_mb && self.claims.queued().is_empty() {
+            service.exit_mb = exit_mb;
+            self.charge(number, memory_mb);
         }
     }
 

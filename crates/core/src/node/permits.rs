@@ -169,7 +169,7 @@ impl Node {
             _ if container.is_stuck(self.now) => 0,
             _ if !is_memory => 1,
             Lifecycle::Paused => 0,
-            _ => container.charge_mb,
+            _ => container.charge_mb - container.exit_mb,
         };
         let gives_way =
             container.gives_way() && container.intent.as_ref().is_some_and(|intent| intent.kind >= freed_by);

@@ -53,6 +53,11 @@ impl Network {
             .map(|folder| folder.join("pasta"))
             .find(|file| file.is_absolute() && file.is_file());
         let pasta = pasta.ok_or_else(|| io::Error::other("`pasta` is not on PATH: install the package `passt`"))?;
+        fs::File::options()
+            .read(true)
+            .write(true)
+            .open("/dev/net/tun")
+            .map_err(|error| io::Error::other(format!("pasta needs /dev/net/tun: {error}")))?;
         resolvers::replacement()?;
         let (ours, theirs) = UnixStream::pair()?;
         let mut command = Command::from(binary.program());

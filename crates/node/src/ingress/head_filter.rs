@@ -144,7 +144,7 @@ impl Framing {
         };
         if let Some(value) = value_of("content-length:") {
             let length = value.strip_suffix(b"\n").and_then(|digits| number(digits.trim_ascii(), 10));
-            self.is_unusual |= self.has_length || length.is_none();
+            self.is_unusual |= length.is_none_or(|length| self.has_length && length != self.length);
             (self.has_length, self.length) = (true, length.unwrap_or(0));
         }
         self.has_chunks |= value_of("transfer-encoding:").is_some();

@@ -3,7 +3,7 @@
 use super::*;
 use crate::ids::StreamId;
 use crate::input::RemoteEnd;
-use crate::output::{Cut, Refusal, RunRefusal};
+use crate::output::{Cut, IntentKind, Refusal, RunRefusal};
 use crate::placement::Constraints;
 
 const MINUTE: Micros = 60 * SECOND;
@@ -169,6 +169,28 @@ fn a_paused_service_is_thawed_for_its_exit_only_with_memory_that_is_charged_to_i
     rig.step(Input::DrainRequested { deadline_us: MINUTE, force: false });
     assert_eq!(both.into_iter().filter(|container| rig.node.may_thaw(*container)).count(), 1);
     assert_eq!(rig.node.pool.charged_mb(), 276);
+    let counted_for_namespace = both.map(|number| rig.node.amount_of(&rig.node.pool[number], IntentKind::Pause).held);
+    assert_eq!(counted_for_namespace, [20, 20]);
+}
+
+#[test]
+fn a_drained_node_refuses_the_requests_that_wait_when_its_last_peer_drains_too() {
+    let (mut rig, spec) = Rig::new().beside(service(1), FREE);
+    rig.step(Input::DrainRequested { deadline_us: MINUTE, force: false });
+    assert_eq!(refused(&rig.invoke(1, &spec)), []);
+    let mut out =
+        rig.step(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: true, room: Room::free(0) });
+    out.extend(rig.pass(SECOND));
+    assert_eq!(refused(&out), [(1, Refusal::Draining)]);
+}
+
+#[test]
+fn the_deadline_of_a_drain_that_has_ended_shortens_no_grace() {
+    let mut rig = Rig::new();
+    rig.step(Input::DrainRequested { deadline_us: SECOND, force: false });
+    let (mut rig, _, run) = rig.with_request_sent();
+    rig.step(Input::Streamed(StreamId::Leased { request: run.request.number }));
+    assert_eq!([10, 10].map(|seconds| cuts(&rig.pass(seconds * SECOND)).len()), [0, 1]);
 }
 
 #[test]
