@@ -144,8 +144,8 @@ type Counts<'a> = &'a dyn Fn(&str) -> bool;
 fn by_model(mutation: Mutation, counts: Counts<'_>) -> Option<Caught> {
     let mut states = 0;
     let may_show = |setting: &Setting| match mutation {
-        Mutation::CommitWithoutRecheck | Mutation::PausedUnderStream => setting.faults.operator > 0,
-        Mutation::StreamLosesSlot => setting.invokes[0] > 0,
+        Mutation::CommitWithoutRecheck => setting.faults.operator > 0,
+        Mutation::PausedUnderStream | Mutation::StreamLosesSlot => setting.invokes[0] > 0,
         Mutation::RestartForgetsEpoch
         | Mutation::OldEpochServed
         | Mutation::OldEpochBelieved
