@@ -2,6 +2,7 @@
 
 pub mod action;
 pub mod annotations;
+pub mod bundle;
 pub mod calls;
 pub mod deploy_api;
 pub mod event_api;
