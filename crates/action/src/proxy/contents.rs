@@ -40,7 +40,7 @@ impl Contents {
         loop {
             let starts = match runtime {
                 Runtime::Service => true,
-                Runtime::Python => self.has(&top.join("__main__.py")) || self.has(&top.join("main__.py")),
+                Runtime::Python => self.has_openwhisk_entry(top) || self.has(&top.join("main.py")),
                 _ => self.has(&top.join("package.json")) || self.has_named_module(top, main),
             };
             if starts {
@@ -52,6 +52,15 @@ impl Contents {
             }
             depth += 1;
         }
+    }
+
+    /// The runtimes whose entry point it has, the likelier first. A `main.py` may be a script of a Node.js project.
+    pub fn runtimes(&self) -> Vec<Runtime> {
+        let order = match self.top(Runtime::Python, "").is_ok_and(|top| self.has_openwhisk_entry(top)) {
+            true => [Runtime::Python, Runtime::NodeJs],
+            false => [Runtime::NodeJs, Runtime::Python],
+        };
+        order.into_iter().filter(|runtime| self.top(*runtime, "").is_ok()).collect()
     }
 
     /// Refuses an archive in which a launcher would find no entry point.
@@ -67,6 +76,10 @@ impl Contents {
             Some(Entry::File) => Err(lacks_entry(runtime, &self.described(top))),
             _ => Ok(()),
         }
+    }
+
+    fn has_openwhisk_entry(&self, top: &Path) -> bool {
+        self.has(&top.join("__main__.py")) || self.has(&top.join("main__.py"))
     }
 
     /// Whether there is an `index`, or a file that `main` names as `FILE.FUNCTION`.
@@ -111,7 +124,7 @@ impl Contents {
 
 pub(super) fn lacks_entry(runtime: Runtime, found: &str) -> String {
     let needed = match runtime {
-        Runtime::Python => "__main__.py",
+        Runtime::Python => "main.py or __main__.py",
         _ => "index.js, a package.json with main, or the file of --main FILE.FUNCTION",
     };
     format!("the archive needs {needed} at its top, or in its only folder; {found}")

@@ -48,8 +48,8 @@ pub(super) fn family(kind: &str) -> &str {
 /// The kinds whose entry point an archive has.
 fn kinds_of_archive(bytes: &[u8]) -> impl Iterator<Item = &'static str> {
     let contents = ArchiveFormat::of(bytes).and_then(|format| list(format, bytes).ok());
-    let kinds = [(Runtime::Python, "python:default"), (Runtime::NodeJs, "nodejs:default")];
-    kinds.into_iter().filter_map(move |(runtime, kind)| contents.as_ref()?.top(runtime, "").ok().map(|_| kind))
+    let runtimes = contents.into_iter().flat_map(|contents| contents.runtimes());
+    runtimes.map(|runtime| if runtime == Runtime::Python { "python:default" } else { "nodejs:default" })
 }
 
 fn first_line(bytes: &[u8]) -> String {
