@@ -3,6 +3,7 @@
 //! The driver makes every decision. An engine only executes commands and reports events.
 
 pub mod archives;
+pub mod bundle;
 mod call;
 mod cgroup;
 pub mod docker;
