@@ -77,6 +77,8 @@ pub(crate) struct About {
     pub(crate) has_hash_tree: bool,
     #[serde(default)]
     pub(crate) has_services: bool,
+    #[serde(default)]
+    pub(crate) has_bundles: bool,
 }
 
 #[derive(Debug, Clone)]

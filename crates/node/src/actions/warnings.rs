@@ -9,6 +9,7 @@ use embermesh_types::labels;
 use super::registry::ActionChange;
 use super::{ActionError, Actions};
 use crate::actions::registry::entity::Action;
+use crate::peers::About;
 
 /// A message names at most this many nodes.
 const MOST_NAMED: usize = 8;
@@ -43,7 +44,12 @@ impl Actions {
         let spec = self.catalog().spec(entry);
         let fits_nowhere = self.fits_nowhere(entry);
         if entry.service().is_some() {
-            return fits_nowhere.into_iter().chain(self.without_services()).chain(self.url_warnings(entry)).collect();
+            let older = self.unreached("a service", |about| about.has_services);
+            return fits_nowhere.into_iter().chain(older).chain(self.url_warnings(entry)).collect();
+        }
+        if entry.has_bundle() {
+            let older = self.unreached("large code or an uploaded image", |about| about.has_bundles);
+            return fits_nowhere.into_iter().chain(older).chain(unheard).collect();
         }
         let asks = &spec.constraints;
         let is_bound = asks.instances.is_some() || asks.min_warm > 0 || asks.needs_majority || !asks.require.is_empty();
@@ -62,11 +68,11 @@ impl Actions {
         misfits.map(|why| format!("the action fits no live node: {}", first_few(why)))
     }
 
-    fn without_services(&self) -> Option<String> {
-        let older = self.membership.peers().folders(|peer| peer.live && !peer.about.has_services);
+    fn unreached(&self, what: &str, is_known: fn(&About) -> bool) -> Option<String> {
+        let older = self.membership.peers().folders(|peer| peer.live && !is_known(&peer.about));
         let names = (!older.is_empty()).then(|| first_few(older.keys().map(ToString::to_string).collect()))?;
         Some(format!(
-            "a service does not reach {names}, whose version is older: upgrade them, or send users to other nodes"
+            "{what} does not reach {names}, whose version is older: upgrade them, or send users to other nodes. They go on running any earlier revision that they have, and a change there brings it back everywhere"
         ))
     }
 

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::error::ApiError;
 use super::{body, entities};
+use crate::actions::registry::entity::BundleRef;
 use crate::actions::registry::{ActionChange, LimitsChange, Metadata, entity};
 use crate::containers::runtime_request::Code;
 
@@ -32,8 +33,13 @@ pub(super) fn parse(body: &[u8], own_namespace: &str) -> Result<(ActionChange, O
     let exec = request.exec.unwrap_or_default();
     let limits = request.limits.unwrap_or_default();
     let kind = exec.kind.as_deref().map(kind).transpose()?;
+    exec.check_bundles().map_err(|why| ApiError::BadJson { what: "the action", why: why.to_owned() })?;
+    // The size comes from the manifest, whatever the client says.
+    let named = |hash| BundleRef { hash, bytes: 0 };
     let change = ActionChange {
         kind,
+        bundle: exec.bundle.map(named),
+        image_bundle: exec.image_bundle.map(named).zip(exec.image_id),
         image: exec.image,
         service: exec.service,
         main: exec.main,
@@ -60,7 +66,7 @@ pub(super) fn parse(body: &[u8], own_namespace: &str) -> Result<(ActionChange, O
         ..ActionChange::default()
     };
     // Built-in actions ship with the node, and sequences have no code.
-    let code = exec.code.filter(|_| !matches!(kind, Some(Kind::Builtin | Kind::Sequence)));
+    let code = exec.code.filter(|_| change.bundle.is_none() && !matches!(kind, Some(Kind::Builtin | Kind::Sequence)));
     let code = code.map(|code| decoded(code, exec.binary)).transpose()?;
     Ok((change, code))
 }
@@ -82,8 +88,20 @@ pub fn whole<'a>(entry: &'a entity::Action, code: Option<&'a [u8]>) -> Action<'a
         _ => Cow::from(&*entry.parameters),
     };
     let (image, main) = entry.program().map_or((None, ""), |program| (program.image.as_deref(), &program.main));
-    let exec =
-        Exec { kind: entry.kind, image, code, binary, main, components, service: entry.service().map(AsRef::as_ref) };
+    let bundle = entry.program().and_then(|program| Some(program.bundle.as_ref()?.hash.as_str()));
+    let exec = Exec {
+        kind: entry.kind,
+        image,
+        code,
+        bundle,
+        image_bundle: entry.program().and_then(|program| Some(program.image_bundle.as_ref()?.hash.as_str())),
+        image_id: entry.program().and_then(|program| program.image_id.as_deref()),
+        bundle_bytes: entry.has_bundle().then(|| entry.bundle_bytes()),
+        binary: binary || bundle.is_some(),
+        main,
+        components,
+        service: entry.service().map(AsRef::as_ref),
+    };
     Action { exec: Some(exec), parameters: Some(parameters), ..summary(entry) }
 }
 
@@ -142,6 +160,15 @@ struct Exec<'a> {
     image: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     code: Option<Code<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bundle: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    image_bundle: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    image_id: Option<&'a str>,
+    /// Of both bundles together.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bundle_bytes: Option<u64>,
     /// Whether the code is base64.
     binary: bool,
     #[serde(skip_serializing_if = "str::is_empty")]
@@ -182,6 +209,9 @@ struct AskedExec<'a> {
     image: Option<String>,
     #[serde(borrow)]
     code: Option<SentCode<'a>>,
+    bundle: Option<String>,
+    image_bundle: Option<String>,
+    image_id: Option<String>,
     binary: Option<bool>,
     main: Option<String>,
     components: Option<Vec<String>>,
@@ -202,6 +232,18 @@ struct AskedLimits {
 /// Base64 has no escapes, so a large archive is borrowed from the body instead of copied.
 #[derive(Debug, Deserialize)]
 struct SentCode<'a>(#[serde(borrow)] Cow<'a, str>);
+
+impl AskedExec<'_> {
+    fn check_bundles(&self) -> Result<(), &'static str> {
+        if self.bundle.is_some() && self.code.as_ref().is_some_and(|code| !code.0.is_empty()) {
+            return Err("it has both exec.code and exec.bundle: leave one out");
+        }
+        match (&self.image, &self.image_bundle, &self.image_id) {
+            (_, None, None) | (Some(_), Some(_), Some(_)) => Ok(()),
+            _ => Err("an uploaded image needs all of exec.image, exec.image_bundle and exec.image_id"),
+        }
+    }
+}
 
 fn kind(text: &str) -> Result<Kind, UnknownKind> {
     text.parse().map_err(|_| UnknownKind(text.chars().take(MAX_KIND_CHARS).collect()))

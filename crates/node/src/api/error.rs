@@ -356,7 +356,9 @@ fn registry_status(error: &RegistryError) -> StatusCode {
         | RegistryError::BadSecretName
         | RegistryError::CodeMissing { .. }
         | RegistryError::ImageAndKind { .. }
+        | RegistryError::BundleAndKind { .. }
         | RegistryError::BadImage { .. }
+        | RegistryError::BadImageId { .. }
         | RegistryError::BadCodeHash { .. }
         | RegistryError::UnknownBuiltin { .. }
         | RegistryError::MainTooLong { .. }

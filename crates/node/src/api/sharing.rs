@@ -34,6 +34,7 @@ impl Sight {
         match exec {
             Exec::Container(program) => {
                 (program.image, program.service) = (None, None);
+                (program.bundle, program.image_bundle, program.image_id) = (None, None, None);
                 program.code.iter_mut().for_each(|code| code.hash.clear());
             }
             Exec::Sequence(components) => components.clear(),

@@ -15,8 +15,8 @@ use embermesh_host::supervision::{self, vital};
 use embermesh_store::journal::JournalOptions;
 use embermesh_store::{CodeError, CodeStore, Journal, Store, StoreError};
 use embermesh_types::action::Kind;
-use embermesh_types::labels;
 use embermesh_types::service::{COMMAND_LABEL, IMAGE_LABEL};
+use embermesh_types::{bundle, labels};
 use futures::future::BoxFuture;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -417,6 +417,7 @@ impl Parts {
             has_schedules: true,
             has_hash_tree: true,
             has_services: true,
+            has_bundles: true,
         });
         self.membership.publish_profile();
         self.publish_status();
@@ -489,7 +490,7 @@ fn core_config(config: &NodeConfig, engine: &dyn Engine) -> embermesh_core::Conf
         alone: is_alone(config),
         // Permits have to outlast the dozen rounds in which gossip finds a home dead.
         permit_ttl_us: us(protocol.permit_ttl.max(20 * config.gossip.interval)),
-        labels: found.chain(runtimes.map(str::to_owned)).chain(given).collect(),
+        labels: found.chain(runtimes.chain([bundle::LABEL]).map(str::to_owned)).chain(given).collect(),
         dedication,
         parallel_starts: config.engine.parallel_starts as usize,
         ..usual

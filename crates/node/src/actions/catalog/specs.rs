@@ -6,6 +6,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use embermesh_core::placement::Constraints;
 use embermesh_core::{ActionId, ActionSpec, NodeId, Revision};
 use embermesh_types::annotations::{NEEDS_MAJORITY, PREFER_LABELS, REQUIRE_LABELS};
+use embermesh_types::bundle;
 use foldhash::fast::FixedState;
 
 use crate::actions::registry::MOST_WARM;
@@ -24,8 +25,9 @@ impl Specs {
         let key = Arc::as_ptr(entry).addr();
         let known = self.0.read().unwrap_or_else(PoisonError::into_inner).get(&key).map(|(_, spec)| spec.clone());
         known.unwrap_or_else(|| {
-            // A runtime is only preferred, and an older node must never be asked for a service.
-            let needed = entry.service().and(entry.runtime_label()).map(str::to_owned);
+            // A runtime is only preferred, and an older node must never be asked for a service or a bundle.
+            let needed = [entry.service().and(entry.runtime_label()), entry.has_bundle().then_some(bundle::LABEL)];
+            let needed = needed.into_iter().flatten().map(str::to_owned);
             let spec = Arc::new(ActionSpec {
                 action: ActionId::new(&entry.namespace, &entry.name),
                 revision: Revision::from(&entry.revision),
@@ -46,6 +48,7 @@ impl Specs {
                     secrets: entry.secrets().into_values().collect(),
                     is_service: entry.service().is_some(),
                     never_pauses: entry.service().is_some_and(|service| service.no_pause),
+                    bundles: Vec::new(),
                 },
             });
             let mut specs = self.0.write().unwrap_or_else(PoisonError::into_inner);

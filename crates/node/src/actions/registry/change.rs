@@ -8,7 +8,7 @@ use embermesh_types::event_api::Timing;
 use embermesh_types::name::EntityName;
 use embermesh_types::service::Service;
 
-use super::entity::{Action, CodeRef};
+use super::entity::{Action, BundleRef, CodeRef};
 
 /// Parameters and annotations together, as JSON.
 pub const MAX_METADATA_BYTES: usize = 1 << 20;
@@ -53,8 +53,12 @@ pub struct ActionChange {
     pub kind: Option<Kind>,
     pub main: Option<String>,
     pub code: Option<CodeRef>,
+    /// In the place of `code`.
+    pub bundle: Option<BundleRef>,
     /// Only for the kinds `blackbox` and `service`.
     pub image: Option<String>,
+    /// The upload of `image`, with Docker's id of it. An `image` without it comes from a registry.
+    pub image_bundle: Option<(BundleRef, String)>,
     /// Replaces all settings of a service.
     pub service: Option<Service>,
     /// Only for sequences.

@@ -3,7 +3,7 @@
 //!
 //! | entity | its name | `components` | `further` fields | other |
 //! | --- | --- | --- | --- | --- |
-//! | action | | a sequence's | `arch`, `borrows`, `history`, `service` | |
+//! | action | | a sequence's | `arch`, `borrows`, `bundle`, `history`, `image_bundle`, `service` | |
 //! | package | | | `shared`, `borrows` | `binding` |
 //! | trigger | | | `born` | |
 //! | rule | | trigger, action | `active_for` | |
@@ -29,7 +29,7 @@ use serde_json::{Value, json};
 pub(super) use self::read::last_known_action;
 pub(super) use self::shape::check_shape;
 pub(super) use self::write::{changed, published, tombstone};
-use super::entity::{Head, Schedule, Secret};
+use super::entity::{BundleRef, Head, Schedule, Secret};
 
 // No action or package can have such names.
 pub const LIMITS_ENTRY: &str = ".limits";
@@ -44,6 +44,8 @@ const ORIGIN: &str = "origin";
 const SHARED: &str = "shared";
 const BORROWS: &str = "borrows";
 const SERVICE: &str = "service";
+const BUNDLE: &str = "bundle";
+const IMAGE_BUNDLE: &str = "image_bundle";
 const BORN: &str = "born";
 const ACTIVE_FOR: &str = "active_for";
 const TIMING: &str = "timing";
@@ -52,6 +54,14 @@ const CATCH_UP: &str = "catch_up";
 const OVERLAP: &str = "overlap";
 const PAUSED: &str = "paused";
 const SINCE: &str = "since_ms";
+
+#[derive(Serialize, Deserialize)]
+struct UploadedImage {
+    /// An older node passes the field on when it replaces the image.
+    name: String,
+    id: String,
+    bundle: BundleRef,
+}
 
 /// The form of a secret's value.
 #[derive(Debug, Clone, Copy)]
@@ -114,6 +124,19 @@ pub(super) fn set_field(entry: &mut StoredEntry, name: &str, value: impl Seriali
         Value::Null => entry.further.remove(name),
         value => entry.further.insert(name.to_owned(), value),
     };
+}
+
+/// An older node passes the field on when it sets other code.
+fn bundle(entry: &StoredEntry) -> Option<BundleRef> {
+    field(entry, BUNDLE).filter(|_| entry.code_hash.is_none())
+}
+
+fn uploaded_image(entry: &StoredEntry) -> Option<UploadedImage> {
+    field(entry, IMAGE_BUNDLE).filter(|image: &UploadedImage| entry.image.as_ref() == Some(&image.name))
+}
+
+fn bundle_hashes(entry: &StoredEntry) -> impl Iterator<Item = String> {
+    bundle(entry).into_iter().chain(uploaded_image(entry).map(|image| image.bundle)).map(|bundle| bundle.hash)
 }
 
 fn collection(kind: StoredKind) -> Collection {

@@ -15,7 +15,7 @@ use embermesh_types::event_api::Timing;
 use embermesh_types::json::Json;
 use embermesh_types::name::EntityName;
 
-pub use self::action::{Action, CodeRef, Exec, Program};
+pub use self::action::{Action, BundleRef, CodeRef, Exec, Program};
 use super::{ReferenceError, RegistryError};
 
 /// One revision of an entity. Clones share it.

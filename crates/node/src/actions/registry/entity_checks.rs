@@ -45,8 +45,11 @@ fn check_program(action: &Action, program: &Program, limits: &RegistryLimits) ->
         if !program.main.is_empty() && !BUILTINS.contains(&program.main.as_str()) {
             return Err(RegistryError::UnknownBuiltin { main: program.main.clone() });
         }
-    } else if action.kind != Kind::Blackbox && program.code.is_none() {
+    } else if action.kind != Kind::Blackbox && program.code.is_none() && program.bundle.is_none() {
         return Err(RegistryError::CodeMissing { kind: action.kind });
+    }
+    if program.bundle.is_some() && !matches!(action.kind, Kind::Python | Kind::NodeJs | Kind::Service) {
+        return Err(RegistryError::BundleAndKind { kind: action.kind });
     }
     if program.service.is_none() && program.image.is_some() != (action.kind == Kind::Blackbox) {
         return Err(RegistryError::ImageAndKind { kind: action.kind });
@@ -58,9 +61,10 @@ fn check_program(action: &Action, program: &Program, limits: &RegistryLimits) ->
 }
 
 fn check_service(action: &Action, program: &Program, service: &Service) -> Result<(), RegistryError> {
-    let why = match (&service.run, &program.image, &program.code) {
+    let is_archive = program.code.as_ref().map(|code| code.archive).or(program.bundle.as_ref().map(|_| true));
+    let why = match (&service.run, &program.image, is_archive) {
         _ if action.gets_api_key() => "only functions get `provide-api-key`: give it a key with --secret",
-        (Some(_), None, Some(code)) if code.archive => return Ok(()),
+        (Some(_), None, Some(true)) => return Ok(()),
         (None, Some(_), None) => return Ok(()),
         (Some(_), None, _) => "its command needs code: give a folder, a zip or a tar.gz",
         (None, Some(_), Some(_)) => "an image takes no code: build that into the image",

@@ -35,8 +35,14 @@ pub enum RegistryError {
     CodeMissing { kind: Kind },
     #[error("kind {kind} and image don't go together: give an image with kind blackbox, and with no other")]
     ImageAndKind { kind: Kind },
+    #[error(
+        "only Python, Node.js and services can have code beyond `limits.code_max`, and the kind is {kind}: make the code smaller, or deploy it with --run or as an image"
+    )]
+    BundleAndKind { kind: Kind },
     #[error("`{}` is no name of an image: write it as `host/path/name:tag`", .image.escape_debug())]
     BadImage { image: String },
+    #[error("`{}` is no id of an image: it is `sha256:` and 64 digits of 0-9 and a-f", .id.escape_debug())]
+    BadImageId { id: String },
     #[error("the code has {bytes} bytes, and {limit} are allowed: leave out what the action doesn't need at run time")]
     CodeTooLarge { bytes: u64, limit: u64 },
     #[error("`{}` is no code hash: it has 64 digits of 0-9 and a-f", .hash.escape_debug())]

@@ -57,7 +57,9 @@ pub(super) struct Totals {
 impl Totals {
     pub(super) fn of(entity: &Entity) -> Self {
         match entity {
-            Entity::Action(action) => Self { entities: 1, code_bytes: action.code_bytes() },
+            Entity::Action(action) => {
+                Self { entities: 1, code_bytes: action.code_bytes().saturating_add(action.bundle_bytes()) }
+            }
             Entity::Limits(_) | Entity::Deleted(_) => Self::default(),
             _ => Self { entities: 1, code_bytes: 0 },
         }

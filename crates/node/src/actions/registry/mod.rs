@@ -379,7 +379,9 @@ impl Registry {
         let mut newer = self.read().tree.entities(buckets);
         newer.retain(lacks);
         let may_be_unknown = |entry: &Entity| {
-            !matches!(entry.collection, Collection::Actions | Collection::Packages) || is_service(entry)
+            !matches!(entry.collection, Collection::Actions | Collection::Packages)
+                || is_service(entry)
+                || Action::of(entry).is_some_and(|action| action.has_bundle())
         };
         newer.sort_by_key(|entry| {
             (!highest.contains_key(&(entry.namespace.as_str(), entry.name.as_str())), may_be_unknown(entry))

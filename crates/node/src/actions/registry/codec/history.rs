@@ -5,6 +5,7 @@ use std::sync::Arc;
 use embermesh_store::StoredEntry;
 use serde_json::{Value, json};
 
+use super::bundle_hashes;
 use crate::actions::registry::entity::{Action, Entity};
 
 const HISTORY: &str = "history";
@@ -26,6 +27,14 @@ impl Action {
     pub fn code_hashes(&self) -> impl Iterator<Item = &str> {
         code_hashes(&self.stored)
     }
+
+    /// The hashes of the bundles of all its revisions, each with the number of revisions that have followed it.
+    pub(crate) fn bundles_by_age(&self) -> impl Iterator<Item = (usize, &str)> {
+        let earlier = (1..).zip(history(&self.stored)).flat_map(|(age, kept)| {
+            kept["bundles"].as_array().into_iter().flatten().filter_map(move |hash| Some((age, hash.as_str()?)))
+        });
+        self.bundles().map(|bundle| (0, bundle.hash.as_str())).chain(earlier)
+    }
 }
 
 pub(super) fn code_hashes(entry: &StoredEntry) -> impl Iterator<Item = &str> {
@@ -35,7 +44,10 @@ pub(super) fn code_hashes(entry: &StoredEntry) -> impl Iterator<Item = &str> {
 /// Makes `before` the newest of the earlier revisions.
 pub(super) fn succeed(entry: &mut StoredEntry, before: &StoredEntry) {
     // As text, parameters stay as they were written.
-    let newest = json!({"code": before.code_hash, "entry": serde_json::to_string(&without_history(before)).ok()});
+    let mut newest = json!({"code": before.code_hash, "entry": serde_json::to_string(&without_history(before)).ok()});
+    if bundle_hashes(before).next().is_some() {
+        newest["bundles"] = bundle_hashes(before).collect();
+    }
     let mut bytes = 0;
     let kept = [&newest].into_iter().chain(history(before)).take(MOST_REVISIONS).take_while(|kept| {
         bytes += kept["entry"].as_str().map_or(0, str::len);

@@ -14,7 +14,7 @@ use embermesh_types::tenant_api::{DOMAINS, REQUIRE};
 
 use super::{
     ACTIVE_FOR, ARCH, BORN, BORROWS, CATCH_UP, MISSED, ORIGIN, OVERLAP, PAUSED, SERVICE, SHARED, SINCE, SecretForm,
-    TIMING, collection, field,
+    TIMING, bundle, collection, field, uploaded_image,
 };
 use crate::actions::registry::RegistryError;
 use crate::actions::registry::entity::{
@@ -95,7 +95,9 @@ fn action(head: Head, kind: Kind) -> Action {
     let service = (kind == Kind::Service).then(|| Arc::new(field::<Service>(entry, SERVICE).unwrap_or_default()));
     let exec = match Program::runtime_of(kind, service.as_deref()) {
         Some(runtime) => {
-            Exec::Container(Program { runtime, main: entry.main.clone(), image: entry.image.clone(), code, service })
+            let (image_bundle, image_id) = uploaded_image(entry).map(|image| (image.bundle, image.id)).unzip();
+            let (main, image, bundle) = (entry.main.clone(), entry.image.clone(), bundle(entry));
+            Exec::Container(Program { runtime, main, image, code, bundle, image_bundle, image_id, service })
         }
         None if kind == Kind::Sequence => Exec::Sequence(entry.components.clone()),
         None => Exec::System,

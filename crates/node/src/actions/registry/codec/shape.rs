@@ -7,7 +7,7 @@ use embermesh_types::service::Service;
 use embermesh_types::text::shortened;
 
 use super::history::code_hashes;
-use super::{LIMITS_ENTRY, SCHEDULE_PREFIX, SECRET_PREFIX, SERVICE, collection, field};
+use super::{LIMITS_ENTRY, SCHEDULE_PREFIX, SECRET_PREFIX, SERVICE, bundle_hashes, collection, field, uploaded_image};
 use crate::actions::registry::{
     MAX_METADATA_BYTES, MAX_SEQUENCE_ACTIONS, ReferenceError, RegistryError, name_checks, secrets,
 };
@@ -54,11 +54,14 @@ pub(crate) fn check_shape(entry: &StoredEntry) -> Result<(), RegistryError> {
     if entry.main.len() > MAIN_MAX_BYTES {
         return Err(RegistryError::MainTooLong { bytes: entry.main.len(), limit: MAIN_MAX_BYTES });
     }
-    if let Some(hash) = code_hashes(entry).find(|hash| !is_hash(hash)) {
+    if let Some(hash) = code_hashes(entry).map(str::to_owned).chain(bundle_hashes(entry)).find(|hash| !is_hash(hash)) {
         return Err(RegistryError::BadCodeHash { hash: hash.chars().take(80).collect() });
     }
     if let Some(image) = entry.image.as_deref().filter(|image| !is_image(image)) {
         return Err(RegistryError::BadImage { image: image.chars().take(IMAGE_MAX_BYTES).collect() });
+    }
+    if let Some(image) = uploaded_image(entry).filter(|image| !image.id.strip_prefix("sha256:").is_some_and(is_hash)) {
+        return Err(RegistryError::BadImageId { id: image.id.chars().take(80).collect() });
     }
     field(entry, SERVICE).iter().try_for_each(Service::check).map_err(RegistryError::BadService)?;
     let metadata = serde_json::to_vec(&(&entry.parameters, &entry.annotations));

@@ -15,6 +15,8 @@ const ENVELOPE_KIND: &str = "entry:2";
 /// For an action with secrets, which version 0.2 would start without them, and for a reference that it would follow into a
 /// package that is no longer shared.
 const GUARDED_KIND: &str = "entry:3";
+/// For an action with a bundle, which version 0.3 would start without its code, or from another image.
+const BUNDLE_KIND: &str = "entry:4";
 
 #[derive(Serialize, Deserialize)]
 struct Envelope<T> {
@@ -43,6 +45,9 @@ pub fn encode(entity: &Entity) -> Vec<u8> {
     let json = match is_unpacked_by_proxy || entry.parameters.iter().any(|parameter| parameter.init) {
         // Older nodes skip this kind, but would find it malformed in an envelope that they know.
         _ if entry.kind == StoredKind::Action(Kind::Service) => serde_json::to_vec(entry),
+        _ if matches!(entity, Entity::Action(action) if action.has_bundle()) => {
+            serde_json::to_vec(&Envelope { kind: Json::of(BUNDLE_KIND), entry })
+        }
         _ if is_guarded => serde_json::to_vec(&Envelope { kind: Json::of(GUARDED_KIND), entry }),
         true => serde_json::to_vec(&Envelope { kind: Json::of(ENVELOPE_KIND), entry }),
         false => serde_json::to_vec(entry),
@@ -53,7 +58,7 @@ pub fn encode(entity: &Entity) -> Vec<u8> {
 pub(crate) fn decode(json: &[u8]) -> Result<StoredEntry, DecodeError> {
     let Envelope::<Option<Json>> { kind, entry } = serde_json::from_slice(json)?;
     match (kind.as_str(), entry) {
-        (Some(ENVELOPE_KIND | GUARDED_KIND), Some(entry)) => Ok(serde_json::from_str(entry.get())?),
+        (Some(ENVELOPE_KIND | GUARDED_KIND | BUNDLE_KIND), Some(entry)) => Ok(serde_json::from_str(entry.get())?),
         (Some(_), _) if kind.read::<StoredKind>().is_none() => Err(DecodeError::Newer),
         _ => Ok(serde_json::from_slice(json)?),
     }
@@ -72,6 +77,7 @@ mod tests {
         for (field, value, kind) in [
             ("publish", json!(true), "python:3"),
             ("archive", json!(true), ENVELOPE_KIND),
+            ("bundle", json!({"hash": "a", "bytes": 1}), BUNDLE_KIND),
             ("annotations", json!([{"key": "secret-env", "value": {"A": "a"}}]), GUARDED_KIND),
             ("parameters", json!([{"key": "A", "value": 1, "init": true}]), ENVELOPE_KIND),
         ] {

@@ -11,8 +11,8 @@ use serde_json::json;
 
 use super::history::{succeed, without_history};
 use super::{
-    ACTIVE_FOR, ARCH, BORN, BORROWS, CATCH_UP, MISSED, ORIGIN, OVERLAP, PAUSED, SERVICE, SHARED, SINCE, SecretForm,
-    TIMING, field, set_field,
+    ACTIVE_FOR, ARCH, BORN, BORROWS, BUNDLE, CATCH_UP, IMAGE_BUNDLE, MISSED, ORIGIN, OVERLAP, PAUSED, SERVICE, SHARED,
+    SINCE, SecretForm, TIMING, UploadedImage, field, set_field,
 };
 use crate::actions::registry::change::{ActionChange, Change, Metadata, PackageChange, RuleChange, ScheduleChange};
 use crate::actions::registry::entity::{CodeRef, Head};
@@ -124,18 +124,28 @@ fn action(entry: &mut StoredEntry, mut change: ActionChange, live: Option<&Head>
     entry.limits.further = further_limits(entry.limits.further.clone(), change.further_limits)?;
 
     // New code or a new kind resets `main` to the default, unless the change sets it.
-    update(&mut entry.main, change.main.or((kind != old_kind || change.code.is_some()).then(String::new)));
+    let has_new_code = change.code.is_some() || change.bundle.is_some();
+    update(&mut entry.main, change.main.or((kind != old_kind || has_new_code).then(String::new)));
     let serves_image = service(entry, kind, change.service)?.is_some_and(|service| service.run.is_none());
-    entry.image = change.image.or(entry.image.take().filter(|_| kind == Kind::Blackbox || serves_image));
+    if change.image.is_some() || !(kind == Kind::Blackbox || serves_image) {
+        let uploaded = change.image.clone().zip(change.image_bundle);
+        set_field(entry, IMAGE_BUNDLE, uploaded.map(|(name, (bundle, id))| UploadedImage { name, id, bundle }));
+        entry.image = change.image;
+    }
     if kind == Kind::Builtin
         || !kind.has_containers()
-        || serves_image && change.code.as_ref().is_none_or(|code| code.bytes == 0)
+        || serves_image && change.bundle.is_none() && change.code.as_ref().is_none_or(|code| code.bytes == 0)
     {
         // These have no code, so what is left from an earlier kind is dropped.
         (entry.code_hash, entry.code_bytes, entry.archive) = (None, 0, false);
+        entry.further.remove(BUNDLE);
+    } else if let Some(bundle) = change.bundle {
+        (entry.code_hash, entry.code_bytes, entry.archive) = (None, 0, false);
+        set_field(entry, BUNDLE, bundle);
     } else if let Some(CodeRef { hash, bytes, archive, arch }) = change.code {
         set_field(entry, ARCH, arch.map(|label| json!({ &hash: label })));
         (entry.code_hash, entry.code_bytes, entry.archive) = (Some(hash), bytes, archive);
+        entry.further.remove(BUNDLE);
     }
     // As in OpenWhisk, a sequence has components in the place of parameters.
     match kind {

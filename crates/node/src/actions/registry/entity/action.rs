@@ -14,6 +14,7 @@ use embermesh_types::json::Json;
 use embermesh_types::labels;
 use embermesh_types::name::EntityName;
 use embermesh_types::service::{COMMAND_LABEL, IMAGE_LABEL, Service};
+use serde::{Deserialize, Serialize};
 
 use super::Head;
 
@@ -48,6 +49,12 @@ pub struct Program {
     pub image: Option<String>,
     /// Built-in actions have none, and images need none.
     pub code: Option<CodeRef>,
+    /// Large code, in the place of `code`.
+    pub bundle: Option<BundleRef>,
+    /// The uploaded image, for which `image` is only a name to show.
+    pub image_bundle: Option<BundleRef>,
+    /// Docker's id of the uploaded image.
+    pub image_id: Option<String>,
     /// `None` for a function.
     pub service: Option<Arc<Service>>,
 }
@@ -62,6 +69,14 @@ pub struct CodeRef {
     pub archive: bool,
     /// The label of the processor that an executable is built for.
     pub arch: Option<String>,
+}
+
+/// A reference to a bundle of the action's namespace.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BundleRef {
+    /// Of its manifest.
+    pub hash: String,
+    pub bytes: u64,
 }
 
 impl Program {
@@ -102,6 +117,19 @@ impl Action {
 
     pub fn code_bytes(&self) -> u64 {
         self.code().map_or(0, |code| code.bytes)
+    }
+
+    /// Those of its code and of its image.
+    pub fn bundles(&self) -> impl Iterator<Item = &BundleRef> {
+        self.program().into_iter().flat_map(|program| program.bundle.iter().chain(&program.image_bundle))
+    }
+
+    pub fn has_bundle(&self) -> bool {
+        self.bundles().next().is_some()
+    }
+
+    pub fn bundle_bytes(&self) -> u64 {
+        self.bundles().fold(0, |sum, bundle| sum.saturating_add(bundle.bytes))
     }
 
     /// Empty unless it is a sequence.

@@ -22,7 +22,10 @@ impl Action {
 
     /// What differs, in words. The values of parameters and annotations may be secret, and are left out.
     pub fn changes_since(&self, before: &Self) -> Vec<String> {
-        let [old, new] = [before, self].map(|action| action.code().map(|code| &code.hash));
+        let [old, new] = [before, self].map(|action| {
+            let bundle = action.program().and_then(|program| program.bundle.as_ref());
+            (action.code().map(|code| &code.hash), bundle)
+        });
         let mut changes = Vec::from_iter((old != new).then(|| "code".to_owned()));
         let [old, new] = [before, self].map(Self::settings);
         for name in differing(&old, &new) {
@@ -48,6 +51,7 @@ impl Action {
             ("kind", self.kind.to_string()),
             ("main", self.program().map(|program| program.main.clone()).unwrap_or_default()),
             ("image", self.program().and_then(|program| program.image.clone()).unwrap_or_default()),
+            ("image id", self.program().and_then(|program| program.image_id.clone()).unwrap_or_default()),
             ("publish", self.publish.to_string()),
             ("sequence", Vec::from_iter(self.components().iter().map(ToString::to_string)).join(",")),
         ];
