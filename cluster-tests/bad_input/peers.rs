@@ -378,7 +378,8 @@ fn action() -> v1::ActionRef {
 }
 
 async fn code(peer: &mut MeshClient<Channel>, hash: &str) -> Result<Vec<u8>, Status> {
-    let mut chunks = peer.fetch_code(v1::FetchCodeRequest { hash: hash.to_owned(), offset: 0 }).await?.into_inner();
+    let mut chunks =
+        peer.fetch_code(v1::FetchCodeRequest { hash: hash.to_owned(), ..Default::default() }).await?.into_inner();
     let mut all = Vec::new();
     while let Some(chunk) = chunks.message().await? {
         all.extend_from_slice(&chunk.data);

@@ -3,6 +3,10 @@
 mod contexts;
 mod deploy;
 mod install;
+mod packing;
+mod pieces;
+mod projects;
 mod secrets;
+pub(crate) mod unpacking;
 
 use crate::support::user::User;

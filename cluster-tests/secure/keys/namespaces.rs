@@ -34,6 +34,9 @@ fn no_path_reference_or_activation_id_leads_into_another_namespace() {
     }
     site.expect(404, &shop, &format!("POST {OWN}/actions/..%2Fbank%2Fall"));
     site.expect(403, &shop, "GET /mesh/v1/events");
+    for request in ["POST bundles", "GET bundles/a", "PUT pieces/a", "GET pieces/a"] {
+        site.expect(403, &shop, &request.replace(' ', " /mesh/v1/namespaces/bank/"));
+    }
 
     let sequence = |name| ("actions", json!({"exec": {"kind": "sequence", "components": [name]}}));
     let binding = |namespace| ("packages", json!({"binding": {"namespace": namespace, "name": "vault"}}));

@@ -23,12 +23,15 @@ use crate::actions::catalog::Catalog;
 use crate::actions::registry::entity::{Action, CodeRef, Collected, Entity, Head, Program, Secret};
 use crate::actions::registry::wire::{self, DecodeError};
 use crate::actions::registry::{ActionChange, Change, Deleted, Draft, MAX_SEQUENCE_ACTIONS, Registry, RegistryError};
+use crate::code::bundles::{BundleError, Bundles};
 use crate::code::{Adding, CodeFiles};
+use crate::config::Ceilings;
 use crate::context::Context;
 use crate::peers::Client;
 use crate::peers::membership::Membership;
 use crate::tenants::Tenants;
 
+mod bundles;
 pub(crate) mod catalog;
 mod exchange;
 pub(crate) mod parameters;
@@ -55,6 +58,7 @@ pub(crate) struct Actions {
     /// The namespaces and entry names of schedules with a new revision.
     pub(crate) changed_schedules: Inbox<(String, String)>,
     tenants: Arc<Tenants>,
+    bundles: Arc<Bundles>,
     catalog: Arc<Catalog>,
     code_files: Arc<CodeFiles>,
     engine: Arc<dyn Engine>,
@@ -70,6 +74,8 @@ pub enum ActionError {
     Registry(#[from] RegistryError),
     #[error(transparent)]
     Code(#[from] CodeError),
+    #[error(transparent)]
+    Bundle(#[from] BundleError),
     #[error("this node can't run the action: {0}")]
     Unsupported(#[from] EngineError),
     #[error("{0}")]
@@ -98,6 +104,7 @@ impl Actions {
         Self {
             changed_schedules: Inbox::default(),
             tenants: Arc::new(Tenants::new(context.clone())),
+            bundles: Arc::new(Bundles::new(code_files.clone(), catalog.clone())),
             catalog,
             code_files,
             engine,
@@ -115,12 +122,20 @@ impl Actions {
         &self.code_files
     }
 
+    pub(crate) fn bundles(&self) -> &Arc<Bundles> {
+        &self.bundles
+    }
+
     pub(crate) fn tenants(&self) -> &Arc<Tenants> {
         &self.tenants
     }
 
     pub(crate) fn registry(&self) -> &Registry {
         self.catalog.registry()
+    }
+
+    pub(crate) fn ceilings(&self) -> Ceilings {
+        self.context.limits().ceilings_or(self.membership.default_ceilings())
     }
 
     pub(crate) fn publish_digest(&self) {
@@ -132,11 +147,12 @@ impl Actions {
         self: &Arc<Self>,
         namespace: &str,
         name: &str,
-        change: Change,
+        mut change: Change,
         code: Option<Bytes>,
         overwrite: bool,
     ) -> Result<Entity, ActionError> {
         let has_new_code = code.is_some();
+        let _held = self.spread_named_bundles(namespace, name, &mut change).await?;
         let entity = self.put_here(namespace, name, change, code, overwrite).await?;
         let spread = async {
             if let Some(code) = Action::of(&entity).and_then(|action| action.code()).filter(|_| has_new_code) {
@@ -187,6 +203,7 @@ impl Actions {
         if let Some(code) = draft.entry.code() {
             self.code_files.spread_new(&code.hash).await;
         }
+        self.spread_bundles(&draft.entry).await;
         self.look_up_at_peers(&draft.entry.namespace, &draft.entry.name).await;
         let (actions, now_ms) = (self.clone(), self.context.wall_ms());
         let publish = move |catalog: &Catalog| {
@@ -214,14 +231,16 @@ impl Actions {
         let before = self.find_action(namespace, name).await;
         if let Change::Action(change) = &change {
             self.check_labels(change, before.as_deref())?;
+            self.registry().set_default_ceilings(self.membership.default_ceilings());
         }
         let references = change.needs().iter().take(MAX_SEQUENCE_ACTIONS);
         let lookups: Vec<_> = references.map(|other| self.find_action(&other.namespace, &other.name)).collect();
         join_all(lookups).await;
+        let held = self.complete_bundles(namespace, &mut change).await?;
         let (actions, namespace, name) = (self.clone(), namespace.to_owned(), name.to_owned());
         self.catalog()
             .on_disk(move |catalog| {
-                let adding = actions.code_files.adding();
+                let (adding, _held) = (actions.code_files.adding(), held);
                 if let Change::Action(change) = &mut change {
                     let known = catalog.registry().get_as::<Action>(&namespace, &name).ok();
                     let kind = change.kind.or(known.as_ref().map(|known| known.kind)).unwrap_or(Kind::Builtin);
@@ -501,6 +520,7 @@ impl Actions {
                 });
             }
             (_, Entity::Action(action)) if action.kind.has_containers() => {
+                action.bundles().for_each(|bundle| self.bundles.on_published(namespace, &bundle.hash));
                 self.context.step(Input::ActionChanged { spec: self.catalog().spec(action) });
             }
             // For the core, an action is also deleted when a sequence or a package takes its name.

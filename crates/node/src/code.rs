@@ -1,9 +1,12 @@
 //! The code of actions, as files named by their hashes. `download` fetches what this node lacks, `copies` keeps each
-//! file at several nodes, and `unused` removes it when no action needs it.
+//! file at several nodes, and `unused` removes it when no action needs it. `bundles` builds on them for code that
+//! comes in pieces.
 
+pub(crate) mod bundles;
 mod copies;
 mod download;
 mod source;
+mod under_way;
 mod unused;
 
 use std::collections::HashSet;
@@ -13,6 +16,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 use embermesh_core::NodeId;
+use embermesh_store::bundles::{BundleStore, NoRoom};
 use embermesh_store::code::Place;
 use embermesh_store::{CodeError, CodeStore};
 
@@ -36,6 +40,7 @@ pub(crate) trait CodeUses: Send + Sync {
 
 pub(crate) struct CodeFiles {
     store: CodeStore,
+    bundles: BundleStore,
     uses: Arc<dyn CodeUses>,
     downloads: Downloads,
     /// Shared by changes from storing their code until their entry is known, and held alone to remove code.
@@ -64,10 +69,12 @@ pub(crate) enum Unavailable {
     Busy,
     #[error("stopped arriving after {bytes} bytes: check the links to the peers")]
     Stalled { bytes: u64 },
-    #[error("arrived damaged, or larger than `limits.code_max`: create the action again")]
+    #[error("arrived damaged from every peer, or in one file larger than `limits.code_max`: deploy the action again")]
     Damaged,
     #[error("can't be used: {0}")]
     Disk(String),
+    #[error("finds no room on this node: {0}")]
+    NoRoom(NoRoom),
     #[error("can't be used: this node is going down")]
     GoingDown,
 }
@@ -81,12 +88,14 @@ impl CodeFiles {
         membership: Arc<Membership>,
         context: Arc<Context>,
     ) -> Self {
+        let max_bytes = context.config().store.bundles_max.map(|size| size.bytes());
+        let bundles = BundleStore::open(context.identity().data_dir().join("bundles"), max_bytes);
         let files = Self {
             lacked_some: uses.in_use().iter().any(|hash| !store.has(hash)),
             store,
+            bundles,
             uses,
             downloads: Downloads::default(),
-
             adding: RwLock::default(),
             ran_ms,
             membership,
@@ -159,6 +168,7 @@ impl From<CodeError> for Unavailable {
     fn from(error: CodeError) -> Self {
         match error {
             CodeError::OtherCode(_) => Self::Damaged,
+            CodeError::NoRoom(why) => Self::NoRoom(why),
             other => Self::Disk(other.to_string()),
         }
     }

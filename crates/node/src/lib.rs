@@ -45,6 +45,7 @@ pub mod telemetry;
 pub mod tenants;
 
 pub use actions::ActionError;
+pub use code::bundles::BundleError;
 pub use context::Leaving;
 pub use events::EventError;
 pub use node::{Dependencies, Node, StartError};

@@ -11,6 +11,7 @@ mod gossip_state;
 pub(crate) mod known_peers;
 pub(crate) mod links;
 pub(crate) mod membership;
+pub(crate) mod mesh_age;
 pub mod net;
 pub(crate) mod proxy;
 pub(crate) mod roster;
@@ -54,7 +55,7 @@ pub(crate) const INSPECT: Duration = Duration::from_secs(2);
 /// How long the records of a node that left are reported as missing. The node may restart and bring them back.
 const COMES_BACK: Duration = Duration::from_secs(600);
 
-/// Static metadata that a node gossips once.
+/// What a node gossips about itself. Only `new_mesh` may change while it runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct About {
     #[serde(default)]
@@ -77,6 +78,9 @@ pub(crate) struct About {
     pub(crate) has_hash_tree: bool,
     #[serde(default)]
     pub(crate) has_services: bool,
+    /// See [`mesh_age`].
+    #[serde(default)]
+    pub(crate) new_mesh: bool,
     #[serde(default)]
     pub(crate) has_bundles: bool,
 }
@@ -166,7 +170,8 @@ impl Peers {
             }
         }
         let net = self.dialer.to(Some(id));
-        let [client, large_client, code_client] = [(); 3].map(|()| connect(net.clone(), mesh, self.cluster.clone()));
+        let code_client = client_on(Channel::with(channel::CODE, net.clone(), mesh, self.cluster.clone()), mesh);
+        let [client, large_client] = [(); 2].map(|()| connect(net.clone(), mesh, self.cluster.clone()));
         let peer = Peer {
             epoch,
             mesh,

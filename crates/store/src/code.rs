@@ -11,6 +11,8 @@ use bytes::Bytes;
 use embermesh_host::data_dir::{DurableFile, create_folder_durably, sync_folder_of, write_durably};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 
+use crate::bundles::NoRoom;
+
 /// OpenWhisk's limit for an action's code.
 pub const MAX_CODE_BYTES: u64 = 48 << 20;
 
@@ -26,12 +28,18 @@ pub struct CodeStore {
 
 #[derive(Debug, thiserror::Error)]
 pub enum CodeError {
-    #[error("the code has {bytes} bytes, and {limit} are allowed: leave out what the action doesn't need at run time")]
+    #[error(
+        "the code has {bytes} bytes, and {limit} are allowed by `limits.code_max`: leave out what the action doesn't need at run time, or use `embermesh deploy`"
+    )]
     TooLarge { bytes: u64, limit: u64 },
     #[error("`{0}` is no code hash: it has 64 digits of 0-9 and a-f")]
     BadHash(String),
     #[error("the received code does not match the hash {0}")]
     OtherCode(String),
+    #[error("the manifest is not valid: {0}")]
+    BadManifest(String),
+    #[error("this node has no room for the code: {0}")]
+    NoRoom(#[from] NoRoom),
     #[error("code in {path} can't be read or written ({source}): check the disk and the permissions")]
     Io { path: PathBuf, source: io::Error },
 }
@@ -115,17 +123,10 @@ impl CodeStore {
     }
 
     /// Reads a chunk at offset `from` without verifying it. The receiver checks the hash of the whole code.
-    pub fn piece(&self, hash: &str, from: u64, most_bytes: u64) -> Result<Option<Bytes>, CodeError> {
+    pub fn chunk(&self, hash: &str, from: u64, most_bytes: u64) -> Result<Option<Bytes>, CodeError> {
         let path = self.path(hash)?;
-        let read = || -> io::Result<Vec<u8>> {
-            let mut file = File::open(&path)?;
-            file.seek(SeekFrom::Start(from))?;
-            let mut piece = Vec::new();
-            file.take(most_bytes).read_to_end(&mut piece)?;
-            Ok(piece)
-        };
-        match read() {
-            Ok(piece) => Ok(Some(piece.into())),
+        match File::open(&path).and_then(|file| read_chunk(file, from, most_bytes)) {
+            Ok(chunk) => Ok(Some(chunk.into())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(source) => Err(CodeError::Io { path, source }),
         }
@@ -251,7 +252,13 @@ pub fn is_hash(text: &str) -> bool {
     text.len() == 64 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-fn io_error(path: &Path) -> impl Fn(io::Error) -> CodeError + use<> {
+pub(crate) fn read_chunk(mut file: File, from: u64, most_bytes: u64) -> io::Result<Vec<u8>> {
+    file.seek(SeekFrom::Start(from))?;
+    let mut chunk = Vec::with_capacity(most_bytes as usize);
+    file.take(most_bytes).read_to_end(&mut chunk).map(|_| chunk)
+}
+
+pub(crate) fn io_error(path: &Path) -> impl Fn(io::Error) -> CodeError + use<> {
     let path = path.to_owned();
     move |source| CodeError::Io { path: path.clone(), source }
 }

@@ -2,7 +2,7 @@
 //!
 //! The registry owns actions, the `RecordWriter` owns activation records, and the `Journal` owns pending asynchronous
 //! activations. All use a [`Store`], whose calls block and belong on a blocking thread. Code is kept in separate files
-//! ([`CodeStore`]).
+//! ([`CodeStore`], [`bundles`]).
 
 use std::fmt::Debug;
 use std::path::PathBuf;
@@ -15,6 +15,7 @@ use serde::de::DeserializeOwned;
 pub mod activation;
 pub mod annotations;
 pub mod awaiting_logs;
+pub mod bundles;
 pub mod code;
 mod encoded;
 mod entry;

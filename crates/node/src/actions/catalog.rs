@@ -3,12 +3,13 @@
 
 mod specs;
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use embermesh_core::ActionSpec;
 use embermesh_core::trust::Membership;
 use embermesh_host::blocking::Blocking;
+use embermesh_store::bundles::BundleId;
 use tokio::sync::Mutex;
 
 use self::specs::Specs;
@@ -16,6 +17,7 @@ use super::ActionError;
 use super::registry::Registry;
 use crate::actions::registry::entity::Action;
 use crate::code::CodeUses;
+use crate::code::bundles::{BundleUse, BundleUses};
 use crate::security::trust::upkeep::InheritedEntries;
 
 pub(crate) struct Catalog {
@@ -80,6 +82,20 @@ impl CodeUses for Catalog {
 
     fn take_unused(&self) -> Vec<String> {
         self.registry.take_unused_code()
+    }
+}
+
+impl BundleUses for Catalog {
+    fn bundles_in_use(&self) -> BTreeMap<BundleId, BundleUse> {
+        self.registry.bundles_in_use()
+    }
+
+    fn allowed_bytes(&self, namespace: &str) -> Option<u64> {
+        self.registry.allowed_code_bytes(namespace)
+    }
+
+    fn has_limits(&self, namespace: &str) -> bool {
+        !self.registry.limits_of(namespace).is_empty()
     }
 }
 

@@ -8,14 +8,14 @@ use serde_json::{Map, Value, json};
 use super::Shared;
 use super::request::{Answer, Request, json};
 use crate::actions::registry::MAX_SEQUENCE_ACTIONS;
-use crate::config::LimitsSection;
+use crate::config::{Ceilings, LimitsSection};
 
 const MEGABYTE: u64 = 1 << 20;
 /// Stands for no limit, where OpenWhisk's clients expect a number.
 const NO_THROTTLE: u64 = i32::MAX as u64;
 
 pub(super) async fn root(front: Shared, _request: Request) -> Answer {
-    json(StatusCode::OK, &description(front.node.context.limits()))
+    json(StatusCode::OK, &description(front.node.context.limits(), front.node.actions.ceilings()))
 }
 
 /// `wsk property get` shows the build, which is the date of the program's file.
@@ -38,11 +38,11 @@ pub(super) async fn namespaces(_front: Shared, request: Request) -> Answer {
 
 pub(super) async fn limits(front: Shared, request: Request) -> Answer {
     let own = front.node.actions.registry().limits_of(request.namespace()?);
-    json(StatusCode::OK, &user_limits(front.node.context.limits(), &own))
+    json(StatusCode::OK, &user_limits(front.node.context.limits(), front.node.actions.ceilings(), &own))
 }
 
 /// Durations are in milliseconds and sizes in bytes, as on this route in OpenWhisk.
-fn description(limits: &LimitsSection) -> Value {
+fn description(limits: &LimitsSection, ceilings: Ceilings) -> Value {
     json!({
         "description": "Embermesh, with the OpenWhisk API",
         "version": embermesh_types::release!(),
@@ -50,15 +50,15 @@ fn description(limits: &LimitsSection) -> Value {
         "runtimes": runtimes(),
         "limits": {
             "min_action_duration": 100,
-            "max_action_duration": timeout_max_ms(limits),
+            "max_action_duration": ceilings.timeout_ms,
             "min_action_memory": limits.memory_min_mb * MEGABYTE,
-            "max_action_memory": limits.memory_max_mb * MEGABYTE,
+            "max_action_memory": ceilings.memory_mb * MEGABYTE,
             "min_action_logs": 0,
             "max_action_logs": 10 * MEGABYTE,
             "default_min_action_duration": 100,
-            "default_max_action_duration": timeout_max_ms(limits),
+            "default_max_action_duration": ceilings.timeout_ms,
             "default_min_action_memory": limits.memory_min_mb * MEGABYTE,
-            "default_max_action_memory": limits.memory_max_mb * MEGABYTE,
+            "default_max_action_memory": ceilings.memory_mb * MEGABYTE,
             "default_min_action_logs": 0,
             "default_max_action_logs": 10 * MEGABYTE,
             "actions_per_minute": NO_THROTTLE,
@@ -67,6 +67,7 @@ fn description(limits: &LimitsSection) -> Value {
             "sequence_length": MAX_SEQUENCE_ACTIONS,
             "max_action_concurrency": limits.concurrency_max,
             "max_action_code": limits.code_max.bytes(),
+            "max_action_bundle": limits.bundle_max_bytes(),
             "max_payload": limits.payload_max.bytes(),
         },
     })
@@ -89,7 +90,7 @@ fn runtimes() -> Value {
 }
 
 /// Memory and logs are in megabytes and times in milliseconds, as in an action's limits.
-fn user_limits(limits: &LimitsSection, own: &Limits) -> Value {
+fn user_limits(limits: &LimitsSection, ceilings: Ceilings, own: &Limits) -> Value {
     let within = |limit, most: u64| own.get(limit).map_or(most, |own| own.min(most));
     json!({
         "allowedKinds": Kind::ALL,
@@ -99,19 +100,15 @@ fn user_limits(limits: &LimitsSection, own: &Limits) -> Value {
         "firesPerMinute": within(Limit::FiresPerMinute, NO_THROTTLE),
         "storeActivations": true,
         "minActionMemory": limits.memory_min_mb,
-        "maxActionMemory": within(Limit::ActionMemory, limits.memory_max_mb),
+        "maxActionMemory": within(Limit::ActionMemory, ceilings.memory_mb),
         "minActionTimeout": 100,
-        "maxActionTimeout": within(Limit::ActionTimeout, timeout_max_ms(limits)),
+        "maxActionTimeout": within(Limit::ActionTimeout, ceilings.timeout_ms),
         "minActionConcurrency": 1,
         "maxActionConcurrency": within(Limit::ActionConcurrency, limits.concurrency_max.into()),
         "minActionLogs": 0,
         "maxActionLogs": 10,
         "maxParameterSize": limits.payload_max.bytes(),
     })
-}
-
-fn timeout_max_ms(limits: &LimitsSection) -> u64 {
-    u64::try_from(limits.timeout_max.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
@@ -121,11 +118,11 @@ mod tests {
     #[test]
     fn limits_are_the_configured_ones_in_openwhisks_units() {
         let limits = LimitsSection::default();
-        let about = description(&limits);
+        let about = description(&limits, Ceilings::OF_OLD_MESH);
         assert_eq!(about["limits"]["max_action_memory"], 536_870_912);
         assert_eq!(about["limits"]["max_action_duration"], 300_000);
         assert_eq!(about["runtimes"]["nodejs"][0]["kind"], "nodejs:20");
-        let limits = user_limits(&limits, &Limits::default());
+        let limits = user_limits(&limits, Ceilings::OF_OLD_MESH, &Limits::default());
         assert_eq!(limits["maxActionMemory"], 512);
         assert_eq!(limits["allowedKinds"].as_array().map(Vec::len), Some(Kind::ALL.len()));
     }

@@ -156,5 +156,9 @@ async fn show(entry: Arc<Action>, code: Option<Bytes>, notes: Notes) -> Answer {
 fn intake(front: &Shared) -> Intake {
     let code_max_bytes = front.node.context.limits().code_max.bytes();
     let max_bytes = code_max_bytes.saturating_mul(4) / 3 + METADATA_BODY_BYTES;
-    Intake::new("the action", max_bytes, "leave out of its code what it doesn't need at run time")
+    Intake::new(
+        "the action",
+        max_bytes,
+        "leave out of its code what it doesn't need at run time; `embermesh deploy` takes code beyond `limits.code_max`",
+    )
 }

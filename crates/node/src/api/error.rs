@@ -316,6 +316,7 @@ fn action_status(error: &ActionError) -> StatusCode {
     match error {
         ActionError::Registry(error) => registry_status(error),
         ActionError::Code(CodeError::TooLarge { .. }) => StatusCode::PAYLOAD_TOO_LARGE,
+        ActionError::Bundle(error) => super::bundles::status_of(error),
         ActionError::Code(_) => StatusCode::INTERNAL_SERVER_ERROR,
         ActionError::Unsupported(_) | ActionError::BadCode(_) | ActionError::FitsNoNode(_) => StatusCode::BAD_REQUEST,
         ActionError::TrialFailed { .. } => StatusCode::UNPROCESSABLE_ENTITY,

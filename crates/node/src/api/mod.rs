@@ -9,6 +9,7 @@
 //! | `invoke` | the hot path of invocations |
 //! | `actions`, `action_json` | actions and their JSON format |
 //! | `deploy`, `secrets` | deployments, history and rollbacks; secrets |
+//! | `bundles` | manifests and pieces of large code |
 //! | `packages` | packages and bindings |
 //! | `entities` | what actions and packages share: common fields, changes, lists |
 //! | `web` | web actions: an HTTP request as the argument, the result as the response |
@@ -59,6 +60,7 @@ pub mod action_json;
 mod actions;
 mod activations;
 mod body;
+mod bundles;
 pub(crate) mod callback;
 mod calls;
 pub(crate) mod certificate;
@@ -154,6 +156,7 @@ struct Front {
     node: Backend,
     state: ApiState,
     uploads: Arc<Semaphore>,
+    piece_turns: bundles::Turns,
     surveys: surveys::Surveys,
     overviews: overview::Overviews,
 }
@@ -174,6 +177,7 @@ impl Front {
             state: state.with_rooms(node.rooms.clone()).with_tenants(node.actions.tenants().clone()),
             node,
             uploads: Arc::new(Semaphore::new(LARGE_UPLOADS)),
+            piece_turns: bundles::Turns::new(),
             surveys: Default::default(),
             overviews: Default::default(),
         }

@@ -5,8 +5,8 @@ use http::Method;
 use super::access::Access::{Administer, AnyKey, Host, Invoke, Public, Write};
 use super::router::{Route, route};
 use super::{
-    Front, about, actions, activations, calls, deploy, events, faults, health, invoke, keys, mesh, nodes, overview,
-    packages, page, rules, schedules, secrets, tenants, triggers, trust, web,
+    Front, about, actions, activations, bundles, calls, deploy, events, faults, health, invoke, keys, mesh, nodes,
+    overview, packages, page, rules, schedules, secrets, tenants, triggers, trust, web,
 };
 
 pub(super) const GET: &[Method] = &[Method::GET, Method::HEAD];
@@ -79,6 +79,10 @@ fn mesh_api() -> Vec<Route<Front>> {
         route(GET, "/mesh/v1/namespaces/{namespace}/history/{package}/{name}", Write, deploy::history),
         route(POST, "/mesh/v1/namespaces/{namespace}/rollback/{name}", Write, deploy::rollback),
         route(POST, "/mesh/v1/namespaces/{namespace}/rollback/{package}/{name}", Write, deploy::rollback),
+        route(POST, "/mesh/v1/namespaces/{namespace}/bundles", Write, bundles::announce),
+        route(GET, "/mesh/v1/namespaces/{namespace}/bundles/{hash}", Write, bundles::manifest),
+        route(PUT, "/mesh/v1/namespaces/{namespace}/pieces/{hash}", Write, bundles::put_piece),
+        route(GET, "/mesh/v1/namespaces/{namespace}/pieces/{hash}", Write, bundles::piece),
         route(GET, "/mesh/v1/namespaces/{namespace}/secrets", Write, secrets::list),
         route(PUT, "/mesh/v1/namespaces/{namespace}/secrets/{name}", Write, secrets::set),
         route(DELETE, "/mesh/v1/namespaces/{namespace}/secrets/{name}", Write, secrets::delete),
@@ -90,6 +94,7 @@ fn mesh_api() -> Vec<Route<Front>> {
         route(POST, "/mesh/v1/namespaces/{namespace}/schedules/{name}/move", Write, schedules::move_here),
         route(GET, "/mesh/v1/stopped-schedules", AnyKey, schedules::stopped),
         route(GET, "/mesh/v1/addresses", AnyKey, nodes::addresses),
+        route(GET, "/mesh/v1/image-support", AnyKey, nodes::image_support),
         route(GET, "/mesh/v1/settings", Administer, nodes::settings),
         route(GET, "/mesh/v1/overview", AnyKey, overview::overview),
         route(GET, "/ui", Public, page::serve),

@@ -2,7 +2,6 @@
 //! copy ([`embermesh_core::copies`]). This module transfers the copies: before a change is acknowledged, when the
 //! membership changes, and before this node leaves.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,9 +9,10 @@ use embermesh_core::NodeId;
 use embermesh_core::copies::{COPIES, in_order, keeps};
 use embermesh_proto::v1;
 use embermesh_store::code::Place;
-use futures::StreamExt as _;
+use futures::future::BoxFuture;
 use futures::stream::{self, FuturesUnordered};
-use tokio::time::timeout;
+use futures::{FutureExt as _, StreamExt as _};
+use tokio::time::{Instant, timeout};
 
 use super::{CodeFiles, SILENT, Unavailable};
 use crate::peers::Client;
@@ -28,18 +28,48 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
 /// The result of replicating one action's code.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-struct Spread {
-    stored: usize,
+pub(super) struct Spread {
+    pub(super) stored: usize,
     /// Peers that failed to store the code, but may succeed later.
-    failed: usize,
+    pub(super) failed: usize,
 }
 
 /// A peer's response to a request to store code.
-enum Stored {
+pub(super) enum Stored {
     Yes,
     NotNow,
     /// The peer's version does not support code replication.
     Never,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Size {
+    /// A peer that takes long has probably failed, so another is asked too.
+    Small,
+    /// The first copy may take any time. Each request ends by itself when its peer makes no progress.
+    Large,
+}
+
+/// Sends the requests in their order, until `copies` peers have the code or all were asked.
+pub(super) async fn spread(requests: Vec<BoxFuture<'_, Stored>>, copies: usize, size: Size) -> Spread {
+    let (mut requests, mut asked) = (requests.into_iter(), FuturesUnordered::new());
+    let (mut spread, mut silent, mut deadline) = (Spread::default(), 0, None);
+    while spread.stored < copies {
+        let has_deadline = size == Size::Small || spread.stored > 0;
+        if has_deadline && *deadline.get_or_insert_with(|| Instant::now() + SPREAD) <= Instant::now() {
+            spread.failed += 1;
+            break;
+        }
+        asked.extend(requests.by_ref().take((copies + silent).saturating_sub(spread.stored + asked.len())));
+        match timeout(SILENT, asked.next()).await {
+            Ok(Some(Stored::Yes)) => spread.stored += 1,
+            Ok(Some(Stored::NotNow)) => spread.failed += 1,
+            Ok(None) => break,
+            Err(_) if size == Size::Small => silent = (silent + 1).min(COPIES),
+            Ok(Some(Stored::Never)) | Err(_) => {}
+        }
+    }
+    spread
 }
 
 impl CodeFiles {
@@ -57,36 +87,11 @@ impl CodeFiles {
         }
     }
 
-    /// Asks peers in rendezvous order to store the code, until `copies` of them have it or all were asked.
     async fn spread(&self, hash: &str, copies: usize) -> Spread {
         let peers = self.membership.peers().staying();
-        let mut next = in_order(hash, peers.keys()).into_iter();
-        let mut spread = Spread::default();
-        let asking = async {
-            let (mut asked, mut silent) = (FuturesUnordered::new(), 0);
-            loop {
-                while spread.stored + asked.len() < copies + silent
-                    && let Some(peer) = next.next()
-                {
-                    asked.push(self.ask_to_store(hash, peer, &peers[peer]));
-                }
-                if spread.stored >= copies {
-                    return;
-                }
-                match timeout(SILENT, asked.next()).await {
-                    Ok(Some(Stored::Yes)) => spread.stored += 1,
-                    Ok(Some(Stored::NotNow)) => spread.failed += 1,
-                    Ok(Some(Stored::Never)) => {}
-                    Ok(None) => return,
-                    // Ask one more peer for each peer that has not responded.
-                    Err(_) => silent = (silent + 1).min(COPIES),
-                }
-            }
-        };
-        if timeout(SPREAD, asking).await.is_err() {
-            spread.failed += 1;
-        }
-        spread
+        let requests =
+            in_order(hash, peers.keys()).into_iter().map(|peer| self.ask_to_store(hash, peer, &peers[peer]).boxed());
+        spread(requests.collect(), copies, Size::Small).await
     }
 
     async fn ask_to_store(&self, hash: &str, peer: &NodeId, client: &Client) -> Stored {
@@ -103,6 +108,11 @@ impl CodeFiles {
 
     /// Fetches the copies assigned to this node whenever the membership or the actions change.
     pub(crate) async fn restore_copies(self: &Arc<Self>) {
+        self.restore_with(&|| self.fetch_missing().boxed()).await;
+    }
+
+    /// `fetch_missing` returns whether this node now has all copies assigned to it.
+    pub(super) async fn restore_with<'a>(&self, fetch_missing: &(dyn Fn() -> BoxFuture<'a, bool> + Sync)) {
         let (mut members, mut digest, mut done) = (None, None, false);
         let (mut rest, mut pause) = (Duration::ZERO, LOOK_EVERY);
         loop {
@@ -111,7 +121,7 @@ impl CodeFiles {
             let now = Some(peers.keys().cloned().collect::<Vec<_>>());
             let settled = now == members;
             members = now;
-            let actions = Some(self.uses.digest());
+            let actions = Some((self.uses.digest(), self.bundles.losses()));
             if !settled || actions != digest {
                 (digest, done, rest, pause) = (actions, false, Duration::ZERO, LOOK_EVERY);
             }
@@ -119,14 +129,13 @@ impl CodeFiles {
             if !settled || done || !rest.is_zero() || self.context.driver().look(|core| core.draining()) {
                 continue;
             }
-            done = self.fetch_missing(&peers).await;
+            done = fetch_missing().await;
             (rest, pause) = (pause, (pause * 2).min(LONGEST_PAUSE));
         }
     }
 
-    /// Returns whether this node now has all copies assigned to it.
-    async fn fetch_missing(self: &Arc<Self>, peers: &BTreeMap<NodeId, Client>) -> bool {
-        let (own, others) = (self.context.id().clone(), peers.keys().cloned().collect::<Vec<_>>());
+    async fn fetch_missing(self: &Arc<Self>) -> bool {
+        let (own, others) = (self.context.id().clone(), Vec::from_iter(self.membership.peers().staying().into_keys()));
         let lacking = self.on_disk(move |files| {
             let used = files.uses.in_use().into_iter();
             let mut lacking: Vec<_> =

@@ -1,104 +1,106 @@
-//! Downloads each hash once, however many ask for it and however long they wait.
+//! Downloads one file from the peers that have an undamaged copy: an action's code, or a part of a bundle.
 
+mod part;
 mod transfer;
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use embermesh_core::NodeId;
 use embermesh_core::copies::in_order;
 use embermesh_proto::v1;
 use embermesh_store::code::{Place, Received};
-use futures::FutureExt as _;
-use futures::future::Shared;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::Semaphore;
 
+pub(super) use self::part::Parts;
 use self::transfer::{Senders, Transfer};
 use super::source::{self, Chunks};
+use super::under_way::UnderWay;
 use super::{CodeFiles, Unavailable};
 
 const MOST_AT_ONCE: usize = 16;
-const MOST_WAITING: usize = 1_000;
 /// How often code that does not match its hash is fetched from the beginning.
 const MOST_TRIES: usize = 4;
 
-type Outcome = Result<Arc<Received>, Unavailable>;
-type Pending = Shared<oneshot::Receiver<Outcome>>;
-type UnderWay = BTreeMap<(String, Place), Pending>;
-
 pub(super) struct Downloads {
-    under_way: Mutex<UnderWay>,
+    under_way: UnderWay<(String, Place), Arc<Received>>,
     turns: Semaphore,
+    /// The bytes of the parts that are in memory.
+    memory: Semaphore,
 }
 
-/// It is listed as under way until it is dropped.
 struct Download {
     files: Arc<CodeFiles>,
     hash: String,
-    place: Place,
+    /// Only a part of a bundle has one.
+    namespace: Option<String>,
     /// A peer that is known to have the code, whether or not gossip calls it live.
     keeper: Option<NodeId>,
     /// The peers whose copy does not match the hash.
     damaged_at: Vec<NodeId>,
+    tries: usize,
 }
 
 impl CodeFiles {
     /// Joins the download of that hash, or begins it.
-    pub(super) async fn download(self: &Arc<Self>, hash: &str, place: Place, keeper: Option<NodeId>) -> Outcome {
-        self.join_or_begin(hash, place, keeper)?.await.unwrap_or(Err(Unavailable::GoingDown))
-    }
-
-    fn join_or_begin(
+    pub(super) async fn download(
         self: &Arc<Self>,
         hash: &str,
         place: Place,
         keeper: Option<NodeId>,
-    ) -> Result<Pending, Unavailable> {
-        let (mut under_way, key) = (self.downloads.lock(), (hash.to_owned(), place));
-        if let Some(pending) = under_way.get(&key) {
-            return Ok(pending.clone());
-        } else if under_way.len() >= MOST_WAITING {
-            return Err(Unavailable::Busy);
-        }
-        let (done, pending) = oneshot::channel();
-        let pending = under_way.entry(key).or_insert(pending.shared()).clone();
-        drop(under_way);
-        let download = Download { files: self.clone(), hash: hash.to_owned(), place, keeper, damaged_at: Vec::new() };
-        self.context.lifecycle().for_one_call(async move { drop(done.send(download.run().await.map(Arc::new))) });
-        Ok(pending)
+    ) -> Result<Arc<Received>, Unavailable> {
+        let download = Box::pin(Download::new(self, None, hash, keeper).run(place));
+        self.downloads.under_way.join_or_begin((hash.to_owned(), place), self.context.lifecycle(), download).await
     }
 }
 
 impl Download {
-    async fn run(mut self) -> Result<Received, Unavailable> {
+    fn new(files: &Arc<CodeFiles>, namespace: Option<&str>, hash: &str, keeper: Option<NodeId>) -> Self {
+        let (files, hash, namespace) = (files.clone(), hash.to_owned(), namespace.map(str::to_owned));
+        Self { files, hash, namespace, keeper, damaged_at: Vec::new(), tries: 0 }
+    }
+
+    async fn run(mut self, place: Place) -> Result<Arc<Received>, Unavailable> {
         let (files, hash) = (self.files.clone(), self.hash.clone());
         // Another download may have ended since the caller looked.
         if let Ok(Some(received)) = files.on_disk(move |files| files.store.received(&hash)).await {
-            return Ok(received);
+            return Ok(Arc::new(received));
         }
-        // A node that has just started may not know any peers yet.
-        if self.keeper.is_none() {
-            files.membership.wait_for_mesh().await;
-        }
+        self.wait_for_peers().await;
         let _turn = files.downloads.turns.acquire().await;
-        for _ in 0..MOST_TRIES {
+        loop {
             let mut transfer = Transfer::new(&self);
-            match self.receive(&mut transfer).await {
-                Err(Unavailable::Damaged) => {}
-                Err(Unavailable::Nowhere) if !self.damaged_at.is_empty() => break,
-                outcome => return outcome,
-            }
-            let senders = transfer.into_senders();
-            tracing::warn!(hash = self.hash, peers = ?senders, "code from peers does not match its hash");
-            if senders.len() == 1 {
-                self.damaged_at.extend(senders);
+            let (outcome, senders) = (self.receive(&mut transfer, place).await, transfer.into_senders());
+            match outcome {
+                Ok(received) => return Ok(Arc::new(received)),
+                Err(why) => self.on_failure(why, senders)?,
             }
         }
-        Err(Unavailable::Damaged)
     }
 
-    async fn receive(&self, transfer: &mut Transfer<'_>) -> Result<Received, Unavailable> {
-        let (hash, place) = (self.hash.clone(), self.place);
+    /// A node that has just started may not know any peers yet.
+    async fn wait_for_peers(&self) {
+        if self.keeper.is_none() {
+            self.files.membership.wait_for_mesh().await;
+        }
+    }
+
+    /// Fails unless another try may help.
+    fn on_failure(&mut self, why: Unavailable, senders: BTreeSet<NodeId>) -> Result<(), Unavailable> {
+        match why {
+            Unavailable::Damaged => self.tries += 1,
+            Unavailable::Nowhere if !self.damaged_at.is_empty() => return Err(Unavailable::Damaged),
+            why => return Err(why),
+        }
+        tracing::warn!(hash = self.hash, peers = ?senders, "code from peers does not match its hash");
+        if senders.len() == 1 {
+            self.damaged_at.extend(senders);
+        }
+        if self.tries < MOST_TRIES { Ok(()) } else { Err(Unavailable::Damaged) }
+    }
+
+    async fn receive(&self, transfer: &mut Transfer<'_>, place: Place) -> Result<Received, Unavailable> {
+        let hash = self.hash.clone();
         let mut bytes = transfer.next().await?;
         let mut incoming = self.files.on_disk(move |files| files.store.incoming(&hash, place)).await?;
         while !bytes.is_empty() {
@@ -126,28 +128,28 @@ impl Senders for Download {
 
     fn ask(&self, peer: &NodeId, offset: u64) -> Option<Chunks> {
         let client = self.files.membership.peers().code_client(peer)?;
-        Some(source::ask(client, v1::FetchCodeRequest { hash: self.hash.clone(), offset }))
-    }
-}
-
-impl Drop for Download {
-    fn drop(&mut self) {
-        self.files.downloads.lock().remove(&(std::mem::take(&mut self.hash), self.place));
+        let request = match self.namespace.clone() {
+            Some(namespace) => {
+                v1::FetchCodeRequest { part: self.hash.clone(), namespace, offset, ..Default::default() }
+            }
+            None => v1::FetchCodeRequest { hash: self.hash.clone(), offset, ..Default::default() },
+        };
+        Some(source::ask(client, request))
     }
 }
 
 impl Downloads {
     pub(super) fn has(&self, hash: &str, place: Place) -> bool {
-        self.lock().contains_key(&(hash.to_owned(), place))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, UnderWay> {
-        self.under_way.lock().unwrap_or_else(PoisonError::into_inner)
+        self.under_way.has(&(hash.to_owned(), place))
     }
 }
 
 impl Default for Downloads {
     fn default() -> Self {
-        Self { under_way: Mutex::default(), turns: Semaphore::new(MOST_AT_ONCE) }
+        Self {
+            under_way: UnderWay::new(),
+            turns: Semaphore::new(MOST_AT_ONCE),
+            memory: Semaphore::new(part::NODE_BYTES),
+        }
     }
 }

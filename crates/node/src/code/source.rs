@@ -28,13 +28,17 @@ pub(super) struct Source {
 
 impl CodeFiles {
     /// Reads each chunk on demand, because many peers may fetch large code at once.
-    pub(crate) fn serve(self: Arc<Self>, v1::FetchCodeRequest { hash, offset }: v1::FetchCodeRequest) -> Chunks {
-        let chunks = stream::try_unfold(Some(offset), move |next: Option<u64>| {
-            let (files, hash) = (self.clone(), hash.clone());
+    pub(crate) fn serve(self: Arc<Self>, request: v1::FetchCodeRequest) -> Chunks {
+        let chunks = stream::try_unfold(Some(request.offset), move |next: Option<u64>| {
+            let (files, v1::FetchCodeRequest { hash, part, namespace, .. }) = (self.clone(), request.clone());
             async move {
                 let Some(offset) = next else { return Ok(None) };
-                let data = files.on_disk(move |files| files.store.piece(&hash, offset, CHUNK_BYTES)).await;
-                let data = data.ok().flatten().ok_or_else(|| Status::not_found("no code of that hash is here"))?;
+                let data = files.on_disk(move |files| match part.is_empty() {
+                    true => files.store.chunk(&hash, offset, CHUNK_BYTES),
+                    false => files.bundles.chunk(&namespace, &part, offset, CHUNK_BYTES),
+                });
+                let data =
+                    data.await.ok().flatten().ok_or_else(|| Status::not_found("no code of that hash is here"))?;
                 let next = (data.len() as u64 == CHUNK_BYTES).then(|| offset + CHUNK_BYTES);
                 Ok(Some((v1::CodeChunk { data, offset }, next)))
             }

@@ -13,11 +13,11 @@ const PAUSE_ROUNDS: u32 = 20;
 const LEAST_PAUSE: Duration = Duration::from_secs(2);
 const SEARCH_EVERY: Duration = Duration::from_secs(3600);
 /// Any code that no action has used for this long is removed, even if this node never knew its action.
-const UNUSED_CODE: Duration = Duration::from_secs(24 * 3600);
+pub(super) const UNUSED_CODE: Duration = Duration::from_secs(24 * 3600);
 
 impl CodeFiles {
     pub(crate) async fn remove_unused(self: &Arc<Self>) {
-        let pause = (PAUSE_ROUNDS * self.context.config().gossip.interval).max(LEAST_PAUSE);
+        let pause = self.sweep_pause();
         let (mut was_whole, mut searched) = (true, Duration::ZERO);
         loop {
             tokio::time::sleep(pause).await;
@@ -42,6 +42,10 @@ impl CodeFiles {
             });
             removal.await.ok();
         }
+    }
+
+    pub(super) fn sweep_pause(&self) -> Duration {
+        (PAUSE_ROUNDS * self.context.config().gossip.interval).max(LEAST_PAUSE)
     }
 
     /// Removes the code of deleted and replaced actions, one call after it was released. Blocks.

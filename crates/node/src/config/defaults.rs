@@ -63,6 +63,7 @@ impl Default for DockerSection {
             pull_timeout: Duration::from_secs(600),
             start_timeout: Duration::from_secs(30),
             network: "embermesh".to_owned(),
+            outbound: Vec::new(),
             pids: 256,
             images: ImagesSection::default(),
         }
@@ -114,10 +115,11 @@ impl Default for LimitsSection {
     fn default() -> Self {
         Self {
             memory_min_mb: 128,
-            memory_max_mb: 512,
-            timeout_max: Duration::from_secs(300),
+            memory_max_mb: None,
+            timeout_max: None,
             concurrency_max: 500,
             code_max: ByteSize::mib(48),
+            bundle_max: None,
             payload_max: ByteSize::mib(8),
             actions_max: 100_000,
         }
@@ -132,6 +134,10 @@ impl Default for JournalSection {
 
 impl Default for StoreSection {
     fn default() -> Self {
-        Self { retention_age: Duration::from_secs(7 * 24 * 3600), retention_bytes: ByteSize::mib(1024) }
+        Self {
+            retention_age: Duration::from_secs(7 * 24 * 3600),
+            retention_bytes: ByteSize::mib(1024),
+            bundles_max: None,
+        }
     }
 }

@@ -14,6 +14,7 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 pub mod address;
+mod ceilings;
 mod defaults;
 pub mod host;
 mod key_check;
@@ -22,6 +23,7 @@ pub mod path;
 mod validate;
 mod values;
 
+pub(crate) use ceilings::Ceilings;
 pub use embermesh_host::local_nodes::EngineKind;
 pub use key_check::nearest;
 pub use load::ConfigError;
@@ -180,6 +182,9 @@ pub struct DockerSection {
     pub start_timeout: Duration,
     /// The bridge network for actions with their own image; created when missing. Default `embermesh`.
     pub network: String,
+    /// The namespaces whose functions get a network if they ask for one, or `*` for all. Default none.
+    #[serde(deserialize_with = "values::namespaces")]
+    pub outbound: Vec<String>,
     /// The maximum number of processes in one container. Default 256.
     pub pids: u32,
     pub images: ImagesSection,
@@ -282,30 +287,33 @@ pub struct GossipSection {
     pub interval: Duration,
 }
 
-/// Limits on actions, with OpenWhisk's units and defaults. A megabyte is 1,048,576 bytes.
+/// Limits on actions, with OpenWhisk's units. A megabyte is 1,048,576 bytes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LimitsSection {
     /// An action's minimum memory, in megabytes. Default 128.
     #[serde(deserialize_with = "values::megabytes")]
     pub memory_min_mb: u64,
-    /// An action's maximum memory, in megabytes. Default 512.
-    #[serde(deserialize_with = "values::megabytes")]
-    pub memory_max_mb: u64,
-    /// An action's maximum timeout. Default `5m`.
-    #[serde(with = "values::duration")]
-    pub timeout_max: Duration,
+    /// An action's maximum memory, in megabytes. Default: that of the largest node, or 512 in a mesh from version 0.3.
+    #[serde(deserialize_with = "values::optional_megabytes", skip_serializing_if = "Option::is_none")]
+    pub memory_max_mb: Option<u64>,
+    /// An action's maximum timeout. Default `1h`, or `5m` in a mesh from version 0.3.
+    #[serde(with = "values::optional_duration", skip_serializing_if = "Option::is_none")]
+    pub timeout_max: Option<Duration>,
     /// The maximum number of concurrent activations in one container. Default 500.
     pub concurrency_max: u32,
     /// The maximum size of an action's code. Default `48MiB`.
     pub code_max: ByteSize,
+    /// The maximum size of code or an image that is uploaded in pieces. Default `12GiB`, or `code_max` if that is lowered.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bundle_max: Option<ByteSize>,
     /// The maximum size of an activation's parameters, and of its result, before base64. Default `8MiB`.
     pub payload_max: ByteSize,
     /// The maximum number of actions in the registry, including deleted ones. Default 100000.
     pub actions_max: u32,
 }
 
-/// Retention of activation records.
+/// What activation records and bundles may take of the disk.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct StoreSection {
@@ -314,6 +322,9 @@ pub struct StoreSection {
     pub retention_age: Duration,
     /// The oldest activation records are removed when the total size exceeds this. Default `1GiB`.
     pub retention_bytes: ByteSize,
+    /// The maximum total size of the pieces of large code and images. Default half of their file system.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bundles_max: Option<ByteSize>,
 }
 
 /// Durability of activations that were accepted with a 202.
@@ -394,6 +405,12 @@ impl EngineSection {
 }
 
 impl LimitsSection {
+    /// An operator who has limited code before there were bundles has meant them too.
+    pub fn bundle_max_bytes(&self) -> u64 {
+        let is_lowered = self.code_max.bytes() < embermesh_store::MAX_CODE_BYTES;
+        self.bundle_max.unwrap_or(if is_lowered { self.code_max } else { ByteSize::mib(12 << 10) }).bytes()
+    }
+
     /// The size limit for an activation's parameters and for its result, as JSON.
     pub(crate) fn json_bytes(&self) -> usize {
         usize::try_from(payload::in_json(self.payload_max.bytes())).unwrap_or(usize::MAX)

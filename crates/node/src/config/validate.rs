@@ -286,16 +286,17 @@ impl Problems {
 
     fn of_limits(&mut self, limits: &LimitsSection) {
         self.at_least("limits.memory_min_mb", limits.memory_min_mb, 1);
-        self.unless(limits.memory_min_mb <= limits.memory_max_mb, || {
+        let most_mb = limits.memory_max_mb.unwrap_or(u64::MAX);
+        self.unless(limits.memory_min_mb <= most_mb, || {
             format!(
                 "limits.memory_min_mb {} is more than limits.memory_max_mb {}: no action could be created",
-                limits.memory_min_mb, limits.memory_max_mb
+                limits.memory_min_mb, most_mb
             )
         });
-        self.unless(limits.timeout_max >= TIMEOUT_MIN, || {
+        self.unless(limits.longest_run() >= TIMEOUT_MIN, || {
             format!(
                 "limits.timeout_max {:?} is less than the least time-out, {TIMEOUT_MIN:?}: raise it",
-                limits.timeout_max
+                limits.longest_run()
             )
         });
         self.at_least("limits.concurrency_max", u64::from(limits.concurrency_max), 1);
@@ -303,7 +304,7 @@ impl Problems {
         self.at_least("limits.code_max (in bytes)", limits.code_max.bytes(), 1);
         self.unless(limits.code_max.bytes() <= MAX_CODE_BYTES, || {
             format!(
-                "limits.code_max is {} bytes: containers take {MAX_CODE_BYTES} at most; put what is larger into an image",
+                "limits.code_max is {} bytes: containers take {MAX_CODE_BYTES} at most; limits.bundle_max bounds what is larger",
                 limits.code_max.bytes()
             )
         });

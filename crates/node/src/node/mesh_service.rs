@@ -135,6 +135,14 @@ impl Mesh for Service {
         Ok(Response::new(v1::Ack {}))
     }
 
+    async fn keep_bundle(&self, request: Request<v1::KeepBundleRequest>) -> Reply<v1::KeepBundleReply> {
+        self.node.actions.bundles().on_keep(self.authorized(request)?).await.map(Response::new)
+    }
+
+    async fn find_pieces(&self, request: Request<v1::FindPiecesRequest>) -> Reply<v1::FindPiecesReply> {
+        self.node.actions.bundles().on_find(request.into_inner()).await.map(Response::new)
+    }
+
     async fn trial(&self, request: Request<v1::TrialRequest>) -> Reply<v1::TrialReply> {
         let bad = || convert::bad("entry", "an action");
         let entity = self.node.actions.registry().accepted(wire::decode(&request.get_ref().entry).map_err(|_| bad())?);

@@ -44,6 +44,7 @@ use crate::peers::container_filter::ContainerFilter;
 use crate::peers::duplicate_id::{self, Taken};
 use crate::peers::known_peers::{is_alone, save_periodically};
 use crate::peers::membership::Membership;
+use crate::peers::mesh_age::MeshAge;
 use crate::peers::net::Net;
 use crate::peers::{About, Peers, roster};
 use crate::security::Security;
@@ -60,6 +61,7 @@ use crate::telemetry::metrics::Metrics;
 const STATUS_EVERY: Duration = Duration::from_millis(500);
 /// The retry interval for storing registry entries received from peers.
 const STORE_AGAIN: Duration = Duration::from_secs(5);
+const DAY: Duration = Duration::from_secs(86_400);
 
 /// The dependencies of a node, real or simulated.
 pub struct Dependencies {
@@ -178,6 +180,7 @@ impl Node {
         // responses that none can send yet.
         let mesh_listener =
             net.listen(config.listen.mesh).await.map_err(listen("the mesh port (TCP)", config.listen.mesh))?;
+        let age = MeshAge::load(&config, &data_dir)?;
         let epoch = Epoch(data_dir.next_epoch(clock.wall_us(), known)?);
         let registry =
             Registry::load(store.clone(), config.node.id.clone(), epoch.0, RegistryLimits::from(&config.limits))?
@@ -210,7 +213,7 @@ impl Node {
             let telemetry = Telemetry::new(id, epoch, metrics, history);
             let context = Arc::new(Context::new(config, identity, Lifecycle::new(blocking), driver, telemetry));
             let (journal, security) = (Arc::new(journal), Arc::new(security));
-            let membership = Arc::new(Membership::new(context.clone(), peers));
+            let membership = Arc::new(Membership::new(context.clone(), peers, age));
             let actions = Arc::new(Actions::new(
                 catalog.clone(),
                 Arc::new(CodeFiles::new(codes, catalog.clone(), ran_ms, membership.clone(), context.clone())),
@@ -388,6 +391,9 @@ impl Parts {
         self.context.lifecycle().track(async move {
             vital(save_periodically(context.identity(), membership.peers(), context.lifecycle())).await;
         });
+        let containers = self.containers.clone();
+        self.context.lifecycle().track(async move { vital(containers.tidy_archives()).await });
+        self.spawn(|parts| async move { parts.containers.keep_bundles_measured().await });
         let operations = self.operations.clone();
         self.context.lifecycle().track(async move { vital(operations.keep_usage()).await });
         if let Ok(endpoint) = self.context.config().tracing.endpoint.parse() {
@@ -399,14 +405,36 @@ impl Parts {
         self.spawn(|parts| async move { parts.operations.close_steps().await });
         self.spawn(|parts| async move { parts.actions.code_files().restore_copies().await });
         self.spawn(|parts| async move { parts.actions.code_files().remove_unused().await });
+        self.spawn(|parts| async move { parts.actions.bundles().restore_copies().await });
+        self.spawn(|parts| async move { parts.actions.bundles().remove_unused().await });
+        self.spawn(|parts| async move { parts.containers.remove_unused_images().await });
         if self.context.config().journal.copies > 1 {
             self.spawn(|parts| async move { parts.records.restore_copies().await });
         }
     }
 
     async fn join_mesh(self: &Arc<Self>, datagrams: Arc<dyn Datagrams>) -> Result<(), StartError> {
-        let identity = self.context.identity();
         let mut events = self.membership.join(datagrams).await?;
+        self.publish_about();
+        self.membership.publish_profile();
+        self.publish_status();
+        self.membership.publish_adverts();
+        self.spawn(|parts| async move {
+            while let Some(event) = events.recv().await {
+                let was_new = parts.membership.age.is_new();
+                parts
+                    .membership
+                    .on_gossip(event, |peer, epoch, digest| parts.actions.on_registry_digest(peer, epoch, digest));
+                if was_new != parts.membership.age.is_new() {
+                    parts.publish_about();
+                }
+            }
+        });
+        Ok(())
+    }
+
+    fn publish_about(&self) {
+        let identity = self.context.identity();
         self.membership.publish_about(&About {
             instance: identity.instance().to_owned(),
             api: identity.api_addr().to_string(),
@@ -418,18 +446,8 @@ impl Parts {
             has_hash_tree: true,
             has_services: true,
             has_bundles: true,
+            new_mesh: self.membership.age.is_new(),
         });
-        self.membership.publish_profile();
-        self.publish_status();
-        self.membership.publish_adverts();
-        self.spawn(|parts| async move {
-            while let Some(event) = events.recv().await {
-                parts
-                    .membership
-                    .on_gossip(event, |peer, epoch, digest| parts.actions.on_registry_digest(peer, epoch, digest));
-            }
-        });
-        Ok(())
     }
 
     fn publish_status(&self) {
@@ -476,6 +494,8 @@ fn core_config(config: &NodeConfig, engine: &dyn Engine) -> embermesh_core::Conf
         queue_per_action: protocol.queue_per_action as usize,
         queue_bytes: protocol.queue_bytes.bytes(),
         max_wait_us: us(protocol.wait),
+        // A 202 has to outwait the run that holds its slot or its memory.
+        max_promise_wait_us: usual.max_promise_wait_us.max(us(config.limits.longest_run().min(DAY) * 2)),
         max_memory_wait_us: us(protocol.max_memory_wait),
         stream_idle_us: us(protocol.stream_idle),
         stream_max_age_us: us(protocol.stream_max_age),

@@ -115,6 +115,7 @@ async fn prepare(operations: &Operations) -> Result<(), String> {
     operations.journal.emptied().await;
     let (code, records) = (operations.actions.code_files(), &operations.records);
     retry("code", || code.hand_over()).await?;
+    retry("code", || operations.actions.bundles().hand_over()).await?;
     retry("activation records", || records.hand_records_over(operations.context.config().journal.copies)).await
 }
 

@@ -51,6 +51,9 @@ const GRPC: Settings = Settings {
     most_stream_errors: Some(1024),
 };
 
+/// Each frame costs its sender a write.
+pub(super) const CODE: Settings = Settings { frame_bytes: 64 << 10, ..GRPC };
+
 /// What depends on the traffic that a connection carries.
 pub(super) struct Settings {
     /// Sent before HTTP/2 begins.

@@ -154,6 +154,12 @@ impl Sender for v1::KeepCodeRequest {
     }
 }
 
+impl Sender for v1::KeepBundleRequest {
+    fn is_from(&self, caller: &Identity) -> bool {
+        self.from == caller.node
+    }
+}
+
 impl Sender for v1::KeepRecordsRequest {
     fn is_from(&self, caller: &Identity) -> bool {
         let folder = FolderId::of(&caller.instance).0;

@@ -15,7 +15,7 @@ pub enum RegistryError {
     NotFound { collection: Collection, namespace: String, name: String },
     #[error("`{}` is no {what}: use 1 to 256 of A-Z, a-z, 0-9, _, @, ., &, - and space, beginning with a letter, digit or _, and not ending with a space", .name.escape_debug())]
     BadName { what: &'static str, name: String },
-    #[error("{limit} {value} {unit} is out of range: use {min} to {max} {unit}")]
+    #[error("{limit} {value} {unit} is out of range: use {min} to {max} {unit}{}", setting_for(limit, value > max))]
     OutOfRange { limit: &'static str, value: u64, min: u64, max: u64, unit: &'static str },
     #[error("the limit `{}` is not supported: leave it out, and use memory, timeout, concurrency, logs, instances or minWarm", .name.escape_debug())]
     UnsupportedLimit { name: String },
@@ -43,7 +43,9 @@ pub enum RegistryError {
     BadImage { image: String },
     #[error("`{}` is no id of an image: it is `sha256:` and 64 digits of 0-9 and a-f", .id.escape_debug())]
     BadImageId { id: String },
-    #[error("the code has {bytes} bytes, and {limit} are allowed: leave out what the action doesn't need at run time")]
+    #[error(
+        "the code has {bytes} bytes, and {limit} are allowed by `limits.code_max`: leave out what the action doesn't need at run time, or use `embermesh deploy`"
+    )]
     CodeTooLarge { bytes: u64, limit: u64 },
     #[error("`{}` is no code hash: it has 64 digits of 0-9 and a-f", .hash.escape_debug())]
     BadCodeHash { hash: String },
@@ -102,5 +104,16 @@ pub enum RegistryError {
 impl RegistryError {
     pub(crate) fn not_found(collection: Collection, namespace: &str, name: &str) -> Self {
         Self::NotFound { collection, namespace: namespace.to_owned(), name: shown(name).to_owned() }
+    }
+}
+
+/// Names the setting behind a bound, if it has one.
+fn setting_for(limit: &str, is_above: bool) -> &'static str {
+    match (limit, is_above) {
+        ("memory", false) => ", or have an operator lower limits.memory_min_mb",
+        ("memory", true) => ", or have an operator raise limits.memory_max_mb; a node needs that much engine.memory",
+        ("timeout", true) => ", or have an operator raise limits.timeout_max",
+        ("concurrency", true) => ", or have an operator raise limits.concurrency_max",
+        _ => "",
     }
 }

@@ -13,11 +13,12 @@ use embermesh_host::blocking::aside_if_large;
 use embermesh_store::{Store, StoreError, StoredEntry};
 use embermesh_types::name;
 
-use crate::config::LimitsSection;
+use crate::config::{Ceilings, LimitsSection};
 use crate::security::trust::Keyring;
 
 mod annotation_checks;
 mod authorship;
+mod bundle_uses;
 mod change;
 mod codec;
 mod conflicts;
@@ -64,6 +65,8 @@ pub struct Registry {
     node_id: String,
     epoch: u64,
     limits: RegistryLimits,
+    /// They hold where `limits` has none.
+    default_ceilings: Mutex<Ceilings>,
     /// Serialises changes. Held from reading the current entry until the new one is visible.
     change: Mutex<()>,
     known: RwLock<Known>,
@@ -74,8 +77,8 @@ pub struct Registry {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegistryLimits {
     pub memory_min_mb: u64,
-    pub memory_max_mb: u64,
-    pub timeout_max_ms: u64,
+    pub memory_max_mb: Option<u64>,
+    pub timeout_max_ms: Option<u64>,
     pub concurrency_max: u32,
     pub code_max_bytes: u64,
     /// The most actions and packages that are not deleted.
@@ -88,7 +91,7 @@ impl From<&LimitsSection> for RegistryLimits {
         Self {
             memory_min_mb: limits.memory_min_mb,
             memory_max_mb: limits.memory_max_mb,
-            timeout_max_ms: u64::try_from(limits.timeout_max.as_millis()).unwrap_or(u64::MAX),
+            timeout_max_ms: limits.timeout_max_ms(),
             concurrency_max: limits.concurrency_max,
             code_max_bytes: limits.code_max.bytes(),
             actions_max: limits.actions_max as usize,
@@ -129,6 +132,7 @@ impl Registry {
             node_id: node_id.into(),
             epoch,
             limits,
+            default_ceilings: Mutex::new(Ceilings::OF_OLD_MESH),
             change: Mutex::new(()),
             known: RwLock::new(known),
             keyring: None,
@@ -472,7 +476,7 @@ impl Registry {
         let entry = codec::changed(change, (namespace, name), live.map(|live| &**live), revision, now_ms)?;
         codec::check_shape(&entry)?;
         let entity = self.signed(self.descended(entry, before))?;
-        entity_checks::check(&entity, &self.limits)?;
+        entity_checks::check(&entity, &self.limits, self.ceilings_for(live))?;
         self.check_among_others(&entity, live)?;
         // A backup has no secrets, so they are set after its import.
         if let Some(action) = Action::of(&entity).filter(|_| !is_import) {

@@ -15,8 +15,8 @@ use crate::code::{SILENT, Unavailable};
 
 const MOST_ASKED: usize = 3;
 /// A transfer that has begun is given up when it has made no progress for this long.
-const STALLED: Duration = Duration::from_secs(60);
-const ASK_AGAIN: Duration = Duration::from_secs(1);
+pub(super) const STALLED: Duration = Duration::from_secs(60);
+pub(super) const ASK_AGAIN: Duration = Duration::from_secs(1);
 
 /// The peers that may have the code.
 pub(super) trait Senders: Sync {
@@ -37,6 +37,10 @@ pub(super) struct Transfer<'a> {
 impl<'a> Transfer<'a> {
     pub(super) fn new(peers: &'a dyn Senders) -> Self {
         Self { peers, offset: 0, source: None, senders: BTreeSet::new(), patience: SILENT }
+    }
+
+    pub(super) fn with_patience(self, patience: Duration) -> Self {
+        Self { patience, ..self }
     }
 
     /// The peers that have sent a part.

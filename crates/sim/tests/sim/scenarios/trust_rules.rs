@@ -214,7 +214,7 @@ fn run_as_frame(mesh: &mut World, from: usize, to: usize, named: usize) -> u16 {
 }
 
 /// Each message that names its sender, in that node's name.
-fn messages_of(node: &Node) -> [(&'static str, Vec<u8>); 13] {
+fn messages_of(node: &Node) -> [(&'static str, Vec<u8>); 14] {
     let name = || node.id().to_string();
     let folder = FolderId::of(&node.members().members.iter().find(|member| member.is_self).unwrap().instance).0;
     let request = || Some(v1::RequestId { holder: name(), epoch: 1, number: 1 });
@@ -232,6 +232,7 @@ fn messages_of(node: &Node) -> [(&'static str, Vec<u8>); 13] {
         ("Veto", v1::VetoRequest { from: name(), ..Default::default() }.encode_to_vec()),
         ("Notice", v1::NoticeRequest { from: name(), ..Default::default() }.encode_to_vec()),
         ("KeepCode", v1::KeepCodeRequest { from: name(), ..Default::default() }.encode_to_vec()),
+        ("KeepBundle", v1::KeepBundleRequest { from: name(), ..Default::default() }.encode_to_vec()),
         ("KeepRecords", v1::KeepRecordsRequest { records }.encode_to_vec()),
         ("Standby", v1::StandbyRequest { pair: pair() }.encode_to_vec()),
         ("CopyJournal", v1::CopyJournalRequest { pair: pair(), changes: Vec::new() }.encode_to_vec()),
