@@ -28,7 +28,7 @@ fn pip_takes_the_wheel_for_the_nodes_processor_and_leaves_the_folder_alone() {
     // `linux32` makes the user's machine look like another than the node's.
     expect_words(&user.types(0, "linux32 embermesh deploy f --install"), &["created"]);
     assert_eq!(mesh[1].run("f", &json!({})).text("for"), std::env::consts::ARCH);
-    expect_words(&user.types(0, "embermesh deploy f --install"), &["unchanged"]);
+    expect_words(&user.types(0, "embermesh deploy f --reinstall"), &["installing", "unchanged"]);
     assert_eq!(user.types(0, "ls f"), "__main__.py\nrequirements.txt\n");
 }
 
@@ -47,4 +47,102 @@ fn npm_installs_the_dependencies_in_place_of_the_folders_own_modules() {
     assert_eq!(mesh[1].run("f", &json!({})).text("word"), "fresh");
     user.saves("f/package.json", "{");
     expect_words(&user.types(1, "embermesh deploy f --install"), &["npm ended with", "nothing was changed"]);
+}
+
+/// Saves the package `common` with a build backend of its own, so that pip needs no index.
+fn save_python_package(user: &mut User) {
+    let backend = r#"import zipfile
+def build_wheel(folder, config_settings=None, metadata_directory=None):
+    with zipfile.ZipFile(folder + "/common-1-py3-none-any.whl", "w") as wheel:
+        wheel.write("common.py", "deep/common.py")
+        wheel.writestr("common.pth", "deep")
+        wheel.writestr("common-1.dist-info/METADATA", "Metadata-Version: 2.1\nName: common\nVersion: 1\n")
+        wheel.writestr("common-1.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\n")
+        wheel.writestr("common-1.dist-info/RECORD", "")
+    return "common-1-py3-none-any.whl"
+"#;
+    user.saves("common/backend.py", backend);
+    user.saves(
+        "common/pyproject.toml",
+        "[build-system]\nrequires = []\nbuild-backend = 'backend'\nbackend-path = ['.']",
+    );
+    user.saves("common/common.py", "RATE = 7");
+    user.variables.extend(["PIP_NO_INDEX", "PIP_USER", "PIP_REQUIRE_VIRTUALENV"].map(|name| (name.into(), "1".into())));
+}
+
+#[test]
+#[ignore = "needs Python with pip"]
+fn an_editable_package_is_shipped_and_stays_in_later_deployments_and_is_installed_again_only_after_a_change() {
+    let mesh = Mesh::of(1);
+    let mut user = User::of(&mesh);
+    save_python_package(&mut user);
+    user.saves("f/requirements.txt", "\u{feff}-r lists/base.txt\r\n");
+    user.saves("f/lists/base.txt", "--editable \\\r\n  ../common # shared\r\n");
+    user.saves("f/main.py", "def main(args):\n    import common\n    return {'rate': common.RATE}");
+    expect_words(&user.types(0, "embermesh deploy f"), &["--install adds them"]);
+    user.types(0, "embermesh deploy f --install");
+    expect_words(&user.types(0, "touch f/new.py; embermesh deploy f"), &["installed before", "updated"]);
+    assert_eq!(mesh[1].run("f", &json!({})).number("rate"), 7);
+    user.saves("common/common.py", "RATE = 19");
+    user.types(0, "embermesh deploy f && rm -r common");
+    assert_eq!(mesh[1].run("f", &json!({})).number("rate"), 19);
+    for line in ["action update f f", "action rollback f && embermesh deploy f --install=no"] {
+        expect_words(&user.types(0, &format!("embermesh {line}")), &["warning: the action had modules"]);
+    }
+    expect_words(&user.types(0, "embermesh deploy f"), &["unchanged"]);
+}
+
+#[test]
+#[ignore = "needs Python with pip"]
+fn pyproject_toml_is_followed_and_a_lock_file_is_exported_by_its_tool_or_named() {
+    let mesh = Mesh::of(1);
+    let mut user = User::of(&mesh);
+    save_python_package(&mut user);
+    user.saves("f/main.py", "from shop import main");
+    user.saves("f/src/shop.py", "import common\ndef main(args): return {'rate': common.RATE}");
+    user.saves("f/pylock.toml", "");
+    user.saves(
+        "f/pyproject.toml",
+        &format!("[project]\ndependencies = ['common @ file://{}/common']", user.home.display()),
+    );
+    for _ in 0..2 {
+        expect_words(&user.types(0, "embermesh deploy f --install"), &["pylock.toml is not followed"]);
+    }
+    assert_eq!(mesh[1].run("f", &json!({})).number("rate"), 7);
+
+    user.saves(
+        "f/pyproject.toml",
+        "[project]\ndependencies = ['common']\n[tool.uv.sources]\ncommon.path = '../common'",
+    );
+    expect_words(&user.types(1, "embermesh deploy f"), &["does not follow `tool.uv.sources`"]);
+    user.saves("bin/uv", "#!/bin/sh\ncat uv.lock");
+    user.saves("f/uv.lock", "-e ../common\n    # via f\n");
+    expect_words(&user.types(0, "chmod +x bin/uv; PATH=$HOME/bin:$PATH embermesh deploy f"), &["updated"]);
+}
+
+#[test]
+#[ignore = "needs Node.js with npm"]
+fn workspaces_packages_beside_the_folder_and_what_a_prepare_script_builds_are_shipped() {
+    let mesh = Mesh::of(1);
+    let user = User::of(&mesh);
+    for (name, folder) in [("prices", "f/packages/prices"), ("common", "common"), ("compiler", "compiler")] {
+        user.saves(&format!("{folder}/package.json"), &json!({"name": name, "version": "1.0.0"}).to_string());
+        user.saves(&format!("{folder}/index.js"), &format!("module.exports = '{name}';"));
+    }
+    let package = json!({
+        "workspaces": ["packages/*"],
+        "dependencies": {"prices": "^1.0.0", "common": "file:../common"},
+        "devDependencies": {"compiler": "file:../compiler"},
+        "scripts": {"prepare": "cp node_modules/compiler/index.js dist/built.js", "postinstall": "husky"},
+    });
+    user.saves("f/package.json", &package.to_string());
+    user.saves("f/.npmrc", "offline=true\nupdate-notifier=false");
+    user.saves("f/dist/built.js", "module.exports = 'stale';");
+    user.saves("f/index.js", "exports.main = () => ['prices', 'common', './dist/built'].map(name => require(name));");
+    user.types(0, "cd f; npm install --ignore-scripts --no-audit && embermesh deploy . --install --exclude .npmrc");
+    assert_eq!(mesh[1].run("f", &json!({})).result, json!(["prices", "common", "compiler"]));
+    user.types(0, "grep stale f/dist/built.js && ! embermesh action get f --code | grep -a node_modules/compiler");
+
+    user.saves("f/packages/api/package.json", r#"{"name": "api", "dependencies": {"prices": "*"}}"#);
+    expect_words(&user.types(1, "embermesh deploy f/packages/api --install"), &["`prices` is another workspace"]);
 }

@@ -106,6 +106,11 @@ impl Client {
         self.send(Method::PUT, path, Some(body), self.deadline).await?.ok()
     }
 
+    pub(crate) async fn put_bytes(&self, path: &str, bytes: Bytes, deadline: Duration) -> Result<Answer, ClientError> {
+        let body = Payload { bytes, content_type: "application/octet-stream" };
+        self.send_bytes(Method::PUT, path, Some(body), deadline).await?.ok()
+    }
+
     pub(crate) async fn delete(&self, path: &str) -> Result<Answer, ClientError> {
         self.send(Method::DELETE, path, None::<&()>, self.deadline).await?.ok()
     }
@@ -129,7 +134,8 @@ impl Client {
         deadline: Duration,
     ) -> Result<Answer, ClientError> {
         let not_sent = |error| ClientError::NotSent(format!("{method} {path} can't be written: {error}"));
-        let body = body.map(serde_json::to_vec).transpose().map_err(not_sent)?.map(Bytes::from);
+        let body = body.map(serde_json::to_vec).transpose().map_err(not_sent)?;
+        let body = body.map(|json| Payload { bytes: json.into(), content_type: "application/json" });
         self.send_bytes(method, path, body, deadline).await
     }
 
@@ -138,7 +144,7 @@ impl Client {
         &'a self,
         method: Method,
         path: &'a str,
-        body: Option<Bytes>,
+        body: Option<Payload>,
         deadline: Duration,
     ) -> BoxFuture<'a, Result<Answer, ClientError>> {
         Box::pin(async move {
@@ -153,7 +159,7 @@ impl Client {
         &self,
         method: Method,
         path: &str,
-        body: Option<Bytes>,
+        body: Option<Payload>,
         deadline: Duration,
     ) -> Result<Answer, ClientError> {
         let request = self.request(method, path, body, "application/json")?;
@@ -191,7 +197,7 @@ impl Client {
         &self,
         method: Method,
         path: &str,
-        body: Option<Bytes>,
+        body: Option<Payload>,
         accept: &str,
     ) -> Result<Request<Full<Bytes>>, ClientError> {
         let not_sent = |e: &dyn fmt::Display| ClientError::NotSent(format!("{method} {path} can't be written: {e}"));
@@ -203,10 +209,10 @@ impl Client {
         if let Some(trace) = self.trace {
             builder = builder.header("traceparent", trace.to_string());
         }
-        if body.is_some() {
-            builder = builder.header(CONTENT_TYPE, "application/json");
+        if let Some(body) = &body {
+            builder = builder.header(CONTENT_TYPE, body.content_type);
         }
-        builder.body(Full::new(body.unwrap_or_default())).map_err(|e| not_sent(&e))
+        builder.body(Full::new(body.map(|body| body.bytes).unwrap_or_default())).map_err(|e| not_sent(&e))
     }
 
     async fn read(&self, response: Response<Incoming>) -> Result<Bytes, ClientError> {
@@ -223,6 +229,13 @@ impl Client {
     fn too_late(&self, deadline: Duration) -> ClientError {
         ClientError::Deadline { base: self.base.to_string(), after: deadline }
     }
+}
+
+/// A request's body.
+#[derive(Clone)]
+struct Payload {
+    bytes: Bytes,
+    content_type: &'static str,
 }
 
 /// A node's HTTP response.

@@ -6,14 +6,16 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use embermesh_types::quantity;
 
+use super::deploy::PackArgs;
 use super::values::{self, ActionName, OrNone};
 
 const CREATE_EXAMPLES: &str = "\
 FILE is source code, an executable, or builtin:NAME for an action that ships with Embermesh.
 The default kind depends on FILE: .py is python:default; .js, .mjs and .cjs are nodejs:default; an
 ELF executable is native:default. An ActionLoop executable needs --kind actionloop:default.
-FILE may also be a folder, a zip or a tar.gz with __main__.py (Python), or with package.json or
-index.js (Node.js). A folder is packed without .git and caches.
+FILE may also be a folder, a zip or a tar.gz with main.py or __main__.py (Python), or with
+package.json or index.js (Node.js). A folder is packed without .git, caches, and what its
+.embermeshignore names.
 With --image, the image runs the action. FILE is then optional, and is passed to it as code.
 
 Examples:
@@ -95,6 +97,9 @@ pub(crate) struct CreateArgs {
     pub(crate) file: Option<String>,
 
     #[command(flatten)]
+    pub(crate) pack: PackArgs,
+
+    #[command(flatten)]
     pub(crate) settings: SettingsArgs,
 }
 
@@ -105,6 +110,9 @@ pub(crate) struct UpdateArgs {
 
     /// Its new code as a file or a folder, or builtin:NAME
     pub(crate) file: Option<String>,
+
+    #[command(flatten)]
+    pub(crate) pack: PackArgs,
 
     #[command(flatten)]
     pub(crate) settings: SettingsArgs,
@@ -230,7 +238,7 @@ pub(crate) struct GetArgs {
     #[arg(long)]
     pub(crate) url: bool,
 
-    /// Print only its code; that of a folder is a zip
+    /// Print only its code; that of a folder is a zip, or a tar if it is large
     #[arg(long, conflicts_with = "url")]
     pub(crate) code: bool,
 

@@ -19,6 +19,7 @@ Examples:
   embermesh deploy hello.py
   embermesh deploy ./cart --name shop/cart --install --secret DB_PASSWORD
   embermesh deploy . --watch
+  embermesh deploy . --exclude '*.sql' --list
   embermesh deploy ./api --run 'uvicorn app:app --port $PORT' --host api.example.org --public
   embermesh deploy shop --image shop:3 --port 8080";
 
@@ -37,15 +38,40 @@ pub(crate) struct DeployArgs {
     #[arg(long)]
     pub(crate) watch: bool,
 
-    /// Add the modules of the folder's requirements.txt or package.json, with your pip or npm
+    /// Add the project's modules, with your pip or npm. Later deployments do so too, until --install=no
+    #[arg(long, value_name = "yes|no", num_args = 0..=1, require_equals = true, default_missing_value = "yes")]
+    #[arg(value_parser = BoolishValueParser::new(), hide_possible_values = true, conflicts_with = "image")]
+    pub(crate) install: Option<bool>,
+
+    /// Like --install, without the modules that an earlier command has cached
     #[arg(long, conflicts_with = "image")]
-    pub(crate) install: bool,
+    pub(crate) reinstall: bool,
+
+    /// Only list the files that would be packed
+    #[arg(long, conflicts_with = "watch")]
+    pub(crate) list: bool,
+
+    #[command(flatten)]
+    pub(crate) pack: PackArgs,
 
     #[command(flatten)]
     pub(crate) settings: SettingsArgs,
 
     #[command(flatten)]
     pub(crate) service: ServiceArgs,
+}
+
+/// What is packed of a folder.
+#[derive(Debug, Clone, Default, PartialEq, Args)]
+#[group(requires = "file")]
+pub(crate) struct PackArgs {
+    /// Leave out of the folder what this matches, like a line of its .embermeshignore. May be repeated
+    #[arg(long, value_name = "PATTERN")]
+    pub(crate) exclude: Vec<String>,
+
+    /// Pack the targets of links that lead out of the folder
+    #[arg(long)]
+    pub(crate) follow_links: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Args)]

@@ -4,12 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use embermesh_node::invoke::invocation::InvokeError;
 use embermesh_types::trace::TraceParent;
 use hyper::{Method, StatusCode};
 
-use super::{Answer, Client, ClientError};
+use super::{Answer, Client, ClientError, Payload};
 
 #[derive(Debug)]
 pub(super) struct Nodes {
@@ -33,7 +32,7 @@ impl Nodes {
         trace: Option<TraceParent>,
         method: Method,
         path: &str,
-        body: Option<Bytes>,
+        body: Option<Payload>,
         deadline: Duration,
     ) -> Result<Answer, ClientError> {
         let (mut first, current) = (None, self.current.load(Ordering::Relaxed));

@@ -1,5 +1,7 @@
 //! `action create|update|get|list|delete`.
 
+use std::time::Duration;
+
 use embermesh_types::action::KeyValue;
 use embermesh_types::annotations::{PREFER_LABELS, REQUIRE_AUTH, REQUIRE_LABELS, WEB_EXPORT};
 use embermesh_types::json::Json;
@@ -10,10 +12,11 @@ use hyper::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::code::{self, Source};
+use super::bundle::Download;
 use super::error::HintOn;
 use super::metadata::{self, Metadata, Present};
-use super::{CommandError, Exit, deploy, kind, page, service_logs};
+use super::source::Source;
+use super::{CommandError, Exit, bundle, code, deploy, kind, page, service_logs};
 use crate::cli::action::{ActionArgs, CreateArgs, GetArgs, ListArgs, SettingsArgs, UpdateArgs};
 use crate::cli::values::ActionName;
 use crate::cli::{ActionCommand, Format};
@@ -53,12 +56,12 @@ pub(super) fn no_action_hint() -> String {
 async fn create(client: &Client, args: &CreateArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
     let settings = &args.settings;
     let mut change = Change::of(settings, output)?;
-    let (kind, main) = (settings.kind.as_deref(), settings.main.as_deref());
-    match (&settings.image, read(args.file.as_deref(), output)?) {
-        (Some(image), source) => change.exec = Some(code::image_exec(image, source, main)?),
-        (None, Some(source)) => change.exec = Some(code::exec(None, source, kind, main)?),
-        // Without a file or an image, clap requires `--sequence`.
-        (None, None) => {}
+    // Without a file or an image, clap requires `--sequence`.
+    if let Some(file) = &args.file {
+        let source = Source::read(file, &args.pack, output).await?;
+        change.upload_code(&Value::Null, source, settings, (client, &args.name), output).await?;
+    } else if let Some(image) = &settings.image {
+        change.exec = Some(code::image_exec(image, None, settings.main.as_deref())?);
     }
     let answer = put(client, &args.name, false, &change)
         .await
@@ -83,8 +86,10 @@ async fn update(client: &Client, args: &UpdateArgs, output: &mut Output<'_>) -> 
     let before = before.hint_on(StatusCode::NOT_FOUND, no_action_hint)?;
     let (present, before) = (before.parse::<Present>()?, before.parse::<Before>()?.exec);
     change.metadata.keep_other_sort(&present);
-    if let Some(source) = read(args.file.as_deref(), output)? {
-        change.set_code(&before, source, settings)?;
+    if let Some(file) = &args.file {
+        let source = Source::read(file, &args.pack, output).await?;
+        change.upload_code(&before, source, settings, (client, &args.name), output).await?;
+        change.set_installer(None, present.has_modules(), output);
     } else if changes_exec && before["service"].is_object() && settings.kind.is_none() {
         change.exec = Some(code::service_exec(Value::Null, settings.image.as_deref(), None)?);
     } else if changes_exec {
@@ -97,12 +102,6 @@ async fn update(client: &Client, args: &UpdateArgs, output: &mut Output<'_>) -> 
     }
     present.tell_removed(&answer.parse()?, output);
     Ok(shown)
-}
-
-fn read<'a>(file: Option<&'a str>, output: &mut Output<'_>) -> Result<Option<Source<'a>>, CommandError> {
-    let source = file.map(Source::read).transpose()?;
-    source.iter().flat_map(|source| &source.remarks).for_each(|remark| output.remark(remark));
-    Ok(source)
 }
 
 /// Describes the side effects of new code on the action's kind and main function.
@@ -135,7 +134,13 @@ fn with_new_code(before: &Value, source: Source<'_>, settings: &SettingsArgs) ->
     }
     let own_image = before["image"].as_str().filter(|_| kind.is_none() && !code::is_builtin(source.file));
     match settings.image.as_deref().or(own_image) {
-        Some(image) => code::image_exec(image, Some(source), main),
+        Some(image) => {
+            let mut exec = code::image_exec(image, Some(source), main)?;
+            if settings.image.is_none() {
+                deploy::copy_upload(before, &mut exec);
+            }
+            Ok(exec)
+        }
         None => code::exec(before["kind"].as_str(), source, kind, main),
     }
 }
@@ -159,6 +164,9 @@ fn with_settings(mut exec: Value, settings: &SettingsArgs) -> Value {
         // Only blackbox actions have an image.
         exec.remove("image");
     }
+    if settings.image.is_some() || exec["image"].is_null() {
+        deploy::copy_upload(&Value::Null, &mut exec);
+    }
     exec
 }
 
@@ -175,7 +183,8 @@ async fn get(client: &Client, args: &GetArgs, output: &mut Output<'_>) -> Result
             .hint_on(StatusCode::NOT_FOUND, no_action_hint)?,
     };
     if args.code {
-        return code::print(&answer.parse::<Before>()?.exec, output);
+        let node = Download { client, namespace: &args.name.namespace };
+        return code::print(&answer.parse::<Before>()?.exec, node, output).await;
     }
     let action: Action = answer.parse()?;
     if args.url && action.exec.service.is_some() {
@@ -219,7 +228,7 @@ async fn delete(client: &Client, args: &ActionArgs, output: &mut Output<'_>) -> 
 
 async fn put(client: &Client, name: &ActionName, overwrite: bool, change: &Change) -> Result<Answer, CommandError> {
     let path = format!("{}?overwrite={overwrite}&code=false", path(name));
-    Ok(client.send(Method::PUT, &path, Some(change), client.deadline()).await?.ok()?)
+    Ok(client.send(Method::PUT, &path, Some(change), change.transfer_time() + client.deadline()).await?.ok()?)
 }
 
 /// The body of a PUT. Omitted fields of the action stay unchanged.
@@ -262,14 +271,15 @@ impl Change {
         })
     }
 
-    /// Keeps what an update keeps if the action exists. Returns its `exec`, or else `null`.
-    pub(super) async fn base_on_present(&mut self, client: &Client, name: &ActionName) -> Result<Value, CommandError> {
+    /// Keeps what an update keeps if the action exists.
+    pub(super) async fn base_on_present(&mut self, client: &Client, name: &ActionName) -> Result<Before, CommandError> {
         match client.get(&format!("{}?inherit=false&code=false", path(name))).await {
             Ok(before) => {
-                self.metadata.keep_other_sort(&before.parse()?);
-                Ok(before.parse::<Before>()?.exec)
+                let present = before.parse()?;
+                self.metadata.keep_other_sort(&present);
+                Ok(Before { has_modules: present.has_modules(), ..before.parse()? })
             }
-            Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(Value::Null),
+            Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(Before::default()),
             Err(error) => Err(error.into()),
         }
     }
@@ -284,16 +294,45 @@ impl Change {
         Ok(())
     }
 
+    /// Notes which tool has added modules to the new code.
+    pub(super) fn set_installer(&mut self, tool: Option<&str>, had_modules: bool, output: &mut Output<'_>) {
+        if had_modules && tool.is_none() {
+            output.remark("warning: the action had modules from `deploy --install`, and none are added to this code");
+        }
+        if had_modules || tool.is_some() {
+            self.metadata.set_installer(tool);
+        }
+    }
+
+    pub(super) fn transfer_time(&self) -> Duration {
+        self.exec.as_ref().map(bundle::transfer_time).unwrap_or_default()
+    }
+
+    async fn upload_code(
+        &mut self,
+        before: &Value,
+        mut source: Source<'_>,
+        settings: &SettingsArgs,
+        (client, name): (&Client, &ActionName),
+        output: &mut Output<'_>,
+    ) -> Result<(), CommandError> {
+        source.upload(|source| with_new_code(before, source, settings), client, &name.namespace, output).await?;
+        self.set_code(before, source, settings)
+    }
+
     fn is_empty(&self) -> bool {
         self.exec.is_none() && self.limits.is_empty() && self.metadata.is_empty()
     }
 }
 
 /// The part of the existing action that an update needs.
-#[derive(Debug, Deserialize)]
-struct Before {
+#[derive(Debug, Default, Deserialize)]
+pub(super) struct Before {
+    /// `null` if there is no such action.
     #[serde(default)]
-    exec: Value,
+    pub(super) exec: Value,
+    #[serde(skip)]
+    pub(super) has_modules: bool,
 }
 
 fn show(answer: &Answer, done: &str, settings: &SettingsArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {

@@ -1,10 +1,12 @@
 //! `export` and `import`: back up and restore the entities and limits of all namespaces through a running node's API.
 
+mod bundles;
 mod file;
 
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufWriter, IsTerminal as _, Write};
+use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 
 use embermesh_node::config::path;
@@ -17,6 +19,7 @@ use serde::Serialize;
 use serde_json::json;
 use tempfile::NamedTempFile;
 
+use super::bundle::{Bundle, Download, TRANSFER};
 use super::error::HintOn as _;
 use super::{CommandError, Exit, limits, schedule};
 use crate::cli::{ExportArgs, ImportArgs};
@@ -68,15 +71,27 @@ pub(super) async fn import(client: &Client, args: &ImportArgs, output: &mut Outp
     let (name, backup) = match named_file(args.file.as_deref())? {
         Some(path) => (path.display().to_string(), File::open(path).and_then(Backup::check)),
         None if io::stdin().is_terminal() => return Err(CommandError::Usage("name the FILE to import".to_owned())),
-        None => ("standard input".to_owned(), Backup::check(io::stdin())),
+        None => (
+            "standard input".to_owned(),
+            io::stdin().as_fd().try_clone_to_owned().map(File::from).and_then(Backup::check),
+        ),
     };
     let unreadable = |error: io::Error| {
         CommandError::Input(format!("{name} can't be imported: {error}; give a file as `embermesh export` wrote it"))
     };
     let (backup, mut imported) = (backup.map_err(unreadable)?, Imported::default());
-    for line in backup.lines().map_err(unreadable)? {
-        let Line::Entity { id, body } = line.map_err(|error| unreadable(error.into()))? else { continue };
-        match restore(client, &id, body, args.overwrite).await {
+    for entity in backup.entities() {
+        let (id, body) = entity.map_err(unreadable)?;
+        let restored = match upload(client, &id, backup.bundles_of(&body).map_err(unreadable)?, output).await {
+            Ok(()) => restore(client, &id, body, args.overwrite).await,
+            Err(CommandError::Client(error)) => Err(error),
+            Err(CommandError::Hinted(error, hint)) => {
+                output.remark(&format!("hint: {hint}"));
+                Err(error)
+            }
+            Err(other) => return Err(other),
+        };
+        match restored {
             Ok(true) => imported.written += 1,
             Ok(false) => imported.unchanged += 1,
             Err(error) if error.status() == Some(StatusCode::CONFLICT) && !args.overwrite => {
@@ -118,16 +133,20 @@ async fn write_backup(
             listed.secrets
         ));
     }
-    let mut missing = BTreeMap::new();
+    let (mut missing, mut bundles) = (BTreeMap::new(), bundles::Written::default());
     let (mut to, mut entities) = (BufWriter::new(to), 0);
     Line::EmbermeshBackup { format: FORMAT }.write(&mut to)?;
     for id in listed.entities {
-        match fetch(client, &id, true).await {
+        let with_bundles = async {
+            let body = fetch(client, &id, true).await?;
+            bundles.add(&body, Download { client, namespace: &id.namespace }, &mut to).await.map(|()| body)
+        };
+        match with_bundles.await {
             Ok(body) => {
                 Line::Entity { id, body }.write(&mut to)?;
                 entities += 1;
             }
-            Err(error) => match error.status() {
+            Err(CommandError::Client(error)) => match error.status() {
                 Some(StatusCode::NOT_FOUND | StatusCode::SERVICE_UNAVAILABLE) if args.skip_unavailable => {
                     output.remark(&format!("{id} is left out: {error}"));
                 }
@@ -135,6 +154,7 @@ async fn write_backup(
                 Some(StatusCode::SERVICE_UNAVAILABLE) => return Err(unavailable(&id, error)),
                 _ => return Err(error.into()),
             },
+            Err(other) => return Err(other),
         }
     }
     // Only an entity that is no longer listed was deleted meanwhile.
@@ -148,6 +168,19 @@ async fn write_backup(
     Line::End { entities }.write(&mut to)?;
     to.flush()?;
     Ok(entities)
+}
+
+/// Also for an action that is there already, since the mesh may have lost its pieces.
+async fn upload(
+    client: &Client,
+    id: &EntityRef,
+    bundles: Vec<Bundle>,
+    output: &mut Output<'_>,
+) -> Result<(), CommandError> {
+    for bundle in bundles {
+        bundle.upload(client, &id.namespace, output).await?;
+    }
+    Ok(())
 }
 
 /// Returns whether the entity was written. An identical entity is skipped, so an interrupted import can be repeated.
@@ -167,7 +200,8 @@ async fn restore(client: &Client, id: &EntityRef, body: Body, overwrite: bool) -
     }
     let request = present.map_or_else(|| body.clone(), |present| replacement(&present, code_is_lost, &body));
     let path = format!("{}?overwrite={overwrite}&code=false&check=false", path_of(id));
-    match client.send(Method::PUT, &path, Some(&request), 2 * client.deadline()).await?.ok() {
+    let patience = if bundles::named_by(&body).is_empty() { 2 * client.deadline() } else { TRANSFER };
+    match client.send(Method::PUT, &path, Some(&request), patience).await?.ok() {
         // A node stores code by its hash before it refuses the name. If that was the lost code, the action is whole.
         Err(conflict) if code_is_lost && conflict.status() == Some(StatusCode::CONFLICT) => {
             let restored = fetch(client, id, true).await.is_ok_and(|now| content(&now) == content(&body));
@@ -182,7 +216,8 @@ fn replacement(present: &Body, code_is_lost: bool, wanted: &Body) -> Body {
     let mut update = wanted.clone();
     if let Some(mut exec) = wanted.get("exec").and_then(Json::read::<Body>) {
         exec.entry("main".to_owned()).or_insert_with(|| Json::of(""));
-        if code_is_lost || exec_of(present).is_some_and(|exec| exec.contains_key("code")) {
+        let has_code = |exec: Body| exec.contains_key("code") || exec.contains_key("bundle");
+        if !exec.contains_key("bundle") && (code_is_lost || exec_of(present).is_some_and(has_code)) {
             exec.entry("code".to_owned()).or_insert_with(|| Json::of(""));
         }
         update.insert("exec".to_owned(), Json::of(&exec));

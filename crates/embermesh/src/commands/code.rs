@@ -1,19 +1,24 @@
-//! Reads an action's code, determines its kind and encodes it for upload.
+//! Turns an action's code into its `exec` object, and back.
 
-use std::fs::File;
-use std::io::{IsTerminal as _, Read};
+use std::io::{Cursor, IsTerminal as _};
 use std::path::Path;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use embermesh_action::proxy::{ArchiveFormat, Runtime, list, other_file};
 use embermesh_types::action::Kind;
+use embermesh_types::bundle::END_OF_ARCHIVE;
 use serde_json::{Value, json};
+use zip::result::ZipResult;
+use zip::write::SimpleFileOptions;
+use zip::{ZipArchive, ZipWriter};
 
-use super::{CommandError, Exit, folder, kind};
+use super::bundle::Download;
+use super::source::{Source, is_folder};
+use super::{CommandError, Exit, kind};
 use crate::output::Output;
 
-/// The node's limit on code size.
+/// The node's limit on code within an action's JSON.
 pub(super) const MAX_CODE_BYTES: u64 = 48 << 20;
 
 pub(super) const KINDS: &str = "python:default, nodejs:default, native:default (an executable made with the SDK), actionloop:default \
@@ -24,41 +29,9 @@ const BUILTIN: &str = "builtin:";
 const PYTHON: &str = "python:";
 const CODING: &[u8] = b"coding";
 
-/// What a command's FILE names: a file, a folder or `builtin:NAME`.
-#[derive(Debug)]
-pub(super) struct Source<'a> {
-    pub(super) file: &'a str,
-    /// The file's content, or a folder's zip archive. Empty for a built-in action.
-    bytes: Vec<u8>,
-    /// What the user should know about a folder that was packed.
-    pub(super) remarks: Vec<String>,
-}
-
-impl<'a> Source<'a> {
-    pub(super) fn read(file: &'a str) -> Result<Self, CommandError> {
-        Self::with_modules(file, None)
-    }
-
-    /// A folder also gets the files in `modules`.
-    pub(super) fn with_modules(file: &'a str, modules: Option<&Path>) -> Result<Self, CommandError> {
-        let (bytes, remarks) = match Path::new(file) {
-            _ if is_builtin(file) => Default::default(),
-            path if path.is_dir() => folder::pack(path, modules).map(|packed| (packed.zip, packed.remarks))?,
-            path => (read(path)?, Vec::new()),
-        };
-        if bytes.len() as u64 > MAX_CODE_BYTES {
-            return Err(CommandError::Input(format!(
-                "`{file}` is larger than {} MB, the most an action's code may have: leave out what it can fetch or build",
-                MAX_CODE_BYTES >> 20
-            )));
-        }
-        Ok(Self { file, bytes, remarks })
-    }
-}
-
 /// The `exec` object of a file or folder that tells its kind.
 pub(crate) fn exec_of(path: &Path) -> Result<Value, CommandError> {
-    exec(None, Source::read(&path.to_string_lossy())?, None, None)
+    exec(None, Source::small(&path.to_string_lossy())?, None, None)
 }
 
 /// Builds an action's `exec` object. The previous kind, `before`, is kept unless `kind` or the file indicates another.
@@ -68,7 +41,7 @@ pub(super) fn exec(
     kind: Option<&str>,
     main: Option<&str>,
 ) -> Result<Value, CommandError> {
-    let Source { file, bytes, .. } = source;
+    let Source { file, mut bytes, uploaded, .. } = source;
     if let Some(builtin) = file.strip_prefix(BUILTIN) {
         return builtin_exec(builtin, kind, main);
     }
@@ -78,9 +51,13 @@ pub(super) fn exec(
     let kind = kind
         .ok_or_else(|| CommandError::Usage(format!("the kind of `{file}` can't be detected: give --kind {KINDS}")))?;
     let mut exec = json!({ "kind": kind });
-    match kind.starts_with(PYTHON) && names_encoding(&bytes) {
-        true => set_binary(&mut exec, &bytes),
-        false => set_code(&mut exec, bytes),
+    if kind.starts_with(PYTHON) && is_folder(file) && ArchiveFormat::of(&bytes) == Some(ArchiveFormat::Zip) {
+        link_main_py(&mut bytes).map_err(|error| CommandError::Input(format!("`{file}` can't be packed: {error}")))?;
+    }
+    match uploaded {
+        Some(hash) => exec["bundle"] = hash.into(),
+        None if kind.starts_with(PYTHON) && names_encoding(&bytes) => set_binary(&mut exec, &bytes),
+        None => set_code(&mut exec, bytes),
     }
     if let Some(main) = main {
         exec["main"] = main.into();
@@ -91,7 +68,8 @@ pub(super) fn exec(
 /// Builds the `exec` object of a blackbox action. The image interprets the code, so its format is not checked.
 pub(super) fn image_exec(image: &str, source: Option<Source<'_>>, main: Option<&str>) -> Result<Value, CommandError> {
     let mut exec = json!({ "kind": BLACKBOX, "image": image });
-    if let Some(Source { file, bytes, .. }) = source {
+    if let Some(source) = source {
+        let Source { file, bytes, .. } = source.without_bundle("for code beside an image: put it into the image")?;
         if is_builtin(file) {
             return Err(CommandError::Usage(format!("`{file}` ships with Embermesh: leave --image out")));
         }
@@ -110,26 +88,39 @@ pub(super) fn service_exec(
     source: Option<Source<'_>>,
 ) -> Result<Value, CommandError> {
     let mut exec = json!({ "kind": Kind::Service, "service": settings, "image": image });
-    if let Some(Source { file, bytes, .. }) = source {
+    if let Some(Source { file, bytes, uploaded, .. }) = source {
         if ArchiveFormat::of(&bytes).is_none() {
             return Err(CommandError::Input(format!(
                 "a service needs a folder, a zip or a tar.gz, and `{file}` is none: give its folder, or --kind for a function"
             )));
         }
-        set_binary(&mut exec, &bytes);
+        match uploaded {
+            Some(hash) => exec["bundle"] = hash.into(),
+            None => set_binary(&mut exec, &bytes),
+        }
     }
     Ok(exec)
 }
 
-/// Prints the code in an `exec` object as it was uploaded.
-pub(super) fn print(exec: &Value, output: &mut Output<'_>) -> Result<Exit, CommandError> {
+/// Prints the code in an `exec` object as it was uploaded. A bundle is a tar archive.
+pub(super) async fn print(exec: &Value, node: Download<'_>, output: &mut Output<'_>) -> Result<Exit, CommandError> {
+    let no_text = |file| CommandError::Usage(format!("the code is no text: send it to a file, as in `> {file}`"));
+    if let Some(hash) = exec["bundle"].as_str() {
+        if std::io::stdout().is_terminal() {
+            return Err(no_text("code.tar"));
+        }
+        let manifest = node.manifest(hash).await?;
+        node.pieces(&Vec::from_iter(manifest.pieces()), |_, bytes| output.bytes(bytes)).await?;
+        output.bytes(&END_OF_ARCHIVE)?;
+        return Ok(Exit::Ok);
+    }
     let code = exec["code"]
         .as_str()
         .ok_or_else(|| CommandError::Input(format!("this action of kind {} has no code", exec["kind"])))?;
     if exec["binary"] != true {
         output.bytes(code.as_bytes())?;
     } else if std::io::stdout().is_terminal() {
-        return Err(CommandError::Usage("the code is no text: send it to a file, as in `> code.zip`".to_owned()));
+        return Err(no_text("code.zip"));
     } else {
         output.bytes(
             &BASE64_STANDARD
@@ -156,9 +147,9 @@ fn check_format(file: &str, bytes: &[u8], kind: Option<&str>) -> Result<(), Comm
             let contents =
                 list(format, bytes).map_err(|e| CommandError::Input(format!("`{file}` can't be unpacked: {e}")))?;
             Err(CommandError::Usage(format!(
-                "the kind of `{file}` can't be detected, since it has no __main__.py, package.json or index.js at its top or in \
-                 its only folder ({}): add one, or give --kind nodejs:default and --main FILE.FUNCTION. A web server \
-                 takes `deploy --run COMMAND`",
+                "the kind of `{file}` can't be detected, since it has no __main__.py, main.py, package.json or index.js at \
+                 its top or in its only folder: add one, or give --kind nodejs:default and --main FILE.FUNCTION, or \
+                 `deploy --run COMMAND` for a web server; {}",
                 contents.top(Runtime::Python, "").err().unwrap_or_default()
             )))
         }
@@ -180,16 +171,21 @@ fn builtin_exec(name: &str, kind: Option<&str>, main: Option<&str>) -> Result<Va
     Ok(json!({ "kind": kind.unwrap_or("builtin:1"), "main": name }))
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, CommandError> {
-    let shown = path.display();
-    let failed = |e: std::io::Error| CommandError::Input(format!("`{shown}` can't be read: {e}"));
-    let mut bytes = Vec::new();
-    // Read one byte past the limit to detect an oversized file without trusting its reported length.
-    File::open(path).map_err(failed)?.take(MAX_CODE_BYTES + 1).read_to_end(&mut bytes).map_err(failed)?;
-    if bytes.is_empty() {
-        return Err(CommandError::Input(format!("`{shown}` is empty: an action needs code")));
+/// Nodes before 0.4 don't look for a `main.py`, so it gets a second name that they know.
+fn link_main_py(zip: &mut Vec<u8>) -> ZipResult<()> {
+    let archive = ZipArchive::new(Cursor::new(&**zip))?;
+    if ["main.py", "main__.py", "__main__.py"].map(|name| archive.index_for_name(name).is_some())
+        == [true, false, false]
+    {
+        let mut writer = ZipWriter::new_append(Cursor::new(std::mem::take(zip)))?;
+        writer.add_symlink(
+            "main__.py",
+            "main.py",
+            SimpleFileOptions::default().last_modified_time(zip::DateTime::default()),
+        )?;
+        *zip = writer.finish()?.into_inner();
     }
-    Ok(bytes)
+    Ok(())
 }
 
 /// Whether the first two lines may declare an encoding (PEP 263). Python then uses that encoding instead of UTF-8.
@@ -223,7 +219,7 @@ mod tests {
     use crate::commands::Exit;
 
     fn exec(file: &str, kind: Option<&str>, main: Option<&str>) -> Result<Value, CommandError> {
-        super::exec(None, Source::read(file)?, kind, main)
+        super::exec(None, Source::small(file)?, kind, main)
     }
 
     fn file(name: &str, content: &[u8]) -> (tempfile::TempDir, String) {
@@ -324,7 +320,7 @@ mod tests {
         let error = exec(missing.to_str().unwrap(), None, None).unwrap_err();
         assert!(error.to_string().contains("b.py") && error.exit() == Exit::Failure, "{error}");
 
-        let large = File::create(folder.path().join("c.py")).unwrap();
+        let large = std::fs::File::create(folder.path().join("c.py")).unwrap();
         large.set_len(MAX_CODE_BYTES + 1).unwrap();
         let error = exec(folder.path().join("c.py").to_str().unwrap(), None, None).unwrap_err();
         assert!(error.to_string().contains("larger than 48 MB"), "{error}");

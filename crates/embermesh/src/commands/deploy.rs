@@ -1,6 +1,8 @@
 //! `deploy`, `action history` and `action rollback`.
 
+mod image;
 mod install;
+mod project;
 mod saves;
 mod service;
 
@@ -11,13 +13,15 @@ use embermesh_types::deploy_api::{Deployed, History, Rollback};
 use embermesh_types::service::Service;
 use hyper::{Method, StatusCode};
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use self::install::Modules;
+use self::image::Uploaded;
+pub(super) use self::image::copy_upload;
+use self::install::{Installer, Platform};
 use self::saves::Saves;
-use super::action::Change;
-use super::code::{self, Source};
-use super::{CommandError, Exit, progress};
+use super::action::{Before, Change};
+use super::source::Source;
+use super::{CommandError, Exit, bundle, code, progress};
 use crate::cli::action::RollbackArgs;
 use crate::cli::deploy::DeployArgs;
 use crate::cli::values::ActionName;
@@ -35,6 +39,11 @@ struct Deployment<'a> {
     name: ActionName,
     /// Made once, because it may read standard input.
     settings: Change,
+    /// A save under `--watch` does not upload the image again.
+    image: OnceCell<Option<Uploaded>>,
+    platform: Option<Platform>,
+    /// The revision that this `--watch` has made last. The next takes its place in the history.
+    own_revision: Option<String>,
 }
 
 /// The answer to a trial that failed.
@@ -46,27 +55,31 @@ struct Failure {
 }
 
 pub(super) async fn run(client: &Client, args: &DeployArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
-    // Returning removes the installed modules.
+    // Returning ends the installer.
     tokio::select! {
     biased;
     _ = tokio::signal::ctrl_c() => Ok(if args.watch { Exit::Ok } else { Exit::Failure }),
-    ended = deploy_and_watch(client, args, output) => ended,
+    ended = Box::pin(deploy_and_watch(client, args, output)) => ended,
     }
 }
 
 async fn deploy_and_watch(client: &Client, args: &DeployArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
     let name = args.name.clone().map_or_else(|| name_of(&args.file), Ok)?;
-    let (deployment, mut modules) =
-        (Deployment { client, args, name, settings: Change::of(&args.settings, output)? }, None);
+    let settings = Change::of(&args.settings, output)?;
+    let mut deployment =
+        Deployment { image: OnceCell::new(), client, args, name, settings, platform: None, own_revision: None };
+    if args.list {
+        return deployment.list(output).await;
+    }
     if args.settings.web_secure.as_deref() == Some("true") {
         output.remark("note: --web-secure true makes a new secret for each command; `embermesh action get` shows it");
     }
     if !args.watch {
-        return deployment.deploy(&mut modules, output).await;
+        return deployment.deploy(output).await;
     }
-    let mut saves = Saves::of(Path::new(&args.file))?;
+    let mut saves = Saves::of(Path::new(&args.file), &args.pack)?;
     loop {
-        match deployment.deploy(&mut modules, output).await {
+        match deployment.deploy(output).await {
             Err(error @ CommandError::Output(_)) => return Err(error),
             Err(error) => error.report(output),
             Ok(_) => {}
@@ -107,11 +120,10 @@ pub(super) async fn rollback(
             earlier.revision.clone()
         }
     };
-    let sent = async {
-        client
-            .send(Method::POST, &path("rollback", &name), Some(&Rollback { to, force }), TRIAL + client.deadline())
-            .await
-    };
+    let earlier = client.get(&format!("{}?code=false&version={}", path("history", &name), encoded(&to))).await?;
+    let patience = TRIAL + bundle::transfer_time(&earlier.parse::<Before>()?.exec) + client.deadline();
+    let sent =
+        async { client.send(Method::POST, &path("rollback", &name), Some(&Rollback { to, force }), patience).await };
     let answer = with_progress(sent, client, &name, false, output).await?;
     show(answer, None, output)
 }
@@ -122,49 +134,58 @@ pub(super) fn path(route: &str, name: &ActionName) -> String {
 }
 
 impl Deployment<'_> {
-    async fn deploy(&self, modules: &mut Option<Modules>, output: &mut Output<'_>) -> Result<Exit, CommandError> {
-        let DeployArgs { file, settings, .. } = self.args;
+    async fn deploy(&mut self, output: &mut Output<'_>) -> Result<Exit, CommandError> {
+        let file = &self.args.file;
         let before = self.settings.clone().base_on_present(self.client, &self.name).await?;
-        let service = service::wanted(self.args, &before)?;
-        let source = match &service {
-            Some(Service { run: None, .. }) => None,
-            _ => Some(self.source(modules, service.is_some(), output).await?),
+        let service = service::wanted(self.args, &before.exec)?;
+        if service.is_none() && service::may_be_meant(self.args, &before.exec) {
+            output.remark(&format!(
+                "warning: `{file}` exists here, so it becomes the code of a function that the image runs; for a service, \
+                 add --port"
+            ));
+        }
+        let (mut source, installer) = match &service {
+            Some(Service { run: None, .. }) => (None, None),
+            _ => self.source(&before, output).await.map(|(source, installer)| (Some(source), installer))?,
         };
-        if source.is_none() && Path::new(file).exists() {
+        if let Some(source) = &mut source {
+            let rehearse = |source| self.set_exec(&mut Change::default(), &before.exec, Some(source));
+            source.upload(rehearse, self.client, &self.name.namespace, output).await?;
+        } else if Path::new(file).exists() {
             output.remark(&format!("note: the service runs an image, so `{file}` is not uploaded"));
         }
-        // Installing may take minutes, in which somebody may have changed the action.
+        let image = self.image(service.is_some(), output).await?;
+        // Installing and uploading may take minutes, in which somebody may have changed the action.
         let mut change = self.settings.clone();
         let before = change.base_on_present(self.client, &self.name).await?;
-        match (service::wanted(self.args, &before)?, source) {
-            (None, Some(source)) => change.set_code(&before, source, settings)?,
+        self.set_exec(&mut change, &before.exec, source)?;
+        if let Some((image, exec)) = image.zip(change.exec.as_mut()) {
+            image.add_to(exec);
+        }
+        change.set_installer(installer.map(Installer::name), before.has_modules, output);
+        let answer = with_progress(self.send(&change), self.client, &self.name, service.is_some(), output).await?;
+        if let Some(deployed) = answer.parse::<Deployed>().ok().filter(|deployed| deployed.outcome != "unchanged") {
+            self.own_revision = Some(deployed.current.revision);
+        }
+        show(answer, Some(file), output)
+    }
+
+    fn set_exec(&self, change: &mut Change, before: &Value, source: Option<Source<'_>>) -> Result<(), CommandError> {
+        let settings = &self.args.settings;
+        match (service::wanted(self.args, before)?, source) {
+            (None, Some(source)) => change.set_code(before, source, settings)?,
             (service, source) => {
                 change.exec = Some(code::service_exec(json!(service), settings.image.as_deref(), source)?);
             }
         }
-        let answer = with_progress(self.send(&change), self.client, &self.name, service.is_some(), output).await?;
-        show(answer, Some(file), output)
-    }
-
-    async fn source(
-        &self,
-        modules: &mut Option<Modules>,
-        is_service: bool,
-        output: &mut Output<'_>,
-    ) -> Result<Source<'_>, CommandError> {
-        if self.args.install && modules.as_ref().is_none_or(Modules::are_outdated) {
-            *modules = Some(Modules::install(self, is_service, output).await?);
-        }
-        let source = Source::with_modules(&self.args.file, modules.as_ref().map(Modules::path))?;
-        source.remarks.iter().for_each(|remark| output.remark(remark));
-        Ok(source)
+        Ok(())
     }
 
     async fn send(&self, change: &Change) -> Result<Answer, CommandError> {
-        let answer = self
-            .client
-            .send(Method::PUT, &path("deploy", &self.name), Some(change), TRIAL + self.client.deadline())
-            .await?;
+        let query = self.own_revision.as_ref().map(|revision| format!("?supersedes={}", encoded(revision)));
+        let path = path("deploy", &self.name) + &query.unwrap_or_default();
+        let patience = TRIAL + change.transfer_time() + self.client.deadline();
+        let answer = self.client.send(Method::PUT, &path, Some(change), patience).await?;
         let hint =
             "`embermesh package create NAME` makes a package; a node of an older version takes only `action update`";
         match answer.status {
@@ -234,8 +255,26 @@ fn show(answer: Answer, file: Option<&str>, output: &mut Output<'_>) -> Result<E
     Ok(Exit::Ok)
 }
 
+/// Completes the command that a launcher suggests for a web app. A single file is served from its folder.
+fn service_line(options: &str, given: &Path) -> String {
+    let (mut folder, mut options) = (given, options.to_owned());
+    if options.contains(" main__") && given.is_file() {
+        let [name, stem] = [given.file_name(), given.file_stem()].map(|it| it.unwrap_or_default().to_string_lossy());
+        options = options.replace("main__.py", &name).replace("main__.js", &name).replace("main__", &stem);
+        folder = given.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
+    }
+    let folder = folder.to_string_lossy();
+    match folder.chars().all(|c| c.is_alphanumeric() || "./-_".contains(c)) {
+        true => format!("embermesh deploy {folder} {options}"),
+        false => format!("embermesh deploy '{}' {options}", folder.replace('\'', r"'\''")),
+    }
+}
+
 /// Replaces the path of a single source file in its container.
 fn with_users_name(line: &str, file: &str) -> String {
+    if let Some(options) = line.strip_prefix("embermesh deploy FOLDER ") {
+        return service_line(options, Path::new(file));
+    }
     let Some((before, after)) = SOURCES.iter().find_map(|source| line.split_once(source)) else {
         return line.to_owned();
     };

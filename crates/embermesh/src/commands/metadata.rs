@@ -15,8 +15,11 @@ use super::parameters::Parameters;
 use crate::cli::action::{MetadataArgs, SettingsArgs, Web};
 use crate::output::{Output, visible};
 
-/// Keys that the API shows for some kinds of action, although nobody has set them.
-const DERIVED: [&str; 2] = ["_actions", PROVIDE_API_KEY];
+/// Keys that the API shows for some kinds of action, although no user has set them.
+const DERIVED: [&str; 3] = ["_actions", PROVIDE_API_KEY, INSTALLED_BY];
+
+/// Says that `deploy --install` has added modules to the code, and by which tool.
+const INSTALLED_BY: &str = "installed-by";
 
 /// The parameters and annotations in a PUT body. Omitted fields stay unchanged.
 #[derive(Debug, Clone, Default, Serialize)]
@@ -26,6 +29,8 @@ pub(super) struct Metadata {
     parameters: Option<Vec<KeyValue>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     annotations: Vec<KeyValue>,
+    #[serde(rename = "delAnnotations", skip_serializing_if = "Vec::is_empty")]
+    dropped: Vec<&'static str>,
 }
 
 /// The parameters and annotations that an entity has itself, without those that it inherits.
@@ -47,7 +52,7 @@ impl Metadata {
         let variable = |pair: &[String]| KeyValue { init: true, ..KeyValue::new(&pair[0], Json::of(&pair[1])) };
         parameters.extend(args.env.chunks_exact(2).map(variable));
         let replaces = args.param_file.is_some() || !parameters.is_empty();
-        Ok(Self { parameters: replaces.then_some(parameters), annotations: annotations.pairs()? })
+        Ok(Self { parameters: replaces.then_some(parameters), annotations: annotations.pairs()?, dropped: Vec::new() })
     }
 
     /// The API has parameters and variables in one list. Keeps the sort of which none is given.
@@ -99,12 +104,23 @@ impl Metadata {
         self.annotations.extend(given.into_iter().filter_map(|(key, value)| Some(KeyValue::new(key, value?))));
     }
 
+    pub(super) fn set_installer(&mut self, tool: Option<&str>) {
+        match tool {
+            Some(tool) => self.annotations.push(KeyValue::new(INSTALLED_BY, Json::of(tool))),
+            None => self.dropped.push(INSTALLED_BY),
+        }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.parameters.is_none() && self.annotations.is_empty()
     }
 }
 
 impl Present {
+    pub(super) fn has_modules(&self) -> bool {
+        self.annotations.iter().any(|annotation| annotation.key == INSTALLED_BY)
+    }
+
     /// Names what an update has removed. The values may be secrets, and are not shown.
     pub(super) fn tell_removed(&self, after: &Self, output: &mut Output<'_>) {
         for (sort, before, after, init) in [

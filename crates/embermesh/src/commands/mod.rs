@@ -4,6 +4,8 @@ mod action;
 mod activation;
 mod all_nodes;
 mod backup;
+mod bundle;
+mod cache;
 mod chaos;
 mod check;
 mod code;
@@ -31,6 +33,7 @@ mod rule;
 pub(crate) mod schedule;
 mod secret;
 mod service_logs;
+mod source;
 #[cfg(test)]
 mod tests;
 mod top;

@@ -15,6 +15,7 @@ use crate::actions::registry::{ActionChange, RegistryError};
 
 pub(super) async fn deploy(front: Shared, mut request: Request) -> Answer {
     let (mut change, code, turn) = actions::upload(&front, &mut request).await?;
+    change.supersedes = request.query().text("supersedes")?.map(|revision| revision.to_string());
     entities::authorize_action(&front, &request, &mut change)?;
     let (namespace, name) = (request.namespace()?, request.entity_name()?);
     front.node.actions.look_up_at_peers(namespace, &name).await;

@@ -1,24 +1,38 @@
-//! Notices saved files by polling, which also works on network drives and with editors that replace their files.
+//! Notices saved work by polling, which also works on network drives and with editors that replace their files.
 
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::os::unix::fs::MetadataExt as _;
+use std::collections::HashSet;
+use std::fs;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::commands::{CommandError, folder};
+use crate::cli::deploy::PackArgs;
+use crate::commands::CommandError;
+use crate::commands::folder::{Entry, Form, Listing, Patterns, ignored_by_git};
 
 const LEAST_PAUSE: Duration = Duration::from_millis(150);
+/// What programs write while they run. It is packed with the next save, but is none itself.
+const BY_PRODUCTS: &str = "*.log *.log.[0-9]* nohup.out *.pid *.tmp *.bak *.orig *.pyc *.tsbuildinfo .eslintcache \
+    *.db *.sqlite *.sqlite3 *.*-journal *.*-wal *.*-shm .coverage /coverage/ htmlcov/ .nyc_output/ .hypothesis/ \
+    .idea/ .vscode/ .history/ .ipynb_checkpoints/ *.egg-info/ 4913";
+/// Of what git ignores, these count: they are settings, or were built from saved work.
+const BUILT: &str = "dist/ build/ node_modules/ .env *.py *.js *.mjs *.cjs *.css *.html *.wasm";
 
-pub(super) struct Saves {
-    path: PathBuf,
+pub(super) struct Saves<'a> {
+    path: &'a Path,
+    args: &'a PackArgs,
+    /// The files into which this command prints.
+    own_output: HashSet<PathBuf>,
     deployed: Option<u64>,
 }
 
-impl Saves {
-    pub(super) fn of(path: &Path) -> Result<Self, CommandError> {
+impl<'a> Saves<'a> {
+    pub(super) fn of(path: &'a Path, args: &'a PackArgs) -> Result<Self, CommandError> {
         path.metadata()
             .map_err(|error| CommandError::Input(format!("`{}` can't be watched: {error}", path.display())))?;
-        Ok(Self { path: path.to_owned(), deployed: fingerprint(path) })
+        let own_output = ["/dev/stdout", "/dev/stderr"].iter().flat_map(fs::canonicalize).collect();
+        let saves = Self { path, args, own_output, deployed: None };
+        Ok(Self { deployed: saves.fingerprint(), ..saves })
     }
 
     /// Waits until the files have changed, and then stayed the same for one pause.
@@ -26,7 +40,7 @@ impl Saves {
         let mut last = self.deployed;
         loop {
             let began = Instant::now();
-            let now = fingerprint(&self.path);
+            let now = self.fingerprint();
             if std::mem::replace(&mut last, now) == now && now != self.deployed {
                 self.deployed = now;
                 return;
@@ -35,18 +49,51 @@ impl Saves {
             tokio::time::sleep(LEAST_PAUSE.max(9 * began.elapsed())).await;
         }
     }
+
+    /// `None` while the files can't be read.
+    fn fingerprint(&self) -> Option<u64> {
+        if !self.path.is_dir() {
+            return Some(
+                BuildHasherDefault::<DefaultHasher>::new().hash_one(Form::of_file(&self.path.metadata().ok()?)),
+            );
+        }
+        let listing = Listing::of(self.path, self.args).ok()?;
+        let [by_products, built] = [BY_PRODUCTS, BUILT].map(|patterns| Patterns::default().and(patterns.split(' ')));
+        let work = ignored_by_git(&listing).filter(|(entry, ignored)| match entry.form {
+            Form::Folder => false,
+            _ if entry.is_module() => true,
+            _ if self.own_output.contains(&entry.path()) => false,
+            _ if listing.excluded.ask_for(&entry.name) => true,
+            _ if by_products.cover(&entry.name, false) => false,
+            Form::File { executable: true, .. } => true,
+            _ => ignored.is_none() || built.cover(&entry.name, false),
+        });
+        Some(Entry::fingerprint(work.map(|(entry, _)| entry)))
+    }
 }
 
-/// `None` while the files can't be read.
-fn fingerprint(path: &Path) -> Option<u64> {
-    let files = match path.is_dir() {
-        true => folder::files(path).ok()?.iter().map(|name| path.join(name)).collect(),
-        false => vec![path.to_owned()],
-    };
-    let mut hasher = DefaultHasher::new();
-    for file in files {
-        let about = file.metadata().ok()?;
-        (file, about.ino(), about.len(), about.ctime(), about.ctime_nsec()).hash(&mut hasher);
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    #[test]
+    fn only_saved_work_and_what_is_built_from_it_is_a_save() {
+        let (folder, args) = (tempfile::tempdir().unwrap(), PackArgs::default());
+        fs::write(folder.path().join(".gitignore"), "dist\nuploads\nmodel").unwrap();
+        fs::write(folder.path().join(".embermeshignore"), "notes\n!model").unwrap();
+        let saves = Saves::of(folder.path(), &args).unwrap();
+        for (names, is_save) in [
+            ("main.py lib/data.json dist/app.json model/weights", true),
+            ("main.py~ .main.py.swo .#main.py .idea/workspace.xml app.log db.sqlite3-wal uploads/a notes", false),
+        ] {
+            for file in names.split(' ').map(|name| folder.path().join(name)) {
+                let before = saves.fingerprint();
+                fs::create_dir_all(file.parent().unwrap()).unwrap();
+                fs::write(&file, "").unwrap();
+                assert_eq!(saves.fingerprint() != before, is_save, "{file:?}");
+            }
+        }
     }
-    Some(hasher.finish())
 }

@@ -59,6 +59,8 @@ pub struct ActionChange {
     pub image: Option<String>,
     /// The upload of `image`, with Docker's id of it. An `image` without it comes from a registry.
     pub image_bundle: Option<(BundleRef, String)>,
+    /// The processor that the upload is built for.
+    pub image_arch: Option<String>,
     /// Replaces all settings of a service.
     pub service: Option<Service>,
     /// Only for sequences.
@@ -69,6 +71,8 @@ pub struct ActionChange {
     pub further_limits: Further,
     /// An earlier revision, which takes the place of the current one as the base of the change.
     pub restores: Option<Arc<Action>>,
+    /// A revision that does not enter the history if this change replaces it.
+    pub supersedes: Option<String>,
     /// Skips the checks of code, labels, domains and secrets, so that any backup can be restored.
     pub is_import: bool,
 }

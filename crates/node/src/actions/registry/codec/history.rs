@@ -41,15 +41,16 @@ pub(super) fn code_hashes(entry: &StoredEntry) -> impl Iterator<Item = &str> {
     entry.code_hash.as_deref().into_iter().chain(history(entry).iter().filter_map(|kept| kept["code"].as_str()))
 }
 
-/// Makes `before` the newest of the earlier revisions.
-pub(super) fn succeed(entry: &mut StoredEntry, before: &StoredEntry) {
+/// Makes `before` the newest of the earlier revisions, unless it is the `superseded` one.
+pub(super) fn succeed(entry: &mut StoredEntry, before: &StoredEntry, superseded: Option<&str>) {
     // As text, parameters stay as they were written.
     let mut newest = json!({"code": before.code_hash, "entry": serde_json::to_string(&without_history(before)).ok()});
     if bundle_hashes(before).next().is_some() {
         newest["bundles"] = bundle_hashes(before).collect();
     }
     let mut bytes = 0;
-    let kept = [&newest].into_iter().chain(history(before)).take(MOST_REVISIONS).take_while(|kept| {
+    let newest = (superseded != Some(&before.revision.to_string())).then_some(&newest);
+    let kept = newest.into_iter().chain(history(before)).take(MOST_REVISIONS).take_while(|kept| {
         bytes += kept["entry"].as_str().map_or(0, str::len);
         bytes <= MOST_BYTES
     });

@@ -128,8 +128,8 @@ fn action(entry: &mut StoredEntry, mut change: ActionChange, live: Option<&Head>
     update(&mut entry.main, change.main.or((kind != old_kind || has_new_code).then(String::new)));
     let serves_image = service(entry, kind, change.service)?.is_some_and(|service| service.run.is_none());
     if change.image.is_some() || !(kind == Kind::Blackbox || serves_image) {
-        let uploaded = change.image.clone().zip(change.image_bundle);
-        set_field(entry, IMAGE_BUNDLE, uploaded.map(|(name, (bundle, id))| UploadedImage { name, id, bundle }));
+        let (uploaded, arch) = (change.image.clone().zip(change.image_bundle), change.image_arch);
+        set_field(entry, IMAGE_BUNDLE, uploaded.map(|(name, (bundle, id))| UploadedImage { name, id, bundle, arch }));
         entry.image = change.image;
     }
     if kind == Kind::Builtin
@@ -158,7 +158,7 @@ fn action(entry: &mut StoredEntry, mut change: ActionChange, live: Option<&Head>
     set.iter().try_for_each(|annotation| annotation_checks::check_supported(kind, annotation))?;
     entry.annotations = annotation_checks::updated(&entry.annotations, set, &change.drop_annotations)?.into();
     if let Some(live) = live {
-        succeed(entry, &live.stored);
+        succeed(entry, &live.stored, change.supersedes.as_deref());
     }
     metadata(entry, change.metadata)
 }

@@ -1,0 +1,73 @@
+//! Only a container knows its platform, since images and labels decide it. So a probe is deployed with the action's
+//! settings. It fails its trial on purpose, with the platform as its error.
+
+use std::fmt;
+
+use serde_json::json;
+use tokio::process::Command;
+use tokio::time::timeout;
+
+use super::{Installer, PATIENCE};
+use crate::commands::CommandError;
+use crate::commands::deploy::{Deployment, Failure};
+
+const PYTHON_PROBE: &str = "import platform as p
+raise RuntimeError('|'.join(['', 'probe', '%s.%s' % p.python_version_tuple()[:2], p.machine(), '-'.join(p.libc_ver()), '']))";
+const NODEJS_PROBE: &str = "const libc = process.report.getReport().header.glibcVersionRuntime ? 'glibc' : 'musl';
+throw new Error(['', 'probe', process.versions.node, process.arch, libc, ''].join('|'));";
+
+/// In the words of its interpreter.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::commands::deploy) struct Platform {
+    pub(in crate::commands::deploy) installer: Installer,
+    pub(super) version: String,
+    pub(super) processor: String,
+    pub(super) libc: String,
+}
+
+impl Platform {
+    pub(in crate::commands::deploy) async fn of_nodes(
+        installer: Installer,
+        deployment: &Deployment<'_>,
+    ) -> Result<Self, CommandError> {
+        let (kind, probe) =
+            if installer == Installer::Pip { ("python", PYTHON_PROBE) } else { ("nodejs", NODEJS_PROBE) };
+        let mut change = deployment.settings.clone();
+        change.exec = Some(json!({"kind": kind, "code": probe, "binary": false}));
+        let Failure { error, .. } = deployment.send(&change).await?.parse()?;
+        Self::parse(installer, &error)
+            .ok_or_else(|| CommandError::Input(format!("the nodes' platform is not known: {error}")))
+    }
+
+    pub(super) async fn is_this_machine(&self) -> bool {
+        let (program, args) = match self.installer {
+            Installer::Pip => ("python3", ["-Ic", PYTHON_PROBE]),
+            Installer::Npm => ("node", ["-e", NODEJS_PROBE]),
+        };
+        let said = timeout(PATIENCE, Command::new(program).args(args).kill_on_drop(true).output()).await;
+        let Ok(Ok(said)) = said else { return false };
+        Self::parse(self.installer, &String::from_utf8_lossy(&said.stderr)).as_ref() == Some(self)
+    }
+
+    /// pip does not infer the tags of older C libraries from a newer one.
+    pub(super) fn wheel_tags(&self) -> Vec<String> {
+        let Some(newest) =
+            self.libc.strip_prefix("glibc-2.").and_then(|minor| minor.split('.').next()?.parse::<u8>().ok())
+        else {
+            return vec!["musllinux_1_2".to_owned(), "musllinux_1_1".to_owned()];
+        };
+        (5..=newest).rev().map(|minor| format!("manylinux_2_{minor}")).chain(["manylinux2014".to_owned()]).collect()
+    }
+
+    fn parse(installer: Installer, error: &str) -> Option<Self> {
+        let mut parts = error.split_once("|probe|")?.1.split('|').map(str::to_owned);
+        Some(Self { installer, version: parts.next()?, processor: parts.next()?, libc: parts.next()? })
+    }
+}
+
+impl fmt::Display for Platform {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let interpreter = if self.installer == Installer::Pip { "Python" } else { "Node.js" };
+        write!(f, "{interpreter} {} on {}", self.version, self.processor)
+    }
+}

@@ -1,0 +1,89 @@
+//! Gathers the files of a deployment: the folder's own, and its modules.
+
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+use super::Deployment;
+use super::install::{Installer, Platform};
+use crate::cli::deploy::DeployArgs;
+use crate::commands::action::Before;
+use crate::commands::folder::{Form, Listing, unusable};
+use crate::commands::source::{Source, is_folder, listing_of};
+use crate::commands::{CommandError, Exit};
+use crate::output::{Output, human_bytes, table};
+
+impl<'a> Deployment<'a> {
+    /// Also returns who has installed its modules.
+    pub(super) async fn source(
+        &mut self,
+        before: &Before,
+        output: &mut Output<'_>,
+    ) -> Result<(Source<'a>, Option<Installer>), CommandError> {
+        let DeployArgs { file, pack, .. } = self.args;
+        if !is_folder(file) && self.asks_to_install() != Some(true) {
+            return Ok((Source::read(file, pack, output).await?, None));
+        }
+        let (listing, installer) = self.gather(before, output).await?;
+        Ok((Source::of_listing(file, listing).await?, installer))
+    }
+
+    /// `--list`, which needs a node only to install.
+    pub(super) async fn list(&mut self, output: &mut Output<'_>) -> Result<Exit, CommandError> {
+        if !is_folder(&self.args.file) {
+            return Err(CommandError::Usage(format!("--list needs a folder, and `{}` is none", self.args.file)));
+        }
+        let (listing, _) = self.gather(&Before::default(), output).await?;
+        let files = listing.entries.iter().filter(|entry| entry.form != Form::Folder);
+        let json: Value = files.clone().map(|file| json!({"name": file.name, "bytes": file.bytes})).collect();
+        let rows = files.map(|file| vec![human_bytes(file.bytes), file.name.to_string()]);
+        output.answer(json.to_string().as_bytes(), || table(&["SIZE", "FILE"], rows))?;
+        output.remark(&format!("{} in all; nothing was deployed", human_bytes(listing.bytes())));
+        Ok(Exit::Ok)
+    }
+
+    fn asks_to_install(&self) -> Option<bool> {
+        self.args.install.or(self.args.reinstall.then_some(true))
+    }
+
+    async fn gather(
+        &mut self,
+        before: &Before,
+        output: &mut Output<'_>,
+    ) -> Result<(Listing, Option<Installer>), CommandError> {
+        let DeployArgs { file, pack, settings, service, reinstall, .. } = self.args;
+        let (folder, asked) = (Path::new(file), self.asks_to_install());
+        let command =
+            service.run.as_deref().or(before.exec["service"]["run"].as_str()).filter(|_| settings.kind.is_none());
+        let hint = settings.kind.as_deref().or(command).or(before.exec["kind"].as_str());
+        let found = [hint, None].into_iter().find_map(|hint| Installer::of(folder, hint, command.is_some()));
+        if asked == Some(true) && found.is_none() {
+            return Err(CommandError::Usage(format!(
+                "--install needs a folder with requirements.txt or pyproject.toml for Python, or with package.json for \
+                 Node.js, and `{file}` is none"
+            )));
+        }
+        let mut listing = listing_of(file, pack)?;
+        let Some(installer) = found.filter(|_| asked.unwrap_or(before.has_modules && settings.image.is_none())) else {
+            listing.remarks(file).iter().for_each(|remark| output.remark(remark));
+            if asked.is_none() && found.is_some_and(|installer| installer.is_missed(folder, &listing)) {
+                output.remark("note: the folder names dependencies, but holds no modules: --install adds them");
+            }
+            return Ok((listing, None));
+        };
+        if asked.is_none() {
+            output.remark("note: the action was deployed with --install, which holds until --install=no");
+        }
+        // Under `--watch`, only the first deployment probes and renews.
+        let (platform, anew) = match self.platform.take().filter(|known| known.installer == installer) {
+            Some(known) => (known, false),
+            None => (Platform::of_nodes(installer, self).await?, *reinstall),
+        };
+        let modules = installer.modules(folder, self.platform.insert(platform), anew, output).await?;
+        if listing.entries.iter().any(|entry| entry.has_changed()) {
+            listing = Listing::of(folder, pack).map_err(unusable)?;
+        }
+        installer.join(file, &mut listing, modules, output);
+        Ok((listing, Some(installer)))
+    }
+}

@@ -1,0 +1,188 @@
+//! Walks a folder, and decides what of it is packed.
+
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
+use std::{fs, io};
+
+use super::{Entry, Form, Patterns, unreadable};
+use crate::cli::deploy::PackArgs;
+use crate::commands::cache::Slot;
+
+const MOST_ENTRIES: usize = 1_000_000;
+
+pub(in crate::commands) struct Listing {
+    pub(super) root: Arc<Root>,
+    /// Sorted by name, each folder followed by its contents.
+    pub(in crate::commands) entries: Vec<Entry>,
+    pub(in crate::commands) excluded: Patterns,
+    pub(super) left_out: Vec<String>,
+    /// The links that are left out although they lead to something.
+    pub(super) outward: Vec<String>,
+    follows_links: bool,
+    /// The real paths and the names of the root, and of the linked folders that the walk is in.
+    trees: Vec<(PathBuf, PathBuf)>,
+}
+
+/// The folder of some entries. It stays as long as any of them.
+pub(super) struct Root {
+    pub(super) path: PathBuf,
+    owner: Owner,
+}
+
+enum Owner {
+    User,
+    /// The user, as an installer sees the folder. What that may not read is none of its inputs.
+    Project,
+    Installer {
+        _slot: Arc<Slot>,
+    },
+    Archive(Slot),
+}
+
+impl Listing {
+    pub(in crate::commands) fn of(folder: &Path, args: &PackArgs) -> io::Result<Self> {
+        Self::walk(folder, Owner::User, Patterns::of_folder(folder, &args.exclude)?, args.follow_links)
+    }
+
+    /// All that a tool would find there, whatever the user excludes from packing.
+    pub(in crate::commands) fn without(folder: &Path, excluded: Patterns) -> io::Result<Self> {
+        Self::walk(folder, Owner::Project, excluded, true)
+    }
+
+    pub(in crate::commands) fn of_modules(folder: &Path, slot: Arc<Slot>) -> io::Result<Self> {
+        Self::walk(folder, Owner::Installer { _slot: slot }, Patterns::default().and(["__pycache__"]), true)
+    }
+
+    /// Of an archive that was unpacked into the slot, which is cleared after use.
+    pub(in crate::commands) fn of_archive(slot: Slot) -> io::Result<Self> {
+        Self::walk(&slot.folder(), Owner::Archive(slot), Patterns::default(), false)
+    }
+
+    pub(in crate::commands) fn files(&self) -> impl Iterator<Item = &Entry> {
+        self.entries.iter().filter(|entry| entry.is_file())
+    }
+
+    pub(in crate::commands) fn bytes(&self) -> u64 {
+        self.entries.iter().map(|entry| entry.bytes).sum()
+    }
+
+    fn walk(folder: &Path, owner: Owner, excluded: Patterns, follows_links: bool) -> io::Result<Self> {
+        let path = folder.canonicalize().map_err(unreadable(folder))?;
+        let (trees, root) = (vec![(path.clone(), PathBuf::new())], Arc::new(Root { path, owner }));
+        let (entries, left_out, outward) = Default::default();
+        let mut listing = Self { root, entries, excluded, left_out, outward, follows_links, trees };
+        listing.add_contents(Path::new(""))?;
+        Ok(listing)
+    }
+
+    fn add_contents(&mut self, folder: &Path) -> io::Result<()> {
+        let path = self.root.path.join(folder);
+        let names = fs::read_dir(&path).and_then(|entries| entries.map(|entry| Ok(entry?.file_name())).collect());
+        let mut names: Vec<_> = match (names, &self.root.owner) {
+            (Err(error), Owner::Project) if error.kind() == io::ErrorKind::PermissionDenied => Vec::new(),
+            (names, _) => names.map_err(unreadable(&path))?,
+        };
+        names.sort();
+        names.into_iter().try_for_each(|name| self.add(&folder.join(name)))
+    }
+
+    fn add(&mut self, name: &Path) -> io::Result<()> {
+        let path = self.root.path.join(name);
+        let about = match path.symlink_metadata() {
+            // An editor's temporary file may be gone already.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            about => about.map_err(unreadable(&path))?,
+        };
+        let is_folder = about.is_dir() || about.is_symlink() && path.is_dir();
+        match self.excluded.verdict(&name.to_string_lossy(), is_folder) {
+            Some(true) => self.leave_out(name, ""),
+            _ if about.is_symlink() => self.add_link(name, &path),
+            _ => self.add_real(name, &about),
+        }
+    }
+
+    fn add_real(&mut self, name: &Path, about: &fs::Metadata) -> io::Result<()> {
+        if about.is_dir() {
+            self.push(name, Form::Folder, 0)?;
+            self.add_contents(name)
+        } else if about.is_file() {
+            self.push(name, Form::of_file(about), about.len())
+        } else {
+            self.leave_out(name, " (no regular file)")
+        }
+    }
+
+    fn add_link(&mut self, name: &Path, path: &Path) -> io::Result<()> {
+        let written = path.read_link().map_err(unreadable(path))?;
+        let is_kept = match self.root.owner {
+            Owner::User | Owner::Project => false,
+            // Installed links may lead to the user's files, which join them later.
+            Owner::Installer { .. } => stays_inside(name, &written),
+            Owner::Archive(_) => true,
+        };
+        if is_kept {
+            return self.push(name, Form::Link { target: written.into() }, 0);
+        }
+        let Ok(real) = path.canonicalize() else { return self.leave_out(name, " (a link to nothing)") };
+        if let Some(target) = self.packed_name(&real) {
+            let to_root: PathBuf = ["."].into_iter().chain(name.components().skip(1).map(|_| "..")).collect();
+            self.push(name, Form::Link { target: to_root.join(target).into() }, 0)
+        } else if self.trees.iter().any(|(tree, _)| tree.starts_with(&real)) {
+            self.leave_out(name, " (a link to a folder above it)")
+        } else if self.follows_links {
+            self.trees.push((real, name.to_owned()));
+            self.add_real(name, &path.metadata().map_err(unreadable(path))?)?;
+            self.trees.pop();
+            Ok(())
+        } else {
+            self.outward.push(name.display().to_string());
+            Ok(())
+        }
+    }
+
+    fn packed_name(&self, real: &Path) -> Option<PathBuf> {
+        let mut names = self.trees.iter().filter_map(|(tree, name)| Some(name.join(real.strip_prefix(tree).ok()?)));
+        names.find(|name| !self.excluded.cover(&name.to_string_lossy(), real.is_dir()))
+    }
+
+    fn leave_out(&mut self, name: &Path, why: &str) -> io::Result<()> {
+        self.left_out.push(format!("{}{why}", name.display()));
+        Ok(())
+    }
+
+    fn push(&mut self, name: &Path, form: Form, bytes: u64) -> io::Result<()> {
+        let root = self.root.path.display();
+        if self.entries.len() == MOST_ENTRIES {
+            return Err(io::Error::other(format!(
+                "`{root}` has more than {MOST_ENTRIES} files: give a folder with only the action, or use --exclude"
+            )));
+        }
+        let name = name.to_str().ok_or_else(|| {
+            io::Error::other(format!(
+                "the name of `{root}/{}` is not UTF-8: rename it, or use --exclude",
+                name.display()
+            ))
+        })?;
+        self.entries.push(Entry { root: self.root.clone(), name: name.into(), form, bytes });
+        Ok(())
+    }
+}
+
+impl Root {
+    pub(super) fn has_modules(&self) -> bool {
+        matches!(self.owner, Owner::Installer { .. })
+    }
+}
+
+impl Drop for Root {
+    fn drop(&mut self) {
+        if let Owner::Archive(slot) = &self.owner {
+            let _ = slot.clear();
+        }
+    }
+}
+
+fn stays_inside(link: &Path, target: &Path) -> bool {
+    target.is_relative()
+        && target.components().filter(|part| *part == Component::ParentDir).count() < link.iter().count()
+}
