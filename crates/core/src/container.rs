@@ -51,6 +51,8 @@ pub struct Container {
     pub created_at: Time,
     /// The part of its start that a stem cell had done.
     pub(crate) head_start_us: Aside<Micros>,
+    /// Its start waits for a bundle, and does not occupy the engine.
+    pub(crate) awaits_code: bool,
     leases: BTreeMap<Fence, Lease>,
     runs: BTreeMap<RunId, Run>,
     /// Σ slots of `leases`.
@@ -182,6 +184,7 @@ impl Container {
             since: now,
             created_at: now,
             head_start_us: Aside::default(),
+            awaits_code: false,
             leases: BTreeMap::new(),
             runs: BTreeMap::new(),
             leased: 0,

@@ -301,7 +301,8 @@ pub struct CellKind {
 
 impl ActionSpec {
     pub(crate) fn cell_kind(&self) -> Option<CellKind> {
-        Some(CellKind { runtime: self.constraints.runtime?, memory_mb: self.memory_mb })
+        let runtime = self.constraints.runtime.filter(|_| !self.constraints.takes_no_cell)?;
+        Some(CellKind { runtime, memory_mb: self.memory_mb })
     }
 
     pub fn action_hash(&self) -> ActionHash {

@@ -272,6 +272,20 @@ pub enum Input {
         advice: Advice,
     },
 
+    // From the store of code.
+    BundleMeasured {
+        namespace: String,
+        hash: String,
+        missing_bytes: u64,
+    },
+    /// A start waits for its bundles to be fetched or unpacked. The driver repeats this while they make progress.
+    CodeAwaited {
+        container: u64,
+    },
+    CodeArrived {
+        container: u64,
+    },
+
     // From the engine.
     /// A cell that fails is reported as `ContainerDied`.
     CellReady {

@@ -15,6 +15,7 @@
 //! | `intents` | the owner's side of intents |
 //! | `vetoes` | the peers' side |
 //! | `prices` | what an action costs to start and to resume |
+//! | `bundles` | what it costs to fetch large code, and the starts that wait for it |
 //! | `demand` | whether another container will have work |
 //! | `ahead` | starts for which no call waits at their node |
 //! | `successors` | containers that serve through a drain until they are replaced |
@@ -42,6 +43,7 @@ mod actions;
 mod adopt;
 mod adverts;
 mod ahead;
+mod bundles;
 mod causes;
 mod cells;
 mod claims;
@@ -199,6 +201,8 @@ struct Env {
     usage: Usage,
     estimates: Estimates,
     prices: Prices,
+    /// What this node lacks of each bundle, by namespace and hash.
+    missing_bytes: BTreeMap<String, u64>,
     evictions: Evictions,
     random: u64,
     out: Vec<Output>,
@@ -266,6 +270,7 @@ impl Node {
                 usage: Usage::default(),
                 estimates: Estimates::default(),
                 prices: Prices::default(),
+                missing_bytes: BTreeMap::new(),
                 evictions: Evictions::default(),
                 random: seed | 1,
                 out: Vec::new(),
@@ -436,6 +441,11 @@ impl Node {
             Input::NoticeAnswered { hash, advice } => self.on_advice(hash, advice),
             Input::CellReady { cell, held_mb } => self.handle_cell_ready(cell, held_mb),
             Input::CellRemoved { cell } => self.handle_cell_removed(cell),
+            Input::BundleMeasured { namespace, hash, missing_bytes } => {
+                self.handle_bundle_measured(&namespace, &hash, missing_bytes)
+            }
+            Input::CodeAwaited { container } => self.handle_code_awaited(container),
+            Input::CodeArrived { container } => self.handle_code_arrived(container),
             Input::ContainerCreated { container } => self.handle_created(container),
             Input::ContainerReady { container } => self.handle_ready(container),
             Input::ContainerFailed { container, failure } => self.handle_failed(container, failure),

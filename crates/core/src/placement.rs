@@ -35,6 +35,16 @@ pub struct Constraints {
     pub is_service: bool,
     /// Its containers are removed where others would be paused.
     pub never_pauses: bool,
+    /// Its containers need something from their creation on that a stem cell lacks.
+    pub takes_no_cell: bool,
+    pub bundles: Vec<Bundle>,
+}
+
+/// Large code or an image, which a node fetches before its first start.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Bundle {
+    pub hash: String,
+    pub bytes: u64,
 }
 
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]

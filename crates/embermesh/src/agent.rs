@@ -1,7 +1,8 @@
 //! `embermesh agent`: configures one node, runs it and shuts it down.
 
+mod formats;
+
 use std::net::{SocketAddr, TcpListener};
-use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -274,15 +275,6 @@ fn check_code(kind: Kind, main: &str, code: &[u8]) -> Result<(), String> {
     proxy::check_code(runtime, main, code)
 }
 
-fn unpack_code(kind: Kind, main: &str, code: std::fs::File, folder: &Path) -> Result<PathBuf, String> {
-    let runtime = match kind {
-        Kind::Python => Runtime::Python,
-        Kind::Service => Runtime::Service,
-        _ => Runtime::NodeJs,
-    };
-    proxy::unpack_code(runtime, main, code, folder)
-}
-
 fn log_memory_shares() {
     let shares = host_node::memory_shares();
     match shares.mend {
@@ -330,7 +322,7 @@ fn process_engine(config: &NodeConfig, data_dir: &DataDir) -> anyhow::Result<Pro
         config.node.id.clone(),
         format!("http://{}", config.listen.api),
     );
-    process.unpack = Some(unpack_code);
+    process.unpack = Some(&formats::Formats);
     (process.confine, process.hidden) = (confinement::is_wanted(config), confinement::secrets(config));
     let engine = ProcessEngine::new(process).context("the process engine can't run here")?;
     confinement::enforce(config, &engine)?;
@@ -345,7 +337,7 @@ fn process_engine(config: &NodeConfig, data_dir: &DataDir) -> anyhow::Result<Pro
 }
 
 async fn docker_engine(config: &NodeConfig, data_dir: &DataDir) -> anyhow::Result<DockerEngine> {
-    let DockerSection { socket, pull, pull_timeout, start_timeout, network, pids, images } = config.docker.clone();
+    let DockerSection { socket, pull, pull_timeout, start_timeout, network, pids, images, .. } = config.docker.clone();
     let mut docker = DockerEngineConfig::new(
         OWN_PROGRAM,
         [data_dir.containers_dir(), data_dir.spare_containers_dir()],
@@ -354,7 +346,7 @@ async fn docker_engine(config: &NodeConfig, data_dir: &DataDir) -> anyhow::Resul
         config.node.id.clone(),
         format!("http://{}", config.listen.api),
     );
-    docker.unpack = Some(unpack_code);
+    docker.unpack = Some(&formats::Formats);
     docker.socket = socket;
     docker.images = Images { native: images.native, python: images.python, nodejs: images.nodejs };
     docker.pull = match pull {

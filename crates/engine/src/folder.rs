@@ -8,7 +8,7 @@
 //! ROOT/ID/work/tmp  TMPDIR
 //! ROOT/ID/tmp       /tmp of a confined process
 //! ROOT/ID.binding   the action of a container that began as a stem cell (Docker engine)
-//! ROOT/.archives    the unpacked archives
+//! ROOT/.archives    the unpacked archives, which outlive the agent
 //! ```
 
 use std::fs::{self, DirBuilder};
@@ -62,6 +62,8 @@ pub(super) struct Needs {
     pub(super) bytes: u64,
     /// The container executes a file in the folder, which a `noexec` mount forbids.
     pub(super) executes: bool,
+    /// The folder gets hard links to unpacked code, which can't lead to the spare root.
+    pub(super) links: bool,
 }
 
 impl Roots {
@@ -126,7 +128,7 @@ impl Roots {
     }
 
     fn spare_has_room(&self, needs: Needs) -> bool {
-        let Some(host) = self.spare.parent() else { return false };
+        let Some(host) = self.spare.parent().filter(|_| !needs.links) else { return false };
         let forbids = |disk: Statvfs| disk.flags().contains(FsFlags::ST_NOEXEC);
         has_room(host, LEFT_TO_OTHERS_BYTES + needs.bytes) && !(needs.executes && statvfs(host).is_ok_and(forbids))
     }
@@ -254,7 +256,7 @@ impl Folder {
 fn clear_root(root: &Path, stay: impl Fn(&str) -> bool) -> io::Result<()> {
     for entry in fs::read_dir(root)? {
         let entry = entry?;
-        let stays = entry.file_name().to_str().is_some_and(&stay);
+        let stays = entry.file_name().to_str().is_some_and(|name| name == crate::archives::FOLDER || stay(name));
         if entry.file_type()?.is_dir() && !stays {
             Folder { path: entry.path(), spare: None }.remove_now()?;
         }
@@ -309,9 +311,10 @@ mod tests {
         let roots = Roots::new(&data.path().join("usual"), &data.path().join("spare")).unwrap();
         let is_spare = async |needs| roots.new_folder("c1", needs).await.unwrap().spare.is_some();
         assert!(!is_spare(Needs::default()).await);
-        let nowhere = roots.new_folder("c1", Needs { bytes: u64::MAX / 2, executes: false }).await.unwrap_err();
+        let nowhere = roots.new_folder("c1", Needs { bytes: u64::MAX / 2, ..Needs::default() }).await.unwrap_err();
         assert!(nowhere.contains("make room"), "{nowhere}");
         let hangs = roots.probing.clone().lock_owned().await;
+        assert!(!is_spare(Needs { links: true, ..Needs::default() }).await);
         assert!(is_spare(Needs::default()).await);
         let folder = roots.new_folder("c1", Needs::default()).await.unwrap();
         assert!(!data.path().join("spare").exists(), "it is made with the folder");

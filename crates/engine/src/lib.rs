@@ -16,6 +16,9 @@ pub mod process;
 mod resident;
 pub mod service;
 mod table;
+mod waking;
+
+pub use cgroup::own_memory_limit;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -27,7 +30,7 @@ use bytes::Bytes;
 use embermesh_types::action::Kind;
 use futures::future::BoxFuture;
 
-use archives::CodeFolder;
+use archives::{Archives, CodeFolder};
 use logs::LogSink;
 pub use memory::MemoryUse;
 use service::{Body, ServiceSpec};
@@ -48,8 +51,14 @@ pub struct ContainerSpec {
     pub runtime: Runtime,
     /// The action's custom image, for `Runtime::Image`.
     pub image: Option<String>,
+    /// Runs in place of what `image` names.
+    pub upload: Option<UploadedImage>,
+    /// Gives a function a network where it would have none, with the host's and link-local addresses that it may reach.
+    pub outbound: Option<Vec<ipnet::IpNet>>,
     /// The stored size of the action's code.
     pub code_bytes: u64,
+    /// Its code is a bundle, so its folder has to be on the disk of the [`Archives`].
+    pub has_bundle: bool,
     pub memory_mb: u64,
     /// Receives samples of what the container holds.
     pub memory_use: Arc<MemoryUse>,
@@ -73,6 +82,20 @@ impl ContainerSpec {
         self.action.is_empty()
     }
 }
+
+/// An image that came as a bundle; see [`embermesh_types::image`].
+#[derive(Debug, Clone)]
+pub struct UploadedImage {
+    pub namespace: String,
+    /// Of the bundle.
+    pub hash: String,
+    /// `sha256:…`, as its client claims.
+    pub id: String,
+    pub bundle: Arc<dyn bundle::Bundle>,
+}
+
+/// Lists the namespace and the hash of each [`UploadedImage`] that is still needed.
+pub type NeededImages<'a> = &'a (dyn Fn() -> Vec<(String, String)> + Sync);
 
 /// The node's API as an action may call it.
 #[async_trait]
@@ -190,6 +213,11 @@ pub trait Engine: Send + Sync + 'static {
         Err(EngineError::Unknown(spec.id.to_string()))
     }
 
+    /// `None` if containers can't share unpacked code on this host.
+    fn archives(&self) -> Option<Arc<Archives>> {
+        None
+    }
+
     /// Where an archive can be put for a container that has no code yet. Only a prepared container takes it from there.
     fn code_folder(&self, _id: &str) -> Option<CodeFolder> {
         None
@@ -228,6 +256,14 @@ pub trait Engine: Send + Sync + 'static {
 
     /// Kills and removes the container. A missing container counts as success.
     async fn remove(&self, id: &str) -> Result<(), EngineError>;
+
+    /// Loads the image ahead of a start, unless the engine has it. The load goes on if the future is dropped.
+    async fn load_image(&self, _image: &UploadedImage) -> Result<(), EngineError> {
+        Ok(())
+    }
+
+    /// Removes the uploaded images that this engine has loaded, except those that are needed.
+    async fn remove_unused_images(&self, _needed: NeededImages<'_>) {}
 
     /// Whether the source address belongs to one of this node's containers. Such requests are not answered, because
     /// action code must not have the rights of peers and users.

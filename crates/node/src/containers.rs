@@ -1,7 +1,9 @@
 //! Local containers: executes the core's lifecycle commands through the engine, and runs activations.
 
 mod adoption;
+mod bundles;
 mod cells;
+mod images;
 pub(crate) mod logbook;
 pub(crate) mod outcome;
 pub(crate) mod prices;
@@ -9,6 +11,7 @@ pub(crate) mod runtime_request;
 mod service_logs;
 mod start;
 pub(crate) mod trials;
+mod upkeep;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
@@ -133,7 +136,7 @@ impl Containers {
         api: Weak<dyn CallbackApi>,
         context: Arc<Context>,
     ) -> Self {
-        let logbook = Arc::new(LogBook::new(context.limits().timeout_max));
+        let logbook = Arc::new(LogBook::new(context.limits().longest_run()));
         Self {
             engine,
             logbook,
@@ -262,6 +265,7 @@ impl Containers {
             None => log,
         };
         let services = &self.context.config().services;
+        let may_go_out = self.context.config().docker.outbound.iter().any(|it| it == "*" || *it == entry.namespace);
         ContainerSpec {
             id,
             namespace: entry.namespace.clone(),
@@ -269,7 +273,10 @@ impl Containers {
             revision: self.actions.registry().revision_label(entry),
             runtime,
             image: program.image.clone(),
+            upload: None,
+            outbound: (entry.is_outbound() && may_go_out).then(|| services.reach.clone()),
             code_bytes: entry.code_bytes(),
+            has_bundle: program.bundle.is_some(),
             memory_mb: entry.limits.memory,
             memory_use,
             concurrency: entry.limits.concurrency,

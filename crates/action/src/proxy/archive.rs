@@ -22,6 +22,11 @@ const ENTRY_BYTES: usize = 512;
 /// The most that a tar archive may have between two files. Long names and extended attributes are read into memory.
 const MAX_HEADER_BYTES: u64 = 16 << 20;
 const MAX_PACKAGE_JSON_BYTES: u64 = 1 << 20;
+const MAX_LARGE_BYTES: u64 = 16 << 30;
+const MAX_LARGE_ENTRIES: usize = 1_000_000;
+/// An agent unpacks the layers of bundles in its own memory, so their bounds are lower.
+const MAX_LAYER_ENTRIES: usize = 20_000;
+const MAX_LAYER_HEADER_BYTES: u64 = 1 << 20;
 /// How a `._NAME` begins, in which macOS packs a file's attributes.
 const APPLE_DOUBLE: &[u8] = b"\0\x05\x16\x07";
 
@@ -63,6 +68,12 @@ pub enum UnpackError {
     TooLarge,
     #[error("it has more than {MAX_ARCHIVE_ENTRIES} entries: leave out what the action doesn't need")]
     TooManyEntries,
+    #[error(
+        "one of its layers has a sparse or cut file, or more than {MAX_LAYER_ENTRIES} entries: deploy it as a folder"
+    )]
+    BadLayer,
+    #[error("it unpacks to more than {} GB or {MAX_LARGE_ENTRIES} entries: leave out what the action doesn't need", MAX_LARGE_BYTES >> 30)]
+    BeyondBundle,
     #[error("{0}: pack it again, with the usual compression (deflate) and no password")]
     Zip(#[from] zip::result::ZipError),
     #[error("{}: give a whole tar archive, or a whole zip with the usual compression (deflate)", shown(.0.to_string()))]
@@ -73,18 +84,47 @@ pub enum UnpackError {
 
 /// Unpacks the archive into `root`, which must not exist.
 pub fn unpack(format: ArchiveFormat, archive: impl Read + Seek, root: &Path) -> Result<Contents, UnpackError> {
+    unpack_within(MAX_UNPACKED_BYTES, MAX_ARCHIVE_ENTRIES, format, archive, root)
+}
+
+/// The same for an archive that is to become a bundle.
+pub fn unpack_large(format: ArchiveFormat, archive: impl Read + Seek, root: &Path) -> Result<Contents, UnpackError> {
+    unpack_within(MAX_LARGE_BYTES, MAX_LARGE_ENTRIES, format, archive, root).map_err(|error| match error {
+        UnpackError::TooLarge | UnpackError::TooManyEntries => UnpackError::BeyondBundle,
+        other => other,
+    })
+}
+
+fn unpack_within(
+    bytes_left: u64,
+    entries_left: usize,
+    format: ArchiveFormat,
+    archive: impl Read + Seek,
+    root: &Path,
+) -> Result<Contents, UnpackError> {
     fs::create_dir(root).map_err(UnpackError::Write)?;
-    let contents = Unpacker::new(Some(root)).read(format, archive).map_err(|error| match error {
+    let unpacker = Unpacker { bytes_left, entries_left, ..Unpacker::new(Some(root)) };
+    let contents = unpacker.read(format, archive).map_err(|error| match error {
         UnpackError::Read(error) => UnpackError::Write(error),
         other => other,
     })?;
-    // Links are made last, so that nothing is written through one.
-    for (name, entry) in &contents.entries {
-        if let Entry::Link(target) = entry {
-            symlink(target, root.join(name)).map_err(UnpackError::Write)?;
-        }
-    }
+    make_links(&contents, root).map_err(UnpackError::Write)?;
     Ok(contents)
+}
+
+/// Unpacks one layer of a bundle into `root`, which must not exist. Its files may be no larger than its own `bytes`.
+pub fn unpack_layer(layer: &mut dyn Read, bytes: u64, root: &Path) -> Result<(), UnpackError> {
+    fs::create_dir(root).map_err(UnpackError::Write)?;
+    let mut unpacker = Unpacker { bytes_left: bytes, entries_left: MAX_LAYER_ENTRIES, ..Unpacker::new(Some(root)) };
+    match unpacker.tar(layer, MAX_LAYER_HEADER_BYTES).and_then(|()| Ok(make_links(&unpacker.contents, root)?)) {
+        Err(UnpackError::TooLarge | UnpackError::TooManyEntries) => Err(UnpackError::BadLayer),
+        Err(UnpackError::Read(error))
+            if error.raw_os_error().is_some() && error.kind() != io::ErrorKind::InvalidFilename =>
+        {
+            Err(UnpackError::Write(error))
+        }
+        other => other,
+    }
 }
 
 /// Reads a new archive to its end. Also refuses what `unpack` only tolerates for the sake of stored actions.
@@ -109,8 +149,8 @@ impl<'a> Unpacker<'a> {
     fn read(mut self, format: ArchiveFormat, mut archive: impl Read + Seek) -> Result<Contents, UnpackError> {
         match format {
             ArchiveFormat::Zip => self.zip(archive)?,
-            ArchiveFormat::Tar => self.tar(&mut archive)?,
-            ArchiveFormat::TarGz => self.tar(&mut MultiGzDecoder::new(archive))?,
+            ArchiveFormat::Tar => self.tar(&mut archive, MAX_HEADER_BYTES)?,
+            ArchiveFormat::TarGz => self.tar(&mut MultiGzDecoder::new(archive), MAX_HEADER_BYTES)?,
         }
         Ok(self.contents)
     }
@@ -141,10 +181,10 @@ impl<'a> Unpacker<'a> {
         Ok(())
     }
 
-    fn tar(&mut self, archive: &mut dyn Read) -> Result<(), UnpackError> {
-        let ration = Cell::new(MAX_HEADER_BYTES);
+    fn tar(&mut self, archive: &mut dyn Read, header_bytes: u64) -> Result<(), UnpackError> {
+        let ration = Cell::new(header_bytes);
         // The sum of headers and skipped entries is bounded too.
-        let mut archive = tar::Archive::new(Rationed(archive.take(2 * MAX_UNPACKED_BYTES), &ration));
+        let mut archive = tar::Archive::new(Rationed(archive.take(2 * self.bytes_left), &ration));
         for entry in archive.entries()? {
             let mut entry = entry?;
             let (name, target) = (entry.path()?.into_owned(), entry.link_name()?.unwrap_or_default().into_owned());
@@ -160,7 +200,7 @@ impl<'a> Unpacker<'a> {
                 // Devices, pipes and comments are no part of an action.
                 _ => self.count(0)?,
             }
-            ration.set(MAX_HEADER_BYTES);
+            ration.set(header_bytes);
         }
         // The checksum of gzip follows the last entry. Padding may follow that, and is no damage.
         match io::copy(&mut archive.into_inner(), &mut io::sink()) {
@@ -238,6 +278,16 @@ impl<'a> Unpacker<'a> {
         self.entries_left = left.ok_or(UnpackError::TooManyEntries)?;
         Ok(())
     }
+}
+
+/// Links are made last, so that nothing is written through one.
+fn make_links(contents: &Contents, root: &Path) -> io::Result<()> {
+    for (name, entry) in &contents.entries {
+        if let Entry::Link(target) = entry {
+            symlink(target, root.join(name))?;
+        }
+    }
+    Ok(())
 }
 
 fn relative(name: &Path) -> Result<PathBuf, UnpackError> {

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use base64::read::DecoderReader;
 
 use super::archive::{self, ArchiveFormat};
-use super::{Runtime, contents, diagnose, names};
+use super::{Contents, Runtime, contents, diagnose, names};
 use crate::contract::InitRequest;
 
 const EXECUTABLE: u32 = 0o755;
@@ -73,6 +73,13 @@ pub fn unpack_code(runtime: Runtime, main: &str, code: File, folder: &Path) -> R
     let head = code.fill_buf().map_err(|error| format!("the code can't be read: {error}"))?;
     let format = ArchiveFormat::of(head).ok_or("the code is no archive")?;
     unpack_from(code, format, runtime, main, folder, FEW_SPELLINGS)
+}
+
+/// Returns the folder of the action in an unpacked bundle.
+pub fn find_top(runtime: Runtime, main: &str, folder: &Path) -> Result<PathBuf, String> {
+    let contents = Contents::near_top(folder, main).map_err(|error| format!("its folder can't be read: {error}"))?;
+    let top = contents.top(runtime, main).map_err(|found| contents::lacks_entry(runtime, &found))?;
+    Ok(folder.iter().chain(top).collect())
 }
 
 fn unpack_from(

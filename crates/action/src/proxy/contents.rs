@@ -2,16 +2,21 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use unicode_normalization::UnicodeNormalization;
 
 use super::Runtime;
+use super::entry_advice::entry_advice;
 use super::names::{inside, shown};
 
 /// How many folders may enclose an action.
 const MAX_ENCLOSING: usize = 16;
 /// An error names at most this many entries.
 const MOST_NAMED: usize = 10;
+/// Of one folder on the disk, beside those that may be its entry point.
+const MOST_LISTED: usize = 1000;
+const ENTRY_STEMS: [&str; 5] = ["__main__", "main__", "main", "package", "index"];
 /// What Windows leaves in folders. The names of other systems begin with a dot.
 const LITTER: [&str; 2] = ["Thumbs.db", "desktop.ini"];
 const NODEJS_ENDINGS: [&str; 6] = ["", ".js", ".mjs", ".cjs", ".json", ".node"];
@@ -61,6 +66,39 @@ impl Contents {
             false => [Runtime::NodeJs, Runtime::Python],
         };
         order.into_iter().filter(|runtime| self.top(*runtime, "").is_ok()).collect()
+    }
+
+    /// As much of an unpacked archive as [`Self::top`] looks at. Follows no link.
+    pub(super) fn near_top(root: &Path, main: &str) -> io::Result<Self> {
+        let mut contents = Self { entries: [(PathBuf::new(), Entry::Folder)].into() };
+        let module = inside(main.rsplit_once('.').map_or("index", |(file, _)| file).as_ref()).unwrap_or_default();
+        let mut top = PathBuf::new();
+        for _ in 0..=MAX_ENCLOSING {
+            for folder in Vec::from_iter(module.ancestors()).into_iter().rev().map(|folder| top.join(folder)) {
+                if contents.entries.get(&folder) == Some(&Entry::Folder) {
+                    contents.list(root, &folder, main)?;
+                }
+            }
+            let [only] = contents.visible(&top)[..] else { break };
+            top = only.to_owned();
+        }
+        Ok(contents)
+    }
+
+    fn list(&mut self, root: &Path, folder: &Path, main: &str) -> io::Result<()> {
+        for (nth, entry) in fs::read_dir(root.join(folder))?.enumerate() {
+            let (name, kind) = entry.and_then(|entry| Ok((folder.join(entry.file_name()), entry.file_type()?)))?;
+            let stem = name.file_stem().unwrap_or_default().to_string_lossy();
+            if nth < MOST_LISTED || ENTRY_STEMS.contains(&&*stem) || main.contains(&*stem) {
+                let entry = match kind {
+                    _ if kind.is_dir() => Entry::Folder,
+                    _ if kind.is_symlink() => Entry::Link(root.join(&name).read_link()?),
+                    _ => Entry::File,
+                };
+                self.entries.insert(name, entry);
+            }
+        }
+        Ok(())
     }
 
     /// Refuses an archive in which a launcher would find no entry point.
@@ -114,11 +152,12 @@ impl Contents {
     fn described(&self, folder: &Path) -> String {
         let all = self.visible(folder);
         let names = all.iter().take(MOST_NAMED).map(shown).collect::<Vec<_>>().join(", ");
-        match all.len() {
+        let found = match all.len() {
             0 => "it has no files".to_owned(),
             1..=MOST_NAMED => format!("it has {names}"),
             count => format!("it has {names} and {} more", count - MOST_NAMED),
-        }
+        };
+        found + &entry_advice(|file| self.has(&folder.join(file)))
     }
 }
 

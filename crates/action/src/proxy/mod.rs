@@ -34,6 +34,8 @@ mod child;
 mod code;
 mod contents;
 mod diagnose;
+mod entry_advice;
+mod environment;
 mod launched;
 mod left_behind;
 mod line_buffer;
@@ -67,10 +69,10 @@ use crate::short_name::short_name;
 
 pub use archive::ArchiveFormat;
 #[doc(hidden)]
-pub use archive::{UnpackError, list, unpack};
+pub use archive::{UnpackError, list, unpack, unpack_large, unpack_layer};
 pub use code::check_code;
 #[doc(hidden)]
-pub use code::unpack_code;
+pub use code::{find_top, unpack_code};
 #[doc(hidden)]
 pub use contents::Contents;
 pub use diagnose::other_file;

@@ -122,7 +122,10 @@ impl Node {
                 self.send_reserve(name, lease, needed)
             }
             _ if resume.is_some() => self.claim(name),
-            _ => (spreads && self.start_at_better_host(name)) || (here.is_some() && self.start_or_ask_home(name)),
+            _ => {
+                (spreads && self.start_at_better_host(name, demand_us))
+                    || (here.is_some() && self.start_or_ask_home(name))
+            }
         }
     }
 
@@ -220,6 +223,9 @@ impl Node {
             supply.done_us = if age_us < mean_us { age_us } else { 0 };
             supply.ready_in_us = self.ready_in_us(action);
         }
+        if supply.coming > 0 {
+            supply.ready_in_us += self.own_fetch_us(action);
+        }
         supply
     }
 
@@ -263,7 +269,8 @@ impl Node {
         let (fit, start_us) = (self.own_fit(action), self.start_us(action));
         let eviction_us = if fit == Fit::Ready { 0 } else { self.cfg().urgent_window_us };
         let displaced_us = fit.loss_us().unwrap_or(0).min(start_us);
-        start_us.saturating_mul(rounds as u64) + self.memory_wait_us(action).max(eviction_us) + displaced_us
+        let waits_us = self.memory_wait_us(action).max(eviction_us) + self.own_fetch_us(action);
+        start_us.saturating_mul(rounds as u64) + waits_us + displaced_us
     }
 
     /// How well another container of the action would fit into this node.

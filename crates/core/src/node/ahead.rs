@@ -43,12 +43,16 @@ impl Node {
     }
 
     /// Has a peer start the next container, if it fits better there, or loads beside fewer others. Returns whether it did.
-    pub(super) fn start_at_better_host(&mut self, name: &ActionId) -> bool {
+    pub(super) fn start_at_better_host(&mut self, name: &ActionId, demand_us: Micros) -> bool {
         let Some(action) = self.actions.get(name).filter(|action| !self.is_limited(&action.spec)) else { return false };
         let rounds = |starts: u32| Reverse(starts as usize / self.cfg().parallel_starts);
         let own_starts = self.current(action).filter(|(_, c)| c.is_starting()).count() as u32 + action.claims.count();
         let (fit, wishes) = (self.own_fit(action), self.wishes(&action.spec));
-        let own = ((fit > Fit::Busy, self.profile().preference(wishes), fit), rounds(own_starts));
+        let own = (
+            (fit > Fit::Busy, self.profile().preference(wishes), fit),
+            rounds(own_starts),
+            Reverse(self.own_fetch_us(action)),
+        );
         let ranked = self.hosts(action).filter_map(|(name, peer)| {
             let advert = self.peers.advert(name, action.hash).unwrap_or_default();
             let starts = self.starts_asked(action).find(|(other, _)| *other == name).map_or(0, |(_, starts)| starts);
@@ -56,16 +60,19 @@ impl Node {
                 action.asked_ahead.get(name).filter(|asked| self.now.since(asked.at) < 4 * self.start_us(action));
             let unseen = asked.map_or(0, |asked| asked.containers.saturating_sub(advert.containers()));
             let has_declined = unseen > 0 && asked.is_some_and(|a| self.now.since(a.at) >= self.cfg().news_within_us());
+            let fetch_us = self.fetch_us(name, &action.spec);
+            let pays = self.start_us(action) + fetch_us < demand_us;
             let rank = (
                 self.rank(peer, action, u64::from(unseen) * action.spec.memory_mb),
                 rounds(advert.starting.saturating_add(unseen)),
+                Reverse(fetch_us),
             );
             let next = AskedAhead {
                 containers: advert.containers().saturating_add(unseen + 1),
                 starts: starts + 1,
                 at: self.now,
             };
-            (!has_declined && rank.0.0 && rank > own).then_some((rank, name, next))
+            (pays && !has_declined && rank.0.0 && rank > own).then_some((rank, name, next))
         });
         let best = ranked.max_by_key(|(rank, name, _)| (self.is_in_own_zone(name), *rank, action.hash.weight(name)));
         let Some((peer, next)) = best.map(|(_, peer, next)| (peer.clone(), next)) else { return false };
@@ -97,7 +104,7 @@ impl Node {
 
     /// Whether calls have lost more time than one more container here costs, with the slow starts that it would displace.
     pub(super) fn copy_pays(&self, action: &Action, lost_us: Micros) -> bool {
-        let gain_us = lost_us.saturating_sub(COPY_US + self.start_us(action));
+        let gain_us = lost_us.saturating_sub(COPY_US + self.start_us(action) + self.own_fetch_us(action));
         gain_us > 0
             && self.own_fit(action).loss_us().is_some_and(|loss_us| loss_us < gain_us)
             && self.suits_best(action)

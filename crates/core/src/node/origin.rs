@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::bundles::LONGEST_FETCH_US;
 use super::{Node, Timer};
 use crate::cause::QueueLimit;
 
@@ -364,13 +365,15 @@ impl Node {
         self.touch(&name);
     }
 
-    /// Lets an activation wait for one more start timeout if its code is loading, here or at a peer.
+    /// Lets an activation wait for one more start timeout if its code is loading, here or at a peer. A bundle may take many.
     fn outwaits_start(&mut self, id: ActivationId, name: &ActionId) -> bool {
-        let Some(action) = self.actions.get(name).filter(|action| self.is_slow(action)) else { return false };
+        let Some(action) = self.actions.get(name) else { return false };
+        let is_large = !action.spec.constraints.bundles.is_empty();
         let loads = self.staying(action).any(|(_, container)| container.is_starting())
             || self.owners(action).any(|(_, advert)| advert.starting > 0);
         let for_us = action.spec.start_timeout_us;
-        let waits = loads && self.backlog.extend_patience(id, for_us);
+        let most_us = if is_large { LONGEST_FETCH_US } else { 0 };
+        let waits = loads && (is_large || self.is_slow(action)) && self.backlog.extend_patience(id, for_us, most_us);
         if waits {
             self.record(|_| Fact::AwaitsStart { activation: id, for_us });
         }

@@ -1,6 +1,8 @@
 //! Which peer to ask for a slot, and how. Slots change hands faster than gossip travels, so adverts only say who has
 //! containers and whom to try first. The owner's answer settles the rest.
 
+use std::cmp::Reverse;
+
 use super::acquire::{Supply, overdue_after};
 use super::{Action, Node};
 use crate::cause::ColdCause;
@@ -146,7 +148,8 @@ impl Node {
         let rtt_us = silence_us.fold(self.env.estimates.rtt(peer), Micros::max);
         // The home's advice is followed whatever the estimates say.
         let advised = advert.warm == 0 && action.lead.as_ref().is_some_and(|lead| lead.owner == *peer);
-        let cost = if advised { 0 } else { rtt_us + delay_us };
+        let fetch_us = if advert.warm > 0 || advert.paused > 0 { 0 } else { self.fetch_us(peer, &action.spec) };
+        let cost = fetch_us + if advised { 0 } else { rtt_us + delay_us };
         let run = (carries && asker.has_small_body).then_some(Attempt { activation: id, attempt: asker.attempt });
         Some(Candidate {
             peer: peer.clone(),
@@ -158,12 +161,12 @@ impl Node {
         })
     }
 
-    /// The peer into which a new container fits best, if it fits better there than here. Among equals all nodes choose
-    /// the same, so that calls which come together share one start.
+    /// The peer into which a new container fits best, if it fits better there than here or spares a fetch. Among equals
+    /// all nodes choose the same, so that calls which come together share one start.
     fn peer_with_room(&self, action: &Action, pays: &dyn Fn(&Candidate) -> bool) -> Option<Candidate> {
         let failed = &self.backlog.last_in(&action.queue)?.search.failed_starters;
-        let candidate = |peer: &NodeId, rtt_us| {
-            let (cost, wait_us) = (rtt_us + self.start_us(action), self.cfg().longest_wait_us());
+        let candidate = |peer: &NodeId, delay_us| {
+            let (cost, wait_us) = (delay_us + self.start_us(action), self.cfg().longest_wait_us());
             Some(Candidate { peer: peer.clone(), ask: Ask::Start, cost, lost_us: 0, wait_us, run: None }).filter(pays)
         };
         // Most backlogs are short, and are settled without a look at every peer.
@@ -183,14 +186,20 @@ impl Node {
             least,
         );
         let ranks = self.peers.serving().map(|(name, peer)| (self.rank(peer, action, 0), name, peer));
-        let better = ranks
-            .filter(|(rank, name, peer)| *rank > least && !failed.contains(*name) && self.may_run_next(peer, action));
+        let fetch_us = |node: &NodeId| self.fetch_us(node, &action.spec);
+        let is_better = |rank @ (has_room, preference, _): (bool, usize, Fit), name: &NodeId| {
+            rank > least || (has_room && preference == least.1 && fetch_us(name) < fetch_us(&self.id))
+        };
+        let better = ranks.filter(|(rank, name, peer)| {
+            is_better(*rank, name) && !failed.contains(*name) && self.may_run_next(peer, action)
+        });
         let askable = better.filter(|(_, name, _)| self.may_ask(action, name, Ask::Start));
         let (_, peer, _) = askable.max_by_key(|((has_room, preference, fit), name, peer)| {
             let has_runtime = peer.profile.as_ref().is_none_or(|profile| profile.has_runtime(&action.spec));
-            (has_runtime, *has_room, *preference, self.is_in_own_zone(name), *fit, action.hash.weight(name))
+            let nearness = (Reverse(fetch_us(name)), self.is_in_own_zone(name));
+            (has_runtime, *has_room, *preference, nearness, *fit, action.hash.weight(name))
         })?;
-        candidate(peer, self.env.estimates.rtt(peer))
+        candidate(peer, self.env.estimates.rtt(peer) + fetch_us(peer))
     }
 
     /// Whether a new container would have room at the peer, how much the action then prefers it, and how well it would fit.
@@ -279,7 +288,8 @@ impl Node {
         // A revision's first start has no estimate, so only the limits of its engine and its code bound the wait.
         let is_first = denial == Some(Denial::WorthWaiting) && !self.is_priced(action);
         let limit_us = if is_first { action.spec.start_timeout_us } else { self.cfg().max_memory_wait_us };
-        let patience_us = overdue_after(self.start_us(action)).max(if self.is_priced(action) { 0 } else { limit_us });
+        let start_us = self.start_us(action) + self.fetch_us(&send.to, &action.spec);
+        let patience_us = overdue_after(start_us).max(if self.is_priced(action) { 0 } else { limit_us });
         let denial = denial.map(|denial| if denial == Denial::WorthWaiting { Denial::StillComing } else { denial });
         let asker = reserve.run.or_else(|| self.asker(action).map(|(id, _)| id));
         let waited_us = asker.and_then(|id| self.backlog.get(id)).map_or(0, |asker| now.since(asker.waits_since));

@@ -196,8 +196,8 @@ impl Node {
         self.send_start_ahead(heir, &name, containers, intent);
     }
 
-    /// Prefers a peer that gets a container by `min_warm` anyway, and then the best fit. Among equals it takes the node that
-    /// started last, which a rolling restart has passed.
+    /// Prefers a peer that gets a container by `min_warm` anyway, then one that has the code, and then the best fit. Among
+    /// equals it takes the node that started last, which a rolling restart has passed.
     fn choose_heir(&self, number: u64) -> Option<(NodeId, u32)> {
         let (succession, action) = (&self.successions[&number], self.actions.get(&self.pool[number].action)?);
         let shares: BTreeMap<_, _> = self.warm_shares(action, false).into_iter().collect();
@@ -219,6 +219,7 @@ impl Node {
             let is_there = has < advert.containers().max(shares.get(name).copied().unwrap_or(0));
             let fits =
                 if succession.is_needed { rank.2 > Fit::Busy } else { rank.2.loss_us() == Some(0) && rounds == 0 };
+            let rank = (rank.0, rank.1, Reverse(self.fetch_us(name, &action.spec)), rank.2);
             (is_there || fits).then_some(((is_there, rank, Reverse(rounds), peer.epoch), name, has.saturating_add(1)))
         });
         ranked.max().map(|(_, name, containers)| (name.clone(), containers))

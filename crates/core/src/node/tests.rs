@@ -10,6 +10,7 @@ macro_rules! pick {
 }
 
 mod adopt;
+mod bundles;
 mod causes;
 mod cells;
 mod drain;

@@ -59,7 +59,10 @@ impl Node {
         let mut nodes: Vec<_> = peers.chain(own).filter(|(_, profile, _)| profile.fits(wishes)).collect();
         nodes.sort_by_key(|(name, profile, room)| {
             let fit = room.fit(spec.memory_mb);
-            Reverse((profile.has_runtime(spec), fit > Fit::Busy, profile.preference(wishes), fit, **name == self.id))
+            let is_own = **name == self.id;
+            // Peers may get their copies of a bundle only after the trial.
+            let has_code = (Reverse(self.fetch_us(name, spec)), is_own && !spec.constraints.bundles.is_empty());
+            Reverse((profile.has_runtime(spec), fit > Fit::Busy, profile.preference(wishes), has_code, fit, is_own))
         });
         nodes.into_iter().map(|(name, ..)| name.clone()).collect()
     }

@@ -158,10 +158,10 @@ impl Backlog {
         usual_us + self.get(id).map_or(0, |activation| activation.extension_us)
     }
 
-    /// Returns false if the activation's patience has been extended before.
-    pub(crate) fn extend_patience(&mut self, id: ActivationId, by_us: Micros) -> bool {
-        let first = self.activations.get_mut(&id).filter(|activation| activation.extension_us == 0 && by_us > 0);
-        first.map(|activation| activation.extension_us = by_us).is_some()
+    /// Returns false if earlier extensions of the activation's patience add up to more than `most_us`.
+    pub(crate) fn extend_patience(&mut self, id: ActivationId, by_us: Micros, most_us: Micros) -> bool {
+        let open = self.activations.get_mut(&id).filter(|activation| activation.extension_us <= most_us && by_us > 0);
+        open.map(|activation| activation.extension_us += by_us).is_some()
     }
 
     /// The limit that another call of the action would pass.

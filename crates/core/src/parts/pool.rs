@@ -110,7 +110,9 @@ impl Pool {
 
     /// Containers that the engine makes now.
     pub(crate) fn starting(&self) -> usize {
-        self.active().filter(|(_, container)| container.state() == Lifecycle::Starting).count()
+        self.active()
+            .filter(|(_, container)| container.state() == Lifecycle::Starting && !container.awaits_code)
+            .count()
     }
 
     /// Pauses and removals that the engine is busy with; one that is stuck takes no permit from the others.

@@ -43,6 +43,12 @@ impl TrialDeadlines {
         }
     }
 
+    pub(crate) fn renew(&mut self, name: &ActionId, now: Time) {
+        if let Some(deadline) = self.0.get_mut(name) {
+            deadline.began = now;
+        }
+    }
+
     pub(crate) fn end(&mut self, name: &ActionId) {
         self.0.remove(name);
     }

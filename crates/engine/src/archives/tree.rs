@@ -1,208 +1,179 @@
-//! A container's tree of an unpacked archive. Modules are read-only hard links. Folders, data and the files at the top are
-//! copies, which the action may change. All calls block.
+//! A container's tree of an unpacked archive. It has its own folders. A file is a read-only hard link, or a copy that the
+//! action may change. All calls block.
 
 use std::fs::{self, DirEntry, File, Metadata, Permissions};
-use std::io::{self, Read as _};
-use std::os::fd::AsRawFd as _;
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, lchown, symlink};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown, symlink};
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use nix::unistd::geteuid;
+use serde::{Deserialize, Serialize};
 
-use super::COMPILED;
+use super::{ArchiveError, CODE, COMPILED};
 
-const MODULE_ENDINGS: [&str; 11] = ["py", "pyc", "pyi", "js", "cjs", "mjs", "ts", "cts", "mts", "map", "h"];
-const BYTECODE: &str = "__pycache__";
+pub(super) const BYTECODE: &str = "__pycache__";
 /// What a file or folder takes on disk at least.
-const BLOCK_BYTES: u64 = 4096;
-const MOST_COMPILED_BYTES: u64 = 256 << 20;
-const MOST_COMPILED_DEPTH: usize = 64;
+pub(super) const BLOCK_BYTES: u64 = 4096;
+const MODULE_ENDINGS: [&str; 11] = ["py", "pyc", "pyi", "js", "cjs", "mjs", "ts", "cts", "mts", "map", "h"];
+/// What is copied at the top of a bundle: of one file, and of all.
+const SMALL_FILE_BYTES: u64 = 1 << 20;
+const MOST_COPIED_BYTES: u64 = 16 << 20;
 
-/// Prepares an unpacked archive for [`copy`], and returns its size.
-pub(super) fn seal(archive: &Path, top: &Path) -> io::Result<u64> {
+/// Which files are hard links.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Sharing {
+    /// For a zip, whose data has always been the action's to change.
+    Modules,
+    /// For a bundle, which is too large to copy.
+    All,
+}
+
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(super) struct Size {
+    pub(super) bytes: u64,
+    /// Without what was compiled.
+    pub(super) entries: u64,
+}
+
+/// A folder in which no action has run yet.
+pub(super) struct Tree<'a> {
+    root: &'a Path,
+    sharing: Sharing,
+    /// Unless it is the agent's user.
+    owner: Option<(u32, u32)>,
+}
+
+/// Prepares an unpacked part for [`Tree::add`].
+pub(super) fn seal(part: &Path, top: &Path, sharing: Sharing) -> Result<Size, ArchiveError> {
     // An earlier second than that of any later write.
-    File::open(archive)?.set_modified(time_of(archive)? - Duration::from_secs(2))?;
-    let (time, mut bytes) = (time_of(archive)?, 0);
-    walk(archive, |folder, entry| {
-        let metadata = entry.metadata()?;
-        bytes += metadata.len().max(BLOCK_BYTES);
+    File::open(part)?.set_modified(time_of(part)? - Duration::from_secs(2))?;
+    let (time, mut size) = (time_of(part)?, Size::default());
+    walk(part, |folder, entry| {
+        let (path, metadata) = (entry.path(), entry.metadata()?);
+        // The source of packed bytecode may be in another layer, and change without it.
+        if sharing == Sharing::All && !metadata.is_dir() && is_bytecode(&path) {
+            return Ok(fs::remove_file(path)?);
+        }
+        size = Size { bytes: size.bytes + metadata.len().max(BLOCK_BYTES), entries: size.entries + 1 };
         if !metadata.is_file() {
             return Ok(());
         }
         let executable = if metadata.mode() & 0o111 == 0 { 0 } else { 0o111 };
         // The actions of root can't write to root's files, or else mind no mode.
-        let readable = if is_shared(folder, entry, &metadata, top) && !geteuid().is_root() { 0o444 } else { 0o644 };
-        stamp(&File::open(entry.path())?, readable | executable, time)
+        let readable =
+            if sharing.covers(folder, entry, &metadata, top) && !geteuid().is_root() { 0o444 } else { 0o644 };
+        Ok(stamp(&File::open(path)?, readable | executable, time)?)
     })?;
-    Ok(bytes)
+    Ok(size)
 }
 
-/// Fills a folder in which no action has run yet. Fails if an action has changed a shared file, as one can that runs as the agent's user.
-pub(super) fn copy(archive: &Path, to: &Path, top: &Path) -> io::Result<()> {
-    let (owner, time) = (fs::metadata(to)?, time_of(archive)?);
-    let is_foreign = owner.uid() != geteuid().as_raw();
-    walk(archive, |folder, entry| {
-        let (from, metadata) = (entry.path(), entry.metadata()?);
-        let to = to.join(from.strip_prefix(archive).map_err(io::Error::other)?);
-        if metadata.is_dir() {
-            fs::create_dir(&to)?;
-        } else if metadata.is_symlink() {
-            symlink(from.read_link()?, &to)?;
-        } else if metadata.modified()? != time || metadata.mode() & 0o400 == 0 {
-            return Err(io::Error::other(format!("an action has changed {}", from.display())));
-        } else if is_shared(folder, entry, &metadata, top) {
-            return fs::hard_link(from, to);
-        } else {
-            fs::copy(from, &to)?;
-            File::open(&to)?.set_modified(time)?;
-        }
-        if is_foreign { lchown(to, Some(owner.uid()), Some(owner.gid())) } else { Ok(()) }
-    })
-}
+impl<'a> Tree<'a> {
+    pub(super) fn new(root: &'a Path, sharing: Sharing) -> io::Result<Self> {
+        let folder = fs::metadata(root)?;
+        Ok(Self { root, sharing, owner: (folder.uid() != geteuid().as_raw()).then(|| (folder.uid(), folder.gid())) })
+    }
 
-/// Copies the compiled files of a container into its archive, and adds their size to `bytes`.
-pub(super) fn collect(from: &Path, archive: &Path, bytes: &AtomicU64) -> io::Result<()> {
-    let mut collector =
-        Collector { draft: &archive.with_extension("draft"), time: time_of(archive)?, bytes_left: MOST_COMPILED_BYTES };
-    let collected = collector.folder(from, archive, false, 0);
-    fs::remove_file(collector.draft).ok();
-    bytes.fetch_add(MOST_COMPILED_BYTES - collector.bytes_left, Ordering::Relaxed);
-    collected
-}
+    /// Fails if an action has changed a shared file, as one can that runs as the agent's user.
+    ///
+    /// Parts may have only folders in common. Each folder is checked before its content, so nothing is written through
+    /// another part's link.
+    pub(super) fn add(&self, part: &Path, top: &Path, size: Size) -> Result<(), ArchiveError> {
+        let (time, mut entries) = (time_of(part).map_err(|_| ArchiveError::Changed)?, 0);
+        walk(part, |folder, entry| {
+            let (from, metadata) = (entry.path(), entry.metadata()?);
+            let name = from.strip_prefix(part).map_err(io::Error::other)?;
+            let to = self.root.join(name);
+            entries += 1;
+            let added = if metadata.is_dir() {
+                fs::create_dir(&to).and_then(|()| self.hand_over(&to))
+            } else if metadata.is_symlink() {
+                symlink(from.read_link()?, &to).and_then(|()| self.hand_over(&to))
+            } else if metadata.modified()? != time || metadata.mode() & 0o400 == 0 {
+                return Err(ArchiveError::Changed);
+            } else if self.sharing.covers(folder, entry, &metadata, top) {
+                fs::hard_link(&from, &to)
+            } else {
+                self.copy(File::open(&from)?, &metadata, &to)
+            };
+            match added {
+                Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error.into()),
+                Err(_) if !(metadata.is_dir() && to.symlink_metadata()?.is_dir()) => {
+                    let name = name.strip_prefix(CODE).unwrap_or(name);
+                    Err(ArchiveError::Invalid(format!("its entry {name:?} occurs twice: pack it anew")))
+                }
+                _ => Ok(()),
+            }
+        })?;
+        if entries < size.entries { Err(ArchiveError::Changed) } else { Ok(()) }
+    }
 
-/// The action runs meanwhile, and may replace any name by a link. So each name is opened by itself, in its open folder.
-struct Collector<'a> {
-    draft: &'a Path,
-    time: SystemTime,
-    bytes_left: u64,
-}
-
-impl Collector<'_> {
-    fn folder(&mut self, from: &Path, to: &Path, is_compiled: bool, depth: usize) -> io::Result<()> {
-        let open = open_itself(from)?;
-        if is_compiled && !to.exists() {
-            self.spend(BLOCK_BYTES)?;
-            fs::create_dir(to)?;
-        }
-        // The archive's own links may lead anywhere too.
-        if depth > MOST_COMPILED_DEPTH || !to.symlink_metadata().is_ok_and(|it| it.is_dir()) {
-            return Ok(());
-        }
-        for entry in fs::read_dir(format!("/proc/self/fd/{}", open.as_raw_fd()))? {
-            let entry = entry?;
-            let (name, kind) = (entry.file_name(), entry.file_type()?);
-            self.spend(name.len() as u64)?;
-            if kind.is_dir() {
-                let is_compiled = is_compiled || name == if depth == 0 { COMPILED } else { BYTECODE };
-                self.folder(&entry.path(), &to.join(name), is_compiled, depth + 1)?;
-            } else if kind.is_file()
-                && is_compiled
-                && (name.as_encoded_bytes().ends_with(b".pyc") || is_compile_cache(to))
-            {
-                // Other caches, such as numba's, may hold values of the action's environment.
-                self.file(&entry.path(), &to.join(name))?;
+    /// Replaces the links by copies, since programs often change the files beside their entry point.
+    pub(super) fn copy_small_files_in(&self, folder: &Path) -> io::Result<()> {
+        let mut bytes = 0;
+        for entry in fs::read_dir(folder)? {
+            let (path, metadata) = entry.and_then(|entry| Ok((entry.path(), entry.metadata()?)))?;
+            if metadata.is_file() && metadata.nlink() > 1 && metadata.len() <= SMALL_FILE_BYTES {
+                bytes += metadata.len().max(BLOCK_BYTES);
+                if bytes > MOST_COPIED_BYTES {
+                    break;
+                }
+                let shared = File::open(&path)?;
+                fs::remove_file(&path)?;
+                self.copy(shared, &metadata, &path)?;
             }
         }
         Ok(())
     }
 
-    fn file(&mut self, from: &Path, to: &Path) -> io::Result<()> {
-        let file = open_itself(from)?;
-        let metadata = file.metadata()?;
-        if !metadata.is_file() || metadata.nlink() > 1 {
-            return Ok(());
-        }
-        self.spend(metadata.len().max(BLOCK_BYTES))?;
-        let mut draft = File::create_new(self.draft)?;
-        io::copy(&mut file.take(metadata.len()), &mut draft)?;
-        stamp(&draft, 0o444, self.time)?;
-        // Other containers may be filled meanwhile.
-        fs::rename(self.draft, to)
+    fn copy(&self, mut from: File, metadata: &Metadata, to: &Path) -> io::Result<()> {
+        let mut file = File::create_new(to)?;
+        io::copy(&mut from, &mut file)?;
+        stamp(&file, metadata.mode() | 0o200, metadata.modified()?)?;
+        self.hand_over(to)
     }
 
-    fn spend(&mut self, bytes: u64) -> io::Result<()> {
-        self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or(io::ErrorKind::QuotaExceeded)?;
-        Ok(())
+    fn hand_over(&self, path: &Path) -> io::Result<()> {
+        self.owner.map_or(Ok(()), |(user, group)| lchown(path, Some(user), Some(group)))
     }
 }
 
-/// Neither follows a link nor waits for a pipe.
-fn open_itself(path: &Path) -> io::Result<File> {
-    File::options().read(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path)
+impl Sharing {
+    /// The scripts of a zip are not shared, because actions often change their mode.
+    fn covers(self, folder: &Path, entry: &DirEntry, metadata: &Metadata, top: &Path) -> bool {
+        let name = entry.file_name();
+        let name = name.to_string_lossy();
+        let ending = name.rsplit_once('.').unwrap_or_default().1;
+        let is_module = MODULE_ENDINGS.contains(&ending) && metadata.mode() & 0o111 == 0;
+        let is_native = ["so", "node"].contains(&ending) || name.contains(".so.");
+        let is_compiled = folder.parent().is_some_and(|parent| parent.ends_with(COMPILED));
+        self == Self::All || (folder != top && (is_module || is_native || is_compiled))
+    }
+}
+
+pub(super) fn stamp(file: &File, mode: u32, time: SystemTime) -> io::Result<()> {
+    file.set_modified(time)?;
+    file.set_permissions(Permissions::from_mode(mode))
+}
+
+/// All files of a part have the time of its folder. Python's bytecode stays valid by that, and a change shows.
+pub(super) fn time_of(part: &Path) -> io::Result<SystemTime> {
+    fs::metadata(part)?.modified()
 }
 
 /// Visits a folder before its content, and follows no link.
-fn walk(root: &Path, mut visit: impl FnMut(&Path, &DirEntry) -> io::Result<()>) -> io::Result<()> {
+fn walk(root: &Path, mut visit: impl FnMut(&Path, &DirEntry) -> Result<(), ArchiveError>) -> Result<(), ArchiveError> {
     let mut folders = vec![root.to_owned()];
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(&folder)? {
             let entry = entry?;
-            visit(&folder, &entry)?;
             folders.extend(entry.file_type()?.is_dir().then(|| entry.path()));
+            visit(&folder, &entry)?;
         }
     }
     Ok(())
 }
 
-/// Scripts are not, because actions often change their mode.
-fn is_shared(folder: &Path, entry: &DirEntry, metadata: &Metadata, top: &Path) -> bool {
-    let name = entry.file_name();
-    let name = name.to_string_lossy();
-    let ending = name.rsplit_once('.').unwrap_or_default().1;
-    let is_module = MODULE_ENDINGS.contains(&ending) && metadata.mode() & 0o111 == 0;
-    let is_native = ["so", "node"].contains(&ending) || name.contains(".so.");
-    folder != top && (is_module || is_native || is_compile_cache(folder))
-}
-
-fn is_compile_cache(folder: &Path) -> bool {
-    folder.parent().is_some_and(|parent| parent.ends_with(COMPILED))
-}
-
-fn stamp(file: &File, mode: u32, time: SystemTime) -> io::Result<()> {
-    file.set_modified(time)?;
-    file.set_permissions(Permissions::from_mode(mode))
-}
-
-/// All files of an archive have the time of its folder. Python's bytecode stays valid by that, and a change shows.
-fn time_of(archive: &Path) -> io::Result<SystemTime> {
-    fs::metadata(archive)?.modified()
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-
-    use super::*;
-
-    #[test]
-    fn collecting_follows_no_link_of_the_container_or_the_archive_and_takes_only_compiled_files() {
-        let root = tempfile::tempdir().unwrap();
-        let at = |name: &str| root.path().join(name);
-        for file in [
-            "host/secret",
-            "archive/a/m.py",
-            "archive/b/m.py",
-            "own/a/__pycache__/m.pyc",
-            "own/a/__pycache__/m.nbc",
-            "own/a/note",
-            "own/out/__pycache__/m.pyc",
-            "own/b/m.py",
-        ] {
-            fs::create_dir_all(at(file).parent().unwrap()).unwrap();
-            fs::write(at(file), "text").unwrap();
-        }
-        for (link, target) in
-            [("archive/out", "host"), ("own/b/__pycache__", "host"), ("own/a/__pycache__/s.pyc", "host/secret")]
-        {
-            symlink(at(target), at(link)).unwrap();
-        }
-        collect(&at("own"), &at("archive"), &AtomicU64::new(0)).unwrap();
-        assert_eq!(
-            ["host", "archive/a", "archive/a/__pycache__", "archive/b"]
-                .map(|folder| fs::read_dir(at(folder)).unwrap().count()),
-            [1, 2, 1, 1]
-        );
-    }
+fn is_bytecode(path: &Path) -> bool {
+    path.extension().is_some_and(|ending| ending == "pyc") && path.parent().is_some_and(|it| it.ends_with(BYTECODE))
 }

@@ -32,7 +32,7 @@ use crate::folder::{Folder, Needs, Roots};
 use crate::http::Connecting;
 use crate::service::Body;
 use crate::table::ContainerTable;
-use crate::{ContainerSpec, Engine, EngineError, EngineEvent, Found, Reply, Runtime};
+use crate::{ContainerSpec, Engine, EngineError, EngineEvent, Found, NeededImages, Reply, Runtime, UploadedImage};
 
 /// How long a start waits for an unavailable engine to recover.
 const OUTAGE_WAIT: Duration = Duration::from_secs(3);
@@ -163,7 +163,8 @@ impl Engine for DockerEngine {
             return Err(EngineError::Away(why));
         }
         let (caller, started) = oneshot::channel();
-        let folder = self.shared.roots.new_folder(&spec.id, Needs::default()).await.map_err(EngineError::Refused)?;
+        let needs = Needs { links: spec.has_bundle, ..Needs::default() };
+        let folder = self.shared.roots.new_folder(&spec.id, needs).await.map_err(EngineError::Refused)?;
         let container = self.shared.table.insert(&spec.id, Container::new(&spec, folder))?;
         tokio::spawn(container::start_container(self.shared.clone(), container, spec, caller));
         started.await.unwrap_or_else(|_| Err(EngineError::shutting_down()))
@@ -177,9 +178,13 @@ impl Engine for DockerEngine {
         self.shared.table.get(&spec.id)?.prepare(&self.shared, spec).await
     }
 
+    fn archives(&self) -> Option<Arc<Archives>> {
+        self.shared.archives.clone()
+    }
+
     fn code_folder(&self, id: &str) -> Option<CodeFolder> {
         let folder = self.shared.table.get(id).ok()?.folder.path().to_owned();
-        self.shared.archives.as_ref()?.folder(folder, spec::SOCKET_FOLDER.into())
+        CodeFolder::new(self.shared.archives.as_ref()?, folder, spec::SOCKET_FOLDER.into())
     }
 
     async fn init(&self, id: &str, body: Bytes, timeout: Duration) -> Result<Reply, EngineError> {
@@ -226,6 +231,14 @@ impl Engine for DockerEngine {
             Ok(container) => container.remove(&self.shared).await,
             Err(_) => Ok(()),
         }
+    }
+
+    async fn load_image(&self, image: &UploadedImage) -> Result<(), EngineError> {
+        self.shared.images.uploaded(image).await.map(drop)
+    }
+
+    async fn remove_unused_images(&self, needed: NeededImages<'_>) {
+        self.shared.images.uploads.remove_unused(needed).await;
     }
 
     fn hands_over(&self) -> bool {
@@ -292,15 +305,13 @@ impl Engine for DockerEngine {
             if let Err(error) = self.shared.remove_own_containers().await {
                 tracing::warn!(%error, "leftover containers could not be listed or removed");
             }
+            self.shared.images.uploads.remove_all().await;
             // Wait for a running isolation probe, which uses the network.
             self.shared.isolation.forget().await;
             network::remove_if_unused(&self.shared.api, &self.shared.config.network).await;
         };
         if timeout(SHUTDOWN, end).await.is_err() {
             tracing::error!("containers outlive the agent: its next start finds them");
-        }
-        if let Some(archives) = &self.shared.archives {
-            archives.remove().await;
         }
         self.shared.stop.cancel();
     }

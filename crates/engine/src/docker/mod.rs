@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! agent ── dockerd ── container
-//!   ├ own runtimes: no network; a folder of the agent's data folder with a Unix socket in it
+//!   ├ own runtimes: no network, unless allowed the bridge; a folder of the agent's data folder with a Unix socket in it
 //!   ├ services: the network of a keeper's container on the bridge below, which only the agent can enter
 //!   └ custom images (named by actions): TCP 8080 on a bridge whose containers can't reach each other
 //! ```
@@ -12,7 +12,8 @@
 //! - `spec`: the create request: limits, rights, mounts, command.
 //! - `adoption`: finds, adopts, discards and hands over containers across restarts of the agent.
 //! - `labels`: which containers are this agent's. Nothing else is ever touched.
-//! - `images`, `bundle`: pull images, and build one from the running executable.
+//! - `images`: chooses and pulls images; `executable` makes one of this program, and `uploads` loads those of users.
+//! - `body`: streams an archive to the engine.
 //! - `network`, `subnet`: the bridge and its addresses; `isolation`: whether it keeps containers apart.
 //! - `monitor`: detects outages and unrequested changes through events, pings and listings.
 //! - `meter`: what a container holds.
@@ -24,10 +25,11 @@
 mod adoption;
 mod api;
 mod baseline;
-mod bundle;
+mod body;
 mod container;
 mod engine;
 mod engine_health;
+mod executable;
 mod flavour;
 mod images;
 mod isolation;
@@ -37,14 +39,15 @@ mod monitor;
 mod network;
 mod spec;
 mod subnet;
+mod uploads;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::archives::Unpack;
 pub use baseline::Baseline;
-pub use bundle::{executable_archive, executable_digest};
 pub use engine::{DockerEngine, remove_cluster};
+pub use executable::{executable_archive, executable_digest};
 pub use isolation::{NEIGHBOUR, neighbour};
 
 /// How an engine is set up.
@@ -67,7 +70,7 @@ pub struct DockerEngineConfig {
     pub api_url: String,
     pub images: Images,
     pub pull: Pull,
-    /// The longest that pulling an image may take.
+    /// The longest that pulling or loading an image may take.
     pub pull_timeout: Duration,
     /// Maximum number of concurrent starts. If it is above 1, a start that waits for an image holds the last free place
     /// for at most 2 s.
@@ -81,7 +84,7 @@ pub struct DockerEngineConfig {
     /// Most open files of one process.
     pub max_files: u64,
     /// Without it, each container unpacks its archive itself.
-    pub unpack: Option<Unpack>,
+    pub unpack: Option<&'static dyn Unpack>,
 }
 
 impl DockerEngineConfig {
@@ -127,7 +130,7 @@ pub struct Images {
 /// When images are fetched from a registry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Pull {
-    /// When the engine lacks the image.
+    /// When the engine lacks the image, and once for each revision of an action that names it.
     Missing,
     Never,
     /// Before each start.

@@ -172,9 +172,13 @@ impl Engine for ProcessEngine {
         Ok(())
     }
 
+    fn archives(&self) -> Option<Arc<Archives>> {
+        self.shared.archives.clone()
+    }
+
     fn code_folder(&self, id: &str) -> Option<CodeFolder> {
         let work = self.shared.table.get(id).ok()?.folder.work();
-        self.shared.archives.as_ref()?.folder(work.clone(), work)
+        CodeFolder::new(self.shared.archives.as_ref()?, work.clone(), work)
     }
 
     async fn init(&self, id: &str, body: Bytes, timeout: Duration) -> Result<Reply, EngineError> {
@@ -231,9 +235,6 @@ impl Engine for ProcessEngine {
                 tracing::error!(%error, "a container outlives the engine");
             }
         }
-        if let Some(archives) = &self.shared.archives {
-            archives.remove().await;
-        }
     }
 }
 
@@ -255,5 +256,5 @@ impl Shared {
 
 /// Room for the code both as received and unpacked.
 fn needs(spec: &ContainerSpec) -> Needs {
-    Needs { bytes: 2 * spec.code_bytes, executes: spec.runtime.executes_its_code() }
+    Needs { bytes: 2 * spec.code_bytes, executes: spec.runtime.executes_its_code(), links: spec.has_bundle }
 }

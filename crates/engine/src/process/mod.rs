@@ -63,7 +63,7 @@ pub struct ProcessEngineConfig {
     /// Most open files of one process.
     pub max_files: u64,
     /// Without it, each container unpacks its archive itself.
-    pub unpack: Option<Unpack>,
+    pub unpack: Option<&'static dyn Unpack>,
     /// The strongest isolation to use; weaker ones are taken when the host refuses it.
     pub isolation: Isolation,
     /// Uses cgroups if the host allows it: see [`ProcessEngine::cgroups_refused`].

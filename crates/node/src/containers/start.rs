@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use embermesh_core::input::StartFailure;
 use embermesh_core::{ActionId, Input, Revision};
-use embermesh_engine::archives::{Packed, Unpacked};
+use embermesh_engine::archives::{Archive, ArchiveError, Packed, Unpacked};
 use embermesh_engine::{ContainerSpec, EngineError};
 use embermesh_host::blocking::Blocking;
 use embermesh_proto::v1::TrialReply;
@@ -25,13 +25,11 @@ use crate::code::Unavailable;
 
 /// How long a start waits for code from peers, with its memory and its start permit. The download goes on for the next one.
 const FETCH_CODE: Duration = Duration::from_secs(20);
-/// How long the disk may take for the files of an archive.
-const UNPACK: Duration = Duration::from_secs(120);
 /// How long the lines that a container printed may arrive after its `/init` failed, and how many bytes of them are kept.
 const START_LOGS_DELAY: Duration = Duration::from_millis(100);
 const MOST_START_LOG_BYTES: usize = 64 << 10;
 
-type Failure = (StartFailure, String);
+pub(super) type Failure = (StartFailure, String);
 
 impl Containers {
     pub(crate) fn spawn_start(self: &Arc<Self>, container: u64, action: ActionId, revision: Revision, from_cell: bool) {
@@ -75,12 +73,15 @@ impl Containers {
             }
             return Err((StartFailure::Engine, format!("revision {revision} is no longer the newest")));
         };
-        let has_code = entry.code_bytes() > 0 || matches!(entry.kind, Kind::Builtin | Kind::Blackbox | Kind::Service);
+        let has_code = entry.code_bytes() > 0
+            || entry.has_bundle()
+            || matches!(entry.kind, Kind::Builtin | Kind::Blackbox | Kind::Service);
         let Some(program) = entry.program().filter(|_| has_code) else {
             return Err((StartFailure::Init, "Missing main/no code to execute.".to_owned()));
         };
         let (asked, mut spec) = (Instant::now(), self.register_container(container, &entry, program));
         let id = spec.id.clone();
+        let bundle = if entry.has_bundle() { self.bring_bundles(container, &entry, &mut spec).await? } else { None };
         if let Some(service) = spec.service.as_mut().filter(|_| program.image.is_some()) {
             service.env = self.environment_of_image(container, &entry).await?;
         }
@@ -94,14 +95,15 @@ impl Containers {
         }
         self.context.step(Input::ContainerCreated { container });
         let began = Instant::now();
-        let unpacked = match &archive {
-            Some(archive) => self.unpack(action, archive, &spec).await?,
-            None => None,
+        let unpacked = match (bundle, &archive) {
+            (Some(bundle), _) => Some((self.fill_from_bundle(&entry, &bundle, &spec).await?, bundle)),
+            (None, Some(archive)) => self.unpack(action, archive, &spec).await?,
+            (None, None) => None,
         };
         if archive.is_some() && unpacked.is_none() {
             code = self.code_of(action, &entry).await?;
         }
-        let compiled = unpacked.as_ref().and_then(|_| self.engine().code_folder(&id));
+        let (unpacked, shared) = unpacked.unzip();
         let longest = Duration::from_millis(entry.start_timeout_ms());
         let deadline_ms = self.context.wall_ms() + u64::try_from(longest.as_millis()).unwrap_or(u64::MAX / 2);
         let key = self.key_of(&entry);
@@ -124,8 +126,8 @@ impl Containers {
         if reply.status != 200 {
             return Err(failed(init_error(&reply, entry.limits.memory)));
         }
-        if let Some((folder, archive)) = compiled.zip(archive)
-            && let Err(error) = in_time(folder.keep_compiled(&archive)).await?
+        if let Some((archive, folder)) = shared.zip(self.engine().code_folder(&id))
+            && let Err(error) = unless_stalled(folder.keep_compiled(archive).await)?
         {
             tracing::debug!(container = %id, %error, "not all compiled files are kept");
         }
@@ -201,14 +203,19 @@ impl Containers {
         action: &ActionId,
         archive: &Packed,
         spec: &ContainerSpec,
-    ) -> Result<Option<Unpacked>, Failure> {
-        let Some(folder) = self.engine().code_folder(&spec.id) else { return Ok(None) };
+    ) -> Result<Option<(Unpacked, Arc<Archive>)>, Failure> {
+        let Some((archives, folder)) = self.engine().archives().zip(self.engine().code_folder(&spec.id)) else {
+            return Ok(None);
+        };
         let mut missing = None;
-        let fill = folder.fill(archive, async {
-            self.code_file(action, &archive.hash).await.map_err(|failure| missing = Some(failure)).ok()
-        });
-        let (filled, prepared) = tokio::join!(in_time(fill), self.engine().prepare(spec));
-        let unpacked = prepared.map_err(std::io::Error::other).and(missing.map_or(filled, Err)?);
+        let fill = async {
+            let code =
+                async { self.code_file(action, &archive.hash).await.map_err(|failure| missing = Some(failure)).ok() };
+            let archive = archives.zip(archive, code).await?;
+            Ok((folder.fill(&archive).await?, archive))
+        };
+        let (filled, prepared) = tokio::join!(fill, self.engine().prepare(spec));
+        let unpacked = prepared.map_err(|error| error.to_string()).and(missing.map_or(unless_stalled(filled), Err)?);
         Ok(unpacked
             .inspect_err(|error| tracing::info!(container = %spec.id, %error, "a container unpacks its own archive"))
             .ok())
@@ -280,9 +287,10 @@ fn given_up() -> Failure {
     (StartFailure::Engine, "the container was given up while it started".to_owned())
 }
 
-/// A late start fails, because nothing may run in a folder that the agent still works in.
-async fn in_time<T>(work: impl Future<Output = T>) -> Result<T, Failure> {
-    timeout(UNPACK, work)
-        .await
-        .map_err(|_| (StartFailure::Away, format!("the archive's files took more than {UNPACK:?}")))
+/// Such a start fails, because nothing may run in a folder that the agent still works in.
+fn unless_stalled<T>(outcome: Result<T, ArchiveError>) -> Result<Result<T, String>, Failure> {
+    match outcome {
+        Err(stalled @ ArchiveError::Stalled) => Err((StartFailure::Away, format!("the code {stalled}"))),
+        other => Ok(other.map_err(|error| format!("the code {error}"))),
+    }
 }

@@ -18,6 +18,10 @@ use crate::actions::registry::entity::Action;
 const MOST_WAITING: usize = 64;
 /// How long a container waits for its revision to be published. The code's copies are made meanwhile.
 const HOLD: Duration = Duration::from_secs(40);
+/// It waits longer for the copy of a bundle, as if that went at this rate.
+const COPY_BYTES_PER_SECOND: u64 = 10_000_000;
+/// A node ends its own fetch if that stalls. Its peer waits for the trial down to this rate.
+const LEAST_BYTES_PER_SECOND: u64 = 100_000;
 
 /// An error says why this node could not find out whether the code loads.
 pub(crate) type Verdict = Result<TrialReply, String>;
@@ -35,11 +39,14 @@ impl Containers {
     pub(crate) fn trial_patience(&self, entry: &Action) -> Duration {
         let timeout_us = entry.start_timeout_ms().saturating_mul(1_000);
         Duration::from_micros(self.context.driver().look(|core| core.trial_patience_us(timeout_us)))
+            + Duration::from_secs(entry.bundle_bytes() / LEAST_BYTES_PER_SECOND)
     }
 
     /// `containers` is 0 for one, if no other node starts any. Otherwise the revision waits for those nodes too.
     pub(crate) async fn try_revision(self: Arc<Self>, entry: &Action, containers: u32) -> Verdict {
-        let hold = HOLD + Duration::from_millis(if containers > 0 { entry.start_timeout_ms() } else { 0 });
+        let hold = HOLD
+            + Duration::from_secs(entry.bundle_bytes() / COPY_BYTES_PER_SECOND)
+            + Duration::from_millis(if containers > 0 { entry.start_timeout_ms() } else { 0 });
         let entry = Arc::new(entry.clone());
         let spec = self.actions.catalog().spec(&entry);
         let trial = spec.action.on_trial(&spec.revision);
@@ -83,6 +90,16 @@ impl Trials {
     /// Returns the revision for a container that begins to start.
     pub(super) fn start(&self, trial: &ActionId) -> Option<Arc<Action>> {
         self.lock().get(trial).map(|trial| trial.entry.clone())
+    }
+
+    /// Those of the code on trial, which this node's registry may not know.
+    pub(super) fn hashes(&self) -> Vec<String> {
+        let mut hashes = Vec::new();
+        for Trial { entry, .. } in self.lock().values() {
+            hashes.extend(entry.code().map(|code| code.hash.clone()));
+            hashes.extend(entry.bundles().map(|bundle| bundle.hash.clone()));
+        }
+        hashes
     }
 
     /// Only the first verdict counts.

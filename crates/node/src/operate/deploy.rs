@@ -10,7 +10,7 @@ use embermesh_proto::v1;
 use embermesh_types::deploy_api::Deployed;
 use futures::FutureExt as _;
 use futures::future::join_all;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::Operations;
 use super::remote::CALL_TIMEOUT;
@@ -26,7 +26,9 @@ impl Operations {
     pub(crate) async fn deploy(&self, draft: Draft, force: bool) -> Result<Deployed, ActionError> {
         let before = draft.replaces().cloned();
         let (outcome, entry) = match &before {
-            Some(before) if draft.entry.changes_since(before).is_empty() => ("unchanged", before.clone()),
+            Some(before) if draft.entry.changes_since(before).is_empty() && !before.follows_tag() => {
+                ("unchanged", before.clone())
+            }
             Some(_) => ("updated", self.try_and_publish(draft, force).await?),
             None => ("created", self.try_and_publish(draft, force).await?),
         };
@@ -49,6 +51,7 @@ impl Operations {
 
     /// Returns the node on which the code has loaded, once the successors are ready or the start timeout has passed.
     async fn try_somewhere(&self, entry: &Action, before: Option<&Arc<Action>>) -> Result<NodeId, ActionError> {
+        self.containers.measure_bundles(entry).await;
         // The catalog keeps what it is shown, and a draft that lives on would keep its code.
         let (entry, catalog) = (&Arc::new(entry.clone()), self.actions.catalog());
         let (spec, old) = (catalog.spec(entry), before.map(|before| catalog.spec(before)));
@@ -91,7 +94,19 @@ impl Operations {
         }
         let request = v1::TrialRequest { entry: wire::encode(&Entity::Action(entry.clone())), containers };
         let mut client = self.membership.peers().client_for(node, request.entry.len()).ok_or("the node is gone")?;
-        let reply = timeout(self.containers.trial_patience(entry) + CALL_TIMEOUT, client.trial(request)).await;
+        let reply = tokio::select! {
+            reply = timeout(self.containers.trial_patience(entry) + CALL_TIMEOUT, client.trial(request)) => reply,
+            () = self.loss_of(node), if entry.has_bundle() => return Err("the node is gone".to_owned()),
+        };
         Ok(reply.map_err(|_| "the node did not answer")?.map_err(|status| status.message().to_owned())?.into_inner())
+    }
+
+    /// A host that loses its power closes no connection, and the patience for a bundle may be hours.
+    async fn loss_of(&self, node: &NodeId) {
+        let peers = self.membership.peers();
+        let epoch = peers.epoch(node);
+        while peers.epoch(node) == epoch && peers.live().iter().any(|(live, _)| live == node) {
+            sleep(CALL_TIMEOUT).await;
+        }
     }
 }

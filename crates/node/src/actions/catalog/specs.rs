@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use embermesh_core::placement::Constraints;
+use embermesh_core::placement::{Bundle, Constraints};
 use embermesh_core::{ActionId, ActionSpec, NodeId, Revision};
 use embermesh_types::annotations::{NEEDS_MAJORITY, PREFER_LABELS, REQUIRE_LABELS};
 use embermesh_types::bundle;
@@ -42,13 +42,14 @@ impl Specs {
                     needs_majority: entry.has_flag(NEEDS_MAJORITY),
                     require: entry.labels(REQUIRE_LABELS).into_iter().chain(needed).collect(),
                     prefer: entry.labels(PREFER_LABELS),
-                    arch: entry.code().and_then(|code| code.arch.clone()),
+                    arch: entry.arch_label(),
                     runtime: entry.runtime_label(),
                     tried_on: entry.tried_on.as_deref().map(NodeId::new),
                     secrets: entry.secrets().into_values().collect(),
                     is_service: entry.service().is_some(),
                     never_pauses: entry.service().is_some_and(|service| service.no_pause),
-                    bundles: Vec::new(),
+                    takes_no_cell: entry.is_outbound(),
+                    bundles: entry.bundles().map(|it| Bundle { hash: it.hash.clone(), bytes: it.bytes }).collect(),
                 },
             });
             let mut specs = self.0.write().unwrap_or_else(PoisonError::into_inner);

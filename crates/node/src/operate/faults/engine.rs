@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use embermesh_engine::archives::CodeFolder;
+use embermesh_engine::archives::{Archives, CodeFolder};
 use embermesh_engine::service::Body;
-use embermesh_engine::{ContainerSpec, Engine, EngineError, EngineEvent, Found, Reply, Runtime};
+use embermesh_engine::{ContainerSpec, Engine, EngineError, EngineEvent, Found, NeededImages, Reply, Runtime, UploadedImage};
 use futures::future::BoxFuture;
 use tokio::time::sleep;
 
@@ -46,6 +46,14 @@ impl Engine for FaultyEngine {
         self.inner.start(spec).await
     }
 
+    async fn load_image(&self, image: &UploadedImage) -> Result<(), EngineError> {
+        self.inner.load_image(image).await
+    }
+
+    async fn remove_unused_images(&self, needed: NeededImages<'_>) {
+        self.inner.remove_unused_images(needed).await;
+    }
+
     fn keeps_cells(&self) -> bool {
         self.inner.keeps_cells()
     }
@@ -53,6 +61,10 @@ impl Engine for FaultyEngine {
     async fn prepare(&self, spec: &ContainerSpec) -> Result<(), EngineError> {
         self.goes_on().await;
         self.inner.prepare(spec).await
+    }
+
+    fn archives(&self) -> Option<Arc<Archives>> {
+        self.inner.archives()
     }
 
     fn code_folder(&self, id: &str) -> Option<CodeFolder> {
