@@ -189,10 +189,28 @@ impl Image {
 
     /// Builds an image with a script from deploy/images, adding these programs from the host.
     pub(crate) fn build(script: &str, name: &str, programs: &[&str]) -> Self {
+        Self::build_with(script, env!("CARGO_BIN_EXE_embermesh"), name, programs)
+    }
+
+    /// Without Embermesh, it is much smaller.
+    pub(crate) fn of_python_alone(name: &str) -> Self {
+        Self::build_with("python.sh", "/bin/true", name, &[])
+    }
+
+    /// An image on top of this one that runs a Python program, with these options of `docker create`.
+    pub(crate) fn running(&self, program: &str, options: &[&str]) -> Self {
+        let draft =
+            docker(&[&["create", "--entrypoint=/usr/bin/python3"], options, &[&self.0, "-c", program]].concat());
+        let image = Self(format!("{}-server", self.0));
+        docker(&["commit", &draft, &image.0]);
+        docker(&["rm", "-v", &draft]);
+        image
+    }
+
+    fn build_with(script: &str, embermesh: &str, name: &str, programs: &[&str]) -> Self {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/images").join(script);
         let image = Self::named(name);
-        let output =
-            Command::new(path).args([env!("CARGO_BIN_EXE_embermesh"), &image.0]).args(programs).output().unwrap();
+        let output = Command::new(path).args([embermesh, &image.0]).args(programs).output().unwrap();
         assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
         println!("{}", String::from_utf8_lossy(&output.stdout).trim());
         image

@@ -9,7 +9,21 @@ use embermesh_node::security::trust::enrol::Enrolment;
 use serde_json::{Value, json};
 
 use super::engine::{DockerMesh, Image};
-use crate::support::{Agent, Start as _, soon, until};
+use crate::support::{Agent, Start as _, expect_words, soon, until};
+
+/// What compiled wheels take from the system.
+const SYSTEM: &str = "
+import ctypes.util, glob, locale, multiprocessing, os, socket, ssl, sys, zoneinfo
+def main(args):
+    for name in 'stdc++', 'gcc_s', 'pthread', 'dl', 'rt', 'util', 'resolv', 'z':
+        ctypes.CDLL(ctypes.util.find_library(name) or name)
+    for module in glob.glob(os.path.dirname(os.__file__) + '/lib-dynload/*.so'):
+        ctypes.CDLL(module)
+    assert ssl.create_default_context().get_ca_certs()
+    assert socket.getaddrinfo('localhost', 80) and zoneinfo.ZoneInfo('Asia/Tokyo') and multiprocessing.Lock()
+    locale.setlocale(locale.LC_ALL, '')
+    return {'shm_mb': os.statvfs('/dev/shm').f_blocks * os.statvfs('/dev/shm').f_frsize >> 20}
+";
 
 #[test]
 #[ignore = "needs Docker, Python and Node.js"]
@@ -31,10 +45,16 @@ fn python_and_nodejs_actions_run_in_images_made_of_this_hosts_interpreters() {
             record["logs"][0].as_str()?.contains("stdout: from ").then_some(())
         });
     }
+    mesh[1].create("system", &json!({"exec": {"kind": "python:3", "code": SYSTEM}, "limits": {"memory": 128}}));
+    assert_eq!(mesh[1].run("system", &json!({})).number("shm_mb"), 128);
+    let source = "exports.main = () => require('events').once(require('net').connect(5432, '127.0.0.1'), 'connect');";
+    mesh[1].create("js-database", &json!({"exec": {"kind": "nodejs:20", "code": source}}));
+    expect_words(&mesh[1].invoke("js-database", &json!({})).result.to_string(), &["ECONNREFUSED", "docker.outbound"]);
     for (name, compiled) in [("first", false), ("second", true)] {
         mesh[1].create(name, &crate::openwhisk::archives::with_module());
         assert_eq!(mesh[1].run(name, &json!({})).result, json!([compiled, "packed", "own"]));
     }
+    crate::shipping::unpacking::expect_shared_layers(&mesh[1]);
 }
 
 #[test]

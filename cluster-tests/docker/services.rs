@@ -19,22 +19,18 @@ signal.signal(15, lambda *_: (print('saved'), os._exit(0)))
 
 fn server_image(python: &Image) -> Image {
     let program = PRELUDE.to_owned() + &include_str!("../services/server.py").replace("127.0.0.1", "0.0.0.0");
-    let draft = docker(&["create", "--expose=8123", "--entrypoint=/usr/bin/python3", &python.0, "-c", &program]);
-    let image = Image(format!("{}-server", python.0));
-    docker(&["commit", draft.trim(), &image.0]);
-    docker(&["rm", draft.trim()]);
-    image
+    python.running(&program, &["--expose=8123"])
 }
 
 #[test]
 #[ignore = "needs Docker and Python"]
 fn an_image_serves_only_through_the_node_reaches_the_host_only_if_allowed_and_starts_anew_after_a_crash_of_the_agent() {
-    let python = Image::build("python.sh", "service", &[]);
+    let python = Image::of_python_alone("service");
     let image = server_image(&python);
     let mut mesh = DockerMesh::with(1, |node| {
         node.arg("--ingress=127.0.0.1:0").set("EMBERMESH_PROTOCOL_CONCURRENT_GRACE", "200ms")
     });
-    let (user, deploy) = (User::of(&mesh), format!("embermesh deploy web --image {}", image.0));
+    let (user, deploy) = (User::of(&mesh), format!("embermesh deploy web --no-upload --image {}", image.0));
     let greeting = |mesh: &DockerMesh| {
         let call = format!("curl -s -m 60 -H 'Host: web.guest.localhost' {} || true", mesh[1].status()["ingress_addr"]);
         soon("it answers", || serde_json::from_str::<Value>(&user.types(0, &call)).ok()?.get("greeting").cloned())

@@ -25,4 +25,5 @@ for folder in "${folders[@]}"; do
     break
 done
 [ -d "$MODULE" ] || warn "the image lacks the module openwhisk, as this host does: npm install -g openwhisk"
+put_system
 import_as "${2:-embermesh-nodejs}"

@@ -34,10 +34,9 @@ if packages=$("$PYTHON" -I -S -c "$REQUESTS" 2> /dev/null); then
         cp -aL "$package" "$ROOT${package%/*}"
         for extension in $(find "$package" -name '*.so'); do put_libraries "$extension"; done
     done
-    # Some versions of requests load the certificates when they are imported.
-    CERTIFICATES=/etc/ssl/certs/ca-certificates.crt
-    [ ! -f $CERTIFICATES ] || install -D -m 644 $CERTIFICATES "$ROOT$CERTIFICATES"
 else
     warn "the image lacks the module requests, as this host does: apt-get install python3-requests"
 fi
+# manylinux also counts on these, which only wheels for graphics use.
+put_system lib{GL.so.1,ICE.so.6,SM.so.6,X11.so.6,Xext.so.6,Xrender.so.1} lib{glib,gobject,gthread}-2.0.so.0
 import_as "${2:-embermesh-python}"

@@ -24,6 +24,8 @@ pub const REQUIRE_LABELS: &str = "require-labels";
 pub const PREFER_LABELS: &str = "prefer-labels";
 /// The action is refused at nodes that see at most half of the members.
 pub const NEEDS_MAJORITY: &str = "needs-majority";
+/// On the Docker engine, the function gets a network if `docker.outbound` names its namespace.
+pub const OUTBOUND: &str = "outbound";
 /// Maps environment variables to the secrets that they get.
 pub const SECRET_ENV: &str = "secret-env";
 /// The milliseconds that a container may take to load its code.

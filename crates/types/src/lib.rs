@@ -7,6 +7,7 @@ pub mod calls;
 pub mod deploy_api;
 pub mod event_api;
 pub mod fault_api;
+pub mod image;
 pub mod json;
 pub mod labels;
 pub mod mesh_api;

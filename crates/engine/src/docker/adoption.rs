@@ -11,6 +11,7 @@ use bollard::models::{ContainerSummary, ContainerSummaryStateEnum as State};
 use embermesh_host::data_dir::write_durably;
 
 use super::engine::Shared;
+use super::labels::{self, OUTBOUND};
 use super::meter::Meter;
 use crate::memory::{Charge, Held};
 use crate::{ContainerSpec, EngineError, Found};
@@ -31,6 +32,7 @@ pub(super) struct Leftover {
     namespace: String,
     action: String,
     revision: String,
+    outbound: Option<String>,
 }
 
 impl Leftover {
@@ -92,6 +94,7 @@ impl Shared {
             paused,
             held: None,
             idle: idle.contains(&label),
+            outbound: listed.labels.as_ref()?.get(OUTBOUND).cloned(),
             namespace: namespace.to_owned(),
             action: action.to_owned(),
             revision,
@@ -102,6 +105,9 @@ impl Shared {
     pub(super) async fn adopt(self: &Arc<Self>, found: &Found, spec: &ContainerSpec) -> Result<u32, EngineError> {
         // The container enters the table here. If adoption fails, it is removed like any other container.
         let (container, leftover) = self.insert_leftover(spec, &found.id)?;
+        if leftover.outbound != labels::outbound(spec) {
+            return Err(EngineError::Refused("docker.outbound or services.reach has changed since its start".into()));
+        }
         container.adopt(self, leftover.idle).await
     }
 

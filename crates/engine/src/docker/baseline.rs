@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use bollard::models::{ContainerCreateBody, HostConfig};
 
 use super::api::Api;
-use super::bundle::executable_digest;
+use super::executable::executable_digest;
 use super::images::own_image;
 use super::labels::cluster_labels;
 use super::spec::PROGRAM;

@@ -12,6 +12,7 @@ mod adopted;
 mod cell;
 mod freezer_state;
 mod lines;
+mod outbound;
 mod pausing;
 mod service;
 mod start;
@@ -60,7 +61,9 @@ pub(super) struct Container {
     meter: OnceLock<Meter>,
     /// An image that serves TCP.
     custom_image: bool,
-    /// Only a service has these two.
+    /// A function that has a network.
+    is_outbound: bool,
+    /// Only a service has one.
     pub(super) server: Option<Server>,
     keeper_id: OnceLock<String>,
     concurrency: usize,
@@ -99,6 +102,7 @@ impl Container {
             account: Account::new(spec),
             meter: OnceLock::new(),
             custom_image: spec.runtime.is_image(),
+            is_outbound: spec.outbound.is_some(),
             server: Server::of(spec),
             keeper_id: OnceLock::new(),
             concurrency: spec.concurrency as usize,
@@ -153,7 +157,7 @@ impl Container {
         let member = CALLS.join();
         member.let_others_catch_up().await;
         let answer = call::post(client, &self.ended, path, body, deadline, connecting).await?;
-        Ok(self.follow_redirect(client, answer))
+        Ok(self.with_network_advice(self.follow_redirect(client, answer)))
     }
 
     /// Follows a redirect to another socket only inside the container's folder, because action code is untrusted.
@@ -301,8 +305,8 @@ impl Container {
                 }
             }
         }
-        if let Some((server, keeper)) = self.server.as_ref().zip(self.keeper_id.get()) {
-            server.close();
+        if let Some(keeper) = self.keeper_id.get() {
+            self.server.iter().for_each(Server::close);
             engine.api.remove(keeper).await?;
         }
         if self.has_folder() {

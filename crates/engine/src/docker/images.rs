@@ -1,24 +1,25 @@
-//! Provides images: finds them on the engine, pulls them from a registry, or builds them from this executable.
+//! Provides images: finds them on the engine, pulls them from a registry, loads them from an upload, or builds
+//! them from this executable.
 
 use std::collections::HashMap;
-use std::io::{self, Write};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::pin::pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bollard::models::CreateImageInfo;
+use bollard::models::{CreateImageInfo, ImageInspect};
 use bollard::query_parameters::{CreateImageOptionsBuilder, PruneImagesOptionsBuilder};
-use bytes::Bytes;
 use embermesh_host::data_dir::lock_on_host;
 use futures::StreamExt;
-use tokio::sync::{OnceCell, Semaphore, mpsc};
+use tokio::sync::{OnceCell, OwnedMutexGuard, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout};
-use tokio_stream::wrappers::ReceiverStream;
 
 use super::api::{Api, Failure, QUERY_TIMEOUT};
-use super::bundle::Bundle;
+use super::body::written_by;
+use super::executable::Executable;
 use super::labels::RUNTIME;
+use super::uploads::{Uploads, is_upload};
 use super::{DockerEngineConfig, Pull};
-use crate::{ContainerSpec, EngineError, Runtime};
+use crate::{ContainerSpec, EngineError, Runtime, UploadedImage};
 
 /// The repository of images that are made here.
 const REPOSITORY: &str = "embermesh-runtime";
@@ -28,9 +29,12 @@ const PRUNE: Duration = Duration::from_secs(30);
 const PULL_TURN: Duration = Duration::from_secs(2);
 /// Interval between progress lines in the log.
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
-/// Chunk size for uploading the archive to the engine.
-const PIECE_BYTES: usize = 1 << 20;
-const PIECES: usize = 4;
+/// How long a registry may take to say what a tag means, if the engine has an image to fall back on.
+const REGISTRY_ANSWER: Duration = Duration::from_secs(10);
+/// So many starts of a revision ask a registry that fails.
+const RESOLVE_TRIES: u8 = 3;
+/// Beyond this many revisions, all resolve their tags once more.
+const MOST_RESOLVED: usize = 10_000;
 /// Unused pull locks are pruned once there are this many locks.
 const MOST_PULLS: usize = 1000;
 
@@ -38,11 +42,14 @@ const MOST_PULLS: usize = 1000;
 pub(super) struct ImageStore {
     api: Api,
     config: DockerEngineConfig,
-    own: OnceCell<Arc<Bundle>>,
+    own: OnceCell<Arc<Executable>>,
     /// Limits the starts that wait for an image, because each occupies one of the node's parallel starts.
     waiting: Semaphore,
-    /// One pull of an image at a time.
+    /// One pull or load of an image at a time.
     pulls: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
+    /// How often each revision may still ask a registry for its tag.
+    tries_left: Mutex<HashMap<String, u8>>,
+    pub(super) uploads: Arc<Uploads>,
 }
 
 /// The image of one container.
@@ -51,13 +58,15 @@ pub(super) enum Image {
     /// The image built from this executable, identified by its digest.
     Own(String),
     Named(String),
+    /// The engine's id of an uploaded image.
+    Loaded(String),
 }
 
 impl Image {
     pub(super) fn name(&self) -> String {
         match self {
             Image::Own(digest) => own_image(digest),
-            Image::Named(name) => name.clone(),
+            Image::Named(name) | Image::Loaded(name) => name.clone(),
         }
     }
 }
@@ -65,7 +74,16 @@ impl Image {
 impl ImageStore {
     pub(super) fn new(api: Api, config: DockerEngineConfig) -> Self {
         let waiting = Semaphore::new(config.parallel_starts.saturating_sub(1).max(1));
-        Self { api, config, own: OnceCell::new(), waiting, pulls: Mutex::default() }
+        let uploads = Arc::new(Uploads::new(api.clone(), &config));
+        Self {
+            api,
+            config,
+            own: OnceCell::new(),
+            waiting,
+            pulls: Mutex::default(),
+            tries_left: Mutex::default(),
+            uploads,
+        }
     }
 
     /// Chooses the container's image. If the engine turns out to lack it, call `obtain`.
@@ -77,8 +95,11 @@ impl ImageStore {
             Runtime::NodeJs => Some(images.nodejs.clone()),
             Runtime::Service => return Err(super::engine::runs_no_commands()),
             Runtime::Image | Runtime::ServiceImage => {
-                let missing = || EngineError::Refused("the action names no image".to_owned());
-                Some(spec.image.clone().ok_or_else(missing)?)
+                return match (&spec.upload, &spec.image) {
+                    (Some(upload), _) => self.uploaded(upload).await.inspect(|_| self.uploads.claim(upload)),
+                    (None, Some(name)) => self.named_by_action(spec, name).await,
+                    (None, None) => Err(EngineError::Refused("the action names no image".to_owned())),
+                };
             }
         };
         let Some(name) = named else { return Ok(Image::Own(self.own().await?.digest().to_owned())) };
@@ -93,6 +114,7 @@ impl ImageStore {
     pub(super) async fn obtain(&self, image: &Image) -> Result<(), EngineError> {
         match image {
             Image::Own(_) => self.import().await,
+            Image::Loaded(id) => Err(EngineError::Busy(format!("image {id} was removed during the start"))),
             // The engine's 404 may have been about something other than the image.
             Image::Named(name) if self.config.pull == Pull::Never && self.has(name).await => Ok(()),
             Image::Named(name) if self.config.pull == Pull::Never => Err(EngineError::Refused(format!(
@@ -118,10 +140,60 @@ impl ImageStore {
         }
     }
 
-    async fn own(&self) -> Result<Arc<Bundle>, EngineError> {
+    pub(super) async fn uploaded(&self, image: &UploadedImage) -> Result<Image, EngineError> {
+        if let Some(id) = self.uploads.find(image).await? {
+            return Ok(Image::Loaded(id));
+        }
+        let alone = self.pull_lock(&image.hash).lock_owned().await;
+        // Another start may have loaded the image while this one waited.
+        if self.uploads.find(image).await?.is_none() {
+            self.uploads.load(image.clone(), alone).await?;
+        }
+        let lost = || EngineError::Refused(format!("the engine has loaded image {}, but does not list it", image.id));
+        self.uploads.find(image).await?.map(Image::Loaded).ok_or_else(lost)
+    }
+
+    async fn named_by_action(&self, spec: &ContainerSpec, name: &str) -> Result<Image, EngineError> {
+        let image = Image::Named(name.to_owned());
+        let revision = format!("{}/{} {} {name}", spec.namespace, spec.action, spec.revision);
+        match (self.inspect(name).await?, self.config.pull) {
+            (None, _) | (_, Pull::Always) => {
+                self.obtain(&image).await?;
+                self.tries_left().insert(revision, 0);
+            }
+            (Some(local), Pull::Missing) if may_have_moved(name, &local) => self.resolve_again(revision, name).await?,
+            _ => {}
+        }
+        Ok(image)
+    }
+
+    /// Pulls a tag once for each revision. If that fails, the engine's image serves.
+    async fn resolve_again(&self, revision: String, name: &str) -> Result<(), EngineError> {
+        let tries_left = || self.tries_left().get(&revision).copied().unwrap_or(RESOLVE_TRIES);
+        if tries_left() == 0 {
+            return Ok(());
+        }
+        let _turn = self.turn(name).await?;
+        let Some(left) = tries_left().checked_sub(1) else { return Ok(()) };
+        let pulled = self.pull_now(name, REGISTRY_ANSWER).await.inspect_err(|error| {
+            tracing::warn!(image = name, %error, "a tag can't be resolved again, so the engine's image runs");
+        });
+        self.tries_left().insert(revision, if pulled.is_ok() { 0 } else { left });
+        Ok(())
+    }
+
+    fn tries_left(&self) -> MutexGuard<'_, HashMap<String, u8>> {
+        let mut tries_left = self.tries_left.lock().unwrap_or_else(PoisonError::into_inner);
+        if tries_left.len() > MOST_RESOLVED {
+            tries_left.clear();
+        }
+        tries_left
+    }
+
+    async fn own(&self) -> Result<Arc<Executable>, EngineError> {
         let binary = self.config.binary.clone();
         let read = || async move {
-            let read = tokio::task::spawn_blocking(move || Bundle::of(&binary).map(Arc::new)).await;
+            let read = tokio::task::spawn_blocking(move || Executable::of(&binary).map(Arc::new)).await;
             read.map_err(|error| EngineError::Refused(error.to_string()))?.map_err(|error| {
                 EngineError::Refused(format!(
                     "the runtime's image can't be made of this program ({error}): name one with docker.images.native"
@@ -132,10 +204,10 @@ impl ImageStore {
     }
 
     async fn import(&self) -> Result<(), EngineError> {
-        let bundle = self.own().await?;
+        let program = self.own().await?;
         // Other agents on this host may be importing the same image.
         let _alone = lock_on_host(REPOSITORY).await;
-        let name = own_image(bundle.digest());
+        let name = own_image(program.digest());
         if self.has(&name).await {
             return Ok(());
         }
@@ -144,18 +216,9 @@ impl ImageStore {
             .from_src("-")
             // The name includes the tag, because Podman accepts no separate tag.
             .repo(&name)
-            .changes(vec![format!("LABEL {RUNTIME}={}", bundle.digest())])
+            .changes(vec![format!("LABEL {RUNTIME}={}", program.digest())])
             .build();
-        let (pieces, archive) = mpsc::channel(PIECES);
-        tokio::task::spawn_blocking(move || {
-            let failed = pieces.clone();
-            let mut pieces = io::BufWriter::with_capacity(PIECE_BYTES, Pieces(pieces));
-            if let Err(error) = bundle.write(&mut pieces).and_then(|()| pieces.flush()) {
-                // The engine must not take half an archive for a whole one.
-                failed.blocking_send(Err(error)).ok();
-            }
-        });
-        let body = bollard::body_try_stream(ReceiverStream::new(archive));
+        let body = bollard::body_try_stream(written_by(move |to| program.write(to)).0);
         let import = async {
             let mut answers = self.api.docker.create_image(Some(options), Some(body), None);
             while let Some(answer) = answers.next().await {
@@ -194,7 +257,15 @@ impl ImageStore {
     }
 
     pub(super) async fn id_of(&self, name: &str) -> Option<String> {
-        Some(self.api.within(QUERY_TIMEOUT, self.api.docker.inspect_image(name)).await.ok()?.id.unwrap_or_default())
+        Some(self.inspect(name).await.ok()??.id.unwrap_or_default())
+    }
+
+    /// The engine also takes an id, or its first digits, for a name. An upload is not found in that way.
+    async fn inspect(&self, name: &str) -> Result<Option<ImageInspect>, Failure> {
+        match self.api.within(QUERY_TIMEOUT, self.api.docker.inspect_image(name)).await {
+            Err(Failure::Missing(_)) => Ok(None),
+            image => Ok(Some(image?).filter(|image| !is_upload(image))),
+        }
     }
 
     async fn pull(&self, name: &str) -> Result<(), EngineError> {
@@ -202,35 +273,42 @@ impl ImageStore {
         if self.config.pull == Pull::Missing && self.has(name).await {
             return Ok(());
         }
-        // Without this limit, a few slow pulls would block all starts on the node.
-        let Ok(_waits) = timeout(PULL_TURN, self.waiting.acquire()).await else {
-            return Err(EngineError::Busy(format!(
-                "image `{name}` can't be pulled yet: too many starts already wait for an image"
-            )));
-        };
-        let alone = self.pull_lock(name);
-        let _alone = alone.lock().await;
+        let _turn = self.turn(name).await?;
         // Another start may have pulled the image while this one waited.
         if self.config.pull == Pull::Missing && self.has(name).await {
             return Ok(());
         }
-        let began = Instant::now();
-        tracing::info!(image = name, "pulling an image");
-        let limit = self.config.pull_timeout;
-        match timeout(limit, self.pull_now(name)).await {
-            Ok(Ok(())) => {
-                tracing::info!(image = name, took = ?began.elapsed(), "an image was pulled");
-                Ok(())
-            }
-            Ok(Err(away @ Failure::Unreachable(_))) => Err(away.into()),
-            Ok(Err(failure)) => Err(not_pulled(name, &failure.to_string())),
-            Err(_) => Err(not_pulled(name, &format!("it took longer than {limit:?} (docker.pull_timeout)"))),
-        }
+        self.pull_now(name, Duration::MAX).await.map_err(|failure| match failure {
+            Failure::Unreachable(_) => failure.into(),
+            _ => not_pulled(name, &failure.to_string()),
+        })
     }
 
-    async fn pull_now(&self, name: &str) -> Result<(), Failure> {
+    /// The right to pull this image.
+    async fn turn(&self, name: &str) -> Result<(SemaphorePermit<'_>, OwnedMutexGuard<()>), EngineError> {
+        // Without this limit, a few slow pulls would block all starts on the node.
+        let Ok(Ok(permit)) = timeout(PULL_TURN, self.waiting.acquire()).await else {
+            return Err(EngineError::Busy(format!(
+                "image `{name}` can't be pulled yet: too many starts already wait for an image"
+            )));
+        };
+        Ok((permit, self.pull_lock(name).lock_owned().await))
+    }
+
+    async fn pull_now(&self, name: &str, first_answer: Duration) -> Result<(), Failure> {
+        let (began, limit) = (Instant::now(), self.config.pull_timeout);
+        tracing::info!(image = name, "pulling an image");
+        let late = |_| Failure::Unknown(format!("it took longer than {limit:?} (docker.pull_timeout)"));
+        timeout(limit, self.follow_pull(name, first_answer)).await.map_err(late)??;
+        tracing::info!(image = name, took = ?began.elapsed(), "an image was pulled");
+        Ok(())
+    }
+
+    async fn follow_pull(&self, name: &str, first_answer: Duration) -> Result<(), Failure> {
         let options = CreateImageOptionsBuilder::new().from_image(&with_tag(name)).build();
-        let mut answers = self.api.docker.create_image(Some(options), None, None);
+        let mut answers = pin!(self.api.docker.create_image(Some(options), None, None).peekable());
+        let silent = |_| Failure::Unknown(format!("its registry did not answer within {first_answer:?}"));
+        timeout(first_answer, answers.as_mut().peek()).await.map_err(silent)?;
         let mut told = Instant::now();
         while let Some(answer) = answers.next().await {
             let progress = answer.map_err(|error| self.api.failure(&error))?;
@@ -256,18 +334,14 @@ pub(super) fn own_image(digest: &str) -> String {
     format!("{REPOSITORY}:{digest}")
 }
 
-/// A writer that streams the archive to the engine in chunks.
-struct Pieces(mpsc::Sender<io::Result<Bytes>>);
-
-impl Write for Pieces {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let sent = self.0.blocking_send(Ok(Bytes::copy_from_slice(bytes)));
-        sent.map(|()| bytes.len()).map_err(|_| io::ErrorKind::BrokenPipe.into())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
+/// Whether a registry may have another image by this name. One that was built here is not looked for at Docker Hub,
+/// where a stranger may have its name.
+fn may_have_moved(name: &str, local: &ImageInspect) -> bool {
+    let is_id =
+        local.id.as_ref().is_some_and(|id| id.starts_with(&format!("sha256:{}", name.trim_start_matches("sha256:"))));
+    let names_registry = name.split_once('/').is_some_and(|(host, _)| host.contains(['.', ':']) || host == "localhost");
+    let was_pulled = local.repo_digests.as_ref().is_some_and(|digests| !digests.is_empty());
+    !is_id && !name.contains('@') && (names_registry || was_pulled)
 }
 
 fn not_pulled(name: &str, why: &str) -> EngineError {

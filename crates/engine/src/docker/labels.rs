@@ -15,6 +15,12 @@ const REVISION: &str = "embermesh.revision";
 pub(super) const CONTAINER: &str = "embermesh.container";
 /// Marks the image built from the running executable.
 pub(super) const RUNTIME: &str = "embermesh.runtime";
+/// Tells the images that were loaded from uploads apart.
+pub(super) const UPLOAD: &str = "embermesh.upload";
+/// The instance of the agent that has loaded an image.
+pub(super) const UPLOAD_OWNER: &str = "embermesh.upload.instance";
+/// Marks a function's container that has a network, with the exceptions of its firewall.
+pub(super) const OUTBOUND: &str = "embermesh.outbound";
 /// Marks a bridge that an agent created.
 pub(super) const NETWORK: &str = "embermesh.network";
 /// Marks isolation probe containers. They belong to no agent and remove themselves.
@@ -52,7 +58,8 @@ impl Owner {
             (CONTAINER, &spec.id),
         ];
         let known = all.into_iter().filter(|(key, _)| !(spec.is_cell() && [ACTION, REVISION].contains(key)));
-        known.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+        let outbound = outbound(spec).map(|reach| (OUTBOUND.to_owned(), reach));
+        known.map(|(key, value)| (key.to_owned(), value.to_owned())).chain(outbound).collect()
     }
 
     /// Selects this agent's containers in the engine's listings and events.
@@ -79,6 +86,11 @@ impl Owner {
         let labels = listed.labels.as_ref()?;
         Some((labels.get(ACTION)?.clone(), labels.get(REVISION)?.clone()))
     }
+}
+
+/// The value of [`OUTBOUND`].
+pub(super) fn outbound(spec: &ContainerSpec) -> Option<String> {
+    spec.outbound.as_ref().map(|reach| serde_json::json!(reach).to_string())
 }
 
 /// Labels for a container that belongs to the cluster but to no agent.

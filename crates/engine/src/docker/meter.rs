@@ -41,6 +41,11 @@ impl Meter {
         }
     }
 
+    pub(super) fn processes(&self) -> Vec<i32> {
+        let listed = fs::read_to_string(self.memory.folder.join("cgroup.procs")).unwrap_or_default();
+        listed.lines().filter_map(|pid| pid.parse().ok()).collect()
+    }
+
     pub(super) fn held(&self) -> Option<Held> {
         Some(Held { inside: self.memory.usage().ok()?.held, helper: Resident::of(&self.helpers).private })
     }

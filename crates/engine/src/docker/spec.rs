@@ -38,7 +38,7 @@ fn user(flavour: Flavour) -> (u32, u32) {
     if flavour.rootless { (0, 0) } else { owner() }
 }
 
-/// The create request. `network` applies only to images that serve TCP.
+/// The create request. Without `network`, the container has none.
 pub(super) fn body(
     config: &DockerEngineConfig,
     flavour: Flavour,
@@ -83,7 +83,7 @@ pub(super) fn body(
         working_dir: Some("/tmp".to_owned()),
         env: Some(env),
         host_config: Some(HostConfig {
-            network_mode: Some("none".to_owned()),
+            network_mode: network.or_else(|| Some("none".to_owned())),
             // Otherwise an engine that remaps users would not run the container as the folder's owner.
             userns_mode: Some("host".to_owned()),
             readonly_rootfs: Some(true),
@@ -162,6 +162,8 @@ fn limits(config: &DockerEngineConfig, flavour: Flavour, spec: &ContainerSpec) -
         memory: Some(memory),
         // Equal to `memory`, which disables swap.
         memory_swap: Some(memory),
+        // Docker's 64 MB are too few for programs that share arrays. What is used counts as memory.
+        shm_size: Some(memory),
         cpu_shares: i64::try_from(cpu_shares(spec.memory_mb)).ok(),
         pids_limit: i64::try_from(config.max_processes).ok(),
         ulimits: Some(vec![ResourcesUlimits { name: Some("nofile".to_owned()), soft: Some(files), hard: Some(files) }]),

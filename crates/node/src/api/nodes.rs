@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use embermesh_types::mesh_api::{Addresses, LeaveRequest};
+use embermesh_types::{bundle, image};
 use http::StatusCode;
 
 use super::Shared;
@@ -74,4 +75,17 @@ pub(super) async fn addresses(front: Shared, _request: Request) -> Answer {
         }
     }
     json(StatusCode::OK, &addresses)
+}
+
+pub(super) async fn image_support(front: Shared, _request: Request) -> Answer {
+    let mut support = image::Support::default();
+    for member in front.node.operations.members().members.iter().filter(|member| member.state == "live") {
+        let has = |wanted: &str| member.labels.iter().any(|label| label == wanted);
+        if !has(bundle::LABEL) {
+            support.older.push(member.node_id.clone());
+        } else if has("engine=docker") {
+            support.archs.extend(member.labels.iter().filter_map(|it| it.strip_prefix("arch=")).map(str::to_owned));
+        }
+    }
+    json(StatusCode::OK, &support)
 }

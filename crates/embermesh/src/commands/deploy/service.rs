@@ -15,11 +15,7 @@ pub(super) fn wanted(args: &DeployArgs, before: &Value) -> Result<Option<Service
     let stays = settings.kind.is_none() && !code::is_builtin(file);
     let old = Service::deserialize(&before["service"]).ok().filter(|_| stays);
     // An image with code is a function.
-    let is_new_image = settings.image.is_some()
-        && before.is_null()
-        && stays
-        && !file.contains(['.', '/'])
-        && !Path::new(file).exists();
+    let is_new_image = may_be_meant(args, before) && !Path::new(file).exists();
     if old.is_none() && *given == ServiceArgs::default() && !is_new_image {
         return Ok(None);
     }
@@ -51,4 +47,10 @@ pub(super) fn wanted(args: &DeployArgs, before: &Value) -> Result<Option<Service
     };
     service.check().map_err(|why| CommandError::Usage(format!("the service is not valid: {why}")))?;
     Ok(Some(service))
+}
+
+/// Whether the command has the form of `deploy NAME --image IMAGE`, for a new action.
+pub(super) fn may_be_meant(DeployArgs { file, settings, .. }: &DeployArgs, before: &Value) -> bool {
+    let is_name = !file.contains(['.', '/']) && !code::is_builtin(file);
+    is_name && settings.image.is_some() && settings.kind.is_none() && before.is_null()
 }

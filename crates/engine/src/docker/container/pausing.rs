@@ -16,6 +16,7 @@ use crate::EngineError;
 use crate::docker::api::{Api, Failure};
 use crate::docker::engine::Shared;
 use crate::memory::Held;
+use crate::waking::let_catch_up;
 
 /// Maximum number of external pauses or resumes reverted within a minute. One more ends the container.
 const MOST_CORRECTIONS: usize = 5;
@@ -24,6 +25,8 @@ const MINUTE: Duration = Duration::from_secs(60);
 /// further attempts.
 const RESUME_ATTEMPTS: u32 = 5;
 const RESUME_RETRY_DELAY: Duration = Duration::from_millis(250);
+/// The time that a thawed container gets to catch up if the agent can't see its threads.
+const HEAD_START: Duration = Duration::from_millis(20);
 /// The kernel charges a cgroup 256 KB ahead on each processor where it runs. That is no growth.
 const CHARGED_AHEAD_BYTES: u64 = 1 << 20;
 
@@ -102,7 +105,12 @@ impl Container {
             biased;
             outcome = &mut changed => outcome.map_err(|e| EngineError::Indeterminate(e.to_string()))?.map_err(failed),
             Some(()) = OptionFuture::from(freezer.map(Freezer::thawed)) => Ok(()),
+        }?;
+        match self.meter.get().cloned() {
+            Some(meter) => drop(tokio::task::spawn_blocking(move || let_catch_up(&meter.processes())).await),
+            None => sleep(HEAD_START).await,
         }
+        Ok(())
     }
 
     /// Retries after an engine outage, so that the container is not lost. Activations that wait for the container may

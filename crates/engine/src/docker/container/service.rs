@@ -8,6 +8,7 @@ use std::time::Duration;
 use bollard::models::ContainerCreateBody;
 use bollard::query_parameters::KillContainerOptionsBuilder;
 use http::{Request, Response};
+use ipnet::IpNet;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
@@ -43,7 +44,7 @@ impl Container {
 
         let host = body.host_config.get_or_insert_default();
         if self.keeper_id.get().is_none() {
-            let door = Some(Arc::new(self.start_keeper(engine, service, host.network_mode.take()).await?));
+            let door = Some(Arc::new(self.start_keeper(engine, &service.reach, host.network_mode.take()).await?));
             self.server.iter().for_each(|server| server.set_place(Place { port, door: door.clone() }));
         }
         host.network_mode = self.keeper_id.get().map(|id| format!("container:{id}"));
@@ -60,15 +61,15 @@ impl Container {
         Ok(())
     }
 
-    async fn start_keeper(
+    pub(super) async fn start_keeper(
         &self,
         engine: &Shared,
-        service: &ServiceSpec,
+        reach: &[IpNet],
         network: Option<String>,
     ) -> Result<Door, Failure> {
         let failed = |error: io::Error| Failure::Refused(format!("its network can't be set up: {error}"));
         let image = engine.images.of_this_program().await.map_err(|error| failed(io::Error::other(error)))?;
-        let (folder, reach) = (self.folder.clone(), service.reach.clone());
+        let (folder, reach) = (self.folder.clone(), reach.to_vec());
         let prepared = spawn_blocking(move || {
             let uplink =
                 Uplink::Docker { socket: [spec::SOCKET_FOLDER, API_SOCKET].iter().collect(), user: spec::owner() };

@@ -82,7 +82,7 @@ async fn create_and_start(
     spec: &ContainerSpec,
 ) -> Result<(), EngineError> {
     // Obtaining an image may take minutes, so this is the only step that can be cancelled.
-    let image = unless_removed(container, engine.images.choose(spec)).await?;
+    let image = unless_removed(container, Box::pin(engine.images.choose(spec))).await?;
     if container.has_folder() {
         let folder = container.folder.clone();
         let made = tokio::task::spawn_blocking(move || folder.create_for_socket(spec::owner())).await;
@@ -105,6 +105,9 @@ async fn create_and_start(
     tokio::spawn(read_lines(engine.api.clone(), container.clone(), output));
     unless_removed(container, async { Ok(()) }).await?;
     engine.api.start(&id).await.map_err(|failure| with_likely_cause(failure, container, &image))?;
+    if let Some(reach) = &spec.outbound {
+        Box::pin(container.install_firewall(engine, &id, reach)).await?;
+    }
     container.find_meter(engine, &id).await;
     container.connect(engine, &id).await
 }
@@ -115,7 +118,7 @@ async fn create(
     spec: &ContainerSpec,
     image: &Image,
 ) -> Result<String, Failure> {
-    let network = match container.custom_image {
+    let network = match container.custom_image || container.is_outbound {
         true => Some(isolated_network(engine).await.map_err(|error| match error {
             EngineError::Away(text) => Failure::Unreachable(text),
             EngineError::Indeterminate(text) => Failure::Unknown(text),

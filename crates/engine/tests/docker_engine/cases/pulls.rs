@@ -1,9 +1,10 @@
 //! Images that are missing, slow to pull, or unusable.
 
 use std::io::Write as _;
+use std::time::Duration;
 
 use embermesh_engine::docker::{DockerEngineConfig, Pull};
-use embermesh_engine::{Engine, EngineError};
+use embermesh_engine::{ContainerSpec, Engine, EngineError};
 
 use super::Case;
 use crate::bench::{Bench, start, until};
@@ -14,6 +15,7 @@ use crate::registry::Registry;
 cases![
     an_image_that_does_not_exist_is_named_with_what_to_try,
     a_missing_image_is_pulled_once_and_used_by_all_who_wait,
+    a_new_revision_resolves_its_tag_once_and_starts_although_the_registry_fails,
     images_that_are_slow_to_come_leave_a_place_to_other_starts,
     a_removed_image_is_made_again_and_a_full_image_store_is_told,
     an_image_without_a_runtime_is_told_as_that,
@@ -52,6 +54,28 @@ async fn a_missing_image_is_pulled_once_and_used_by_all_who_wait(bench: &Bench) 
     always.shutdown().await;
     assert!(registry.manifests_served() > asked && registry.layers_served() == 1);
     bench.engine.shutdown().await;
+    bench.remove_image(&registry.image()).await;
+}
+
+async fn a_new_revision_resolves_its_tag_once_and_starts_although_the_registry_fails(bench: &Bench) {
+    let registry = Registry::start(&["/embermesh", "__stock", "serves"]).await;
+    let asks_registry = async |engine, revision: &str| {
+        let before = registry.asked();
+        let spec = ContainerSpec { revision: revision.to_owned(), ..bench.of_image(&bench.id, &registry.image()) };
+        start(engine, spec).await.unwrap();
+        Engine::remove(engine, &bench.id).await.unwrap();
+        registry.asked() > before
+    };
+    for (revision, asks) in [("1@n1", true), ("2@n1", true), ("2@n1", false)] {
+        assert_eq!(asks_registry(&bench.engine, revision).await, asks, "{revision}");
+    }
+    let never = bench.other(|config| config.pull = Pull::Never).await.unwrap();
+    assert!(!asks_registry(&never, "3@n1").await);
+    never.shutdown().await;
+    registry.hold(true);
+    let impatient = bench.other(|config| config.pull_timeout = Duration::from_millis(100)).await.unwrap();
+    asks_registry(&impatient, "3@n1").await;
+    impatient.shutdown().await;
     bench.remove_image(&registry.image()).await;
 }
 

@@ -16,13 +16,13 @@ const LONGEST_INTERPRETER: usize = 4096;
 
 /// The image's files and links, in archive order.
 #[derive(Debug)]
-pub(super) struct Bundle {
+pub(super) struct Executable {
     files: BTreeMap<PathBuf, PathBuf>,
     links: BTreeMap<PathBuf, PathBuf>,
     digest: String,
 }
 
-impl Bundle {
+impl Executable {
     /// Collects the files and reads them once to compute the digest. Blocks.
     pub(super) fn of(binary: &Path) -> io::Result<Self> {
         let mut files = BTreeMap::from([(PathBuf::from(PROGRAM), binary.to_owned())]);
@@ -39,11 +39,11 @@ impl Bundle {
             links.extend(links_to(&libraries, folder)?);
         }
         links.retain(|link, _| !files.contains_key(link));
-        let mut bundle = Self { files, links, digest: String::new() };
+        let mut program = Self { files, links, digest: String::new() };
         let mut digest = Digest(blake3::Hasher::new());
-        bundle.write(&mut digest)?;
-        bundle.digest = digest.0.finalize().to_hex()[..16].to_owned();
-        Ok(bundle)
+        program.write(&mut digest)?;
+        program.digest = digest.0.finalize().to_hex()[..16].to_owned();
+        Ok(program)
     }
 
     /// A hash of the archive.
@@ -84,13 +84,13 @@ impl Bundle {
 /// The root file system of an image that has only this program in it, as a tar archive. Blocks.
 pub fn executable_archive(binary: &Path) -> io::Result<Vec<u8>> {
     let mut archive = Vec::new();
-    Bundle::of(binary)?.write(&mut archive)?;
+    Executable::of(binary)?.write(&mut archive)?;
     Ok(archive)
 }
 
 /// The tag of the image that is built from `binary`. Blocks.
 pub fn executable_digest(binary: &Path) -> io::Result<String> {
-    Ok(Bundle::of(binary)?.digest)
+    Ok(Executable::of(binary)?.digest)
 }
 
 struct Digest(blake3::Hasher);
@@ -188,10 +188,10 @@ mod tests {
 
     #[test]
     fn this_program_and_its_loader_are_in_the_archive_and_it_is_always_the_same() {
-        let bundle = Bundle::of(Path::new("/proc/self/exe")).unwrap();
+        let program = Executable::of(Path::new("/proc/self/exe")).unwrap();
         let mut first = Vec::new();
-        bundle.write(&mut first).unwrap();
-        assert_eq!(Bundle::of(Path::new("/proc/self/exe")).unwrap().digest(), bundle.digest());
+        program.write(&mut first).unwrap();
+        assert_eq!(Executable::of(Path::new("/proc/self/exe")).unwrap().digest(), program.digest());
         let mut archive = tar::Archive::new(first.as_slice());
         let names: Vec<_> = archive.entries().unwrap().map(|e| e.unwrap().path().unwrap().into_owned()).collect();
         let loader = elf_interpreter(Path::new("/proc/self/exe")).unwrap().unwrap();

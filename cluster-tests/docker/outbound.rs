@@ -1,0 +1,47 @@
+//! Functions that are given a network.
+
+use std::net::TcpListener;
+
+use serde_json::json;
+
+use super::engine::{DockerMesh, Image, docker};
+use crate::support::{expect_words, until};
+
+const CONNECTS: &str = "import os, socket
+def main(args):
+    if args: socket.create_connection((args['ip'], args['port']), 30).close()
+    return {'at': os.environ['__EMBERMESH_CONTAINER']}
+";
+
+#[test]
+#[ignore = "needs Docker and Python"]
+fn a_function_reaches_its_database_only_while_the_operator_allows_it_and_is_told_what_it_lacks() {
+    let python = Image::build("python.sh", "outbound", &[]);
+    let images = format!("{{python = \"{}\"}}", python.0);
+    let mut mesh = DockerMesh::with(1, |node| {
+        node.set("EMBERMESH_DOCKER_IMAGES", &images).set("EMBERMESH_DOCKER_OUTBOUND", "guest")
+    });
+    let restart = |mesh: &mut DockerMesh, key: &'static str, value: &str| {
+        mesh.agent(1).settings = mesh[1].settings.clone().set(key, value);
+        mesh.agent(1).kill_and_restart();
+        until("adoption is over", || mesh[1].containers().iter().all(|container| container["state"] == "warm"));
+    };
+    for (name, asks) in [("plain", false), ("asks", true)] {
+        let annotations = json!([{"key": "outbound", "value": asks}]);
+        mesh[1].create(name, &json!({"exec": {"kind": "python:3", "code": CONNECTS}, "annotations": annotations}));
+    }
+    until("a cell without a network is ready", || mesh[1].status()["cells"] == 1);
+    mesh[1].run("asks", &json!({}));
+    let host = docker(&["network", "inspect", "-f", "{{(index .IPAM.Config 0).Gateway}}", &mesh.place.cluster]);
+    let listener = TcpListener::bind((host.as_str(), 0)).unwrap();
+    let database = json!({"ip": host, "port": listener.local_addr().unwrap().port()});
+    expect_words(mesh[1].invoke("plain", &database).error(), &["unreachable", "-a outbound=true"]);
+    expect_words(mesh[1].invoke("asks", &database).error(), &["services.reach"]);
+
+    restart(&mut mesh, "EMBERMESH_SERVICES_REACH", &host);
+    let connected = mesh[1].run("asks", &database).result;
+    restart(&mut mesh, "EMBERMESH_DOCKER_OUTBOUND", "*");
+    assert_eq!(mesh[1].run("asks", &database).result, connected, "it is adopted with its network");
+    restart(&mut mesh, "EMBERMESH_DOCKER_OUTBOUND", "other");
+    expect_words(mesh[1].invoke("asks", &database).error(), &["docker.outbound"]);
+}

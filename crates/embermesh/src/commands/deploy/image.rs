@@ -1,0 +1,191 @@
+//! Takes the image of `deploy --image` from the user's Docker, and uploads it.
+//!
+//! It runs the user's `docker` command, which knows their contexts and logins. Where no upload is possible, the action
+//! only names its image, and each node pulls that.
+
+mod saved;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io;
+use std::process::Stdio;
+use std::time::Duration;
+
+use embermesh_types::image::{Support, arch_of, architecture_of};
+use hyper::StatusCode;
+use serde::Deserialize;
+use serde_json::Value;
+use tokio::process::Command;
+use tokio::time::timeout;
+
+use crate::client::Client;
+use crate::commands::CommandError;
+use crate::commands::bundle::Bundle;
+use crate::commands::folder::apart;
+use crate::output::{Output, visible};
+
+const QUERY: Duration = Duration::from_secs(60);
+/// For a pull or a save.
+const TRANSFER: Duration = Duration::from_secs(2 * 3600);
+/// The members of an `exec` that fix its image.
+const FIELDS: [&str; 3] = ["image_bundle", "image_id", "image_arch"];
+
+/// The values of [`FIELDS`].
+pub(super) struct Uploaded([String; 3]);
+
+/// What `docker image inspect` says.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct Local {
+    id: String,
+    architecture: String,
+    repo_digests: Option<Vec<String>>,
+    metadata: Value,
+    config: Value,
+}
+
+/// `None` if the nodes have to pull the image. The user has then been told why.
+pub(super) async fn upload(
+    client: &Client,
+    namespace: &str,
+    name: &str,
+    is_service: bool,
+    output: &mut Output<'_>,
+) -> Result<Option<Uploaded>, CommandError> {
+    let Support { archs, older } = match client.get("/mesh/v1/image-support").await {
+        Err(error) if matches!(error.status(), Some(StatusCode::NOT_FOUND | StatusCode::FORBIDDEN)) => {
+            return Ok(by_name(name, "this node's version takes no images", output));
+        }
+        answer => answer?.parse()?,
+    };
+    // Older nodes would lose sight of a function. They see no service anyway.
+    if !is_service && !older.is_empty() {
+        return Ok(by_name(name, &format!("the version of {} takes no images", older.join(", ")), output));
+    }
+    let local = match Local::obtain(name, &archs, output).await {
+        Ok(local) => local,
+        Err(why) => return Ok(by_name(name, &why.to_string(), output)),
+    };
+    for volume in BTreeMap::<String, Value>::deserialize(&local.config["Volumes"]).unwrap_or_default().keys() {
+        output.remark(&format!(
+            "warning: the image declares the volume {}, whose files are lost with each container: keep data elsewhere",
+            visible(volume)
+        ));
+    }
+    output.remark(&format!("note: taking `{name}` ({:.19}) from your Docker", local.id));
+    let (bundle, id, architecture) = local.save().await.map_err(|error| {
+        CommandError::Input(format!(
+            "image `{name}` can't be saved: {error}. That takes twice its size in TMPDIR, or else /var/tmp; with \
+             --no-upload the nodes pull it"
+        ))
+    })?;
+    match bundle.upload(client, namespace, output).await {
+        Err(CommandError::Client(error) | CommandError::Hinted(error, _))
+            if error.status() == Some(StatusCode::PAYLOAD_TOO_LARGE) =>
+        {
+            Ok(by_name(name, &error.to_string(), output))
+        }
+        hash => Ok(Some(Uploaded([hash?, id, arch_of(&architecture).to_owned()]))),
+    }
+}
+
+/// Gives `exec` the upload of the `exec` in `from`, or none if that has none.
+pub(in crate::commands) fn copy_upload(from: &Value, exec: &mut Value) {
+    let Some(exec) = exec.as_object_mut() else { return };
+    for field in FIELDS {
+        match from.get(field) {
+            Some(value) => exec.insert(field.to_owned(), value.clone()),
+            None => exec.remove(field),
+        };
+    }
+}
+
+impl Uploaded {
+    pub(super) fn add_to(&self, exec: &mut Value) {
+        FIELDS.iter().zip(&self.0).for_each(|(field, value)| exec[field] = value.as_str().into());
+    }
+}
+
+impl Local {
+    /// Finds or pulls the image, for one of these processors.
+    async fn obtain(name: &str, archs: &BTreeSet<String>, output: &mut Output<'_>) -> io::Result<Self> {
+        let arch = archs.get(std::env::consts::ARCH).or(archs.first());
+        let arch = arch.ok_or_else(|| io::Error::other("no live node runs Docker"))?;
+        let platform = format!("--platform=linux/{}", architecture_of(arch));
+        docker(&["version"], Stdio::null(), QUERY).await?;
+        let local = match Self::inspect(name).await {
+            Ok(local) if name.contains('@') || !local.was_pulled() => local,
+            present => {
+                output.remark(&format!("note: pulling `{name}` with your Docker"));
+                match (docker(&["pull", &platform, "--", name], Stdio::null(), TRANSFER).await, present) {
+                    (Ok(_), _) => Self::inspect(name).await?,
+                    (Err(error), Err(_)) => return Err(error),
+                    (Err(error), Ok(local)) => {
+                        output.remark(&format!("warning: your copy of `{name}` may be outdated: {error}"));
+                        local
+                    }
+                }
+            }
+        };
+        match local.architecture.as_str() {
+            // The containerd store names none for an image that it has only for another machine.
+            built_for if built_for.is_empty() || archs.contains(arch_of(built_for)) => Ok(local),
+            built_for => {
+                Err(io::Error::other(format!("yours is built for {built_for}, and the nodes need {platform}")))
+            }
+        }
+    }
+
+    async fn inspect(name: &str) -> io::Result<Self> {
+        let [local] = serde_json::from_slice(&docker(&["image", "inspect", "--", name], Stdio::piped(), QUERY).await?)?;
+        Ok(local)
+    }
+
+    /// Whether the user has certainly neither built nor tagged it, so that another pull undoes nothing of theirs.
+    fn was_pulled(&self) -> bool {
+        let is_never_tagged = self.metadata["LastTagTime"].as_str().is_some_and(|time| time.starts_with("0001-"));
+        is_never_tagged && self.repo_digests.as_ref().is_some_and(|digests| !digests.is_empty())
+    }
+
+    /// Returns the bundle, the image's id in it, and its architecture.
+    async fn save(&self) -> io::Result<(Bundle, String, String)> {
+        let (saved, mut upload) = (large_file()?, large_file()?);
+        // By its id, because the tag may move meanwhile.
+        docker(&["save", &self.id], saved.try_clone()?.into(), TRANSFER).await?;
+        let repack = move || {
+            let (id, config) = saved::repack(saved, &mut upload)?;
+            Ok((Bundle::of_tar(upload)?, id, config.architecture))
+        };
+        apart(repack).await
+    }
+}
+
+fn by_name(name: &str, why: &str, output: &mut Output<'_>) -> Option<Uploaded> {
+    output.remark(&format!(
+        "warning: `{name}` is not uploaded: {}\nwarning: each node takes it from its own Docker or a registry, without \
+         your login, so nodes and rollbacks may run different builds",
+        visible(why)
+    ));
+    None
+}
+
+/// /tmp is often in memory.
+fn large_file() -> io::Result<File> {
+    match std::env::var_os("TMPDIR") {
+        Some(_) => tempfile::tempfile(),
+        None => tempfile::tempfile_in("/var/tmp").or_else(|_| tempfile::tempfile()),
+    }
+}
+
+async fn docker(args: &[&str], stdout: Stdio, patience: Duration) -> io::Result<Vec<u8>> {
+    let failed = |why: String| io::Error::other(format!("`docker {}` {why}", args[0]));
+    let mut command = Command::new("docker");
+    command.args(args).stdin(Stdio::null()).stdout(stdout).stderr(Stdio::piped()).kill_on_drop(true);
+    let child = command.spawn().map_err(|error| failed(format!("can't be run here: {error}")))?;
+    let ended = timeout(patience, child.wait_with_output()).await;
+    let ended = ended.map_err(|_| failed(format!("took longer than {patience:?}")))??;
+    match ended.status.success() {
+        true => Ok(ended.stdout),
+        false => Err(failed(format!("says: {}", String::from_utf8_lossy(&ended.stderr).trim()))),
+    }
+}
