@@ -7,7 +7,8 @@ import marshal
 import sys
 
 __file__ = sys.argv.pop()
-sys.path[0] = __file__.rpartition("/")[0]
+# With PYTHONSAFEPATH, the path does not begin with the working directory.
+sys.path[:] = [__file__.rpartition("/")[0], *filter(None, sys.path)]
 version = sys.version.encode() + b"\0"
 with open(__file__ + "c", "a+b") as compiled:
     compiled.seek(0)

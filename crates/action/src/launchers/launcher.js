@@ -41,6 +41,9 @@ const GLOBAL_MODULES = [
   '/usr/lib/node_modules',
   '/usr/share/nodejs',
 ];
+// Calls that start a server, and the names that Lambda's handlers usually have.
+const SERVING = /\b(listen|createServer|serve)\(/;
+const LAMBDA_NAME = /^(lambda_?)?handler$/i;
 // The parts of the module loader that its published types leave out.
 const loader = /** @type {any} */ (Module);
 
@@ -79,6 +82,7 @@ let maxResultBytes = 0;
 let damaged = false;
 // The folder above the code.
 let home = '';
+let entry = { file: '', source: '', isEsModule: false };
 // The start of a message whose end has not arrived.
 /** @type {Buffer[]} */
 let inputParts = [];
@@ -251,6 +255,8 @@ function replaceOutputs() {
   for (const [name, fd] of Object.entries({ stdout: 1, stderr: 2 })) {
     const output = new Output(fd);
     Object.defineProperty(process, name, { configurable: true, enumerable: true, get: () => output });
+    // A module that NODE_OPTIONS has loaded may have bound the console to the real stream.
+    Reflect.set(console, `_${name}`, output);
   }
   process.on('exit', () => [NOBODY, ...openCalls].forEach(endLines));
 }
@@ -263,6 +269,7 @@ function containFailures() {
     const call = calls.getStore();
     const reply = failed(error);
     const isRejection = origin === 'unhandledRejection';
+    if (!main && Object(error).syscall === 'listen') put(2, Buffer.from(`${asService()}\n`));
     if (!call && !isRejection) realExit(1);
     // A rejection outside any call may be that of a connection which the module opens.
     damaged ||= !call || !isRejection;
@@ -394,6 +401,7 @@ function asEsModule(file) {
 async function evaluate(file, source, name) {
   if (!/^[\p{ID_Start}$_][\p{ID_Continue}$.]*$/u.test(name)) throw new Error(`${inspect(name)} is no function's name`);
   const why = /\b(import|export)\b/.test(source) && notCommonJs(file, source);
+  entry = { file, source, isEsModule: Boolean(why) };
   if (why) {
     linkInstalledModules();
     const exported = await import(pathToFileURL(asEsModule(file)).href).catch((error) => {
@@ -428,12 +436,56 @@ function pick(exported, local, name) {
   const keys = name.split('.');
   const last = keys.pop() ?? '';
   const owners = holders.map((holder) => keys.reduce((value, key) => value?.[key], holder));
-  const named = owners.map((owner) => typeof owner?.[last] === 'function' && owner[last].bind(owner));
-  const found = [...named, local, local?.default, ...(name === 'main' ? holders : [])].find((value) => typeof value === 'function');
-  if (found) return found;
-  const others = holders.flatMap((holder) => Object.keys(Object(holder)).filter((key) => typeof holder[key] === 'function'));
-  const exports = others.length ? `the code exports ${[...new Set(others)].slice(0, 20).join(', ')}: name one with --main` : 'define it at the top or export it';
-  throw new Error(`there is no function ${name} in the code: ${exports}`);
+  const owner = owners.find((owner) => typeof owner?.[last] === 'function');
+  const found = [owner?.[last], local, local?.default, ...(name === 'main' ? holders : [])].find((value) => typeof value === 'function');
+  if (isWebApp(found)) throw new Unusable(`${name} takes HTTP requests, and a call passes only its parameters. ${asService()}`);
+  if (found) return owner ? found.bind(owner) : found;
+  const members = holders.flatMap((holder) => Object.entries(Object(holder)));
+  const others = new Map(members.filter(([, member]) => typeof member === 'function'));
+  const exports = others.size ? `the code exports ${[...others.keys()].slice(0, 20).join(', ')}: name one with --main` : 'define it at the top or export it';
+  const missing = `there is no function ${name} in the code: ${exports}`;
+  const handler = [...others].find(([key, member]) => !isWebApp(member) && (LAMBDA_NAME.test(key) || takesContext(member)));
+  if (handler) throw new Unusable(`${missing}. ${fromLambda(...handler)}`);
+  const hasApp = [...holders, ...members.map(([, member]) => member)].some((value) => typeof value?.listen === 'function');
+  if (hasApp || SERVING.test(entry.source) || listens()) throw new Unusable(`there is no function ${name} in the code. ${asService()}`);
+  throw new Unusable(missing);
+}
+
+// The code has loaded, and has no entry point that a call could use.
+class Unusable extends Error {}
+
+// The apps and routers of Express and Connect are functions of a request and a response.
+/** @type {(value: any) => boolean} */
+function isWebApp(value) {
+  return value?.length === 3 && typeof value.handle === 'function' && typeof value.use === 'function';
+}
+
+/** @type {(handler: unknown) => boolean} */
+function takesContext(handler) {
+  return /^[^(]*\([^()]*,\s*_?(context|ctx)\b/.test(String(handler));
+}
+
+/** @type {() => boolean} */
+function listens() {
+  return Reflect.get(process, '_getActiveHandles')?.().some((/** @type {unknown} */ handle) => handle instanceof net.Server);
+}
+
+/** @type {() => string} */
+function asService() {
+  const command = `embermesh deploy FOLDER --run 'node ${path.relative('.', entry.file)}'`;
+  return `This is a web app. Have it listen on process.env.PORT, and deploy it as a service:\n\n${command}`;
+}
+
+/** @type {(name: string, handler: any) => string} */
+function fromLambda(name, handler) {
+  const [target, own] = entry.isEsModule ? ['export const main', name] : ['module.exports.main', `module.exports.${name}`];
+  const call = (callback = '') => `${own}(args, lambdaContext()${callback})`;
+  const result = handler.length < 3 ? call() : `new Promise((ok, fail) => ${call(', (e, value) => (e ? fail(e) : ok(value))')}?.then?.(ok, fail))`;
+  return (
+    `If ${name} needs the context of AWS Lambda, add these lines instead:\n\n` +
+    'const lambdaContext = () => ({ awsRequestId: process.env.__OW_ACTIVATION_ID, getRemainingTimeInMillis: () => process.env.__OW_DEADLINE - Date.now() });\n' +
+    `${target} = (args) => ${result};`
+  );
 }
 
 // The error of compiling the source as CommonJS, if any.
@@ -481,6 +533,7 @@ async function onInit(id, request) {
     main = await load(request);
     loader.flushCompileCache?.();
   } catch (error) {
+    if (error instanceof Unusable) return send(id, 502, JSON.stringify({ error: error.message }));
     const text = adviceFor(error) + shown(error, 'stack');
     put(2, Buffer.from(`${text}\n`));
     endLines(NOBODY);
@@ -602,6 +655,10 @@ function adviceFor(error) {
     );
   }
   if (shown(error).includes('Array buffer allocation failed')) return `Out of memory with ${Math.ceil(process.memoryUsage.rss() / 2 ** 20)} MB resident. `;
+  // Only a call shows whether a function needs the further arguments that it declares.
+  if (main?.length > 1 && error instanceof TypeError && /undefined|not a function/.test(error.message)) {
+    return "A call passes one argument, and the function declares more: wrap a handler of Lambda's, and deploy a web app with --run. ";
+  }
   const lacksKey = !realEnv.__OW_API_KEY && shown(error).includes('Missing api_key parameter');
   return lacksKey ? 'The action has no API key: give it the annotation provide-api-key=true. ' : '';
 }

@@ -22,7 +22,7 @@ from _frozen_importlib_external import EXTENSION_SUFFIXES, PathFinder, SourceFil
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from types import ModuleType, TracebackType
-    from typing import Any, Awaitable, Callable, Dict, Iterator, List, Optional, Tuple
+    from typing import Any, Awaitable, Callable, Dict, Iterator, List, Optional, Set, Tuple
 
     Request = Dict[str, Any]
 
@@ -32,6 +32,7 @@ COMMON_MODULES = ("contextvars", "functools", "importlib.machinery", "json", "th
 
 CHANNEL_FD = 3
 LAUNCHER = __file__
+ENTRY_ADVICE = os.path.join(os.path.dirname(LAUNCHER), ".embermesh-entry.py")
 # The name of the action's module, as in OpenWhisk. Its `if __name__ == "__main__"` must not run.
 MODULE = "main__"
 CHUNK_BYTES = 65536
@@ -48,6 +49,7 @@ MAX_OPEN_LINES = 1000
 CALL_VALUES = ("NAMESPACE", "ACTION_NAME", "ACTION_VERSION", "ACTIVATION_ID", "TRANSACTION_ID", "DEADLINE")
 # From then on, a container is worth the import of ctypes.
 FEW_CALLS = 1000
+CO_VARARGS = 0x04
 CO_COROUTINE = 0x80
 MAX_ERROR_LENGTH = 10000
 MISSING_MODULE_ADVICE = (
@@ -68,6 +70,11 @@ open_lines: Dict[Tuple[bytes, int, int], bytes] = {}
 # Flushes C's stdout, once native code is loaded. known_modules is the module count at the last check for such code.
 flush_c: Optional[Callable[[], Any]] = None
 known_modules = 0
+# Called when the code opens a port while it loads.
+on_listen: Optional[Callable[[], None]] = None
+pool_threads: Set[int] = set()
+# The event loop that those threads share, because the code has made use of it while it loaded.
+shared_loop: Any = None
 
 
 class Call:
@@ -321,7 +328,47 @@ def start_children_here(module: Any) -> None:
     module.get_preparation_data = prepare_with_launcher
 
 
+def give_pool_threads_loops(module: Any) -> None:
+    """Only the main thread would get an event loop. Each takes three descriptors, so it is made on demand."""
+    policy = getattr(module, "_BaseDefaultEventLoopPolicy", None) or getattr(module, "BaseDefaultEventLoopPolicy", None)
+    if policy is None:
+        return
+    get = policy.get_event_loop
+
+    def get_or_make(self: Any) -> Any:
+        if _thread.get_ident() in pool_threads:
+            try:
+                loop = get(self)
+            except RuntimeError:
+                loop = shared_loop
+            self.set_event_loop(self.new_event_loop() if loop is None or loop.is_closed() else loop)
+        return get(self)
+
+    policy.get_event_loop = get_or_make
+
+
+def notice_servers(module: Any) -> None:
+    """Calls on_listen. A server would keep the code from loading until its time is up."""
+
+    def bind(self: Any, address: Any) -> None:
+        # Clients bind to port 0. Some event loops listen in native code.
+        if on_listen and isinstance(address, tuple) and any(address[1:2]):
+            on_listen()
+        _socket.socket.bind(self, address)
+
+    def listen(self: Any, *backlog: int) -> None:
+        if on_listen:
+            on_listen()
+        _socket.socket.listen(self, *backlog)
+
+    # The action may have a socket.py of its own.
+    if hasattr(module, "SocketIO"):
+        module.socket.bind, module.socket.listen = bind, listen
+
+
 PATCHES = {
+    "asyncio.events": give_pool_threads_loops,
+    "socket": notice_servers,
     "threading": inherit_context,
     "concurrent.futures.thread": inherit_context_in_executors,
     "multiprocessing.spawn": start_children_here,
@@ -394,15 +441,73 @@ def current_loop() -> Any:
     return None if loop.is_closed() else loop
 
 
-def loop_of_import(module: ModuleType) -> Any:
-    """The event loop to which the module's connections and tasks belong. It may never have been set as current."""
+def named_loops(module: ModuleType) -> List[Any]:
+    """The event loops among the module's variables that are ready to run."""
     import asyncio
 
-    for loop in list(vars(module).values()):
-        if issubclass(type(loop), asyncio.BaseEventLoop) and not loop.is_closed() and not loop.is_running():
-            if getattr(loop, "_transports", None):
-                return loop
-    return current_loop()
+    loops = [value for value in list(vars(module).values()) if issubclass(type(value), asyncio.BaseEventLoop)]
+    return [loop for loop in loops if not loop.is_closed() and not loop.is_running()]
+
+
+def has_connections(loop: Any) -> bool:
+    return bool(getattr(loop, "_transports", None))
+
+
+def loop_of_import(module: ModuleType) -> Any:
+    """The event loop to which the module's connections and tasks belong. It may never have been set as current."""
+    return next(filter(has_connections, named_loops(module)), None) or current_loop()
+
+
+def share(loop: Any) -> None:
+    """Has the pool's threads take turns at a loop, which only one can run at a time."""
+    global shared_loop
+    shared_loop, run, turn = loop, loop.run_until_complete, _thread.RLock()
+
+    def run_in_turn(future: Any) -> Any:
+        with turn:
+            return run(future)
+
+    loop.run_until_complete = run_in_turn
+
+
+def find_entry(module: ModuleType, name: str) -> Any:
+    found: Any = module
+    for part in name.split("."):
+        found = getattr(found, part, None)
+    return found
+
+
+def signature(target: Any) -> Tuple[Tuple[str, ...], bool]:
+    """The parameters that a callable requires, and whether one argument may do. `inspect` would slow each start."""
+    function, method = type(signature), type(Patcher().install)
+    if isinstance(type(target).__call__, function) and not issubclass(type(target), type):
+        target = object.__getattribute__(target, "__call__")
+    bound = int(type(target) is method)
+    target = target.__func__ if bound else target
+    if type(target) is not function:
+        return (), True
+    code = target.__code__
+    count, names = code.co_argcount, code.co_varnames
+    positional = names[bound:count - len(target.__defaults__ or ())]
+    named = [name for name in names[count:count + code.co_kwonlyargcount] if name not in (target.__kwdefaults__ or ())]
+    takes_one = count > bound or bool(code.co_flags & CO_VARARGS)
+    return (*positional, *(name + "=" for name in named)), takes_one and len(positional) <= 1 and not named
+
+
+def why_unusable(module: ModuleType, name: str, listens: bool, is_loaded: bool) -> Optional[str]:
+    """Why no call could use the entry point. In doubt, one can."""
+    main = find_entry(module, name)
+    if callable(main) and signature(main)[1]:
+        return None
+    try:
+        advice: Any = type(sys)("entry")
+        SourceFileLoader("entry", ENTRY_ADVICE).exec_module(advice)
+        if not is_loaded and advice.may_still_define(module, name):
+            return None
+        return str(advice.explain(module, name, main, lambda target: signature(target)[0], listens))
+    except Exception:
+        # One of the action's modules may hide one that the advice needs.
+        return "there is no function %s in the code that takes one argument" % name if is_loaded else None
 
 
 def is_coroutine_function(function: Any) -> bool:
@@ -497,28 +602,43 @@ def foreign_target(file: str) -> str:
     return "" if suffix in EXTENSION_SUFFIXES else "another Python (%s)" % suffix[1:-3]
 
 
-def enter_archive(folder: str) -> None:
+def entry_file(folder: str) -> str:
+    """OpenWhisk's names come first. The second may be a link to the third."""
+    first, second, third = (os.path.join(folder, name) for name in ("__main__.py", MODULE + ".py", "main.py"))
+    if os.path.isfile(first):
+        return first
+    is_link = os.path.islink(second) and os.readlink(second) == "main.py"
+    return second if os.path.isfile(second) and not is_link else third
+
+
+def enter_archive(folder: str, path_files: List[str]) -> None:
     """Makes the modules of an unpacked archive importable."""
     import_common()
     os.chdir(folder)
-    if os.path.isfile("__main__.py"):
+    entry = os.path.basename(entry_file(folder))
+    if entry != MODULE + ".py":
         # Other processes import the module by its name.
-        os.symlink("__main__.py", ".embermesh-link")
+        os.symlink(entry, ".embermesh-link")
         os.replace(".embermesh-link", MODULE + ".py")
     if os.path.isdir("virtualenv"):
         activate(os.path.join(folder, "virtualenv"))
+    before = set(sys.path) - {folder}
     sys.path.insert(0, folder)
+    for file in path_files:
+        __import__("site").addpackage(*os.path.split(file), None)
+        sys.path.sort(key=lambda path: path in before)
 
 
 def load(folder: str) -> ModuleType:
     """Runs the action's file. Its module is also `__main__`, where pickles that the file made by itself look."""
-    file = os.path.join(folder, "__main__.py")
-    if not os.path.isfile(file):
-        file = os.path.join(folder, MODULE + ".py")
+    file = entry_file(folder)
     loader = SourceFileLoader(MODULE, file)
     module = sys.modules[MODULE] = sys.modules["__main__"] = type(sys)(MODULE)
     module.__spec__ = ModuleSpec(MODULE, loader, origin=file)
     vars(module).update(__file__=file, __loader__=loader, __package__="")
+    if os.path.basename(file) == "main.py" and not os.path.isfile(os.path.join(folder, "main/__init__.py")):
+        # Other modules would run it again by importing it.
+        sys.modules["main"] = module
     sys.argv[0] = file
     loader.exec_module(module)
     return module
@@ -689,6 +809,7 @@ class Pool:
             threading.stack_size(before)
 
     def work(self) -> None:
+        pool_threads.add(_thread.get_ident())
         try:
             while not forked:
                 self.wait()
@@ -749,24 +870,28 @@ class Launcher:
         # The loop itself keeps tasks only weakly.
         self.tasks: Dict[int, Any] = {}
         self.has_own_alarm = False
+        self.listens = False
         self.has_loop_thread = False
         self.starting_loop = _thread.allocate_lock()
 
     def init(self, number: int, request: Request) -> bool:
         """Loads the code; returns whether that worked."""
+        global on_listen
         self.concurrency = request["concurrency"]
         self.max_result_bytes = request["max_result_bytes"]
-        os.environ.update(request["env"])
+        # The action's locale may lack some of the characters.
+        os.environb.update({name.encode(): value.encode() for name, value in request["env"].items()})
         for name in CALL_VALUES:
             # Defaults for code that outlives its call.
             os.environ.setdefault("__OW_" + name, "")
         os.environ.__class__ = CallEnviron
-        sys.dont_write_bytecode = not request["compile_cache"]
+        sys.dont_write_bytecode = sys.dont_write_bytecode or not request["compile_cache"]
         source, name = request["source"], request["main"]
         self.folder = source if os.path.isdir(source) else os.path.dirname(source)
         try:
             if self.folder == source:
-                enter_archive(source)
+                enter_archive(source, request["path_files"])
+            on_listen = lambda: self.refuse_server(number, name)  # noqa: E731
             module = load(self.folder)
         except BaseException as error:
             why = format_trace(error).strip() + advice_for(error, self.folder)
@@ -775,20 +900,25 @@ class Launcher:
             self.channel.send(number, 502, as_error("the code cannot be loaded: " + shortened(why)))
             return False
         sys.dont_write_bytecode = True
-        main: Any = module
-        for part in name.split("."):
-            main = getattr(main, part, None)
-        if not callable(main):
-            known = ", ".join(k for k, v in vars(module).items() if type(v) is type(describe)) or "none"
-            why = "there is no function %s in the code: it defines %s" % (name, known)
-            self.channel.send(number, 502, as_error(why))
+        on_listen = None
+        if refusal := why_unusable(module, name, self.listens, is_loaded=True):
+            self.channel.send(number, 502, as_error(refusal))
             return False
-        self.main = main
+        self.main = find_entry(module, name)
         if "asyncio" in sys.modules:
             self.loop = loop_of_import(module)
+            for loop in [*named_loops(module), *filter(has_connections, [self.loop])] if self.concurrency > 1 else ():
+                share(loop)
         self.has_own_alarm = signals.getitimer(signals.ITIMER_REAL)[0] > 0
         self.channel.send(number, 200, b'{"ok":true}')
         return True
+
+    def refuse_server(self, number: int, name: str) -> None:
+        """Ends the load of code that opens a port, unless it has a function too, or may come to have one."""
+        self.listens = True
+        if not forked and (refusal := why_unusable(sys.modules[MODULE], name, listens=True, is_loaded=False)):
+            self.channel.send(number, 502, as_error(refusal))
+            os._exit(1)
 
     def serve(self) -> None:
         if is_coroutine_function(self.main):

@@ -3,7 +3,7 @@
 //! ```text
 //! -> {"id":0,"prepare":{}}
 //! <- {"id":0,"status":200,"body":{}}             the launcher waits for its code
-//! -> {"id":1,"init":{"home","source","compile_cache","main","env","concurrency","max_result_bytes"}}
+//! -> {"id":1,"init":{"home","source","compile_cache","path_files","main","env","concurrency","max_result_bytes"}}
 //! <- {"id":1,"status":200|502,"body":{…}}
 //! -> {"id":7,"run":{the /run request}}
 //! <- {"id":7,"status":200|502|507,"body":{…}}    all that the run printed is written

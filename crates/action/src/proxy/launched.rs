@@ -2,11 +2,10 @@
 //!
 //! The launcher prefixes each line of output with the number of its call.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -19,6 +18,7 @@ use tokio::task::JoinHandle;
 
 use super::channel::{Channel, Reply};
 use super::child::Child;
+use super::environment::{self, Variables};
 use super::output::Output;
 use super::{Host, api_relay, code, init_patience};
 use crate::contract::{API_SOCKET_VARIABLE, InitRequest, MEMORY_VARIABLE, Places, Preparation, max_result_bytes};
@@ -50,12 +50,14 @@ impl Language {
     }
 
     /// V8 would size its heap by the host's memory where it sees no cgroup, and collect garbage too late for the limit.
-    fn flags(self) -> Vec<String> {
+    fn flags(self, env: &Variables) -> Vec<String> {
         match (self, std::env::var(MEMORY_VARIABLE).ok().and_then(|mb| mb.parse::<u64>().ok())) {
-            (Self::NodeJs, Some(mb)) => vec![
-                format!("--max-old-space-size={}", mb - mb / 8),
-                format!("--max-semi-space-size={}", (mb / 64).clamp(1, 16)),
-            ],
+            (Self::NodeJs, Some(mb)) => {
+                // A flag would override the action's own.
+                let own = env.get("NODE_OPTIONS").map(|options| options.replace('_', "-")).unwrap_or_default();
+                let sizes = [("--max-old-space-size", mb - mb / 8), ("--max-semi-space-size", (mb / 64).clamp(1, 16))];
+                sizes.iter().filter(|(flag, _)| !own.contains(flag)).map(|(flag, mb)| format!("{flag}={mb}")).collect()
+            }
             (Self::NodeJs, None) => Vec::new(),
             (Self::Python, _) => vec!["-c".to_owned(), include_str!("../launchers/boot.py").to_owned()],
         }
@@ -74,9 +76,12 @@ impl Language {
 pub(super) struct Launched {
     host: Host,
     language: Language,
-    process: OnceCell<Process>,
+    /// An interpreter that was started without the action's variables, perhaps before the action was known.
+    plain: OnceCell<Process>,
+    /// The interpreter that has the code.
+    process: OnceLock<Process>,
     /// What `/prepare` has added to the environment of the container's start.
-    env: Mutex<BTreeMap<String, String>>,
+    env: Mutex<Variables>,
 }
 
 #[derive(Debug, Clone)]
@@ -91,7 +96,7 @@ struct Process {
 
 impl Launched {
     pub(super) fn new(host: Host, language: Language) -> Self {
-        Self { host, language, process: OnceCell::new(), env: Mutex::default() }
+        Self { host, language, plain: OnceCell::new(), process: OnceLock::new(), env: Mutex::default() }
     }
 
     async fn get_ready(&self, Preparation { concurrency, mut env }: Preparation) -> Result<(), Answer> {
@@ -101,14 +106,26 @@ impl Launched {
         known.extend(env.clone());
         let relay = api_relay::start(|name| known.get(name).filter(|_| env.contains_key(API_SOCKET_VARIABLE)).cloned());
         relay.await.map_err(|e| Answer::error(502, format!("cannot relay the API: {e}")))?;
-        let process = self.process().await.map_err(|why| Answer::error(502, why))?;
+        let process = self.plain().await.map_err(|why| Answer::error(502, why))?;
         process.serving.store(true, Ordering::Release);
         let reply = process.channel.call(process.channel.number(), "prepare", b"{}").await;
         reply.map(drop).ok_or_else(|| Answer::error(502, gate::ended(&process.ended(None))))
     }
 
-    async fn process(&self) -> Result<&Process, String> {
-        self.process.get_or_try_init(|| self.spawn()).await
+    async fn plain(&self) -> Result<&Process, String> {
+        self.plain.get_or_try_init(async || self.spawn(&Variables::new(), &self.host.options.workdir).await).await
+    }
+
+    /// An interpreter in which `env` takes effect. It starts in the action's folder, where relative paths in `env` begin.
+    async fn process_for(&self, env: &Variables, folder: &Path) -> Result<Process, String> {
+        self.plain.get().inspect(|plain| plain.serving.store(false, Ordering::Release));
+        if !env.keys().any(|name| environment::is_read_at_start(name)) {
+            return self.plain().await.cloned();
+        }
+        if let Some(plain) = self.plain.get() {
+            plain.child.kill();
+        }
+        self.spawn(env, folder).await
     }
 
     fn write_code(&self, init: &InitRequest<'_>) -> Result<Places, String> {
@@ -126,15 +143,16 @@ impl Launched {
 
     async fn start(&self, init: &InitRequest<'_>) -> Result<Initialised, String> {
         let Places { home, source, compile_cache } = init.unpacked.clone().map_or_else(|| self.write_code(init), Ok)?;
-        let process = self.process().await?;
-        process.serving.store(false, Ordering::Release);
         let mut env = self.env.lock().await.clone();
         env.extend(init.env());
+        let process = self.process_for(&env, if source.is_dir() { &source } else { &home }).await?;
+        let process = self.process.get_or_init(|| process);
         let patience = init_patience(&env);
         let message = json!({
             "home": home,
             "source": source,
             "compile_cache": compile_cache,
+            "path_files": environment::path_files(&source),
             "main": init.main.or(DEFAULT_MAIN),
             "env": env,
             "concurrency": self.host.gate.limit(),
@@ -161,10 +179,13 @@ impl Launched {
         Err(outcome)
     }
 
-    async fn spawn(&self) -> Result<Process, String> {
+    async fn spawn(&self, env: &Variables, folder: &Path) -> Result<Process, String> {
         let (name, text) = self.language.launcher();
         let launcher = self.host.options.workdir.join(name);
         code::write_file(&launcher, text)?;
+        if let Language::Python = self.language {
+            code::write_file(&launcher.with_file_name(".embermesh-entry.py"), include_str!("../launchers/entry.py"))?;
+        }
         let setup =
             |e: io::Error| format!("cannot connect to the interpreter: {e}; check the container's limit on files");
         let interpreter = self.host.options.interpreter.clone().unwrap_or_else(|| PathBuf::from("no interpreter"));
@@ -172,10 +193,13 @@ impl Launched {
         let (stdout, stdout_fd) = io::pipe().map_err(setup)?;
         let (stderr, stderr_fd) = io::pipe().map_err(setup)?;
         let mut command = self.host.command(&interpreter);
-        command.args(self.language.flags()).arg(launcher);
+        command.args(self.language.flags(env)).arg(launcher).current_dir(folder);
         command.stdin(Stdio::null()).stdout(Stdio::from(stdout_fd)).stderr(Stdio::from(stderr_fd));
         // An arena for each thread would count against a small container's memory.
-        command.env("MALLOC_ARENA_MAX", "2");
+        command.env("MALLOC_ARENA_MAX", "2").envs(environment::passable(env));
+        for name in ["PYTHONPATH", "LD_LIBRARY_PATH"] {
+            command.envs(environment::before_own(name, env).map(|path| (name, path)));
+        }
         let mapping = FdMapping { parent_fd: OwnedFd::from(theirs), child_fd: CHANNEL_FD };
         command.fd_mappings(vec![mapping]).map_err(|e| format!("cannot give the interpreter fd {CHANNEL_FD}: {e}"))?;
         let child = self.host.children.spawn(command).await?;

@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use tokio::net::UnixStream;
 
 use super::child::Child;
+use super::environment::{self, Variables};
 use super::{Host, code, diagnose, init_patience};
 use crate::contract::{
     CONCURRENCY_VARIABLE, EPOCH_HEADER, InitRequest, LOG_LINES_HEADER, NOT_BEGUN_HEADER, SOCKET_VARIABLE,
@@ -52,7 +53,7 @@ impl Native {
         code::write_executable(init, &path)?;
         let env = init.env();
         let patience = init_patience(&env);
-        let process = self.spawn(&path).await?;
+        let process = self.spawn(&path, &env).await?;
         // The code is omitted, because it is already running.
         let main = init.main.as_str();
         let body =
@@ -87,13 +88,14 @@ impl Native {
         Ok(Initialised { socket })
     }
 
-    async fn spawn(&self, path: &Path) -> Result<Process, String> {
+    async fn spawn(&self, path: &Path, env: &Variables) -> Result<Process, String> {
         let options = &self.host.options;
         let mut socket = options.socket.clone();
         socket.as_mut_os_string().push(".n");
         let address = short_name(&socket, 1).map_err(|e| format!("cannot name its socket: {e}"))?;
         let mut command = self.host.command(path);
         command
+            .envs(environment::passable(env))
             .env(SOCKET_VARIABLE, &address)
             .env(CONCURRENCY_VARIABLE, options.concurrency.to_string())
             .env(WATCH_STDIN_VARIABLE, "1")

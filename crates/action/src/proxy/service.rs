@@ -14,7 +14,7 @@ use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tokio::task::AbortHandle;
 
-use super::{Host, Runtime, code};
+use super::{Host, Runtime, code, environment};
 use crate::contract::{InitRequest, Preparation};
 use crate::server::{Answer, Call, Initialised, Target, Task};
 
@@ -51,19 +51,33 @@ impl Service {
             use_local_python(&script).map_err(|error| format!("cannot adapt {}: {error}", script.display()))?;
         }
         let packages = entries(&folder.join("virtualenv/lib")).map(|python| python.join("site-packages"));
+        let mut python_path: Vec<_> = [folder.clone()].into_iter().chain(packages).collect();
         let mut env = init.env();
         env.remove("PORT");
         let mut command = self.host.command(Path::new("/bin/sh"));
         command.args(["-c", init.main.as_str()]).current_dir(&folder).stdin(Stdio::null()).process_group(0).envs(&env);
+        let path_files: Vec<_> = python_path.iter().flat_map(|folder| environment::path_files(folder)).collect();
+        if !path_files.is_empty() {
+            python_path.insert(0, self.write_site_hook()?);
+            command.envs([search_path("__EMBERMESH_PATH_FILES", path_files.into_iter(), &env)?]);
+        }
         command.envs([
             search_path("PATH", scripts.into_iter().chain([folder.join("node_modules/.bin")]), &env)?,
-            search_path("PYTHONPATH", [folder.clone()].into_iter().chain(packages), &env)?,
+            search_path("PYTHONPATH", python_path.into_iter(), &env)?,
         ]);
         let (host, child) = (self.host.clone(), self.host.children.spawn(command).await?);
         let group = child.pid();
         let watcher = tokio::spawn(async move { host.ended(&child.ended().await) });
         self.started.get_or_init(|| (group, watcher.abort_handle()));
         Ok(Initialised::default())
+    }
+
+    /// Returns the folder of the module that reads `.pth` files.
+    fn write_site_hook(&self) -> Result<PathBuf, String> {
+        let folder = self.host.options.workdir.join(".embermesh-site");
+        fs::create_dir_all(&folder).map_err(|error| format!("cannot make {}: {error}", folder.display()))?;
+        code::write_file(&folder.join("sitecustomize.py"), include_str!("../launchers/sitecustomize.py"))?;
+        Ok(folder)
     }
 }
 

@@ -1,3 +1,5 @@
+mod projects;
+
 use std::path::PathBuf;
 
 use serde_json::json;

@@ -154,6 +154,23 @@ impl Container {
         post(&self.socket(), "/init", &json!({ "value": value }).to_string()).unwrap()
     }
 
+    /// Starts its interpreter, as for a stem cell.
+    pub(crate) fn prepared(self) -> Self {
+        assert_eq!(post(&self.socket(), "/prepare", r#"{"concurrency": 1, "env": {}}"#).unwrap().status, 200);
+        self
+    }
+
+    /// As an agent does that has unpacked these files.
+    pub(crate) fn init_folder(&self, files: &[(&str, &str)], mut value: Value) -> Reply {
+        let source = self.folder.path().join("action");
+        for (name, text) in files {
+            std::fs::create_dir_all(source.join(name).parent().unwrap()).unwrap();
+            std::fs::write(source.join(name), text).unwrap();
+        }
+        value["unpacked"] = json!({"home": self.folder.path(), "source": source});
+        self.init(value)
+    }
+
     pub(crate) fn run(&self, activation: &str, params: Value) -> Reply {
         self.try_run(activation, params).unwrap()
     }
