@@ -13,6 +13,7 @@ use super::members::{self, Scope};
 use crate::ContainerSpec;
 use crate::memory::{Account, Held};
 use crate::resident::{self, Resident};
+use crate::waking::let_catch_up;
 
 #[derive(Debug)]
 pub(super) struct Control {
@@ -103,12 +104,20 @@ impl Control {
         if let Some(cgroup) = &self.cgroup {
             cgroup.memory.set_limit(self.limits.account.limit_mb << 20)?;
         }
-        match &*state {
-            State::Running => {}
-            State::Frozen { .. } => self.cgroup.iter().try_for_each(Cgroup::thaw)?,
-            State::Stopped { pids, .. } => freeze::signal_all(pids, Signal::SIGCONT),
-        }
+        let pids = match &*state {
+            State::Running => return Ok(()),
+            State::Frozen { .. } => {
+                self.cgroup.iter().try_for_each(Cgroup::thaw)?;
+                self.processes().unwrap_or_default()
+            }
+            State::Stopped { pids, .. } => {
+                freeze::signal_all(pids, Signal::SIGCONT);
+                pids.clone()
+            }
+        };
         *state = State::Running;
+        drop(state);
+        let_catch_up(&pids);
         Ok(())
     }
 
