@@ -158,7 +158,7 @@ fn limits_and_names_out_of_range_are_refused_with_the_range() {
         mesh[1].put(&action_path(name), &action).refusal(400)
     };
     expect_words(&put("new", json!({"memory": 127})), &["memory", "127", "128"]);
-    expect_words(&put("new", json!({"memory": 513})), &["memory", "513", "512"]);
+    expect_words(&put("new", json!({"memory": 1 << 30})), &["memory", "1073741824", "limits.memory_max_mb"]);
     expect_words(&put("new", json!({"timeout": 99})), &["timeout", "99", "100"]);
     expect_words(&put("new", json!({"concurrency": 501})), &["concurrency", "501", "500"]);
     expect_words(&put("new", json!({"concurrency": 0})), &["concurrency", "0"]);

@@ -63,7 +63,7 @@ fn status_and_doctor_name_the_settings_that_differ() {
         let said =
             soon("the peer answers in time", || Some(User::of(&mesh).types(0, &line)).filter(|said| !said.is_empty()));
         assert!(
-            said.lines().count() == 1 && said.ends_with("limits.timeout_max differs: 1m on n2; 5m on n1\n"),
+            said.lines().count() == 1 && said.ends_with("limits.timeout_max differs: 1h on n1; 1m on n2\n"),
             "{said}"
         );
     }

@@ -3,6 +3,7 @@
 mod calls;
 mod commands;
 mod containers;
+mod defaults;
 mod placement;
 
 use serde_json::Value;

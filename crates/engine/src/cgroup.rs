@@ -12,6 +12,11 @@ pub(super) fn cpu_shares(memory_mb: u64) -> u64 {
     memory_mb.saturating_mul(1024 / 256).clamp(2, 262_144)
 }
 
+/// The bytes that this process's cgroup and those above it allow, as set by systemd's `MemoryMax` or Docker's `--memory`.
+pub fn own_memory_limit() -> Option<u64> {
+    Placement::of("self").memory()?.lowest_limit()
+}
+
 /// The folders of one process's cgroups.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Placement {
@@ -92,6 +97,14 @@ impl MemoryController {
         let bytes = |key| value_of(&stat, key).unwrap_or(0);
         let cache = bytes(files).saturating_sub(bytes("shmem") + bytes("unevictable")).min(total);
         Ok(Usage { held: total - cache + bytes("swap"), cache })
+    }
+
+    fn lowest_limit(&self) -> Option<u64> {
+        let of_v2 = |folder: &Path| fs::read_to_string(folder.join("memory.max")).ok()?.trim().parse().ok();
+        match self.version {
+            Version::V1 => value_of(&self.read("memory.stat").ok()?, "hierarchical_memory_limit"),
+            Version::V2 => self.folder.ancestors().filter_map(of_v2).min(),
+        }
     }
 
     /// Sets the limit of a new cgroup, which swap does not extend.
@@ -201,6 +214,19 @@ mod tests {
         let stat = "anon 300\nfile 600\nkernel 100\nshmem 100\nfile_mapped 9\nswapcached 5\nunevictable 50\n";
         let (_folder, v2) = controller(Version::V2, &[("memory.current", "1000\n"), ("memory.stat", stat)]);
         assert_eq!(v2.usage().unwrap(), Usage { held: 550, cache: 450 });
+    }
+
+    #[test]
+    fn the_lowest_limit_may_be_that_of_a_cgroup_further_up() {
+        let (slice, _) = controller(Version::V2, &[("memory.max", "4096\n")]);
+        let own = MemoryController { folder: slice.path().join("unit/agent"), version: Version::V2 };
+        fs::create_dir_all(&own.folder).unwrap();
+        for (of_unit, lowest) in [("max\n", 4096), ("8192\n", 4096), ("1024\n", 1024)] {
+            fs::write(slice.path().join("unit/memory.max"), of_unit).unwrap();
+            assert_eq!(own.lowest_limit(), Some(lowest));
+        }
+        let (_folder, v1) = controller(Version::V1, &[("memory.stat", "rss 1\nhierarchical_memory_limit 2048\n")]);
+        assert_eq!(v1.lowest_limit(), Some(2048));
     }
 
     #[test]

@@ -19,7 +19,7 @@ use crate::output::{Output, human_ms, utc, visible};
 
 const PAUSE: Duration = Duration::from_secs(2);
 /// Longer than an action may run, by default.
-const LONGEST_RUN_MS: u64 = 10 * 60 * 1000;
+const LONGEST_RUN_MS: u64 = 70 * 60 * 1000;
 const PAGE: u32 = 200;
 /// The page limit per poll. Activations beyond it are not shown, and a note says so.
 const MOST_PAGES: u32 = 10;

@@ -19,10 +19,10 @@ pub(super) fn cores() -> usize {
     thread::available_parallelism().map_or(1, NonZero::get)
 }
 
-/// The memory that this process may use when other agents have `taken` bytes, within its cgroup's limit.
+/// The memory that this process may use when other agents have `taken` bytes, within the limits of its cgroups.
 pub(super) fn memory_bytes(taken: u64) -> u64 {
     let host = physical_memory_bytes();
-    let group = fs::read_to_string("/sys/fs/cgroup/memory.max").ok().and_then(|text| text.trim().parse().ok());
+    let group = embermesh_engine::own_memory_limit();
     host.saturating_sub(taken).max(LEAST_REST_BYTES).min(host).min(group.unwrap_or(u64::MAX))
 }
 

@@ -144,6 +144,14 @@ pub(super) fn names<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<St
     deserializer.deserialize_any(List("a list of names such as [\"api.example.org\"]", read))
 }
 
+pub(super) fn namespaces<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+    let read = |text: &str| match text.trim() {
+        name if name == "*" || !matches!(name, "" | "_") && !name.contains(['/', '*']) => Ok(name.to_owned()),
+        _ => Err(format!("`{text}` is no namespace: write a whole name such as guest, or * for all")),
+    };
+    deserializer.deserialize_any(List("a list of namespaces such as [\"guest\"]", read))
+}
+
 pub(super) fn networks<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<IpNet>, D::Error> {
     let read = |text: &str| {
         let network = text.trim().parse().or_else(|_| text.trim().parse().map(|one: IpAddr| one.to_canonical().into()));
@@ -168,6 +176,10 @@ pub(super) fn word<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer:
 
 pub(super) fn megabytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     deserializer.deserialize_any(Text("a number of megabytes such as 512", quantity::megabytes))
+}
+
+pub(super) fn optional_megabytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
+    megabytes(deserializer).map(Some)
 }
 
 /// A visitor for string values, with a description of the expected form and a parser. Numbers and booleans are

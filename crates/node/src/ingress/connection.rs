@@ -111,7 +111,7 @@ impl Ingress {
     /// A client of HTTP/2 that opens no window would hold on to a response even after its stream was cut.
     fn longest_exchange(&self) -> Duration {
         let (config, start) = (self.context.config(), Duration::from_millis(*Action::START_TIMEOUTS_MS.end()));
-        let waits = [config.protocol.wait, config.limits.timeout_max, config.protocol.stream_max_age];
+        let waits = [config.protocol.wait, config.limits.longest_run(), config.protocol.stream_max_age];
         waits.into_iter().fold(start, Duration::saturating_add)
     }
 }

@@ -174,7 +174,7 @@ impl Invoker {
     /// The action's timeout, or the maximum timeout if the action is unknown.
     fn longest_run(&self, accepted: &AcceptedCall) -> Duration {
         let entry = self.actions.registry().get_accepted(&accepted.namespace, &accepted.name);
-        entry.map_or(self.context.limits().timeout_max, |entry| Duration::from_millis(entry.limits.timeout))
+        entry.map_or(self.context.limits().longest_run(), |entry| Duration::from_millis(entry.limits.timeout))
     }
 }
 

@@ -11,6 +11,7 @@ use super::Peers;
 use super::gossip_state::GossipSlots;
 use super::known_peers::{is_alone, saved_peers};
 use super::links::Links;
+use super::mesh_age::MeshAge;
 use crate::context::Context;
 
 const GOSSIP_EVENT_BACKLOG: usize = 1024;
@@ -27,15 +28,16 @@ pub(crate) struct Membership {
     slots: GossipSlots,
     /// The peers that this node had saved when it started.
     earlier_peers: Vec<SocketAddr>,
+    pub(crate) age: MeshAge,
     pub(super) context: Arc<Context>,
 }
 
 impl Membership {
-    pub(crate) fn new(context: Arc<Context>, peers: Arc<Peers>) -> Self {
+    pub(crate) fn new(context: Arc<Context>, peers: Arc<Peers>, age: MeshAge) -> Self {
         let config = context.config();
         let links = Links::new(config.listen.advertised(), config.gossip.interval);
         let earlier_peers = saved_peers(context.identity().data_dir());
-        Self { peers, links, gossip: OnceLock::new(), slots: GossipSlots::default(), earlier_peers, context }
+        Self { peers, links, gossip: OnceLock::new(), slots: GossipSlots::default(), earlier_peers, age, context }
     }
 
     /// Starts gossip and returns its events.

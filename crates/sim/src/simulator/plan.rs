@@ -148,7 +148,8 @@ impl Setting {
         let frozen = (options.mode == Mode::Liveness && nodes > 2 && random.chance(50)).then(|| two(random, nodes));
         Self {
             protocol: protocol(),
-            limits: LimitsSection::default(),
+            // A 202 that finds no slot waits for twice as long.
+            limits: LimitsSection { timeout_max: Some(Duration::from_secs(300)), ..LimitsSection::default() },
             journal: JournalSection {
                 copies: 1 + u32::from(options.seed % 2 == 1),
                 takeover_after: Duration::from_secs(1),

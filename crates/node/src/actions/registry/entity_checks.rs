@@ -1,10 +1,13 @@
 //! Checks an entity that a user submits against this node's limits.
 
+use std::sync::PoisonError;
+
 use embermesh_types::action::{KeyValue, Kind, Limits};
 use embermesh_types::service::Service;
 
-use super::entity::{Action, Entity, Program};
-use super::{RegistryError, RegistryLimits};
+use super::entity::{Action, Collected as _, Entity, Program};
+use super::{Registry, RegistryError, RegistryLimits};
+use crate::config::Ceilings;
 
 const TIMEOUT_MIN_MS: u64 = 100;
 const LOGS_MAX_MB: u64 = 10;
@@ -12,13 +15,36 @@ pub const MOST_WARM: u64 = 1_000;
 /// The built-in actions that `main` of kind `builtin:1` can name.
 pub const BUILTINS: [&str; 7] = ["echo", "sleep", "cpu", "note", "fail", "fail-init", "hang-init"];
 
-pub(super) fn check(entity: &Entity, limits: &RegistryLimits) -> Result<(), RegistryError> {
-    check_init_parameters(entity)?;
-    let Entity::Action(action) = entity else { return Ok(()) };
-    action.program().map_or(Ok(()), |program| check_program(action, program, limits))
+impl Registry {
+    pub(crate) fn set_default_ceilings(&self, ceilings: Ceilings) {
+        *self.default_ceilings.lock().unwrap_or_else(PoisonError::into_inner) = ceilings;
+    }
+
+    /// The defaults fall when the largest node is away. An action may keep what it has.
+    pub(super) fn ceilings_for(&self, before: Option<&Entity>) -> Ceilings {
+        let defaults = *self.default_ceilings.lock().unwrap_or_else(PoisonError::into_inner);
+        // The limits of a sequence have never been checked.
+        let checked = before.and_then(Action::of).filter(|action| action.program().is_some());
+        let (memory_mb, timeout_ms) = checked.map_or((0, 0), |action| (action.limits.memory, action.limits.timeout));
+        Ceilings {
+            memory_mb: self.limits.memory_max_mb.unwrap_or(defaults.memory_mb.max(memory_mb)),
+            timeout_ms: self.limits.timeout_max_ms.unwrap_or(defaults.timeout_ms.max(timeout_ms)),
+        }
+    }
 }
 
-fn check_program(action: &Action, program: &Program, limits: &RegistryLimits) -> Result<(), RegistryError> {
+pub(super) fn check(entity: &Entity, limits: &RegistryLimits, most: Ceilings) -> Result<(), RegistryError> {
+    check_init_parameters(entity)?;
+    let Entity::Action(action) = entity else { return Ok(()) };
+    action.program().map_or(Ok(()), |program| check_program(action, program, limits, most))
+}
+
+fn check_program(
+    action: &Action,
+    program: &Program,
+    limits: &RegistryLimits,
+    most: Ceilings,
+) -> Result<(), RegistryError> {
     let range = |limit, value, min, max, unit| {
         if (min..=max).contains(&value) {
             Ok(())
@@ -27,8 +53,8 @@ fn check_program(action: &Action, program: &Program, limits: &RegistryLimits) ->
         }
     };
     let asked = &action.limits;
-    range("memory", asked.memory, limits.memory_min_mb, limits.memory_max_mb, "MB")?;
-    range("timeout", asked.timeout, TIMEOUT_MIN_MS, limits.timeout_max_ms, "ms")?;
+    range("memory", asked.memory, limits.memory_min_mb, most.memory_mb, "MB")?;
+    range("timeout", asked.timeout, TIMEOUT_MIN_MS, most.timeout_ms, "ms")?;
     range("concurrency", asked.concurrency.into(), 1, limits.concurrency_max.into(), "activations")?;
     range("logs", asked.logs, 0, LOGS_MAX_MB, "MB")?;
     range(Limits::MIN_WARM, asked.min_warm().unwrap_or(0), 0, MOST_WARM, "containers")?;

@@ -377,7 +377,7 @@ fn names_that_openwhisk_does_not_allow_are_refused() {
 #[test]
 fn limits_out_of_range_are_refused_with_the_range() {
     let refused = |result: Result<_, RegistryError>| result.unwrap_err().to_string();
-    assert_eq!(refused(with_limits(|l| l.memory = Some(64))), "memory 64 MB is out of range: use 128 to 512 MB");
+    assert!(refused(with_limits(|l| l.memory = Some(64))).starts_with("memory 64 MB is out of range: use 128 to 512"));
     assert!(refused(with_limits(|l| l.memory = Some(513))).contains("128 to 512"));
     assert!(refused(with_limits(|l| l.timeout = Some(99))).contains("100 to 300000"));
     assert!(refused(with_limits(|l| l.timeout = Some(300_001))).contains("100 to 300000"));
@@ -390,8 +390,11 @@ fn limits_out_of_range_are_refused_with_the_range() {
 
 #[test]
 fn limits_follow_the_configuration() {
-    let section =
-        LimitsSection { memory_max_mb: 2_048, timeout_max: Duration::from_secs(900), ..LimitsSection::default() };
+    let section = LimitsSection {
+        memory_max_mb: Some(2_048),
+        timeout_max: Some(Duration::from_secs(900)),
+        ..LimitsSection::default()
+    };
     let store = Arc::new(RedbStore::in_memory().unwrap());
     let registry = Registry::load(store, "n1", 1, RegistryLimits::from(&section)).unwrap();
     let mut change = echo();

@@ -1,0 +1,38 @@
+//! How large an action may be and how long it may run, where no setting says so.
+
+use std::time::Duration;
+
+use super::LimitsSection;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Ceilings {
+    pub(crate) memory_mb: u64,
+    pub(crate) timeout_ms: u64,
+}
+
+impl Ceilings {
+    /// OpenWhisk's, which were the defaults up to version 0.3. A mesh from that time keeps them.
+    pub(crate) const OF_OLD_MESH: Self = Self { memory_mb: 512, timeout_ms: 300_000 };
+
+    pub(crate) fn of_new_mesh(largest_node_mb: u64) -> Self {
+        Self { memory_mb: largest_node_mb.max(Self::OF_OLD_MESH.memory_mb), timeout_ms: 3_600_000 }
+    }
+}
+
+impl LimitsSection {
+    pub(crate) fn ceilings_or(&self, defaults: Ceilings) -> Ceilings {
+        Ceilings {
+            memory_mb: self.memory_max_mb.unwrap_or(defaults.memory_mb),
+            timeout_ms: self.timeout_max_ms().unwrap_or(defaults.timeout_ms),
+        }
+    }
+
+    pub(crate) fn timeout_max_ms(&self) -> Option<u64> {
+        self.timeout_max.map(|most| u64::try_from(most.as_millis()).unwrap_or(u64::MAX))
+    }
+
+    /// The longest timeout that an action may have, in a mesh of any age.
+    pub(crate) fn longest_run(&self) -> Duration {
+        Duration::from_millis(self.ceilings_or(Ceilings::of_new_mesh(0)).timeout_ms)
+    }
+}
