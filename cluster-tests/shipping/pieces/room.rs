@@ -13,14 +13,14 @@ fn uploads_and_then_the_oldest_revisions_give_way_within_twice_the_limit_of_thei
     let mesh = Mesh::of(1);
     let at = &mesh[1];
     assert!(at.cli(&["limits", "set", "guest", "--code", &size(2)]).status.success());
-    expect_words(&announce(at, 0..3).refusal(413), &["limit `code`"]);
+    expect_words(&announce(at, 0..3).refusal(413), &["limit `code_bytes`"]);
     publish(at, "a", 0..2);
-    expect_words(&update(at, "b", &action(&upload(at, 2..4))).refusal(400), &["limit `code`"]);
+    expect_words(&update(at, "b", &action(&upload(at, 2..4))).refusal(400), &["limit `code_bytes`"]);
     publish(at, "a", 4..6);
     assert!(has(at, 0..2) && stored(at) == 4);
     publish(at, "a", 6..8);
     assert!(has(at, 4..8) && stored(at) == 4);
-    expect_words(&roll_back(at, "a", "0.0.1").refusal(409), &["made room"]);
+    expect_words(&roll_back(at, "a", "0.0.1").refusal(424), &["made room"]);
     roll_back(at, "a", "0.0.2").expect(200);
 }
 
@@ -38,6 +38,28 @@ fn a_refusal_names_its_setting_and_removes_nothing() {
     at.post("/mesh/v1/namespaces/other/bundles", &manifest(0..1)).refusal(507);
     assert!(has(at, 0..4));
     send(at, 4).refusal(404);
+}
+
+#[test]
+fn old_revisions_do_not_keep_another_namespace_out() {
+    let mesh = Plan::nodes(1).set("EMBERMESH_STORE_BUNDLES_MAX", &size(3)).start();
+    for piece in 0..3 {
+        publish(&mesh[1], "a", piece..piece + 1);
+    }
+    mesh[1].post("/mesh/v1/namespaces/other/bundles", &manifest(0..1)).expect(200);
+    assert!(has(&mesh[1], 1..3) && stored(&mesh[1]) == 2);
+}
+
+#[test]
+fn a_mere_manifest_takes_no_room_from_another_namespace_and_the_oldest_of_many_goes() {
+    let mesh = Plan::nodes(1).set("EMBERMESH_STORE_BUNDLES_MAX", &size(2)).start();
+    let (at, other) = (&mesh[1], "/mesh/v1/namespaces/other");
+    for piece in 0..33 {
+        at.post(&format!("{other}/bundles"), &manifest(piece..piece + 1)).expect(200);
+    }
+    publish(at, "a", 0..2);
+    let sent = [0, 1].map(|piece| at.call("PUT", &format!("{other}/pieces/{}", hash(piece)), &content(piece)).status);
+    assert_eq!(sent, [404, 507]);
 }
 
 #[test]

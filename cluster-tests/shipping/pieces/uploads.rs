@@ -8,7 +8,7 @@ fn an_upload_goes_on_after_a_crash_and_repeats_only_what_that_has_damaged() {
     let mut mesh = Mesh::of(1);
     let bundle = text(&announce(&mesh[1], 0..4).expect(200), "bundle");
     at_once(9, |n| send(&mesh[1], n as u8 % 3).expect(204));
-    expect_words(&update(&mesh[1], "a", &action(&bundle)).refusal(409), &["not complete", "deploy the code again"]);
+    expect_words(&update(&mesh[1], "a", &action(&bundle)).refusal(424), &["not complete", "deploy the code again"]);
     mesh.agent(1).kill();
     fs::write(file(&mesh[1], 1).with_extension("new"), content(0)).unwrap();
     fs::write(file(&mesh[1], 9), content(9)).unwrap();
@@ -44,7 +44,7 @@ fn a_hash_gives_nothing_of_another_namespace() {
         assert_eq!(at.get(&format!("{other}/{path}")).refusal(404), unknown);
     }
     assert_eq!(at.post(&format!("{other}/bundles"), &manifest(0..1)).expect(200)["missing"], json!([hash(0)]));
-    at.put("/api/v1/namespaces/other/actions/a", &action(&bundle)).refusal(409);
+    at.put("/api/v1/namespaces/other/actions/a", &action(&bundle)).refusal(424);
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn bad_manifests_pieces_and_references_are_refused_with_their_cause() {
         (json!([[piece(&hash(1), u64::MAX)]]), "cut pieces"),
         (json!([[piece(&hash(1), 1), piece(&hash(1), 2)]]), "two sizes"),
         (json!([[piece(&hash(0), 1)]]), "another size"),
-        (json!([vec![piece(&hash(1), 1); 300]]), "cut larger"),
+        (json!([Vec::from_iter((0..300).map(|n| piece(&format!("{n:064}"), 1)))]), "cut larger"),
     ] {
         expect_words(&at.post(&format!("{GUEST}/bundles"), &json!({"layers": layers})).refusal(400), &[cause]);
     }

@@ -1,7 +1,7 @@
 //! The manifests and pieces of [bundles](embermesh_types::bundle). Each namespace has a folder of its own, in which its
 //! bundles share their pieces.
 //!
-//! A manifest comes first, and reserves the room for all its pieces. A piece goes with the last manifest that names it.
+//! A manifest comes first, and makes room for its pieces. A piece goes with the last manifest that names it.
 
 mod folder;
 mod piece;
@@ -11,7 +11,7 @@ mod shape;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -19,8 +19,9 @@ use embermesh_types::bundle::{Layer, Manifest};
 
 use self::folder::Folder;
 pub use self::piece::PieceFile;
+use self::room::Ledger;
 pub use self::room::{Expendable, NoRoom, Room};
-pub use self::shape::{CheckedManifest, MAX_MANIFEST_BYTES};
+pub use self::shape::{CheckedManifest, MAX_MANIFEST_BYTES, MOST_PIECES};
 use crate::CodeError;
 use crate::code::{io_error, read_chunk};
 
@@ -37,13 +38,11 @@ pub struct BundleId {
 #[derive(Debug)]
 pub struct BundleStore {
     dir: PathBuf,
-    /// `None` for half of the file system.
-    max_bytes: Option<u64>,
     /// By namespace. Never locked during I/O.
     folders: Mutex<BTreeMap<String, Folder>>,
     /// Held while a bundle is added or removed.
     changing: Mutex<()>,
-    losses: Arc<AtomicU64>,
+    ledger: Arc<Ledger>,
 }
 
 /// A bundle whose manifest is here. It is not removed while anybody holds it.
@@ -64,12 +63,12 @@ impl BundleId {
 impl BundleStore {
     /// What can't be read is left out, since peers may have it. Blocks.
     pub fn open(dir: PathBuf, max_bytes: Option<u64>) -> Self {
-        let losses = Arc::default();
+        let ledger = Arc::new(Ledger { max_bytes, ..Ledger::default() });
         let folders = fs::read_dir(&dir).into_iter().flatten().flatten().filter_map(|entry| {
-            let loaded = Folder::load(entry.path(), &losses);
+            let loaded = Folder::load(entry.path(), &ledger);
             loaded.inspect_err(|error| tracing::warn!(%error, "a folder of bundles is left out")).ok()
         });
-        Self { folders: Mutex::new(folders.collect()), dir, max_bytes, changing: Mutex::default(), losses }
+        Self { folders: Mutex::new(folders.collect()), dir, changing: Mutex::default(), ledger }
     }
 
     pub fn ids(&self) -> Vec<BundleId> {
@@ -91,7 +90,7 @@ impl BundleStore {
 
     /// How many pieces have been found damaged or gone.
     pub fn losses(&self) -> u64 {
-        self.losses.load(Ordering::Relaxed)
+        self.ledger.losses.load(Ordering::Relaxed)
     }
 
     /// Stores a manifest durably. Removes expendable bundles only if that makes enough room. Blocks.
@@ -105,10 +104,10 @@ impl BundleStore {
         let (id, disk) = (BundleId::new(namespace, &manifest.hash), room::Disk::at(&self.dir)?);
         let mut folders = lock(&self.folders);
         let folder = folders.entry(namespace.to_owned());
-        let folder = folder.or_insert_with(|| Folder::new(&self.dir, namespace, &self.losses));
+        let folder = folder.or_insert_with(|| Folder::new(&self.dir, namespace, &self.ledger));
         let is_new = folder.bundle(&id.hash).is_none();
         let bundle = folder.insert(manifest)?;
-        let victims = room.victims(&folders, &id, bundle.missing_bytes(), self.max_bytes, disk);
+        let victims = room.victims(&folders, &id, bundle.missing_bytes(), &self.ledger, disk);
         let removals = Vec::from_iter(victims.iter().flatten().filter_map(|id| take(&mut folders, id)));
         drop(folders);
         removals.into_iter().for_each(folder::Removal::carry_out);
@@ -158,6 +157,10 @@ impl StoredBundle {
 
     pub fn missing_bytes(&self) -> u64 {
         self.pieces.iter().filter(|file| !file.is_here()).map(|file| file.piece().bytes).sum()
+    }
+
+    pub fn missing_count(&self) -> u64 {
+        self.pieces.iter().filter(|file| !file.is_here()).count() as u64
     }
 
     /// Looks at each file. Blocks.

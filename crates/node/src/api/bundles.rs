@@ -30,7 +30,7 @@ const IDLE: Duration = Duration::from_secs(30);
 const TOTAL: Duration = Duration::from_secs(600);
 const JSON_BYTES_PER_PIECE: usize = 100;
 
-/// Bounds the memory of the manifests and pieces that clients are sending.
+/// Bounds the memory of the manifests and pieces that clients are sending or waiting for.
 pub(super) struct Turns {
     all: Arc<Semaphore>,
     of_namespaces: Mutex<BTreeMap<String, Arc<Semaphore>>>,
@@ -54,6 +54,7 @@ pub(super) async fn put_piece(front: Shared, mut request: Request) -> Answer {
 }
 
 pub(super) async fn manifest(front: Shared, request: Request) -> Answer {
+    let _turn = front.piece_turns.take(request.namespace()?).await?;
     let manifest = front.node.actions.bundles().manifest(request.namespace()?, request.path("hash")?).await;
     let manifest = manifest.map_err(BundleError::from)?;
     let about_bytes = manifest.pieces().count() * JSON_BYTES_PER_PIECE;
@@ -61,6 +62,7 @@ pub(super) async fn manifest(front: Shared, request: Request) -> Answer {
 }
 
 pub(super) async fn piece(front: Shared, request: Request) -> Answer {
+    let _turn = front.piece_turns.take(request.namespace()?).await?;
     let content = front.node.actions.bundles().piece(request.namespace()?, request.path("hash")?).await;
     Ok(with_body(StatusCode::OK, "application/octet-stream", content.map_err(BundleError::from)?))
 }
@@ -69,7 +71,7 @@ pub(super) fn status_of(error: &BundleError) -> StatusCode {
     match error {
         BundleError::TooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
         BundleError::Unannounced | BundleError::Unknown => StatusCode::NOT_FOUND,
-        BundleError::Incomplete(_) => StatusCode::CONFLICT,
+        BundleError::Incomplete(_) => StatusCode::FAILED_DEPENDENCY,
         BundleError::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
         BundleError::Store(CodeError::Io { source, .. }) if !is_full(source) => StatusCode::INTERNAL_SERVER_ERROR,
         BundleError::Store(CodeError::Io { .. } | CodeError::NoRoom(_)) => StatusCode::INSUFFICIENT_STORAGE,

@@ -24,7 +24,7 @@ use super::{CodeFiles, Unavailable};
 pub(crate) trait BundleUses: Send + Sync {
     /// Looks at every action.
     fn bundles_in_use(&self) -> BTreeMap<BundleId, BundleUse>;
-    /// The namespace's limit `code`, or what its actions take if the limit was lowered below that.
+    /// The namespace's limit `code_bytes`, or what its actions take if the limit was lowered below that.
     fn allowed_bytes(&self, namespace: &str) -> Option<u64>;
     fn has_limits(&self, namespace: &str) -> bool;
 }
@@ -122,7 +122,12 @@ impl Bundles {
     async fn download(self: Arc<Self>, id: BundleId, keeper: Option<NodeId>) -> Result<Arc<StoredBundle>, Unavailable> {
         let parts = Parts::new(&self.files, &id.namespace, keeper);
         let bundle = match self.store().bundle(&id) {
-            Some(bundle) => bundle,
+            Some(bundle) if bundle.missing_bytes() == 0 => bundle,
+            // Others may have taken its room.
+            Some(bundle) => {
+                let manifest = self.files.on_disk(move |_| CheckedManifest::of(bundle.manifest())).await?;
+                self.add(&id, manifest).await??
+            }
             None => self.add(&id, self.download_manifest(&parts, &id.hash).await?).await??,
         };
         let (missing, bundle) = self.files.on_disk(move |_| Ok((bundle.missing(), bundle))).await?;

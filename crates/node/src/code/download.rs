@@ -25,7 +25,7 @@ const MOST_TRIES: usize = 4;
 pub(super) struct Downloads {
     under_way: UnderWay<(String, Place), Arc<Received>>,
     turns: Semaphore,
-    /// The bytes of the parts that are in memory.
+    /// The bytes of the pieces that are on their way to the disk.
     memory: Semaphore,
 }
 

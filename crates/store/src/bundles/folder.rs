@@ -4,14 +4,13 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::{fs, io};
 
 use embermesh_host::data_dir::{create_folder_durably, write_if_changed};
 use embermesh_types::bundle::Piece;
 
 use super::piece::{State, UNSYNCED};
-use super::{CheckedManifest, PieceFile, StoredBundle};
+use super::{CheckedManifest, Ledger, PieceFile, StoredBundle};
 use crate::CodeError;
 use crate::code::{hash, io_error, is_hash};
 
@@ -26,7 +25,7 @@ pub(super) struct Folder {
     pieces: HashMap<String, (Arc<PieceFile>, usize)>,
     /// Of all pieces, also the missing ones.
     bytes: u64,
-    losses: Arc<AtomicU64>,
+    ledger: Arc<Ledger>,
 }
 
 /// The files that have left the index with a bundle.
@@ -37,17 +36,17 @@ pub(super) struct Removal {
 }
 
 impl Folder {
-    pub(super) fn new(parent: &Path, namespace: &str, losses: &Arc<AtomicU64>) -> Self {
-        Self::at(&parent.join(hash(namespace.as_bytes())), losses)
+    pub(super) fn new(parent: &Path, namespace: &str, ledger: &Arc<Ledger>) -> Self {
+        Self::at(&parent.join(hash(namespace.as_bytes())), ledger)
     }
 
-    fn at(path: &Path, losses: &Arc<AtomicU64>) -> Self {
-        Self { path: path.into(), bundles: BTreeMap::new(), pieces: HashMap::new(), bytes: 0, losses: losses.clone() }
+    fn at(path: &Path, ledger: &Arc<Ledger>) -> Self {
+        Self { path: path.into(), bundles: BTreeMap::new(), pieces: HashMap::new(), bytes: 0, ledger: ledger.clone() }
     }
 
     /// Returns the namespace too. Removes damaged manifests, and what interrupted writes and removals have left.
-    pub(super) fn load(path: PathBuf, losses: &Arc<AtomicU64>) -> Result<(String, Self), CodeError> {
-        let (failed, mut folder) = (io_error(&path), Self::at(&path, losses));
+    pub(super) fn load(path: PathBuf, ledger: &Arc<Ledger>) -> Result<(String, Self), CodeError> {
+        let (failed, mut folder) = (io_error(&path), Self::at(&path, ledger));
         let namespace = fs::read_to_string(path.join(NAME)).map_err(&failed)?;
         if !path.ends_with(hash(namespace.as_bytes())) {
             return Err(failed(io::Error::other("the name of its namespace is damaged")));
@@ -110,7 +109,7 @@ impl Folder {
         let mut file_of = |piece: &Piece| {
             let (file, users) = self.pieces.entry(piece.hash.clone()).or_insert_with(|| {
                 self.bytes += piece.bytes;
-                (Arc::new(PieceFile::new(piece.clone(), self.path.clone(), self.losses.clone())), 0)
+                (Arc::new(PieceFile::new(piece.clone(), self.path.clone(), self.ledger.clone())), 0)
             });
             if seen.insert(Arc::as_ptr(file)) {
                 *users += 1;

@@ -9,18 +9,18 @@
 //! A piece that turns out to be damaged is missing again.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use embermesh_types::bundle::Piece;
 
 use super::lock;
-use super::room::Disk;
+use super::room::{Disk, Ledger};
 use crate::CodeError;
-use crate::code::{hash, io_error, read_chunk};
+use crate::code::{io_error, read_chunk};
 
 pub(super) const UNSYNCED: &str = "new";
 
@@ -33,7 +33,7 @@ pub struct PieceFile {
     state: Mutex<State>,
     /// Follows the state, for those that can't wait for the disk.
     is_here: AtomicBool,
-    losses: Arc<AtomicU64>,
+    ledger: Arc<Ledger>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,8 +48,8 @@ pub(super) enum State {
 }
 
 impl PieceFile {
-    pub(super) fn new(piece: Piece, folder: Arc<Path>, losses: Arc<AtomicU64>) -> Self {
-        Self { piece, folder, state: Mutex::new(State::Missing), is_here: AtomicBool::new(false), losses }
+    pub(super) fn new(piece: Piece, folder: Arc<Path>, ledger: Arc<Ledger>) -> Self {
+        Self { piece, folder, state: Mutex::new(State::Missing), is_here: AtomicBool::new(false), ledger }
     }
 
     pub fn piece(&self) -> &Piece {
@@ -74,15 +74,16 @@ impl PieceFile {
         self.with_file(|path, state| self.verified(path, state))
     }
 
-    pub fn write(&self, content: &[u8]) -> Result<(), CodeError> {
-        if !self.matches(content) {
+    pub fn write(&self, chunks: &[Bytes]) -> Result<(), CodeError> {
+        if !self.matches(chunks) {
             return Err(CodeError::OtherCode(self.piece.hash.clone()));
         }
         let (mut state, path) = (lock(&self.state), self.path(State::Unsynced));
         if matches!(*state, State::Missing | State::Doubtful) {
-            // Others may have filled the disk since the manifest came.
-            Disk::at(&self.folder)?.check_room(self.piece.bytes)?;
-            fs::write(&path, content)
+            // Others may have taken the room since the manifest came.
+            self.ledger.shortage(self.piece.bytes, Disk::at(&self.folder)?).map_or(Ok(()), Err)?;
+            File::create(&path)
+                .and_then(|mut file| chunks.iter().try_for_each(|chunk| file.write_all(chunk)))
                 .inspect_err(|_| self.delete(&mut state, State::Missing))
                 .map_err(io_error(&path))?;
             self.set(&mut state, State::Unsynced);
@@ -139,7 +140,7 @@ impl PieceFile {
         }
         tracing::warn!(path = %path.display(), "a piece of code is damaged or gone, and will be fetched again");
         self.delete(&mut state, State::Missing);
-        self.losses.fetch_add(1, Ordering::Relaxed);
+        self.ledger.losses.fetch_add(1, Ordering::Relaxed);
         Ok(None)
     }
 
@@ -148,11 +149,15 @@ impl PieceFile {
         if *state == State::Doubtful {
             *state = State::Unsynced;
         }
-        Ok(self.matches(&content).then_some(content))
+        Ok(self.matches(&[&content]).then_some(content))
     }
 
-    fn matches(&self, content: &[u8]) -> bool {
-        content.len() as u64 == self.piece.bytes && hash(content) == self.piece.hash
+    fn matches(&self, chunks: &[impl AsRef<[u8]>]) -> bool {
+        let mut hasher = blake3::Hasher::new();
+        for chunk in chunks {
+            hasher.update(chunk.as_ref());
+        }
+        hasher.count() == self.piece.bytes && *hasher.finalize().to_hex() == *self.piece.hash
     }
 
     fn delete(&self, state: &mut State, next: State) {
@@ -163,7 +168,12 @@ impl PieceFile {
 
     fn set(&self, state: &mut State, next: State) {
         *state = next;
-        self.is_here.store(!matches!(next, State::Missing | State::Removed), Ordering::Relaxed);
+        let is_here = !matches!(next, State::Missing | State::Removed);
+        match (self.is_here.swap(is_here, Ordering::Relaxed), is_here) {
+            (false, true) => _ = self.ledger.bytes.fetch_add(self.piece.bytes, Ordering::Relaxed),
+            (true, false) => _ = self.ledger.bytes.fetch_sub(self.piece.bytes, Ordering::Relaxed),
+            _ => {}
+        }
     }
 
     fn path(&self, state: State) -> PathBuf {

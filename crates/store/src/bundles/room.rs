@@ -1,7 +1,10 @@
 //! Finds the room for a bundle within three bounds: its namespace's, the node's, and the free space of the disk.
+//!
+//! Only the first counts the pieces that have yet to come. Otherwise a mere manifest would take room from other namespaces.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use nix::sys::statvfs::statvfs;
 
@@ -31,7 +34,7 @@ pub struct Expendable {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NoRoom {
     #[error(
-        "its namespace would store {bytes} bytes, and may store {most}, twice its limit `code`: wait for other deployments to end, or ask an operator to raise that limit"
+        "its namespace would store {bytes} bytes, and may store {most}, twice its limit `code_bytes`: wait for other deployments to end, or ask an operator to raise that limit"
     )]
     Namespace { bytes: u64, most: u64 },
     #[error(
@@ -48,14 +51,34 @@ pub(super) struct Disk {
     usable_bytes: u64,
 }
 
-impl Disk {
-    pub(super) fn check_room(self, bytes: u64) -> Result<(), NoRoom> {
-        match bytes.saturating_sub(self.usable_bytes) {
-            0 => Ok(()),
-            lacking => Err(NoRoom::Disk { lacking }),
-        }
+/// The counts over all namespaces.
+#[derive(Debug, Default)]
+pub(super) struct Ledger {
+    /// `None` for half of the file system.
+    pub(super) max_bytes: Option<u64>,
+    /// Of the pieces that are here.
+    pub(super) bytes: AtomicU64,
+    pub(super) losses: AtomicU64,
+}
+
+impl Ledger {
+    /// Why the node can't take that many more bytes.
+    pub(super) fn shortage(&self, bytes: u64, disk: Disk) -> Option<NoRoom> {
+        self.shortage_after(0, bytes, disk)
     }
 
+    fn shortage_after(&self, freed: u64, bytes: u64, disk: Disk) -> Option<NoRoom> {
+        let most = self.max_bytes.unwrap_or(disk.total_bytes / 2);
+        let all = (self.bytes.load(Ordering::Relaxed) + bytes).saturating_sub(freed);
+        match (all.saturating_sub(most), bytes.saturating_sub(freed).saturating_sub(disk.usable_bytes)) {
+            (0, 0) => None,
+            (0, lacking) => Some(NoRoom::Disk { lacking }),
+            (lacking, _) => Some(NoRoom::Node { lacking, most }),
+        }
+    }
+}
+
+impl Disk {
     pub(super) fn at(dir: &Path) -> Result<Self, CodeError> {
         let existing = dir.ancestors().find(|path| path.exists()).unwrap_or(dir);
         let found = statvfs(existing).map_err(|error| io_error(dir)(error.into()))?;
@@ -72,19 +95,23 @@ impl Room {
         folders: &BTreeMap<String, Folder>,
         new: &BundleId,
         missing_bytes: u64,
-        max_bytes: Option<u64>,
+        ledger: &Ledger,
         disk: Disk,
     ) -> Result<Vec<&BundleId>, NoRoom> {
         let mut victims = Vec::new();
         if missing_bytes == 0 {
             return Ok(victims);
         }
-        let (most_own, most) = (self.namespace_bytes.unwrap_or(u64::MAX), max_bytes.unwrap_or(disk.total_bytes / 2));
-        let (mut own, mut free) = (folders.get(&new.namespace).map_or(0, Folder::bytes), disk.usable_bytes);
-        let (mut all, mut users) = (folders.values().map(Folder::bytes).sum::<u64>(), HashMap::new());
+        let (mut own, most_own) =
+            (folders.get(&new.namespace).map_or(0, Folder::bytes), self.namespace_bytes.unwrap_or(u64::MAX));
+        let (mut freed, mut users) = (0, HashMap::new());
         for Expendable { id, is_history } in &self.expendable {
             let is_own = id.namespace == new.namespace;
-            let helps = own > most_own && is_own || all > most || free < missing_bytes && !is_history;
+            let helps = match ledger.shortage_after(freed, missing_bytes, disk) {
+                _ if own > most_own && is_own => true,
+                Some(NoRoom::Disk { .. }) => !is_history,
+                shortage => shortage.is_some(),
+            };
             let Some(folder) = folders.get(&id.namespace).filter(|_| helps) else { continue };
             let Some(bundle) = folder.unheld(&id.hash) else { continue };
             for file in &bundle.pieces {
@@ -92,19 +119,15 @@ impl Room {
                 let left = users.entry((&id.namespace, hash)).or_insert_with(|| folder.users_of(hash));
                 *left -= 1;
                 if *left == 0 {
-                    all -= bytes;
                     own -= if is_own { bytes } else { 0 };
-                    free += if file.is_here() { bytes } else { 0 };
+                    freed += if file.is_here() { bytes } else { 0 };
                 }
             }
             victims.push(id);
         }
         if own > most_own {
-            Err(NoRoom::Namespace { bytes: own, most: most_own })
-        } else if all > most {
-            Err(NoRoom::Node { lacking: all - most, most })
-        } else {
-            Disk { usable_bytes: free, ..disk }.check_room(missing_bytes).map(|()| victims)
+            return Err(NoRoom::Namespace { bytes: own, most: most_own });
         }
+        ledger.shortage_after(freed, missing_bytes, disk).map_or(Ok(victims), Err)
     }
 }

@@ -9,10 +9,13 @@ use crate::code::{hash, is_hash};
 
 /// The JSON of the most pieces fits.
 pub const MAX_MANIFEST_BYTES: u64 = 8 << 20;
-const MOST_PIECES: u64 = 1 << 16;
+pub const MOST_PIECES: u64 = 1 << 16;
 /// A file takes a block at least, so tiny pieces would take far more disk than they count for.
 const BLOCK_BYTES: u64 = 4096;
 const MOST_TINY_PIECES: u64 = 256;
+/// A manifest counts for nothing, so it has to be small beside its pieces.
+const BYTES_PER_REPEAT: u64 = 256;
+const FREE_REPEATS: u64 = 4096;
 
 #[derive(Debug)]
 pub struct CheckedManifest {
@@ -24,12 +27,18 @@ pub struct CheckedManifest {
 
 impl CheckedManifest {
     pub fn parse(json: &[u8]) -> Result<Self, CodeError> {
-        let bad = |error: serde_json::Error| CodeError::BadManifest(error.to_string());
-        let manifest = serde_json::from_slice(json).map_err(bad)?;
+        Self::of(serde_json::from_slice(json).map_err(bad_json)?)
+    }
+
+    pub fn of(manifest: Manifest) -> Result<Self, CodeError> {
         check(&manifest)?;
-        let json = serde_json::to_vec(&manifest).map_err(bad)?;
+        let json = serde_json::to_vec(&manifest).map_err(bad_json)?;
         Ok(Self { manifest, hash: hash(&json), json })
     }
+}
+
+fn bad_json(error: serde_json::Error) -> CodeError {
+    CodeError::BadManifest(error.to_string())
 }
 
 fn check(manifest: &Manifest) -> Result<(), CodeError> {
@@ -47,9 +56,13 @@ fn check(manifest: &Manifest) -> Result<(), CodeError> {
             return bad(format!("piece {hash} has two sizes"));
         }
     }
-    let most = MOST_PIECES.min(MOST_TINY_PIECES + manifest.bytes() / BLOCK_BYTES);
-    match manifest.pieces().count() as u64 {
-        pieces if pieces > most => bad(format!("it has {pieces} pieces, and its size allows {most}: cut larger ones")),
-        _ => Ok(()),
+    let stored_bytes: u64 = sizes.values().copied().sum();
+    let most_distinct = MOST_TINY_PIECES + stored_bytes / BLOCK_BYTES;
+    let most_listed = MOST_PIECES.min(FREE_REPEATS + stored_bytes / BYTES_PER_REPEAT);
+    for (pieces, most) in [(manifest.pieces().count(), most_listed), (sizes.len(), most_distinct)] {
+        if pieces as u64 > most {
+            return bad(format!("it has {pieces} pieces, and may have {most}: cut larger ones"));
+        }
     }
+    Ok(())
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use embermesh_store::CodeError;
-use embermesh_store::bundles::{BundleId, CheckedManifest, Expendable, Room, StoredBundle};
+use embermesh_store::bundles::{BundleId, CheckedManifest, Expendable, MOST_PIECES, Room, StoredBundle};
 use futures::future::join_all;
 use tokio::time::Instant;
 
@@ -27,8 +27,9 @@ enum Rank {
     Abandoned,
     /// Its keepers have it, and this node is none of them.
     Spare,
-    /// This and the next give way only within their namespace.
+    /// It gives way only within its namespace.
     Upload,
+    /// So does the revision before the current one.
     History {
         age: Reverse<usize>,
     },
@@ -102,7 +103,9 @@ impl Bundles {
                 None if was_published || needed.elapsed() >= ABANDONED => Rank::Abandoned,
                 None if is_own && new_age == 0 => Rank::Upload,
                 Some(_) if spares.is_some_and(|spares| spares.contains(&id)) => Rank::Spare,
-                Some(used) if is_own && used.age > new_age => Rank::History { age: Reverse(used.age) },
+                Some(used) if (is_own || used.age > 1) && used.age > new_age => {
+                    Rank::History { age: Reverse(used.age) }
+                }
                 _ => return None,
             };
             Some((rank, wanted, id))
@@ -118,7 +121,14 @@ impl Bundles {
         };
         let bundle = self.store().add(&new.namespace, manifest, &room)?;
         let uploads = order.iter().filter(|(.., id)| id.namespace == new.namespace && !in_use.contains_key(id));
-        uploads.rev().skip(MOST_UPLOADS - 1).for_each(|(.., id)| self.store().remove(id));
+        // Each awaited piece takes memory, and costs its client nothing.
+        let mut awaited = bundle.missing_count();
+        for (newer, (.., id)) in (1..).zip(uploads.rev()) {
+            awaited += self.store().bundle(id).map_or(0, |upload| upload.missing_count());
+            if newer >= MOST_UPLOADS || awaited > MOST_PIECES {
+                self.store().remove(id);
+            }
+        }
         Ok(bundle)
     }
 

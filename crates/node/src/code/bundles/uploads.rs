@@ -60,7 +60,7 @@ impl Bundles {
     pub(crate) async fn put_piece(&self, namespace: &str, hash: &str, content: Bytes) -> Result<(), BundleError> {
         let file = self.store().piece(namespace, hash).ok_or(BundleError::Unannounced)?;
         self.notes.on_piece(namespace);
-        Ok(self.files.on_disk(move |_| Ok(file.write(&content))).await??)
+        Ok(self.files.on_disk(move |_| Ok(file.write(&[content]))).await??)
     }
 
     /// Makes a bundle whole and durable here, for a change that names it.
@@ -100,7 +100,7 @@ impl Bundles {
             _ => limits.bundle_max_bytes(),
         };
         let (most, setting) =
-            (of_node, "`limits.bundle_max`").min((allowed.unwrap_or(u64::MAX), "the namespace's limit `code`"));
+            (of_node, "`limits.bundle_max`").min((allowed.unwrap_or(u64::MAX), "the namespace's limit `code_bytes`"));
         if bytes > most { Err(BundleError::TooLarge { bytes, most, setting }) } else { Ok(()) }
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use embermesh_core::NodeId;
 use embermesh_proto::v1;
 use embermesh_store::bundles::PieceFile;
@@ -39,9 +40,12 @@ impl<'a> Parts<'a> {
 
     /// Downloads a part without storing it.
     pub(in crate::code) async fn read(&self, hash: &str, most_bytes: u64) -> Result<Vec<u8>, Unavailable> {
+        // Its size is not known, and it may not exist, so it must not hold up the pieces.
+        let _turn = self.files.downloads.turns.acquire().await;
         let wanted = hash.to_owned();
-        let check =
-            move |part: Vec<u8>| if code::hash(&part) == wanted { Ok(part) } else { Err(CodeError::OtherCode(wanted)) };
+        let check = move |chunks: Vec<Bytes>| {
+            Some(chunks.concat()).filter(|part| code::hash(part) == wanted).ok_or(CodeError::OtherCode(wanted))
+        };
         self.download(hash, most_bytes, check).await
     }
 
@@ -52,12 +56,13 @@ impl<'a> Parts<'a> {
     }
 
     async fn store_one(&self, file: Arc<PieceFile>, memory: &Semaphore) -> Result<(), Unavailable> {
-        let _memory = memory.acquire_many(file.piece().bytes as u32).await;
+        let bytes = file.piece().bytes as u32;
+        let _memory = (memory.acquire_many(bytes).await, self.files.downloads.memory.acquire_many(bytes).await);
         let began = Instant::now();
         // Another bundle may have brought it meanwhile.
         while !file.is_here() {
             let (piece, file) = (file.piece(), file.clone());
-            match self.download(&piece.hash, piece.bytes, move |content| file.write(&content)).await {
+            match self.download(&piece.hash, piece.bytes, move |chunks| file.write(&chunks)).await {
                 // The only sender may be restarting.
                 Err(Unavailable::Unanswered(_)) if began.elapsed() < STALLED => sleep(ASK_AGAIN).await,
                 outcome => return outcome,
@@ -71,9 +76,8 @@ impl<'a> Parts<'a> {
         &self,
         hash: &str,
         most_bytes: u64,
-        accept: impl FnOnce(Vec<u8>) -> Result<T, CodeError> + Clone + Send + 'static,
+        accept: impl FnOnce(Vec<Bytes>) -> Result<T, CodeError> + Clone + Send + 'static,
     ) -> Result<T, Unavailable> {
-        let _memory = self.files.downloads.memory.acquire_many(most_bytes as u32).await;
         let mut download = Download::new(self.files, Some(self.namespace), hash, self.sender().clone());
         download.wait_for_peers().await;
         loop {
@@ -112,13 +116,14 @@ impl<'a> Parts<'a> {
     }
 }
 
-async fn receive(transfer: &mut Transfer<'_>, most_bytes: usize) -> Result<Vec<u8>, Unavailable> {
-    let mut part = Vec::with_capacity(most_bytes);
+async fn receive(transfer: &mut Transfer<'_>, mut most_bytes: usize) -> Result<Vec<Bytes>, Unavailable> {
+    let mut chunks = Vec::new();
     loop {
-        match transfer.next().await? {
-            chunk if chunk.is_empty() => return Ok(part),
-            chunk if part.len() + chunk.len() > most_bytes => return Err(Unavailable::Damaged),
-            chunk => part.extend_from_slice(&chunk),
+        let chunk = transfer.next().await?;
+        if chunk.is_empty() {
+            return Ok(chunks);
         }
+        most_bytes = most_bytes.checked_sub(chunk.len()).ok_or(Unavailable::Damaged)?;
+        chunks.push(chunk);
     }
 }
