@@ -222,10 +222,9 @@ fn the_code_that_was_used_longest_ago_makes_room() {
 #[test]
 #[ignore = "needs Python"]
 fn a_large_service_is_tried_on_a_peer_and_runs_in_its_folder() {
-    let plan = Plan::nodes(2).set("EMBERMESH_LIMITS_CODE_MAX", "1MiB").set("EMBERMESH_LIMITS_BUNDLE_MAX", "1GiB");
-    let mesh = plan.memory_of(1, "0").start();
+    let mesh = Plan::nodes(2).memory_of(1, "0").start();
     let user = super::User::of(&mesh);
-    user.types(0, "mkdir web && head -c 5000000 /dev/urandom > web/weights");
+    user.types(0, "mkdir web && head -c 51000000 /dev/urandom > web/weights");
     user.types(
         0,
         "embermesh deploy web --run 'test $(stat -c %h weights) = 2 && exec python3 -m http.server -b 127.0.0.1 $PORT'",

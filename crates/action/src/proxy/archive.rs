@@ -184,7 +184,8 @@ impl<'a> Unpacker<'a> {
     fn tar(&mut self, archive: &mut dyn Read, header_bytes: u64) -> Result<(), UnpackError> {
         let ration = Cell::new(header_bytes);
         // The sum of headers and skipped entries is bounded too.
-        let mut archive = tar::Archive::new(Rationed(archive.take(2 * self.bytes_left), &ration));
+        let mut archive =
+            tar::Archive::new(Rationed(archive.take(2 * self.bytes_left.max(MAX_UNPACKED_BYTES)), &ration));
         for entry in archive.entries()? {
             let mut entry = entry?;
             let (name, target) = (entry.path()?.into_owned(), entry.link_name()?.unwrap_or_default().into_owned());
