@@ -177,6 +177,7 @@ fn a_watched_folder_is_deployed_after_each_save_also_after_a_broken_one() {
     let _watch = Background::start(&mut user.shell("cd f; exec embermesh deploy . --watch > ../log 2>&1"));
     let says = |words: &str| until(words, || std::fs::read_to_string(user.home.join("log")).unwrap().contains(words));
     says("warning: `.env` is packed");
+    says("created");
     user.saves("f/__main__.py", "def main(:");
     says("SyntaxError");
     user.saves("f/__main__.py", &code(2));

@@ -39,6 +39,7 @@ fn npm_installs_the_dependencies_in_place_of_the_folders_own_modules() {
     let user = User::of(&mesh);
     user.saves("f/.npmrc", "offline=true");
     user.saves("f/package.json", r#"{"dependencies": {"word": "file:vendor"}}"#);
+    user.saves("f/.embermeshignore", "vendor\n.npmrc");
     user.saves("f/vendor/package.json", r#"{"name": "word", "version": "1.0.0"}"#);
     user.saves("f/vendor/index.js", "exports.word = 'fresh';");
     user.saves("f/node_modules/word/index.js", "exports.word = 'stale';");
@@ -51,8 +52,9 @@ fn npm_installs_the_dependencies_in_place_of_the_folders_own_modules() {
 
 /// Saves the package `common` with a build backend of its own, so that pip needs no index.
 fn save_python_package(user: &mut User) {
-    let backend = r#"import zipfile
+    let backend = r#"import os, zipfile
 def build_wheel(folder, config_settings=None, metadata_directory=None):
+    os.makedirs("build")
     with zipfile.ZipFile(folder + "/common-1-py3-none-any.whl", "w") as wheel:
         wheel.write("common.py", "deep/common.py")
         wheel.writestr("common.pth", "deep")
@@ -84,7 +86,9 @@ fn an_editable_package_is_shipped_and_stays_in_later_deployments_and_is_installe
     expect_words(&user.types(0, "touch f/new.py; embermesh deploy f"), &["installed before", "updated"]);
     assert_eq!(mesh[1].run("f", &json!({})).number("rate"), 7);
     user.saves("common/common.py", "RATE = 19");
-    user.types(0, "embermesh deploy f && rm -r common");
+    let said = user.types(0, "embermesh deploy f && embermesh deploy f --list && rm -r common");
+    expect_words(&said, &["common` again", "deep/common.py"]);
+    assert!(!said.contains("installing"), "{said}");
     assert_eq!(mesh[1].run("f", &json!({})).number("rate"), 19);
     for line in ["action update f f", "action rollback f && embermesh deploy f --install=no"] {
         expect_words(&user.types(0, &format!("embermesh {line}")), &["warning: the action had modules"]);

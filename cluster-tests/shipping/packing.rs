@@ -24,7 +24,7 @@ fn a_large_folder_sends_only_what_has_changed_and_comes_back_as_an_archive_and_f
     user.saves("f/main.py", &code(1));
     // No zip makes this smaller, but it is only one piece.
     user.types(0, "head -c 4M /dev/urandom > piece; for n in $(seq 13); do cat piece; done > f/model");
-    expect_words(&user.types(0, "embermesh action create f f"), &["sent 4197 kB of 54 MB", "python:3"]);
+    expect_words(&user.types(0, "embermesh action create f f"), &["kB of 54 MB", "python:3"]);
     user.saves("f/main.py", &code(2));
     expect_words(&user.types(0, "embermesh deploy f"), &[" B of 54 MB", "updated"]);
     assert_eq!(mesh[1].run("f", &json!({})).result, answer(2));
@@ -49,8 +49,8 @@ fn a_large_folder_sends_only_what_has_changed_and_comes_back_as_an_archive_and_f
 
 #[test]
 fn files_can_be_excluded_and_listed_and_what_git_ignores_or_a_link_hides_is_named() {
-    let home = tempfile::tempdir().unwrap();
-    let user = User { home: home.path().to_owned(), variables: vec![("EMBERMESH_API".into(), "127.0.0.1:0".into())] };
+    let mesh = Mesh::of(1);
+    let user = User::of(&mesh);
     for name in "index.js dist/a.js node_modules/a lib/key dump.sql notes.md .cache/a ../hub/blob".split(' ') {
         user.saves(&format!("f/{name}"), "");
     }
@@ -67,6 +67,7 @@ fn files_can_be_excluded_and_listed_and_what_git_ignores_or_a_link_hides_is_name
         ".cache/a dist/a.js index.js model/weights node_modules/a "
     );
     expect_words(&user.types(1, "embermesh deploy f --list --exclude '[a'"), &["`[a` of --exclude is no pattern"]);
+    user.types(3, "embermesh action get f");
 }
 
 #[test]

@@ -22,7 +22,7 @@ use embermesh_types::trace::TraceParent;
 use futures::future::BoxFuture;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
-use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue, RETRY_AFTER};
+use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderValue, RETRY_AFTER};
 use hyper::{Method, Request, Response, StatusCode, Uri};
 use hyper_util::client::legacy;
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -107,8 +107,13 @@ impl Client {
     }
 
     pub(crate) async fn put_bytes(&self, path: &str, bytes: Bytes, deadline: Duration) -> Result<Answer, ClientError> {
-        let body = Payload { bytes, content_type: "application/octet-stream" };
+        let body = Payload { bytes, content_type: "application/octet-stream", is_gzip: false };
         self.send_bytes(Method::PUT, path, Some(body), deadline).await?.ok()
+    }
+
+    pub(crate) async fn post_gzip(&self, path: &str, json: Bytes, deadline: Duration) -> Result<Answer, ClientError> {
+        let body = Payload { bytes: json, content_type: "application/json", is_gzip: true };
+        self.send_bytes(Method::POST, path, Some(body), deadline).await?.ok()
     }
 
     pub(crate) async fn delete(&self, path: &str) -> Result<Answer, ClientError> {
@@ -135,7 +140,7 @@ impl Client {
     ) -> Result<Answer, ClientError> {
         let not_sent = |error| ClientError::NotSent(format!("{method} {path} can't be written: {error}"));
         let body = body.map(serde_json::to_vec).transpose().map_err(not_sent)?;
-        let body = body.map(|json| Payload { bytes: json.into(), content_type: "application/json" });
+        let body = body.map(|json| Payload { bytes: json.into(), content_type: "application/json", is_gzip: false });
         self.send_bytes(method, path, body, deadline).await
     }
 
@@ -211,6 +216,9 @@ impl Client {
         }
         if let Some(body) = &body {
             builder = builder.header(CONTENT_TYPE, body.content_type);
+            if body.is_gzip {
+                builder = builder.header(CONTENT_ENCODING, "gzip");
+            }
         }
         builder.body(Full::new(body.map(|body| body.bytes).unwrap_or_default())).map_err(|e| not_sent(&e))
     }
@@ -236,6 +244,7 @@ impl Client {
 struct Payload {
     bytes: Bytes,
     content_type: &'static str,
+    is_gzip: bool,
 }
 
 /// A node's HTTP response.

@@ -38,6 +38,10 @@ pub(crate) struct DeployArgs {
     #[arg(long)]
     pub(crate) watch: bool,
 
+    /// Let each node pull the image by its name, instead of uploading it from your Docker
+    #[arg(long, requires = "image")]
+    pub(crate) no_upload: bool,
+
     /// Add the project's modules, with your pip or npm. Later deployments do so too, until --install=no
     #[arg(long, value_name = "yes|no", num_args = 0..=1, require_equals = true, default_missing_value = "yes")]
     #[arg(value_parser = BoolishValueParser::new(), hide_possible_values = true, conflicts_with = "image")]

@@ -12,7 +12,7 @@ use hyper::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::bundle::Download;
+use super::bundle::{Bundle, Download};
 use super::error::HintOn;
 use super::metadata::{self, Metadata, Present};
 use super::source::Source;
@@ -63,7 +63,7 @@ async fn create(client: &Client, args: &CreateArgs, output: &mut Output<'_>) -> 
     } else if let Some(image) = &settings.image {
         change.exec = Some(code::image_exec(image, None, settings.main.as_deref())?);
     }
-    let answer = put(client, &args.name, false, &change)
+    let answer = put(client, &args.name, false, &change, output)
         .await
         .hint_on(StatusCode::CONFLICT, || format!("`embermesh action update {}` changes it", args.name))
         .hint_on(StatusCode::NOT_FOUND, || "`embermesh package create NAME` makes a package".to_owned())?;
@@ -95,7 +95,7 @@ async fn update(client: &Client, args: &UpdateArgs, output: &mut Output<'_>) -> 
     } else if changes_exec {
         change.exec = Some(with_settings(before.clone(), settings));
     }
-    let answer = put(client, &args.name, true, &change).await?;
+    let answer = put(client, &args.name, true, &change, output).await?;
     let shown = show(&answer, "updated", settings, output)?;
     for other in not_asked_for(&before, &answer.parse::<Action>()?, settings) {
         output.remark(&format!("note: {other}"));
@@ -226,13 +226,26 @@ async fn delete(client: &Client, args: &ActionArgs, output: &mut Output<'_>) -> 
     Ok(Exit::Ok)
 }
 
-async fn put(client: &Client, name: &ActionName, overwrite: bool, change: &Change) -> Result<Answer, CommandError> {
+async fn put(
+    client: &Client,
+    name: &ActionName,
+    overwrite: bool,
+    change: &Change,
+    output: &mut Output<'_>,
+) -> Result<Answer, CommandError> {
     let path = format!("{}?overwrite={overwrite}&code=false", path(name));
-    Ok(client.send(Method::PUT, &path, Some(change), change.transfer_time() + client.deadline()).await?.ok()?)
+    let mut lost: Option<&Bundle> = None;
+    bundle::resending(output, async |output| {
+        if let Some(bundle) = std::mem::replace(&mut lost, change.bundle.as_ref()) {
+            bundle.upload(client, &name.namespace, output).await?;
+        }
+        Ok(client.send(Method::PUT, &path, Some(change), change.transfer_time() + client.deadline()).await?.ok()?)
+    })
+    .await
 }
 
 /// The body of a PUT. Omitted fields of the action stay unchanged.
-#[derive(Debug, Clone, Default, Serialize)]
+#[derive(Clone, Default, Serialize)]
 pub(super) struct Change {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) exec: Option<Value>,
@@ -240,6 +253,9 @@ pub(super) struct Change {
     limits: Map<String, Value>,
     #[serde(flatten)]
     metadata: Metadata,
+    /// What was uploaded for it, and may have to be again.
+    #[serde(skip)]
+    bundle: Option<Bundle>,
 }
 
 impl Change {
@@ -268,6 +284,7 @@ impl Change {
             exec: (!components.is_empty()).then(|| json!({ "kind": "sequence", "components": components })),
             limits: limits.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect(),
             metadata,
+            bundle: None,
         })
     }
 
@@ -317,6 +334,7 @@ impl Change {
         output: &mut Output<'_>,
     ) -> Result<(), CommandError> {
         source.upload(|source| with_new_code(before, source, settings), client, &name.namespace, output).await?;
+        self.bundle = source.bundle.clone();
         self.set_code(before, source, settings)
     }
 

@@ -19,7 +19,7 @@ use serde::Serialize;
 use serde_json::json;
 use tempfile::NamedTempFile;
 
-use super::bundle::{Bundle, Download, TRANSFER};
+use super::bundle::{Download, TRANSFER, resending};
 use super::error::HintOn as _;
 use super::{CommandError, Exit, limits, schedule};
 use crate::cli::{ExportArgs, ImportArgs};
@@ -82,8 +82,16 @@ pub(super) async fn import(client: &Client, args: &ImportArgs, output: &mut Outp
     let (backup, mut imported) = (backup.map_err(unreadable)?, Imported::default());
     for entity in backup.entities() {
         let (id, body) = entity.map_err(unreadable)?;
-        let restored = match upload(client, &id, backup.bundles_of(&body).map_err(unreadable)?, output).await {
-            Ok(()) => restore(client, &id, body, args.overwrite).await,
+        let bundles = backup.bundles_of(&body).map_err(unreadable)?;
+        let restoring = resending(output, async |output| {
+            // Also for an action that is there already, since the mesh may have lost its pieces.
+            for bundle in &bundles {
+                bundle.upload(client, &id.namespace, output).await?;
+            }
+            Ok(restore(client, &id, body.clone(), args.overwrite).await?)
+        });
+        let restored = match restoring.await {
+            Ok(is_written) => Ok(is_written),
             Err(CommandError::Client(error)) => Err(error),
             Err(CommandError::Hinted(error, hint)) => {
                 output.remark(&format!("hint: {hint}"));
@@ -168,19 +176,6 @@ async fn write_backup(
     Line::End { entities }.write(&mut to)?;
     to.flush()?;
     Ok(entities)
-}
-
-/// Also for an action that is there already, since the mesh may have lost its pieces.
-async fn upload(
-    client: &Client,
-    id: &EntityRef,
-    bundles: Vec<Bundle>,
-    output: &mut Output<'_>,
-) -> Result<(), CommandError> {
-    for bundle in bundles {
-        bundle.upload(client, &id.namespace, output).await?;
-    }
-    Ok(())
 }
 
 /// Returns whether the entity was written. An identical entity is skipped, so an interrupted import can be repeated.

@@ -19,6 +19,7 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use serde_json::Value;
 
 pub(super) use self::download::Download;
+pub(super) use self::upload::{lacks_pieces, resending};
 use crate::client::{ClientError, encoded};
 
 pub(super) const TAR_BLOCK_BYTES: u64 = 512;

@@ -52,8 +52,13 @@ impl Slot {
         let _ = serde_json::to_vec(record).map(|json| fs::write(file, json));
     }
 
+    /// For a change of the folder, which may be interrupted.
+    pub(super) fn drop_record(&self) -> io::Result<()> {
+        fs::remove_file(self.path().join(RECORD))
+    }
+
     pub(super) fn clear(&self) -> io::Result<()> {
-        let removed = [fs::remove_file(self.path().join(RECORD)), fs::remove_dir_all(self.folder())];
+        let removed = [self.drop_record(), fs::remove_dir_all(self.folder())];
         removed
             .into_iter()
             .filter_map(Result::err)

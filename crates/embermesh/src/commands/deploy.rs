@@ -14,6 +14,7 @@ use embermesh_types::service::Service;
 use hyper::{Method, StatusCode};
 use serde::Deserialize;
 use serde_json::{Value, json};
+use tokio::sync::OnceCell;
 
 use self::image::Uploaded;
 pub(super) use self::image::copy_upload;
@@ -135,6 +136,17 @@ pub(super) fn path(route: &str, name: &ActionName) -> String {
 
 impl Deployment<'_> {
     async fn deploy(&mut self, output: &mut Output<'_>) -> Result<Exit, CommandError> {
+        bundle::resending(output, async |output| {
+            let ended = self.attempt(output).await;
+            if ended.as_ref().is_err_and(bundle::lacks_pieces) {
+                self.image.take();
+            }
+            ended
+        })
+        .await
+    }
+
+    async fn attempt(&mut self, output: &mut Output<'_>) -> Result<Exit, CommandError> {
         let file = &self.args.file;
         let before = self.settings.clone().base_on_present(self.client, &self.name).await?;
         let service = service::wanted(self.args, &before.exec)?;
@@ -170,6 +182,12 @@ impl Deployment<'_> {
         show(answer, Some(file), output)
     }
 
+    async fn image(&self, is_service: bool, output: &mut Output<'_>) -> Result<Option<&Uploaded>, CommandError> {
+        let Some(image) = self.args.settings.image.as_ref().filter(|_| !self.args.no_upload) else { return Ok(None) };
+        let upload = Box::pin(image::upload(self.client, &self.name.namespace, image, is_service, output));
+        Ok(self.image.get_or_try_init(|| upload).await?.as_ref())
+    }
+
     fn set_exec(&self, change: &mut Change, before: &Value, source: Option<Source<'_>>) -> Result<(), CommandError> {
         let settings = &self.args.settings;
         match (service::wanted(self.args, before)?, source) {
@@ -195,6 +213,13 @@ impl Deployment<'_> {
                 Err(CommandError::Hinted(answer.into_error(), hint.to_owned()))
             }
             StatusCode::UNPROCESSABLE_ENTITY => Ok(answer),
+            _ if matches!(self.image.get(), Some(Some(_)))
+                && !answer.status.is_success()
+                && String::from_utf8_lossy(&answer.body).contains("code_bytes") =>
+            {
+                let hint = "an uploaded image counts as code; with --no-upload the nodes pull it";
+                Err(CommandError::Hinted(answer.into_error(), hint.to_owned()))
+            }
             _ => Ok(answer.ok()?),
         }
     }

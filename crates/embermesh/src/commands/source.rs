@@ -20,7 +20,7 @@ pub(super) struct Source<'a> {
     pub(super) file: &'a str,
     /// The file's content, a folder's zip archive, or a bundle's outline. Empty for a built-in action.
     pub(super) bytes: Vec<u8>,
-    bundle: Option<Bundle>,
+    pub(super) bundle: Option<Bundle>,
     /// The bundle's hash, once it is uploaded.
     pub(super) uploaded: Option<String>,
 }

@@ -159,6 +159,6 @@ fn intake(front: &Shared) -> Intake {
     Intake::new(
         "the action",
         max_bytes,
-        "leave out of its code what it doesn't need at run time; `embermesh deploy` takes code beyond `limits.code_max`",
+        "leave out of its code what it doesn't need at run time. The setting is `limits.code_max`; `embermesh deploy` sends folders over 48 MB in pieces",
     )
 }

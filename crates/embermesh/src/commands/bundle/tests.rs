@@ -61,3 +61,13 @@ async fn a_damaged_piece_is_not_passed_on() {
     let error = download.pieces(&[&piece_of(b"2")], |_, _| unreachable!()).await.unwrap_err();
     assert!(error.to_string().contains("damaged"), "{error}");
 }
+
+#[tokio::test]
+async fn a_change_that_lacks_pieces_is_repeated_twice() {
+    let server = TestServer::saying(424, "{}").await;
+    let client = server.client(PIECE_PATIENCE);
+    let (mut answers, mut remarks) = (io::sink(), io::sink());
+    let mut output = Output::new(Format::Table, &mut answers, &mut remarks);
+    assert!(resending(&mut output, async |_| Ok(client.put("/", &()).await?)).await.is_err());
+    assert_eq!(server.received().len(), 3);
+}

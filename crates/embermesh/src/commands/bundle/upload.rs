@@ -2,19 +2,23 @@
 //! goes on wherever the node, or another one, stands.
 
 use std::collections::HashSet;
-use std::io;
+use std::io::{self, Write as _};
 
-use embermesh_types::bundle::{Piece, Upload};
+use embermesh_types::bundle::{Manifest, Piece, Upload};
+use flate2::Compression;
+use flate2::write::GzEncoder;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use hyper::{Method, StatusCode};
+use hyper::StatusCode;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::{Bundle, PAUSES, PIECE_PATIENCE, PIECES_AT_ONCE, may_pass, path, progress_bar};
-use crate::client::Client;
+use crate::client::{Client, ClientError};
 use crate::commands::CommandError;
 use crate::commands::error::HintOn as _;
 use crate::output::{Output, human_bytes};
+
+const MOST_RESENDS: usize = 2;
 
 struct Transfer<'a> {
     bundle: &'a Bundle,
@@ -38,10 +42,9 @@ impl Bundle {
         let hash = loop {
             let before = transfer.arrived.len();
             let error = match transfer.attempt().await {
-                // These two come from a node that does not know the announcement.
+                // A 404 comes from a node that does not know the announcement.
                 Err(CommandError::Client(error))
-                    if may_pass(&error)
-                        || matches!(error.status(), Some(StatusCode::NOT_FOUND | StatusCode::CONFLICT)) =>
+                    if may_pass(&error) || error.status() == Some(StatusCode::NOT_FOUND) =>
                 {
                     error
                 }
@@ -90,10 +93,35 @@ impl Transfer<'_> {
     }
 
     async fn announce(&mut self) -> Result<Upload, CommandError> {
-        let (manifest, patience) = (&*self.bundle.manifest, PIECE_PATIENCE + self.client.deadline());
-        let answer = self.client.send(Method::POST, &path(self.namespace, "bundles"), Some(manifest), patience).await?;
-        self.sent_bytes += serde_json::to_vec(manifest).map_or(0, |json| json.len() as u64);
+        let manifest = gzip(&self.bundle.manifest).map_err(|error| ClientError::NotSent(error.to_string()))?;
+        self.sent_bytes += manifest.len() as u64;
+        let patience = PIECE_PATIENCE + self.client.deadline();
+        let answer = self.client.post_gzip(&path(self.namespace, "bundles"), manifest.into(), patience).await;
         let hint = "a node before 0.4 takes no uploaded images, and only 48 MB of code: upgrade it, or ask another";
-        Ok(answer.ok().hint_on(StatusCode::NOT_FOUND, || hint.to_owned())?.parse()?)
+        Ok(answer.hint_on(StatusCode::NOT_FOUND, || hint.to_owned())?.parse()?)
     }
+}
+
+/// Repeats an upload with its change if the node lacks pieces, as it does when the peer that had them has died.
+pub(in crate::commands) async fn resending<'o, T>(
+    output: &mut Output<'o>,
+    mut attempt: impl AsyncFnMut(&mut Output<'o>) -> Result<T, CommandError>,
+) -> Result<T, CommandError> {
+    for _ in 0..MOST_RESENDS {
+        match attempt(output).await {
+            Err(error) if lacks_pieces(&error) => output.remark("note: the mesh lacks pieces; trying again"),
+            ended => return ended,
+        }
+    }
+    attempt(output).await
+}
+
+pub(in crate::commands) fn lacks_pieces(error: &CommandError) -> bool {
+    matches!(error, CommandError::Client(error) if error.status() == Some(StatusCode::FAILED_DEPENDENCY))
+}
+
+fn gzip(manifest: &Manifest) -> io::Result<Vec<u8>> {
+    let mut gzip = GzEncoder::new(Vec::new(), Compression::default());
+    gzip.write_all(&serde_json::to_vec(manifest)?)?;
+    gzip.finish()
 }

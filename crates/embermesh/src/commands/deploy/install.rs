@@ -2,6 +2,7 @@
 //! used again until a file changes that decided them.
 
 mod inputs;
+mod local;
 mod npm;
 mod packages;
 mod pip;
@@ -19,10 +20,11 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use self::inputs::Inputs;
+use self::local::LocalPackage;
 pub(super) use self::platform::Platform;
 use crate::commands::CommandError;
 use crate::commands::cache::Slot;
-use crate::commands::folder::{Listing, NODE_MODULES, unreadable};
+use crate::commands::folder::{Listing, NODE_MODULES, Patterns};
 use crate::output::Output;
 
 const PATIENCE: Duration = Duration::from_secs(30 * 60);
@@ -36,6 +38,7 @@ pub(super) enum Installer {
 /// One run of an installer.
 struct Job<'a> {
     project: PathBuf,
+    excluded: &'a Patterns,
     platform: &'a Platform,
     /// Where the modules go. It does not exist yet.
     target: PathBuf,
@@ -47,6 +50,7 @@ struct Job<'a> {
 #[derive(Default, Serialize, Deserialize)]
 struct Record {
     inputs: Inputs,
+    packages: Vec<LocalPackage>,
     /// What the installer did not follow. Each deployment repeats it.
     warnings: Vec<String>,
     /// The entries and their bytes, which show whether somebody has cleaned a part of the cache.
@@ -85,12 +89,12 @@ impl Installer {
 
     pub(super) async fn modules(
         self,
-        folder: &Path,
+        own: &Listing,
         platform: &Platform,
         anew: bool,
         output: &mut Output<'_>,
     ) -> Result<Listing, CommandError> {
-        self.cached_or_new(folder, platform, anew, output).await.map_err(|error| {
+        self.cached_or_new(own, platform, anew, output).await.map_err(|error| {
             CommandError::Input(format!("the modules were not installed, and nothing was changed: {error}"))
         })
     }
@@ -108,36 +112,48 @@ impl Installer {
 
     async fn cached_or_new(
         self,
-        folder: &Path,
+        own: &Listing,
         platform: &Platform,
         anew: bool,
         output: &mut Output<'_>,
     ) -> io::Result<Listing> {
-        let project = folder.canonicalize().map_err(unreadable(folder))?;
+        let project = own.folder().to_owned();
         let slot = Arc::new(Slot::take(&format!("{:?}", (self, &project, platform, self.variables())))?);
         let (target, scratch) = (slot.folder().join("modules"), slot.folder().join("scratch"));
         let size = |modules: &Listing| (modules.entries.len(), modules.bytes());
+        let mut job = Job { project, excluded: &own.excluded, platform, target, scratch, record: Record::default() };
+        let mut is_installed = false;
         if let Some(record) = slot.record::<Record>().filter(|record| !anew && record.inputs.are_unchanged())
-            && let Ok(modules) = Listing::of_modules(&target, slot.clone())
+            && let Ok(modules) = Listing::of_modules(&job.target, slot.clone())
             && size(&modules) == record.size
         {
-            output.remark("note: the modules are those installed before; --reinstall renews them");
-            record.warn(output);
-            return Ok(modules);
+            if record.packages.iter().all(|package| package.sources.are_unchanged()) {
+                output.remark("note: the modules are those installed before; --reinstall renews them");
+                record.warn(output);
+                return Ok(modules);
+            }
+            job.record = record;
+            slot.drop_record()?;
+            is_installed = Box::pin(pip::rebuild_edited(&mut job, output)).await?;
         }
-        output.remark(&format!("installing with {} for {platform}", self.name()));
-        slot.clear()?;
-        fs::create_dir_all(&scratch)?;
-        let mut job = Job { project, platform, target, scratch, record: Record::default() };
-        let ended = match self {
-            Self::Pip => Box::pin(pip::install(&mut job)).await,
-            Self::Npm => Box::pin(npm::install(&mut job)).await,
-        };
+        let ended = if is_installed { Ok(()) } else { self.install(&mut job, &slot, output).await };
         job.record.warn(output);
-        ended.and(fs::remove_dir_all(&job.scratch))?;
+        ended?;
         let modules = Listing::of_modules(&job.target, slot.clone())?;
         slot.keep(&Record { size: size(&modules), ..job.record });
         Ok(modules)
+    }
+
+    async fn install(self, job: &mut Job<'_>, slot: &Slot, output: &mut Output<'_>) -> io::Result<()> {
+        output.remark(&format!("installing with {} for {}", self.name(), job.platform));
+        slot.clear()?;
+        job.record = Record::default();
+        fs::create_dir_all(&job.scratch)?;
+        let ended = match self {
+            Self::Pip => Box::pin(pip::install(job)).await,
+            Self::Npm => Box::pin(npm::install(job)).await,
+        };
+        ended.and(fs::remove_dir_all(&job.scratch))
     }
 
     /// The installer's settings in the environment.

@@ -33,7 +33,13 @@ impl<'a> Deployment<'a> {
         if !is_folder(&self.args.file) {
             return Err(CommandError::Usage(format!("--list needs a folder, and `{}` is none", self.args.file)));
         }
-        let (listing, _) = self.gather(&Before::default(), output).await?;
+        let before = self.settings.clone().base_on_present(self.client, &self.name).await.unwrap_or_else(|error| {
+            output.remark(&format!(
+                "note: the list lacks the modules of an earlier --install, if there was one: {error}"
+            ));
+            Before::default()
+        });
+        let (listing, _) = self.gather(&before, output).await?;
         let files = listing.entries.iter().filter(|entry| entry.form != Form::Folder);
         let json: Value = files.clone().map(|file| json!({"name": file.name, "bytes": file.bytes})).collect();
         let rows = files.map(|file| vec![human_bytes(file.bytes), file.name.to_string()]);
@@ -79,7 +85,7 @@ impl<'a> Deployment<'a> {
             Some(known) => (known, false),
             None => (Platform::of_nodes(installer, self).await?, *reinstall),
         };
-        let modules = installer.modules(folder, self.platform.insert(platform), anew, output).await?;
+        let modules = installer.modules(&listing, self.platform.insert(platform), anew, output).await?;
         if listing.entries.iter().any(|entry| entry.has_changed()) {
             listing = Listing::of(folder, pack).map_err(unusable)?;
         }

@@ -44,9 +44,9 @@ impl Listing {
         Self::walk(folder, Owner::User, Patterns::of_folder(folder, &args.exclude)?, args.follow_links)
     }
 
-    /// All that a tool would find there, whatever the user excludes from packing.
-    pub(in crate::commands) fn without(folder: &Path, excluded: Patterns) -> io::Result<Self> {
-        Self::walk(folder, Owner::Project, excluded, true)
+    /// All that a tool would find there. A link to a folder elsewhere stays a link, unless it is followed.
+    pub(in crate::commands) fn without(folder: &Path, excluded: Patterns, follows_links: bool) -> io::Result<Self> {
+        Self::walk(folder, Owner::Project, excluded, follows_links)
     }
 
     pub(in crate::commands) fn of_modules(folder: &Path, slot: Arc<Slot>) -> io::Result<Self> {
@@ -56,6 +56,10 @@ impl Listing {
     /// Of an archive that was unpacked into the slot, which is cleared after use.
     pub(in crate::commands) fn of_archive(slot: Slot) -> io::Result<Self> {
         Self::walk(&slot.folder(), Owner::Archive(slot), Patterns::default(), false)
+    }
+
+    pub(in crate::commands) fn folder(&self) -> &Path {
+        &self.root.path
     }
 
     pub(in crate::commands) fn files(&self) -> impl Iterator<Item = &Entry> {
@@ -124,16 +128,19 @@ impl Listing {
             return self.push(name, Form::Link { target: written.into() }, 0);
         }
         let Ok(real) = path.canonicalize() else { return self.leave_out(name, " (a link to nothing)") };
+        let is_for_tool = matches!(self.root.owner, Owner::Project);
         if let Some(target) = self.packed_name(&real) {
             let to_root: PathBuf = ["."].into_iter().chain(name.components().skip(1).map(|_| "..")).collect();
             self.push(name, Form::Link { target: to_root.join(target).into() }, 0)
         } else if self.trees.iter().any(|(tree, _)| tree.starts_with(&real)) {
             self.leave_out(name, " (a link to a folder above it)")
-        } else if self.follows_links {
+        } else if self.follows_links || is_for_tool && !real.is_dir() {
             self.trees.push((real, name.to_owned()));
             self.add_real(name, &path.metadata().map_err(unreadable(path))?)?;
             self.trees.pop();
             Ok(())
+        } else if is_for_tool {
+            self.push(name, Form::Link { target: real.into() }, 0)
         } else {
             self.outward.push(name.display().to_string());
             Ok(())

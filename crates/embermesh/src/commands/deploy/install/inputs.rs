@@ -55,7 +55,7 @@ impl Input {
             }
             Self::Folder(path, without) => {
                 let listing =
-                    Listing::without(path, Patterns::standard().and(without.iter().map(String::as_str))).ok()?;
+                    Listing::without(path, Patterns::standard().and(without.iter().map(String::as_str)), true).ok()?;
                 Entry::fingerprint(listing.entries.iter().filter(|entry| entry.form != Form::Folder)).to_string()
             }
             Self::Matches(pattern) => format!("{:?}", Vec::from_iter(glob::glob(pattern).ok()?.flatten())),

@@ -15,6 +15,7 @@ use crate::commands::folder::{Form, Listing, NODE_MODULES, Patterns, apart, unre
 
 const LOCKS: [&str; 2] = ["package-lock.json", "npm-shrinkwrap.json"];
 const OTHER_LOCKS: [&str; 4] = ["yarn.lock", "pnpm-lock.yaml", "bun.lock", "bun.lockb"];
+const FOR_NPM: [&str; 3] = ["!/package*.json", "!/npm-shrinkwrap.json", "!/.npmrc"];
 /// Larger files, such as models, are copied only for scripts and as parts of local packages.
 const COPIED_BYTES: u64 = 16 << 20;
 
@@ -33,8 +34,10 @@ pub(super) async fn install(job: &mut Job<'_>) -> io::Result<()> {
         ));
     }
     let (project, scratch, to_copy) = (copy_of(&job.project, &job.scratch), job.scratch.clone(), packages.clone());
-    apart(move || copy(&to_copy, &scratch)).await?;
-    let copied = Listing::without(&project, Patterns::default())?;
+    // Scripts may build from sources that are not packed.
+    let excluded = if packages.have_scripts { Patterns::standard() } else { job.excluded.clone().and(FOR_NPM) };
+    apart(move || copy(&to_copy, &excluded, &scratch)).await?;
+    let copied = Listing::without(&project, Patterns::default(), false)?;
 
     let is_foreign = !job.platform.is_this_machine().await;
     let npm = async |args: &[&str]| {
@@ -95,11 +98,11 @@ fn copy_of(path: &Path, scratch: &Path) -> PathBuf {
     scratch.join(path.strip_prefix("/").unwrap_or(path))
 }
 
-fn copy(packages: &Packages, scratch: &Path) -> io::Result<()> {
+fn copy(packages: &Packages, excluded: &Patterns, scratch: &Path) -> io::Result<()> {
     let mut tops = Vec::from_iter(packages.own.iter().chain(&packages.local));
     tops.sort();
-    tops.dedup_by(|inner, outer| inner.starts_with(outer));
-    for top in tops {
+    // The inner ones come first, so that nothing is written through a link.
+    for top in tops.into_iter().rev() {
         let to = copy_of(top, scratch);
         if top.is_file() {
             fs::create_dir_all(to.with_file_name(""))?;
@@ -107,10 +110,12 @@ fn copy(packages: &Packages, scratch: &Path) -> io::Result<()> {
             continue;
         }
         fs::create_dir_all(&to)?;
-        for entry in Listing::without(top, Patterns::standard().and([NODE_MODULES]))?.entries {
+        let excluded = if Some(top) == packages.own.first() { excluded.clone() } else { Patterns::standard() };
+        for entry in Listing::without(top, excluded.and([NODE_MODULES]), false)?.entries {
             let (from, to) = (top.join(&*entry.name), to.join(&*entry.name));
             let is_used = || packages.have_scripts || packages.local.iter().any(|package| from.starts_with(package));
             match entry.form {
+                _ if to.symlink_metadata().is_ok() => {}
                 Form::Folder => fs::create_dir(to)?,
                 Form::Link { target } => symlink(target, to)?,
                 Form::File { .. } if entry.bytes > COPIED_BYTES && !is_used() => {}

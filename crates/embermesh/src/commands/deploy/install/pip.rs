@@ -11,6 +11,7 @@ use serde_json::Value;
 use tokio::process::Command;
 
 use super::inputs::Input;
+use super::local::{self, LocalPackage};
 use super::{Job, requirements, run};
 use crate::commands::folder::{Form, Listing, unreadable};
 use crate::output::Output;
@@ -53,11 +54,35 @@ pub(super) async fn install(job: &mut Job<'_>) -> io::Result<()> {
         write_requirements(job, &unused).await?
     };
     let file = requirements::prepare(&file, job)?;
+    pip(job, "-r", &file, &job.target).await?;
+    warn_of_absolute_paths(job)
+}
+
+/// Returns `false` if that is not enough, and all modules have to be installed again.
+pub(super) async fn rebuild_edited(job: &mut Job<'_>, output: &mut Output<'_>) -> io::Result<bool> {
+    let mut edited = Vec::new();
+    for package in job.record.packages.iter_mut().filter(|package| !package.sources.are_unchanged()) {
+        *package = LocalPackage::of(&package.folder);
+        edited.push(package.folder.clone());
+    }
+    for folder in edited {
+        output.remark(&format!("building `{}` again", folder.display()));
+        let new = job.scratch.join("package");
+        pip(job, "--no-deps", &folder, &new).await?;
+        if !local::replace(&new, &job.target)? {
+            return Ok(false);
+        }
+        fs::remove_dir_all(&job.scratch)?;
+    }
+    Ok(true)
+}
+
+async fn pip(job: &Job<'_>, option: &str, wanted: &Path, target: &Path) -> io::Result<()> {
     let mut pip = Command::new("python3");
     pip.args(
         "-m pip install --quiet --no-compile --no-user --no-warn-conflicts --disable-pip-version-check".split(' '),
     );
-    pip.arg("-r").arg(file).arg("--target").arg(&job.target).current_dir(&job.project);
+    pip.arg(option).arg(wanted).arg("--target").arg(target).current_dir(&job.project);
     // These settings are about the user's own environment, which is not touched.
     pip.envs([("PIP_ROOT_USER_ACTION", "ignore"), ("PIP_USER", "0"), ("PIP_REQUIRE_VIRTUALENV", "0")]);
     pip.args(["--prefix=", "--root=/"]);
@@ -66,8 +91,14 @@ pub(super) async fn install(job: &mut Job<'_>) -> io::Result<()> {
         pip.args(["--only-binary=:all:", "--implementation=cp", "--python-version", &job.platform.version]);
         pip.args(job.platform.wheel_tags().iter().map(|tag| format!("--platform={tag}_{}", job.platform.processor)));
     }
-    run(&mut pip, "`python3 -m pip`", io::stderr()).await?;
-    warn_of_absolute_paths(job)
+    let build_folders = || job.record.packages.iter().flat_map(LocalPackage::build_folders).collect::<HashSet<_>>();
+    let before = build_folders();
+    let ended = run(&mut pip, "`python3 -m pip`", io::stderr()).await;
+    // What this build has left would be packed, and would bring deleted files into the next one.
+    for folder in build_folders().difference(&before) {
+        let _ = fs::remove_dir_all(folder);
+    }
+    ended
 }
 
 /// The folder's own files and packages go first, as on Python's path. Other folders, such as `bin`, are joined.

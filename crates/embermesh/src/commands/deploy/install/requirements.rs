@@ -9,11 +9,10 @@ use percent_encoding::percent_decode_str;
 
 use super::Job;
 use super::inputs::Input;
+use super::local::LocalPackage;
 use crate::commands::folder::unreadable;
 
 const MOST_NESTED: usize = 16;
-/// What building a package leaves in its folder, and what is no part of it.
-const NOT_SOURCE: [&str; 4] = ["/build/", "*.egg-info/", "/venv/", "node_modules/"];
 const ONLY_PACKAGES: [&str; 4] = ["*", "!*.whl", "!*.tar.gz", "!*.zip"];
 
 struct Reader<'a, 'b> {
@@ -92,7 +91,11 @@ impl Reader<'_, '_> {
         let place = place.split(" --").flat_map(|place| place.split([';', '[', '#'])).next().unwrap_or(place).trim();
         let path = self.job.project.join(local_path(place));
         if place.contains(['/', '.', ':']) && path.exists() {
-            self.job.record.inputs.note_path(&path, &NOT_SOURCE);
+            if path.is_dir() {
+                self.job.record.packages.push(LocalPackage::of(&path));
+            } else {
+                self.job.record.inputs.note(Input::File(path));
+            }
         }
         self.lines.push(line.to_owned());
     }

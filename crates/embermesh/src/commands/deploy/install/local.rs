@@ -1,0 +1,69 @@
+//! A Python package that is built from a folder. After an edit it is replaced by itself, and the other modules stay.
+
+use std::path::{Component, Path, PathBuf};
+use std::{fs, io};
+
+use embermesh_types::text;
+use serde::{Deserialize, Serialize};
+
+use super::inputs::Inputs;
+
+/// What building a package leaves in its folder, and what is no part of it.
+const NOT_SOURCE: [&str; 4] = ["/build/", "*.egg-info/", "/venv/", "node_modules/"];
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct LocalPackage {
+    pub(super) folder: PathBuf,
+    pub(super) sources: Inputs,
+}
+
+impl LocalPackage {
+    pub(super) fn of(folder: &Path) -> Self {
+        let mut sources = Inputs::default();
+        sources.note_path(folder, &NOT_SOURCE);
+        Self { folder: folder.to_owned(), sources }
+    }
+
+    /// The folders that setuptools writes beside the sources.
+    pub(super) fn build_folders(&self) -> impl Iterator<Item = PathBuf> {
+        let all = paths_in(&self.folder).chain(paths_in(&self.folder.join("src")));
+        all.filter(|path| path.extension() == Some("egg-info".as_ref()) || *path == self.folder.join("build"))
+    }
+}
+
+/// Moves the only package in `new` into the place of its earlier build. Returns `false` if it has another version, other
+/// dependencies or other commands now.
+pub(super) fn replace(new: &Path, modules: &Path) -> io::Result<bool> {
+    let Some(about) = paths_in(new).find(|path| path.extension() == Some("dist-info".as_ref())) else {
+        return Ok(false);
+    };
+    let earlier = modules.join(about.file_name().unwrap_or_default());
+    if ["METADATA", "entry_points.txt"]
+        .iter()
+        .any(|name| fs::read(about.join(name)).ok() != fs::read(earlier.join(name)).ok())
+    {
+        return Ok(false);
+    }
+    // A line has a path, its hash and its size.
+    for name in text::read(&earlier.join("RECORD"))?.lines().filter_map(|line| line.rsplitn(3, ',').nth(2)) {
+        let name = Path::new(text::unquoted(name));
+        if name.components().all(|part| matches!(part, Component::Normal(_)))
+            && fs::remove_file(modules.join(name)).is_ok()
+        {
+            // This ends at the first folder that is not empty.
+            let _ = name.ancestors().skip(1).try_for_each(|folder| fs::remove_dir(modules.join(folder)));
+        }
+    }
+    merge(new, modules).map(|()| true)
+}
+
+fn merge(from: &Path, to: &Path) -> io::Result<()> {
+    if !to.is_dir() {
+        return fs::rename(from, to);
+    }
+    fs::read_dir(from)?.try_for_each(|entry| entry.and_then(|entry| merge(&entry.path(), &to.join(entry.file_name()))))
+}
+
+fn paths_in(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path())
+}
