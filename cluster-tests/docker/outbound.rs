@@ -5,6 +5,7 @@ use std::net::TcpListener;
 use serde_json::json;
 
 use super::engine::{DockerMesh, Image, docker};
+use crate::support::user::User;
 use crate::support::{expect_words, until};
 
 const CONNECTS: &str = "import os, socket
@@ -44,4 +45,7 @@ fn a_function_reaches_its_database_only_while_the_operator_allows_it_and_is_told
     assert_eq!(mesh[1].run("asks", &database).result, connected, "it is adopted with its network");
     restart(&mut mesh, "EMBERMESH_DOCKER_OUTBOUND", "other");
     expect_words(mesh[1].invoke("asks", &database).error(), &["docker.outbound"]);
+    let user = User::of(&mesh);
+    user.saves("asks.py", CONNECTS);
+    expect_words(&user.types(0, "embermesh deploy asks.py"), &["gets no network"]);
 }

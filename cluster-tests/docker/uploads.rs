@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::engine::{DockerMesh, Image, docker};
+use super::engine::{DockerMesh, Image, docker, try_docker};
 use crate::support::user::User;
 use crate::support::{Agent, expect_words, soon, until};
 
@@ -26,7 +26,9 @@ fn build(python: &Image, number: u8) -> Image {
 /// The id and the name of each image that the node has loaded.
 fn loaded_by(node: &Agent) -> impl Fn() -> Vec<String> + use<> {
     let filter = format!("label=embermesh.upload.instance={}", node.status()["instance"].as_str().unwrap());
-    move || docker(&["images", "-af", &filter, "--format={{.ID}} {{.Repository}}"]).lines().map(str::to_owned).collect()
+    // The containerd store fails a listing during a removal.
+    let list = move || try_docker(&["images", "-af", &filter, "--format={{.ID}} {{.Repository}}"]).ok();
+    move || soon("Docker lists its images", &list).lines().map(str::to_owned).collect()
 }
 
 #[test]
@@ -46,7 +48,7 @@ fn an_image_that_no_docker_has_any_more_answers_at_another_node_and_after_a_roll
     });
     expect_words(&first, &["declares the volume /data", "started on n2"]);
     expect_words(&second, &["image id sha256:"]);
-    println!("{first}{second}");
+    assert!(!second.contains("is not uploaded"), "{second}");
     drop(python);
     answers(&mesh, 2);
 

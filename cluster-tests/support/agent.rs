@@ -273,7 +273,7 @@ pub(crate) fn container_folders(data_dir: &Path) -> Vec<String> {
     let entries = roots.flat_map(|root| fs::read_dir(root).into_iter().flatten());
     entries
         .map(|entry| entry.unwrap().file_name().to_string_lossy().into_owned())
-        .filter(|name| name != ".archives")
+        .filter(|name| !name.starts_with('.'))
         .collect()
 }
 

@@ -265,7 +265,7 @@ impl Containers {
             None => log,
         };
         let services = &self.context.config().services;
-        let may_go_out = self.context.config().docker.outbound.iter().any(|it| it == "*" || *it == entry.namespace);
+        let may_go_out = self.context.config().docker.lets_out(&entry.namespace);
         ContainerSpec {
             id,
             namespace: entry.namespace.clone(),

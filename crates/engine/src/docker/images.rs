@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bollard::models::{CreateImageInfo, ImageInspect};
@@ -17,6 +17,7 @@ use super::api::{Api, Failure, QUERY_TIMEOUT};
 use super::body::written_by;
 use super::executable::Executable;
 use super::labels::RUNTIME;
+use super::tags::Tags;
 use super::uploads::{Uploads, is_upload};
 use super::{DockerEngineConfig, Pull};
 use crate::{ContainerSpec, EngineError, Runtime, UploadedImage};
@@ -31,10 +32,6 @@ const PULL_TURN: Duration = Duration::from_secs(2);
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 /// How long a registry may take to say what a tag means, if the engine has an image to fall back on.
 const REGISTRY_ANSWER: Duration = Duration::from_secs(10);
-/// So many starts of a revision ask a registry that fails.
-const RESOLVE_TRIES: u8 = 3;
-/// Beyond this many revisions, all resolve their tags once more.
-const MOST_RESOLVED: usize = 10_000;
 /// Unused pull locks are pruned once there are this many locks.
 const MOST_PULLS: usize = 1000;
 
@@ -47,8 +44,7 @@ pub(super) struct ImageStore {
     waiting: Semaphore,
     /// One pull or load of an image at a time.
     pulls: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
-    /// How often each revision may still ask a registry for its tag.
-    tries_left: Mutex<HashMap<String, u8>>,
+    tags: Tags,
     pub(super) uploads: Arc<Uploads>,
 }
 
@@ -74,16 +70,9 @@ impl Image {
 impl ImageStore {
     pub(super) fn new(api: Api, config: DockerEngineConfig) -> Self {
         let waiting = Semaphore::new(config.parallel_starts.saturating_sub(1).max(1));
+        let tags = Tags::new(&config.root);
         let uploads = Arc::new(Uploads::new(api.clone(), &config));
-        Self {
-            api,
-            config,
-            own: OnceCell::new(),
-            waiting,
-            pulls: Mutex::default(),
-            tries_left: Mutex::default(),
-            uploads,
-        }
+        Self { api, config, own: OnceCell::new(), waiting, pulls: Mutex::default(), tags, uploads }
     }
 
     /// Chooses the container's image. If the engine turns out to lack it, call `obtain`.
@@ -159,9 +148,13 @@ impl ImageStore {
         match (self.inspect(name).await?, self.config.pull) {
             (None, _) | (_, Pull::Always) => {
                 self.obtain(&image).await?;
-                self.tries_left().insert(revision, 0);
+                self.tags.note_try(revision, true);
             }
-            (Some(local), Pull::Missing) if may_have_moved(name, &local) => self.resolve_again(revision, name).await?,
+            (Some(local), Pull::Missing)
+                if self.tags.is_due(&revision) && self.tags.may_have_moved(name, &local).await =>
+            {
+                self.resolve_again(revision, name).await?
+            }
             _ => {}
         }
         Ok(image)
@@ -169,25 +162,19 @@ impl ImageStore {
 
     /// Pulls a tag once for each revision. If that fails, the engine's image serves.
     async fn resolve_again(&self, revision: String, name: &str) -> Result<(), EngineError> {
-        let tries_left = || self.tries_left().get(&revision).copied().unwrap_or(RESOLVE_TRIES);
-        if tries_left() == 0 {
+        let _turn = match self.turn(name).await {
+            // A start waits for the new build of its own image, but not for the pulls of others.
+            Err(_) if self.pull_lock(name).try_lock().is_ok() => return Ok(()),
+            turn => turn?,
+        };
+        if !self.tags.is_due(&revision) {
             return Ok(());
         }
-        let _turn = self.turn(name).await?;
-        let Some(left) = tries_left().checked_sub(1) else { return Ok(()) };
         let pulled = self.pull_now(name, REGISTRY_ANSWER).await.inspect_err(|error| {
             tracing::warn!(image = name, %error, "a tag can't be resolved again, so the engine's image runs");
         });
-        self.tries_left().insert(revision, if pulled.is_ok() { 0 } else { left });
+        self.tags.note_try(revision, pulled.is_ok());
         Ok(())
-    }
-
-    fn tries_left(&self) -> MutexGuard<'_, HashMap<String, u8>> {
-        let mut tries_left = self.tries_left.lock().unwrap_or_else(PoisonError::into_inner);
-        if tries_left.len() > MOST_RESOLVED {
-            tries_left.clear();
-        }
-        tries_left
     }
 
     async fn own(&self) -> Result<Arc<Executable>, EngineError> {
@@ -301,6 +288,9 @@ impl ImageStore {
         let late = |_| Failure::Unknown(format!("it took longer than {limit:?} (docker.pull_timeout)"));
         timeout(limit, self.follow_pull(name, first_answer)).await.map_err(late)??;
         tracing::info!(image = name, took = ?began.elapsed(), "an image was pulled");
+        if let Ok(Some(image)) = self.inspect(name).await {
+            self.tags.note_pull(&image).await;
+        }
         Ok(())
     }
 
@@ -332,16 +322,6 @@ impl ImageStore {
 /// The name of the image that is made of a program.
 pub(super) fn own_image(digest: &str) -> String {
     format!("{REPOSITORY}:{digest}")
-}
-
-/// Whether a registry may have another image by this name. One that was built here is not looked for at Docker Hub,
-/// where a stranger may have its name.
-fn may_have_moved(name: &str, local: &ImageInspect) -> bool {
-    let is_id =
-        local.id.as_ref().is_some_and(|id| id.starts_with(&format!("sha256:{}", name.trim_start_matches("sha256:"))));
-    let names_registry = name.split_once('/').is_some_and(|(host, _)| host.contains(['.', ':']) || host == "localhost");
-    let was_pulled = local.repo_digests.as_ref().is_some_and(|digests| !digests.is_empty());
-    !is_id && !name.contains('@') && (names_registry || was_pulled)
 }
 
 fn not_pulled(name: &str, why: &str) -> EngineError {

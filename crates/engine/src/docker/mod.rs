@@ -13,6 +13,7 @@
 //! - `adoption`: finds, adopts, discards and hands over containers across restarts of the agent.
 //! - `labels`: which containers are this agent's. Nothing else is ever touched.
 //! - `images`: chooses and pulls images; `executable` makes one of this program, and `uploads` loads those of users.
+//! - `tags`: when a tag is resolved again.
 //! - `body`: streams an archive to the engine.
 //! - `network`, `subnet`: the bridge and its addresses; `isolation`: whether it keeps containers apart.
 //! - `monitor`: detects outages and unrequested changes through events, pings and listings.
@@ -39,6 +40,7 @@ mod monitor;
 mod network;
 mod spec;
 mod subnet;
+mod tags;
 mod uploads;
 
 use std::path::PathBuf;

@@ -21,16 +21,23 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
 use super::DockerEngineConfig;
-use super::api::{Api, Failure};
+use super::api::{Api, Failure, QUERY_TIMEOUT};
 use super::body::written_by;
 use super::labels::{UPLOAD, UPLOAD_OWNER};
 use crate::bundle::Reader;
+use crate::folder::has_room;
 use crate::{EngineError, UploadedImage};
 
 /// A file beside the containers' folders. It exists from the first upload on.
-const SECRET_FILE: &str = "secret-of-images";
+const SECRET_FILE: &str = ".secret-of-images";
 /// Each holds about 10 MB.
 const PARALLEL_LOADS: usize = 2;
+/// A load may take `docker.pull_timeout`, and a second for each so many bytes.
+const SLOWEST_BYTES_PER_SECOND: u64 = 4 << 20;
+/// What a load leaves free, because the journal is often on the same disk.
+const RESERVE_BYTES: u64 = 256 << 20;
+/// The containerd store fails a listing during which an image is removed.
+const LIST_TRIES: u8 = 5;
 /// For a listing or a removal.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// How long an image stays whose load has outlasted its start, so that a repeated deployment finds it.
@@ -105,6 +112,9 @@ impl Uploads {
     }
 
     async fn load_now(&self, image: UploadedImage) -> Result<(), EngineError> {
+        let bytes = image.bundle.manifest().bytes();
+        self.check_room(bytes).await?;
+        let limit = self.load_timeout.saturating_add(Duration::from_secs(bytes / SLOWEST_BYTES_PER_SECOND));
         let (began, mark) = (Instant::now(), self.mark(&image.namespace, &image.hash));
         self.unclaimed().insert(mark.clone(), began);
         let (labels, id) = ([(UPLOAD, mark), (UPLOAD_OWNER, self.instance.clone())], image.id.clone());
@@ -122,7 +132,7 @@ impl Uploads {
             }
             Ok(())
         };
-        let why = match (timeout(self.load_timeout, load).await, unwritten.try_recv()) {
+        let why = match (timeout(limit, load).await, unwritten.try_recv()) {
             (_, Ok(error)) => error.to_string(),
             (Ok(Ok(())), _) => {
                 tracing::info!(image = id, took = ?began.elapsed(), "an uploaded image was loaded");
@@ -130,9 +140,23 @@ impl Uploads {
             }
             (Ok(Err(away @ Failure::Unreachable(_))), _) => return Err(away.into()),
             (Ok(Err(failure)), _) => failure.to_string(),
-            (Err(_), _) => format!("it took longer than {:?} (docker.pull_timeout)", self.load_timeout),
+            (Err(_), _) => format!("it took longer than {limit:?} (docker.pull_timeout)"),
         };
         Err(EngineError::Refused(format!("the uploaded image {id} can't be loaded: {why}")))
+    }
+
+    /// The engine stores an archive before it unpacks it. An agent in a container can't see the engine's disk.
+    async fn check_room(&self, image_bytes: u64) -> Result<(), EngineError> {
+        let info = self.api.within(QUERY_TIMEOUT, self.api.docker.info()).await.unwrap_or_default();
+        let needed = image_bytes.saturating_mul(2).saturating_add(RESERVE_BYTES);
+        match info.docker_root_dir.map(PathBuf::from) {
+            Some(root) if root.exists() && !has_room(&root, needed) => Err(EngineError::Refused(format!(
+                "loading the image takes {} MB in {}, which has less free: make room there",
+                needed >> 20,
+                root.display()
+            ))),
+            _ => Ok(()),
+        }
     }
 
     /// `needed` is asked after the listing, so that it knows of each start that has loaded one of the images.
@@ -162,7 +186,13 @@ impl Uploads {
     async fn list(&self, label: &str, value: &str) -> Result<Vec<(String, String)>, Failure> {
         let filters = HashMap::from([("label", vec![format!("{label}={value}")])]);
         let options = ListImagesOptionsBuilder::new().all(true).filters(&filters).build();
-        let mut listed = self.api.within(PATIENCE, self.api.docker.list_images(Some(options))).await?;
+        let mut tries = 1;
+        let mut listed = loop {
+            match self.api.within(PATIENCE, self.api.docker.list_images(Some(options.clone()))).await {
+                Err(Failure::Missing(_) | Failure::Refused(_)) if tries < LIST_TRIES => tries += 1,
+                listed => break listed?,
+            }
+        };
         listed.retain(|image| image.parent_id.is_empty());
         // A tag keeps an image from removal. It still runs, because another load would give the same image.
         listed.retain(|image| label == UPLOAD || is_nameless(&image.repo_tags));

@@ -42,7 +42,7 @@ impl Actions {
             return Vec::from_iter(unheard);
         }
         let spec = self.catalog().spec(entry);
-        let fits_nowhere = self.fits_nowhere(entry);
+        let fits_nowhere = self.fits_nowhere(entry).or_else(|| self.without_network(entry));
         if entry.service().is_some() {
             let older = self.unreached("a service", |about| about.has_services);
             return fits_nowhere.into_iter().chain(older).chain(self.url_warnings(entry)).collect();
@@ -55,6 +55,16 @@ impl Actions {
         let is_bound = asks.instances.is_some() || asks.min_warm > 0 || asks.needs_majority || !asks.require.is_empty();
         let hidden = self.older().filter(|_| !asks.secrets.is_empty()).map(|older| format!("an action with secrets does not reach {older}, whose version is older: upgrade them, or send users to other nodes"));
         fits_nowhere.into_iter().chain(self.older_nodes().filter(|_| is_bound)).chain(hidden).chain(unheard).collect()
+    }
+
+    fn without_network(&self, entry: &Action) -> Option<String> {
+        let (node, namespace) = (self.context.id(), &entry.namespace);
+        let runs_docker = || {
+            self.context.driver().look(|core| core.profiles().any(|(_, p)| p.is_some_and(|p| p.has("engine=docker"))))
+        };
+        (entry.is_outbound() && !self.context.config().docker.lets_out(namespace) && runs_docker()).then(|| {
+            format!("docker.outbound of {node} does not name {namespace}, so the function gets no network on Docker")
+        })
     }
 
     pub(crate) fn fits_nowhere(&self, entry: &Arc<Action>) -> Option<String> {

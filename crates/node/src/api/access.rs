@@ -180,6 +180,7 @@ mod tests {
                 }
 
                 "/mesh/v1/namespaces/{namespace}/logs/{id}" | "/mesh/v1/overview" | "/mesh/v1/addresses" => &[AnyKey],
+                "/mesh/v1/image-support" => &[AnyKey],
                 path if path.contains("schedules") && route.methods == [Method::GET, Method::HEAD] => &[AnyKey],
                 "/mesh/v1/namespaces/{namespace}/schedules/{name}/run" => &[Invoke],
                 "/api/v1/namespaces/{namespace}/rules/{name}" if route.methods == [Method::POST] => &[Write],

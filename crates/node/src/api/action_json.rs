@@ -40,6 +40,7 @@ pub(super) fn parse(body: &[u8], own_namespace: &str) -> Result<(ActionChange, O
         kind,
         bundle: exec.bundle.map(named),
         image_bundle: exec.image_bundle.map(named).zip(exec.image_id),
+        image_arch: exec.image_arch,
         image: exec.image,
         service: exec.service,
         main: exec.main,
@@ -96,6 +97,7 @@ pub fn whole<'a>(entry: &'a entity::Action, code: Option<&'a [u8]>) -> Action<'a
         bundle,
         image_bundle: entry.program().and_then(|program| Some(program.image_bundle.as_ref()?.hash.as_str())),
         image_id: entry.program().and_then(|program| program.image_id.as_deref()),
+        image_arch: entry.program().and_then(|program| program.image_arch.as_deref()),
         bundle_bytes: entry.has_bundle().then(|| entry.bundle_bytes()),
         binary: binary || bundle.is_some(),
         main,
@@ -166,6 +168,8 @@ struct Exec<'a> {
     image_bundle: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     image_id: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    image_arch: Option<&'a str>,
     /// Of both bundles together.
     #[serde(skip_serializing_if = "Option::is_none")]
     bundle_bytes: Option<u64>,
@@ -212,6 +216,7 @@ struct AskedExec<'a> {
     bundle: Option<String>,
     image_bundle: Option<String>,
     image_id: Option<String>,
+    image_arch: Option<String>,
     binary: Option<bool>,
     main: Option<String>,
     components: Option<Vec<String>>,
@@ -237,6 +242,10 @@ impl AskedExec<'_> {
     fn check_bundles(&self) -> Result<(), &'static str> {
         if self.bundle.is_some() && self.code.as_ref().is_some_and(|code| !code.0.is_empty()) {
             return Err("it has both exec.code and exec.bundle: leave one out");
+        }
+        let is_word = |text: &String| text.len() <= 32 && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+        if !self.image_arch.as_ref().is_none_or(is_word) {
+            return Err("exec.image_arch is no processor: write e.g. x86_64 or aarch64");
         }
         match (&self.image, &self.image_bundle, &self.image_id) {
             (_, None, None) | (Some(_), Some(_), Some(_)) => Ok(()),

@@ -190,6 +190,12 @@ pub struct DockerSection {
     pub images: ImagesSection,
 }
 
+impl DockerSection {
+    pub(crate) fn lets_out(&self, namespace: &str) -> bool {
+        self.outbound.iter().any(|allowed| allowed == "*" || allowed == namespace)
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum PullPolicy {

@@ -73,15 +73,19 @@ pub(super) async fn upload(
         ));
     }
     output.remark(&format!("note: taking `{name}` ({:.19}) from your Docker", local.id));
-    let (bundle, id, architecture) = local.save().await.map_err(|error| {
-        CommandError::Input(format!(
-            "image `{name}` can't be saved: {error}. That takes twice its size in TMPDIR, or else /var/tmp; with \
-             --no-upload the nodes pull it"
-        ))
-    })?;
+    let (bundle, id, architecture) = match local.save().await {
+        Ok(saved) => saved,
+        Err(error) => {
+            let why = format!("it can't be saved, which takes twice its size in TMPDIR or else /var/tmp: {error}");
+            return match local.may_be_in_registry() {
+                true => Ok(by_name(name, &why, output)),
+                false => Err(CommandError::Input(format!("image `{name}`: {why}; --no-upload leaves it to the nodes"))),
+            };
+        }
+    };
     match bundle.upload(client, namespace, output).await {
         Err(CommandError::Client(error) | CommandError::Hinted(error, _))
-            if error.status() == Some(StatusCode::PAYLOAD_TOO_LARGE) =>
+            if matches!(error.status(), Some(StatusCode::PAYLOAD_TOO_LARGE | StatusCode::INSUFFICIENT_STORAGE)) =>
         {
             Ok(by_name(name, &error.to_string(), output))
         }
@@ -144,7 +148,11 @@ impl Local {
     /// Whether the user has certainly neither built nor tagged it, so that another pull undoes nothing of theirs.
     fn was_pulled(&self) -> bool {
         let is_never_tagged = self.metadata["LastTagTime"].as_str().is_some_and(|time| time.starts_with("0001-"));
-        is_never_tagged && self.repo_digests.as_ref().is_some_and(|digests| !digests.is_empty())
+        is_never_tagged && self.may_be_in_registry()
+    }
+
+    fn may_be_in_registry(&self) -> bool {
+        self.repo_digests.as_ref().is_some_and(|digests| !digests.is_empty())
     }
 
     /// Returns the bundle, the image's id in it, and its architecture.

@@ -32,7 +32,7 @@ impl Container {
         self.start_keeper(engine, reach, Some(format!("container:{id}"))).await.map(drop)
     }
 
-    /// Explains an uncaught error that may be for want of a network. A result that the function has made stays as it is.
+    /// Explains an error that may be for want of a network, if it has the form in which a runtime reports an uncaught one.
     pub(super) fn with_network_advice(&self, reply: Reply) -> Reply {
         if self.custom_image || !reply.body.starts_with(br#"{"error":"#) || reply.body.len() > MAX_ERROR_BYTES {
             return reply;
@@ -44,12 +44,11 @@ impl Container {
             return reply;
         }
         let mut body: Value = serde_json::from_slice(&reply.body).unwrap_or_default();
-        let message = match reply.status {
-            // A rejected promise.
-            200 if body["error"]["stack"].is_string() => body.pointer_mut("/error/message"),
-            200 => None,
-            _ => body.get_mut("error"),
-        };
+        if body.as_object().is_none_or(|members| members.len() > 1) {
+            return reply;
+        }
+        let is_rejected_promise = body["error"]["stack"].is_string();
+        let message = body.pointer_mut(if is_rejected_promise { "/error/message" } else { "/error" });
         let Some(Value::String(message)) = message else { return reply };
         *message = format!("{}; {advice}", message.trim_end());
         Reply { body: body.to_string().into(), ..reply }

@@ -61,6 +61,7 @@ struct UploadedImage {
     name: String,
     id: String,
     bundle: BundleRef,
+    arch: Option<String>,
 }
 
 /// The form of a secret's value.

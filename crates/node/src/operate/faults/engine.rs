@@ -8,7 +8,9 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use embermesh_engine::archives::{Archives, CodeFolder};
 use embermesh_engine::service::Body;
-use embermesh_engine::{ContainerSpec, Engine, EngineError, EngineEvent, Found, NeededImages, Reply, Runtime, UploadedImage};
+use embermesh_engine::{
+    ContainerSpec, Engine, EngineError, EngineEvent, Found, NeededImages, Reply, Runtime, UploadedImage,
+};
 use futures::future::BoxFuture;
 use tokio::time::sleep;
 

@@ -96,8 +96,9 @@ fn action(head: Head, kind: Kind) -> Action {
     let exec = match Program::runtime_of(kind, service.as_deref()) {
         Some(runtime) => {
             let (image_bundle, image_id) = uploaded_image(entry).map(|image| (image.bundle, image.id)).unzip();
+            let image_arch = uploaded_image(entry).and_then(|image| image.arch);
             let (main, image, bundle) = (entry.main.clone(), entry.image.clone(), bundle(entry));
-            Exec::Container(Program { runtime, main, image, code, bundle, image_bundle, image_id, service })
+            Exec::Container(Program { runtime, main, image, code, bundle, image_bundle, image_id, image_arch, service })
         }
         None if kind == Kind::Sequence => Exec::Sequence(entry.components.clone()),
         None => Exec::System,

@@ -8,7 +8,7 @@ use embermesh_core::retry::Retries;
 use embermesh_engine::Runtime;
 use embermesh_types::action::{Kind, Limits};
 use embermesh_types::annotations::{
-    IDEMPOTENT, ON_FAILURE, PROVIDE_API_KEY, RETRIES, RETRY_BACKOFF, SECRET_ENV, START_TIMEOUT, is_truthy,
+    IDEMPOTENT, ON_FAILURE, OUTBOUND, PROVIDE_API_KEY, RETRIES, RETRY_BACKOFF, SECRET_ENV, START_TIMEOUT, is_truthy,
 };
 use embermesh_types::json::Json;
 use embermesh_types::labels;
@@ -55,6 +55,8 @@ pub struct Program {
     pub image_bundle: Option<BundleRef>,
     /// Docker's id of the uploaded image.
     pub image_id: Option<String>,
+    /// The processor that the uploaded image is built for.
+    pub image_arch: Option<String>,
     /// `None` for a function.
     pub service: Option<Arc<Service>>,
 }
@@ -91,10 +93,11 @@ impl Program {
 impl Action {
     pub(crate) const START_TIMEOUTS_MS: RangeInclusive<u64> = 1_000..=600_000;
 
-    /// How long its code may take to load. The default is two minutes, or its timeout if that is longer.
+    /// How long its code may take to load. The default is its timeout, but from two to ten minutes.
     pub(crate) fn start_timeout_ms(&self) -> u64 {
         let given = self.annotation(START_TIMEOUT).and_then(Json::read);
-        given.filter(|ms| Self::START_TIMEOUTS_MS.contains(ms)).unwrap_or(self.limits.timeout.max(120_000))
+        let usual = self.limits.timeout.clamp(120_000, *Self::START_TIMEOUTS_MS.end());
+        given.filter(|ms| Self::START_TIMEOUTS_MS.contains(ms)).unwrap_or(usual)
     }
 
     pub fn program(&self) -> Option<&Program> {
@@ -109,6 +112,18 @@ impl Action {
     pub(crate) fn runtime_label(&self) -> Option<&'static str> {
         let of_service = self.service().map(|service| if service.run.is_some() { COMMAND_LABEL } else { IMAGE_LABEL });
         of_service.or(self.kind.runtime_label())
+    }
+
+    /// The label of the processor that its image or its executable is built for.
+    pub(crate) fn arch_label(&self) -> Option<String> {
+        let of_image = self.program()?.image_arch.as_ref().map(|arch| format!("arch={arch}"));
+        of_image.or_else(|| self.code()?.arch.clone())
+    }
+
+    /// Whether it names its image by a tag, which may mean another image by now.
+    pub(crate) fn follows_tag(&self) -> bool {
+        let named = self.program().filter(|program| program.image_bundle.is_none());
+        named.and_then(|program| program.image.as_ref()).is_some_and(|image| !image.contains("sha256:"))
     }
 
     pub fn code(&self) -> Option<&CodeRef> {
@@ -166,6 +181,11 @@ impl Action {
     /// The names of its secrets, by variable.
     pub fn secrets(&self) -> BTreeMap<String, String> {
         self.annotation(SECRET_ENV).filter(|_| self.kind.has_containers()).and_then(Json::read).unwrap_or_default()
+    }
+
+    /// Whether it asks for a network. Images and services have one anyway.
+    pub(crate) fn is_outbound(&self) -> bool {
+        self.has_flag(OUTBOUND) && !matches!(self.kind, Kind::Blackbox | Kind::Service)
     }
 
     pub fn gets_api_key(&self) -> bool {
