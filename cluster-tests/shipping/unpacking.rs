@@ -201,22 +201,24 @@ fn a_node_without_room_to_unpack_says_so_and_leaves_the_start_to_a_peer() {
 
 #[test]
 #[ignore = "needs root and Python"]
-fn the_code_that_was_used_longest_ago_makes_room() {
+fn the_code_that_was_used_longest_ago_makes_room_unless_a_container_has_it() {
     let place = Place::new();
     let disk = Disk::in_memory(&place, "4g");
     let agent = Settings { data_dir: disk.path().join("n1"), ..Settings::new(&place, "n1") }.start();
+    create(&agent, "running", &project("own"));
+    agent.run("running", &json!({}));
     for name in ["a", "b", "c"] {
         // Without an entry point, no container keeps links to it.
         create(&agent, name, &[layer(&[(name, &name.repeat(4_000_000))])]);
     }
     let unpack = |name| expect_words(agent.invoke(name, &json!({})).error(), &["at its top"]);
     ["a", "b"].into_iter().for_each(unpack);
-    until("both are saved", || unpacked(&agent).len() == 2 * 4 && agent.containers().is_empty());
+    until("all are saved", || unpacked(&agent).len() == 2 * 9);
     let (parts, room) =
-        (["a", "b"].map(|name| part_with(&agent, name)), nix::sys::statvfs::statvfs(disk.path()).unwrap());
+        (["weights", "a", "b"].map(|name| part_with(&agent, name)), nix::sys::statvfs::statvfs(disk.path()).unwrap());
     disk.remount(&format!("size={}", (room.blocks() - room.blocks_free()) * room.fragment_size() + (259 << 20)));
     unpack("c");
-    assert_eq!(parts.map(|part| part.exists()), [false, true]);
+    assert_eq!(parts.map(|part| part.exists()), [true, false, true]);
 }
 
 #[test]

@@ -151,6 +151,29 @@ impl Sharing {
     }
 }
 
+/// Whether a container still has one of the part's files, so that removing it would free little.
+pub(super) fn is_linked(part: &Path) -> bool {
+    let mut is_linked = false;
+    let look = |_: &Path, entry: &DirEntry| {
+        is_linked = is_linked || entry.metadata().is_ok_and(|file| file.is_file() && file.nlink() > 1);
+        Ok(())
+    };
+    walk(part, look).ok();
+    is_linked
+}
+
+pub(super) fn flush(part: &Path) -> io::Result<()> {
+    let flush = |_: &Path, entry: &DirEntry| {
+        let kind = entry.file_type()?;
+        if kind.is_file() || kind.is_dir() {
+            File::open(entry.path())?.sync_all()?;
+        }
+        Ok(())
+    };
+    walk(part, flush).map_err(io::Error::other)?;
+    File::open(part)?.sync_all()
+}
+
 pub(super) fn stamp(file: &File, mode: u32, time: SystemTime) -> io::Result<()> {
     file.set_modified(time)?;
     file.set_permissions(Permissions::from_mode(mode))

@@ -9,12 +9,14 @@ use std::sync::atomic::Ordering;
 use nix::sys::statvfs::statvfs;
 
 use super::part::{Key, Part};
-use super::{ArchiveError, Archives};
+use super::{ArchiveError, Archives, tree};
 
 /// All parts together take at most one in so many bytes of their disk.
 const DISK_SHARE: u64 = 4;
 /// Left to the node's records and journal.
 const LEAST_FREE_BYTES: u64 = 256 << 20;
+/// For more entries, one flush of the whole disk is cheaper than one for each.
+const MOST_FLUSHED_SINGLY: u64 = 500;
 
 impl Archives {
     /// Whether a start has ended since the last [`Self::tidy`].
@@ -40,17 +42,18 @@ impl Archives {
             if bytes <= disk.blocks() * disk.fragment_size() / DISK_SHARE && self.lacking_bytes(0)? == 0 {
                 break;
             }
-            self.remove(key);
+            self.evict(key);
             bytes -= freed;
         }
         self.save()
     }
 
-    /// One flush of the disk is far quicker than one for each file, and no start waits for it.
+    /// No start waits for this.
     pub fn save(&self) -> io::Result<()> {
         let unsaved = |part: &Arc<Part>| Some((part.unsaved()?, part.clone())).filter(|_| !part.is_in_use());
         let unsaved = Vec::from_iter(self.parts().values().filter_map(unsaved));
-        if !unsaved.is_empty() {
+        let entries: u64 = unsaved.iter().filter_map(|(_, part)| part.peek(|note| note.size.entries)).sum();
+        if entries > MOST_FLUSHED_SINGLY || unsaved.iter().any(|(_, part)| tree::flush(&part.folder).is_err()) {
             rustix::fs::syncfs(File::open(&self.root)?)?;
         }
         unsaved.into_iter().try_for_each(|(changes, part)| part.save(changes))
@@ -65,7 +68,7 @@ impl Archives {
         let idle = self.idle();
         if idle.iter().map(|(_, bytes)| bytes).sum::<u64>() >= lacking {
             for (key, _) in idle {
-                self.remove(key);
+                self.evict(key);
                 lacking = self.lacking_bytes(bytes)?;
                 if lacking == 0 {
                     return Ok(());
@@ -80,14 +83,23 @@ impl Archives {
         Ok(wanted.saturating_add(LEAST_FREE_BYTES).saturating_sub(disk.blocks_available() * disk.fragment_size()))
     }
 
-    /// The parts that no start uses, with their sizes, in the order in which they go. Heads come last, since their layers
-    /// would go with them.
+    /// The parts that no start uses, with their sizes, in the order in which they go.
     fn idle(&self) -> Vec<(Key, u64)> {
         let parts = self.parts();
         let mut idle = Vec::from_iter(parts.values().filter(|part| Arc::strong_count(part) == 1));
-        let has_layers = |part: &Part| part.peek(|note| note.head.as_ref().is_some_and(|head| !head.layers.is_empty()));
-        idle.sort_by_cached_key(|part| (has_layers(part), part.used_ms()));
+        idle.sort_by_cached_key(|part| part.used_ms());
         idle.into_iter().map(|part| (part.key, part.peek(|note| note.size.bytes).unwrap_or(0))).collect()
+    }
+
+    /// Spares what containers use, of which the next start would make a second copy. The small head of a bundle stays too,
+    /// since all its layers would go with it.
+    fn evict(&self, key: Key) {
+        let has_layers = |part: &Part| part.peek(|note| note.head.as_ref().is_some_and(|head| !head.layers.is_empty()));
+        let folder =
+            self.parts().get(&key).filter(|part| has_layers(part) != Some(true)).map(|part| part.folder.clone());
+        if folder.is_some_and(|folder| !tree::is_linked(&folder)) {
+            self.remove(key);
+        }
     }
 
     fn remove(&self, key: Key) {

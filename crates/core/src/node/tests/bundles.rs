@@ -20,8 +20,8 @@ fn lacking(mut rig: Rig, missing_bytes: u64) -> (Rig, Vec<NodeId>) {
         rig.step(Input::PeerProfile { peer: peer.clone(), epoch: Epoch(1), profile });
         rig.step(facts(peer.as_str(), Room::free(4_096)));
     }
-    let key = format!("guest/{}", large().action.name());
-    rig.step(Input::BundleMeasured { namespace: "guest".into(), hash: "hash".into(), missing_bytes });
+    let key = format!("ns/{}", large().action.name());
+    rig.step(Input::BundleMeasured { namespace: "ns".into(), hash: "hash".into(), missing_bytes });
     (rig, nodes[1..].iter().filter(|node| crate::copies::keeps(node, &key, &nodes)).cloned().collect())
 }
 
@@ -68,7 +68,7 @@ fn a_successor_starts_where_the_bundle_is() {
 fn a_long_fetch_holds_no_permit_loses_no_call_and_is_no_part_of_the_price() {
     let mut rig = Rig::with(Config { parallel_starts: 1, ..Config::default() });
     let container = started(&rig.invoke(1, &large())).unwrap();
-    assert_eq!(starts(&rig.invoke(2, &named("guest", "other", 1))), 0);
+    assert_eq!(starts(&rig.invoke(2, &named("ns", "other", 1))), 0);
     let other = started(&rig.step(Input::CodeAwaited { container })).unwrap();
     rig.comes_up(other);
     assert_eq!(refused(&fetching(&mut rig, container, 900)), []);

@@ -26,7 +26,10 @@ impl Specs {
         let known = self.0.read().unwrap_or_else(PoisonError::into_inner).get(&key).map(|(_, spec)| spec.clone());
         known.unwrap_or_else(|| {
             // A runtime is only preferred, and an older node must never be asked for a service or a bundle.
-            let needed = [entry.service().and(entry.runtime_label()), entry.has_bundle().then_some(bundle::LABEL)];
+            let needed = [
+                entry.runtime_label().filter(|_| entry.service().is_some() || entry.has_bundle()),
+                entry.has_bundle().then_some(bundle::LABEL),
+            ];
             let needed = needed.into_iter().flatten().map(str::to_owned);
             let spec = Arc::new(ActionSpec {
                 action: ActionId::new(&entry.namespace, &entry.name),
