@@ -40,7 +40,7 @@ fn an_image_that_no_docker_has_any_more_answers_at_another_node_and_after_a_roll
     let answers = |mesh: &DockerMesh, number: u8| {
         let call =
             format!("curl -s -m 60 -H 'Host: shop.guest.localhost' {} || true", mesh[2].status()["ingress_addr"]);
-        until("that build answers", || user.types(0, &call) == json!({"build": number}).to_string());
+        until("that build answers", || user.types(0, &call) == format!(r#"{{"build":{number}}}"#));
     };
     let [first, second] = [1, 2].map(|number| {
         let image = build(&python, number);
