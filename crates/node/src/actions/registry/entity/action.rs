@@ -32,6 +32,7 @@ pub struct Action {
 }
 
 #[derive(Debug, Clone, PartialEq)]
+#[expect(clippy::large_enum_variant, reason = "nearly all actions have the large variant")]
 pub enum Exec {
     Container(Program),
     /// Other actions, one after the other.
