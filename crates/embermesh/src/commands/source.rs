@@ -99,8 +99,7 @@ fn pack_file(file: &str) -> io::Result<(Vec<u8>, Option<Bundle>)> {
     }
     let path = Path::new(file);
     let (bytes, is_whole) = read_start(path).map_err(unreadable(path))?;
-    let swells =
-        |format| matches!(list(format, &bytes), Err(UnpackError::TooLarge { .. } | UnpackError::TooManyEntries { .. }));
+    let swells = |format| matches!(list(format, &bytes), Err(UnpackError::TooLarge | UnpackError::TooManyEntries));
     match ArchiveFormat::of(&bytes) {
         _ if bytes.is_empty() => Err(io::Error::other(format!("`{file}` is empty: an action needs code"))),
         Some(format) if path.is_file() && (!is_whole || swells(format)) => folder::pack(unpack(format, file)?),
