@@ -31,9 +31,15 @@ pub fn processes_of(folder: &Path) -> Vec<Process> {
     let own = nix::unistd::getpid().as_raw();
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    pids.filter(|pid| *pid != own && ["environ", "cmdline"].iter().any(|file| read(*pid, file).contains(&mark)))
+    pids.filter(|pid| *pid != own && ["environ", "cmdline"].iter().any(|file| mentions(&read(*pid, file), &mark)))
         .filter_map(|pid| Some(Process { pid, args: read(pid, "cmdline").replace('\0', " "), state: state(pid)? }))
         .collect()
+}
+
+/// A confined container's arguments list the folders of all other agents, as hidden from it.
+fn mentions(text: &str, folder: &str) -> bool {
+    let (before, rest) = text.split_once(r#""hidden":["#).unwrap_or((text, ""));
+    before.contains(folder) || rest.split_once(']').is_some_and(|(_, after)| after.contains(folder))
 }
 
 /// The state of a process or thread in `/proc/PID/stat`: `T` is stopped, `D` waits for a disk, `Z` is a zombie.
