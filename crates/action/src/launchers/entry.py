@@ -35,7 +35,8 @@ def explain(module: ModuleType, name: str, main: Any, required: Required, listen
 
 
 def advise(file: str, callables: List[Tuple[str, Tuple[str, ...]]], listens: bool) -> Optional[str]:
-    script = as_service("a server, which has to listen on $PORT", "python3 " + os.path.basename(file))
+    install = "--install " if any(map(os.path.exists, ("requirements.txt", "pyproject.toml"))) else ""
+    script = as_service("a server, which has to listen on $PORT", "python3 " + os.path.basename(file), install)
     if listens:
         return script
     for key, names in callables:
@@ -58,7 +59,7 @@ def is_wsgi(names: Tuple[str, ...]) -> bool:
     return len(names) == 2 and (names[0] in ("env", "environ") or names[1].startswith("start"))
 
 
-def as_service(what: str, command: str, options: str = "") -> str:
+def as_service(what: str, command: str, options: str) -> str:
     return "This is %s. Deploy it as a service:\n\nembermesh deploy FOLDER %s--run '%s'" % (what, options, command)
 
 

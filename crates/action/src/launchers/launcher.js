@@ -439,6 +439,12 @@ function pick(exported, local, name) {
   const owner = owners.find((owner) => typeof owner?.[last] === 'function');
   const found = [owner?.[last], local, local?.default, ...(name === 'main' ? holders : [])].find((value) => typeof value === 'function');
   if (isWebApp(found)) throw new Unusable(`${name} takes HTTP requests, and a call passes only its parameters. ${asService()}`);
+  const needed = found && neededArgument(found);
+  if (needed) {
+    const [rename, handler] = name === 'main' ? ['Export it as `handler` instead. ', 'handler'] : ['', name];
+    const advice = /^(res|response|reply)$/.test(needed) ? asService() : rename + fromLambda(handler, found);
+    throw new Unusable(`a call passes one argument, its parameters, and ${name} needs \`${needed}\` too. ${advice}`);
+  }
   if (found) return owner ? found.bind(owner) : found;
   const members = holders.flatMap((holder) => Object.entries(Object(holder)));
   const others = new Map(members.filter(([, member]) => typeof member === 'function'));
@@ -460,6 +466,17 @@ function isWebApp(value) {
   return value?.length === 3 && typeof value.handle === 'function' && typeof value.use === 'function';
 }
 
+// A further argument without which every call throws, because it is used before anything that could branch.
+/** @type {(main: Main) => string | undefined} */
+function neededArgument(main) {
+  const head = main.length > 1 && /^[\w\s]*\(\s*\w+((?:\s*,\s*\w+)+)\s*\)\s*(?:=>\s*)?\{?(.*)/s.exec(String(main));
+  if (!head) return undefined;
+  const body = head[2].replace(/'[^'\\\n]*'|"[^"\\\n]*"|\/\/.*/g, '');
+  const use = new RegExp(`(?<![\\w$.#])(${head[1].match(/\w+/g)?.join('|')})\\b(\\.|\\((?![^()]*\\)\\s*\\{))?`).exec(body);
+  const mayBranch = /[?&|/`'"]|=>|\)\s*\{|[{[,][\w\s:]*=|\breturn\b.*;|\b(if|try|switch|for|while|do|class|arguments)\b/s;
+  return use?.[2] && !mayBranch.test(body.slice(0, use.index)) ? use[1] : undefined;
+}
+
 /** @type {(handler: unknown) => boolean} */
 function takesContext(handler) {
   return /^[^(]*\([^()]*,\s*_?(context|ctx)\b/.test(String(handler));
@@ -472,7 +489,8 @@ function listens() {
 
 /** @type {() => string} */
 function asService() {
-  const command = `embermesh deploy FOLDER --run 'node ${path.relative('.', entry.file)}'`;
+  const install = fs.existsSync('package.json') ? ' --install' : '';
+  const command = `embermesh deploy FOLDER${install} --run 'node ${path.relative('.', entry.file)}'`;
   return `This is a web app. Have it listen on process.env.PORT, and deploy it as a service:\n\n${command}`;
 }
 
@@ -482,7 +500,7 @@ function fromLambda(name, handler) {
   const call = (callback = '') => `${own}(args, lambdaContext()${callback})`;
   const result = handler.length < 3 ? call() : `new Promise((ok, fail) => ${call(', (e, value) => (e ? fail(e) : ok(value))')}?.then?.(ok, fail))`;
   return (
-    `If ${name} needs the context of AWS Lambda, add these lines instead:\n\n` +
+    `To give ${name} what AWS Lambda would, add these lines, and deploy it with \`--main main\`:\n\n` +
     'const lambdaContext = () => ({ awsRequestId: process.env.__OW_ACTIVATION_ID, getRemainingTimeInMillis: () => process.env.__OW_DEADLINE - Date.now() });\n' +
     `${target} = (args) => ${result};`
   );
@@ -655,7 +673,7 @@ function adviceFor(error) {
     );
   }
   if (shown(error).includes('Array buffer allocation failed')) return `Out of memory with ${Math.ceil(process.memoryUsage.rss() / 2 ** 20)} MB resident. `;
-  // Only a call shows whether a function needs the further arguments that it declares.
+  // Often only a call shows whether a function needs the further arguments that it declares.
   if (main?.length > 1 && error instanceof TypeError && /undefined|not a function/.test(error.message)) {
     return "A call passes one argument, and the function declares more: wrap a handler of Lambda's, and deploy a web app with --run. ";
   }

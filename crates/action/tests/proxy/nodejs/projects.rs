@@ -36,6 +36,7 @@ fn a_web_app_is_refused_with_the_line_that_runs_it() {
     let listens = |port| format!("require('http').createServer().listen({port}, '127.0.0.1');");
     for code in [
         "module.exports = Object.assign((req, res, next) => {}, { handle() {}, use() {} });",
+        "exports.main = (req, res) => res.send(1);",
         "exports.app = new (require('http').Server)();",
         &listens(0),
         &listens(taken.local_addr().unwrap().port()),
@@ -60,6 +61,27 @@ fn a_handler_of_lambdas_is_refused_with_two_lines_that_make_it_work() {
         assert_eq!(lines.lines().count(), 2, "{error}");
         assert_eq!(ready(1, &format!("{code}\n{lines}")).run(&id(1), json!({"n": 7})).json(), json!([7, id(1)]));
     }
-    let error = ready(1, "exports.main = (event, context) => context.name;").run(&id(1), json!({})).error();
+}
+
+#[test]
+#[ignore = "needs Node.js"]
+fn a_function_with_more_arguments_is_refused_only_if_every_call_needs_them() {
+    for body in ["console.log('if?'); return [context.name];", "done(null, event);"] {
+        let code = format!("exports.handler = (event, context, done) => {{ {body} }};");
+        let error = start().init(json!({"code": code, "main": "handler"})).error();
+        assert!(error.contains("module.exports.main = "), "{error}");
+    }
+    let with = |body| ready(1, &format!("function main(event, context) {{ {body}; return event; }}"));
+    for body in [
+        "context?.name",
+        "'context.name' // context.name\n",
+        "context = {}; context.name",
+        "const { n = context.name } = event",
+        "const later = () => context.name",
+        "try { context.name } catch {}",
+    ] {
+        assert_eq!(with(body).run(&id(1), json!({"n": 1})).json(), json!({"n": 1}), "{body}");
+    }
+    let error = with("if (!event.n) context.name").run(&id(1), json!({})).error();
     assert!(error.contains("A call passes one argument"), "{error}");
 }
