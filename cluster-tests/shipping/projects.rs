@@ -110,6 +110,8 @@ fn main_py_is_the_entry_only_of_a_folder_that_has_no_other() {
         user.types(0, &format!("embermesh deploy f --name {name}"));
         assert_eq!(mesh[1].run(name, &json!({})).result, json!([file]));
     }
+    user.types(0, "rm f/__main__.py && mv f/index.js f/app.js && embermesh action update b f --main app.main");
+    assert_eq!(mesh[1].run("b", &json!({})).result, json!(["index.js"]));
 }
 
 #[test]

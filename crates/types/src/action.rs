@@ -60,7 +60,7 @@ impl KeyValue {
 /// Per-action limits, in OpenWhisk's units.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
-    /// Megabytes, 128 to 512 unless configured otherwise.
+    /// Megabytes, from `limits.memory_min_mb` to `limits.memory_max_mb`.
     pub memory: u64,
     /// Milliseconds, 100 to 300,000.
     pub timeout: u64,

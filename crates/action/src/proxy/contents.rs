@@ -61,7 +61,7 @@ impl Contents {
 
     /// The runtimes whose entry point it has, the likelier first. A `main.py` may be a script of a Node.js project.
     pub fn runtimes(&self) -> Vec<Runtime> {
-        let order = match self.top(Runtime::Python, "").is_ok_and(|top| self.has_openwhisk_entry(top)) {
+        let order = match self.is_surely_python() {
             true => [Runtime::Python, Runtime::NodeJs],
             false => [Runtime::NodeJs, Runtime::Python],
         };
@@ -99,6 +99,11 @@ impl Contents {
             }
         }
         Ok(())
+    }
+
+    /// Whether it has an entry for Python other than `main.py`.
+    pub fn is_surely_python(&self) -> bool {
+        self.top(Runtime::Python, "").is_ok_and(|top| self.has_openwhisk_entry(top))
     }
 
     /// Refuses an archive in which a launcher would find no entry point.

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use embermesh_action::proxy::{ArchiveFormat, Runtime, list};
+use embermesh_action::proxy::{ArchiveFormat, Contents, Runtime, list};
 
 const ELF_MAGIC: &[u8] = b"\x7fELF";
 const SCRIPT_MAGIC: &[u8] = b"#!";
@@ -31,6 +31,8 @@ pub(super) fn kept_or_told<'a>(before: &'a str, file: &str, bytes: &[u8]) -> Opt
     let script = bytes.starts_with(SCRIPT_MAGIC);
     let stays = match family {
         "builtin" | "sequence" => false,
+        // `--main` may name any file, beside which a main.py is only a script.
+        "nodejs" if contents_of(bytes).is_some_and(|contents| !contents.is_surely_python()) => true,
         // An executable's protocol can't be inferred from the file, whatever its language.
         "actionloop" | "native" => script || told.is_none_or(|told| told.starts_with("native")),
         // A script keeps the kind only if its shebang names that kind's interpreter.
@@ -47,9 +49,12 @@ pub(super) fn family(kind: &str) -> &str {
 
 /// The kinds whose entry point an archive has.
 fn kinds_of_archive(bytes: &[u8]) -> impl Iterator<Item = &'static str> {
-    let contents = ArchiveFormat::of(bytes).and_then(|format| list(format, bytes).ok());
-    let runtimes = contents.into_iter().flat_map(|contents| contents.runtimes());
+    let runtimes = contents_of(bytes).into_iter().flat_map(|contents| contents.runtimes());
     runtimes.map(|runtime| if runtime == Runtime::Python { "python:default" } else { "nodejs:default" })
+}
+
+fn contents_of(bytes: &[u8]) -> Option<Contents> {
+    list(ArchiveFormat::of(bytes)?, bytes).ok()
 }
 
 fn first_line(bytes: &[u8]) -> String {

@@ -6,6 +6,7 @@ use std::num::NonZero;
 use std::path::PathBuf;
 use std::thread;
 
+use super::EngineKind;
 use super::validate::NAME_MAX;
 
 pub const SYSTEM_DATA_DIR: &str = "/var/lib/embermesh";
@@ -20,9 +21,13 @@ pub(super) fn cores() -> usize {
 }
 
 /// The memory that this process may use when other agents have `taken` bytes, within the limits of its cgroups.
-pub(super) fn memory_bytes(taken: u64) -> u64 {
+pub(super) fn memory_bytes(engine: EngineKind, taken: u64) -> u64 {
     let host = physical_memory_bytes();
-    let group = embermesh_engine::own_memory_limit();
+    let group = match engine {
+        EngineKind::Process => embermesh_engine::own_memory_limit(),
+        // Docker's containers are outside the agent's unit. Only a limit on the whole hierarchy may hold for them.
+        EngineKind::Docker => fs::read_to_string("/sys/fs/cgroup/memory.max").unwrap_or_default().trim().parse().ok(),
+    };
     host.saturating_sub(taken).max(LEAST_REST_BYTES).min(host).min(group.unwrap_or(u64::MAX))
 }
 
@@ -98,7 +103,7 @@ mod tests {
 
     #[test]
     fn this_host_has_memory() {
-        assert!(memory_bytes(0) > 64 << 20);
+        assert!(memory_bytes(EngineKind::Process, 0) > 64 << 20);
     }
 
     #[test]

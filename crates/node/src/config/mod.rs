@@ -406,7 +406,7 @@ impl EngineSection {
 
     /// The same on a host where other agents have `taken_mb`: three quarters of the rest.
     pub fn memory_beside(&self, taken_mb: u64) -> ByteSize {
-        self.memory.unwrap_or_else(|| ByteSize(host::memory_bytes(ByteSize::mib(taken_mb).bytes()) / 4 * 3))
+        self.memory.unwrap_or_else(|| ByteSize(host::memory_bytes(self.kind, ByteSize::mib(taken_mb).bytes()) / 4 * 3))
     }
 }
 

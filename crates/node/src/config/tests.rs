@@ -400,7 +400,7 @@ fn without_a_figure_an_agent_takes_half_of_the_cores_but_never_none() {
 #[test]
 fn without_a_figure_containers_get_three_quarters_of_the_host() {
     let share = NodeConfig::default().engine.memory_or_share();
-    assert_eq!(share.bytes(), host::memory_bytes(0) / 4 * 3);
+    assert_eq!(share.bytes(), host::memory_bytes(EngineKind::Process, 0) / 4 * 3);
     let engine = EngineSection { memory: Some(ByteSize::mib(1)), ..EngineSection::default() };
     assert_eq!(engine.memory_or_share(), ByteSize::mib(1));
 }
