@@ -25,7 +25,8 @@ impl Specs {
         let key = Arc::as_ptr(entry).addr();
         let known = self.0.read().unwrap_or_else(PoisonError::into_inner).get(&key).map(|(_, spec)| spec.clone());
         known.unwrap_or_else(|| {
-            // A runtime is only preferred, and an older node must never be asked for a service or a bundle.
+            // A runtime is usually only preferred. But an older node must never be asked for a service or a bundle, and no
+            // node should fetch a bundle that it can't run.
             let needed = [
                 entry.runtime_label().filter(|_| entry.service().is_some() || entry.has_bundle()),
                 entry.has_bundle().then_some(bundle::LABEL),
