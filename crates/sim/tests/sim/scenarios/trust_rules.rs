@@ -38,7 +38,7 @@ pub(crate) fn a_member_speaks_only_for_itself() -> Verdict {
             let status = run_as_frame(mesh, 1, 0, named);
             demand(status == if is_forged { 403 } else { 200 }, &format!("a frame as {}: {status}", name_of(named)))?;
         }
-        demand(refusals(mesh, 0, "wrong_sender") == 14, "not all refusals were counted")
+        demand(refusals(mesh, 0, "wrong_sender") == 15, "not all refusals were counted")
     })
 }
 
