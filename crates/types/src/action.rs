@@ -62,7 +62,7 @@ impl KeyValue {
 pub struct Limits {
     /// Megabytes, from `limits.memory_min_mb` to `limits.memory_max_mb`.
     pub memory: u64,
-    /// Milliseconds, 100 to 300,000.
+    /// Milliseconds, up to `limits.timeout_max`.
     pub timeout: u64,
     /// Activations at once in one container.
     pub concurrency: u32,
