@@ -3,6 +3,7 @@
 
 import argparse
 import json
+import os
 import subprocess
 import tempfile
 import time
@@ -131,6 +132,30 @@ def check_service(new: str, old: str, folder: Path) -> None:
         expect("that node runs later functions", ask(older, "POST", ACTIONS + "twice" + WAIT, {"n": 2})[0], 200)
 
 
+def check_bundle(new: str, old: str, folder: Path) -> None:
+    """The older node has the most room."""
+    mesh, code = f"127.0.0.1:{free_port()}", folder / "code"
+    code.mkdir()
+    (code / "main.py").write_text(PYTHON["code"])
+    with agent([old], folder / "old", 4096, [f"--mesh={mesh}"]) as older:
+
+        def deploy(api: HTTPConnection, *options: str) -> str:
+            command = [new, f"--api=http://127.0.0.1:{api.port}", "deploy", str(code), *options]
+            done = subprocess.run(command, capture_output=True, text=True, check=False, env={"HOME": str(folder)})
+            return done.stderr
+
+        deploy(older, "--name=small")
+        expect("the older node runs a main.py", ask(older, "POST", ACTIONS + "small" + WAIT, {"n": 2})[0], 200)
+        (code / "weights").write_bytes(os.urandom(50 << 20))
+        expect("it refuses large code", "before 0.4" in deploy(older), True)
+        with agent([new], folder / "new", 1024, joining(mesh)) as api:
+            call(api, "POST", ACTIONS + "small" + WAIT, {"n": 2})
+            name = ask(older, "GET", "/mesh/v1/status")[1]["node_id"]
+            expect("a deployment of large code names it", name in deploy(api).partition("warning")[2], True)
+            expect("that code runs beside it", ask(api, "POST", ACTIONS + "code" + WAIT, {"n": 2})[0], 200)
+            expect("the mesh keeps its limits", "memory_max_mb" in deploy(api, "--memory=1024"), True)
+
+
 def joining(mesh: str) -> list[str]:
     return [f"--mesh=127.0.0.1:{free_port()}", f"--join={mesh}"]
 
@@ -186,8 +211,9 @@ def main() -> None:
         print(f"owner {owners}, holder {holders}")
         with tempfile.TemporaryDirectory() as folder:
             check(owners, holders, Path(folder))
-    with tempfile.TemporaryDirectory() as folder:
-        check_service(programs[1], programs[0], Path(folder))
+    for check_beside_older in (check_service, check_bundle):
+        with tempfile.TemporaryDirectory() as folder:
+            check_beside_older(programs[1], programs[0], Path(folder))
 
 
 if __name__ == "__main__":
