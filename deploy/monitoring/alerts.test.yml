@@ -7,6 +7,7 @@ tests:
       - {series: 'up{job="embermesh"}', values: 1+0x30}
       - {series: 'embermesh_peers{job="embermesh",instance="a"}', values: 1+0x30}
       - {series: 'embermesh_peers{job="embermesh",instance="b"}', values: 1+0x30}
+      - {series: 'embermesh_ailments{node="a",cause="starved"}', values: 0+0x28 1+0x1}
       - {series: 'embermesh_action_calls_total{outcome="succeeded"}', values: 0+950x30}
       - {series: 'embermesh_action_calls_total{outcome="failed"}', values: 0+45x30}
       - {series: 'embermesh_action_calls_total{outcome="refused"}', values: 0+5x30}
@@ -32,6 +33,8 @@ tests:
       - {series: 'up{job="embermesh"}', values: 0+0x30}
       - {series: 'embermesh_peers{job="embermesh",instance="a"}', values: 0+0x30}
       - {series: 'embermesh_peers{job="embermesh",instance="b"}', values: 1+0x30}
+      - {series: 'embermesh_ailments{node="a",cause="starved",instance="a"}', values: 1+0x30}
+      - {series: 'embermesh_ailments{node="a",cause="starved",instance="b"}', values: 1+0x30}
       - {series: 'embermesh_action_calls_total{outcome="succeeded"}', values: 0+920x30}
       - {series: 'embermesh_action_calls_total{outcome="failed"}', values: 0+60x30}
       - {series: 'embermesh_action_calls_total{outcome="refused"}', values: 0+20x30}
@@ -53,6 +56,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="EmbermeshNodeDown"}', value: 1}
           - {labels: '{alertname="EmbermeshPeersMissing"}', value: 1}
+          - {labels: '{alertname="EmbermeshNodeAils"}', value: 1}
           - {labels: '{alertname="EmbermeshActionFails"}', value: 1}
           - {labels: '{alertname="EmbermeshCallsRefused"}', value: 1}
           - {labels: '{alertname="EmbermeshCallsWait"}', value: 1}

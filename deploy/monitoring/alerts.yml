@@ -12,6 +12,11 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations: {summary: 'Running nodes do not see each other. Compare their `embermesh members`.'}
+      - alert: EmbermeshNodeAils
+        expr: max by (job, node, cause) (embermesh_ailments) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations: {summary: '{{ $labels.node }} is not well: {{ $labels.cause }}. `embermesh members` tells the mend.'}
       - alert: EmbermeshActionFails
         expr: sum by (namespace, action) (rate(embermesh_action_calls_total{outcome="failed"}[5m])) / sum by (namespace, action) (rate(embermesh_action_calls_total[5m])) > 0.05
         for: 10m

@@ -192,6 +192,11 @@ impl Config {
         self.advert_interval_us + 4 * self.gossip_interval_us
     }
 
+    /// The time between two rounds of probes. The driver reports each as [`Input::PeriodBegan`](crate::Input::PeriodBegan).
+    pub fn probe_period_us(&self) -> Micros {
+        (4 * self.gossip_interval_us).max(400 * MS)
+    }
+
     /// From the first round on an unused container to the last that can follow it: three that are cancelled, each by a
     /// veto or by a lease that nobody uses, and the one with the last word. A spare copy may have become the last one
     /// meanwhile, which is kept paused for longer.

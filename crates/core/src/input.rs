@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::fitness::{Health, Probe};
 use crate::ids::{
     ActionHash, ActionId, ActionSpec, ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId, Revision, RunId,
     StreamId,
@@ -201,6 +202,11 @@ pub enum Input {
         draining: bool,
         room: Room,
     },
+    PeerHealth {
+        peer: NodeId,
+        epoch: Epoch,
+        health: Box<Health>,
+    },
     /// The new content of one of a peer's advert slots.
     AdvertReceived {
         peer: NodeId,
@@ -219,6 +225,33 @@ pub enum Input {
     /// Arrives directly from the owner or through gossip. Duplicates are ignored.
     IntentReceived {
         notice: IntentNotice,
+    },
+
+    // From probes and checks.
+    /// Another [probe period](crate::Config::probe_period_us) has begun. Those that a stall has skipped are left out.
+    PeriodBegan,
+    /// The peer has answered in that epoch, and hears this node's gossip. Other outcomes are not reported.
+    ProbeAnswered {
+        probe: Probe,
+        epoch: Epoch,
+    },
+    /// A message to the peer has failed.
+    PeerSuspected {
+        peer: NodeId,
+    },
+    /// A node that gossip does not show has sent or answered a probe. It hears so many peers.
+    PeerUnheard {
+        peer: NodeId,
+        hears: usize,
+    },
+    /// How much of one processor the agent and its containers get while the agent wants more.
+    ProcessorMeasured {
+        percent: u32,
+    },
+    /// Whether the interpreter with that label starts, without any action's code.
+    RuntimeChecked {
+        label: &'static str,
+        works: bool,
     },
 
     // From peers, as owner.

@@ -13,6 +13,7 @@
 //! | [`message`] | what peers say to each other about leases |
 //! | [`container`] | life cycle, slots, leases and intent of one own container |
 //! | [`node`] | the state of one node and its steps |
+//! | [`fitness`] | which links, processors and runtimes work |
 //! | [`gossiped`] | adverts and intents as gossip carries them |
 //! | [`estimates`], [`price`], [`policy`] | measured figures, and the decisions that users may replace |
 //! | [`history`] | what happened, as nodes tell it, and the invariants that judge it |
@@ -35,6 +36,7 @@ pub mod config;
 pub mod container;
 pub mod copies;
 pub mod estimates;
+pub mod fitness;
 pub mod gossiped;
 pub mod history;
 pub mod ids;

@@ -78,6 +78,10 @@ pub enum Mutation {
     SparePermitsKept,
     /// A home says that a rate is used up without asking for spare permits.
     RefusesWithoutPoll,
+    /// A peer counts as reachable as long as its gossip arrives.
+    HeartbeatIsEnough,
+    /// A node whose link to a peer is broken tries no other route.
+    NeverRelays,
     /// A tick runs before the backup knows of it.
     TickBeforeCopy,
     /// After a restart or a takeover, the ticks that had not ended run again.
@@ -148,6 +152,9 @@ impl Mutation {
         Mutation::RefusesWithoutPoll,
     ];
 
+    /// Those in [`crate::fitness`], which the simulator sees (`crates/sim/tests/planted.rs`).
+    pub const FITNESS: [Mutation; 2] = [Mutation::HeartbeatIsEnough, Mutation::NeverRelays];
+
     /// Those in this crate's streams, which the model and the mesh see.
     pub const STREAMS: [Mutation; 3] =
         [Mutation::PausedUnderStream, Mutation::StreamLosesSlot, Mutation::StreamOutlastsGrace];
@@ -181,6 +188,7 @@ mod switch {
             &Mutation::REPLICATION,
             &Mutation::SCHEDULE,
             &Mutation::QUOTA,
+            &Mutation::FITNESS,
             &Mutation::STREAMS,
             &Mutation::PROXY,
             &Mutation::DRIVER,

@@ -33,6 +33,7 @@
 //! | `causes` | why a start was needed, or a call refused |
 //! | `home` | notices against herds of cold starts |
 //! | `peers` | membership, and what peers advertise |
+//! | `fitness` | the roles that a sick node loses |
 //! | `adverts` | what this node advertises, and in which gossip slot |
 //! | `drain` | ending work on this node |
 //! | `view` | what the node shows of itself |
@@ -50,6 +51,7 @@ mod claims;
 mod demand;
 mod drain;
 mod engine;
+mod fitness;
 mod forecast;
 mod holder;
 mod home;
@@ -85,6 +87,7 @@ use std::sync::Arc;
 
 use crate::config::Config;
 use crate::estimates::Estimates;
+use crate::fitness::Fitness;
 use crate::history::{Fact, Premises, Record};
 use crate::ids::{ActionHash, ActionId, ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId, StreamId};
 use crate::input::Input;
@@ -137,6 +140,7 @@ pub struct Node {
     answers: RequestDedup,
     lines: Lines,
     peers: PeerView,
+    fitness: Fitness,
     own_adverts: OwnAdverts,
     heard: HeardIntents,
     notices: StartNotices,
@@ -249,6 +253,7 @@ impl Node {
             answers: RequestDedup::default(),
             lines: Lines::default(),
             peers: PeerView::default(),
+            fitness: Fitness::default(),
             own_adverts: OwnAdverts::default(),
             heard: HeardIntents::default(),
             notices: StartNotices::default(),
@@ -419,6 +424,13 @@ impl Node {
             Input::PeerUp { peer, epoch } => self.on_peer_up(peer, epoch),
             Input::PeerDown { peer, epoch } => self.on_peer_down(&peer, epoch),
             Input::PeerFacts { peer, epoch, draining, room } => self.on_peer_facts(&peer, epoch, draining, room),
+            Input::PeerHealth { peer, epoch, health } => self.on_health(&peer, epoch, *health),
+            Input::PeriodBegan => self.handle_period(),
+            Input::ProbeAnswered { probe, epoch } => self.on_probe_answer(&probe, epoch),
+            Input::PeerSuspected { peer } => self.fitness.suspect(&peer),
+            Input::PeerUnheard { peer, hears } => self.on_unheard(peer, hears),
+            Input::ProcessorMeasured { percent } => self.change_fitness(|fitness| fitness.on_processor(percent)),
+            Input::RuntimeChecked { label, works } => self.handle_runtime(label, works),
             Input::AdvertReceived { peer, epoch, slot, hash, advert } => {
                 self.on_advert(peer, epoch, slot, hash, advert)
             }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::cause::{ColdCause, Lack, QueueLimit};
+use crate::fitness::{Check, Probe};
 use crate::history::Record;
 use crate::ids::{
     ActionHash, ActionId, ActivationId, CellKind, ContainerId, Epoch, Fence, IntentId, NodeId, RequestId, Revision,
@@ -97,6 +98,13 @@ pub enum Output {
         to: NodeId,
         notice: Notice,
     },
+    /// `epoch` is the peer's.
+    SendProbe {
+        probe: Probe,
+        epoch: Epoch,
+    },
+    /// New connections have to follow the routes in [`Node::verdicts`](crate::Node::verdicts).
+    RoutesChanged,
 
     // Answers to peers; each belongs to the input that carried the same request.
     AnswerReserve {
@@ -114,6 +122,7 @@ pub enum Output {
     },
 
     // For the engine.
+    Check(Check),
     StartContainer {
         container: u64,
         action: ActionId,

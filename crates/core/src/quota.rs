@@ -1,6 +1,6 @@
 //! Limits that hold in the whole mesh, without a coordinator.
 //!
-//! Each namespace has a *home*: the first live member in rendezvous order. The home lends *permits* for containers, memory and
+//! Each namespace has a *home*: the first live member in rendezvous order that is not set aside. The home lends *permits* for containers, memory and
 //! calls, which lapse unless they are renewed. Messages carry states and no changes, so any of them may be lost or repeated.
 //!
 //! ```text
@@ -193,6 +193,13 @@ impl Quotas {
             self.members_changed(peer, |table, shared| table.on_silent(peer, shared));
         }
         was_live
+    }
+
+    /// These members go on holding permits, and are no home.
+    pub fn set_aside(&mut self, nodes: BTreeSet<NodeId>) {
+        if self.shared.members.set_aside(nodes) {
+            self.members_changed(&self.shared.members.own().clone(), |_, _| {});
+        }
     }
 
     /// The peer is known to run nothing.

@@ -200,6 +200,16 @@ pub trait Engine: Send + Sync + 'static {
         self.supports(runtime, 1).is_ok()
     }
 
+    /// Starts the runtime's interpreter anew, without any action's code. Blocks. `None` if that tells nothing.
+    fn check(&self, _runtime: Runtime) -> Option<Result<(), EngineError>> {
+        None
+    }
+
+    /// How much of one processor the agent and its containers get. Blocks. `None` if that can't be measured.
+    fn processor_percent(&self) -> Option<u32> {
+        None
+    }
+
     /// Creates and starts the container. Returns when its socket accepts connections.
     async fn start(&self, spec: ContainerSpec) -> Result<(), EngineError>;
 

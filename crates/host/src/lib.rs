@@ -11,6 +11,7 @@ pub mod inbox;
 pub mod local_nodes;
 pub mod names;
 pub mod pace;
+pub mod processor;
 pub mod remove_tree;
 pub mod rng;
 pub mod supervision;

@@ -44,6 +44,9 @@ fn check_takes_copies(journal: &Journal, context: &Context) -> Result<(), Status
     if journal.promises_no_more() || context.driver().look(|core| core.draining()) {
         return Err(Status::failed_precondition("the node is draining or leaving"));
     }
+    if context.driver().look(|core| core.verdicts().is_sick(context.id())) {
+        return Err(Status::unavailable("the node is sick"));
+    }
     check_journal(journal)
 }
 

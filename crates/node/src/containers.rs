@@ -3,6 +3,7 @@
 mod adoption;
 mod bundles;
 mod cells;
+mod checks;
 mod images;
 pub(crate) mod logbook;
 pub(crate) mod outcome;
@@ -119,6 +120,8 @@ pub(crate) struct Containers {
     containers: RwLock<ByNumber>,
     cells: Mutex<HashMap<u64, Arc<cells::Cell>>>,
     trials: trials::Trials,
+    /// Held while the processor is measured.
+    measuring: tokio::sync::Mutex<()>,
     start_errors: Mutex<HashMap<(String, String), StartError>>,
     actions: Arc<Actions>,
     /// Makes the API keys of runs, in a secured mesh.
@@ -144,6 +147,7 @@ impl Containers {
             containers: RwLock::default(),
             cells: Mutex::default(),
             trials: trials::Trials::default(),
+            measuring: tokio::sync::Mutex::default(),
             start_errors: Mutex::default(),
             actions,
             authenticator,

@@ -1,6 +1,7 @@
 //! The other nodes: who they are (`membership`, `gossip_state`, `known_peers`), and how to reach them ([`net`],
-//! `channel`, `run_client`, `proxy`). This file has the table of each peer's address, gossiped metadata and connection.
+//! `channel`, `run_client`, `proxy`, `relay`), and whether that works (`probes`, `links`, `ailments`). This file has the table of each peer's address, gossiped metadata and connection.
 
+mod ailments;
 pub(crate) mod channel;
 pub(crate) mod cluster;
 pub(crate) mod container_filter;
@@ -13,33 +14,40 @@ pub(crate) mod links;
 pub(crate) mod membership;
 pub(crate) mod mesh_age;
 pub mod net;
+mod probes;
 pub(crate) mod proxy;
+pub(crate) mod relay;
 pub(crate) mod roster;
+mod routes;
 pub(crate) mod run_client;
 pub mod run_frame;
 
 use std::collections::BTreeMap;
+use std::mem::discriminant;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use embermesh_core::config::MOST_PEERS;
 use embermesh_core::copies::FolderId;
+use embermesh_core::fitness::Route;
 use embermesh_core::{Epoch, NodeId};
 use embermesh_host::blocking::LARGE_BYTES;
 use embermesh_proto::v1;
 use embermesh_proto::v1::mesh_client::MeshClient;
-use embermesh_proto::v1::operator_client::OperatorClient;
 use futures::future::join_all;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 use tonic::codegen::http::{HeaderValue, Uri};
 
 use crate::peers::channel::{CallError, Channel};
 use crate::peers::exchange::Exchange;
 use crate::peers::net::{Dial, Net};
+use crate::peers::probes::Probed;
 use crate::peers::proxy::ProxyClient;
+use crate::peers::routes::Clients;
 use crate::peers::run_client::RunClient;
 
 pub(crate) type Client = MeshClient<Channel>;
@@ -89,6 +97,9 @@ pub(crate) struct About {
 pub(crate) struct Peer {
     pub(crate) epoch: Epoch,
     pub(crate) mesh: SocketAddr,
+    /// Gossip shows it.
+    pub(crate) is_heard: bool,
+    /// It is heard, and this node has a route to it.
     pub(crate) live: bool,
     pub(crate) left: bool,
     pub(crate) draining: bool,
@@ -100,13 +111,9 @@ pub(crate) struct Peer {
     pub(crate) lacks_record_queries: bool,
     /// When the peer went down or left. Cleared when it returns.
     gone_since: Option<Instant>,
-    client: Client,
-    /// Has a connection of its own, on which large messages hold up no others.
-    large_client: Client,
-    /// Has a third connection, whose window fills while downloads wait for the disk.
-    code_client: Client,
-    run_client: Arc<RunClient>,
-    proxy_client: Arc<ProxyClient>,
+    route: Route,
+    probed: Probed,
+    clients: Clients,
 }
 
 impl Peer {
@@ -117,8 +124,15 @@ impl Peer {
 
     /// Marks the peer as down. `left` means that it announced its departure.
     pub(crate) fn goes(&mut self, left: bool) {
-        (self.live, self.left) = (false, self.left || left);
+        (self.is_heard, self.live, self.left) = (false, false, self.left || left);
         self.gone_since.get_or_insert_with(Instant::now);
+    }
+
+    /// The first cause is kept, so that a problem is logged once.
+    fn note_probe(&mut self, probed: Probed) {
+        if discriminant(&self.probed) != discriminant(&probed) {
+            self.probed = probed;
+        }
     }
 }
 
@@ -136,11 +150,14 @@ pub(crate) struct Peers {
     cluster: HeaderValue,
     table: Mutex<BTreeMap<NodeId, Peer>>,
     own: OnceLock<Client>,
+    /// The places of the connections that this node relays.
+    relayed: Semaphore,
 }
 
 impl Peers {
     pub(crate) fn new(dialer: Arc<dyn Dial>, cluster: &str) -> Self {
-        Self { dialer, cluster: cluster::header_value(cluster), table: Mutex::default(), own: OnceLock::new() }
+        let (cluster, relayed) = (cluster::header_value(cluster), Semaphore::new(relay::MOST_RELAYED));
+        Self { dialer, cluster, table: Mutex::default(), own: OnceLock::new(), relayed }
     }
 
     /// Evicts a dead peer if the table is full and `id` is new. Returns the evicted peer.
@@ -149,7 +166,7 @@ impl Peers {
         if table.len() < MOST_PEERS || table.contains_key(id) {
             return None;
         }
-        let dead = table.iter().find(|(_, peer)| !peer.live).map(|(dead, _)| dead.clone())?;
+        let dead = table.iter().find(|(_, peer)| !peer.is_heard).map(|(dead, _)| dead.clone())?;
         table.remove(&dead);
         Some(dead)
     }
@@ -165,16 +182,14 @@ impl Peers {
                 return false;
             }
             if peer.epoch == epoch && peer.mesh == mesh {
-                (peer.live, peer.gone_since) = (true, None);
+                (peer.is_heard, peer.live, peer.gone_since) = (true, peer.route != Route::None, None);
                 return true;
             }
         }
-        let net = self.dialer.to(Some(id));
-        let code_client = client_on(Channel::with(channel::CODE, net.clone(), mesh, self.cluster.clone()), mesh);
-        let [client, large_client] = [(); 2].map(|()| connect(net.clone(), mesh, self.cluster.clone()));
         let peer = Peer {
             epoch,
             mesh,
+            is_heard: true,
             live: true,
             left: false,
             draining: false,
@@ -183,11 +198,9 @@ impl Peers {
             trust_digest: None,
             lacks_record_queries: false,
             gone_since: None,
-            proxy_client: ProxyClient::new(net.clone(), mesh, self.cluster.clone()),
-            run_client: RunClient::new(client.clone(), net, mesh, self.cluster.clone()),
-            client,
-            large_client,
-            code_client,
+            route: Route::Direct,
+            probed: Probed::Well,
+            clients: Clients::new(self.dialer.to(Some(id)), mesh, &self.cluster),
         };
         table.insert(id.clone(), peer);
         true
@@ -204,16 +217,16 @@ impl Peers {
     }
 
     pub(crate) fn client(&self, id: &NodeId) -> Option<Client> {
-        self.lock().get(id).map(|p| p.client.clone())
+        self.lock().get(id).map(|p| p.clients.usual.clone())
     }
 
     /// The client for a request or a reply of about that size.
     pub(crate) fn client_for(&self, id: &NodeId, bytes: usize) -> Option<Client> {
-        self.lock().get(id).map(|p| if bytes < LARGE_BYTES { &p.client } else { &p.large_client }.clone())
+        self.lock().get(id).map(|p| if bytes < LARGE_BYTES { &p.clients.usual } else { &p.clients.large }.clone())
     }
 
     pub(crate) fn code_client(&self, id: &NodeId) -> Option<Client> {
-        self.lock().get(id).map(|p| p.code_client.clone())
+        self.lock().get(id).map(|p| p.clients.code.clone())
     }
 
     pub(crate) fn has_hash_tree(&self, id: &NodeId) -> bool {
@@ -237,32 +250,26 @@ impl Peers {
     }
 
     pub(crate) fn run_client(&self, id: &NodeId) -> Option<Arc<RunClient>> {
-        self.lock().get(id).map(|p| p.run_client.clone())
+        self.lock().get(id).map(|p| p.clients.runs.clone())
     }
 
     pub(crate) fn proxy_client(&self, id: &NodeId) -> Option<Arc<ProxyClient>> {
-        self.lock().get(id).map(|p| p.proxy_client.clone())
+        self.lock().get(id).map(|p| p.clients.proxy.clone())
     }
 
-    /// A client of the `Operator` service on a new connection, which closes when the client is dropped.
-    pub(crate) fn operator_client(&self, to: SocketAddr, expected: Option<&NodeId>) -> OperatorClient<Channel> {
-        let channel = Channel::new(self.dialer.to(expected), to, self.cluster.clone());
-        OperatorClient::with_origin(channel, Uri::from_static("http://peer"))
-    }
-
-    /// Removes a peer unless it is live. Returns whether it was removed.
+    /// Removes a peer unless gossip shows it. Returns whether it was removed.
     pub(crate) fn forget(&self, id: &NodeId) -> bool {
         let mut table = self.lock();
-        table.get(id).is_some_and(|peer| !peer.live) && table.remove(id).is_some()
+        table.get(id).is_some_and(|peer| !peer.is_heard) && table.remove(id).is_some()
     }
 
     pub(crate) fn epoch(&self, id: &NodeId) -> Option<Epoch> {
         self.lock().get(id).map(|p| p.epoch)
     }
 
-    /// The highest known epoch of a node, and its address if it is considered live.
+    /// The highest known epoch of a node, and its address if gossip shows it.
     pub(crate) fn known(&self, id: &str) -> Option<(Epoch, Option<SocketAddr>)> {
-        self.lock().get(&NodeId::new(id)).map(|p| (p.epoch, p.live.then_some(p.mesh)))
+        self.lock().get(&NodeId::new(id)).map(|p| (p.epoch, p.is_heard.then_some(p.mesh)))
     }
 
     pub(crate) fn mesh_addr(&self, id: &str) -> Option<SocketAddr> {
@@ -274,7 +281,11 @@ impl Peers {
     }
 
     pub(crate) fn live(&self) -> Vec<(NodeId, Client)> {
-        self.lock().iter().filter(|(_, p)| p.live).map(|(id, p)| (id.clone(), p.client.clone())).collect()
+        self.lock().iter().filter(|(_, p)| p.live).map(|(id, p)| (id.clone(), p.clients.usual.clone())).collect()
+    }
+
+    fn count_heard(&self) -> u32 {
+        self.lock().values().filter(|peer| peer.is_heard).count() as u32
     }
 
     /// Asks all live peers. Returns their answers, and the peers that gave none in time.
@@ -300,7 +311,7 @@ impl Peers {
         for (id, peer) in self.lock().iter() {
             let missed_for = if peer.left { COMES_BACK } else { retention };
             if peer.live && !peer.lacks_record_queries {
-                keepers.to_ask.push((id.clone(), peer.epoch, peer.client.clone()));
+                keepers.to_ask.push((id.clone(), peer.epoch, peer.clients.usual.clone()));
             } else if peer.gone_since.is_none_or(|since| since.elapsed() < missed_for) {
                 keepers.silent.push(id.clone());
             }
@@ -312,7 +323,7 @@ impl Peers {
     pub(crate) fn staying(&self) -> BTreeMap<NodeId, Client> {
         let table = self.lock();
         let staying = table.iter().filter(|(_, p)| p.stays());
-        staying.map(|(id, p)| (id.clone(), p.client.clone())).collect()
+        staying.map(|(id, p)| (id.clone(), p.clients.usual.clone())).collect()
     }
 
     /// The data folders of the chosen peers, as far as gossip has named them.
@@ -395,8 +406,12 @@ mod tests {
     use crate::peers::net::HostNet;
 
     impl Dial for HostNet {
-        fn to(&self, _: Option<&NodeId>) -> Arc<dyn Net> {
+        fn plain(&self) -> Arc<dyn Net> {
             Arc::new(Self)
+        }
+
+        fn over(&self, net: Arc<dyn Net>, _: Option<&NodeId>) -> Arc<dyn Net> {
+            net
         }
 
         fn checks_certificates(&self) -> bool {

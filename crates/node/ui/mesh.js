@@ -20,7 +20,7 @@ export const containerPlace = (of, node) => ({ namespace: of.namespace, action: 
 export const stateOf = ({ state, busy }) => (state === 'warm' && busy ? 'busy' : state);
 
 /** @type {(node: Member) => string} */
-export const troubleOf = (node) => STATES[node.state] ?? node.not_ready.join('; ');
+export const troubleOf = (node) => STATES[node.state] ?? [...new Set([...node.not_ready, ...node.ailments])].join('; ');
 
 /** @type {(mesh: Overview) => Child} */
 export function leases({ nodes, leases }) {

@@ -8,7 +8,7 @@ type Calls = Numbers<'ended' | 'failed' | 'refused' | 'local' | 'leased' | 'resu
   Record<'cold_reasons' | 'refusal_reasons', Numbers>;
 type Load = Numbers<'per_second' | 'containers' | 'charged_mb' | 'used_mb'> &
   Record<'p50_us' | 'p99_us', number | null> & { calls: Calls };
-type Member = Texts<'node_id' | 'state'> & Numbers<'memory_mb' | 'queued'> & { not_ready: string[]; load: Load };
+type Member = Texts<'node_id' | 'state'> & Numbers<'memory_mb' | 'queued'> & { not_ready: string[]; ailments: string[]; load: Load };
 type Container = Texts<'container_id' | 'node_id' | 'namespace' | 'action' | 'revision' | 'state' | 'why'> &
   Numbers<'slots' | 'busy' | 'leased' | 'memory_mb' | 'charged_mb' | 'runs'> &
   { memory_used_mb: number | null; intent: string | null };

@@ -133,6 +133,8 @@ impl Effect {
             Output::StartCell { cell, .. } => Self::Engine { container: cell, call: EngineCall::StartCell },
             Output::RemoveCell { cell } => Self::Engine { container: cell, call: EngineCall::RemoveCell },
             Output::CutStream { stream, .. } => Self::Cut(stream),
+            // Only the simulator has probe periods.
+            Output::SendProbe { .. } | Output::Check(_) | Output::RoutesChanged => return None,
             // Containers end with their node.
             Output::AdoptContainer { .. } | Output::DiscardFound { .. } => return None,
             // Reports to clients, the journal and observers.

@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 pub struct FaultsView {
     pub links: Vec<LinkFaultView>,
     pub engine_stalled: bool,
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub runtime_broken: bool,
     /// Parts per million that the node's clock runs fast.
     pub clock_drift_ppm: i64,
     /// Seconds that its wall clock is ahead.
@@ -42,6 +44,9 @@ pub struct FaultsRequest {
     pub links: Vec<LinkFaultView>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub engine_stalled: Option<bool>,
+    /// No new container starts. Older agents refuse this field, so `engine_stalled` without it ends this fault too.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub runtime_broken: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub clock_drift_ppm: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -71,6 +76,13 @@ pub struct Direction {
     /// The most that is added to the delay at random. Older agents refuse this field.
     #[serde(skip_serializing_if = "is_zero")]
     pub jitter_ms: u64,
+    /// Connections hang, and datagrams pass. Older agents refuse this field.
+    #[serde(skip_serializing_if = "is_false")]
+    pub closed: bool,
+}
+
+fn is_false(flag: &bool) -> bool {
+    !flag
 }
 
 fn is_zero(number: &u64) -> bool {
@@ -78,6 +90,10 @@ fn is_zero(number: &u64) -> bool {
 }
 
 impl Direction {
+    pub fn stops_connections(&self) -> bool {
+        self.cut || self.closed
+    }
+
     /// Validates the shares and the delay.
     pub fn check(&self) -> Result<(), String> {
         for (name, share) in [("loss", self.loss), ("duplicate", self.duplicate)] {

@@ -26,8 +26,11 @@ pub struct Member {
     pub mesh_addr: String,
     /// `host:port` of the HTTP API; empty if the node advertises none.
     pub api_addr: String,
-    /// `live`, `draining`, `left` or `dead`.
+    /// `live`, `draining`, `sick`, `left` or `dead`.
     pub state: String,
+    /// What the answering node finds wrong with it. A member that still serves with these is not `sick`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ailments: Vec<Ailment>,
     /// The peer's Embermesh version.
     pub version: String,
     pub memory_mb: u64,
@@ -45,6 +48,14 @@ pub struct Member {
     /// Whether this is the node that answers.
     #[serde(rename = "self")]
     pub is_self: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ailment {
+    /// Of links: `unreachable`, `relayed`, `unreached` or `cut-off`. Of hosts: `starved` or `runtime`.
+    pub cause: String,
+    #[serde(flatten)]
+    pub problem: Problem,
 }
 
 /// `GET /mesh/v1/containers[?all_nodes=true]`.

@@ -109,6 +109,8 @@ pub struct Node {
     pub memory_mb: u64,
     pub queued: u64,
     pub not_ready: Vec<String>,
+    /// What the answering node finds wrong with it.
+    pub ailments: Vec<String>,
     pub load: Load,
 }
 

@@ -26,8 +26,9 @@ pub(super) struct AskedAhead {
 impl Node {
     /// The peers that could start a container of the action.
     pub(super) fn hosts<'n>(&'n self, action: &'n Action) -> impl Iterator<Item = (&'n NodeId, &'n Peer)> {
-        self.peers.serving().filter(|(_, peer)| {
+        self.peers.serving().filter(|(name, peer)| {
             peer.starts_ahead()
+                && !self.shuns(name, &action.spec)
                 && self.may_host(peer, action)
                 && peer.profile.as_ref().is_none_or(|profile| profile.has_runtime(&action.spec))
         })

@@ -58,6 +58,7 @@ impl Node {
         let Some(container) = self.pool.get(number) else { return };
         let (name, revision) = (container.action.clone(), container.revision.clone());
         self.fail_container(number);
+        let has_other_host = self.actions.get(&name).is_some_and(|action| self.hosts(action).next().is_some());
         let Some(action) = self.actions.get_mut(&name) else { return };
         if action.spec.revision != revision || failure == StartFailure::Busy {
             // The next start has its turn like any other.
@@ -66,7 +67,10 @@ impl Node {
         if failure != StartFailure::Away {
             action.warmth.start_failed(self.now, &self.env.cfg);
         }
-        if failure == StartFailure::Unfit {
+        // An engine that fails again and again may lack an image that a peer has.
+        let keeps_failing = failure == StartFailure::Engine && action.starts_failed + 1 >= MOST_FAILED_STARTS;
+        let warm = self.pool.of(&action.containers).map(|(_, c)| c).any(|c| c.state() == Lifecycle::Warm);
+        if failure == StartFailure::Unfit || (keeps_failing && has_other_host && !warm) {
             // Peers are asked instead, or the queue is refused where it is looked at next.
             action.unfit_until = Some(self.now + UNFIT_FOR_US);
             self.drop_claims_of(&name);
@@ -79,7 +83,6 @@ impl Node {
         let failed = if away { &mut action.starts_away } else { &mut action.starts_failed };
         let too_often = *failed + 1 >= MOST_FAILED_STARTS;
         *failed = if too_often { 0 } else { *failed + 1 };
-        let warm = self.pool.of(&action.containers).map(|(_, c)| c).any(|c| c.state() == Lifecycle::Warm);
         if too_often && (warm || away) {
             action.starts_rest_until = Some(self.now + STARTS_REST_US);
             self.drop_claims_of(&name);

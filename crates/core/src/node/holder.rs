@@ -166,6 +166,7 @@ impl Node {
             // The grant came and the run's answer did not.
             return self.on_run_answered(request, RemoteEnd::Unknown);
         }
+        self.fitness.suspect(&reserve.send.to);
         let unsure = reserve.unsure || !never_sent;
         let reserve = reserve.clone();
         if unsure && let Some(again) = self.requests.retry(request.number, self.now) {

@@ -43,6 +43,7 @@ impl Node {
         let (from, from_epoch) = (self.id.clone(), self.epoch);
         let notice = Notice { from, from_epoch, hash, queued, slots, start_us, service_us };
         let nodes = self.peers.serving().map(|(peer, _)| peer).chain([&self.id]);
+        let nodes = nodes.filter(|node| !self.verdicts().is_starved(node));
         let home = nodes.max_by_key(|node| (hash.weight(node), *node)).unwrap_or(&self.id).clone();
         if home == self.id {
             let advice = self.notices.advise(notice, notice_lasts_us(start_us), self.now);

@@ -47,7 +47,8 @@ impl Node {
         }
         let serving =
             self.profiles().filter(|(node, _)| (with_self && **node == self.id) || self.peers.is_serving(node));
-        let profiles = serving.filter_map(|(node, profile)| Some((node, profile?)));
+        let fit = serving.filter(|(node, _)| !self.shuns(node, &action.spec));
+        let profiles = fit.filter_map(|(node, profile)| Some((node, profile?)));
         let mut nodes =
             Vec::from_iter(profiles.filter(|(_, profile)| profile.fits(wishes) && profile.has_runtime(&action.spec)));
         nodes.sort_by_key(|(node, profile)| Reverse((profile.preference(wishes), action.hash.weight(node))));

@@ -88,7 +88,7 @@ impl Node {
             let holding: BTreeSet<_> =
                 self.pool.containers().flat_map(|c| c.leases().values()).map(|lease| &lease.holder).collect();
             let runs = self.pool.runs().collect();
-            let lives = |name: &NodeId, epoch| self.peers.get(name).is_some_and(|p| p.live && p.epoch <= epoch);
+            let lives = |name: &NodeId, epoch| self.peers.get(name).is_some_and(|p| p.is_heard && p.epoch <= epoch);
             let in_use = |name: &NodeId, epoch| holding.contains(name) || lives(name, epoch);
             self.answers.make_room(&request.holder, most_holders, &runs, in_use);
         }

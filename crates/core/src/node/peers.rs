@@ -13,8 +13,7 @@ use crate::parts::peer_view::{Replaced, Up};
 impl Node {
     /// The adverts that this node has of a peer; none unless it takes that epoch for live.
     pub fn view_of(&self, name: &NodeId, epoch: Epoch) -> Option<impl Iterator<Item = (ActionHash, Advert)>> {
-        self.peers.get(name).filter(|peer| peer.live && peer.epoch == epoch)?;
-        Some(self.peers.adverts_of(name))
+        self.peers.is_heard(name, epoch).then(|| self.peers.adverts_of(name))
     }
 
     /// A page of a peer's list as this node has it.
@@ -32,22 +31,23 @@ impl Node {
             return;
         }
         if self.peers.is_full_for(&name) {
-            let idle = self.peers.iter().find(|(name, peer)| !peer.live && !self.requests.is_open_at(name));
+            let idle = self.peers.iter().find(|(name, peer)| !peer.is_heard && !self.requests.is_open_at(name));
             let Some(idle) = idle.map(|(name, _)| name.clone()) else { return };
             self.forget_containers_of(&idle);
             self.peers.remove(&idle);
             self.requests.forget_peer(&idle);
             self.env.estimates.forget_peer(&idle);
         }
-        match self.peers.on_up(&name, epoch) {
-            None => return,
-            Some(Up::New) => {}
-            Some(Up::Back) => {
+        let Some(up) = self.peers.on_up(&name, epoch) else { return };
+        self.change_fitness(|fitness| fitness.forget(&name));
+        match up {
+            Up::New => {}
+            Up::Back => {
                 if let Some(profile) = self.peers.get(&name).and_then(|peer| peer.profile.clone()) {
                     self.on_profile(&name, epoch, profile);
                 }
             }
-            Some(Up::Restarted) => {
+            Up::Restarted => {
                 self.quotas.on_silent(&name);
                 self.env.estimates.forget_peer(&name);
                 self.void_held_of(&name, epoch);
@@ -69,11 +69,12 @@ impl Node {
             self.record(|_| Fact::Suspects { peer: name.clone(), epoch });
             self.members_changed();
         }
+        self.change_fitness(|fitness| fitness.forget(name));
         self.actions.with_queue(|_| true).iter().for_each(|action| self.touch(action));
     }
 
     pub(super) fn on_peer_left(&mut self, name: &NodeId, epoch: Option<Epoch>, for_good: bool) {
-        let known = self.peers.get(name).filter(|peer| peer.live).map(|peer| peer.epoch);
+        let known = self.peers.get(name).filter(|peer| peer.is_heard).map(|peer| peer.epoch);
         if known.is_none() || known == epoch {
             self.quotas.on_left(name, for_good);
             known.into_iter().for_each(|epoch| self.on_peer_down(name, epoch));

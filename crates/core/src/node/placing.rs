@@ -29,7 +29,10 @@ impl Node {
 
     pub(super) fn on_profile(&mut self, name: &NodeId, epoch: Epoch, profile: Arc<Profile>) {
         if self.peers.on_profile(name, epoch, profile) {
-            self.quotas.on_live(name, epoch);
+            if !self.verdicts().lost.contains(name) {
+                self.quotas.on_live(name, epoch);
+            }
+            self.follow_fitness();
             self.members_changed();
         }
     }
@@ -56,7 +59,7 @@ impl Node {
     }
 
     fn lacks_majority(&self, spec: &ActionSpec) -> bool {
-        spec.constraints.needs_majority && !self.quotas.members().has_majority() && !on(Mutation::MinorityServes)
+        spec.constraints.needs_majority && !self.has_majority() && !on(Mutation::MinorityServes)
     }
 
     /// A peer of an older version knows no labels, limits or secrets, and gets no action that has any.

@@ -91,6 +91,7 @@ impl Node {
         let all = others.chain(lead.map(|lead| (&lead.owner, lead.advert)));
         all.filter(|(name, _)| {
             self.peers.get(name).is_some_and(|peer| self.lends(peer, action) && self.may_run_next(peer, action))
+                && !self.shuns_containers(name, &action.spec)
         })
     }
 
@@ -150,6 +151,8 @@ impl Node {
         let advised = advert.warm == 0 && action.lead.as_ref().is_some_and(|lead| lead.owner == *peer);
         let fetch_us = if advert.warm > 0 || advert.paused > 0 { 0 } else { self.fetch_us(peer, &action.spec) };
         let cost = fetch_us + if advised { 0 } else { rtt_us + delay_us };
+        // A journaled body would end as indeterminate if the owner died while it waited in the line.
+        let carries = carries && (ask == Ask::Probe || !self.backlog.is_kept(id));
         let run = (carries && asker.has_small_body).then_some(Attempt { activation: id, attempt: asker.attempt });
         Some(Candidate {
             peer: peer.clone(),
@@ -193,7 +196,8 @@ impl Node {
         let better = ranks.filter(|(rank, name, peer)| {
             is_better(*rank, name) && !failed.contains(*name) && self.may_run_next(peer, action)
         });
-        let askable = better.filter(|(_, name, _)| self.may_ask(action, name, Ask::Start));
+        let askable =
+            better.filter(|(_, name, _)| self.may_ask(action, name, Ask::Start) && !self.shuns(name, &action.spec));
         let (_, peer, _) = askable.max_by_key(|((has_room, preference, fit), name, peer)| {
             let has_runtime = peer.profile.as_ref().is_none_or(|profile| profile.has_runtime(&action.spec));
             let nearness = (Reverse(fetch_us(name)), self.is_in_own_zone(name));
@@ -221,6 +225,7 @@ impl Node {
         let own = self.profile().preference(self.wishes(&action.spec));
         let is_willing = |name: &NodeId| {
             !last.failed_starters.contains(name)
+                && !self.shuns(name, &action.spec)
                 && action.backoff.get(&(name.clone(), Ask::Start)).is_none_or(|until| *until <= self.now)
                 && !self.unanswered(action, name).any(|reserve| reserve.is_overdue(self.now))
         };

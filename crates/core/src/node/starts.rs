@@ -27,9 +27,11 @@ impl Node {
         self.actions.get(name).is_some_and(|action| action.spec.memory_mb > self.cfg().memory_mb)
     }
 
-    /// Whether this host lacks what the action needs, as its last start here has shown.
+    /// Whether this host lacks what the action needs, as its last start here has shown, or is too sick for it.
     pub(super) fn is_unfit(&self, name: &ActionId) -> bool {
-        self.actions.get(name).is_some_and(|action| action.unfit_until.is_some_and(|until| self.now < until))
+        self.actions.get(name).is_some_and(|action| {
+            action.unfit_until.is_some_and(|until| self.now < until) || self.shuns(&self.id, &action.spec)
+        })
     }
 
     /// The caller has checked that the action's memory is free. Returns the container's number.

@@ -14,6 +14,7 @@ mod bundles;
 mod causes;
 mod cells;
 mod drain;
+mod fitness;
 mod forecast;
 mod holder;
 mod home;

@@ -56,7 +56,8 @@ impl Node {
         let wishes = self.wishes(spec);
         let peers = self.peers.serving().filter_map(|(name, peer)| Some((name, peer.profile.as_deref()?, peer.room)));
         let own = self.drain.is_none().then(|| (&self.id, self.profile(), self.room()));
-        let mut nodes: Vec<_> = peers.chain(own).filter(|(_, profile, _)| profile.fits(wishes)).collect();
+        let mut nodes: Vec<_> =
+            peers.chain(own).filter(|(name, profile, _)| profile.fits(wishes) && !self.shuns(name, spec)).collect();
         nodes.sort_by_key(|(name, profile, room)| {
             let fit = room.fit(spec.memory_mb);
             let is_own = **name == self.id;

@@ -31,6 +31,9 @@ pub(crate) struct PeerView {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Peer {
     pub(crate) epoch: Epoch,
+    /// Gossip shows it.
+    pub(crate) is_heard: bool,
+    /// It is heard, and this node has a route to it.
     pub(crate) live: bool,
     pub(crate) draining: bool,
     pub(crate) room: Room,
@@ -63,6 +66,11 @@ impl Peer {
     /// Assumed until its profile says otherwise.
     pub(crate) fn starts_ahead(&self) -> bool {
         self.profile.as_ref().is_none_or(|profile| profile.starts_ahead)
+    }
+
+    /// Whether its profile shows a version that has relays and fitness. They came with starts ahead.
+    pub(crate) fn is_current(&self) -> bool {
+        self.profile.as_ref().is_some_and(|profile| profile.starts_ahead)
     }
 }
 
@@ -116,6 +124,10 @@ impl PeerView {
         self.peers.get(peer).is_some_and(|peer| peer.live)
     }
 
+    pub(crate) fn is_heard(&self, peer: &NodeId, epoch: Epoch) -> bool {
+        self.peers.get(peer).is_some_and(|peer| peer.is_heard && peer.epoch == epoch)
+    }
+
     /// Whether a body of that size is worth sending to the peer.
     pub(crate) fn takes(&self, name: &NodeId, body_bytes: u64) -> bool {
         self.get(name).is_some_and(|peer| peer.live && peer.most_body_bytes.is_none_or(|most| body_bytes <= most))
@@ -149,14 +161,19 @@ impl PeerView {
         }
         match self.peers.get_mut(name) {
             Some(peer) if peer.epoch > epoch && !on(Mutation::OldEpochBelieved) => None,
-            Some(peer) if peer.epoch == epoch => (!std::mem::replace(&mut peer.live, true)).then_some(Up::Back),
+            Some(peer) if peer.epoch == epoch && peer.is_heard => None,
+            Some(peer) if peer.epoch == epoch => {
+                (peer.is_heard, peer.live) = (true, true);
+                Some(Up::Back)
+            }
             Some(peer) => {
-                (peer.epoch, peer.live, peer.draining, peer.room) = (epoch, true, false, Room::default());
+                (peer.epoch, peer.is_heard, peer.live) = (epoch, true, true);
+                (peer.draining, peer.room) = (false, Room::default());
                 (peer.profile, peer.most_body_bytes) = (None, None);
                 Some(Up::Restarted)
             }
             None => {
-                self.peers.insert(name.clone(), Peer { epoch, live: true, ..Peer::default() });
+                self.peers.insert(name.clone(), Peer { epoch, is_heard: true, live: true, ..Peer::default() });
                 Some(Up::New)
             }
         }
@@ -164,7 +181,15 @@ impl PeerView {
 
     /// Returns whether that is news.
     pub(crate) fn on_down(&mut self, name: &NodeId, epoch: Epoch) -> bool {
-        self.in_epoch(name, epoch).is_some_and(|peer| std::mem::take(&mut peer.live))
+        let Some(peer) = self.in_epoch(name, epoch) else { return false };
+        peer.live = false;
+        std::mem::take(&mut peer.is_heard)
+    }
+
+    pub(crate) fn set_reached(&mut self, name: &NodeId, is_reached: bool) {
+        if let Some(peer) = self.peers.get_mut(name) {
+            peer.live = peer.is_heard && is_reached;
+        }
     }
 
     /// Returns the facts before.
@@ -173,12 +198,12 @@ impl PeerView {
         Some((std::mem::replace(&mut peer.draining, draining), std::mem::replace(&mut peer.room, room)))
     }
 
-    /// Returns whether it is the profile of a live peer.
+    /// Returns whether it is the profile of a peer that is heard.
     pub(crate) fn on_profile(&mut self, name: &NodeId, epoch: Epoch, profile: Arc<Profile>) -> bool {
         let Some(peer) = self.peers.get_mut(name).filter(|peer| peer.epoch == epoch) else { return false };
         self.knows_dedicated |= profile.dedication.is_some();
         peer.profile = Some(profile);
-        peer.live
+        peer.is_heard
     }
 
     pub(crate) fn on_body_limit(&mut self, name: &NodeId, epoch: Epoch, most_bytes: u64) {

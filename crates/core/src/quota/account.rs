@@ -43,6 +43,8 @@ pub(super) struct Account {
     /// When all permits lapse.
     valid_until: Option<Time>,
     sent: Option<Sent>,
+    /// When the first report since the last grant was sent.
+    unanswered_since: Option<Time>,
     /// The home should soon hear of a change.
     has_news: bool,
     /// The next report answers a poll.
@@ -77,9 +79,23 @@ impl Holding {
 
 impl Account {
     pub(super) fn new(namespace: Namespace, shared: &Shared) -> Self {
-        let (limits, most, gate, holdings, wants, valid_until, sent, has_news, poll) = Default::default();
+        let (limits, most, gate, holdings, wants, valid_until, sent, unanswered_since, has_news, poll) =
+            Default::default();
         let home = shared.members.home(&namespace).clone();
-        Self { namespace, limits, most, home, gate, holdings, wants, valid_until, sent, has_news, poll }
+        Self {
+            namespace,
+            limits,
+            most,
+            home,
+            gate,
+            holdings,
+            wants,
+            valid_until,
+            sent,
+            unanswered_since,
+            has_news,
+            poll,
+        }
     }
 
     pub(super) fn limits(&self) -> &Limits {
@@ -99,7 +115,7 @@ impl Account {
         let limited = |resource| shared.entitlement(&resource, &view).map(|entitled| (resource, entitled.most));
         self.most = Resource::OF_NAMESPACES.into_iter().filter(|_| !limits.is_empty()).filter_map(limited).collect();
         self.gate.set_limits(&self.most, limits.get(Limit::QueuedBytes), shared);
-        (self.limits, self.sent) = (limits, None);
+        (self.limits, self.sent, self.unanswered_since) = (limits, None, None);
         self.has_news |= self.valid_until.is_some();
     }
 
@@ -178,8 +194,16 @@ impl Account {
                 shared.decisions.push_back(Decision::Lapsed { namespace: self.namespace.clone() });
             }
         }
+        if self.shares_at(shared).is_some_and(|at| at <= shared.now) {
+            self.gate.share_with(Some(shared.members.live().count() as u64));
+        }
         self.gate.serve(shared);
         self.gate.give_up(shared.now - shared.cfg().permit_ttl_us, &self.home, shared);
+    }
+
+    /// When the node stops waiting for a home that does not answer, and admits its share of the calls.
+    fn shares_at(&self, shared: &Shared) -> Option<Time> {
+        self.unanswered_since.filter(|_| self.gate.may_share()).map(|since| since + shared.cfg().permit_ttl_us / 2)
     }
 
     /// One report is on its way at a time, because a newer one makes the grant for it useless.
@@ -201,7 +225,7 @@ impl Account {
 
     pub(super) fn deadline(&self, shared: &Shared) -> Option<Time> {
         let gives_up = self.gate.waits_since().map(|since| since + shared.cfg().permit_ttl_us);
-        [self.report_at(shared), self.valid_until, gives_up].into_iter().flatten().min()
+        [self.report_at(shared), self.valid_until, self.shares_at(shared), gives_up].into_iter().flatten().min()
     }
 
     pub(super) fn report(&mut self, offers: Offers, shared: &mut Shared) {
@@ -212,6 +236,7 @@ impl Account {
             unanswered.map_or(cfg.gossip_interval_us, |sent| 2 * sent.patience_us).min(cfg.permit_ttl_us / 4);
         self.sent = Some(Sent { number, at: now, patience_us, answered_at: None, has_given_way: false });
         self.has_news = false;
+        self.unanswered_since.get_or_insert(now);
         let wants = self.wants.iter_mut().map(|(action, wanted)| {
             wanted.is_reported = true;
             Want { action: action.name().into(), need: wanted.need, waited_us: now.since(wanted.since) }
@@ -254,7 +279,8 @@ impl Account {
             return;
         }
         sent.answered_at.get_or_insert(shared.now);
-        self.valid_until = Some(until);
+        (self.valid_until, self.unanswered_since) = (Some(until), None);
+        self.gate.share_with(None);
         if let Some(order) = grant.give_way.clone().filter(|_| !sent.has_given_way) {
             (sent.has_given_way, self.has_news) = (true, true);
             shared.decisions.push_back(Decision::GiveWay { namespace: self.namespace.clone(), order });

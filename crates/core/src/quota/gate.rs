@@ -1,4 +1,5 @@
 //! Admits a namespace's calls at one node. A call within the node's permits asks nobody. Any other waits for the home's answer.
+//! While the home gives none, the node admits its equal share of each limit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,6 +33,8 @@ pub struct CallsInUse {
 pub(super) struct Gate {
     rate: Option<Batch>,
     concurrency: Option<Batch>,
+    /// The number of live members, while the home does not answer.
+    sharers: Option<u64>,
     most_bytes: Option<u64>,
     admitted: Minute,
     mb_ms: Minute,
@@ -62,7 +65,7 @@ impl Gate {
     pub(super) fn set_limits(&mut self, most: &BTreeMap<Resource, u64>, most_bytes: Option<u64>, shared: &mut Shared) {
         let batch = |resource| most.get(&resource).map(|most| Batch { most: *most, ..Batch::default() });
         (self.rate, self.concurrency) = (batch(Resource::Rate), batch(Resource::Calls));
-        (self.most_bytes, self.spent) = (most_bytes, None);
+        (self.most_bytes, self.spent, self.sharers) = (most_bytes, None, None);
         self.serve(shared);
     }
 
@@ -180,10 +183,20 @@ impl Gate {
     /// Refuses the calls that have waited since `since` or longer.
     pub(super) fn give_up(&mut self, since: Time, home: &NodeId, shared: &mut Shared) {
         if self.waits_since().is_some_and(|first| first <= since)
-            && let Some(throttle) = self.unanswered(format!("node {home}, which counts them, does not answer"))
+            && let Some(throttle) = self.unanswered(format!(
+                "node {home}, which counts them, does not answer, and this node has admitted its share"
+            ))
         {
             self.refuse_until(since, &throttle, shared);
         }
+    }
+
+    pub(super) fn may_share(&self) -> bool {
+        self.sharers.is_none() && self.rate.or(self.concurrency).is_some()
+    }
+
+    pub(super) fn share_with(&mut self, sharers: Option<u64>) {
+        self.sharers = sharers;
     }
 
     pub(super) fn lapse(&mut self) {
@@ -194,7 +207,9 @@ impl Gate {
     pub(super) fn is_in_use(&self) -> bool {
         let in_use = |batch: Option<Batch>, used| batch.is_some_and(|batch| batch.permits > 0 || used > 0);
         let (last_minute, in_flight) = (self.admitted.sum(), self.in_flight.len() as u64);
-        in_use(self.rate, last_minute + self.mb_ms()) || in_use(self.concurrency, in_flight + self.mb_ms())
+        self.sharers.is_some()
+            || in_use(self.rate, last_minute + self.mb_ms())
+            || in_use(self.concurrency, in_flight + self.mb_ms())
     }
 
     fn admit(&mut self, call: u64, bytes: u64, shared: &mut Shared) {
@@ -220,10 +235,11 @@ impl Gate {
 
     /// The resource of which the next call would lack a permit.
     fn lack(&self) -> Option<Resource> {
-        if self.rate.is_some_and(|batch| batch.permits <= self.admitted.sum()) {
+        let permits = |batch: Batch| batch.permits.max(self.sharers.map_or(0, |sharers| batch.most.div_ceil(sharers)));
+        if self.rate.is_some_and(|batch| permits(batch) <= self.admitted.sum()) {
             Some(Resource::Rate)
         } else {
-            self.concurrency.filter(|batch| batch.permits <= self.in_flight.len() as u64).map(|_| Resource::Calls)
+            self.concurrency.filter(|batch| permits(*batch) <= self.in_flight.len() as u64).map(|_| Resource::Calls)
         }
     }
 

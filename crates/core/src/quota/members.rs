@@ -15,6 +15,8 @@ pub struct Members {
     silent: BTreeMap<NodeId, Time>,
     /// The members that have said that they run nothing. They may come back, so a majority has to outnumber them too.
     stopped: BTreeSet<NodeId>,
+    /// The members that are no home although they live.
+    aside: BTreeSet<NodeId>,
     /// The same at nodes that take the same members for live.
     view: u64,
     began: Option<Time>,
@@ -28,6 +30,7 @@ impl Members {
             live: BTreeMap::new(),
             silent: BTreeMap::new(),
             stopped: BTreeSet::new(),
+            aside: BTreeSet::new(),
             began: None,
         }
     }
@@ -54,16 +57,14 @@ impl Members {
         *node == self.own || self.live.contains_key(node)
     }
 
-    pub fn has_majority(&self) -> bool {
-        self.live.len() + 1 > self.silent.len() + self.stopped.len()
-    }
-
     pub fn home(&self, namespace: &str) -> &NodeId {
-        self.live().max_by_key(|node| (weight(namespace, node), *node)).unwrap_or(&self.own)
+        let rank = |node: &&NodeId| (!self.aside.contains(node), weight(namespace, node), (*node).clone());
+        self.live().max_by_key(rank).unwrap_or(&self.own)
     }
 
+    /// The same at nodes that choose the same homes.
     pub(super) fn view(&self) -> u64 {
-        self.view
+        self.aside.iter().fold(self.view, |view, node| view ^ weight("aside", node))
     }
 
     pub(super) fn uptime_us(&self, now: Time) -> Micros {
@@ -83,6 +84,10 @@ impl Members {
         self.live.insert(peer.clone(), epoch);
         self.view ^= weight("", peer);
         is_news
+    }
+
+    pub(super) fn set_aside(&mut self, nodes: BTreeSet<NodeId>) -> bool {
+        std::mem::replace(&mut self.aside, nodes) != self.aside
     }
 
     pub(super) fn set_silent(&mut self, peer: &NodeId, now: Time) -> bool {

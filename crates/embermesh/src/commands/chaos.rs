@@ -105,6 +105,9 @@ fn faults_table(view: &FaultsView) -> String {
     if view.engine_stalled {
         rows.push(vec!["engine".to_owned(), "stands still".to_owned()]);
     }
+    if view.runtime_broken {
+        rows.push(vec!["engine".to_owned(), "starts no container".to_owned()]);
+    }
     rows.extend(view.clock_shift_s.map(|seconds| vec!["clock".to_owned(), format!("{seconds:+} s")]));
     if view.clock_drift_ppm != 0 {
         rows.push(vec!["clock".to_owned(), format!("{:+} ppm", view.clock_drift_ppm)]);
@@ -113,11 +116,12 @@ fn faults_table(view: &FaultsView) -> String {
 }
 
 fn direction_words(direction: Direction) -> String {
-    let Direction { cut, delay_ms, loss, duplicate, jitter_ms } = direction;
+    let Direction { cut, closed, delay_ms, loss, duplicate, jitter_ms } = direction;
     let share = |name: &str, share: f64| (share > 0.0).then(|| format!("{name} {}%", (share * 100.0).round()));
     let time = |name: &str, ms| (ms > 0).then(|| format!("{name} {}", human_duration(Duration::from_millis(ms))));
     let words = [
         cut.then(|| "cut".to_owned()),
+        closed.then(|| "port closed".to_owned()),
         time("delay", delay_ms),
         time("jitter", jitter_ms),
         share("loss", loss),

@@ -11,7 +11,7 @@ use embermesh_host::local_nodes::{self, LocalNode};
 use embermesh_node::config::{ListenSection, NodeConfig};
 use embermesh_node::operate::own_view::OwnView;
 use embermesh_types::event_api::ScheduleView;
-use embermesh_types::mesh_api::{Disagreements, Entities, LinkChecks, Members, Status};
+use embermesh_types::mesh_api::{Ailment, Disagreements, Entities, LinkChecks, Members, Status};
 use hyper::StatusCode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -174,7 +174,7 @@ async fn before_a_start(config: &NodeConfig, planned: &ListenSection) -> Vec<Fin
 }
 
 async fn ask_node(client: &Client, findings: &mut Vec<Finding>) -> Result<Status, ClientError> {
-    let status: Status = client.get("/mesh/v1/status").await?.parse()?;
+    let mut status: Status = client.get("/mesh/v1/status").await?.parse()?;
     let id = &status.node_id;
     findings.push(match status.not_ready.join("; ") {
         _ if status.ready => Finding::ok("node", format!("{id} is ready; live peers: {}", status.peers_live)),
@@ -184,6 +184,11 @@ async fn ask_node(client: &Client, findings: &mut Vec<Finding>) -> Result<Status
     findings.extend(status.incidents.iter().map(|incident| Finding::warning("node", &incident.found, &incident.mend)));
     findings.extend(status.leave_failed.iter().map(|why| Finding::warning("node", why, "`undrain` clears this")));
     let Members { members } = client.get("/mesh/v1/members").await?.parse()?;
+    let of_hosts = |ailment: &&Ailment| matches!(&*ailment.cause, "starved" | "runtime");
+    for Ailment { problem, .. } in members.iter().flat_map(|member| &member.ailments).filter(of_hosts) {
+        status.problems.retain(|other| other != problem);
+        findings.push(Finding::failed("health", &problem.found, &problem.mend));
+    }
     findings.extend(members.into_iter().filter(|member| member.state == "dead").map(|member| {
         let id = member.node_id;
         Finding::warning("node", format!("{id} is dead"), format!("start it, or run `embermesh forget {id}`"))

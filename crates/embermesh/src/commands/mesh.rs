@@ -57,6 +57,9 @@ pub(super) async fn members(client: &Client, output: &mut Output<'_>) -> Result<
     if view.members.is_empty() {
         output.remark("the node knows no member, not even itself");
     }
+    for ailment in view.members.iter().flat_map(|member| &member.ailments) {
+        output.remark(&ailment.problem.to_string());
+    }
     Ok(Exit::Ok)
 }
 

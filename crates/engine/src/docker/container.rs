@@ -183,6 +183,10 @@ impl Container {
         self.docker_id().filter(|_| ready).ok_or_else(|| EngineError::Refused("the container is still starting".into()))
     }
 
+    pub(super) fn processes(&self) -> Vec<i32> {
+        self.meter.get().map(Meter::processes).unwrap_or_default()
+    }
+
     /// Without a meter, the container is charged its limit.
     async fn find_meter(&self, engine: &Shared, id: &str) {
         let Ok(inspected) = engine.api.inspect(id).await else { return };

@@ -10,6 +10,7 @@ use std::{fmt, io};
 use async_trait::async_trait;
 use bytes::Bytes;
 use embermesh_host::boxed::boxed;
+use embermesh_host::processor;
 use embermesh_host::supervision::vital;
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -153,6 +154,10 @@ impl Engine for DockerEngine {
             Runtime::Image | Runtime::ServiceImage => self.shared.supports_custom_images(),
             _ => Ok(()),
         }
+    }
+
+    fn processor_percent(&self) -> Option<u32> {
+        processor::percent(|| self.shared.table.all().iter().flat_map(|container| container.processes()).collect())
     }
 
     async fn start(&self, spec: ContainerSpec) -> Result<(), EngineError> {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use embermesh_host::boxed::boxed;
+use embermesh_host::processor;
 use embermesh_host::supervision::vital;
 use futures::future::BoxFuture;
 use http::{Request, Response};
@@ -139,6 +140,15 @@ impl Engine for ProcessEngine {
 
     fn offers(&self, runtime: Runtime) -> bool {
         self.shared.interpreters.is_on_path(runtime)
+    }
+
+    fn check(&self, runtime: Runtime) -> Option<Result<(), EngineError>> {
+        Some(self.shared.interpreters.check(runtime)?.map_err(EngineError::Refused))
+    }
+
+    fn processor_percent(&self) -> Option<u32> {
+        let processes = |container: Arc<Container>| container.control()?.processes().ok();
+        processor::percent(|| self.shared.table.all().into_iter().filter_map(processes).flatten().collect())
     }
 
     async fn start(&self, spec: ContainerSpec) -> Result<(), EngineError> {

@@ -14,8 +14,11 @@ use crate::Runtime;
 
 /// Timeout for one candidate to print its path.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(5);
+const NO_ANSWER: &str = "no answer within";
 const ANSWER_POLL: Duration = Duration::from_millis(2);
 const MAX_ANSWER_BYTES: u64 = 16 * 1024;
+/// A check takes an answer that is newer than this, so that many failed starts cost one.
+const CHECK_LASTS: Duration = Duration::from_secs(1);
 /// How long a failure is cached. The operator may be installing the interpreter.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
@@ -50,7 +53,7 @@ impl Interpreters {
                 names: &["python3", "python"],
                 question: &[
                     "-c",
-                    "import sys; print(sys.version_info[0] * 100 + sys.version_info[1]); print(sys.executable); \
+                    "import sys, os, select, _contextvars, _json, _socket; print(sys.version_info[0] * 100 + sys.version_info[1]); print(sys.executable); \
                      print(getattr(sys, 'base_prefix', sys.prefix))",
                 ],
                 // The proxy needs this version's support for contextvars in tasks and threads.
@@ -87,6 +90,15 @@ impl Interpreters {
                 self.python.find().into_iter().chain(self.nodejs.find()).collect()
             }
             _ => self.find(runtime).into_iter().flatten().collect(),
+        }
+    }
+
+    /// Asks the runtime's interpreter again. `None` if it has none, or if it is only slow, as on a busy host.
+    pub(super) fn check(&self, runtime: Runtime) -> Option<Result<(), String>> {
+        match runtime {
+            Runtime::Python => self.python.check(),
+            Runtime::NodeJs => self.nodejs.check(),
+            _ => None,
         }
     }
 
@@ -138,6 +150,18 @@ impl Lookup {
         let outcome = self.family.search(env::var_os("PATH").unwrap_or_default().as_os_str());
         *found = Some((Instant::now(), outcome.clone()));
         outcome
+    }
+
+    fn check(&self) -> Option<Result<(), String>> {
+        let mut found = self.found.lock().unwrap_or_else(PoisonError::into_inner);
+        if found.as_ref().is_none_or(|(at, _)| at.elapsed() >= CHECK_LASTS) {
+            let outcome = self.family.search(env::var_os("PATH").unwrap_or_default().as_os_str());
+            if outcome.as_ref().is_err_and(|error| error.contains(NO_ANSWER)) {
+                return None;
+            }
+            *found = Some((Instant::now(), outcome));
+        }
+        found.as_ref().map(|(_, outcome)| outcome.clone().map(drop))
     }
 }
 
@@ -193,7 +217,7 @@ fn answer(program: &Path, args: &[&str]) -> Result<String, String> {
             Ok(None) => {
                 let _ = child.kill();
                 let _ = child.wait();
-                return Err(format!("no answer within {ANSWER_DEADLINE:?}"));
+                return Err(format!("{NO_ANSWER} {ANSWER_DEADLINE:?}"));
             }
             Err(error) => return Err(error.to_string()),
         }

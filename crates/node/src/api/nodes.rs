@@ -11,7 +11,6 @@ use super::error::ApiError;
 use super::mesh::{body, nothing};
 use super::request::{Answer, Request, empty, json};
 use crate::operate::remote::{Member, forget_everywhere};
-use crate::peers::links;
 
 /// The member that the path names, else this node.
 pub(super) fn member<'a>(front: &'a Shared, request: &Request) -> Result<Member<'a>, ApiError> {
@@ -47,7 +46,7 @@ pub(super) async fn forget(front: Shared, mut request: Request) -> Answer {
 }
 
 pub(super) async fn links(front: Shared, _request: Request) -> Answer {
-    json(StatusCode::OK, &links::check(&front.node.membership).await)
+    json(StatusCode::OK, &front.node.membership.check_links().await)
 }
 
 pub(super) async fn host(front: Shared, _request: Request) -> Answer {

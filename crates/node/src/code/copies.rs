@@ -89,9 +89,19 @@ impl CodeFiles {
 
     async fn spread(&self, hash: &str, copies: usize) -> Spread {
         let peers = self.membership.peers().staying();
-        let requests =
-            in_order(hash, peers.keys()).into_iter().map(|peer| self.ask_to_store(hash, peer, &peers[peer]).boxed());
+        let mut order = in_order(hash, peers.keys());
+        order.sort_by_key(|peer| self.is_starved(peer));
+        let requests = order.into_iter().map(|peer| self.ask_to_store(hash, peer, &peers[peer]).boxed());
         spread(requests.collect(), copies, Size::Small).await
+    }
+
+    /// The peers that may be keepers.
+    fn able_peers(&self) -> Vec<NodeId> {
+        self.membership.peers().staying().into_keys().filter(|peer| !self.is_starved(peer)).collect()
+    }
+
+    pub(super) fn is_starved(&self, peer: &NodeId) -> bool {
+        self.context.driver().look(|core| core.verdicts().is_starved(peer))
     }
 
     async fn ask_to_store(&self, hash: &str, peer: &NodeId, client: &Client) -> Stored {
@@ -117,8 +127,7 @@ impl CodeFiles {
         let (mut rest, mut pause) = (Duration::ZERO, LOOK_EVERY);
         loop {
             tokio::time::sleep(LOOK_EVERY).await;
-            let peers = self.membership.peers().staying();
-            let now = Some(peers.keys().cloned().collect::<Vec<_>>());
+            let now = Some(self.able_peers());
             let settled = now == members;
             members = now;
             let actions = Some((self.uses.digest(), self.bundles.losses()));
@@ -135,7 +144,7 @@ impl CodeFiles {
     }
 
     async fn fetch_missing(self: &Arc<Self>) -> bool {
-        let (own, others) = (self.context.id().clone(), Vec::from_iter(self.membership.peers().staying().into_keys()));
+        let (own, others) = (self.context.id().clone(), self.able_peers());
         let lacking = self.on_disk(move |files| {
             let used = files.uses.in_use().into_iter();
             let mut lacking: Vec<_> =

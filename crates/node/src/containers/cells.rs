@@ -62,6 +62,9 @@ impl Containers {
                 Err(_) => Input::ContainerDied { container: number },
             });
             cell.is_up.set(started.is_ok()).ok();
+            if started.is_err() {
+                containers.broken_interpreter(runtime).await;
+            }
         });
     }
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use embermesh_core::input::StartFailure;
 use embermesh_core::{ActionId, Input, Revision};
 use embermesh_engine::archives::{Archive, ArchiveError, Packed, Unpacked};
-use embermesh_engine::{ContainerSpec, EngineError};
+use embermesh_engine::{ContainerSpec, EngineError, Runtime};
 use embermesh_host::blocking::Blocking;
 use embermesh_proto::v1::TrialReply;
 use embermesh_types::action::Kind;
@@ -35,9 +35,10 @@ impl Containers {
     pub(crate) fn spawn_start(self: &Arc<Self>, container: u64, action: ActionId, revision: Revision, from_cell: bool) {
         let (containers, cell) = (self.clone(), from_cell.then(|| self.cell(container)));
         tokio::spawn(async move {
-            let Err((failure, error)) = containers.start_container(container, &action, &revision, cell).await else {
+            let Err(failure) = containers.start_container(container, &action, &revision, cell).await else {
                 return containers.context.step(Input::ContainerReady { container });
             };
+            let (failure, error) = containers.blame(container, failure).await;
             tracing::warn!(container, action = %action, %error, "a container did not start");
             let logs = match failure {
                 StartFailure::Init => containers.start_logs(container).await,
@@ -54,6 +55,24 @@ impl Containers {
             }
             containers.context.step(Input::ContainerFailed { container, failure });
         });
+    }
+
+    /// Code that failed to load is not at fault if the host's interpreter does not start without it either.
+    async fn blame(&self, container: u64, failure: Failure) -> Failure {
+        let runtime = self.get(container).and_then(|local| Some(local.entry.program()?.runtime));
+        match (failure.0, runtime) {
+            (StartFailure::Init | StartFailure::Engine | StartFailure::Unfit, Some(runtime)) => {
+                match self.broken_interpreter(runtime).await {
+                    // A script may have needed neither interpreter, and so keeps its own error.
+                    Some(_) if !matches!(runtime, Runtime::Python | Runtime::NodeJs) => {
+                        (StartFailure::Unfit, failure.1)
+                    }
+                    Some(error) => (StartFailure::Unfit, error),
+                    None => failure,
+                }
+            }
+            _ => failure,
+        }
     }
 
     async fn start_container(

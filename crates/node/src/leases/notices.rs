@@ -98,14 +98,14 @@ impl Leases {
             if fate.loses().await {
                 return;
             }
-            match timeout(longest, send(client, message)).await {
-                Ok(Ok(input)) => {
-                    if let Some((input, leases)) = input.zip(leases.upgrade()) {
-                        leases.context.step(input);
-                    }
-                }
-                Ok(Err(status)) => tracing::debug!(peer = %to, ?what, %status, "a peer did not take a message"),
-                Err(_) => tracing::debug!(peer = %to, ?what, "a peer did not answer in time"),
+            let reply = timeout(longest, send(client, message)).await;
+            let input =
+                reply.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer"))).unwrap_or_else(|status| {
+                    tracing::debug!(peer = %to, ?what, %status, "a peer did not take a message");
+                    Some(Input::PeerSuspected { peer: to })
+                });
+            if let Some((input, leases)) = input.zip(leases.upgrade()) {
+                leases.context.step(input);
             }
         });
     }

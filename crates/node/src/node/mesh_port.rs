@@ -1,4 +1,5 @@
-//! Serves the mesh port: authenticates connections, and passes each to gRPC, to multiplexed runs or to services.
+//! Serves the mesh port: authenticates connections, and passes each to gRPC, to multiplexed runs, to services or
+//! on to a peer.
 
 use std::io;
 use std::net::SocketAddr;
@@ -16,7 +17,7 @@ use tower::util::MapResponseLayer;
 use super::Parts;
 use super::mesh_service::Service;
 use crate::peers::net::{self, Accepted, Caller, Listener};
-use crate::peers::{MAX_LARGE_MESSAGE_BYTES, cluster, proxy};
+use crate::peers::{MAX_LARGE_MESSAGE_BYTES, cluster, proxy, relay};
 use crate::security::trust::acceptor;
 
 /// From a connection's arrival until it has shown what it carries.
@@ -86,6 +87,10 @@ async fn sort(node: Arc<Parts>, mut connection: Accepted, grpc: mpsc::Sender<Acc
     match &first[..] {
         OFFER => Box::pin(node.leases.clone().serve_frames(connection)).await,
         proxy::PREFACE => Box::pin(node.services.clone().serve_holder(connection)).await,
+        relay::PREFACE => tokio::select! {
+            () = Box::pin(relay::serve(node.membership.peers(), connection)) => {}
+            () = node.context.lifecycle().stopped() => {}
+        },
         _ => tokio::select! {
             biased;
             _ = timeout(OPENING, grpc.send(connection)) => {}

@@ -20,6 +20,9 @@ impl Executor for Parts {
             Output::SendStartAhead { to, message } => leases.spawn_start_ahead(to, &message),
             Output::SendNotice { to, notice } => leases.spawn_notice(to, &notice),
             Output::SendQuota { to, message } => leases.spawn_quota(to, *message),
+            Output::SendProbe { probe, epoch } => membership.spawn_probe(probe, epoch),
+            Output::RoutesChanged => membership.follow_routes(),
+            Output::Check(check) => containers.spawn_check(check),
             Output::StartContainer { container, action, revision, from_cell } => {
                 containers.spawn_start(container, action, revision, from_cell)
             }

@@ -402,6 +402,7 @@ impl Parts {
                 .lifecycle()
                 .track(async move { context.telemetry().send_traces(endpoint, context.lifecycle().stopped()).await });
         }
+        self.spawn(|parts| async move { parts.membership.keep_probing().await });
         self.spawn(|parts| async move { parts.operations.close_steps().await });
         self.spawn(|parts| async move { parts.actions.code_files().restore_copies().await });
         self.spawn(|parts| async move { parts.actions.code_files().remove_unused().await });

@@ -36,6 +36,7 @@ const LOOK_AGAIN: Duration = Duration::from_millis(5);
 pub struct Faults {
     links: Mutex<BTreeMap<SocketAddr, LinkFault>>,
     engine_stalled: AtomicBool,
+    runtime_broken: AtomicBool,
     clock: Clock,
     rng: Mutex<Rng>,
     pub(crate) messages: Arc<MessageFaults>,
@@ -72,6 +73,7 @@ impl Faults {
         Arc::new(Self {
             links: Mutex::default(),
             engine_stalled: AtomicBool::new(false),
+            runtime_broken: AtomicBool::new(false),
             clock,
             rng: Mutex::new(Rng::new(seed)),
             messages: Arc::new(MessageFaults::new(!seed)),
@@ -109,12 +111,17 @@ impl Faults {
         self.engine_stalled.store(stalled, Ordering::Relaxed);
     }
 
+    pub(crate) fn break_runtime(&self, is_broken: bool) {
+        self.runtime_broken.store(is_broken, Ordering::Relaxed);
+    }
+
     /// Clears all faults, including the clock's drift.
     pub(crate) fn heal(&self) {
         self.links().clear();
         self.messages.set(Vec::new());
         self.set_traps(Vec::new());
         self.stall_engine(false);
+        self.break_runtime(false);
         self.set_drift(0);
         self.clock.set_shift(0);
     }
@@ -129,6 +136,10 @@ impl Faults {
 
     pub(crate) fn engine_stalled(&self) -> bool {
         self.engine_stalled.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn runtime_broken(&self) -> bool {
+        self.runtime_broken.load(Ordering::Relaxed)
     }
 
     fn direction(&self, peer: SocketAddr, way: Way) -> Direction {

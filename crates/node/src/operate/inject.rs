@@ -28,6 +28,7 @@ impl Operations {
         Ok(fault_api::FaultsView {
             links: links.collect(),
             engine_stalled: faults.engine_stalled(),
+            runtime_broken: faults.runtime_broken(),
             clock_drift_ppm: faults.drift_ppm(),
             clock_shift_s: Some(self.context.driver().clock.shift_s()).filter(|seconds| *seconds != 0),
             messages: faults.messages.all(),
@@ -74,6 +75,9 @@ impl Operations {
         }
         if let Some(stalled) = request.engine_stalled {
             faults.stall_engine(stalled);
+        }
+        if let Some(is_broken) = request.runtime_broken.or(request.engine_stalled.and(Some(false))) {
+            faults.break_runtime(is_broken);
         }
         if let Some(ppm) = request.clock_drift_ppm {
             faults.set_drift(ppm);

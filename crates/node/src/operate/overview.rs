@@ -121,6 +121,7 @@ impl Operations {
                 memory_mb: status.memory_mb,
                 queued: status.queued,
                 not_ready: status.not_ready,
+                ailments: Vec::new(),
                 load,
             }],
             functions: functions(actions),
@@ -171,11 +172,15 @@ impl Operations {
             .into_iter()
             .filter(|member| member.state != "left" && scope.covers_node(&member.node_id))
         {
-            if let Err(at) = sum.nodes.binary_search_by(|node| node.node_id.cmp(&member.node_id)) {
+            let at = sum.nodes.binary_search_by(|node| node.node_id.cmp(&member.node_id)).unwrap_or_else(|at| {
                 sum.unreachable.push(member.node_id.clone());
-                let state = if member.state == "dead" { member.state } else { "silent".to_owned() };
-                sum.nodes.insert(at, Node { node_id: member.node_id, state, ..Node::default() });
+                sum.nodes.insert(at, Node { node_id: member.node_id, state: "silent".to_owned(), ..Node::default() });
+                at
+            });
+            if matches!(&*member.state, "dead" | "sick") {
+                sum.nodes[at].state = member.state;
             }
+            sum.nodes[at].ailments = member.ailments.into_iter().map(|ailment| ailment.problem.found).collect();
         }
         Overview {
             node_id: self.context.id().to_string(),

@@ -58,11 +58,8 @@ impl Operator for Service {
     }
 
     async fn probe(&self, request: Request<v1::ProbeRequest>) -> Result<Response<v1::ProbeReply>, Status> {
-        self.operations
-            .membership
-            .links()
-            .answer(&self.operations.membership, authorized(self.operations.keyring.as_deref(), request)?)
-            .map(Response::new)
+        let request = authorized(self.operations.keyring.as_deref(), request)?;
+        self.operations.membership.answer_probe(request).map(Response::new)
     }
 }
 

@@ -1,5 +1,6 @@
 //! Builds the node's status views for `/mesh/v1`.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use embermesh_core::NodeId;
@@ -21,6 +22,7 @@ impl Operations {
             mesh_addr: self.context.identity().mesh_addr().to_string(),
             api_addr: self.context.identity().api_addr().to_string(),
             state: if self.context.driver().look(|c| c.draining()) { "draining" } else { "live" }.to_owned(),
+            ailments: Vec::new(),
             version: embermesh_types::release!().to_owned(),
             memory_mb: self.context.identity().memory_mb(),
             zone: self.context.config().node.zone.clone(),
@@ -30,7 +32,7 @@ impl Operations {
             is_self: true,
         }];
         for (id, peer) in self.membership.peers().all() {
-            let state = match (peer.left, peer.live, peer.draining) {
+            let state = match (peer.left, peer.is_heard, peer.draining) {
                 (true, ..) => "left",
                 (_, false, _) => "dead",
                 (_, _, true) => "draining",
@@ -42,6 +44,7 @@ impl Operations {
                 mesh_addr: peer.mesh.to_string(),
                 api_addr: peer.about.api,
                 state: state.to_owned(),
+                ailments: Vec::new(),
                 version: peer.about.version,
                 memory_mb: peer.about.memory_mb,
                 zone: peer.about.zone,
@@ -53,7 +56,16 @@ impl Operations {
             });
         }
         members.sort_by(|a, b| a.node_id.cmp(&b.node_id));
+        for (node, ailment) in self.membership.ailments() {
+            if let Ok(at) = members.binary_search_by(|member| member.node_id.as_str().cmp(node.as_str())) {
+                members[at].ailments.push(ailment);
+            }
+        }
         self.context.driver().look(|core| {
+            let is_sick = |member: &&mut mesh_api::Member| {
+                member.state == "live" && core.verdicts().is_sick(&NodeId::new(&member.node_id))
+            };
+            members.iter_mut().filter(is_sick).for_each(|member| member.state = "sick".to_owned());
             for (node, profile) in core.profiles().filter_map(|(node, profile)| Some((node, profile?))) {
                 let Ok(at) = members.binary_search_by(|member| member.node_id.as_str().cmp(node.as_str())) else {
                     continue;
@@ -180,7 +192,7 @@ impl Operations {
             fault_injection: self.faults.is_some(),
             peers_live: u32::try_from(peers_live).unwrap_or(u32::MAX),
             joining,
-            problems: self.membership.links().problems(&self.membership),
+            problems: self.membership.problems(),
             incidents: self.incidents(),
             leave_failed: self.departure.failure(),
             containers: u32::try_from(containers).unwrap_or(u32::MAX),
@@ -227,7 +239,25 @@ impl Operations {
             reasons.push(TrustError::Ejected.to_string());
         }
         reasons.extend(self.containers.engine().trouble());
+        if self.context.driver().look(|core| core.verdicts().is_sick(self.context.id())) {
+            let own = self.membership.ailments().into_iter().filter(|(node, _)| node == self.context.id());
+            reasons.extend(own.map(|(_, ailment)| ailment.problem.found));
+        }
         reasons
+    }
+
+    /// Prometheus text for administrators, since it names nodes. A sick node accuses no peer.
+    pub(crate) fn ailment_metrics(&self) -> String {
+        let own = self.context.id();
+        let is_sick = self.context.driver().look(|core| core.verdicts().is_sick(own));
+        let found = self.membership.ailments().into_iter().filter(|(node, _)| node == own || !is_sick);
+        let of_own = ["cut-off", "runtime", "starved", "unreached"].map(|cause| ((own.clone(), cause.to_owned()), 0));
+        let series = BTreeMap::from_iter(of_own.into_iter().chain(found.map(|(node, it)| ((node, it.cause), 1))));
+        let lines = series
+            .iter()
+            .map(|((node, cause), value)| format!("embermesh_ailments{{node=\"{node}\",cause={cause:?}}} {value}\n"));
+        let head = "# HELP embermesh_ailments What this node finds wrong with itself or a peer.\n# TYPE embermesh_ailments gauge\n";
+        head.to_owned() + &String::from_iter(lines)
     }
 
     /// Prometheus text.

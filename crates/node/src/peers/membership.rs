@@ -1,7 +1,7 @@
 //! A node's view of the mesh: its peers, the state of the links to them, and its handle to gossip.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use embermesh_gossip::{Datagrams, Gossip, GossipConfig, GossipError, GossipEvent};
@@ -26,6 +26,8 @@ pub(crate) struct Membership {
     links: Links,
     gossip: OnceLock<Gossip>,
     slots: GossipSlots,
+    /// Held from reading the routes in the core until the connections follow them.
+    pub(super) routing: Mutex<()>,
     /// The peers that this node had saved when it started.
     earlier_peers: Vec<SocketAddr>,
     pub(crate) age: MeshAge,
@@ -34,10 +36,11 @@ pub(crate) struct Membership {
 
 impl Membership {
     pub(crate) fn new(context: Arc<Context>, peers: Arc<Peers>, age: MeshAge) -> Self {
-        let config = context.config();
-        let links = Links::new(config.listen.advertised(), config.gossip.interval);
+        let period = Duration::from_micros(context.driver().look(|core| core.probe_period_us()));
+        let links = Links::new(context.config().listen.advertised(), period);
         let earlier_peers = saved_peers(context.identity().data_dir());
-        Self { peers, links, gossip: OnceLock::new(), slots: GossipSlots::default(), earlier_peers, age, context }
+        let (gossip, slots, routing) = Default::default();
+        Self { peers, links, gossip, slots, routing, earlier_peers, age, context }
     }
 
     /// Starts gossip and returns its events.

@@ -46,8 +46,15 @@ pub trait Listener: Send + 'static {
 
 /// Makes the connections to members.
 pub(crate) trait Dial: Send + Sync + std::fmt::Debug {
-    /// A network whose connections reach that node only, or any member if none is named.
-    fn to(&self, node: Option<&NodeId>) -> Arc<dyn Net>;
+    /// The network without any handshake.
+    fn plain(&self) -> Arc<dyn Net>;
+
+    /// A network on top of `net` whose connections reach that node only, or any member if none is named.
+    fn over(&self, net: Arc<dyn Net>, node: Option<&NodeId>) -> Arc<dyn Net>;
+
+    fn to(&self, node: Option<&NodeId>) -> Arc<dyn Net> {
+        self.over(self.plain(), node)
+    }
 
     fn checks_certificates(&self) -> bool;
 }

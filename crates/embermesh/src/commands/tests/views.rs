@@ -24,6 +24,7 @@ fn member(node_id: &str, is_self: bool) -> Member {
         mesh_addr: "127.0.0.1:7411".to_owned(),
         api_addr: if is_self { "127.0.0.1:3233".to_owned() } else { String::new() },
         state: if is_self { "live" } else { "draining" }.to_owned(),
+        ailments: Vec::new(),
         version: "0.1.0".to_owned(),
         memory_mb: if is_self { 4_096 } else { 65_536 },
         zone: "eu-1".to_owned(),

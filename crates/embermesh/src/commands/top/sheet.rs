@@ -1,7 +1,7 @@
 //! Reads what a view shows: a few lines of summary, and a table.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use embermesh_core::schedule::Fate;
@@ -187,15 +187,16 @@ impl View {
             _ if !mesh.administers => (vec!["This list needs a key with `administer`."], Vec::new()),
             Tab::Nodes => {
                 let rows = mesh.nodes.into_iter().map(|node| {
+                    let troubles = BTreeSet::from_iter(node.not_ready.iter().chain(&node.ailments).map(String::as_str));
                     let state = format!(
                         "{}, {} waiting, offers {} {}",
                         node.state,
                         node.queued,
                         human_mb(node.memory_mb),
-                        node.not_ready.join("; ")
+                        Vec::from_iter(troubles.iter().copied()).join("; ")
                     );
                     Row {
-                        is_alarming: node.state != "live" || !node.not_ready.is_empty(),
+                        is_alarming: node.state != "live" || !troubles.is_empty(),
                         ..self.row(node.node_id.clone(), &node.load, Some(state), Subject::Node(node.node_id))
                     }
                 });

@@ -82,7 +82,8 @@ impl Bundles {
 
     /// The peers that may be keepers.
     pub(super) fn able_peers(&self) -> Vec<NodeId> {
-        self.files.membership.peers().folders(|peer| peer.stays() && peer.about.has_bundles).into_keys().collect()
+        let able = self.files.membership.peers().folders(|peer| peer.stays() && peer.about.has_bundles);
+        able.into_keys().filter(|peer| !self.files.is_starved(peer)).collect()
     }
 
     pub(super) async fn in_use(&self) -> Result<BTreeMap<BundleId, BundleUse>, Unavailable> {

@@ -1,4 +1,4 @@
-//! A container engine that can stall. Its operations wait until the stall ends. Runs are not affected.
+//! A container engine that can stall, or refuse all starts. In a stall its operations wait. Runs are not affected.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -26,6 +26,11 @@ impl FaultyEngine {
         Self { inner, faults }
     }
 
+    fn check_runtime(&self) -> Result<(), EngineError> {
+        let broken = || EngineError::Refused("an injected fault has broken this host's runtimes".to_owned());
+        if self.faults.runtime_broken() { Err(broken()) } else { Ok(()) }
+    }
+
     async fn goes_on(&self) {
         while self.faults.engine_stalled() {
             sleep(LOOK_AGAIN).await;
@@ -43,8 +48,17 @@ impl Engine for FaultyEngine {
         self.inner.supports(runtime, concurrency)
     }
 
+    fn check(&self, runtime: Runtime) -> Option<Result<(), EngineError>> {
+        Some(self.check_runtime().and_then(|()| self.inner.check(runtime).unwrap_or(Ok(()))))
+    }
+
+    fn processor_percent(&self) -> Option<u32> {
+        self.inner.processor_percent()
+    }
+
     async fn start(&self, spec: ContainerSpec) -> Result<(), EngineError> {
         self.goes_on().await;
+        self.check_runtime()?;
         self.inner.start(spec).await
     }
 

@@ -44,7 +44,9 @@ impl Net for FaultyNet {
 
     /// A handshake takes both directions. The caller bounds the wait.
     async fn connect(&self, to: SocketAddr) -> io::Result<Box<dyn Stream>> {
-        while self.faults.direction(to, Way::Send).cut || self.faults.direction(to, Way::Receive).cut {
+        while self.faults.direction(to, Way::Send).stops_connections()
+            || self.faults.direction(to, Way::Receive).stops_connections()
+        {
             sleep(LOOK_AGAIN).await;
         }
         let inner = self.inner.connect(to).await?;
@@ -74,12 +76,12 @@ impl Held {
             if let Some(until) = &mut self.until {
                 std::task::ready!(until.as_mut().poll(cx));
                 self.until = None;
-                if !self.faults.direction(self.peer, self.way).cut {
+                if !self.faults.direction(self.peer, self.way).stops_connections() {
                     return Poll::Ready(());
                 }
             }
             let direction = self.faults.direction(self.peer, self.way);
-            let wait = if direction.cut { LOOK_AGAIN } else { self.faults.delay(direction) };
+            let wait = if direction.stops_connections() { LOOK_AGAIN } else { self.faults.delay(direction) };
             if wait.is_zero() {
                 return Poll::Ready(());
             }
@@ -91,7 +93,7 @@ impl Held {
 impl AsyncRead for FaultyStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = &mut *self;
-        let cut = this.receive.faults.direction(this.receive.peer, Way::Receive).cut;
+        let cut = this.receive.faults.direction(this.receive.peer, Way::Receive).stops_connections();
         if cut || this.receive.until.is_some() {
             std::task::ready!(this.receive.poll(cx));
         }

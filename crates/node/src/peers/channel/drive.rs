@@ -31,7 +31,7 @@ impl Heard {
         Listened { stream, heard: self.clone() }
     }
 
-    fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }

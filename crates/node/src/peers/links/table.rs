@@ -1,4 +1,4 @@
-//! When each link is probed, when a finding counts, and how it is told. No I/O.
+//! When each silent address is probed, when a finding counts, and how it is told. No I/O.
 
 use std::collections::BTreeMap;
 use std::mem::discriminant;
@@ -9,12 +9,12 @@ use embermesh_core::NodeId;
 use embermesh_types::mesh_api::Problem;
 use tokio::time::Instant;
 
+use super::MOST_PROBLEMS;
+use crate::peers::ailments::open_udp;
+
 const PROBES_AT_ONCE: usize = 4;
-const MOST_PROBLEMS: usize = 16;
 // The following times are in periods.
-/// Longer than gossip needs to notice a crash, which until then looks like a closed TCP port.
-const CONFIRM_LIVE: u32 = 6;
-const CONFIRM_SILENT: u32 = 1;
+const CONFIRM: u32 = 1;
 const LONGEST_PAUSE_BROKEN: u32 = 4;
 const LONGEST_PAUSE: u32 = 30;
 /// Keeps the rate of probes the same in a mesh of any size.
@@ -24,8 +24,6 @@ const COMPLAINT_LIFETIME: u32 = 30;
 /// What this node expects at an address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Target {
-    /// A peer whose gossip arrives.
-    Live(NodeId),
     /// A `--join` address that has never answered gossip.
     Seed(String),
     /// A former peer.
@@ -38,8 +36,6 @@ pub(super) enum Finding {
     NoTcp(String),
     /// The probe was answered by a node whose gossip does not arrive.
     NoUdp,
-    /// The peer reports that it can't connect to this node.
-    PeerCannotConnect,
 }
 
 #[derive(Debug)]
@@ -88,12 +84,8 @@ impl Table {
         if link.finding.as_ref().map(discriminant) != finding.as_ref().map(discriminant) {
             (link.finding, link.since) = (finding, now);
         }
-        let confirm_after = match (&link.finding, &link.target) {
-            (Some(Finding::NoTcp(_)), Target::Live(_)) => CONFIRM_LIVE,
-            _ => CONFIRM_SILENT,
-        };
         let age = now - link.since;
-        link.is_confirmed = age >= confirm_after * self.period;
+        link.is_confirmed = age >= CONFIRM * self.period;
         let longest = if link.finding.is_some() { LONGEST_PAUSE_BROKEN } else { longest_pause };
         link.due = now + (age / 2).clamp(self.period, longest * self.period);
     }
@@ -115,47 +107,27 @@ impl Table {
         let complaints = self.complaints.iter().filter(|(_, (at, _))| self.confirmed(*at) != Some(&Finding::NoUdp));
         let complaints = complaints.map(|(peer, (at, _))| Problem {
             found: format!("{peer} reaches this node over TCP, but gets no gossip from it"),
-            mend: self.open_udp(*at),
+            mend: open_udp(*at, self.own),
         });
         found.chain(complaints).take(MOST_PROBLEMS).collect()
     }
 
     fn describe(&self, address: SocketAddr, target: &Target, finding: &Finding) -> Problem {
         let who = match target {
-            Target::Live(id) => id.to_string(),
             Target::Seed(name) => format!("--join {name}"),
             Target::Lost => format!("the node at {address}"),
         };
-        let (found, mend) = match (finding, target) {
-            (Finding::NoTcp(cause), Target::Live(_)) => {
-                (format!("gossip from {who} arrives, but TCP to it fails ({cause})"), open_tcp(address))
-            }
-            (Finding::NoTcp(cause), _) => (
+        let (found, mend) = match finding {
+            Finding::NoTcp(cause) => (
                 format!("{who} reaches no node of this mesh ({cause})"),
                 format!("check the address and that its agent runs, and open TCP and UDP port {}", address.port()),
             ),
-            (Finding::NoUdp, _) => {
-                (format!("{who} answers over TCP, but its gossip does not arrive"), self.open_udp(address))
+            Finding::NoUdp => {
+                (format!("{who} answers over TCP, but its gossip does not arrive"), open_udp(address, self.own))
             }
-            (Finding::PeerCannotConnect, _) => (format!("{who} can't connect to this node"), open_tcp(self.own)),
         };
         Problem { found, mend }
     }
-
-    /// Either direction may be closed: a node that hears nothing sends no answers.
-    fn open_udp(&self, peer: SocketAddr) -> String {
-        let own = self.own;
-        format!("open UDP port {} at {} and UDP port {} at {}", peer.port(), peer.ip(), own.port(), own.ip())
-    }
-}
-
-fn open_tcp(at: SocketAddr) -> String {
-    format!(
-        "open TCP port {} at {}. If that address is behind NAT, forward the port (TCP and UDP) and start its node with \
-         --advertise OUTER_ADDRESS",
-        at.port(),
-        at.ip()
-    )
 }
 
 #[cfg(test)]
@@ -168,32 +140,16 @@ mod tests {
         ([127, 0, 0, 1], port).into()
     }
 
-    /// Probes `peers` live peers for so many periods, always with this result. Returns the probes of each period.
-    fn play(table: &mut Table, peers: u16, periods: u32, finding: Option<Finding>) -> Vec<usize> {
-        let (start, n2) = (Instant::now(), Target::Live(NodeId::new("n2")));
+    #[test]
+    fn many_dead_peers_are_probed_at_a_bounded_rate() {
+        let (mut table, start) = (Table::new(address(0), PERIOD), Instant::now());
         let step = |period| {
             let now = start + period * PERIOD;
-            let due = table.due((1..=peers).map(|port| (address(port), n2.clone())).collect(), now);
-            due.iter().for_each(|(at, _)| table.record(*at, finding.clone(), now));
+            let due = table.due((1..=100).map(|port| (address(port), Target::Lost)).collect(), now);
+            due.iter().for_each(|(at, _)| table.record(*at, None, now));
             due.len()
         };
-        (0..periods).map(step).collect()
-    }
-
-    #[test]
-    fn a_peer_that_has_just_crashed_is_not_taken_for_a_firewall() {
-        for (periods, problems) in [(CONFIRM_LIVE, 0), (2 * CONFIRM_LIVE, 1)] {
-            let mut table = Table::new(address(0), PERIOD);
-            play(&mut table, 1, periods, Some(Finding::NoTcp("refused".to_owned())));
-            assert_eq!(table.problems().len(), problems);
-            table.due(vec![(address(1), Target::Lost)], Instant::now());
-            assert!(table.problems().is_empty());
-        }
-    }
-
-    #[test]
-    fn a_large_healthy_mesh_is_probed_at_a_bounded_rate() {
-        let probes = play(&mut Table::new(address(0), PERIOD), 100, 1600, None);
+        let probes = Vec::from_iter((0..1600).map(step));
         assert_eq!(probes.iter().max(), Some(&PROBES_AT_ONCE));
         assert_eq!(probes[1200..].iter().sum::<usize>(), 100);
     }

@@ -32,16 +32,20 @@ impl Dialer {
 
     /// A network whose connections reach that node only, or any member if none is named.
     pub fn to(&self, node: Option<&NodeId>) -> Arc<dyn Net> {
-        match self.keyring.clone() {
-            Some(keyring) => Arc::new(SecuredNet { net: self.net.clone(), keyring, node: node.map(NodeId::to_string) }),
-            None => self.net.clone(),
-        }
+        Dial::to(self, node)
     }
 }
 
 impl Dial for Dialer {
-    fn to(&self, node: Option<&NodeId>) -> Arc<dyn Net> {
-        Self::to(self, node)
+    fn plain(&self) -> Arc<dyn Net> {
+        self.net.clone()
+    }
+
+    fn over(&self, net: Arc<dyn Net>, node: Option<&NodeId>) -> Arc<dyn Net> {
+        match self.keyring.clone() {
+            Some(keyring) => Arc::new(SecuredNet { net, keyring, node: node.map(NodeId::to_string) }),
+            None => net,
+        }
     }
 
     fn checks_certificates(&self) -> bool {

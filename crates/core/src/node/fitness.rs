@@ -1,0 +1,137 @@
+//! Which roles follow the verdicts of [`crate::fitness`]. They are hints: no lease, vote or permit rests on them.
+
+use std::collections::BTreeSet;
+
+use super::Node;
+use crate::fitness::{Fitness, Health, Heard, Probe, Route, Verdicts};
+use crate::history::Fact;
+use crate::ids::{ActionId, ActionSpec, Epoch, NodeId};
+use crate::output::{Denial, Output};
+use crate::time::Micros;
+
+impl Node {
+    pub fn verdicts(&self) -> &Verdicts {
+        self.fitness.verdicts()
+    }
+
+    pub fn probe_period_us(&self) -> Micros {
+        self.cfg().probe_period_us()
+    }
+
+    /// Whether this node is in touch with most members, the dead and stopped ones included.
+    pub fn has_majority(&self) -> bool {
+        let members = self.quotas.members();
+        let side = members.live().filter(|member| !self.verdicts().out_of_touch.contains(member));
+        2 * side.count() > members.peers().count() + 1
+    }
+
+    pub(super) fn handle_period(&mut self) {
+        let (probes, checks) = self.with_heard(Fitness::begin_period);
+        for probe in probes {
+            if let Some(epoch) = self.peers.get(&probe.to).map(|peer| peer.epoch) {
+                self.emit(Output::SendProbe { probe, epoch });
+            }
+        }
+        checks.into_iter().for_each(|check| self.emit(Output::Check(check)));
+        self.follow_fitness();
+    }
+
+    pub(super) fn on_probe_answer(&mut self, probe: &Probe, epoch: Epoch) {
+        if self.peers.is_heard(&probe.to, epoch) {
+            self.change_fitness(|fitness| fitness.on_answer(probe));
+        }
+    }
+
+    pub(super) fn on_health(&mut self, peer: &NodeId, epoch: Epoch, health: Health) {
+        if self.peers.is_heard(peer, epoch) {
+            self.change_fitness(|fitness| fitness.on_report(peer, health));
+        }
+    }
+
+    pub(super) fn on_unheard(&mut self, peer: NodeId, hears: usize) {
+        if peer != self.id && self.peers.get(&peer).is_none_or(|known| !known.is_heard) {
+            self.change_fitness(|fitness| fitness.on_unheard(peer, hears));
+        }
+    }
+
+    /// A host that never had the runtime is not sick.
+    pub(super) fn handle_runtime(&mut self, label: &'static str, works: bool) {
+        if self.profile().has(label) {
+            self.change_fitness(|fitness| fitness.on_runtime(label, works));
+        }
+    }
+
+    pub(super) fn change_fitness(&mut self, change: impl FnOnce(&mut Fitness)) {
+        change(&mut self.fitness);
+        self.follow_fitness();
+    }
+
+    /// Whether new containers of the action are left to other nodes. A sick node still gets what no other can run.
+    pub(super) fn shuns(&self, node: &NodeId, spec: &ActionSpec) -> bool {
+        let serves =
+            |other: &NodeId| if *other == self.id { self.drain.is_none() } else { self.peers.is_serving(other) };
+        self.verdicts().ails(node, spec)
+            && self.profiles().any(|(other, profile)| {
+                profile.is_some_and(|profile| profile.fits(self.wishes(spec)) && profile.has_runtime(spec))
+                    && serves(other)
+                    && !self.verdicts().ails(other, spec)
+            })
+    }
+
+    /// Whether the containers that the node has are left alone too. Those of a broken runtime still work.
+    pub(super) fn shuns_containers(&self, node: &NodeId, spec: &ActionSpec) -> bool {
+        self.verdicts().is_starved(node) && self.shuns(node, spec)
+    }
+
+    pub(super) fn follow_fitness(&mut self) {
+        if self.fitness.is_calm() {
+            return;
+        }
+        let Some(before) = self.with_heard(Fitness::judge) else { return };
+        let now = self.verdicts().clone();
+        if before.routes != now.routes {
+            for peer in before.routes.keys().chain(now.routes.keys()) {
+                self.peers.set_reached(peer, now.routes.get(peer) != Some(&Route::None));
+            }
+            self.emit(Output::RoutesChanged);
+        }
+        before.lost.symmetric_difference(&now.lost).for_each(|peer| self.follow_loss(peer));
+        self.quotas.set_aside(if now.keeps_homes { BTreeSet::new() } else { now.starved });
+        self.members_changed();
+        Vec::from_iter(self.actions.keys().cloned()).iter().for_each(|name| self.follow_verdicts(name));
+    }
+
+    fn follow_loss(&mut self, name: &NodeId) {
+        let Some(epoch) = self.peers.get(name).filter(|peer| peer.is_heard && peer.profile.is_some()).map(|p| p.epoch)
+        else {
+            return;
+        };
+        if !self.verdicts().lost.contains(name) {
+            self.record(|_| Fact::PeerUp { peer: name.clone(), epoch });
+            self.quotas.on_live(name, epoch);
+        } else if self.quotas.on_silent(name) {
+            self.record(|_| Fact::Suspects { peer: name.clone(), epoch });
+        }
+    }
+
+    fn follow_verdicts(&mut self, name: &ActionId) {
+        let Some(action) = self.actions.get(name) else { return };
+        let spec = action.spec.clone();
+        let held = Vec::from_iter(action.held.iter().filter(|(owner, _)| self.shuns_containers(owner, &spec)).cloned());
+        held.iter().for_each(|(owner, fence)| self.release_held(owner, *fence));
+        // Its permits go to nodes whose containers the mesh will use.
+        if self.shuns_containers(&self.id, &spec) && self.is_limited(&spec) {
+            self.revoke_all(name, |_| true);
+            self.deny_all_waiting(name, Denial::NoCapacity);
+        }
+        self.copies_changed(name);
+        self.touch(name);
+    }
+
+    fn with_heard<T>(&mut self, with: impl FnOnce(&mut Fitness, Heard<'_>) -> T) -> T {
+        let heard = || self.peers.iter().filter(|(_, peer)| peer.is_heard);
+        let peers = Vec::from_iter(heard().map(|(name, _)| name.clone()));
+        let older = heard().filter(|(_, peer)| !peer.is_current()).map(|(name, _)| name.clone()).collect();
+        with(&mut self.fitness, Heard { own: &self.id, peers: &peers, older: &older })
+    }
+}
