@@ -38,6 +38,7 @@ CATCHES = {
     "new-backup": "LoserDropsUncopied",
     "spare-permits": "SparePermitsKept",
     "streams": "PausedUnderStream StreamLosesSlot StreamOutlastsGrace HangUpUnnoticed BrokenBodyEnds",
+    "sick-node": "HeartbeatIsEnough NeverRelays",
     "orphans": "RemovalForgotten",
 }
 

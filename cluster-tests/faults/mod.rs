@@ -11,6 +11,7 @@ mod namespaces;
 mod partitions;
 mod power_cuts;
 mod refusals;
+mod sickness;
 mod traffic;
 
 use crate::support::faults::{cut, faults, heal};

@@ -31,6 +31,7 @@ pub const ALL: &[(&str, &str)] = scenarios!(
     "long-runs",
     "streams",
     "stalled-readers",
+    "sick-node",
     "orphans"
 );
 

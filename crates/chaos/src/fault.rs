@@ -72,6 +72,8 @@ pub enum Kind {
     Update,
     /// An operator's intent to pause each warm container, busy or not
     Intent,
+    /// One node at a time that is half alive: closed port, deaf, one broken link, broken runtime or starved. Not part of `all`
+    Sick,
 }
 
 /// The direction of a link fault, as seen from the fault's nodes.
@@ -105,6 +107,11 @@ pub enum How {
     Duplicate,
     Reset,
     Throttle,
+    Port,
+    Deaf,
+    Link,
+    Runtime,
+    Starve,
 }
 
 /// The name of a variant in a scenario.
@@ -123,8 +130,14 @@ impl Kind {
             Self::Kill => &[How::Power, How::Term, How::Leave, How::Drain, How::Force],
             Self::Partition => &[How::Hold],
             Self::Message => &[How::Drop, How::DropReply, How::Delay, How::Duplicate, How::Reset, How::Throttle],
+            Self::Sick => &[How::Port, How::Deaf, How::Link, How::Runtime, How::Starve],
             _ => &[],
         }
+    }
+
+    /// The kinds that `--faults all` stands for. A longer list would change what each seed means.
+    pub fn all() -> impl Iterator<Item = Self> {
+        Self::value_variants().iter().copied().filter(|kind| *kind != Self::Sick)
     }
 
     pub fn ends_agent(self) -> bool {
@@ -179,7 +192,7 @@ impl Fault {
     }
 
     pub fn makes_unavailable(&self) -> bool {
-        self.kind.ends_agent() || self.kind == Kind::Stop
+        self.kind.ends_agent() || self.kind == Kind::Stop || self.how == Some(How::Starve)
     }
 
     /// Whether only simulated disks, engines and service managers can inject it.
@@ -227,16 +240,23 @@ impl Fault {
         self.kind == Kind::Engine && matches!(self.how, None | Some(How::Stall))
     }
 
+    /// Whether both ends of the affected links lose datagrams and connections.
+    pub fn cuts_links(&self) -> bool {
+        self.kind == Kind::Partition || self.how == Some(How::Deaf)
+    }
+
     /// Whether the fault affects traffic from `sender` to `receiver`.
     pub fn affects_link(&self, sender: &str, receiver: &str) -> bool {
-        if !self.kind.is_link_fault() {
-            return false;
-        }
+        let way = match self.how {
+            Some(How::Port | How::Deaf) => Way::Receive,
+            Some(How::Link) => Way::Both,
+            _ if self.kind.is_link_fault() => self.way.unwrap_or(Way::Both),
+            _ => return false,
+        };
         let inside = |id: &str| self.nodes.iter().any(|node| node == id);
         let outside = |id: &str| {
             if self.from.is_empty() { !inside(id) } else { self.from.iter().any(|node| node == id) }
         };
-        let way = self.way.unwrap_or(Way::Both);
         (way != Way::Receive && inside(sender) && outside(receiver))
             || (way != Way::Send && outside(sender) && inside(receiver))
     }
@@ -302,6 +322,13 @@ impl std::fmt::Display for Fault {
             }
             Kind::Clock => write!(f, "clock of {nodes} runs {:+} ppm", self.ppm.unwrap_or(0)),
             Kind::Disk => write!(f, "fill the disk of {nodes}"),
+            Kind::Sick => match self.how {
+                Some(How::Port) => write!(f, "close the TCP port of {nodes}"),
+                Some(How::Deaf) => write!(f, "let {nodes} send, but receive nothing"),
+                Some(How::Link) => write!(f, "break TCP {links}"),
+                Some(How::Runtime) => write!(f, "break the runtimes of {nodes}"),
+                _ => write!(f, "leave {nodes} 2 % of a processor"),
+            },
         }?;
         match self.on {
             Some(moment) => write!(f, " {}, until {}", moment.says(), self.ends()),

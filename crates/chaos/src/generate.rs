@@ -4,12 +4,13 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use embermesh_core::quota::Limit;
 use embermesh_host::rng::Rng;
 use embermesh_node::config::{ByteSize, EngineKind};
 use embermesh_types::fault_api::{Message, Moment};
 
 use crate::fault::{Fault, How, Kind, Way};
-use crate::scenario::{Scenario, Span};
+use crate::scenario::{Action, Scenario, Span};
 use crate::validate::RELEARNS_WITHIN;
 
 /// The kinds of a run that names none. A longer list would change what each seed means.
@@ -26,6 +27,9 @@ const STOPPED_MS: [u64; 2] = [2_000, 5_000];
 const MAX_DRIFT_PPM: u64 = 10_000;
 /// A killed or stopped node gets this long to recover before it must apply a fault.
 const RECOVERY_MS: u64 = 1_000;
+/// How long a node stays sick after the mesh should have noticed, and the time until the next falls sick.
+const JUDGED_MS: u64 = 6_000;
+const RECOVERY_FROM_SICKNESS_MS: u64 = 7_000;
 /// After this many conflicting candidates a fault is skipped or postponed.
 const TRIES: usize = 20;
 
@@ -54,7 +58,7 @@ pub fn random_seed() -> u64 {
 }
 
 /// Adds faults of these kinds. With `all_sorts`, some of them come at a moment, and some kill every node.
-pub fn scenario(calm: Scenario, kinds: &[Kind], all_sorts: bool) -> Scenario {
+pub fn scenario(mut calm: Scenario, kinds: &[Kind], all_sorts: bool) -> Scenario {
     let further = [
         (Kind::Kill, Sort::AtMoment),
         (Kind::Stop, Sort::AtMoment),
@@ -63,18 +67,45 @@ pub fn scenario(calm: Scenario, kinds: &[Kind], all_sorts: bool) -> Scenario {
         (Kind::Message, Sort::Everywhere),
     ];
     let further = further.into_iter().filter(|(kind, _)| all_sorts && kinds.contains(kind));
-    let sorts: Vec<_> = kinds.iter().map(|kind| (*kind, Sort::Plain)).chain(further).collect();
+    let sick = if kinds.contains(&Kind::Sick) { sicknesses(&mut calm) } else { Vec::new() };
+    let others = kinds.iter().filter(|kind| **kind != Kind::Sick);
+    let sorts: Vec<_> = others.map(|kind| (*kind, Sort::Plain)).chain(further).collect();
     let timing = FaultTiming { postpones: all_sorts, ..TIMING };
-    let (_, faults) = schedule(&calm, &sorts, &timing, |rng, (kind, sort), at, earlier| {
+    let (_, mut faults) = schedule(&calm, &sorts, &timing, |rng, (kind, sort), at, earlier| {
         let plain = random_fault(rng, kind, at, &calm);
         let fault = match sort {
             Sort::Plain => plain,
             Sort::AtMoment => Fault { on: rng.pick(&Moment::ALL).copied(), from: Vec::new(), way: None, ..plain },
             Sort::Everywhere => Fault { nodes: calm.node_ids(), ..plain },
         };
-        fits(earlier, &fault, calm.mesh.nodes as usize).then_some(fault)
+        [earlier, &sick].iter().all(|faults| fits(faults, &fault, calm.mesh.nodes as usize)).then_some(fault)
     });
+    faults.extend(sick);
+    faults.sort_by_key(|fault| fault.at);
     Scenario { faults, ..calm }
+}
+
+/// One sick node after the other, each for long enough to be judged. The workload gets limits, since those need a home.
+fn sicknesses(scenario: &mut Scenario) -> Vec<Fault> {
+    if scenario.workload.limits.is_empty() && scenario.workload.trace.is_none() {
+        scenario.workload.limits.insert(Limit::ConcurrentInvocations.name().to_owned(), 500);
+        let single = Action { name: "single".to_owned(), concurrency: 4, ms: [1, 10], ..Action::default() };
+        scenario.workload.actions.push(Action { instances: Some(1), ..single });
+    }
+    let (mut rng, lasts_ms) = (Rng::new(!scenario.seed), scenario.noticed_within().as_ms() + JUDGED_MS);
+    let begins = (TIMING.warm_up_ms..).step_by((lasts_ms + RECOVERY_FROM_SICKNESS_MS) as usize);
+    let begins = begins.take_while(|at| at + lasts_ms + COOL_DOWN_MS <= scenario.duration.as_ms());
+    let mut hows = Kind::Sick.variants().to_vec();
+    rng.shuffle(&mut hows);
+    let sick = |(at, how)| sickness(&mut rng, how, [at, lasts_ms], scenario.node_ids());
+    begins.zip(hows.into_iter().cycle()).map(sick).collect()
+}
+
+/// A fault that makes one of the nodes sick in that way.
+pub fn sickness(rng: &mut Rng, how: How, [at_ms, lasts_ms]: [u64; 2], mut nodes: Vec<String>) -> Fault {
+    rng.shuffle(&mut nodes);
+    let from = nodes.drain(1..).take(usize::from(how == How::Link)).collect();
+    Fault { how: Some(how), from, ..Fault::new(Kind::Sick, Span::ms(at_ms), Span::ms(lasts_ms), nodes) }
 }
 
 /// Fills the scenario's duration with rounds in which each of `kinds` has one turn. `propose` gets the kind, its time
@@ -160,7 +191,7 @@ pub fn random_fault(rng: &mut Rng, kind: Kind, at: u64, scenario: &Scenario) -> 
         Kind::Message => return on_messages(rng, fault),
         Kind::Memory => fault.memory = Some(ByteSize::mib(128 * rng.between(4, 8))),
         Kind::Update => fault.action = rng.pick(&scenario.workload.actions).map(|action| action.name.clone()),
-        Kind::Kill | Kind::Stop | Kind::Partition | Kind::Disk | Kind::Wipe | Kind::Intent => {}
+        Kind::Kill | Kind::Stop | Kind::Partition | Kind::Disk | Kind::Wipe | Kind::Intent | Kind::Sick => {}
     }
     fault
 }
@@ -181,8 +212,6 @@ pub fn on_messages(rng: &mut Rng, fault: Fault) -> Fault {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use clap::ValueEnum as _;
-
     use super::*;
 
     fn drawn(seed: u64) -> Scenario {
@@ -192,17 +221,23 @@ mod tests {
     #[test]
     fn with_all_sorts_every_seed_is_possible_has_every_kind_and_is_read_as_it_was_written() {
         for seed in 0..100 {
-            let all = scenario(Scenario::calm(Span::ms(120_000), seed), Kind::value_variants(), true);
+            let all = scenario(Scenario::calm(Span::ms(120_000), seed), &Vec::from_iter(Kind::all()), true);
             assert_eq!(all.problems(), [""; 0], "seed {seed}");
-            assert!(
-                Kind::value_variants().iter().all(|kind| all.faults.iter().any(|f| f.kind == *kind)),
-                "seed {seed}"
-            );
+            assert!(Kind::all().all(|kind| all.faults.iter().any(|f| f.kind == kind)), "seed {seed}");
             assert!(
                 all.faults.iter().any(|f| f.on.is_some())
                     && all.faults.iter().any(|f| f.kind == Kind::Kill && f.nodes.len() == 5)
             );
             assert_eq!(Scenario::parse(&all.to_toml().unwrap()).unwrap(), all);
+        }
+    }
+
+    #[test]
+    fn sick_nodes_come_in_every_way_and_beside_other_faults() {
+        for (seed, kinds) in (0..50).flat_map(|seed| [(seed, &[Kind::Sick][..]), (seed, &[Kind::Kill, Kind::Sick])]) {
+            let drawn = scenario(Scenario::calm(Span::ms(110_000), seed), kinds, false);
+            assert_eq!(drawn.problems(), [""; 0], "seed {seed}");
+            assert!(Kind::Sick.variants().iter().all(|how| drawn.faults.iter().any(|f| f.how == Some(*how))));
         }
     }
 

@@ -5,6 +5,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use embermesh_core::Config;
 use embermesh_core::schedule::Missed;
 use embermesh_node::config::{EngineKind, NodeConfig, nearest};
 use embermesh_types::action::KeyValue;
@@ -264,6 +265,14 @@ impl Scenario {
     /// When the mesh has to begin healing. Without faults that is the end, so that probes warm nothing up.
     pub fn faults_end(&self) -> Span {
         self.faults.iter().map(Fault::ends).max().unwrap_or(self.duration)
+    }
+
+    /// How long the mesh may take to put a sick node aside: fifteen probe periods, and the expiry of its permits.
+    pub fn noticed_within(&self) -> Span {
+        let config = self.agent_config().unwrap_or_default();
+        let gossip_interval_us = config.gossip.interval.as_micros() as u64;
+        let period_us = Config { gossip_interval_us, ..Config::default() }.probe_period_us();
+        Span(15 * Duration::from_micros(period_us) + config.protocol.permit_ttl.max(20 * config.gossip.interval))
     }
 
     /// Changes one key, such as `workload.rate`, `faults.1.for` or the agents' setting `protocol.ttl`.

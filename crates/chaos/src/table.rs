@@ -3,7 +3,7 @@
 use embermesh_node::config::ByteSize;
 use embermesh_types::fault_api::{Direction, FaultsRequest, LinkFaultView, Message, MessageFault, Mishap};
 
-use crate::fault::{Fault, Kind};
+use crate::fault::{Fault, How};
 use crate::scenario::Span;
 
 /// How long a sender needs to notice that a message or its reply is lost, unless the fault says.
@@ -20,13 +20,14 @@ pub fn of(me: &str, nodes: &[(String, String)], active: &[Fault]) -> FaultsReque
                 worsen(&mut send, fault);
             }
             // Only the sender delays or duplicates.
-            receive.cut |= fault.kind == Kind::Partition && fault.affects_link(peer, me);
+            receive.cut |= fault.cuts_links() && fault.affects_link(peer, me);
         }
         LinkFaultView { peer: address.clone(), send, receive }
     };
     FaultsRequest {
         links: peers().map(link).collect(),
         engine_stalled: Some(own().any(Fault::stalls_engine)),
+        runtime_broken: own().any(|fault| fault.how == Some(How::Runtime)).then_some(true),
         clock_drift_ppm: Some(own().find_map(|fault| fault.ppm).unwrap_or(0)),
         clock_shift_s: Some(own().find_map(|fault| fault.shift_s).unwrap_or(0)),
         messages: Some(own().flat_map(|fault| peers().flat_map(|(peer, _)| on_messages(fault, peer))).collect()),
@@ -35,7 +36,8 @@ pub fn of(me: &str, nodes: &[(String, String)], active: &[Fault]) -> FaultsReque
 }
 
 fn worsen(direction: &mut Direction, fault: &Fault) {
-    direction.cut |= fault.kind == Kind::Partition;
+    direction.cut |= fault.cuts_links();
+    direction.closed |= matches!(fault.how, Some(How::Port | How::Link));
     direction.delay_ms = direction.delay_ms.max(fault.delay.map_or(0, Span::as_ms));
     direction.jitter_ms = direction.jitter_ms.max(fault.jitter.map_or(0, Span::as_ms));
     direction.loss = direction.loss.max(fault.loss.unwrap_or(0.0));

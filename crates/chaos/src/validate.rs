@@ -128,7 +128,7 @@ impl Scenario {
                 self.duration
             ));
         }
-        if fault.kind.is_link_fault() {
+        if fault.kind.is_link_fault() || fault.how == Some(How::Link) {
             if fault.from.iter().any(|id| nodes.contains(id)) {
                 problems.push("a node is in `nodes` and in `from`: a link has two ends".to_owned());
             }
@@ -148,7 +148,7 @@ impl Scenario {
         let (is_message, throttles) = (kind == Kind::Message, fault.how == Some(How::Throttle));
         let delays = kind == Kind::Delay || is_message && !throttles;
         let given = [
-            ("from", !fault.from.is_empty(), has_ends),
+            ("from", !fault.from.is_empty(), has_ends || fault.how == Some(How::Link)),
             ("way", fault.way.is_some(), has_ends),
             ("delay", fault.delay.is_some(), delays),
             ("jitter", fault.jitter.is_some(), delays),
@@ -168,7 +168,9 @@ impl Scenario {
         for (key, _, _) in given.iter().filter(|(_, given, fits)| *given && !fits) {
             problems.push(format!("`{key}` does not apply to this kind"));
         }
-        if !kind.variants().is_empty() && fault.how.map_or(is_message, |how| !kind.variants().contains(&how)) {
+        if !kind.variants().is_empty()
+            && fault.how.map_or(is_message || kind == Kind::Sick, |how| !kind.variants().contains(&how))
+        {
             problems.push(format!(
                 "give `how` as one of {}",
                 kind.variants().iter().map(word).collect::<Vec<_>>().join(", ")
@@ -201,6 +203,9 @@ impl Scenario {
             }
             Kind::Memory if fault.memory.is_none_or(|size| !(MEMORY_MB..=256 * MEMORY_MB).contains(&size.as_mb())) => {
                 problems.push("give the `memory` to hold, from \"128MiB\" to \"32GiB\"".to_owned())
+            }
+            Kind::Sick if fault.nodes.len() > 1 || (fault.how == Some(How::Link) && fault.from.len() != 1) => {
+                problems.push("name one node in `nodes`, and for `link` its other end in `from`".to_owned())
             }
             Kind::Update if !self.workload.actions.iter().any(|action| fault.action.as_ref() == Some(&action.name)) => {
                 problems.push("give an `action` of the workload".to_owned())

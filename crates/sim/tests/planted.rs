@@ -126,6 +126,15 @@ fn the_scenario_of_streams_catches_each_of_their_bugs_by_name() {
 }
 
 #[test]
+fn calls_at_healthy_nodes_fail_if_a_heartbeat_is_enough_or_no_peer_relays() {
+    for bug in Mutation::FITNESS {
+        let (_, findings) = examples::play_with(Some(&format!("{bug:?}")), "sick-node", &[]);
+        let promise = findings.checks.iter().find(|check| check.name.starts_with("H1_")).unwrap();
+        assert!(promise.is_violated(), "{bug:?}: {promise:?}");
+    }
+}
+
+#[test]
 fn stalled_readers_delay_the_streams_that_share_their_window() {
     let (_, findings) = examples::play_with(Some("StreamsShareWindow"), "stalled-readers", &[]);
     assert!(examples::longest_delay_ms(&findings, "feed") > 1_000);

@@ -1,6 +1,7 @@
 //! The verdicts by what callers, actions and the host have seen.
 
 mod accepted;
+mod healthy;
 mod limits;
 mod ticks;
 
@@ -105,6 +106,7 @@ impl Evidence {
         ];
         checks.extend(self.majority_is_needed().into_iter().chain(self.concurrency_is_held()));
         checks.extend(self.rate_is_held().into_iter().flatten());
+        checks.extend(self.healthy_nodes_serve());
         checks.extend(self.warmth_is_kept(story, lost_warmth));
         checks.extend(self.accepted_are_kept(story));
         checks.extend(self.ticks_fire_once(story).into_iter().flatten());
@@ -428,19 +430,24 @@ impl Evidence {
 
     /// Counts the calls whose response or record is a success.
     pub fn successes(&self) -> u64 {
-        let successful: BTreeSet<&str> = self
-            .records
-            .iter()
-            .chain(self.calls().flat_map(|r| &r.seen))
-            .filter(|r| r.status == 0)
-            .map(|r| r.activation_id.as_str())
-            .collect();
-        let succeeded = self.calls().filter(|r| match r.outcome {
+        let successful = self.successful();
+        self.calls().filter(|call| call.has_succeeded(&successful)).count() as u64
+    }
+
+    /// The activations whose records show a success.
+    fn successful(&self) -> BTreeSet<&str> {
+        let records = self.records.iter().chain(self.calls().flat_map(|r| &r.seen));
+        records.filter(|r| r.status == 0).map(|r| r.activation_id.as_str()).collect()
+    }
+}
+
+impl Request {
+    fn has_succeeded(&self, successful: &BTreeSet<&str>) -> bool {
+        match self.outcome {
             Outcome::Answered => true,
-            Outcome::Accepted => r.activation_id.as_deref().is_some_and(|id| successful.contains(id)),
+            Outcome::Accepted => self.activation_id.as_deref().is_some_and(|id| successful.contains(id)),
             _ => false,
-        });
-        succeeded.count() as u64
+        }
     }
 }
 

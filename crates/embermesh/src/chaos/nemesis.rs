@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use embermesh_chaos::evidence::InjectedFault;
-use embermesh_chaos::fault::{Fault, Kind};
+use embermesh_chaos::fault::{Fault, How, Kind};
 use embermesh_chaos::scenario::Span;
 use embermesh_chaos::table;
 use embermesh_host::rng::Rng;
@@ -219,13 +219,23 @@ impl Nemesis {
                     active.held.push(Hold::new(mesh, pid)?);
                     self.nodes[at].stopped = true;
                 }
+                Kind::Sick if fault.how == Some(How::Starve) => {
+                    let pid = mesh.nodes[at].pid().context("the agent is not running")?;
+                    active.held.push(Hold::starving(mesh, pid)?);
+                }
                 Kind::Disk => {
                     let ballast = mesh.nodes[at].data_dir.join("ballast");
                     active.ballast.push(ballast.clone());
                     disk::fill(&ballast).await?;
                 }
                 Kind::Engine => _ = self.relays.get(at).map(Relay::stall),
-                Kind::Partition | Kind::Delay | Kind::Loss | Kind::Clock | Kind::Message | Kind::Memory => {}
+                Kind::Partition
+                | Kind::Delay
+                | Kind::Loss
+                | Kind::Clock
+                | Kind::Message
+                | Kind::Memory
+                | Kind::Sick => {}
             }
         }
         Ok(())
@@ -382,8 +392,9 @@ impl Nemesis {
         match fault.kind {
             kind if matches!(kind, Kind::Clock | Kind::Message) || fault.on.is_some() => fault.nodes.contains(me),
             Kind::Engine => self.relays.is_empty() && self.stalls_engine_of(fault, at),
-            kind => self.nodes.iter().any(|peer| {
-                fault.affects_link(me, &peer.id) || (kind == Kind::Partition && fault.affects_link(&peer.id, me))
+            Kind::Sick if fault.how == Some(How::Runtime) => fault.nodes.contains(me),
+            _ => self.nodes.iter().any(|peer| {
+                fault.affects_link(me, &peer.id) || (fault.cuts_links() && fault.affects_link(&peer.id, me))
             }),
         }
     }

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use clap::ValueEnum as _;
 use embermesh_chaos::evidence::Stage;
 use embermesh_chaos::fault::{Fault, How, Kind};
 use embermesh_chaos::scenario::{Scenario, Span};
@@ -89,8 +88,7 @@ impl Plan {
         let is_all = asked.contains(&None);
         let kinds: BTreeSet<Kind> = match asked {
             [] => generate::DEFAULT_KINDS.into(),
-            _ if is_all => Kind::value_variants().iter().copied().collect(),
-            _ => asked.iter().flatten().copied().collect(),
+            _ => asked.iter().flatten().copied().chain(Kind::all().filter(|_| is_all)).collect(),
         };
         let plain = |kind| Fault::new(kind, Span::default(), Span::default(), Vec::new());
         let kinds: Vec<_> = kinds.into_iter().filter(|kind| self.admits(&plain(*kind), stage)).collect();

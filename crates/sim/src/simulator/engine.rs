@@ -63,6 +63,8 @@ pub enum EngineMode {
     Failing,
     /// Half of the calls end with an unknown outcome.
     Indeterminate,
+    /// Like `Slow`, and the host has 2 % of a processor.
+    Starved,
 }
 
 /// The outcome of a call that the engine has accepted.
@@ -242,7 +244,12 @@ impl SimulatedEngine {
             let mut table = self.table();
             (table.random.within(least_ms, most_ms), table.mode, table.random.chance(50), table.random.chance(50))
         };
-        sleep(Duration::from_millis(if mode == EngineMode::Slow { wait * SLOW } else { wait })).await;
+        sleep(Duration::from_millis(if matches!(mode, EngineMode::Slow | EngineMode::Starved) {
+            wait * SLOW
+        } else {
+            wait
+        }))
+        .await;
         match mode {
             EngineMode::Failing if odd => {
                 self.observer.note("engine call refused");
@@ -342,6 +349,10 @@ impl Engine for SimulatedEngine {
 
     fn supports(&self, _: Runtime, _: u32) -> Result<(), EngineError> {
         Ok(())
+    }
+
+    fn processor_percent(&self) -> Option<u32> {
+        Some(if self.table().mode == EngineMode::Starved { 2 } else { 100 })
     }
 
     async fn start(&self, spec: ContainerSpec) -> Result<(), EngineError> {

@@ -53,7 +53,7 @@ pub(super) struct Schedule {
 impl Features {
     pub(super) fn draw(options: &Options, setting: &mut Setting, service: Option<Service>) -> Self {
         let (mut features, mut random) = (Self { service, ..Self::default() }, Rng::new(options.seed, "features"));
-        if options.mode == Mode::Safety && options.seed < PLAIN_SEEDS {
+        if Self::are_left_out(options) {
             return features;
         }
         features.has_cells = random.chance(PERCENT);
@@ -70,8 +70,6 @@ impl Features {
         if random.chance(PERCENT) {
             // The least that a node takes.
             setting.protocol.permit_ttl = 20 * setting.gossip;
-            // A node that can't reach its live home gets no permit, and its 202s wait for minutes (docs/limits.md).
-            setting.frozen = None;
             features.limits = vec![
                 (Limit::Containers, random.within(2, 6)),
                 (Limit::Memory, random.within(512, 1_536)),
@@ -86,6 +84,10 @@ impl Features {
             });
         }
         features
+    }
+
+    pub(super) fn are_left_out(options: &Options) -> bool {
+        options.mode == Mode::Safety && options.seed < PLAIN_SEEDS
     }
 
     /// The limits and the actions, each with its namespace and name.

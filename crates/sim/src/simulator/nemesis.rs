@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use embermesh_chaos::evidence::InjectedFault;
 use embermesh_chaos::fault::{Fault, How, Kind};
+use embermesh_chaos::scenario::Span;
 use embermesh_chaos::table;
 use embermesh_node::actions::registry::ActionChange;
 
@@ -162,11 +163,12 @@ impl Nemesis {
             world.host(node).set_table(table::of(
                 id,
                 &nodes,
-                &Vec::from_iter(self.active.iter().filter(is_for_table).map(|active| active.fault.clone())),
+                &Vec::from_iter(self.active.iter().filter(is_for_table).map(|active| on_links(&active.fault))),
             ));
             let own = |kind| self.active.iter().map(|active| &active.fault).rfind(|f| f.kind == kind && f.involves(id));
             world.fill_disk(node, own(Kind::Disk).is_some());
             world.engine(node).set_mode(match own(Kind::Engine).map(|fault| fault.how) {
+                None if own(Kind::Sick).is_some_and(|fault| fault.how == Some(How::Starve)) => EngineMode::Starved,
                 None => EngineMode::Healthy,
                 Some(Some(How::Slow)) => EngineMode::Slow,
                 Some(Some(How::Fail)) => EngineMode::Failing,
@@ -174,6 +176,14 @@ impl Nemesis {
                 Some(_) => EngineMode::Stalled,
             });
         }
+    }
+}
+
+/// A simulated host takes no time to compute, so a starved one is late on its links instead.
+fn on_links(fault: &Fault) -> Fault {
+    match fault.how {
+        Some(How::Starve) => Fault { kind: Kind::Delay, how: None, jitter: Some(Span::ms(200)), ..fault.clone() },
+        _ => fault.clone(),
     }
 }
 

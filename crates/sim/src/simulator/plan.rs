@@ -129,6 +129,7 @@ impl Plan {
         events.extend(faults(&mut random, &setting, length_ms));
         let (service, streams) = Service::draw(options, &mut setting).unzip();
         events.extend(streams.into_iter().flatten());
+        events.extend(sickness(options, nodes, length_ms));
         events.sort_by_key(|event| event.at_ms);
         let kept = |number: &usize| options.only.as_ref().is_none_or(|only| only.contains(number));
         let events = events.into_iter().enumerate().filter(|(number, _)| kept(number)).collect();
@@ -281,6 +282,18 @@ fn faults(random: &mut Rng, setting: &Setting, length_ms: u64) -> Vec<Event> {
         let drawn = fault(random, setting, at_ms).into_iter();
         events.extend(drawn.map(|fault| Event { at_ms: fault.at.as_ms(), what: Op::Fault(fault.into()) }));
     }
+}
+
+/// In some seeds a node is sick for long enough to be put aside, and meanwhile meets the other faults.
+fn sickness(options: &Options, nodes: usize, length_ms: u64) -> Option<Event> {
+    let (mut random, hows) = (Rng::new(options.seed, "sickness"), Kind::Sick.variants());
+    if Features::are_left_out(options) || nodes < 2 || !random.chance(50) {
+        return None;
+    }
+    let (how, at_ms) = (hows[random.index(hows.len())], random.below(length_ms / 3 + 1));
+    let times = [at_ms, random.within(4_000, 10_000)];
+    let fault = generate::sickness(&mut rng::Rng::new(random.next()), how, times, (0..nodes).map(name_of).collect());
+    Some(Event { at_ms, what: Op::Fault(fault.into()) })
 }
 
 /// One fault, or several that belong together. Unlike a scenario's, these may overlap in any way.

@@ -41,8 +41,6 @@ struct Runner {
     plan: Plan,
     nemesis: Nemesis,
     ticks: Option<Ticks>,
-    /// P2 is not checked before then.
-    guard_excused_until: Duration,
     /// The first number that no event or call has.
     next: usize,
     calls: u64,
@@ -69,7 +67,6 @@ impl Runner {
             world,
             plan,
             ticks: None,
-            guard_excused_until: Duration::ZERO,
             calls: 0,
         }
     }
@@ -237,15 +234,10 @@ impl Runner {
     /// Checks that an action with `needs-majority` stays within its limit, also in a partition.
     fn check_guard(&mut self, cores: &[(Core, Time)]) {
         let Some(guard) = self.plan.features.guard.as_ref().filter(|guard| guard.needs_majority) else { return };
-        // A home that hears its peers, but is not heard, keeps its majority beside its successor (docs/limits.md).
-        let majorities = cores.iter().map(|(core, _)| core.quotas().members()).filter(|members| members.has_majority());
-        if BTreeSet::from_iter(majorities.map(|members| members.home(NAMESPACE))).len() > 1 {
-            self.guard_excused_until = self.world.elapsed() + 2 * self.plan.setting.protocol.permit_ttl;
-        }
         let all = cores.iter().flat_map(|(core, _)| core.containers()).map(|view| view.container);
         let warm = all.filter(|c| c.action.name() == guard.action && c.state() == Lifecycle::Warm).count();
         // A node with a new disk has forgotten the members.
-        if warm > guard.instances && !self.world.has_lost_disk() && self.world.elapsed() >= self.guard_excused_until {
+        if warm > guard.instances && !self.world.has_lost_disk() {
             self.world
                 .observer()
                 .fail(format!("P2_majority_keeps_instances: {warm} containers of {} accept runs", guard.action));

@@ -338,7 +338,7 @@ impl World {
     fn live_seen_by(&self, node: usize) -> Vec<Member> {
         let members = self.node(node).map(|node| node.members().members).unwrap_or_default();
         let live = members.into_iter().filter(|m| m.state == "live");
-        live.map(|m| Member { rtt_us: 0, is_self: false, ..m }).collect()
+        live.map(|m| Member { rtt_us: 0, is_self: false, ailments: Vec::new(), ..m }).collect()
     }
 
     pub(super) fn describe(&self) -> String {

@@ -2,12 +2,15 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::ops::Range;
 
 use embermesh_chaos::checks::Check;
-use embermesh_chaos::examples;
+use embermesh_chaos::fault::Kind;
 use embermesh_chaos::report::{Findings, Report};
+use embermesh_chaos::scenario::{Scenario, Span};
+use embermesh_chaos::{examples, generate};
 
-use crate::examples::{longest_delay_ms, play_with};
+use crate::examples::{longest_delay_ms, play_scenario, play_with};
 
 #[test]
 fn each_example_breaks_what_it_says_with_a_short_counterexample_and_together_they_meet_every_situation() {
@@ -50,6 +53,27 @@ fn a_limit_that_is_never_put_to_the_test_is_not_exercised() {
     let (_, Findings { checks, .. }) = play("split-limits", &changes);
     let word = |name| checks.iter().find(|check| check.name.starts_with(name)).unwrap().word();
     assert_eq!(["P2_", "P3_", "P4_"].map(word), ["not exercised"; 3]);
+}
+
+#[test]
+fn healthy_nodes_serve_beside_each_kind_of_sick_node() {
+    serve_beside_sick_nodes(0..1);
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn healthy_nodes_serve_beside_sick_nodes_in_more_seeds() {
+    serve_beside_sick_nodes(1..6);
+}
+
+fn serve_beside_sick_nodes(seeds: Range<u64>) {
+    for seed in seeds {
+        let mut calm = Scenario::calm(Span::ms(110_000), seed);
+        (calm.mesh.nodes, calm.mesh.secured, calm.workload.rate) = (3 + seed as u32 % 3, seed == 3, 8.0);
+        let (_, Findings { checks, .. }) = play_scenario(None, &generate::scenario(calm, &[Kind::Sick], false));
+        assert!(!checks[0].is_violated(), "seed {seed}: {:?}", checks[0]);
+        assert_eq!(checks.iter().find(|check| check.name.starts_with("H1_")).unwrap().word(), "held");
+    }
 }
 
 #[test]

@@ -11,6 +11,10 @@ use embermesh_chaos::scenario::Scenario;
 pub(crate) fn play_with(bug: Option<&str>, name: &str, changes: &[(&str, &str)]) -> (Report, Findings) {
     let example = Scenario::parse(examples::named(name).unwrap()).unwrap();
     let scenario = changes.iter().fold(example, |scenario, (key, value)| scenario.with(key, value).unwrap());
+    play_scenario(bug, &scenario)
+}
+
+pub(crate) fn play_scenario(bug: Option<&str>, scenario: &Scenario) -> (Report, Findings) {
     let report = Report::create(None).unwrap();
     fs::write(report.folder().join(SCENARIO), scenario.to_toml().unwrap()).unwrap();
     let mut simulator = Command::new(env!("CARGO_BIN_EXE_embermesh-sim"));

@@ -127,7 +127,8 @@ impl Evidence {
         let is_short_delay =
             |fault: &Fault| fault.how == Some(How::Delay) && fault.delay.max(fault.jitter) <= Some(SHORT_DELAY);
         let may_split = |fault: &Fault| {
-            fault.kind.is_link_fault() || matches!(fault.kind, Kind::Stop | Kind::Message) && !is_short_delay(fault)
+            fault.kind.is_link_fault()
+                || matches!(fault.kind, Kind::Stop | Kind::Message | Kind::Sick) && !is_short_delay(fault)
         };
         !self.scenario.faults.iter().any(may_split)
     }
