@@ -12,6 +12,7 @@ mod load;
 mod losses;
 mod maintenance;
 mod operating;
+mod reaching;
 mod strangers;
 mod troubles;
 
@@ -36,6 +37,11 @@ pub(crate) fn members<const N: usize>(hosts: &Hosts) -> [&Host; N] {
 
 fn join(issuer: &Host, host: &Host) {
     host.sh(&issuer.ok(&["token"]));
+}
+
+/// Joins although the two may not reach each other.
+fn join_unchecked(issuer: &Host, host: &Host) {
+    host.sh(&format!("{} --no-check", issuer.ok(&["token"]).trim()));
 }
 
 fn all_live(hosts: &[Host]) {

@@ -1,12 +1,12 @@
 //! Ordinary troubles of real hosts. With each, a secured mesh works or says what is wrong.
 
-use super::{join, members};
+use super::{join, join_unchecked, members};
 use crate::support::network::ip;
 use crate::support::{Host, Hosts, expect_words, until};
 
 /// Each host runs an action that was made on the other.
 #[track_caller]
-fn expect_one_mesh(a: &Host, b: &Host) {
+pub(super) fn expect_one_mesh(a: &Host, b: &Host) {
     for (maker, caller) in [(a, b), (b, a)] {
         maker.wait_for_member(&caller.name, "live");
         maker.ok(&["action", "create", &maker.name, "builtin:echo"]);
@@ -94,7 +94,7 @@ fn both_sides_name_the_closed_port(protocol: &str, walled: usize) {
     let (first, second, walled) = (hosts.host(1), hosts.host(2), hosts.host(walled));
     walled.sh(&format!("iptables -A INPUT -p {protocol} --dport 7411 -j DROP"));
     first.ok(&["init"]);
-    join(first, second);
+    join_unchecked(first, second);
     let port = format!("{protocol} port 7411 at {}", walled.ip);
     for host in [first, second] {
         expect_problem(host, &[&port]);
@@ -174,20 +174,13 @@ fn with_two_interfaces_init_names_the_other_and_join_takes_the_one_towards_its_p
 fn a_host_behind_nat_is_told_to_forward_its_port_and_then_works() {
     let hosts = Hosts::new(3);
     let ([first], inner, router) = (members(&hosts), hosts.host(2), hosts.host(3));
-    ip("link add lan up type bridge");
-    router.plug("lan", "eth1", "10.8.0.1/24");
-    router.sh("echo 1 > /proc/sys/net/ipv4/ip_forward; iptables -t nat -A POSTROUTING -o eth0 -j MASQUERADE");
-    inner.plug("lan", "eth1", "10.8.0.2/24");
-    inner.sh("ip link del eth0; ip route add default via 10.8.0.1");
-    join(first, inner);
+    inner.move_behind(router);
+    join_unchecked(first, inner);
     for host in [first, inner] {
         expect_problem(host, &["TCP port 7411 at 10.8.0.2", "NAT", "--advertise"]);
     }
-    for protocol in ["tcp", "udp"] {
-        router.sh(&format!(
-            "iptables -t nat -A PREROUTING -i eth0 -p {protocol} --dport 17411 -j DNAT --to 10.8.0.2:7411"
-        ));
-    }
+    router.forward("tcp", 17411);
+    router.forward("udp", 17411);
     inner.stop();
     inner.ok(&["join", "10.9.0.1", "--advertise", "10.9.0.3:17411"]);
     until("the outer address is known", || first.ok(&["members"]).contains("10.9.0.3:17411"));

@@ -93,6 +93,22 @@ impl Host {
         self.sh(&format!("ip addr add {address} dev {interface}; ip link set {interface} up"));
     }
 
+    /// Leaves this host only the address 10.8.0.2, behind the NAT of `router`.
+    pub(crate) fn move_behind(&self, router: &Self) {
+        ip("link add lan up type bridge");
+        router.plug("lan", "eth1", "10.8.0.1/24");
+        router.sh("echo 1 > /proc/sys/net/ipv4/ip_forward; iptables -t nat -A POSTROUTING -o eth0 -j MASQUERADE");
+        self.plug("lan", "eth1", "10.8.0.2/24");
+        self.sh("ip link del eth0; ip route add default via 10.8.0.1");
+    }
+
+    /// Forwards a port of this router to the mesh port of the host behind it.
+    pub(crate) fn forward(&self, protocol: &str, port: u16) {
+        self.sh(&format!(
+            "iptables -t nat -A PREROUTING -i eth0 -p {protocol} --dport {port} -j DNAT --to 10.8.0.2:7411"
+        ));
+    }
+
     pub(crate) fn mesh_addr(&self) -> SocketAddr {
         SocketAddr::new(self.ip, MESH_PORT)
     }

@@ -16,7 +16,7 @@ use embermesh_node::config::NodeConfig;
 use embermesh_node::config::address::MESH_PORT;
 use embermesh_node::peers::net::HostNet;
 use embermesh_node::security::api_keys;
-use embermesh_node::security::trust::enrol::{Enrolment, cluster_of, enrolled, member_mark};
+use embermesh_node::security::trust::enrol::{Enrolment, Reach, cluster_of, enrolled, member_mark};
 use embermesh_node::security::trust::views::Backup;
 use embermesh_node::security::trust::{Token, TrustError};
 use embermesh_types::text;
@@ -83,7 +83,10 @@ pub(crate) fn join_line(address: SocketAddr, token: &str) -> String {
 
 fn exit_of(error: &anyhow::Error) -> Exit {
     match error.downcast_ref() {
-        Some(TrustError::Unreachable { .. }) => Exit::Unavailable,
+        Some(TrustError::Unreachable { .. } | TrustError::NotReached { .. } | TrustError::IssuerMissesUdp { .. }) => {
+            Exit::Unavailable
+        }
+        Some(TrustError::OtherFamily { .. }) => Exit::Usage,
         Some(TrustError::Refused { .. } | TrustError::Untrusted { .. }) => Exit::NotAuthorised,
         _ if error.is::<Usage>() => Exit::Usage,
         _ => Exit::Failure,
@@ -208,21 +211,42 @@ fn join_patiently(args: &JoinArgs) -> anyhow::Result<Ready> {
 
 fn join_once(args: &JoinArgs) -> anyhow::Result<Ready> {
     let token = read_token(args)?;
-    let mut config = launch::configure(&args.launch, Some(&args.issuer))?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let mut failure = anyhow!("{} has no address", args.issuer);
-    for at in names::resolve_blocking(&args.issuer).with_context(|| format!("{} can't be resolved", args.issuer))? {
-        match runtime.block_on(cluster_of(&HostNet, at, &token)) {
-            Ok(cluster) => {
+    // An issuer that has answered at one address says more than its silence at another.
+    let (mut silence, mut mismatch) = (anyhow!("{} has no address", args.issuer), None);
+    let addresses = names::resolve_blocking(&args.issuer);
+    for at in addresses.with_context(|| format!("`{}` can't be resolved: check the name", args.issuer))? {
+        let found = launch::configure_towards(&args.launch, Some(&args.issuer), Some(&at.to_string()))
+            .and_then(|config| Ok((config, runtime.block_on(cluster_of(&HostNet, at, &token))?)));
+        match found {
+            Ok((mut config, cluster)) => {
                 take_cluster(&mut config, cluster);
-                let enrolment = Enrolment { config: &config, folder: &open_folder(&config)?, now_ms: wall_ms() };
-                runtime.block_on(enrolment.join(&HostNet, at, &token))?;
-                return Ok(Ready::new(config, "has joined"));
+                match runtime.block_on(join_at(at, &token, &config, args)) {
+                    // The name may also have an address of the mesh's family.
+                    Err(error) if matches!(error.downcast_ref(), Some(TrustError::OtherFamily { .. })) => {
+                        mismatch = Some(error);
+                    }
+                    joined => return joined.map(|()| Ready::new(config, "has joined")),
+                }
             }
-            Err(error) => failure = error.into(),
+            Err(error) => silence = error,
         }
     }
-    Err(failure)
+    Err(mismatch.unwrap_or(silence))
+}
+
+async fn join_at(at: SocketAddr, token: &Token, config: &NodeConfig, args: &JoinArgs) -> anyhow::Result<()> {
+    let enrolment = Enrolment { config, folder: &open_folder(config)?, now_ms: wall_ms() };
+    if args.no_check {
+        enrolment.join(&HostNet, at, token).await?;
+    } else if enrolment.join_if_reached(&HostNet, at, token).await? == Reach::Unchecked {
+        eprintln!(
+            "note: it was not checked that members reach this host at {}, because the issuer's version is before 0.4: run \
+             `embermesh doctor` here",
+            config.listen.advertised()
+        );
+    }
+    Ok(())
 }
 
 fn read_token(args: &JoinArgs) -> anyhow::Result<Token> {

@@ -24,6 +24,15 @@ const POLL: Duration = Duration::from_millis(10);
 /// The node's configuration, not yet validated. Addresses that are neither given nor saved are this host's on the route
 /// to `peer`, or on its default route.
 pub(crate) fn configure(args: &LaunchArgs, peer: Option<&str>) -> anyhow::Result<NodeConfig> {
+    configure_towards(args, peer, peer)
+}
+
+/// Like [`configure`], on the route to `route`, which is one of the peer's addresses.
+pub(crate) fn configure_towards(
+    args: &LaunchArgs,
+    peer: Option<&str>,
+    route: Option<&str>,
+) -> anyhow::Result<NodeConfig> {
     let mut args = args.agent.clone();
     args.join.extend(peer.map(str::to_owned));
     let is_saved = settings::are_saved(&settings::resolve(&args)?.node.data_dir);
@@ -40,7 +49,7 @@ pub(crate) fn configure(args: &LaunchArgs, peer: Option<&str>) -> anyhow::Result
         }
     })?;
     if config.listen.mesh == UNSET {
-        let ip = match peer.map(interfaces::towards) {
+        let ip = match route.map(interfaces::towards) {
             Some(Ok(ip)) => ip,
             Some(Err(error)) if !is_saved => return Err(error),
             // A member starts even if the node that it joined by is gone.

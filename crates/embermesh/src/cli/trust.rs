@@ -69,9 +69,13 @@ pub(crate) struct JoinArgs {
     #[arg(long, value_name = "FILE", value_parser = values::path())]
     pub(crate) token_file: Option<PathBuf>,
 
-    /// Keep trying for this long while the file is missing or the node does not answer
+    /// Keep trying for this long while the file is missing, the node does not answer, or it can't reach this host
     #[arg(long, value_name = "DURATION", value_parser = values::duration)]
     pub(crate) wait: Option<Duration>,
+
+    /// Join without the check that the node and this host reach each other over TCP and UDP
+    #[arg(long)]
+    pub(crate) no_check: bool,
 
     #[command(flatten)]
     pub(crate) launch: LaunchArgs,

@@ -8,6 +8,7 @@
 //! | [`enrol`] | how a data folder gets credentials: `init`, `join`, `restore` |
 //! | `tls`, `dialer`, `acceptor`, `connections` | making, accepting and cutting connections |
 //! | `client`, `service` | the two sides of trust.proto |
+//! | `dial_back` | the check that a joiner and its issuer reach each other |
 //! | `sealed`, `at_rest` | sealed datagrams; sealed secrets in the store |
 //! | `upkeep` | background work: catching up with peers, renewal |
 
@@ -17,6 +18,7 @@ mod certificates;
 mod client;
 mod connections;
 mod credentials;
+mod dial_back;
 mod dialer;
 pub mod enrol;
 mod error;

@@ -74,7 +74,7 @@ async fn accept(trust: &Trust, stream: Box<dyn Stream>, from: SocketAddr) -> Res
     match standing {
         Standing::Ejected => Err(Refusal::Ejected),
         _ if stream.get_ref().1.alpn_protocol() == Some(tls::TRUST) => {
-            service::serve(trust, &mut stream, peer).await.map(|()| None)
+            service::serve(trust, &mut stream, peer, from).await.map(|()| None)
         }
         Standing::Member => Ok(Some(accepted(keyring, stream, Caller::Member(Arc::new(peer))))),
         Standing::Lapsed => Err(Refusal::Expired),

@@ -90,10 +90,17 @@ async fn dial(dialer: &Dialer, keyring: &Arc<Keyring>, at: SocketAddr) -> Result
     Ok((session.server.presented(keyring.current().membership(), keyring.clock.wall_ms()), session))
 }
 
-pub(super) async fn call(Session { mut stream, at, .. }: Session, call: Call) -> Result<Reply, TrustError> {
+async fn call(session: Session, call: Call) -> Result<Reply, TrustError> {
+    read_reply(session.at, request(session, call).await?)
+}
+
+pub(super) async fn request(Session { mut stream, at, .. }: Session, call: Call) -> Result<v1::TrustReply, TrustError> {
     let unreachable = |cause| TrustError::Unreachable { at, cause };
     send(&mut stream, v1::TrustRequest { call: Some(call) }).await.map_err(unreachable)?;
-    let reply: v1::TrustReply = receive(&mut stream, MAX_MESSAGE_BYTES).await.map_err(unreachable)?;
+    receive(&mut stream, MAX_MESSAGE_BYTES).await.map_err(unreachable)
+}
+
+pub(super) fn read_reply(at: SocketAddr, reply: v1::TrustReply) -> Result<Reply, TrustError> {
     if !reply.refusal.is_empty() {
         return Err(TrustError::Refused { at, reason: reply.refusal });
     }

@@ -14,6 +14,7 @@ use uuid::Uuid;
 
 use super::certificates::{PrivateKey, Subject, api_names, new_authority};
 use super::credentials::{self, Certificate, Credentials, to_json};
+use super::dial_back::Answerer;
 use super::dialer::Session;
 use super::keyring::Snapshot;
 use super::tls::Expected;
@@ -35,6 +36,16 @@ pub struct Enrolled {
     pub joined_with: Option<String>,
     /// The mesh is being secured in place.
     pub is_open: bool,
+}
+
+/// Whether the issuer has checked that it and the joiner reach each other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reach {
+    Checked,
+    /// The issuer was not asked to, or its version can't dial back.
+    Unchecked,
+    /// The node was a member already, and so has spent no token.
+    Member,
 }
 
 pub fn enrolled(data_dir: &Path) -> Result<Option<Enrolled>, TrustError> {
@@ -106,25 +117,17 @@ impl Enrolment<'_> {
 
     /// Joins at the issuer that made the token. A member spends no token, and an ejected node joins with a new key.
     pub async fn join(&self, net: &dyn Net, at: SocketAddr, token: &Token) -> Result<(), TrustError> {
-        let former = Credentials::load(self.folder.path())?;
-        let key = match (credentials::read(self.folder.path(), JOINING)?, &former) {
-            (Some(key), _) => key,
-            (None, Some(former)) => former.key.clone(),
-            (None, None) => self.new_joining_key()?,
-        };
-        let ask = |key| client::within(client::PATIENCE, at, self.ask(net, at, token, key, former.as_ref()));
-        let mut own = match ask(key).await {
-            Err(TrustError::Ejected) => ask(self.new_joining_key()?).await?,
-            outcome => outcome?,
-        };
-        if let Some(former) = former.filter(|former| former.key == own.key) {
-            merge_own(&mut own, former.state);
-            own.tokens = former.tokens;
+        self.join_with(net, at, token, None).await.map(drop)
+    }
+
+    /// Like [`Enrolment::join`], but only if the issuer reaches this host at the node's address, and is reached at its
+    /// own. Listens at the host's mesh port meanwhile.
+    pub async fn join_if_reached(&self, net: &dyn Net, at: SocketAddr, token: &Token) -> Result<Reach, TrustError> {
+        let answerer = Answerer::listen(&self.config.listen).await?;
+        tokio::select! {
+            joined = self.join_with(net, at, token, Some(&answerer)) => joined,
+            never = answerer.answer() => match never {},
         }
-        self.store(own)?;
-        // The credentials have the same key, so a file that stays does no harm.
-        fs::remove_file(credentials::path(self.folder.path(), JOINING)).ok();
-        Ok(())
     }
 
     /// Makes this node an issuer of the backup's mesh. The folder may be new, or a member's.
@@ -144,6 +147,34 @@ impl Enrolment<'_> {
         self.store(own)
     }
 
+    async fn join_with(
+        &self,
+        net: &dyn Net,
+        at: SocketAddr,
+        token: &Token,
+        answerer: Option<&Answerer>,
+    ) -> Result<Reach, TrustError> {
+        let former = Credentials::load(self.folder.path())?;
+        let key = match (credentials::read(self.folder.path(), JOINING)?, &former) {
+            (Some(key), _) => key,
+            (None, Some(former)) => former.key.clone(),
+            (None, None) => self.new_joining_key()?,
+        };
+        let ask = |key| client::within(client::PATIENCE, at, self.ask(net, at, token, key, former.as_ref(), answerer));
+        let (mut own, reach) = match ask(key).await {
+            Err(TrustError::Ejected) => ask(self.new_joining_key()?).await?,
+            outcome => outcome?,
+        };
+        if let Some(former) = former.filter(|former| former.key == own.key) {
+            merge_own(&mut own, former.state);
+            own.tokens = former.tokens;
+        }
+        self.store(own)?;
+        // The credentials have the same key, so a file that stays does no harm.
+        fs::remove_file(credentials::path(self.folder.path(), JOINING)).ok();
+        Ok(reach)
+    }
+
     async fn ask(
         &self,
         net: &dyn Net,
@@ -151,7 +182,8 @@ impl Enrolment<'_> {
         token: &Token,
         key: PrivateKey,
         former: Option<&Credentials>,
-    ) -> Result<Credentials, TrustError> {
+        answerer: Option<&Answerer>,
+    ) -> Result<(Credentials, Reach), TrustError> {
         let (identity, names) = (self.identity(&key), api_names(self.config));
         let own = Subject { cluster: &self.config.node.cluster, identity: &identity, names: &[] }.self_signed(&key)?;
         let session = Session::dial(net, at, own, Expected::IssuerOf(token.pin)).await?;
@@ -164,14 +196,23 @@ impl Enrolment<'_> {
             mesh_id: former.map(|former| former.membership().mesh_id().to_owned()).unwrap_or_default(),
             was_open: self.was_open(),
             epoch: self.epoch(),
+            dial_back: answerer.map(Answerer::request),
         };
-        let reply = client::call(session, Call::Certify(request)).await?;
-        Ok(Credentials {
+        let is_stranger = session.standing == v1::Standing::Unspecified;
+        let reply = client::request(session, Call::Certify(request)).await?;
+        let reach = match answerer.zip(reply.dial_back.as_ref()) {
+            Some((answerer, found)) => answerer.judge(found).map(|()| Reach::Checked)?,
+            None if is_stranger => Reach::Unchecked,
+            None => Reach::Member,
+        };
+        let reply = client::read_reply(at, reply)?;
+        let own = Credentials {
             certificate: Certificate { pem: reply.certificate, names, renewals: reply.state.renewals },
             authority_key: reply.authority_key,
             joined_with: Some(token.id()),
             ..self.credentials(key, reply.state)
-        })
+        };
+        Ok((own, reach))
     }
 
     fn make_issuer(&self, own: &mut Credentials, authority_key: PrivateKey, inherits: bool) -> Result<(), TrustError> {

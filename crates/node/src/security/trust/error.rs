@@ -52,6 +52,24 @@ pub enum TrustError {
          let TCP port {} through", at.port()
     )]
     Unreachable { at: SocketAddr, cause: io::Error },
+    #[error(
+        "members can't reach this host at {at}: {cause}. Open {protocols} port {} at {}. If this host is behind NAT, \
+         forward the port (TCP and UDP) and give --advertise OUTER_ADDRESS:PORT; the issuer sees it as {seen_from}. The \
+         token was not spent", at.port(), at.ip()
+    )]
+    NotReached { at: SocketAddr, protocols: &'static str, cause: String, seen_from: String },
+    #[error(
+        "members can't reach this host at {at}: all nodes must use one address family, and the issuer is {issuer} to its \
+         peers. Join at that address, or give one of its family with --mesh or --advertise. The token was not spent"
+    )]
+    OtherFamily { at: SocketAddr, issuer: String },
+    #[error(
+        "this host's UDP datagrams do not reach the issuer at {issuer}: open that UDP port there, and in the firewalls on \
+         the way. The token was not spent"
+    )]
+    IssuerMissesUdp { issuer: String },
+    #[error("the mesh port can't listen on {at} ({cause}): free that port, or give another address with --mesh")]
+    MeshPort { at: SocketAddr, cause: io::Error },
     #[error("{path}: {cause}: check the disk and the permissions")]
     Disk { path: PathBuf, cause: io::Error },
     #[error("{path} can't be used ({reason}): remove its folder, eject this node and join again")]

@@ -20,6 +20,7 @@ use tokio::time::timeout;
 use super::certificates::{self, Leaf};
 use super::connections::Connections;
 use super::credentials::{self, Credentials, to_json};
+use super::dial_back::DialBacks;
 use super::sealed::Cipher;
 use super::{TrustError, tls, verify};
 use crate::config::NodeConfig;
@@ -38,6 +39,7 @@ pub(crate) struct Keyring {
     /// The node's advertised mesh address.
     pub(super) address: SocketAddr,
     pub(super) connections: Connections,
+    pub(super) dial_backs: DialBacks,
     pub(super) handshakes: CoreMutex<HandshakeBudget>,
     /// Senders of datagrams under another gossip key, since the upkeep last looked.
     pub(super) other_keys: Mutex<BTreeSet<SocketAddr>>,
@@ -121,6 +123,7 @@ impl Keyring {
             clock,
             address: config.listen.advertised(),
             connections: Connections::default(),
+            dial_backs: DialBacks::default(),
             handshakes: CoreMutex::new(HandshakeBudget::default(), on_core_panic),
             other_keys: Mutex::default(),
             is_ejected: AtomicBool::new(false),

@@ -220,6 +220,7 @@ impl DatagramSocket for SealedSocket {
                         return Ok((length - PAYLOAD_AT - TAG_BYTES, from));
                     }
                 }
+                Err(Refusal::DatagramUnsealed) if self.keyring.dial_backs.take_answer(&buffer[..length]) => {}
                 Err(Refusal::DatagramUnsealed) if current.membership().allows_plaintext(from.ip()) => {
                     return Ok((length, from));
                 }
