@@ -11,6 +11,7 @@ mod kubernetes;
 mod load;
 mod losses;
 mod maintenance;
+mod moving;
 mod operating;
 mod reaching;
 mod strangers;

@@ -36,18 +36,6 @@ fn a_node_keeps_its_id_and_its_mesh_when_its_host_gets_another_name() {
 }
 
 #[test]
-#[ignore = "needs root"]
-fn a_host_with_a_new_address_is_told_so_and_comes_back_by_repeating_join() {
-    let hosts = Hosts::new(2);
-    let [first, second] = members(&hosts);
-    second.stop();
-    second.sh("ip addr del 10.9.0.2/24 dev eth0; ip addr add 10.9.0.22/24 dev eth0");
-    expect_words(&second.fails(1, &["agent"]), &["10.9.0.2 is not an address of this host", "`join`"]);
-    second.ok(&["join", "10.9.0.1"]);
-    expect_one_mesh(first, second);
-}
-
-#[test]
 #[ignore = "needs root and faketime"]
 fn hosts_whose_clocks_are_a_day_off_join_and_work_and_doctor_tells_the_offsets() {
     let hosts = Hosts::new(3);

@@ -2,8 +2,10 @@
 
 mod formats;
 
+use std::env;
 use std::net::{SocketAddr, TcpListener};
-use std::process::ExitCode;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Command, ExitCode};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,6 +33,7 @@ use nix::sys::signal::{Signal, raise};
 use crate::cli::{AgentArgs, LogFormat};
 use crate::open_store::open_store;
 use crate::output::with_causes;
+use crate::settings::{Settings, Written};
 use crate::signals::StopSignals;
 use crate::{confinement, host_node, interfaces, log, membership, service, settings};
 
@@ -41,15 +44,27 @@ pub(crate) const OWN_PROGRAM: &str = "/proc/self/exe";
 const REPLACED: u8 = 4;
 const NOT_REGISTERED: &str = "the node can't register on this host: check for space in /run and the temporary folder";
 
+/// Why a node has shut down.
+enum End {
+    Exit(ExitCode),
+    /// The host has another address. The command is this program, still without arguments.
+    Moved(Box<Command>),
+}
+
 pub(crate) fn run(args: AgentArgs) -> ExitCode {
     if args.new_session {
         // Fails only for the leader of a process group, which a spawned child is not.
         nix::unistd::setsid().ok();
     }
-    run_with(&args, || {
-        let config = settings::resolve(&args)?;
+    let again = |command: &mut Command| {
+        command.args(env::args_os().skip(1));
+    };
+    run_with(&args, again, || {
+        let Written { config, detected, .. } = settings::read(&args)?;
+        let settings = Settings::new(config, detected);
+        let config = &settings.config;
         // First, because the validation would advise --insecure to a member without credentials.
-        membership::check(&config, &args)?;
+        membership::check(config, &args)?;
         config.validate()?;
         if let Some(warning) = settings::unread_file(&config.node.data_dir, &args) {
             tracing::warn!("{warning}");
@@ -59,18 +74,23 @@ pub(crate) fn run(args: AgentArgs) -> ExitCode {
         {
             tracing::warn!("{}", with_causes(&error));
         }
-        Ok(config)
+        Ok(settings)
     })
 }
 
-/// Runs a node until it ends. `configure` is called once the log is set up.
-pub(crate) fn run_with(args: &AgentArgs, configure: impl FnOnce() -> anyhow::Result<NodeConfig>) -> ExitCode {
+/// Runs a node until it ends. `configure` is called once the log is set up. `again` gives this program the
+/// arguments with which it starts the node at another address.
+pub(crate) fn run_with(
+    args: &AgentArgs,
+    again: impl FnOnce(&mut Command),
+    configure: impl FnOnce() -> anyhow::Result<Settings>,
+) -> ExitCode {
     if let Err(error) = log::to_stderr(args.log_format.unwrap_or(LogFormat::Text)) {
         eprintln!("error: {error}");
         return ExitCode::from(USAGE);
     }
-    let config = match configure() {
-        Ok(config) => config,
+    let settings = match configure() {
+        Ok(settings) => settings,
         Err(error) => {
             eprintln!("error: {}", with_causes(&error));
             return ExitCode::from(USAGE);
@@ -78,7 +98,7 @@ pub(crate) fn run_with(args: &AgentArgs, configure: impl FnOnce() -> anyhow::Res
     };
     supervision::begin(exit_after_vital_failure);
     allow_all_files();
-    let threads = config.node.threads_or_share();
+    let threads = settings.config.node.threads_or_share();
     allocator::limit_arenas(threads);
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     // Only workers park. A worker's thread ends some time after it has left its tasks to another.
@@ -91,10 +111,17 @@ pub(crate) fn run_with(args: &AgentArgs, configure: impl FnOnce() -> anyhow::Res
             return ExitCode::FAILURE;
         }
     };
-    let ended = runtime.block_on(serve(config, args));
+    let ended = runtime.block_on(serve(settings, args));
     runtime.shutdown_timeout(Duration::from_secs(2));
     match ended {
-        Ok(code) => code,
+        Ok(End::Exit(code)) => code,
+        // systemd awaits the end of an agent that has said that it stops.
+        Ok(End::Moved(_)) if service::restarts() => ExitCode::FAILURE,
+        Ok(End::Moved(mut command)) => {
+            again(&mut command);
+            eprintln!("error: the agent can't start again at the host's new address ({}): start it", command.exec());
+            ExitCode::FAILURE
+        }
         Err(error) => {
             eprintln!("error: {}", with_causes(&error));
             match error.downcast_ref() {
@@ -114,12 +141,16 @@ pub(crate) fn allow_all_files() {
     }
 }
 
-async fn serve(config: NodeConfig, args: &AgentArgs) -> anyhow::Result<ExitCode> {
+async fn serve(Settings { config, detected }: Settings, args: &AgentArgs) -> anyhow::Result<End> {
     // Install the handlers first, so that a signal during startup is not lost.
     let mut signals = StopSignals::watch().context("signal handlers can't be installed")?;
+    if let Some(notice) = detected.notice(&config) {
+        tracing::warn!("{notice}");
+    }
+    let outdated = detected.outdated(config.clone());
     let (node, _registration) = tokio::select! {
         started = start(config, args) => started?,
-        () = signals.first() => return Ok(ExitCode::SUCCESS),
+        () = signals.first() => return Ok(End::Exit(ExitCode::SUCCESS)),
     };
     tracing::info!(
         node = %node.id(), epoch = node.epoch().0, mesh = %node.mesh_addr(), api = %node.api_addr(),
@@ -127,7 +158,13 @@ async fn serve(config: NodeConfig, args: &AgentArgs) -> anyhow::Result<ExitCode>
     );
     node.monitor_links();
     service::ready(&node);
+    let mut successor = None;
     let why = tokio::select! {
+        () = outdated => {
+            tracing::warn!("this host has another address now, so the node starts again there");
+            successor = Some(Box::new(own_program(&signals)));
+            None
+        }
         () = service::watchdog(node.clone()) => None,
         why = node.left() => Some(why),
         () = signals.first() => None,
@@ -135,9 +172,17 @@ async fn serve(config: NodeConfig, args: &AgentArgs) -> anyhow::Result<ExitCode>
     };
     tracing::info!(?why, "the node is shutting down; a second signal ends it at once");
     service::stopping();
+    let second_signal = async {
+        // The first one calls the new start off.
+        if successor.is_some() {
+            signals.first().await;
+            successor = None;
+        }
+        signals.second().await;
+    };
     tokio::select! {
         () = node.shutdown() => {}
-        () = signals.second() => tracing::warn!("ended at once"),
+        () = second_signal => tracing::warn!("ended at once"),
     }
     match why {
         Some(Leaving::Replaced { by_epoch, at }) => {
@@ -145,10 +190,19 @@ async fn serve(config: NodeConfig, args: &AgentArgs) -> anyhow::Result<ExitCode>
                 "error: another agent at {at} answers for this node's id under the newer epoch {by_epoch}; \
                  this one has stopped. Give each agent an id of its own with --node-id."
             );
-            Ok(ExitCode::from(REPLACED))
+            Ok(End::Exit(ExitCode::from(REPLACED)))
         }
-        _ => Ok(ExitCode::SUCCESS),
+        _ => Ok(successor.map_or(End::Exit(ExitCode::SUCCESS), End::Moved)),
     }
+}
+
+/// By its path, which gives the process its name, unless an upgrade has replaced the file.
+fn own_program(signals: &StopSignals) -> Command {
+    let path = env::current_exe().ok().filter(|path| path.exists());
+    let mut command = Command::new(path.unwrap_or_else(|| OWN_PROGRAM.into()));
+    command.arg0(env::args_os().next().unwrap_or_default());
+    signals.pass_on(&mut command);
+    command
 }
 
 /// Resolves when standard input closes, or never if `watched` is false. The read can't be cancelled, so it has its own
@@ -202,11 +256,11 @@ fn local_node(config: &mut NodeConfig, others_mb: u64) -> std::io::Result<LocalN
 }
 
 async fn start(mut config: NodeConfig, args: &AgentArgs) -> anyhow::Result<(Node, Option<Registration>)> {
-    for ip in [config.listen.mesh.ip(), config.listen.api.ip()] {
+    for (key, ip) in [("mesh", config.listen.mesh.ip()), ("api", config.listen.api.ip())] {
         anyhow::ensure!(
             interfaces::is_own(ip),
-            "{ip} is not an address of this host: bring its interface up, or give another with --mesh and --api. If \
-             the host has a new address, repeat `init` or `join`"
+            "{ip} is not an address of this host: listen.{key} counts as given, so the agent looks for no other. Bring \
+             its interface up, or give another with --{key}. To have it detected, repeat `init` or `join` without --{key}"
         );
     }
     // Hold both reservations at once, so that the ports differ.

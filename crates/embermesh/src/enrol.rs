@@ -28,30 +28,33 @@ use crate::commands::Exit;
 use crate::confinement::UNCONFINED;
 use crate::output::{utc, with_causes};
 use crate::secret_file::SecretFile;
+use crate::settings::Settings;
 use crate::{launch, membership, question, restoration, settings};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// A node that can start, and what to tell its user.
 struct Ready {
-    config: NodeConfig,
+    settings: Settings,
     text: String,
     json: Value,
 }
 
 impl Ready {
-    fn new(config: NodeConfig, news: &str) -> Self {
+    fn new(settings: Settings, news: &str) -> Self {
+        let config = &settings.config;
         let (node_id, cluster) = (&config.node.id, &config.node.cluster);
         let json = json!({"node_id": node_id, "cluster": cluster, "address": config.listen.advertised()});
-        Self { text: format!("Node {node_id} {news} the mesh `{cluster}`."), json, config }
+        Self { text: format!("Node {node_id} {news} the mesh `{cluster}`."), json, settings }
     }
 
-    fn of_member(config: NodeConfig) -> Self {
-        if !settings::are_saved(&config.node.data_dir) {
-            let file = settings::saved_file(&config.node.data_dir);
+    fn of_member(settings: Settings) -> Self {
+        let folder = &settings.config.node.data_dir;
+        if !settings::are_saved(folder) {
+            let file = settings::saved_file(folder);
             eprintln!("warning: {} is missing or empty: give the settings that it had again", file.display());
         }
-        Self::new(config, "is already a member of")
+        Self::new(settings, "is already a member of")
     }
 }
 
@@ -93,7 +96,8 @@ fn exit_of(error: &anyhow::Error) -> Exit {
     }
 }
 
-fn start(Ready { config, text, json }: Ready, args: &LaunchArgs, format: Format) -> anyhow::Result<ExitCode> {
+fn start(Ready { settings, text, json }: Ready, args: &LaunchArgs, format: Format) -> anyhow::Result<ExitCode> {
+    let config = &settings.config;
     // Printed first: the API key is shown only once, even if the node does not start.
     writeln!(io::stdout(), "{}", if format == Format::Json { json.to_string() } else { text }).ok();
     if enrolled(&config.node.data_dir)?.is_some_and(|folder| folder.is_open) {
@@ -105,9 +109,9 @@ fn start(Ready { config, text, json }: Ready, args: &LaunchArgs, format: Format)
         eprintln!("warning: {}", with_causes(&error));
     }
     if args.foreground {
-        return Ok(launch::foreground(config, args));
+        return Ok(launch::foreground(settings, args));
     }
-    let notice = launch::background(&config)?;
+    let notice = launch::background(&settings)?;
     match format {
         Format::Json => eprintln!("{notice}"),
         Format::Table => drop(writeln!(io::stdout(), "{notice}")),
@@ -119,21 +123,22 @@ fn start(Ready { config, text, json }: Ready, args: &LaunchArgs, format: Format)
 }
 
 fn init(args: &InitArgs) -> anyhow::Result<Ready> {
-    let config = launch::configure(&args.launch, None)?;
+    let settings = launch::plan(&args.launch, None, None)?;
+    let config = &settings.config;
     if is_secured(&config.node.data_dir) {
         if args.token_file.is_some() || args.terms.are_given() {
             eprintln!("note: `init` makes no token on a member, so --token-file, --uses and --ttl are ignored");
         }
-        let mut ready = Ready::of_member(config);
+        let mut ready = Ready::of_member(settings);
         ready.text += " `embermesh token` invites another host.";
         return Ok(ready);
     }
-    let folder = open_folder(&config)?;
+    let folder = open_folder(config)?;
     let was_member = member_mark(folder.path()).exists();
     let prepare = |path| SecretFile::prepare(path).with_context(|| format!("{} can't be written", path.display()));
     let token_file = args.token_file.as_deref().map(prepare).transpose()?;
     let (keys, api_key) = api_keys::first(&config.node.id, wall_ms())?;
-    let token = Enrolment { config: &config, folder: &folder, now_ms: wall_ms() }.init(keys, args.terms.into())?;
+    let token = Enrolment { config, folder: &folder, now_ms: wall_ms() }.init(keys, args.terms.into())?;
     let made = enrolled(folder.path())?.context("the new credentials are gone")?;
     if was_member {
         eprintln!(
@@ -145,7 +150,7 @@ fn init(args: &InitArgs) -> anyhow::Result<Ready> {
         eprintln!("note: the data folder knows no peers, so nodes of its former mesh are refused until they join");
     }
     let ca_pin = made.ca_pin.to_string();
-    let mut ready = Ready::new(config, "has made");
+    let mut ready = Ready::new(settings, "has made");
     let line = match token_file {
         Some(file) => {
             file.write(token.token.as_bytes()).context("the token was not saved: `embermesh token` makes another")?;
@@ -188,7 +193,7 @@ fn join(args: &JoinArgs) -> anyhow::Result<Ready> {
                 outcome => return outcome,
             }
         }
-        return Ok(Ready::of_member(launch::configure(&args.launch, Some(&args.issuer))?));
+        return Ok(Ready::of_member(launch::plan(&args.launch, Some(&args.issuer), Some(&args.issuer))?));
     }
     join_patiently(args)
 }
@@ -216,17 +221,17 @@ fn join_once(args: &JoinArgs) -> anyhow::Result<Ready> {
     let (mut silence, mut mismatch) = (anyhow!("{} has no address", args.issuer), None);
     let addresses = names::resolve_blocking(&args.issuer);
     for at in addresses.with_context(|| format!("`{}` can't be resolved: check the name", args.issuer))? {
-        let found = launch::configure_towards(&args.launch, Some(&args.issuer), Some(&at.to_string()))
-            .and_then(|config| Ok((config, runtime.block_on(cluster_of(&HostNet, at, &token))?)));
+        let found = launch::plan(&args.launch, Some(&args.issuer), Some(&at.to_string()))
+            .and_then(|settings| Ok((settings, runtime.block_on(cluster_of(&HostNet, at, &token))?)));
         match found {
-            Ok((mut config, cluster)) => {
-                take_cluster(&mut config, cluster);
-                match runtime.block_on(join_at(at, &token, &config, args)) {
+            Ok((mut settings, cluster)) => {
+                take_cluster(&mut settings.config, cluster);
+                match runtime.block_on(join_at(at, &token, &settings.config, args)) {
                     // The name may also have an address of the mesh's family.
                     Err(error) if matches!(error.downcast_ref(), Some(TrustError::OtherFamily { .. })) => {
                         mismatch = Some(error);
                     }
-                    joined => return joined.map(|()| Ready::new(config, "has joined")),
+                    joined => return joined.map(|()| Ready::new(settings, "has joined")),
                 }
             }
             Err(error) => silence = error,
@@ -262,14 +267,15 @@ fn restore(args: &RestoreArgs) -> anyhow::Result<Ready> {
     let backup: Backup = serde_json::from_str(&read_text(&args.file)?).with_context(|| {
         format!("{} is not from `embermesh backup` (`import` reads the files of `export`)", args.file.display())
     })?;
-    let mut config = launch::configure(&args.launch, None)?;
-    take_cluster(&mut config, backup.cluster.clone());
+    let mut settings = launch::plan(&args.launch, None, None)?;
+    let config = &mut settings.config;
+    take_cluster(config, backup.cluster.clone());
     eprintln!("{}", restoration::warning(&backup));
     // Without a terminal the warning has to do: a container restores unattended, and keys can be revoked again.
     ensure!(args.yes || question::goes_on() != Some(false), "nothing was restored");
-    restoration::choose_seeds(&mut config, &backup, &args.launch.agent.join);
-    Enrolment { config: &config, folder: &open_folder(&config)?, now_ms: wall_ms() }.restore(backup)?;
-    let mut ready = Ready::new(config, "is now an issuer of");
+    restoration::choose_seeds(config, &backup, &args.launch.agent.join);
+    Enrolment { config, folder: &open_folder(config)?, now_ms: wall_ms() }.restore(backup)?;
+    let mut ready = Ready::new(settings, "is now an issuer of");
     ready.text += " If an issuer is lost, eject it and make a new backup.";
     Ok(ready)
 }

@@ -1,7 +1,7 @@
 //! This host's network addresses, and the choice of one for a node.
 
 use std::fs;
-use std::net::{IpAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 
 use anyhow::Context as _;
 use embermesh_host::names;
@@ -12,6 +12,8 @@ use nix::net::if_::InterfaceFlags;
 pub(crate) struct Interface {
     pub(crate) name: String,
     pub(crate) ip: IpAddr,
+    /// The netmask of an IPv4 address.
+    mask: Option<Ipv4Addr>,
 }
 
 /// The addresses that other hosts might reach, best first: by default route, then IPv4 before IPv6.
@@ -25,16 +27,37 @@ pub(crate) fn external() -> Vec<Interface> {
                 (_, Some(v6)) if !v6.ip().is_unicast_link_local() => v6.ip().into(),
                 _ => return None,
             };
-            (!ip.is_loopback() && !is_temporary(ip)).then_some(Interface { name: found.interface_name, ip })
+            let mask = found.netmask.and_then(|mask| Some(mask.as_sockaddr_in()?.ip()));
+            (!ip.is_loopback() && !is_temporary(ip)).then_some(Interface { name: found.interface_name, ip, mask })
         })
         .collect();
-    all.sort_by_cached_key(|interface| (!has_default_route(interface), interface.is_dockers(), interface.ip.is_ipv6()));
+    all.sort_by_cached_key(|interface| {
+        (!interface.has_default_route(), interface.is_dockers(), interface.ip.is_ipv6())
+    });
     all
 }
 
 impl Interface {
     pub(crate) fn is_dockers(&self) -> bool {
         self.name.starts_with("docker") || self.name.starts_with("br-")
+    }
+
+    /// DHCPv6 gives an address no prefix, so an IPv6 network counts as a /64.
+    pub(crate) fn is_on_network_of(&self, other: IpAddr) -> bool {
+        match (self.ip, other) {
+            (IpAddr::V4(own), IpAddr::V4(other)) => self.mask.is_some_and(|mask| own & mask == other & mask),
+            (IpAddr::V6(own), IpAddr::V6(other)) => own.to_bits() >> 64 == other.to_bits() >> 64,
+            _ => false,
+        }
+    }
+
+    pub(crate) fn has_default_route(&self) -> bool {
+        // The columns of the interface and of the mask or prefix length.
+        let (file, name, mask) = if self.ip.is_ipv4() { ("route", 0, 7) } else { ("ipv6_route", 9, 1) };
+        fs::read_to_string(format!("/proc/net/{file}")).unwrap_or_default().lines().any(|route| {
+            let column = |number| route.split_whitespace().nth(number);
+            column(name) == Some(&self.name) && column(mask).is_some_and(|mask| mask.bytes().all(|b| b == b'0'))
+        })
     }
 }
 
@@ -53,8 +76,7 @@ pub(crate) fn towards(peer: &str) -> anyhow::Result<IpAddr> {
     if !is_temporary(source) {
         return Ok(source);
     }
-    let subnet = |ip: IpAddr| if let IpAddr::V6(ip) = ip { Some(ip.to_bits() >> 64) } else { None };
-    Ok(external().into_iter().map(|stable| stable.ip).find(|ip| subnet(*ip) == subnet(source)).unwrap_or(source))
+    Ok(external().into_iter().find(|stable| stable.is_on_network_of(source)).map_or(source, |stable| stable.ip))
 }
 
 /// Whether `ip` is an IPv6 privacy address, which does not survive a reboot.
@@ -69,13 +91,4 @@ fn is_temporary(ip: IpAddr) -> bool {
 /// Whether a node on this host can listen at `ip`.
 pub(crate) fn is_own(ip: IpAddr) -> bool {
     ip.is_unspecified() || UdpSocket::bind((ip, 0)).is_ok()
-}
-
-fn has_default_route(interface: &Interface) -> bool {
-    // The columns of the interface and of the mask or prefix length.
-    let (file, name, mask) = if interface.ip.is_ipv4() { ("route", 0, 7) } else { ("ipv6_route", 9, 1) };
-    fs::read_to_string(format!("/proc/net/{file}")).unwrap_or_default().lines().any(|route| {
-        let column = |number| route.split_whitespace().nth(number);
-        column(name) == Some(&interface.name) && column(mask).is_some_and(|mask| mask.bytes().all(|b| b == b'0'))
-    })
 }

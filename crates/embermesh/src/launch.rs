@@ -11,56 +11,55 @@ use std::{env, thread};
 
 use anyhow::{Context as _, bail, ensure};
 use embermesh_host::local_nodes::running_on;
-use embermesh_node::config::NodeConfig;
-use embermesh_node::config::address::{API_PORT, MESH_PORT};
+use embermesh_node::config::address::MESH_PORT;
+use embermesh_node::config::{ListenSection, NodeConfig};
 
-use crate::cli::LaunchArgs;
-use crate::settings::{self, UNSET};
+use crate::cli::{LaunchArgs, LogFormat};
+use crate::detected::Detected;
+use crate::interfaces::Interface;
+use crate::settings::{self, Settings, Written};
 use crate::{agent, interfaces};
 
 const START_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL: Duration = Duration::from_millis(10);
 
-/// The node's configuration, not yet validated. Addresses that are neither given nor saved are this host's on the route
-/// to `peer`, or on its default route.
+/// The configuration of [`plan`].
 pub(crate) fn configure(args: &LaunchArgs, peer: Option<&str>) -> anyhow::Result<NodeConfig> {
-    configure_towards(args, peer, peer)
+    plan(args, peer, peer).map(|settings| settings.config)
 }
 
-/// Like [`configure`], on the route to `route`, which is one of the peer's addresses.
-pub(crate) fn configure_towards(
-    args: &LaunchArgs,
-    peer: Option<&str>,
-    route: Option<&str>,
-) -> anyhow::Result<NodeConfig> {
-    let mut args = args.agent.clone();
+/// The settings of a node that joins by `peer`. Addresses that are neither given nor saved are this host's on the way to
+/// `route`, which is the peer or one of its addresses, or on its default route.
+pub(crate) fn plan(launch: &LaunchArgs, peer: Option<&str>, route: Option<&str>) -> anyhow::Result<Settings> {
+    let mut args = launch.agent.clone();
     args.join.extend(peer.map(str::to_owned));
-    let is_saved = settings::are_saved(&settings::resolve(&args)?.node.data_dir);
-    let mut ports = [MESH_PORT, API_PORT];
-    let mut config = settings::resolve_from(&args, |base| {
-        // An API at the address of the mesh port moves with it.
-        let api_follows = base.listen.api.ip() == base.listen.mesh.ip() && !base.listen.api.ip().is_loopback();
-        ports = [base.listen.mesh.port(), base.listen.api.port()];
-        for (address, follows) in [(&mut base.listen.mesh, false), (&mut base.listen.api, api_follows)] {
-            // A pod, or a host that has moved, no longer has its saved address.
-            if follows || !is_saved || !interfaces::is_own(address.ip()) {
-                *address = UNSET;
-            }
-        }
-    })?;
-    if config.listen.mesh == UNSET {
-        let ip = match route.map(interfaces::towards) {
-            Some(Ok(ip)) => ip,
+    let Written { mut config, mut detected, saved, mesh_is_given, api_is_given } = settings::read(&args)?;
+    let is_saved = settings::are_saved(&config.node.data_dir);
+    let ListenSection { mesh, api, .. } = &mut config.listen;
+    if !is_saved {
+        detected = Detected::default();
+    }
+    // A pod, or a host that has moved, no longer has its saved address.
+    if !mesh_is_given && (!is_saved || !interfaces::is_own(mesh.ip())) {
+        let may_be_booting = launch.foreground || interfaces::external().iter().all(Interface::is_dockers);
+        let (ip, may_move) = match route.map(interfaces::towards) {
+            // Only some interfaces may be up. The agent looks for what is nearest to the saved address.
+            _ if is_saved && may_be_booting => (mesh.ip(), true),
+            Some(Ok(ip)) => (ip, !ip.is_loopback()),
             Some(Err(error)) if !is_saved => return Err(error),
             // A member starts even if the node that it joined by is gone.
-            _ => default_address(),
+            _ => (default_address(), true),
         };
-        config.listen.mesh = SocketAddr::new(ip, ports[0]);
+        mesh.set_ip(ip);
+        (detected.mesh, detected.is_guess) = (may_move.then_some(ip), false);
     }
-    if config.listen.api == UNSET {
-        config.listen.api = SocketAddr::new(config.listen.mesh.ip(), ports[1]);
+    // An API at the address of the mesh port moves with it.
+    let moves = saved.api.ip() == saved.mesh.ip() && !api.ip().is_loopback() && api.ip() != mesh.ip();
+    if !api_is_given && (moves || !is_saved || !interfaces::is_own(api.ip())) {
+        api.set_ip(mesh.ip());
+        detected.api = Some(mesh.ip());
     }
-    Ok(config)
+    Ok(Settings::new(config, detected))
 }
 
 /// Validates the settings of a data folder that will be secured before anything listens.
@@ -74,7 +73,7 @@ pub(crate) fn validate_as_secured(config: &NodeConfig) -> Result<(), String> {
 fn default_address() -> IpAddr {
     let all = interfaces::external();
     let Some((first, rest)) = all.split_first() else {
-        eprintln!("note: this host has no network address, so the node listens on loopback and no other host can join");
+        eprintln!("note: this host has no network address, so the node listens on loopback until it has one");
         return Ipv4Addr::LOCALHOST.into();
     };
     for other in rest.iter().filter(|other| other.name != first.name && !other.is_dockers()) {
@@ -90,18 +89,28 @@ fn default_address() -> IpAddr {
 }
 
 /// Runs the node in this process. Must be called outside an async runtime.
-pub(crate) fn foreground(config: NodeConfig, args: &LaunchArgs) -> ExitCode {
-    agent::run_with(&args.agent, || {
-        config.validate()?;
-        settings::save(&config)?;
-        Ok(config)
+pub(crate) fn foreground(settings: Settings, LaunchArgs { agent: args, .. }: &LaunchArgs) -> ExitCode {
+    let folder = settings.config.node.data_dir.clone();
+    // Not this command again, which may be `restore`. These flags are no settings, and so are not saved.
+    let again = |command: &mut Command| {
+        as_saved(command, &folder).arg("--secured");
+        command.args((args.log_format == Some(LogFormat::Json)).then_some("--log-format=json"));
+        command.args(args.enable_fault_injection.then_some("--enable-fault-injection"));
+        command.args(args.fault_seed.map(|seed| format!("--fault-seed={seed}")));
+        command.args(args.until_stdin_closes.then_some("--until-stdin-closes"));
+    };
+    agent::run_with(args, again, || {
+        settings.config.validate()?;
+        settings::save(&settings)?;
+        Ok(settings)
     })
 }
 
 /// Starts the node as a service or a detached process, and waits until it serves. Returns a notice for the user.
-pub(crate) fn background(config: &NodeConfig) -> anyhow::Result<String> {
+pub(crate) fn background(settings: &Settings) -> anyhow::Result<String> {
+    let config = &settings.config;
     config.validate()?;
-    settings::save(config)?;
+    settings::save(settings)?;
     let (id, folder) = (&config.node.id, config.node.data_dir.canonicalize()?);
     if let Some(node) = running_on(&folder) {
         return Ok(format!("Node {id} runs already (pid {}). Changed settings apply at its next start.", node.pid));
@@ -129,13 +138,7 @@ fn detach(program: &Path, folder: &Path, log: &Path) -> anyhow::Result<u32> {
     let file = file.with_context(|| format!("{} can't be written", log.display()))?;
     let logged_before = usize::try_from(file.metadata()?.len())?;
     let mut command = Command::new(program);
-    command.args(["agent", "--new-session", "--data-dir"]).arg(folder).current_dir("/");
-    // These are in the saved settings, where flags have overridden them.
-    for (name, _) in env::vars_os() {
-        if name.as_encoded_bytes().starts_with(b"EMBERMESH_") && name != "EMBERMESH_LOG" {
-            command.env_remove(name);
-        }
-    }
+    as_saved(&mut command, folder).arg("--new-session").current_dir("/");
     let agent = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(file).spawn();
     let mut agent = agent.with_context(|| format!("{} can't be started", program.display()))?;
     let (pid, began) = (agent.id(), Instant::now());
@@ -153,4 +156,15 @@ fn detach(program: &Path, folder: &Path, log: &Path) -> anyhow::Result<u32> {
         thread::sleep(POLL);
     }
     Ok(pid)
+}
+
+/// Makes the command run an agent with the folder's saved settings.
+fn as_saved<'a>(command: &'a mut Command, folder: &Path) -> &'a mut Command {
+    // These are in the saved settings, where flags have overridden them.
+    for (name, _) in env::vars_os() {
+        if name.as_encoded_bytes().starts_with(b"EMBERMESH_") && name != "EMBERMESH_LOG" {
+            command.env_remove(name);
+        }
+    }
+    command.args(["agent", "--data-dir"]).arg(folder)
 }

@@ -10,6 +10,7 @@ mod client;
 mod commands;
 mod confinement;
 mod demo;
+mod detected;
 mod enrol;
 pub mod harness;
 mod host_node;

@@ -12,6 +12,11 @@ pub(crate) fn ready(node: &Node) {
     notify(&[NotifyState::Ready, NotifyState::Status(&format!("node {} serves on {}", node.id(), node.api_addr()))]);
 }
 
+/// Whether this process is that of a unit like the one that `init` installs, which starts it again after a failure.
+pub(crate) fn restarts() -> bool {
+    sd_notify::watchdog_enabled().is_some()
+}
+
 pub(crate) fn stopping() {
     notify(&[NotifyState::Stopping, NotifyState::Status("waiting for runs to finish")]);
 }

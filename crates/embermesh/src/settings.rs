@@ -8,11 +8,12 @@ use std::path::{self, Path, PathBuf};
 
 use anyhow::Context as _;
 use embermesh_host::data_dir::{self, write_if_changed};
-use embermesh_node::config::{NodeConfig, host};
+use embermesh_node::config::{ListenSection, NodeConfig, host};
 use embermesh_types::text;
 use toml::{Table, Value};
 
 use crate::cli::AgentArgs;
+use crate::detected::Detected;
 
 /// The settings of the node in the system's data folder, as long as it has no saved ones.
 const SYSTEM_FILE: &str = "/etc/embermesh/embermesh.toml";
@@ -49,16 +50,58 @@ pub(crate) fn unread_file(data_dir: &Path, args: &AgentArgs) -> Option<String> {
         .then(|| format!("{SYSTEM_FILE} is not read, because {} exists: make the change there", saved.display()))
 }
 
-/// The complete configuration, not yet validated.
+/// A configuration, not yet validated, with the addresses that the host has now in place of the detected ones.
+#[derive(Debug, Clone)]
+pub(crate) struct Settings {
+    pub(crate) config: NodeConfig,
+    pub(crate) detected: Detected,
+}
+
+impl Settings {
+    pub(crate) fn new(mut config: NodeConfig, detected: Detected) -> Self {
+        detected.apply(&mut config);
+        Self { config, detected }
+    }
+}
+
+/// A configuration as it is written, and where its addresses come from.
+#[derive(Debug)]
+pub(crate) struct Written {
+    pub(crate) config: NodeConfig,
+    pub(crate) detected: Detected,
+    /// The saved addresses, or the defaults.
+    pub(crate) saved: ListenSection,
+    /// By a flag, a variable or `--config`.
+    pub(crate) mesh_is_given: bool,
+    pub(crate) api_is_given: bool,
+}
+
+/// The complete configuration with which an agent would start now, not yet validated.
 pub(crate) fn resolve(args: &AgentArgs) -> anyhow::Result<NodeConfig> {
-    resolve_from(args, |_| {})
+    read(args).map(|Written { config, detected, .. }| Settings::new(config, detected).config)
 }
 
-/// Like [`resolve`]. `adjust` may change the defaults and saved settings before the user's are applied.
-pub(crate) fn resolve_from(args: &AgentArgs, adjust: impl FnOnce(&mut NodeConfig)) -> anyhow::Result<NodeConfig> {
-    resolve_in(&env::vars_os().collect::<Vec<_>>(), args, adjust)
+pub(crate) fn read(args: &AgentArgs) -> anyhow::Result<Written> {
+    let mut saved = ListenSection::default();
+    let mut config = resolve_in(&env::vars_os().collect::<Vec<_>>(), args, |base| {
+        saved = base.listen.clone();
+        (base.listen.mesh, base.listen.api) = (UNSET, UNSET);
+    })?;
+    let text = generated_file(&config.node.data_dir).and_then(|file| text::read(&file).ok());
+    let mut detected = text.map(|text| Detected::read(&text, &saved)).unwrap_or_default();
+    let (mesh_is_given, api_is_given) = (config.listen.mesh != UNSET, config.listen.api != UNSET);
+    match mesh_is_given {
+        true => (detected.mesh, detected.is_guess) = (None, false),
+        false => config.listen.mesh = saved.mesh,
+    }
+    match api_is_given {
+        true => detected.api = None,
+        false => config.listen.api = saved.api,
+    }
+    Ok(Written { config, detected, saved, mesh_is_given, api_is_given })
 }
 
+/// `adjust` may change the defaults and saved settings before the user's are applied.
 fn resolve_in(
     variables: &[(OsString, OsString)],
     args: &AgentArgs,
@@ -91,9 +134,11 @@ fn given_file(args: &AgentArgs) -> Option<&Path> {
 }
 
 /// Saves the settings that differ from the defaults, so that `embermesh agent` starts the same node again.
-pub(crate) fn save(config: &NodeConfig) -> anyhow::Result<()> {
+pub(crate) fn save(Settings { config, detected }: &Settings) -> anyhow::Result<()> {
     let mut config = config.clone();
     let NodeConfig { node, listen, services, .. } = &mut config;
+    listen.mesh.set_ip(detected.mesh.unwrap_or(listen.mesh.ip()));
+    listen.api.set_ip(detected.api.unwrap_or(listen.api.ip()));
     let files = [&mut node.history, &mut listen.tls_cert, &mut listen.tls_key, &mut services.certificates];
     for file in files.into_iter().flatten() {
         *file = path::absolute(&*file)?;
@@ -107,12 +152,12 @@ pub(crate) fn save(config: &NodeConfig) -> anyhow::Result<()> {
     (defaults.docker.socket, defaults.listen.mesh, defaults.listen.api) = (PathBuf::new(), UNSET, UNSET);
     let mut table = Table::try_from(config)?;
     remove_equal(&mut table, &Table::try_from(defaults)?);
-    let text = format!("{GENERATED}\n{table}");
+    let text = format!("{GENERATED}\n{}{table}", detected.comment());
     write_if_changed(&file, text.as_bytes()).with_context(|| format!("{} can't be written", file.display()))
 }
 
 /// Stands for an address that nobody has chosen. No node can listen there.
-pub(crate) const UNSET: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::BROADCAST), 0);
+const UNSET: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::BROADCAST), 0);
 
 fn remove_equal(table: &mut Table, defaults: &Table) {
     table.retain(|key, value| match (value, defaults.get(key)) {
@@ -183,7 +228,7 @@ mod tests {
         let bare = AgentArgs { data_dir: Some(folder.path().to_owned()), ..AgentArgs::default() };
         let args = AgentArgs { threads: Some(3), join: vec!["127.0.0.1:1".to_owned()], ..bare.clone() };
         let first = resolve(&args).unwrap();
-        save(&first).unwrap();
+        save(&Settings::new(first.clone(), Detected::default())).unwrap();
         assert_eq!(resolve(&bare).unwrap(), first);
         let changed = resolve(&AgentArgs { threads: Some(5), ..args }).unwrap();
         assert_eq!((changed.node.threads, changed.join), (Some(5), first.join));

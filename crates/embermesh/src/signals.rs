@@ -1,8 +1,12 @@
 //! The signals that end an agent.
 
-use std::{fs, io};
+use std::process::Command;
+use std::{env, fs, io};
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
+
+/// Tells the agent that takes this one's place what the handler has hidden: that SIGHUP was ignored.
+const IGNORES_HANGUP: &str = "_EMBERMESH_IGNORES_HANGUP";
 
 #[derive(Debug)]
 pub(crate) struct StopSignals {
@@ -17,11 +21,16 @@ impl StopSignals {
     pub(crate) fn watch() -> io::Result<Self> {
         Ok(Self {
             // Before the handler replaces the inherited disposition.
-            ignores_hangup: is_ignored(SignalKind::hangup()),
+            ignores_hangup: is_ignored(SignalKind::hangup()) || env::var_os(IGNORES_HANGUP).is_some(),
             terminate: signal(SignalKind::terminate())?,
             interrupt: signal(SignalKind::interrupt())?,
             hangup: signal(SignalKind::hangup())?,
         })
+    }
+
+    /// Makes the agent that the command starts treat SIGHUP as this one does.
+    pub(crate) fn pass_on(&self, command: &mut Command) {
+        command.envs(self.ignores_hangup.then_some((IGNORES_HANGUP, "1")));
     }
 
     /// Waits for a request to stop.

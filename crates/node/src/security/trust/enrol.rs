@@ -72,6 +72,12 @@ pub fn remains_of_credentials(data_dir: &Path) -> Option<PathBuf> {
     (!is_joining).then_some(folder)
 }
 
+/// The node's saved peers, and those of its seeds that need no name server.
+pub fn known_addresses(config: &NodeConfig) -> Vec<SocketAddr> {
+    let seeds = config.join.iter().filter_map(|seed| seed.parse().ok());
+    saved_peers(&config.node.data_dir).into_iter().chain(seeds).collect()
+}
+
 /// The name of the token's mesh, which a new data folder needs. The issuer at that address has it in its certificate.
 pub async fn cluster_of(net: &dyn Net, at: SocketAddr, token: &Token) -> Result<String, TrustError> {
     let key = PrivateKey::generate()?;
