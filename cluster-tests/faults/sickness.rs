@@ -87,6 +87,23 @@ fn the_peers_of_a_node_that_receives_nothing_serve_its_single_instance() {
 
 #[test]
 #[ignore = "needs root"]
+fn a_node_whose_gossip_does_not_leave_is_the_only_one_that_is_not_ready() {
+    let hosts = Hosts::new(3);
+    let all = members(&hosts);
+    deploy_single(all[0]);
+    let [sick, healthy @ ..] = owner_first(all);
+    healthy.iter().for_each(|host| drop(host.sh(&format!("iptables -A INPUT -p udp -s {} -j DROP", sick.ip))));
+    finds(sick, sick, "cut-off");
+    for host in healthy {
+        serves(host, "single");
+        assert!(get(host, "/readyz").ends_with("status 200"));
+    }
+    healthy.iter().for_each(|host| drop(host.sh("iptables -F")));
+    all_recover(all, "single");
+}
+
+#[test]
+#[ignore = "needs root"]
 fn with_one_broken_link_all_nodes_share_one_instance_through_a_peer() {
     let hosts = Hosts::new(3);
     let all = members(&hosts);

@@ -38,8 +38,6 @@ const RECOVERS_AFTER: u8 = 3;
 const UNHEARD_PERIODS: u64 = 6;
 /// The periods that a peer which has just come up gets to find out that a node is lost. A new home waits longer.
 const NEWCOMER_PERIODS: u64 = 9;
-/// The most names in each list of a [`Health`], which has to fit one gossip value.
-const MOST_NAMED: usize = 6;
 
 /// What a node gossips of its fitness. The default is a node that has found nothing wrong.
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(default))]
@@ -150,7 +148,7 @@ impl Fitness {
 
     pub(crate) fn on_report(&mut self, peer: &NodeId, health: Health) {
         let before = self.reports.remove(peer).unwrap_or_default();
-        for named in health.unreached.iter().chain(&health.relayed).take(2 * MOST_NAMED) {
+        for named in health.unreached.iter().chain(&health.relayed) {
             if before.reaches_directly(named) {
                 self.links.suspect(named);
                 self.links.suspect(peer);

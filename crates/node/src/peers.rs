@@ -199,7 +199,7 @@ impl Peers {
             lacks_record_queries: false,
             gone_since: None,
             route: Route::Direct,
-            probed: Probed::Well,
+            probed: Probed::NotYet,
             clients: Clients::new(self.dialer.to(Some(id)), mesh, &self.cluster),
         };
         table.insert(id.clone(), peer);

@@ -225,16 +225,36 @@ fn a_broken_runtime_is_checked_until_it_works() {
 }
 
 #[test]
-fn a_node_that_hears_fewer_peers_than_one_it_does_not_hear_is_cut_off() {
-    for (hears, is_sick) in [(0, false), (2, true)] {
-        let mut mesh = Mesh::of(1);
+fn a_node_is_cut_off_if_it_misses_more_live_nodes_than_its_side_has() {
+    // Its side, the unheard nodes, and the peers that each of those hears.
+    for (side, unheard, hears, is_sick) in [(1, 2, 2, true), (1, 2, 0, false), (2, 1, 2, false), (2, 2, 2, false)] {
+        let mut mesh = Mesh::of(side);
         for _ in 0..=UNHEARD_PERIODS {
             assert!(!mesh.at(1).is_sick(&n(1)));
-            mesh.node(1).on_unheard(n(2), hears);
+            (0..unheard).for_each(|number| mesh.node(1).on_unheard(n(10 + number), hears));
             mesh.pass(1);
         }
-        assert_eq!(mesh.at(1).is_sick(&n(1)), is_sick);
+        assert_eq!(mesh.at(1).is_sick(&n(1)), is_sick, "{side} beside {unheard}");
         mesh.pass(UNHEARD_PERIODS as usize + 1);
         assert!(mesh.is_calm());
+    }
+}
+
+#[test]
+fn an_older_node_is_avoided_but_never_lost() {
+    let mut mesh = Mesh::of(3);
+    mesh.older.insert(n(1));
+    mesh.close_port(1);
+    mesh.pass(20);
+    assert!(mesh.at(2).is_sick(&n(1)) && mesh.at(2).lost.is_empty());
+}
+
+#[test]
+fn a_whole_zone_without_tcp_is_lost() {
+    let mut mesh = Mesh::of(30);
+    (1..=10).for_each(|inside| (11..=30).for_each(|outside| mesh.cut(inside, outside)));
+    mesh.pass(40);
+    for outside in 11..=30 {
+        assert_eq!(mesh.at(outside).lost, (1..=10).map(n).collect());
     }
 }

@@ -2,8 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Fitness, Health, Heard, MOST_NAMED, Route, UNHEARD_PERIODS};
+use super::{Fitness, Health, Heard, Route, UNHEARD_PERIODS};
 use crate::ids::{ActionSpec, NodeId};
+
+/// The room for the names in a [`Health`], which has to fit one gossip value.
+const UNREACHED_BYTES: usize = 640;
+const RELAYED_BYTES: usize = 200;
 
 /// Two nodes are *in touch* if each has a route to the other. A node's *side* is itself and those in touch with it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -59,7 +63,10 @@ impl Verdicts {
             (!heard.older.contains(peer) && has_lost(peer, other))
                 || (fitness.newcomers.contains_key(peer) && fitness.verdicts.lost.contains(other))
         };
-        let lost = out_of_touch.iter().filter(|other| in_touch.iter().all(|peer| agrees(peer, other)));
+        // An older node would stay a home, since it knows only whom it hears.
+        let lost = out_of_touch
+            .iter()
+            .filter(|other| !heard.older.contains(other) && in_touch.iter().all(|peer| agrees(peer, other)));
         let all = || heard.peers.iter().map(|peer| (peer, report(peer))).chain([(own, &health)]);
         let starved = all().filter(|(node, health)| health.is_starved && !out_of_touch.contains(node));
         let starved = BTreeSet::from_iter(starved.map(|(node, _)| node.clone()));
@@ -69,7 +76,7 @@ impl Verdicts {
         let by = Vec::from_iter(heard.peers.iter().filter(|peer| !report(peer).reaches_directly(own)).cloned());
         let is_cut_off = (2 * side < heard.peers.len() + 1
             && out_of_touch.iter().any(|peer| report(peer).side.is_none_or(|theirs| theirs > side)))
-            || is_deaf(fitness, heard);
+            || is_deaf(fitness, heard, side);
         let of_links = [is_cut_off.then_some(Ailment::CutOff), (!by.is_empty()).then_some(Ailment::Unreached { by })];
         ailments.entry(own.clone()).or_default().extend(of_links.into_iter().flatten());
         ailments.retain(|_, ailments| !ailments.is_empty());
@@ -105,17 +112,22 @@ impl Verdicts {
 }
 
 fn own_health(fitness: &Fitness, routes: &BTreeMap<NodeId, Route>, side: Option<usize>) -> Health {
-    let named = |is_none: bool| {
-        let peers = routes.iter().filter(|(_, route)| (**route == Route::None) == is_none);
-        peers.map(|(peer, _)| peer.clone()).take(MOST_NAMED).collect()
+    let named = |is_none: bool, most_bytes| {
+        let peers = routes.iter().filter(|(_, route)| (**route == Route::None) == is_none).map(|(peer, _)| peer);
+        let mut bytes = 0;
+        let fitting = peers.take_while(|peer| {
+            bytes += peer.as_str().len() + "\"\",".len();
+            bytes <= most_bytes
+        });
+        fitting.cloned().collect()
     };
     let broken = fitness.runtimes.iter().filter(|(_, streak)| streak.is_broken());
     Health {
         is_starved: fitness.processor.is_broken(),
         broken_runtimes: broken.map(|(label, _)| (*label).to_owned()).collect(),
         is_isolated: fitness.links.is_isolated(),
-        unreached: named(true),
-        relayed: named(false),
+        unreached: named(true, UNREACHED_BYTES),
+        relayed: named(false, RELAYED_BYTES),
         side,
     }
 }
@@ -129,8 +141,8 @@ fn of_node(health: &Health, route: Option<&Route>) -> Vec<Ailment> {
     link.into_iter().chain(health.is_starved.then_some(Ailment::Starved)).chain(runtimes).collect()
 }
 
-/// Whether a peer that this node does not hear is alive, and hears more peers.
-fn is_deaf(fitness: &Fitness, heard: Heard<'_>) -> bool {
-    let mut lasting = fitness.unheard.values().filter(|peer| peer.last_period - peer.first_period >= UNHEARD_PERIODS);
-    lasting.any(|peer| peer.hears > heard.peers.len())
+/// Whether more nodes than this side has are alive unheard, and hear more peers. Fewer may just be unable to send.
+fn is_deaf(fitness: &Fitness, heard: Heard<'_>, side: usize) -> bool {
+    let lasting = fitness.unheard.values().filter(|peer| peer.last_period - peer.first_period >= UNHEARD_PERIODS);
+    lasting.filter(|peer| peer.hears > heard.peers.len()).count() > side
 }

@@ -1,4 +1,4 @@
-//! Which roles follow the verdicts of [`crate::fitness`]. They are hints: no lease, vote or permit rests on them.
+//! Which roles follow the verdicts of [`crate::fitness`]. They are hints, and replace no vote and no permit's expiry.
 
 use std::collections::BTreeSet;
 

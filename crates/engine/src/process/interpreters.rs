@@ -10,11 +10,14 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
+use nix::errno::Errno;
+
 use crate::Runtime;
 
 /// Timeout for one candidate to print its path.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(5);
-const NO_ANSWER: &str = "no answer within";
+/// Begins the errors that tell of a busy host, and not of the interpreter.
+const NO_ANSWER: &str = "no answer";
 const ANSWER_POLL: Duration = Duration::from_millis(2);
 const MAX_ANSWER_BYTES: u64 = 16 * 1024;
 /// A check takes an answer that is newer than this, so that many failed starts cost one.
@@ -93,7 +96,7 @@ impl Interpreters {
         }
     }
 
-    /// Asks the runtime's interpreter again. `None` if it has none, or if it is only slow, as on a busy host.
+    /// Asks the runtime's interpreter again. `None` if it has none, or if the host is too busy to tell.
     pub(super) fn check(&self, runtime: Runtime) -> Option<Result<(), String>> {
         match runtime {
             Runtime::Python => self.python.check(),
@@ -208,7 +211,10 @@ fn answer(program: &Path, args: &[&str]) -> Result<String, String> {
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
         .spawn()
-        .map_err(|error| error.to_string())?;
+        .map_err(|error| match error.raw_os_error().map(Errno::from_raw) {
+            Some(Errno::EAGAIN | Errno::ENOMEM | Errno::EMFILE | Errno::ENFILE) => format!("{NO_ANSWER}: {error}"),
+            _ => error.to_string(),
+        })?;
     let deadline = Instant::now() + ANSWER_DEADLINE;
     let status = loop {
         match child.try_wait() {
@@ -217,7 +223,7 @@ fn answer(program: &Path, args: &[&str]) -> Result<String, String> {
             Ok(None) => {
                 let _ = child.kill();
                 let _ = child.wait();
-                return Err(format!("{NO_ANSWER} {ANSWER_DEADLINE:?}"));
+                return Err(format!("{NO_ANSWER} within {ANSWER_DEADLINE:?}"));
             }
             Err(error) => return Err(error.to_string()),
         }

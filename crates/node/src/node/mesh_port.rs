@@ -88,7 +88,7 @@ async fn sort(node: Arc<Parts>, mut connection: Accepted, grpc: mpsc::Sender<Acc
         OFFER => Box::pin(node.leases.clone().serve_frames(connection)).await,
         proxy::PREFACE => Box::pin(node.services.clone().serve_holder(connection)).await,
         relay::PREFACE => tokio::select! {
-            () = Box::pin(relay::serve(node.membership.peers(), connection)) => {}
+            () = Box::pin(relay::serve(&node.membership, connection)) => {}
             () = node.context.lifecycle().stopped() => {}
         },
         _ => tokio::select! {

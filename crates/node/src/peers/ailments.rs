@@ -30,13 +30,13 @@ impl Membership {
     fn describe(&self, node: &NodeId, ailment: &Ailment) -> mesh_api::Ailment {
         let own = self.context.identity().mesh_addr();
         let (address, probed) =
-            self.peers().lock().get(node).map_or((own, Probed::Well), |p| (p.mesh, p.probed.clone()));
+            self.peers().lock().get(node).map_or((own, Probed::NotYet), |p| (p.mesh, p.probed.clone()));
         let link = || match &probed {
             Probed::Unheard => (format!("gossip from {node} arrives, but it gets none"), open_udp(address, own)),
             Probed::NoTcp(cause) => {
                 (format!("gossip from {node} arrives, but TCP to it fails ({cause})"), open_tcp(address))
             }
-            Probed::Well | Probed::CannotConnect => (
+            Probed::NotYet | Probed::Well | Probed::CannotConnect => (
                 format!("the link to {node} has failed lately"),
                 "wait until it has worked for some seconds".to_owned(),
             ),

@@ -24,10 +24,11 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 const PADDING_BYTES: usize = 32 << 10;
 const MOST_CHECKED: usize = 64;
 
-/// What the last direct probe of a peer has shown, for people.
+/// What the last direct probe of a peer has shown.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) enum Probed {
     #[default]
+    NotYet,
     Well,
     /// It failed for this reason.
     NoTcp(String),
@@ -35,6 +36,12 @@ pub(crate) enum Probed {
     Unheard,
     /// The peer can't connect to this node. Older versions say that only here.
     CannotConnect,
+}
+
+impl Probed {
+    fn is_answer(&self) -> bool {
+        !matches!(self, Self::NotYet | Self::NoTcp(_))
+    }
 }
 
 impl Membership {
@@ -50,24 +57,37 @@ impl Membership {
     pub(crate) fn spawn_probe(self: &Arc<Self>, probe: Probe, epoch: Epoch) {
         let membership = self.clone();
         self.context.lifecycle().until_stopped(async move {
-            let Some((address, client)) = membership.peers().probe_client(&probe) else { return };
-            let probed = match membership.probe(address, client, 0).await {
-                Ok(Some(reply)) if reply.node_id != probe.to.as_str() => {
-                    Probed::NoTcp(format!("node {} answers there", reply.node_id))
-                }
-                Ok(Some(reply)) if reply.takes_for_dead => Probed::Unheard,
-                Ok(Some(reply)) if reply.misses_tcp => Probed::CannotConnect,
-                Ok(_) => Probed::Well,
-                Err(cause) => Probed::NoTcp(cause),
-            };
-            let is_answered = matches!(probed, Probed::Well | Probed::CannotConnect);
-            if probe.via.is_none() {
-                membership.peers().change(&probe.to, epoch, |peer| peer.note_probe(probed));
-            }
-            if is_answered {
+            if let Some(Probed::Well | Probed::CannotConnect) = membership.probe_peer(&probe, epoch).await {
                 membership.context.step(Input::ProbeAnswered { probe, epoch });
             }
         });
+    }
+
+    /// The address of a peer that gossip shows, if that node answers there. Gossip alone may name any port.
+    pub(super) async fn proven_address(&self, id: NodeId) -> Option<SocketAddr> {
+        let known = self.peers().lock().get(&id).filter(|p| p.is_heard).map(|p| (p.epoch, p.mesh, p.probed.clone()));
+        let (epoch, address, mut probed) = known?;
+        if !probed.is_answer() {
+            probed = self.probe_peer(&Probe { to: id, via: None }, epoch).await?;
+        }
+        probed.is_answer().then_some(address)
+    }
+
+    async fn probe_peer(&self, probe: &Probe, epoch: Epoch) -> Option<Probed> {
+        let (address, client) = self.peers().probe_client(probe)?;
+        let probed = match self.probe(address, client, 0).await {
+            Ok(Some(reply)) if reply.node_id != probe.to.as_str() => {
+                Probed::NoTcp(format!("node {} answers there", reply.node_id))
+            }
+            Ok(Some(reply)) if reply.takes_for_dead => Probed::Unheard,
+            Ok(Some(reply)) if reply.misses_tcp => Probed::CannotConnect,
+            Ok(_) => Probed::Well,
+            Err(cause) => Probed::NoTcp(cause),
+        };
+        if probe.via.is_none() {
+            self.peers().change(&probe.to, epoch, |peer| peer.note_probe(probed.clone()));
+        }
+        Some(probed)
     }
 
     pub(crate) fn answer_probe(&self, request: v1::ProbeRequest) -> Result<v1::ProbeReply, Status> {

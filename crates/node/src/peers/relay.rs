@@ -13,8 +13,8 @@ use embermesh_core::NodeId;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional_with_sizes};
 use tokio::time::{sleep, timeout};
 
-use super::Peers;
 use super::channel::drive::Heard;
+use super::membership::Membership;
 use super::net::{Accepted, Listener, Net, Stream};
 
 /// The digit is the version of what follows.
@@ -54,9 +54,9 @@ impl Net for Relayed {
 }
 
 /// Serves a connection that begins with the preface. It leads only to the mesh port of a live peer, and through no further relay.
-pub(crate) async fn serve(peers: &Peers, mut caller: Accepted) {
-    let Ok(_place) = peers.relayed.try_acquire() else { return };
-    let Ok(Ok(mut peer)) = timeout(OPENING, open(peers, &mut caller)).await else { return };
+pub(crate) async fn serve(membership: &Membership, mut caller: Accepted) {
+    let Ok(_place) = membership.peers().relayed.try_acquire() else { return };
+    let Ok(Ok(mut peer)) = timeout(OPENING, open(membership, &mut caller)).await else { return };
     let heard = Arc::new(Heard::default());
     let mut caller = heard.listen_to(Box::new(caller));
     let silence = async {
@@ -71,12 +71,12 @@ pub(crate) async fn serve(peers: &Peers, mut caller: Accepted) {
     }
 }
 
-async fn open(peers: &Peers, caller: &mut Accepted) -> io::Result<Box<dyn Stream>> {
+async fn open(membership: &Membership, caller: &mut Accepted) -> io::Result<Box<dyn Stream>> {
     caller.read_exact(&mut [0; PREFACE.len()]).await?;
     let mut id = vec![0; caller.read_u8().await?.into()];
     caller.read_exact(&mut id).await?;
-    let address = peers.known(&String::from_utf8_lossy(&id)).and_then(|(_, live_at)| live_at);
-    let peer = peers.dialer().plain().connect(address.ok_or(io::ErrorKind::NotFound)?).await?;
+    let address = membership.proven_address(NodeId::new(&String::from_utf8_lossy(&id))).await;
+    let peer = membership.peers().dialer().plain().connect(address.ok_or(io::ErrorKind::NotFound)?).await?;
     caller.write_u8(CONNECTED).await?;
     caller.flush().await?;
     Ok(peer)
