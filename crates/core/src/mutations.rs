@@ -104,6 +104,8 @@ pub enum Mutation {
     BrokenBodyEnds,
     /// All streams from an owner share the window of one.
     StreamsShareWindow,
+    /// Journaled work is sent to an owner without asking whether that still answers.
+    OwnerUnasked,
 }
 
 impl Mutation {
@@ -166,6 +168,9 @@ impl Mutation {
     /// Those in the driver, which real nodes have to show (`crates/node/tests/gate`).
     pub const DRIVER: [Mutation; 3] =
         [Mutation::PromisedBeforeDisk, Mutation::JoinedRunsAgain, Mutation::RemovalForgotten];
+
+    /// Those in the dispatch of journaled work, which show when an owner goes silent.
+    pub const DISPATCH: [Mutation; 1] = [Mutation::OwnerUnasked];
 }
 
 #[cfg(feature = "mutations")]
@@ -192,6 +197,7 @@ mod switch {
             &Mutation::STREAMS,
             &Mutation::PROXY,
             &Mutation::DRIVER,
+            &Mutation::DISPATCH,
         ]
         .concat();
         let known = all.iter().find(|mutation| format!("{mutation:?}") == name);

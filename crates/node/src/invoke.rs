@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_core::cause::ColdCause;
+use embermesh_core::input::RemoteEnd;
 use embermesh_core::output::{Refusal, SendReserve, SendRun, Served};
 use embermesh_core::{ActivationId, Input, NodeId};
 use embermesh_host::blocking::aside_if_large;
@@ -50,7 +51,7 @@ use crate::invoke::async_invoke::{After, Dispatch, Durability, Source};
 use crate::invoke::invocation::{Call, InvokeError, Invoked, Wait};
 use crate::invoke::record::Ended;
 use crate::invoke::system::SystemActions;
-use crate::leases::Leases;
+use crate::leases::{Leases, owner_answers};
 use crate::peers::membership::Membership;
 use crate::tenants::{Tenant, Ticket};
 
@@ -329,6 +330,7 @@ impl Invoker {
     async fn carry_out_all(self: &Arc<Self>, activation: &Arc<Activation>, first: Next) -> Result<Ended, InvokeError> {
         // The peers that did not bring the activation to an end, the latest last.
         let (mut next, mut asked) = (first, Vec::new());
+        let mut last_request = None;
         loop {
             let assignment = match next {
                 StepOutput::Now(assignment) => assignment,
@@ -340,6 +342,17 @@ impl Invoker {
             {
                 self.context.driver().withdraw(assignment);
                 return Err(error);
+            }
+            // The repeat of a doubtful send has the number of the first, which may have arrived.
+            let request = request_number(&assignment);
+            let is_repeat = request.is_some() && std::mem::replace(&mut last_request, request) == request;
+            if request.is_some()
+                && !is_repeat
+                && activation.topmost().durability.is_promised()
+                && let Some(input) = boxed(|| self.unsent_if_silent(&assignment)).await
+            {
+                next = self.next_after(activation, input);
+                continue;
             }
             // The large futures are boxed, because every call pays for the size of this one.
             let step = match assignment {
@@ -385,6 +398,22 @@ impl Invoker {
         }
         let sequence = activation.topmost();
         self.note_dispatch(sequence, Dispatch::Sequence { attempt: sequence.durability.attempt() }).await
+    }
+
+    /// Asks the owner of an assignment for a sign of life. Without one, returns the input that says that nothing was sent.
+    async fn unsent_if_silent(&self, assignment: &Assignment) -> Option<Input> {
+        let (owner, epoch, unsent) = match assignment {
+            Assignment::Leased(send) => (
+                &send.to,
+                send.owner_epoch,
+                Input::RunAnswered { request: send.request.clone(), end: RemoteEnd::NeverSent },
+            ),
+            Assignment::Reserve(send) => {
+                (&send.to, send.owner_epoch, Input::ReserveFailed { request: send.request.clone(), never_sent: true })
+            }
+            _ => return None,
+        };
+        (!owner_answers(self.membership.peers(), owner, epoch).await).then_some(unsent)
     }
 
     async fn run_local(
@@ -475,11 +504,15 @@ impl Invoker {
 
     /// Reports a dispatch that produced no result. The core decides whether to retry the activation or end it.
     fn not_run(&self, activation: &Activation, input: Input) -> Step {
+        Step::Again(self.next_after(activation, input))
+    }
+
+    fn next_after(&self, activation: &Activation, input: Input) -> Next {
         let (next, came_back) = self.context.driver().step_run_end(input, activation.id);
         if came_back {
             self.clear_dispatch(activation);
         }
-        Step::Again(next)
+        next
     }
 
     fn activation_message(&self, activation: &Activation, attempt: u32) -> v1::Activation {
@@ -525,6 +558,15 @@ impl Invoker {
             _ => self.containers.start_failure(&activation.entry, ActivationStatus::InternalError, asked),
         };
         Ok(Ended::without_run(activation, outcome))
+    }
+}
+
+/// The number of the request that carries the body to a peer.
+fn request_number(assignment: &Assignment) -> Option<u64> {
+    match assignment {
+        Assignment::Leased(send) => Some(send.request.number),
+        Assignment::Reserve(send) => Some(send.request.number),
+        _ => None,
     }
 }
 

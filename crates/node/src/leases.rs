@@ -14,7 +14,7 @@ mod runs_for_peers;
 use std::sync::Arc;
 
 use self::faults::MessageFaults;
-pub(crate) use self::holder::run_patience;
+pub(crate) use self::holder::{owner_answers, run_patience};
 use self::large_results::LargeResults;
 use self::runs_for_peers::RunsForPeers;
 use crate::actions::Actions;

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::input::RemoteEnd;
+use embermesh_core::mutations::{Mutation, on};
 use embermesh_core::output::{Attempt, Denial, RunRefusal, SendReserve, SendRun};
-use embermesh_core::{Input, NodeId, RequestId};
+use embermesh_core::{Epoch, Input, NodeId, RequestId};
 use embermesh_host::blocking::{LARGE_BYTES, aside_if_large};
 use embermesh_host::boxed::boxed;
 use embermesh_proto::v1;
@@ -18,12 +19,14 @@ use super::Leases;
 use super::faults::Fate;
 use crate::containers::outcome::Outcome;
 use crate::context::Context;
-use crate::peers::{Client, convert, never_sent, run_client, transfer_time};
+use crate::peers::{Client, Peers, convert, never_sent, run_client, transfer_time};
 
 /// How long the origin keeps waiting after the action's timeout has passed on the owner's clock.
 const RUN_GRACE: Duration = Duration::from_secs(2);
 /// How long a large result may wait behind others on their connection.
 const FETCH_PATIENCE: Duration = Duration::from_secs(30);
+/// How long an owner may take to show that it is there.
+const OWNER_ANSWERS: Duration = Duration::from_secs(3);
 
 /// A run's result from a peer.
 #[derive(Debug)]
@@ -46,6 +49,18 @@ impl Answered {
 /// How long to wait for a remote run with this timeout. Allows for the worst drift between the two clocks.
 pub(crate) fn run_patience(context: &Context, longest: Duration) -> Duration {
     longest.mul_f64(1.0 + 2.1 * context.config().protocol.clock_rate_bound) + RUN_GRACE
+}
+
+/// Whether the owner answers now, in that epoch. A body that is sent to a silent owner has an unknown outcome, and
+/// nobody would repeat journaled work. All versions answer `Identify`.
+pub(crate) async fn owner_answers(peers: &Peers, owner: &NodeId, epoch: Epoch) -> bool {
+    if on(Mutation::OwnerUnasked) {
+        return true;
+    }
+    let Some(mut client) = peers.client(owner) else { return false };
+    let reply = timeout(OWNER_ANSWERS, client.identify(v1::IdentifyRequest { node_id: owner.to_string() })).await;
+    // Another node may have the owner's address by now, and know its epoch.
+    matches!(reply, Ok(Ok(reply)) if reply.get_ref().node_id == owner.as_str() && reply.get_ref().known_epoch == epoch.0)
 }
 
 impl Leases {

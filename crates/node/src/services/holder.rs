@@ -16,9 +16,10 @@ use tokio::time::{Instant, sleep};
 
 use super::pump::{Sink, Tunnel, pump};
 use super::slot::Slot;
+use super::tick::Journaled;
 use super::wire::{self, Receiver, Sender};
 use super::{Error, Offer, Rest, Sent, Services};
-use crate::leases::run_patience;
+use crate::leases::{owner_answers, run_patience};
 use crate::peers::channel::was_refused;
 use crate::peers::convert;
 
@@ -60,8 +61,13 @@ impl Services {
         offer: &Offer,
         moved: &Arc<Notify>,
     ) -> Option<(ResponseFuture, Sender)> {
-        let owner = self.membership.peers().proxy_client(&send.to)?;
-        let Offer { head, upload } = offer;
+        let (peers, Offer { head, upload }) = (self.membership.peers(), offer);
+        if head.extensions.get::<Journaled>().is_some()
+            && !Box::pin(owner_answers(peers, &send.to, send.owner_epoch)).await
+        {
+            return None;
+        }
+        let owner = peers.proxy_client(&send.to)?;
         let activation = v1::Activation {
             activation_id: send.attempt.activation.0.to_be_bytes().to_vec(),
             attempt: send.attempt.attempt,

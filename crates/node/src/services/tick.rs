@@ -26,6 +26,10 @@ const METHODS: [&str; 7] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OP
 /// How much of a response's body the record keeps.
 const KEPT_BYTES: usize = 4096;
 
+/// Marks the request of a tick, which is journaled work.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Journaled;
+
 impl Services {
     /// Sends the request of a tick that its namespace's limits have admitted, and waits for the end of the response.
     pub(crate) async fn send_tick(&self, Activation { entry, call, .. }: &Activation) -> Outcome {
@@ -66,6 +70,7 @@ pub(crate) fn request_of(action: &Action, params: &[u8]) -> Result<Request<Body>
         ));
     }
     let mut request = Request::builder()
+        .extension(Journaled)
         .method(method.as_str())
         .uri(service::path(&text("path", "/"))?)
         // Programs that check the host know the first one that they claim, which follows that under `.localhost`.

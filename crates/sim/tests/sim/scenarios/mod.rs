@@ -2,6 +2,7 @@
 //! simulated deadlines. The judge checks all history records.
 
 mod sequences;
+mod silent_owners;
 mod takeover;
 mod trust;
 mod trust_rules;
@@ -405,6 +406,15 @@ fn begin_for(mesh: &World, at: usize, action: &'static str, hold_ms: u64, wait: 
 
 fn begin_with(mesh: &World, at: usize, action: &'static str, hold_ms: u64, wait: Wait) -> Option<Pending<Ending>> {
     mesh.begin(at, move |node| async move { node.invoke(call_of(action, hold_ms), wait).await })
+}
+
+/// The id of a call that nobody waits for.
+fn accepted(mesh: &mut World, at: usize, action: &'static str, hold_ms: u64) -> String {
+    let pending = begin_with(mesh, at, action, hold_ms, Wait::No);
+    match mesh.end("the 202 comes", PROMPT, pending).unwrap() {
+        Ok(Invoked::Accepted { activation_id }) => activation_id,
+        other => panic!("the call was not accepted: {other:?}"),
+    }
 }
 
 fn call_of(action: &str, hold_ms: u64) -> Call {

@@ -40,7 +40,7 @@ fn a_sequence_whose_caller_hangs_up_before_its_first_slot_does_not_run() {
     });
 }
 
-fn create_sequence(mesh: &mut World) {
+pub(super) fn create_sequence(mesh: &mut World) {
     create(mesh, N1, "step", 1, false);
     let components = Some(vec![EntityName::new("guest", "step"); 2]);
     let change = ActionChange { kind: Some(Kind::Sequence), components, ..ActionChange::default() };
