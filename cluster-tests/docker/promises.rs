@@ -66,3 +66,23 @@ fn a_drain_under_load_fails_no_call_and_keeps_every_promise() {
     let left: Vec<_> = mesh.docker.containers().into_iter().filter(|(name, _)| name.starts_with(&own)).collect();
     assert_eq!((mesh[1].containers(), left), (Vec::new(), Vec::new()));
 }
+
+#[test]
+#[ignore = "needs Docker"]
+fn runs_that_outlast_a_clean_stop_go_on_and_end_as_after_a_crash() {
+    let mut mesh = DockerMesh::with(1, |node| node.set("EMBERMESH_PROTOCOL_DRAIN_DEADLINE", "300ms"));
+    let (exec, idempotent) =
+        (json!({"kind": "builtin:1", "main": "sleep"}), json!({"key": "idempotent", "value": true}));
+    mesh[1].create("long", &json!({"exec": exec, "limits": {"concurrency": 2}, "annotations": [idempotent]}));
+    let first = mesh[1].run("long", &json!({"ms": 0}));
+    let (api, params) = (*mesh[1], json!({"ms": 8_000}));
+    let id = text(&api.post(&action_path("long"), &params).expect(202), "activationId");
+    let caller = std::thread::spawn(move || api.invoke("long", &params));
+    until("both run", || mesh[1].status()["running"] == 2);
+    mesh.agent(1).halt();
+    let told = caller.join().unwrap();
+    assert!(told.annotation("indeterminate") == true && told.error().contains("was stopped"), "{}", told.record);
+    assert_eq!(mesh.docker.state(first.container()).as_deref(), Some("running"));
+    mesh.agent(1).restart();
+    assert_eq!(mesh[1].record(&id)["response"]["status"], "success");
+}

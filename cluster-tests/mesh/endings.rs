@@ -55,7 +55,8 @@ fn a_drain_tells_what_is_left_at_its_deadline_and_kills_it_only_when_forced() {
     let forced = mesh[1].cli(&["drain", "--deadline", "300ms", "--force"]);
     assert_eq!(forced.status.code(), Some(0), "{forced:?}");
     let ran = caller.join().unwrap();
-    assert_eq!(ran.status, 502, "{}", ran.record);
+    assert_eq!(ran.record["response"]["status"], "whisk internal error", "{}", ran.record);
+    assert!(ran.annotation("indeterminate") == true && ran.error().contains("drained by force"), "{}", ran.record);
     until("nothing is left", || mesh[1].container_folders().is_empty());
 }
 

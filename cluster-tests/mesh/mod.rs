@@ -27,6 +27,7 @@ mod node_loss;
 mod options;
 mod records;
 mod slow_starts;
+mod stops;
 mod surroundings;
 mod turns;
 mod watching;

@@ -47,6 +47,8 @@ use crate::security::api_keys::{ActionKey, Authenticator};
 /// Actions whose last failure to start is remembered.
 const MOST_START_ERRORS: usize = 1000;
 pub(crate) const ABORTED: &str = "The activation was cancelled while it ran.";
+const INTERRUPTED: &str =
+    "The node was stopped or drained by force while the activation ran: whether it ran to its end is not known.";
 const SHUTTING_DOWN: &str =
     "The action's runtime answered 503: it is shutting down, and so was each that was tried after it.";
 
@@ -59,12 +61,35 @@ pub(crate) struct LocalContainer {
     pub(crate) memory_use: Arc<MemoryUse>,
     /// The runs that users have cancelled. The container takes no further run after such a one.
     pub(crate) aborted: watch::Sender<Vec<RunId>>,
+    /// Set when the node waits for its runs no longer. `aborted` tells of that too.
+    interruption: OnceLock<Interruption>,
     timeouts: Mutex<Timeouts>,
     /// When its start began, when its initialisation began, and when that ended.
     start: OnceLock<[Instant; 3]>,
 }
 
+/// What becomes of a container whose runs outlast the deadline of a stop or a forced drain.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Interruption {
+    Removed,
+    /// Its runs go on, as after a crash.
+    HandedOver,
+}
+
 impl LocalContainer {
+    pub(crate) fn is_interrupted(&self) -> bool {
+        self.interruption.get().is_some()
+    }
+
+    /// The core must not hear that the runs of such a container have ended, since it would remove the container.
+    pub(crate) fn is_handed_over(&self) -> bool {
+        self.interruption.get() == Some(&Interruption::HandedOver)
+    }
+
+    fn interrupt(&self, how: Interruption) {
+        self.aborted.send_modify(|_| _ = self.interruption.set(how));
+    }
+
     /// Other runtimes than ours keep a run's values in their environment, so they get an empty one too.
     fn traceparent<'t>(&self, of_call: &'t str) -> Option<&'t str> {
         (!of_call.is_empty() || matches!(self.entry.kind, Kind::Blackbox | Kind::Native)).then_some(of_call)
@@ -259,6 +284,7 @@ impl Containers {
             entry: entry.clone(),
             log: log.clone(),
             aborted: watch::Sender::default(),
+            interruption: OnceLock::new(),
             timeouts: Mutex::default(),
             start: OnceLock::new(),
             memory_use: memory_use.clone(),
@@ -314,6 +340,10 @@ impl Containers {
 
     /// Removes a container. Failures are retried with exponential backoff, since giving up would leave an orphan.
     pub(crate) fn spawn_remove(self: &Arc<Self>, container: u64, ended: Input) {
+        // Before the engine acts, so that no run takes the removal for a crash of its action.
+        if let Some(local) = self.get(container).filter(|_| self.context.driver().look(|core| core.kills_runs())) {
+            local.interrupt(Interruption::Removed);
+        }
         let containers = self.clone();
         tokio::spawn(async move {
             containers.interrupt_cell(container).await;
@@ -330,6 +360,11 @@ impl Containers {
         });
     }
 
+    /// Waits no longer for the runs in containers that the next incarnation adopts.
+    pub(crate) fn hand_runs_over(&self) {
+        self.read().values().for_each(|local| local.interrupt(Interruption::HandedOver));
+    }
+
     async fn stop_service(&self, container: u64) {
         if let Some(local) = self.get(container).filter(|local| local.entry.kind == Kind::Service) {
             let may_thaw = self.context.driver().look(|core| core.may_thaw(container));
@@ -341,7 +376,7 @@ impl Containers {
 
     /// Runs an activation in a local container. Returns no outcome if the run certainly never started.
     pub(crate) async fn run_in(&self, local: Option<&LocalContainer>, job: &Job<'_>) -> (Option<Outcome>, RunEnd) {
-        let Some(local) = local else { return (None, RunEnd::NeverStarted) };
+        let Some(local) = local.filter(|local| !local.is_interrupted()) else { return (None, RunEnd::NeverStarted) };
         local.log.run_begins(job.activation);
         let timeout_ms = local.entry.limits.timeout;
         // The key is valid until this guard is dropped.
@@ -361,9 +396,12 @@ impl Containers {
         let mut aborted = local.aborted.subscribe();
         let answer = tokio::select! {
             biased;
-            _ = aborted.wait_for(|runs| runs.contains(&job.run)) => {
-                let outcome = Outcome::failed(ActivationStatus::ApplicationError, ABORTED);
-                return (Some(Outcome { took: job.began.elapsed(), ..outcome }), RunEnd::TimedOut);
+            _ = aborted.wait_for(|runs| runs.contains(&job.run) || local.is_interrupted()) => {
+                let (outcome, end) = match local.is_interrupted() {
+                    true => (Outcome::interrupted(INTERRUPTED), RunEnd::Lost),
+                    false => (Outcome::failed(ActivationStatus::ApplicationError, ABORTED), RunEnd::TimedOut),
+                };
+                return (Some(Outcome { took: job.began.elapsed(), ..outcome }), end);
             }
             answer = self.engine().run(&local.id, body, Duration::from_millis(timeout_ms)) => answer,
         };

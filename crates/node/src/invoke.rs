@@ -319,6 +319,9 @@ impl Invoker {
                 },
             }
         };
+        if self.is_left_to_recovery(activation, &ended) {
+            return Err(InvokeError::Draining);
+        }
         tracing::debug!(parent: &span, status = ?ended.outcome.status, served = ?ended.served, "activation ended");
         // A request to a service has been counted already.
         if activation.entry.kind != Kind::Service {
@@ -444,9 +447,12 @@ impl Invoker {
         let input = Input::RunFinished { container, run, end };
         // No outcome means that the run never started, so the activation returns to the queue.
         let Some(outcome) = outcome else { return self.not_run(activation, input) };
-        self.context.step(input);
+        if !local.as_ref().is_some_and(|local| local.is_handed_over()) {
+            self.context.step(input);
+        }
         let init_ms = local.as_ref().filter(|_| served == Served::Cold).and_then(|local| local.init_ms());
         Step::Ended(Ended {
+            indeterminate: outcome.is_interrupted,
             outcome,
             served: Some(served),
             started_ms,
@@ -456,7 +462,6 @@ impl Invoker {
             ran_at: None,
             revision: local.as_ref().map(|local| local.entry.clone()),
             log: local.map(|local| local.log.clone()),
-            indeterminate: false,
             components: None,
         })
     }

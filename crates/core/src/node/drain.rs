@@ -217,6 +217,11 @@ impl Node {
         }
     }
 
+    /// Whether a stop or a forced drain has passed its deadline, and so ends the runs in the containers that it removes.
+    pub fn kills_runs(&self) -> bool {
+        self.drain.as_ref().is_some_and(|drain| drain.forced.is_some() || drain.way == Way::Stop && drain.ended)
+    }
+
     /// Ends all containers with what runs in them, and refuses what waits.
     fn kill(&mut self) {
         let containers: Vec<u64> = self.pool.numbers().collect();

@@ -66,6 +66,8 @@ pub(crate) struct Outcome {
     pub(crate) timed_out: bool,
     /// The latest sample of what the container holds, if it answered.
     pub(crate) memory_used_mb: Option<u32>,
+    /// Its node went while it ran, so its true outcome is unknown.
+    pub(crate) is_interrupted: bool,
     /// What a container printed before its start failed.
     pub(crate) start_logs: Vec<String>,
     /// Only for a traced call.
@@ -82,9 +84,14 @@ impl Outcome {
             log_lines: None,
             timed_out: false,
             memory_used_mb: None,
+            is_interrupted: false,
             start_logs: Vec::new(),
             start: None,
         }
+    }
+
+    pub(crate) fn interrupted(why: &str) -> Self {
+        Self { is_interrupted: true, ..Self::failed(ActivationStatus::InternalError, why) }
     }
 
     /// From the container's answer to `/run`.
@@ -145,6 +152,7 @@ impl Outcome {
             log_lines,
             timed_out: false,
             memory_used_mb: None,
+            is_interrupted: false,
             start_logs: Vec::new(),
             start: None,
         }
@@ -170,6 +178,7 @@ impl Outcome {
                 log_lines: None,
                 timed_out: false,
                 memory_used_mb: None,
+                is_interrupted: false,
                 start_logs: Vec::new(),
                 start: None,
             },

@@ -26,7 +26,7 @@ use super::record::Ended;
 use super::{Activation, HangUp, Invoker, LOST, Next, Rest};
 use crate::activations::replication::Progress;
 use crate::containers::outcome::Outcome;
-use crate::context::Context;
+use crate::context::{Context, Leaving};
 use crate::driver::{Assignment, StepOutput};
 use crate::peers::convert;
 
@@ -370,6 +370,17 @@ impl Invoker {
             }
         }
         After::Again(self.ask(activation, true))
+    }
+
+    /// Whether a stopping node leaves the activation in the journal, as a crash would. A recovery may still learn its
+    /// outcome, or run it again. After a `leave` only a backup would recover it.
+    pub(super) fn is_left_to_recovery(&self, activation: &Activation, ended: &Ended) -> bool {
+        let lifecycle = self.context.lifecycle();
+        ended.outcome.status == ActivationStatus::InternalError
+            && activation.durability.is_promised()
+            && lifecycle.is_stopping()
+            && (ended.indeterminate || activation.entry.idempotent())
+            && (lifecycle.leaving() != Some(Leaving::Asked) || self.replication.entry(activation.id).is_some())
     }
 
     /// An earlier attempt may have run, and there will be no other.

@@ -15,7 +15,9 @@ impl Invoker {
         let system = self.system.upgrade().ok_or(InvokeError::Draining)?;
         let waited = tick.arrived.elapsed();
         tokio::select! {
-            outcome = system.send_tick(tick) => Ok(Ended { waited, ..Ended::without_run(tick, outcome) }),
+            outcome = system.send_tick(tick) => {
+                Ok(Ended { waited, indeterminate: outcome.is_interrupted, ..Ended::without_run(tick, outcome) })
+            }
             () = self.context.lifecycle().stopped() => Ok(Ended::indeterminate(tick, STOPPED)),
         }
     }

@@ -252,7 +252,7 @@ fn run_end(reply: v1::RunReply) -> Result<Answered, RemoteEnd> {
         Some(v1::run_reply::End::Refusal(reason)) => {
             Err(convert::refusal(v1::RunRefusal::try_from(reason).unwrap_or_default()))
         }
-        // A newer version sent a kind of outcome that this version does not know.
+        // The owner has stopped under the run, or sent a kind of outcome that this version does not know.
         None => Err(RemoteEnd::Unknown),
     }
 }

@@ -127,6 +127,15 @@ impl Leases {
             started_ms,
         };
         let (mut outcome, run_end) = self.containers.run_in(local.as_deref(), &job).await;
+        if outcome.as_ref().is_some_and(|outcome| outcome.is_interrupted) {
+            if !local.is_some_and(|local| local.is_handed_over()) {
+                self.context.step(Input::RunFinished { container, run, end: run_end });
+            }
+            // All versions take this for an unknown outcome, as if this node had crashed.
+            let reply = v1::RunReply { end: None };
+            running.end(&reply, 0);
+            return Ok(reply);
+        }
         if let (Some(outcome), Some(local)) = (&mut outcome, local) {
             self.leave_lines(activation, &local.log, outcome);
         }

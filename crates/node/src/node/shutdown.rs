@@ -94,6 +94,7 @@ impl Parts {
         let in_use = self.operations.drain_with(Input::HandOverRequested { deadline_us }, within).await;
         if in_use.is_none_or(|end| !end.containers.is_empty()) {
             tracing::warn!("runs that have not ended are left to the next start of this node");
+            self.containers.hand_runs_over();
         }
     }
 

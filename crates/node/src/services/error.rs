@@ -22,6 +22,8 @@ pub(crate) enum Error {
     Timeout(Duration),
     #[error("the service gave no response, and the request may have run: {0}")]
     Failed(String),
+    #[error("the service gave no response, and the request may have run: the node that ran it was stopped or lost")]
+    NodeGone,
 }
 
 impl Error {
@@ -37,7 +39,7 @@ impl Error {
             Self::BrokenBody(_) => StatusCode::BAD_REQUEST,
             Self::SlowBody(_) => StatusCode::REQUEST_TIMEOUT,
             Self::Timeout(_) => StatusCode::GATEWAY_TIMEOUT,
-            Self::Failed(_) => StatusCode::BAD_GATEWAY,
+            Self::Failed(_) | Self::NodeGone => StatusCode::BAD_GATEWAY,
         }
     }
 

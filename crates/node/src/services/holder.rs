@@ -39,7 +39,7 @@ impl Services {
         let head = async {
             let (known, sent) = read_reply(response, sender, offer, moved).await.map_err(|error| {
                 tracing::debug!(owner = %send.to, %error, "a request to a peer's service broke off");
-                Error::Failed("the node that ran it was lost".to_owned())
+                Error::NodeGone
             })?;
             end = known;
             sent

@@ -52,6 +52,7 @@ impl Services {
         let sent = slot.until_head(Duration::from_millis(local.entry.limits.timeout), head).await;
         match sent {
             Ok(Some(_)) => local.timeouts().reset(),
+            Err(Error::Failed(_)) if local.is_interrupted() => return Err(Error::NodeGone),
             Err(Error::Timeout(_)) if local.timeouts().add() => {
                 self.spawn_probe(local.clone(), slot.hand_over());
             }

@@ -111,6 +111,8 @@ impl Services {
                 self.context.step(slot.give_back());
                 return refuse(replies, RunRefusal::NotStarted);
             }
+            // The holder sees the stream break, as if this node had crashed.
+            Err(error @ Error::NodeGone) => return Err(error.into()),
             Err(error) => {
                 drop(slot);
                 return replies.open()?.message(&reply(failure(error)), Some(&[]));

@@ -39,14 +39,39 @@ impl Services {
             Err(why) => return Outcome::failed(ActivationStatus::ApplicationError, &why),
         };
         let outcome = match self.call_admitted(entry.clone(), request, None, began).await {
-            Ok(response) => outcome_of(response).await,
+            Ok(response) => self.outcome_of(response).await,
             Err(Error::Refused(error)) => return Outcome::failed(ActivationStatus::InternalError, &error.to_string()),
+            Err(error @ Error::NodeGone) => Outcome::interrupted(&error.to_string()),
             Err(error) => Outcome {
                 timed_out: matches!(error, Error::Timeout(_)),
                 ..Outcome::failed(ActivationStatus::DeveloperError, &error.to_string())
             },
         };
         Outcome { took: began.elapsed(), ..outcome }
+    }
+
+    async fn outcome_of(&self, response: Response<Body>) -> Outcome {
+        let (status, mut body, mut kept) = (response.status(), response.into_body(), Vec::<u8>::new());
+        while let Some(frame) = body.frame().await {
+            match frame {
+                Ok(frame) => kept.extend(frame.into_data().unwrap_or_default().iter().take(KEPT_BYTES - kept.len())),
+                // A drain cuts long responses.
+                Err(error) if self.context.driver().look(|core| core.draining()) => {
+                    return Outcome::interrupted(&format!(
+                        "the service answered {status}, but its body broke off while the node stopped or drained: {error}"
+                    ));
+                }
+                Err(error) => {
+                    let why = format!("the service answered {status}, but its body broke off: {error}");
+                    return Outcome::failed(ActivationStatus::DeveloperError, &why);
+                }
+            }
+        }
+        let mut result = json!({"status": status.as_u16(), "body": String::from_utf8_lossy(&kept)});
+        if !status.is_success() {
+            result["error"] = format!("the service answered {status}").into();
+        }
+        Outcome::of_result(&result.to_string().into())
     }
 }
 
@@ -82,22 +107,4 @@ pub(crate) fn request_of(action: &Action, params: &[u8]) -> Result<Request<Body>
         request = request.header(CONTENT_TYPE, if is_text { "text/plain; charset=utf-8" } else { "application/json" });
     }
     request.body(relay::full(body.into())).map_err(|error| format!("the parameters make no HTTP request: {error}"))
-}
-
-async fn outcome_of(response: Response<Body>) -> Outcome {
-    let (status, mut body, mut kept) = (response.status(), response.into_body(), Vec::<u8>::new());
-    while let Some(frame) = body.frame().await {
-        match frame {
-            Ok(frame) => kept.extend(frame.into_data().unwrap_or_default().iter().take(KEPT_BYTES - kept.len())),
-            Err(error) => {
-                let why = format!("the service answered {status}, but its body broke off: {error}");
-                return Outcome::failed(ActivationStatus::DeveloperError, &why);
-            }
-        }
-    }
-    let mut result = json!({"status": status.as_u16(), "body": String::from_utf8_lossy(&kept)});
-    if !status.is_success() {
-        result["error"] = format!("the service answered {status}").into();
-    }
-    Outcome::of_result(&result.to_string().into())
 }

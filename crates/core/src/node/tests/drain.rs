@@ -268,3 +268,19 @@ fn undrain_does_not_end_a_stop() {
     rig.step(Input::UndrainRequested);
     assert!(rig.node.draining());
 }
+
+#[test]
+fn only_a_stop_and_a_forced_drain_kill_runs_and_only_from_their_deadline_on() {
+    for (input, kills) in [
+        (Input::StopRequested { deadline_us: SECOND, force: false }, true),
+        (drain(SECOND, true), true),
+        (drain(SECOND, false), false),
+        (Input::HandOverRequested { deadline_us: SECOND }, false),
+    ] {
+        let (mut rig, _, container, _) = Rig::new().with_run(spec(1));
+        rig.step(input);
+        assert!(!rig.node.kills_runs());
+        let removes = rig.pass(SECOND).contains(&Output::RemoveContainer { container });
+        assert_eq!((removes, rig.node.kills_runs()), (kills, kills));
+    }
+}
