@@ -1,5 +1,7 @@
 //! Schedules, triggers, rules, alarms and retries, on real agents.
 
+mod overlap;
+mod refused;
 mod retries;
 mod schedules;
 mod takeover;

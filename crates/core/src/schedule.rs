@@ -6,6 +6,7 @@
 //! | `spent` | which times never fire again |
 //! | `tally` | what became of the ticks |
 //! | `record_search` | how long the outcome of an inherited tick is sought |
+//! | `stray` | whether a tick may run at a node that has lost its cursor |
 //! | `custody` | which node has a cursor, and when a claimed tick may run |
 //!
 //! Times are Unix milliseconds by the clock of the node that has the cursor. No clock takes part in "at most once".
@@ -14,6 +15,7 @@ mod cursor;
 mod custody;
 mod record_search;
 mod spent;
+mod stray;
 mod tally;
 #[cfg(test)]
 mod tests;
@@ -22,7 +24,8 @@ use crate::ids::ActivationId;
 
 pub use cursor::{Birth, Cursor, MOST_TICKS, Plan};
 pub use custody::{ALONE, Batch, Changes, Custody};
-pub use record_search::{Finding, Search};
+pub use record_search::{Finding, LONGEST_PAUSE_US, Search};
+pub use stray::Stray;
 pub use tally::{Fate, Miss, Tally};
 
 /// Votes list cursors as they list activations.

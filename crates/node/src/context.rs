@@ -3,6 +3,7 @@
 pub(crate) mod activation_id;
 mod identity;
 mod lifecycle;
+pub(crate) mod transaction;
 
 use embermesh_core::history::Fact;
 use embermesh_core::{Epoch, Input, NodeId};

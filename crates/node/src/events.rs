@@ -6,12 +6,14 @@
 //! | `schedules` | changes schedules |
 //! | `cron_calendar`, `cron_search` | the times of a schedule: cron expressions, time zones, dates |
 //! | `scheduler` | advances this node's cursors by its clock, and runs their ticks |
+//! | `open_ticks` | follows a tick to its fate, also when its schedule changes its node |
 //! | `views` | asks the mesh how schedules stand |
 //! | `alarms` | OpenWhisk's alarm feeds, as schedules |
 
 mod alarms;
 mod cron_calendar;
 mod cron_search;
+mod open_ticks;
 mod scheduler;
 pub(crate) mod schedules;
 pub(crate) mod triggers;
@@ -21,6 +23,7 @@ use std::sync::Arc;
 
 use embermesh_core::NodeId;
 use embermesh_store::Journal;
+use tokio_util::task::TaskTracker;
 
 use crate::actions::registry::RegistryError;
 use crate::actions::{ActionError, Actions};
@@ -33,6 +36,8 @@ use crate::peers::membership::Membership;
 
 pub(crate) struct Events {
     pub(crate) cursors: Arc<Cursors>,
+    /// Has a token for each tick that runs here, until the node with its cursor knows its fate.
+    untold: TaskTracker,
     actions: Arc<Actions>,
     invoker: Arc<Invoker>,
     records: Arc<Records>,
@@ -84,7 +89,7 @@ impl Events {
         membership: Arc<Membership>,
         context: Arc<Context>,
     ) -> Self {
-        Self { cursors, actions, invoker, records, journal, membership, context }
+        Self { cursors, untold: TaskTracker::new(), actions, invoker, records, journal, membership, context }
     }
 
     /// A peer that is live and has schedules, among those that gave no answer.

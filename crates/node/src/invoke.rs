@@ -14,6 +14,7 @@ mod retry;
 mod sequence;
 mod service_tick;
 pub(crate) mod system;
+pub(crate) mod tick;
 mod trace;
 
 use std::pin::pin;
@@ -33,7 +34,7 @@ use embermesh_store::{ActivationRecord, ActivationStatus, Journal};
 use embermesh_types::action::Kind;
 use embermesh_types::name;
 use futures::future::BoxFuture;
-use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{Instant, timeout_at};
 use tracing::Instrument;
 
@@ -51,6 +52,7 @@ use crate::invoke::async_invoke::{After, Dispatch, Durability, Source};
 use crate::invoke::invocation::{Call, InvokeError, Invoked, Wait};
 use crate::invoke::record::Ended;
 use crate::invoke::system::SystemActions;
+use crate::invoke::tick::{Watch, YIELDED};
 use crate::leases::{Leases, owner_answers};
 use crate::peers::membership::Membership;
 use crate::tenants::{Tenant, Ticket};
@@ -167,6 +169,27 @@ impl Activation {
             _ => self,
         }
     }
+
+    /// The ticket of this attempt, or of an earlier one.
+    fn admission(&self) -> Option<&Ticket> {
+        match &self.durability.source {
+            Source::RetryOf(earlier) if self.ticket.is_none() => earlier.admission(),
+            _ => self.ticket.as_ref(),
+        }
+    }
+
+    /// Set for the attempts of a rule or a schedule, and for their steps.
+    fn watch(&self) -> Option<&Watch> {
+        match &self.topmost().first_attempt().durability.source {
+            Source::Watched(_, watch) => Some(watch),
+            _ => None,
+        }
+    }
+
+    /// Whether it belongs to a tick that has had to make way for the next one.
+    fn has_yielded(&self) -> bool {
+        self.watch().is_some_and(|watch| watch.yielded.is_cancelled())
+    }
 }
 
 impl Invoker {
@@ -255,33 +278,10 @@ impl Invoker {
         }
     }
 
-    /// Accepts a call of a rule or a schedule. The receiver gets the record of its last attempt, if that ends here.
-    pub(crate) async fn submit(
-        self: &Arc<Self>,
-        id: ActivationId,
-        target: Target,
-        mut call: Call,
-    ) -> Result<mpsc::Receiver<Arc<ActivationRecord>>, InvokeError> {
-        call.params = argument(&target, call.params)?;
-        self.submit_unchanged(id, target, call).await
-    }
-
-    /// Like `submit`, without inherited parameters. Only this takes a service.
-    pub(crate) async fn submit_unchanged(
-        self: &Arc<Self>,
-        id: ActivationId,
-        target: Target,
-        mut call: Call,
-    ) -> Result<mpsc::Receiver<Arc<ActivationRecord>>, InvokeError> {
-        call.trace = call.trace.or_else(|| self.sample(id));
-        let ticket = match self.actions.tenants().get(&call.namespace) {
-            Some(tenant) => Some(self.admit(tenant, &call.name, call.params.len() as u64).await?),
-            None => None,
-        };
-        let (watcher, ended) = mpsc::channel(1);
-        let durability = Durability::default().of(Source::Watched(watcher));
-        self.accept(Activation::new(id, target, call, self.context.wall_ms(), durability, ticket)).await?;
-        Ok(ended)
+    /// Admits a call, if its namespace has limits.
+    async fn ticket_for(&self, call: &Call) -> Result<Option<Ticket>, InvokeError> {
+        let Some(tenant) = self.actions.tenants().get(&call.namespace) else { return Ok(None) };
+        self.admit(tenant, &call.name, call.params.len() as u64).await.map(Some)
     }
 
     /// Asks the core for the first assignment.
@@ -308,7 +308,10 @@ impl Invoker {
         let mut next = first;
         let Call { namespace, name, transaction_id, .. } = &activation.call;
         let span = tracing::debug_span!("activation", id = activation.hex, namespace, name, transaction_id);
-        let ended = loop {
+        if let Some(watch) = activation.watch() {
+            watch.note(activation);
+        }
+        let mut ended = loop {
             let result = pin!(self.carry_out_all(activation, next)).instrument(span.clone()).await;
             match result {
                 Ok(ended) => break ended,
@@ -319,6 +322,10 @@ impl Invoker {
                 },
             }
         };
+        if ended.outcome.status != ActivationStatus::Success && activation.has_yielded() {
+            ended.outcome = Outcome { took: ended.outcome.took, ..Outcome::interrupted(YIELDED) };
+            ended.indeterminate = true;
+        }
         if self.is_left_to_recovery(activation, &ended) {
             return Err(InvokeError::Draining);
         }
@@ -356,6 +363,10 @@ impl Invoker {
             {
                 next = self.next_after(activation, input);
                 continue;
+            }
+            if !is_repeat && activation.has_yielded() {
+                self.context.driver().withdraw(assignment);
+                return Ok(Ended::indeterminate(activation, YIELDED));
             }
             // The large futures are boxed, because every call pays for the size of this one.
             let step = match assignment {

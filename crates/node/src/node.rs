@@ -298,6 +298,14 @@ impl SystemActions for Parts {
         self.services.send_tick(tick).await
     }
 
+    async fn may_resume(&self, namespace: &str, tick: embermesh_core::ActivationId) -> bool {
+        self.events.may_resume(namespace, tick).await
+    }
+
+    async fn cancel(&self, namespace: &str, id: embermesh_core::ActivationId) {
+        self.operations.cancel(namespace, embermesh_core::input::Calls::One(id)).await;
+    }
+
     fn api_url(&self) -> String {
         let (mut api, scheme) =
             (self.context.identity().api_addr(), if self.keyring.is_some() { "https" } else { "http" });

@@ -92,6 +92,10 @@ impl Cursor {
         self.open.keys().copied()
     }
 
+    pub fn is_open(&self, at_ms: u64) -> bool {
+        self.open.contains_key(&at_ms)
+    }
+
     pub fn queued(&self) -> impl Iterator<Item = u64> {
         self.queued.iter().copied()
     }

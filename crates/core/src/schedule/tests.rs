@@ -175,12 +175,51 @@ fn a_clock_that_was_set_has_jumped_and_one_that_was_read_late_has_not() {
     );
 }
 
+/// How many seconds a search lasts, with a takeover after 10 s and a timeout of 100 s. The last finding repeats.
+fn search_seconds(findings: &[Finding], is_next_due: bool) -> u64 {
+    let (mut search, mut at_us) = (Search::new(10 * SECOND, 100 * SECOND), 0);
+    for finding in findings.iter().chain(findings.last().into_iter().cycle()) {
+        let Some(pause_us) = search.pause_after(*finding, at_us, is_next_due) else { break };
+        at_us += pause_us;
+    }
+    at_us / SECOND
+}
+
 #[test]
-fn a_search_ends_soon_if_nobody_knows_the_tick_later_if_a_peer_is_silent_and_else_after_a_day() {
-    let seconds = |findings: &[Finding]| {
-        let mut search = Search::new(SECOND);
-        findings.iter().cycle().map_while(|finding| search.pause_after(*finding)).sum::<u64>() / SECOND
-    };
-    assert_eq!((seconds(&[Finding::Unknown]), seconds(&[Finding::Unanswered])), (1, 51));
-    assert_eq!(seconds(&[Finding::Unknown, Finding::Pending]).div_ceil(3_600), 24);
+fn a_search_ends_soon_if_nobody_knows_the_tick_later_if_a_peer_is_slow_and_else_after_a_day() {
+    assert_eq!([Finding::Unknown, Finding::Unanswered].map(|finding| search_seconds(&[finding], true)), [1, 51]);
+    for finding in [Finding::Pending, Finding::Running] {
+        assert_eq!(search_seconds(&[finding], true).div_ceil(3_600), 24);
+    }
+}
+
+#[test]
+fn a_tick_that_a_silent_node_may_have_is_given_up_for_the_next_one_or_after_its_timeout() {
+    assert_eq!([true, false].map(|is_next_due| search_seconds(&[Finding::Silent], is_next_due)), [23, 103]);
+    let after = |finding| search_seconds(&[&[finding; 10][..], &[Finding::Silent]].concat(), true);
+    assert_eq!([after(Finding::Pending), after(Finding::Running)], [51, 39], "only its origin shows that it is there");
+}
+
+#[test]
+fn a_stray_run_yields_shortly_before_the_next_tick_unless_ticks_may_overlap() {
+    let stray = Stray { at_ms: 0, next_ms: Some(60), overlap: Overlap::Skip };
+    let yields = [(54, 5), (55, 4), (55, 5)].map(|(now, unconfirmed)| stray.has_to_yield(now, unconfirmed, 5));
+    assert_eq!(yields, [false, false, true]);
+    for other in [Stray { overlap: Overlap::Run, ..stray }, Stray { next_ms: None, ..stray }] {
+        assert!(!other.has_to_yield(99, 99, 5));
+    }
+}
+
+#[test]
+fn a_recovered_tick_runs_if_its_cursor_waits_for_it_or_no_other_is_in_its_way() {
+    let (mut rig, at) = (Rig::new(Missed::Latest, Overlap::Skip), |minute| START + minute * MINUTE);
+    let stray = Stray { at_ms: at(10), next_ms: Some(at(20)), overlap: Overlap::Skip };
+    let resumes = |firing: Option<&Cursor>| [19, 21].map(|until| stray.may_resume(firing, at(until)));
+    rig.begin(10);
+    assert_eq!([resumes(Some(&rig.cursor)), resumes(None)], [[true, true], [true, false]]);
+    rig.end(10);
+    assert_eq!(resumes(Some(&rig.cursor)), [true, false]);
+    rig.begin(20);
+    assert_eq!(resumes(Some(&rig.cursor)), [false, false]);
+    assert!(Stray { overlap: Overlap::Run, ..stray }.may_resume(Some(&rig.cursor), at(21)));
 }

@@ -16,14 +16,14 @@ use super::{Actions, parameters};
 use crate::actions::registry::entity::{Action, Package};
 
 /// The action that a name resolves to.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Target {
     pub(crate) action: Arc<Action>,
     pub(crate) package: Option<BoundPackage>,
 }
 
 /// The package that a name resolves to.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct BoundPackage {
     /// The package that has the actions.
     pub(crate) provider: Arc<Package>,

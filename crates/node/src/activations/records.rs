@@ -24,6 +24,7 @@ use self::queries::RecordTurns;
 use crate::actions::catalog::Catalog;
 use crate::config::NodeConfig;
 use crate::context::Context;
+use crate::leases::Leases;
 use crate::peers::membership::Membership;
 
 pub(crate) use queries::{Gathered, Listed, RecordsError, Scope, Sought};
@@ -44,6 +45,7 @@ pub(crate) struct Records {
     journal: Arc<Journal>,
     /// Knows the versions of the actions of unfinished activations.
     catalog: Arc<Catalog>,
+    leases: Arc<Leases>,
     membership: Arc<Membership>,
     context: Arc<Context>,
 }
@@ -65,11 +67,12 @@ impl Records {
         writer: RecordWriter,
         journal: Arc<Journal>,
         catalog: Arc<Catalog>,
+        leases: Arc<Leases>,
         membership: Arc<Membership>,
         context: Arc<Context>,
     ) -> Self {
         let (turns, reads) = (RecordTurns::default(), Semaphore::new(READS));
-        Self { writer: Arc::new(writer), turns, reads, journal, catalog, membership, context }
+        Self { writer: Arc::new(writer), turns, reads, journal, catalog, leases, membership, context }
     }
 
     pub(crate) fn writer(&self) -> &RecordWriter {

@@ -37,6 +37,11 @@ pub(crate) fn following(id: ActivationId, kind: &str) -> ActivationId {
     ActivationId(id.0 ^ u128::from(hash(&[&id.0.to_be_bytes(), kind.as_bytes()].concat())) << MARK_BITS)
 }
 
+/// Whether the id is `first`, or may have come from it by [`following`].
+pub(crate) fn may_follow(id: ActivationId, first: ActivationId) -> bool {
+    made_ms(id) == made_ms(first) && id.0 as u16 == first.0 as u16
+}
+
 pub(crate) fn hash(bytes: &[u8]) -> u64 {
     blake3::hash(bytes).as_bytes().first_chunk().map_or(0, |first| u64::from_be_bytes(*first))
 }

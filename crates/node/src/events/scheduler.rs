@@ -8,25 +8,24 @@ use bytes::Bytes;
 use embermesh_core::node::FORECAST_US;
 use embermesh_core::policy::VetoReason;
 use embermesh_core::price::MOST_START_US;
-use embermesh_core::schedule::{Birth, Cursor, CursorId, Fate, Finding, Jump, Search, tick_id};
+use embermesh_core::schedule::{Birth, Cursor, CursorId, Fate, Jump, tick_id};
 use embermesh_core::{ActivationId, Input};
 use embermesh_host::blocking::aside_if_large;
-use embermesh_store::ActivationRecord;
 use embermesh_types::action::{KeyValue, Kind};
 use embermesh_types::json::Json;
 use embermesh_types::name::EntityName;
-use serde::Deserialize;
-use tokio::sync::mpsc;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep};
 
+use super::open_ticks::fate_of_fire;
 use super::schedules::{check_request, cursor_ids};
+use super::triggers::Fire;
 use super::{EventError, Events};
 use crate::actions::parameters;
 use crate::actions::registry::entity::{Collected as _, Schedule};
-use crate::activations::records::{Gathered, Scope, Sought};
 use crate::context::activation_id::hex;
 use crate::invoke::invocation::{Call, InvokeError};
+use crate::invoke::tick::Submitted;
 use crate::services::tick;
 
 /// The longest sleep, after which a change of the wall clock is noticed.
@@ -45,9 +44,8 @@ struct Timers {
 }
 
 enum Fired {
-    Action(mpsc::Receiver<Arc<ActivationRecord>>),
-    /// With the errors of its rules.
-    Trigger(Vec<EventError>),
+    Action(Submitted),
+    Trigger(Fire),
 }
 
 impl Timers {
@@ -102,7 +100,9 @@ impl Events {
     /// Fires a schedule's target now, beside its ticks.
     pub(crate) async fn run_schedule(&self, name: &EntityName) -> Result<ActivationId, EventError> {
         let id = self.context.identity().new_activation_id();
-        self.fire_target(id, &*self.schedule(name).await?, self.context.wall_ms() / 1_000 * 1_000).await.map(|_| id)
+        self.fire_target(id, &*self.schedule(name).await?, self.context.wall_ms() / 1_000 * 1_000, false)
+            .await
+            .map(|_| id)
     }
 
     /// Drops the cursors of that name whose schedule was deleted or moved. Returns the ids of all, dropped or not.
@@ -115,7 +115,7 @@ impl Events {
     }
 
     /// A cursor whose revision has not arrived yet stays.
-    fn schedule_or_drop(&self, id: CursorId, birth: &Birth) -> Option<Arc<Schedule>> {
+    pub(super) fn schedule_or_drop(&self, id: CursorId, birth: &Birth) -> Option<Arc<Schedule>> {
         let entry = self.actions.registry().get_any(&birth.namespace, &birth.name)?;
         let is_newer = (entry.revision.counter, &entry.revision.node_id) > (birth.counter, &birth.node);
         let schedule = Schedule::of(&entry).cloned().filter(|schedule| schedule.birth() == *birth);
@@ -137,10 +137,8 @@ impl Events {
             })
         })?;
         for at_ms in inherited {
-            let (events, namespace) = (self.clone(), birth.namespace.clone());
-            self.context.lifecycle().for_one_call(async move {
-                events.end(id, at_ms, events.seek(&namespace, tick_id(id, at_ms)).await);
-            });
+            let (events, birth) = (self.clone(), birth.clone());
+            self.context.lifecycle().for_one_call(async move { events.seek(id, &birth, at_ms).await });
         }
         if due_ms? > now_ms + FORECAST_MS {
             return Some(due_ms? - FORECAST_MS);
@@ -196,59 +194,47 @@ impl Events {
         {
             return self.cursors.to_advance.add([id]);
         }
-        let activation = tick_id(id, at_ms);
-        let end = match self.fire_target(activation, &schedule, at_ms).await {
-            Ok(Fired::Action(mut ended)) => match ended.recv().await {
-                Some(record) => fate_of(&record),
-                None => self.seek(&birth.namespace, activation).await,
-            },
-            Ok(Fired::Trigger(errors)) => {
-                errors.first().map_or((Fate::Success, String::new()), |error| (Fate::Failed, error.to_string()))
-            }
-            Err(error @ EventError::Invoke(InvokeError::Unconfirmed { .. })) => {
-                (Fate::Indeterminate, error.to_string())
-            }
-            Err(error) => (Fate::Refused, error.to_string()),
+        let untold = self.untold.token();
+        let end = match self.fire_target(tick_id(id, at_ms), &schedule, at_ms, true).await {
+            Ok(Fired::Action(submitted)) => self.await_fate(id, &birth, at_ms, submitted).await,
+            Ok(Fired::Trigger(fire)) => Some(fate_of_fire(fire).await),
+            Err(EventError::Invoke(InvokeError::Unconfirmed { .. })) => None,
+            Err(error) => Some((Fate::Refused, error.to_string())),
+        };
+        let Some(end) = end else {
+            drop(untold);
+            return self.seek(id, &birth, at_ms).await;
         };
         let has_fired = end.0 != Fate::Refused;
         self.end(id, at_ms, end);
         if let Err(error) = Box::pin(self.after_alarm(&schedule, has_fired)).await {
             tracing::warn!(%error, trigger = %schedule.target, "an alarm that is over could not be cleaned up");
         }
+        self.await_heir(id, at_ms).await;
     }
 
-    async fn fire_target(&self, id: ActivationId, schedule: &Schedule, at_ms: u64) -> Result<Fired, EventError> {
-        let empty = Bytes::from_static(b"{}");
-        let time = schedule
-            .calendar()
-            .ok()
-            .filter(|_| !schedule.is_alarm())
-            .map(|calendar| KeyValue::new(tick::TIME, Json::of(&calendar.shown(at_ms))));
-        let defaults = schedule.parameters.iter().chain(&time);
-        let params =
-            aside_if_large(parameters::bytes_of(defaults.clone()), || parameters::with_defaults(defaults, &empty));
-        let call = Call {
-            namespace: schedule.namespace.clone(),
-            name: schedule.target.name.clone(),
-            params: params.unwrap_or(empty),
-            transaction_id: hex(id),
-            trace: None,
-            subject: schedule.namespace.clone(),
-        };
+    async fn fire_target(
+        &self,
+        id: ActivationId,
+        schedule: &Schedule,
+        at_ms: u64,
+        is_tick: bool,
+    ) -> Result<Fired, EventError> {
+        let call = call_of(id, schedule, at_ms);
         let Some(trigger) = self.own_trigger(&schedule.namespace, &schedule.target) else {
             let (target, call) = self.address(&schedule.target, call).await?;
             if target.action.kind != Kind::Service {
-                return Ok(Fired::Action(self.invoker.submit(id, target, call).await?));
+                return Ok(Fired::Action(self.invoker.submit(id, target, call, is_tick).await?));
             }
             check_request(&schedule.namespace, &target.action, &schedule.parameters)?;
             return Ok(Fired::Action(self.invoker.submit_unchanged(id, target, call).await?));
         };
         let idle =
             || EventError::Invalid(format!("trigger {} has no active rule: create or enable one", schedule.target));
-        self.fire(id, &trigger, call, None).await?.map(Fired::Trigger).ok_or_else(idle)
+        self.fire_rules(id, &trigger, call, None, is_tick).await?.map(Fired::Trigger).ok_or_else(idle)
     }
 
-    fn end(&self, id: CursorId, at_ms: u64, (fate, detail): (Fate, String)) {
+    pub(super) fn end(&self, id: CursorId, at_ms: u64, (fate, detail): (Fate, String)) {
         let end = |cursor: &mut Cursor| self.counting(cursor, |cursor| cursor.end(at_ms, fate, &detail));
         let has_queue = self.cursors.change(|custody| {
             custody.disputed(id).for_each(end);
@@ -259,43 +245,23 @@ impl Events {
         });
         self.cursors.to_advance.add((has_queue == Some(true)).then_some(id));
     }
-
-    /// Waits for the record of a tick that another node or incarnation has run, and for those of its retries.
-    async fn seek(&self, namespace: &str, mut id: ActivationId) -> (Fate, String) {
-        let mut search = Search::new(self.context.config().journal.heartbeat().as_micros() as u64 / 2);
-        loop {
-            let finding = match self.records.find_record(Scope { namespace, all_nodes: true }, id).await {
-                Ok(Gathered { found: Sought::Record(record), .. }) => {
-                    let Some(retry) = retry_of(&record) else { return fate_of(&record) };
-                    id = retry;
-                    Finding::Pending
-                }
-                Ok(Gathered { found: Sought::Unknown, unanswered }) => {
-                    self.slow_peer(|peer| unanswered.contains(peer)).map_or(Finding::Unknown, |_| Finding::Unanswered)
-                }
-                Ok(_) => Finding::Pending,
-                Err(_) => Finding::Error,
-            };
-            let Some(pause_us) = search.pause_after(finding) else { break };
-            sleep(Duration::from_micros(pause_us)).await;
-        }
-        (Fate::Indeterminate, format!("no live node has the record of activation {id}"))
-    }
 }
 
-fn retry_of(record: &ActivationRecord) -> Option<ActivationId> {
-    u128::from_str_radix(record.annotations.value("retry")?.as_str()?, 16).ok().map(ActivationId)
-}
-
-fn fate_of(record: &ActivationRecord) -> (Fate, String) {
-    #[derive(Deserialize)]
-    struct Failure {
-        error: Json,
+pub(super) fn call_of(id: ActivationId, schedule: &Schedule, at_ms: u64) -> Call {
+    let empty = Bytes::from_static(b"{}");
+    let time = schedule
+        .calendar()
+        .ok()
+        .filter(|_| !schedule.is_alarm())
+        .map(|calendar| KeyValue::new(tick::TIME, Json::of(&calendar.shown(at_ms))));
+    let defaults = schedule.parameters.iter().chain(&time);
+    let params = aside_if_large(parameters::bytes_of(defaults.clone()), || parameters::with_defaults(defaults, &empty));
+    Call {
+        namespace: schedule.namespace.clone(),
+        name: schedule.target.name.clone(),
+        params: params.unwrap_or(empty),
+        transaction_id: hex(id),
+        trace: None,
+        subject: schedule.namespace.clone(),
     }
-    if record.response.success {
-        return (Fate::Success, String::new());
-    }
-    let failure = record.response.result.as_ref().and_then(|result| serde_json::from_str::<Failure>(result.get()).ok());
-    let fate = record.annotations.value("indeterminate").map_or(Fate::Failed, |_| Fate::Indeterminate);
-    (fate, failure.map(|failure| failure.error.to_text()).unwrap_or_default())
 }

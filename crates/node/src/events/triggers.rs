@@ -5,14 +5,11 @@ use std::sync::Arc;
 use embermesh_core::ActivationId;
 use embermesh_host::blocking::aside_if_large;
 use embermesh_store::annotations::Annotations;
-use embermesh_store::journal::PATIENCE;
-use embermesh_store::replica_rows::{RecordCopy, Writes};
 use embermesh_store::{ActivationRecord, ActivationResponse, ActivationStatus};
 use embermesh_types::action::KeyValue;
 use embermesh_types::name::EntityName;
 use futures::future::join_all;
 use serde_json::json;
-use tokio::time::timeout;
 
 use super::{EventError, Events, Put};
 use crate::actions::parameters;
@@ -21,6 +18,17 @@ use crate::actions::registry::{Change, Metadata, RuleChange};
 use crate::actions::target::Target;
 use crate::context::activation_id::hex;
 use crate::invoke::invocation::{Call, InvokeError};
+use crate::invoke::tick::Submitted;
+
+/// What a fire has done with the trigger's active rules.
+pub(crate) struct Fire {
+    /// Of the rules that did not run.
+    pub(super) errors: Vec<EventError>,
+    /// The refused calls of a tick that have a retry or a handler.
+    pub(super) followed: Vec<Submitted>,
+}
+
+type RuleRun = Result<(ActivationId, Submitted), EventError>;
 
 impl Events {
     pub(crate) async fn put_rule(
@@ -72,15 +80,26 @@ impl Events {
             .is_ok_and(|trigger| rule.is_active_for(&trigger))
     }
 
-    /// Fires a trigger with the parameters of `call` as the payload. Returns `None` if it has no active rule, and else the
-    /// errors of the rules that did not run. It fails if none ran and a later try may succeed.
+    /// Fires a trigger with the parameters of `call` as the payload. Returns `None` if it has no active rule. It fails if
+    /// none ran and a later try may succeed.
     pub(crate) async fn fire(
+        &self,
+        id: ActivationId,
+        trigger: &Trigger,
+        call: Call,
+        headers: Option<KeyValue>,
+    ) -> Result<Option<Fire>, EventError> {
+        self.fire_rules(id, trigger, call, headers, false).await
+    }
+
+    pub(super) async fn fire_rules(
         &self,
         id: ActivationId,
         trigger: &Trigger,
         mut call: Call,
         headers: Option<KeyValue>,
-    ) -> Result<Option<Vec<EventError>>, EventError> {
+        is_tick: bool,
+    ) -> Result<Option<Fire>, EventError> {
         self.actions.tenants().admit_fire(&trigger.namespace).await.map_err(InvokeError::from)?;
         let rules = self.actions.registry().rules_of(&trigger.namespace, &trigger.name);
         if !rules.iter().any(|rule| rule.is_active_for(trigger)) {
@@ -91,17 +110,22 @@ impl Events {
         let bytes = call.params.len() + parameters::bytes_of(defaults.clone());
         call.params =
             aside_if_large(bytes, || parameters::with_defaults(defaults, &call.params)).unwrap_or(call.params);
-        let runs = join_all(Vec::from_iter(rules.iter().map(|rule| self.run_rule(trigger, rule, &call)))).await;
+        let runs =
+            join_all(Vec::from_iter(rules.iter().map(|rule| self.run_rule(trigger, rule, &call, is_tick)))).await;
         record.logs = rules.iter().zip(&runs).map(|(rule, run)| log_line(rule, run.as_ref())).collect();
         let has_run = runs.iter().flatten().any(Result::is_ok);
-        let mut errors = Vec::from_iter(runs.into_iter().flatten().filter_map(Result::err));
+        let (mut errors, mut followed) = (Vec::new(), Vec::new());
+        for run in runs.into_iter().flatten() {
+            match run {
+                Ok((_, submitted)) => followed.extend(submitted.watch.is_unadmitted.then_some(submitted)),
+                Err(error) => errors.push(error),
+            }
+        }
         if let Some(at) = errors.iter().position(may_pass).filter(|_| !has_run) {
             return Err(errors.swap_remove(at));
         }
-        let records = vec![RecordCopy { record: record.into(), folders: vec![self.context.identity().folder()] }];
-        // The activations are durable, so the fire is answered even if its record has to wait for the disk.
-        timeout(PATIENCE, self.journal.write(Writes { records, ..Writes::default() })).await.ok();
-        Ok(Some(errors))
+        self.invoker.store_unjournaled(record.into()).await;
+        Ok(Some(Fire { errors, followed }))
     }
 
     /// Makes `call` a call of the action that a rule or a schedule names.
@@ -112,10 +136,15 @@ impl Events {
     }
 
     /// `None` for an inactive rule.
-    async fn run_rule(&self, trigger: &Trigger, rule: &Rule, call: &Call) -> Option<Result<ActivationId, EventError>> {
+    async fn run_rule(&self, trigger: &Trigger, rule: &Rule, call: &Call, is_tick: bool) -> Option<RuleRun> {
         let id = rule.is_active_for(trigger).then(|| self.context.identity().new_activation_id())?;
         Some(match self.address(&rule.action, call.clone()).await {
-            Ok((target, call)) => self.invoker.submit(id, target, call).await.map(|_| id).map_err(Into::into),
+            Ok((target, call)) => self
+                .invoker
+                .submit(id, target, call, is_tick)
+                .await
+                .map(|submitted| (id, submitted))
+                .map_err(Into::into),
             Err(error) => Err(error),
         })
     }
@@ -144,11 +173,11 @@ fn may_pass(error: &EventError) -> bool {
     matches!(error, EventError::Invoke(error) if !matches!(error, InvokeError::ProtectedParameter { .. } | InvokeError::Deleted { .. }))
 }
 
-fn log_line(rule: &Rule, run: Option<&Result<ActivationId, EventError>>) -> String {
+fn log_line(rule: &Rule, run: Option<&RuleRun>) -> String {
     let EntityName { namespace, name } = &rule.action;
     let (rule, action) = (format!("{}/{}", rule.namespace, rule.name), format!("{namespace}/{name}"));
     let (status, key, text) = match run {
-        Some(Ok(id)) => (0, "activationId", hex(*id)),
+        Some(Ok((id, _))) => (0, "activationId", hex(*id)),
         Some(Err(error @ EventError::Invoke(InvokeError::Throttled(_) | InvokeError::QueueFull { .. }))) => {
             (1, "error", error.to_string())
         }

@@ -24,7 +24,7 @@ const MEND: &str = "bring a missing node back, or run `embermesh schedule move`"
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Standing {
     id: CursorId,
-    is_own: bool,
+    pub(super) is_own: bool,
     pub(super) node: String,
     backup: Option<String>,
     /// Why the node does not fire it.

@@ -23,6 +23,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 use super::invocation::InvokeError;
 use super::record::Ended;
+use super::tick::Watch;
 use super::{Activation, HangUp, Invoker, LOST, Next, Rest};
 use crate::activations::replication::Progress;
 use crate::containers::outcome::Outcome;
@@ -55,14 +56,13 @@ pub(super) enum Source {
     #[default]
     Caller,
     /// A rule or a schedule, which may wait for the record.
-    Watched(mpsc::Sender<Arc<ActivationRecord>>),
+    Watched(mpsc::Sender<Arc<ActivationRecord>>, Arc<Watch>),
     /// The journal, after a restart or a takeover.
     Recovery,
     /// The earlier attempt keeps its ticket and its watcher.
     RetryOf(Arc<Activation>),
-    HandlerOf(
-        #[expect(dead_code, reason = "the failed call keeps its ticket until its handler has ended")] Arc<Activation>,
-    ),
+    /// The failed call keeps its ticket until its handler has ended.
+    HandlerOf(Arc<Activation>),
 }
 
 /// The target of a dispatch.
@@ -121,6 +121,16 @@ impl Durability {
 
     fn dispatch(&self) -> Option<Dispatch> {
         self.dispatch.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+impl Source {
+    /// Whether it, or what it follows, comes from the journal.
+    pub(super) fn is_recovered(&self) -> bool {
+        match self {
+            Self::RetryOf(earlier) | Self::HandlerOf(earlier) => earlier.durability.source.is_recovered(),
+            other => matches!(other, Self::Recovery),
+        }
     }
 }
 

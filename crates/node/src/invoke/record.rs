@@ -11,7 +11,8 @@ use embermesh_host::blocking::aside_if_large;
 use embermesh_host::clock::log_stamp;
 use embermesh_proto::v1;
 use embermesh_store::annotations::{Annotations, RecordedLimits, UsualAnnotations};
-use embermesh_store::journal::AcceptedCall;
+use embermesh_store::journal::{AcceptedCall, PATIENCE};
+use embermesh_store::replica_rows::{RecordCopy, Writes};
 use embermesh_store::{ActivationRecord, ActivationResponse, ActivationStatus};
 use embermesh_types::action::Limits;
 use embermesh_types::calls::Calls;
@@ -119,9 +120,7 @@ impl Invoker {
         let start_ms = ended.started_ms.saturating_sub(init_ms.unwrap_or(0));
         let waited_ms = waited_ms - init_ms.unwrap_or(0);
         let Limits { concurrency, logs, memory, timeout, .. } = entry.limits;
-        if let Some(ticket) =
-            activation.topmost().first_attempt().ticket.as_ref().filter(|_| ended.components.is_none())
-        {
+        if let Some(ticket) = activation.topmost().admission().filter(|_| ended.components.is_none()) {
             ticket.charge(memory, ended.outcome.took);
         }
         let memory = ended.components.as_ref().and_then(|components| components.largest_memory_mb).unwrap_or(memory);
@@ -180,17 +179,7 @@ impl Invoker {
                 if !no_lines {
                     invoker.add_lines(Arc::make_mut(&mut stored), &ended).await;
                 }
-                let follow_up = match stored.response.success {
-                    true => None,
-                    false => Box::pin(invoker.accept_follow_up(&activation, &mut stored, ended.indeterminate)).await,
-                };
-                invoker.end_pending(id, stored.clone()).await;
-                if let Source::Watched(watcher) = &activation.first_attempt().durability.source
-                    && follow_up.as_ref().is_none_or(|next| next.first_attempt().id == next.id)
-                {
-                    watcher.try_send(stored).ok();
-                }
-                follow_up.into_iter().for_each(|next| invoker.spawn_follow_up(next));
+                invoker.conclude(&activation, stored, ended.indeterminate).await;
             });
         } else if no_lines {
             aside_if_large(stored.response.result_bytes(), || self.records.writer().record(&stored));
@@ -205,7 +194,37 @@ impl Invoker {
         record
     }
 
-    /// Records the failure of a pending activation whose action no longer exists.
+    /// Stores the record of an activation that nobody waits for, and begins what follows a failure.
+    pub(super) async fn conclude(
+        self: &Arc<Self>,
+        activation: &Arc<Activation>,
+        mut record: Arc<ActivationRecord>,
+        is_indeterminate: bool,
+    ) {
+        let follow_up = match record.response.success {
+            true => None,
+            false => Box::pin(self.accept_follow_up(activation, &mut record, is_indeterminate)).await,
+        };
+        if activation.durability.is_promised() {
+            self.end_pending(activation.id, record.clone()).await;
+        } else {
+            self.store_unjournaled(record.clone()).await;
+        }
+        if let Source::Watched(watcher, _) = &activation.first_attempt().durability.source
+            && follow_up.as_ref().is_none_or(|next| next.first_attempt().id == next.id)
+        {
+            watcher.try_send(record).ok();
+        }
+        follow_up.into_iter().for_each(|next| self.spawn_follow_up(next));
+    }
+
+    /// Stores a record that replaces no journal entry. What it tells of is durable, so a slow disk is not waited out.
+    pub(crate) async fn store_unjournaled(&self, record: Arc<ActivationRecord>) {
+        let records = vec![RecordCopy { record, folders: vec![self.context.identity().folder()] }];
+        timeout(PATIENCE, self.journal.write(Writes { records, ..Writes::default() })).await.ok();
+    }
+
+    /// Records the failure of a pending activation that can't run, and has no follow-up.
     pub(crate) async fn record_failed(&self, accepted: &AcceptedCall, why: &str, indeterminate: bool) {
         self.end_pending(accepted.id, failure_record(accepted, why, indeterminate, self.context.wall_ms()).into())
             .await;

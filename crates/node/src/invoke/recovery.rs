@@ -139,7 +139,7 @@ impl Invoker {
     }
 
     async fn run_again(self: &Arc<Self>, accepted: &AcceptedCall, attempt: u32, gate: Arc<Semaphore>) {
-        if !self.back_off(accepted).await {
+        if !self.may_begin(accepted, true, attempt > 0).await {
             return;
         }
         let permit: OwnedSemaphorePermit = tokio::select! {

@@ -25,10 +25,8 @@ use super::{Activation, CANCELLED, Invoker};
 use crate::activations::records::{Scope, Sought};
 use crate::containers::ABORTED;
 use crate::context::activation_id::{self, hex};
+use crate::context::transaction::{HANDLER, RETRY, retried};
 
-/// A caller's own transaction id has no slash.
-const RETRY: &str = "/retry-";
-const HANDLER: &str = "/on-failure";
 /// A node with so many pending activations begins no retry, and with twice as many calls no handler.
 const MOST_PENDING: usize = 32_768;
 const TOO_MANY: &str = "the node has too many pending activations";
@@ -50,7 +48,9 @@ impl Invoker {
             failed.entry.retries().pause_ms(retried, is_indeterminate, activation_id::hash(failed.hex.as_bytes()));
         let handler = failed.entry.on_failure().filter(|_| !transaction.ends_with(HANDLER));
         let has_retries = retried < failed.entry.retries().most;
-        if !has_retries && handler.is_none() || was_cancelled(record) || !self.may_continue(failed.id).await {
+        // The schedule's node follows up a tick that has yielded.
+        let is_over = was_cancelled(record) || failed.has_yielded();
+        if !has_retries && handler.is_none() || is_over || !self.may_continue(failed.id).await {
             return None;
         }
         let [retry, on_failure] = ["retry", "onFailure"].map(|key| (key, activation_id::following(failed.id, key)));
@@ -90,20 +90,51 @@ impl Invoker {
         let invoker = self.clone();
         self.context.lifecycle().track(Box::pin(async move {
             let accepted = next.accepted();
-            if !invoker.back_off(&accepted).await || !invoker.is_still_pending(next.id).await {
+            if !invoker.may_begin(&accepted, next.durability.source.is_recovered(), false).await {
                 return;
             }
             let newest = invoker.actions.registry().get_runnable(&accepted.namespace, &accepted.name);
             let Some(entry) = newest else { return invoker.record_failed(&accepted, UNKNOWN_ACTION, false).await };
             let durability = Durability::promised(0).of(next.durability.source.clone());
-            let next =
-                Activation::new(next.id, entry.into(), next.call.clone(), invoker.context.wall_ms(), durability, None);
+            let is_unadmitted = next.watch().is_some_and(|watch| watch.is_unadmitted) && next.admission().is_none();
+            let ticket = match if is_unadmitted { invoker.ticket_for(&next.call).await } else { Ok(None) } {
+                Ok(ticket) => ticket,
+                Err(error) => return invoker.conclude_refused(&next, &error).await,
+            };
+            let next = Activation::new(
+                next.id,
+                entry.into(),
+                next.call.clone(),
+                invoker.context.wall_ms(),
+                durability,
+                ticket,
+            );
             invoker.run_to_end(&next, invoker.ask(&next, true)).await.ok();
         }));
     }
 
+    /// Waits until a follow-up or a recovered activation is due. On `false` it has a record, or is no longer this
+    /// incarnation's.
+    pub(super) async fn may_begin(&self, accepted: &AcceptedCall, is_recovered: bool, may_have_run: bool) -> bool {
+        if !self.back_off(accepted).await {
+            return false;
+        }
+        let superseded = tokio::select! {
+            biased;
+            why = Box::pin(self.why_superseded(accepted, is_recovered)) => why,
+            () = self.context.lifecycle().stopped() => return false,
+        };
+        if !self.is_still_pending(accepted.id).await {
+            return false;
+        }
+        if let Some(why) = superseded {
+            self.record_failed(accepted, why, may_have_run).await;
+        }
+        superseded.is_none()
+    }
+
     /// Waits for a retry's time, or for a drain. Returns false if the node stops, which leaves the retry to its next start.
-    pub(super) async fn back_off(&self, accepted: &AcceptedCall) -> bool {
+    async fn back_off(&self, accepted: &AcceptedCall) -> bool {
         let left_ms = accepted.accepted_ms.saturating_sub(self.context.wall_ms()).min(LONGEST_BACKOFF_MS);
         let until = Instant::now() + Duration::from_millis(left_ms);
         let mut told = None;
@@ -192,14 +223,6 @@ impl Invoker {
         self.promised(&next);
         Ok(next)
     }
-}
-
-/// The transaction id of the first attempt, and the number of retries so far.
-fn retried(transaction: &str) -> (&str, u32) {
-    transaction
-        .rsplit_once(RETRY)
-        .and_then(|(first, retried)| Some((first, retried.parse().ok()?)))
-        .unwrap_or((transaction, 0))
 }
 
 /// Of a run at a peer, only the result tells that.

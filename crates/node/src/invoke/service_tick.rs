@@ -4,6 +4,7 @@
 
 use super::invocation::InvokeError;
 use super::record::Ended;
+use super::tick::YIELDED;
 use super::{Activation, Invoker};
 
 const STOPPED: &str =
@@ -14,7 +15,9 @@ impl Invoker {
     pub(super) async fn run_service_tick(&self, tick: &Activation, _place: impl Send) -> Result<Ended, InvokeError> {
         let system = self.system.upgrade().ok_or(InvokeError::Draining)?;
         let waited = tick.arrived.elapsed();
+        let yielded = tick.watch().map(|watch| watch.yielded.clone()).unwrap_or_default();
         tokio::select! {
+            () = yielded.cancelled() => Ok(Ended::indeterminate(tick, YIELDED)),
             outcome = system.send_tick(tick) => {
                 Ok(Ended { waited, indeterminate: outcome.is_interrupted, ..Ended::without_run(tick, outcome) })
             }

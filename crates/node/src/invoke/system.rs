@@ -1,6 +1,7 @@
 //! Answers the actions of `/whisk.system` in the node itself. They need no container and no interpreter, and know their caller.
 
 use async_trait::async_trait;
+use embermesh_core::ActivationId;
 use embermesh_host::blocking::aside_if_large;
 use embermesh_types::json::{self, Json, ObjectWriter};
 use serde_json::{Map, Value, json};
@@ -13,12 +14,15 @@ use crate::containers::outcome::Outcome;
 /// As in OpenWhisk. Parsed JSON takes many times its size.
 const MOST_BYTES: usize = 1 << 20;
 
-/// What system actions and the ticks of services need of later parts.
+/// What system actions and ticks need of later parts.
 #[async_trait]
 pub(crate) trait SystemActions: Send + Sync {
     async fn alarm(&self, feed: &str, params: Map<String, Value>) -> Result<Value, String>;
     fn api_url(&self) -> String;
     async fn send_tick(&self, tick: &Activation) -> Outcome;
+    /// Whether a recovered tick can run without breaking its schedule's `--overlap`.
+    async fn may_resume(&self, namespace: &str, tick: ActivationId) -> bool;
+    async fn cancel(&self, namespace: &str, id: ActivationId);
 }
 
 impl Invoker {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use embermesh_core::message::{Reserve, Run};
 use embermesh_core::mutations::{Mutation, on};
 use embermesh_core::output::{Attempt, Output, ReserveAnswer, RunAnswer, RunRefusal};
-use embermesh_core::{Input, RunId};
+use embermesh_core::{ActivationId, Input, RunId};
 use embermesh_host::blocking::LARGE_BYTES;
 use embermesh_host::detached::Detached;
 use embermesh_proto::v1;
@@ -18,6 +18,7 @@ use crate::containers::Job;
 use crate::containers::logbook::ContainerLog;
 use crate::containers::outcome::{Outcome, ResultLimit};
 use crate::context::activation_id::hex;
+use crate::context::transaction;
 use crate::driver::StepOutput;
 use crate::peers::convert;
 
@@ -109,7 +110,7 @@ impl Leases {
         body: v1::Activation,
         renewed_us: u64,
     ) -> Result<v1::RunReply, Status> {
-        let running = self.runs_for_peers.begin(run);
+        let running = self.runs_for_peers.begin(run, transaction::holds_up(&body.transaction_id));
         self.context.metrics().served_for_peers.add();
         let local = self.containers.get(container);
         let (activation, params, transaction_id) = (&hex(attempt.activation), &body.body, &body.transaction_id);
@@ -163,6 +164,11 @@ impl Leases {
             self.large_results.put_back(attempt, &mut reply)?;
         }
         Ok(reply)
+    }
+
+    /// Whether a container of this node runs the tick for a peer, or a retry or a step of it.
+    pub(crate) fn runs_tick(&self, tick: ActivationId) -> bool {
+        self.runs_for_peers.has_run_of(&hex(tick))
     }
 
     pub(crate) fn answer_fetch(&self, request: &v1::FetchResultRequest) -> Result<v1::FetchResultReply, Status> {

@@ -12,6 +12,8 @@ use foldhash::fast::FixedState;
 use tokio::sync::watch;
 use tonic::Status;
 
+use crate::context::transaction::Digits;
+
 /// Limits on the outcomes cached for late duplicate requests, by count and by size.
 const MOST_OUTCOMES: usize = 4096;
 const MOST_OUTCOME_BYTES: usize = 16 << 20;
@@ -24,11 +26,17 @@ pub(crate) struct RunsForPeers(Mutex<Runs>);
 
 #[derive(Debug, Default)]
 struct Runs {
-    /// The first duplicate of a run creates its channel.
-    running: HashMap<RunId, Option<watch::Sender<Option<RunReply>>>, FixedState>,
+    running: HashMap<RunId, Open, FixedState>,
     /// Oldest first, with the size of each result.
     ended: VecDeque<(RunId, RunReply, usize)>,
     ended_bytes: usize,
+}
+
+#[derive(Debug)]
+struct Open {
+    /// The first duplicate of the run creates it.
+    channel: Option<watch::Sender<Option<RunReply>>>,
+    tick: Option<Digits>,
 }
 
 /// Held by the one task that executes a run. Dropping it tells the duplicates that no reply will come.
@@ -39,9 +47,13 @@ pub(super) struct Running<'r> {
 }
 
 impl RunsForPeers {
-    pub(super) fn begin(&self, run: RunId) -> Running<'_> {
-        self.lock().running.insert(run, None);
+    pub(super) fn begin(&self, run: RunId, tick: Option<Digits>) -> Running<'_> {
+        self.lock().running.insert(run, Open { channel: None, tick });
         Running { runs: self, run }
+    }
+
+    pub(super) fn has_run_of(&self, tick: &str) -> bool {
+        self.lock().running.values().any(|open| open.tick.is_some_and(|digits| digits == tick.as_bytes()))
     }
 
     /// The reply to a run that another copy of the request has started, or is about to start.
@@ -58,7 +70,7 @@ impl RunsForPeers {
 
     fn subscribe(&self, run: RunId) -> Option<watch::Receiver<Option<RunReply>>> {
         let mut runs = self.lock();
-        if let Some(channel) = runs.running.get_mut(&run) {
+        if let Some(Open { channel, .. }) = runs.running.get_mut(&run) {
             return Some(channel.get_or_insert_default().subscribe());
         }
         let (_, reply, _) = runs.ended.iter().rfind(|(ended, ..)| *ended == run)?;
@@ -74,7 +86,7 @@ impl Running<'_> {
     /// Gives the reply, whose result has `bytes`, to present and future duplicates.
     pub(super) fn end(self, reply: &RunReply, bytes: usize) {
         let mut runs = self.runs.lock();
-        if let Some(Some(channel)) = runs.running.remove(&self.run) {
+        if let Some(Open { channel: Some(channel), .. }) = runs.running.remove(&self.run) {
             channel.send_replace(Some(reply.clone()));
         }
         runs.ended.push_back((self.run, reply.clone(), bytes));
@@ -116,7 +128,7 @@ mod tests {
         let runs = RunsForPeers::default();
         let (mut before, mut during) = (pin!(joined(&runs, 1)), pin!(joined(&runs, 1)));
         assert!(poll!(&mut before).is_pending());
-        let running = runs.begin(RunId(1));
+        let running = runs.begin(RunId(1), None);
         assert!(poll!(&mut during).is_pending());
         running.end(&reply(), 0);
         assert_eq!([before.await, during.await, joined(&runs, 1).await], [Ok(reply()), Ok(reply()), Ok(reply())]);
@@ -125,7 +137,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_run_that_is_given_up_fails_its_duplicates_and_leaves_nothing_behind() {
         let runs = RunsForPeers::default();
-        let (running, mut duplicate) = (runs.begin(RunId(1)), pin!(joined(&runs, 1)));
+        let (running, mut duplicate) = (runs.begin(RunId(1), None), pin!(joined(&runs, 1)));
         assert!(poll!(&mut duplicate).is_pending());
         drop(running);
         assert_eq!(duplicate.await, Err(Code::Aborted));
@@ -136,7 +148,7 @@ mod tests {
     async fn the_oldest_outcome_is_forgotten_beyond_either_limit() {
         for (kept, bytes) in [(MOST_OUTCOMES as u64, 0), (2, MOST_OUTCOME_BYTES / 2)] {
             let runs = RunsForPeers::default();
-            (0..=kept).for_each(|run| runs.begin(RunId(run)).end(&reply(), bytes));
+            (0..=kept).for_each(|run| runs.begin(RunId(run), None).end(&reply(), bytes));
             assert_eq!([joined(&runs, 0).await, joined(&runs, 1).await], [Err(Code::DataLoss), Ok(reply())]);
         }
     }

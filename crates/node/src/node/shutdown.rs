@@ -44,6 +44,7 @@ impl Parts {
             self.stop_work(deadline).await;
         }
         self.leases.large_results.await_last_fetches().await;
+        self.events.await_heirs().await;
         self.replication.flush(&self.context.config().journal).await;
         if self.context.lifecycle().leaving() == Some(Leaving::Asked) {
             self.records.hand_last_records_over().await;

@@ -233,7 +233,14 @@ impl Node {
                 faults.as_ref().map(|faults| faults.messages.clone()),
                 context.clone(),
             ));
-            let records = Arc::new(Records::new(writer, journal.clone(), catalog, membership.clone(), context.clone()));
+            let records = Arc::new(Records::new(
+                writer,
+                journal.clone(),
+                catalog,
+                leases.clone(),
+                membership.clone(),
+                context.clone(),
+            ));
             let replication = Arc::new(Replication::new(
                 votes,
                 taken_over,

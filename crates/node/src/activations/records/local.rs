@@ -23,6 +23,8 @@ pub(crate) enum Wanted {
         unfinished: bool,
     },
     Count(ActivationFilter),
+    /// Whether a container runs the tick for a peer.
+    RunningTick(ActivationId),
 }
 
 /// The answer. Peers send it as JSON.
@@ -62,6 +64,8 @@ impl Records {
                 lines.sort_by_key(|line| Reverse(line.start_ms));
                 Found::Page(lines.into_iter().skip(skip).take(limit).collect())
             }
+            Wanted::RunningTick(tick) if self.leases.runs_tick(tick) => Found::Unfinished,
+            Wanted::RunningTick(_) => Found::Unknown,
             Wanted::Count(filter) => Found::Count(self.share_of_count(namespace, filter).await?),
         })
     }

@@ -180,9 +180,18 @@ impl Records {
 
     /// Whether a live peer has the activation's record or is still processing it.
     pub(crate) async fn is_known_to_peers(&self, namespace: &str, id: ActivationId) -> bool {
+        self.any_peer_has(namespace, &Wanted::Record(id)).await
+    }
+
+    /// Whether a live node runs the tick for a peer, which may be dead.
+    pub(crate) async fn runs_at_owner(&self, namespace: &str, tick: ActivationId) -> bool {
+        self.leases.runs_tick(tick) || self.any_peer_has(namespace, &Wanted::RunningTick(tick)).await
+    }
+
+    async fn any_peer_has(&self, namespace: &str, wanted: &Wanted) -> bool {
         let _turn = self.turns.abandoned.acquire().await;
         let peers = stream::iter(self.record_keepers().await.to_ask);
-        let answers = peers.map(|peer| self.ask_for_records(peer, namespace, Wanted::Record(id), ANSWER));
+        let answers = peers.map(|peer| self.ask_for_records(peer, namespace, wanted.clone(), ANSWER));
         let is_known = |found| std::future::ready(matches!(found, Some(Found::Record(_) | Found::Unfinished)));
         answers.buffer_unordered(AT_ONCE).any(is_known).await
     }

@@ -98,6 +98,7 @@ fn message(wanted: Wanted) -> Message {
     };
     match wanted {
         Wanted::Record(id) => Message::ActivationId(id.0.to_be_bytes().to_vec()),
+        Wanted::RunningTick(id) => Message::RunningTick(id.0.to_be_bytes().to_vec()),
         Wanted::Count(counted) if counted.failed => Message::FailedCount(filter(&counted)),
         Wanted::Count(counted) => Message::Count(filter(&counted)),
         Wanted::Page { filter: asked, unfinished } => {
@@ -121,6 +122,7 @@ fn wanted(message: Message) -> Result<Wanted, Status> {
     };
     Ok(match message {
         Message::ActivationId(id) => Wanted::Record(convert::activation_id(&id)?),
+        Message::RunningTick(id) => Wanted::RunningTick(convert::activation_id(&id)?),
         Message::Count(counted) | Message::FailedCount(counted) => Wanted::Count(filter(counted, 0, 0)),
         Message::Page(page) | Message::FailedPage(page) => {
             let limit = page.limit as usize;
@@ -158,6 +160,7 @@ mod tests {
             Wanted::Record(ActivationId(u128::MAX - 5)),
             Wanted::Page { filter: filter.clone(), unfinished: true },
             Wanted::Count(counted),
+            Wanted::RunningTick(ActivationId(7)),
         ] {
             assert_eq!(wanted(message(asked.clone())).unwrap(), asked);
         }

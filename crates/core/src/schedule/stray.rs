@@ -1,0 +1,34 @@
+//! A tick at a node that may no longer have its cursor.
+
+use super::{Cursor, Overlap};
+
+/// A tick that runs or waits here.
+#[derive(Debug, Clone, Copy)]
+pub struct Stray {
+    pub at_ms: u64,
+    /// The tick after it, unless the schedule is paused or over.
+    pub next_ms: Option<u64>,
+    pub overlap: Overlap,
+}
+
+impl Stray {
+    /// Whether its run has to end, when for `unconfirmed_ms` no firing node has shown the tick as open. An heir waits
+    /// twice `takeover_after_ms` before it gives a tick up, so the run ends before the next one begins.
+    pub fn has_to_yield(self, now_ms: u64, unconfirmed_ms: u64, takeover_after_ms: u64) -> bool {
+        self.overlap != Overlap::Run
+            && unconfirmed_ms >= takeover_after_ms
+            && self.next_ms.is_some_and(|next_ms| next_ms <= now_ms + takeover_after_ms)
+    }
+
+    /// Whether it may begin a run after a restart or a takeover, which would end by `until_ms`. `firing` is the cursor
+    /// of the node that fires the schedule, if one answers.
+    pub fn may_resume(self, firing: Option<&Cursor>, until_ms: u64) -> bool {
+        let is_later = |next_ms: Option<u64>| next_ms.is_none_or(|next_ms| next_ms > until_ms);
+        match firing {
+            _ if self.overlap == Overlap::Run => true,
+            Some(cursor) if cursor.is_open(self.at_ms) => true,
+            Some(cursor) => cursor.open().chain(cursor.queued()).next().is_none() && is_later(cursor.due_ms()),
+            None => is_later(self.next_ms),
+        }
+    }
+}

@@ -1,0 +1,240 @@
+//! Follows an open tick to its fate, and keeps `--overlap` when its schedule changes its node.
+//!
+//! | the node | does | by the core's |
+//! | --- | --- | --- |
+//! | that fired the tick | ends its run if no firing node waits for it, and the next tick is due | `Stray::has_to_yield` |
+//! | that recovers it from a journal | runs it only if no other tick is in its way | `Stray::may_resume` |
+//! | that has the cursor | seeks its record, and follows it up if it is lost | `Search` |
+
+use std::future::pending;
+use std::time::Duration;
+
+use embermesh_core::ActivationId;
+use embermesh_core::schedule::{
+    Birth, Cursor, CursorId, Fate, Finding, LONGEST_PAUSE_US, Search, Stray, Timetable as _, tick_id,
+};
+use embermesh_store::ActivationRecord;
+use embermesh_types::json::Json;
+use serde::Deserialize;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Events;
+use super::scheduler::call_of;
+use super::triggers::Fire;
+use crate::actions::registry::entity::Schedule;
+use crate::activations::records::{Gathered, Scope, Sought};
+use crate::context::activation_id::made_ms;
+use crate::invoke::tick::{REFUSED, Submitted, YIELDED, lost_id};
+
+/// By then an heir has looked for a record once more.
+const HEIR_LOOKS_WITHIN: Duration = Duration::from_micros(LONGEST_PAUSE_US * 3 / 2);
+
+/// A tick's fate, with the error behind it.
+type End = (Fate, String);
+
+impl Events {
+    /// Waits for the last attempt of a tick that runs here. Returns `None` if its fate has to be sought.
+    pub(super) async fn await_fate(
+        &self,
+        id: CursorId,
+        birth: &Birth,
+        at_ms: u64,
+        mut submitted: Submitted,
+    ) -> Option<End> {
+        let watch = submitted.watch.clone();
+        tokio::select! {
+            biased;
+            end = fate_of_attempts(&mut submitted) => return end,
+            () = self.has_to_yield(id, birth, at_ms) => {}
+        }
+        tracing::warn!(schedule = birth.name, "a tick is ended, since another node may be about to fire the next one");
+        self.invoker.make_yield(&watch).await;
+        // The first cancellation may have overtaken a run on its way to a peer.
+        if timeout(self.heartbeat(), submitted.ended.recv()).await.is_err() {
+            self.invoker.make_yield(&watch).await;
+        }
+        None
+    }
+
+    /// Before a stop: waits until heirs have read the records of this node's ticks, which would else count as lost.
+    pub(crate) async fn await_heirs(&self) {
+        self.untold.close();
+        timeout(HEIR_LOOKS_WITHIN, self.untold.wait()).await.ok();
+    }
+
+    /// Waits until the node with the cursor knows that the tick has ended here.
+    pub(super) async fn await_heir(&self, id: CursorId, at_ms: u64) {
+        let is_told = async {
+            while self.firing_cursor(id).await.is_none_or(|cursor| cursor.is_open(at_ms)) {
+                sleep(self.heartbeat() / 5).await;
+            }
+        };
+        timeout(HEIR_LOOKS_WITHIN, is_told).await.ok();
+    }
+
+    /// Finds the fate of a tick that another node or incarnation has run, or that has yielded, and ends it.
+    pub(super) async fn seek(&self, id: CursorId, birth: &Birth, at_ms: u64) {
+        let tick = tick_id(id, at_ms);
+        let mut end = self.search(id, birth, at_ms, tick).await;
+        // Only the node with the cursor follows a tick up. A dispute ends with a verdict or a `move`.
+        if end.is_none() {
+            while self.cursors.change(|custody| custody.disputed(id).any(|cursor| cursor.is_open(at_ms))) {
+                sleep(self.heartbeat()).await;
+            }
+            end = self.follow_lost(id, birth, at_ms).await;
+        }
+        let lost = || (Fate::Indeterminate, format!("no live node has the outcome of activation {tick}"));
+        self.end(id, at_ms, end.unwrap_or_else(lost));
+    }
+
+    /// Whether a recovered tick may begin a run. Waits for a moment until a node fires its schedule.
+    pub(crate) async fn may_resume(&self, namespace: &str, tick: ActivationId) -> bool {
+        let (at_ms, began) = (made_ms(tick), Instant::now());
+        let mut schedules = self.actions.registry().collection::<Schedule>(namespace).into_iter();
+        let Some(schedule) = schedules.find(|schedule| tick_id(schedule.cursor_id(), at_ms) == tick) else {
+            return true;
+        };
+        let firing = loop {
+            let firing = self.firing_cursor(schedule.cursor_id()).await;
+            if firing.is_some() || began.elapsed() >= 2 * self.takeover_after() {
+                break firing;
+            }
+            sleep(self.heartbeat() / 2).await;
+        };
+        stray(&schedule, at_ms).may_resume(firing.as_ref(), self.context.wall_ms() + self.timeout_ms(&schedule))
+    }
+
+    /// Returns once the tick's run has to end.
+    async fn has_to_yield(&self, id: CursorId, birth: &Birth, at_ms: u64) {
+        let mut confirmed = Instant::now();
+        loop {
+            sleep(self.heartbeat()).await;
+            let patience = self.takeover_after().saturating_sub(confirmed.elapsed()).max(self.heartbeat());
+            if matches!(timeout(patience, self.firing_cursor(id)).await, Ok(Some(cursor)) if cursor.is_open(at_ms)) {
+                confirmed = Instant::now();
+                continue;
+            }
+            // The tick of a schedule that was deleted or moved runs to its end.
+            let Some(schedule) = self.schedule_or_drop(id, birth) else { return pending().await };
+            let [unconfirmed_ms, after_ms] =
+                [confirmed.elapsed(), self.takeover_after()].map(|it| it.as_millis() as u64);
+            if stray(&schedule, at_ms).has_to_yield(self.context.wall_ms(), unconfirmed_ms, after_ms) {
+                return;
+            }
+        }
+    }
+
+    /// Waits for the record of an attempt, and for those of its retries. Returns `None` if the tick is lost.
+    async fn search(&self, id: CursorId, birth: &Birth, at_ms: u64, mut attempt: ActivationId) -> Option<End> {
+        let (namespace, tick, began) = (birth.namespace.as_str(), tick_id(id, at_ms), Instant::now());
+        let timeout_ms = self.schedule_or_drop(id, birth).map_or(0, |schedule| self.timeout_ms(&schedule));
+        let mut search = Search::new(self.takeover_after().as_micros() as u64, timeout_ms * 1_000);
+        loop {
+            let finding = match self.records.find_record(Scope { namespace, all_nodes: true }, attempt).await {
+                Ok(Gathered { found: Sought::Record(record), .. }) => match (retry_of(&record), fate_of(&record)) {
+                    (Some(retry), _) => {
+                        attempt = retry;
+                        Finding::Pending
+                    }
+                    (None, Some(end)) if end.0 != Fate::Indeterminate => return Some(end),
+                    _ if self.records.runs_at_owner(namespace, tick).await => Finding::Running,
+                    (None, end) => return end,
+                },
+                Ok(Gathered { found: Sought::Unfinished { .. }, .. }) => Finding::Pending,
+                Ok(_) if self.records.runs_at_owner(namespace, tick).await => Finding::Running,
+                Ok(Gathered { unanswered, .. }) if unanswered.is_empty() => Finding::Unknown,
+                Ok(Gathered { unanswered, .. }) => {
+                    self.slow_peer(|peer| unanswered.contains(peer)).map_or(Finding::Silent, |_| Finding::Unanswered)
+                }
+                Err(_) => Finding::Error,
+            };
+            // A schedule that is paused or gone does not wait for the timeout either.
+            let is_next_due = self.schedule_or_drop(id, birth).is_none_or(|schedule| {
+                schedule.is_paused || stray(&schedule, at_ms).next_ms.is_some_and(|ms| ms <= self.context.wall_ms())
+            });
+            let pause_us = search.pause_after(finding, began.elapsed().as_micros() as u64, is_next_due)?;
+            sleep(Duration::from_micros(pause_us)).await;
+        }
+    }
+
+    /// Retries a lost tick or calls its handler, unless an earlier node with the cursor has done so.
+    async fn follow_lost(&self, id: CursorId, birth: &Birth, at_ms: u64) -> Option<End> {
+        let (tick, scope) = (tick_id(id, at_ms), Scope { namespace: &birth.namespace, all_nodes: true });
+        let schedule = self.schedule_or_drop(id, birth)?;
+        let (target, call) = self.address(&schedule.target, call_of(tick, &schedule, at_ms)).await.ok()?;
+        let found = self.records.find_record(scope, lost_id(tick)).await;
+        if found.is_ok_and(|gathered| matches!(gathered.found, Sought::Record(_))) {
+            return self.search(id, birth, at_ms, lost_id(tick)).await;
+        }
+        if !self.cursors.look(|custody| custody.own().get(&id).is_some_and(|cursor| cursor.is_open(at_ms))) {
+            return None;
+        }
+        let submitted = self.invoker.follow_lost(tick, target, call).await?;
+        self.await_fate(id, birth, at_ms, submitted).await
+    }
+
+    /// The cursor of the node that fires the schedule, if one within reach does.
+    async fn firing_cursor(&self, id: CursorId) -> Option<Cursor> {
+        self.standings(&[id]).await.0.remove(&id).filter(|standing| standing.is_own).map(|standing| standing.cursor)
+    }
+
+    /// The timeout of a schedule's action. A trigger has none.
+    fn timeout_ms(&self, Schedule { target, .. }: &Schedule) -> u64 {
+        self.actions.registry().get_called(&target.namespace, &target.name).map_or(0, |action| action.limits.timeout)
+    }
+
+    fn takeover_after(&self) -> Duration {
+        self.context.config().journal.takeover_after
+    }
+
+    fn heartbeat(&self) -> Duration {
+        self.context.config().journal.heartbeat()
+    }
+}
+
+/// A trigger's tick succeeds if each active rule was accepted, or a retry of it succeeds.
+pub(super) async fn fate_of_fire(Fire { errors, followed }: Fire) -> End {
+    let mut failure = errors.first().map(ToString::to_string);
+    for mut submitted in followed {
+        let end = fate_of_attempts(&mut submitted).await;
+        failure = failure.or(end.filter(|(fate, _)| *fate != Fate::Success).map(|(_, detail)| detail));
+    }
+    failure.map_or((Fate::Success, String::new()), |detail| (Fate::Failed, detail))
+}
+
+async fn fate_of_attempts(submitted: &mut Submitted) -> Option<End> {
+    let end = fate_of(&*submitted.ended.recv().await?)?;
+    if end.0 == Fate::Refused {
+        // No limit has admitted the handler. The tick stays open for it, so that `--overlap` bounds such handlers.
+        submitted.ended.recv().await;
+    }
+    Some(end)
+}
+
+fn stray(schedule: &Schedule, at_ms: u64) -> Stray {
+    let next_ms = schedule.plan().ok().and_then(|plan| plan.timetable?.after(at_ms.max(plan.since_ms)));
+    Stray { at_ms, next_ms, overlap: schedule.policy.overlap }
+}
+
+fn retry_of(record: &ActivationRecord) -> Option<ActivationId> {
+    u128::from_str_radix(record.annotations.value("retry")?.as_str()?, 16).ok().map(ActivationId)
+}
+
+/// `None` for a tick that has yielded, which counts as lost.
+fn fate_of(record: &ActivationRecord) -> Option<End> {
+    #[derive(Deserialize)]
+    struct Failure {
+        error: Json,
+    }
+    if record.response.success {
+        return Some((Fate::Success, String::new()));
+    }
+    let failure = record.response.result.as_ref().and_then(|result| serde_json::from_str::<Failure>(result.get()).ok());
+    let detail = failure.map(|failure| failure.error.to_text()).unwrap_or_default();
+    let fate = match ["indeterminate", REFUSED].map(|key| record.annotations.value(key).is_some()) {
+        [true, _] => Fate::Indeterminate,
+        [_, true] => Fate::Refused,
+        _ => Fate::Failed,
+    };
+    (detail != YIELDED).then_some((fate, detail))
+}
