@@ -326,6 +326,11 @@ impl Peers {
         staying.map(|(id, p)| (id.clone(), p.clients.usual.clone())).collect()
     }
 
+    /// A peer that would stay, if this node had a route to it. Unlike a dead one, it holds up a leave.
+    pub(crate) fn out_of_reach(&self) -> Option<NodeId> {
+        self.lock().iter().find(|(_, p)| p.is_heard && !p.live && !p.left && !p.draining).map(|(id, _)| id.clone())
+    }
+
     /// The data folders of the chosen peers, as far as gossip has named them.
     pub(crate) fn folders(&self, choose: impl Fn(&Peer) -> bool) -> BTreeMap<NodeId, FolderId> {
         let table = self.lock();

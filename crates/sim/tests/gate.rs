@@ -75,7 +75,7 @@ fn broken_by(mutation: Mutation) -> &'static [&'static str] {
         Mutation::MissInSilence => &["T2_no_silent_miss"],
         Mutation::LoserDropsUncopied => &["A5_accepted_has_one_outcome"],
         Mutation::PromisedBeforeDisk | Mutation::JoinedRunsAgain | Mutation::RemovalForgotten => &[],
-        Mutation::HeartbeatIsEnough | Mutation::NeverRelays => &[],
+        Mutation::HeartbeatIsEnough | Mutation::NeverRelays | Mutation::OwnerUnasked => &[],
         Mutation::HangUpUnnoticed
         | Mutation::SilentOriginKept
         | Mutation::BrokenBodyEnds

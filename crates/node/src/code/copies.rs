@@ -179,7 +179,7 @@ impl CodeFiles {
             .map(|hash| async move { (self.spread(&hash, COPIES).await, hash) })
             .buffer_unordered(HANDED_AT_ONCE);
         while let Some((spread, hash)) = spreads.next().await {
-            if spread.stored == 0 && spread.failed > 0 {
+            if spread.stored == 0 && (spread.failed > 0 || self.membership.peers().out_of_reach().is_some()) {
                 return Err(format!("every peer failed to store code {hash}"));
             }
         }

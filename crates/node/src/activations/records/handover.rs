@@ -104,6 +104,9 @@ impl Records {
     pub(crate) async fn hand_records_over(&self, copies: u32) -> Result<(), String> {
         let staying: BTreeSet<_> = self.membership.peers().folders(|peer| peer.stays()).into_values().collect();
         if staying.is_empty() {
+            if let Some(peer) = self.membership.peers().out_of_reach() {
+                return Err(format!("{peer} can't be reached"));
+            }
             tracing::warn!(reason = "no peer is live", "{STAY_BEHIND}");
             return Ok(());
         }

@@ -61,7 +61,8 @@ impl Bundles {
             let Some(action) = used.actions.first().filter(|_| self.is_whole(&id)) else { continue };
             let is_lost = self.spread(&id, action, 1).await.stored == 0;
             // Earlier revisions are kept only as far as there is room.
-            if is_lost && used.age == 0 && !self.files.membership.peers().staying().is_empty() {
+            let peers = self.files.membership.peers();
+            if is_lost && used.age == 0 && (!peers.staying().is_empty() || peers.out_of_reach().is_some()) {
                 return Err(format!("every peer is too old or failed to store the large code of {action}"));
             }
         }
