@@ -196,8 +196,10 @@ impl Events {
 pub(super) async fn fate_of_fire(Fire { errors, followed }: Fire) -> End {
     let mut failure = errors.first().map(ToString::to_string);
     for mut submitted in followed {
-        let end = fate_of_attempts(&mut submitted).await;
-        failure = failure.or(end.filter(|(fate, _)| *fate != Fate::Success).map(|(_, detail)| detail));
+        let Some((fate, detail)) = fate_of_attempts(&mut submitted).await else {
+            return (Fate::Indeterminate, "the node lost sight of the retry of a rule".to_owned());
+        };
+        failure = failure.or((fate != Fate::Success).then_some(detail));
     }
     failure.map_or((Fate::Success, String::new()), |detail| (Fate::Failed, detail))
 }

@@ -201,12 +201,13 @@ impl Events {
             Err(EventError::Invoke(InvokeError::Unconfirmed { .. })) => None,
             Err(error) => Some((Fate::Refused, error.to_string())),
         };
-        let Some(end) = end else {
+        let has_fired = end.as_ref().is_none_or(|(fate, _)| *fate != Fate::Refused);
+        if let Some(end) = end {
+            self.end(id, at_ms, end);
+        } else {
             drop(untold);
-            return self.seek(id, &birth, at_ms).await;
-        };
-        let has_fired = end.0 != Fate::Refused;
-        self.end(id, at_ms, end);
+            self.seek(id, &birth, at_ms).await;
+        }
         if let Err(error) = Box::pin(self.after_alarm(&schedule, has_fired)).await {
             tracing::warn!(%error, trigger = %schedule.target, "an alarm that is over could not be cleaned up");
         }
