@@ -20,8 +20,6 @@ const ANSWER_DEADLINE: Duration = Duration::from_secs(5);
 const NO_ANSWER: &str = "no answer";
 const ANSWER_POLL: Duration = Duration::from_millis(2);
 const MAX_ANSWER_BYTES: u64 = 16 * 1024;
-/// A check takes an answer that is newer than this, so that many failed starts cost one.
-const CHECK_LASTS: Duration = Duration::from_secs(1);
 /// How long a failure is cached. The operator may be installing the interpreter.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
@@ -156,13 +154,16 @@ impl Lookup {
     }
 
     fn check(&self) -> Option<Result<(), String>> {
+        let asked = Instant::now();
         let mut found = self.found.lock().unwrap_or_else(PoisonError::into_inner);
-        if found.as_ref().is_none_or(|(at, _)| at.elapsed() >= CHECK_LASTS) {
+        // An older answer may be from before the interpreter broke. Checks that wait together share one.
+        if found.as_ref().is_none_or(|(at, _)| *at < asked) {
+            let began = Instant::now();
             let outcome = self.family.search(env::var_os("PATH").unwrap_or_default().as_os_str());
             if outcome.as_ref().is_err_and(|error| error.contains(NO_ANSWER)) {
                 return None;
             }
-            *found = Some((Instant::now(), outcome));
+            *found = Some((began, outcome));
         }
         found.as_ref().map(|(_, outcome)| outcome.clone().map(drop))
     }
@@ -302,6 +303,14 @@ mod tests {
         *lookup.found.lock().unwrap() =
             Some((Instant::now(), Ok(Interpreter { program: "/nowhere/tester".into(), base: None })));
         assert!(lookup.find().unwrap_err().contains("`tester` is not on PATH"));
+    }
+
+    #[test]
+    fn a_check_trusts_no_answer_from_before_it() {
+        let lookup = Lookup::new(FAMILY);
+        let a_moment_ago = Instant::now() - Duration::from_millis(1);
+        *lookup.found.lock().unwrap() = Some((a_moment_ago, Ok(Interpreter { program: "/bin/sh".into(), base: None })));
+        assert!(lookup.check().unwrap().is_err());
     }
 
     #[test]
