@@ -112,9 +112,12 @@ impl Shared {
     }
 
     pub(super) async fn discard(&self, found: &Found) -> Result<(), EngineError> {
-        let leftover = self.take_leftover(&found.id).ok_or_else(|| EngineError::Unknown(found.id.clone()))?;
-        // If the removal fails, the monitor's next listing finds an unknown container and retries.
-        self.remove_unknown(&leftover.label, &leftover.docker_id).await
+        let leftover = self.leftovers().iter().find(|leftover| leftover.label == found.id).cloned();
+        let leftover = leftover.ok_or_else(|| EngineError::Unknown(found.id.clone()))?;
+        let removed = self.remove_unknown(&leftover.label, &leftover.docker_id).await;
+        // Only now may the monitor take it for unknown. If the removal has failed, its next listing retries.
+        self.take_leftover(&found.id);
+        removed
     }
 
     /// Removes a container that is not in the table, and then its folder.

@@ -83,6 +83,9 @@ async fn a_taken_name_fails_the_start_and_its_holder_stays(bench: &Bench) {
 
 /// As after a crash: nothing was removed, and a new agent comes on the same data folder.
 async fn next_life(bench: &Bench) -> (DockerEngine, Found) {
+    // A first life that still watched would undo a resume, and the thaw before a removal.
+    bench.engine.hand_over(&[]).await;
+    std::fs::remove_file(bench.config.root.join("idle-at-last-stop")).unwrap();
     let next = bench.other(|config| {
         config.root.clone_from(&bench.config.root);
         config.instance.clone_from(&bench.config.instance);
@@ -147,9 +150,6 @@ async fn a_paused_container_is_charged_what_it_holds_in_the_next_life_too_and_ge
     assert!((22..44).contains(&charge), "{charge} MB");
     let (next, found) = next_life(bench).await;
     assert!(found.charge_mb.is_some_and(|found| found.abs_diff(charge) <= 2), "{found:?} after {charge} MB");
-    // The first life would take the resume for somebody else's.
-    bench.engine.hand_over(&[]).await;
-    std::fs::remove_file(bench.config.root.join("idle-at-last-stop")).unwrap();
     let spec = ContainerSpec { id: format!("{}0", bench.id).into(), ..bench.spec() };
     next.adopt(&found, spec.clone()).await.unwrap();
     next.resume(&spec.id).await.unwrap();
