@@ -1,5 +1,7 @@
 //! A long tick whose schedule changes its node.
 
+use std::time::{Duration, Instant};
+
 use embermesh_core::schedule::Fate;
 use embermesh_types::event_api::ScheduleView;
 use nix::sys::signal::Signal;
@@ -13,11 +15,17 @@ use crate::support::{Gate, Mesh, Plan, expect_words, until};
 
 /// n1 has fired `target` once, and `job` runs at `owner` until the gate opens. Returns the tick's id too.
 fn with_long_tick(owner: usize, target: &str, options: &str) -> (Mesh, Gate, String) {
-    with_deadline("300ms", owner, target, options)
+    with_deadline(3, "300ms", owner, target, options)
 }
 
-fn with_deadline(drain_deadline: &str, owner: usize, target: &str, options: &str) -> (Mesh, Gate, String) {
-    let plan = Plan::nodes(3).set("EMBERMESH_JOURNAL_TAKEOVER_AFTER", "2s").arg("--enable-fault-injection");
+fn with_deadline(
+    nodes: usize,
+    drain_deadline: &str,
+    owner: usize,
+    target: &str,
+    options: &str,
+) -> (Mesh, Gate, String) {
+    let plan = Plan::nodes(nodes).set("EMBERMESH_JOURNAL_TAKEOVER_AFTER", "2s").arg("--enable-fault-injection");
     let mesh = plan.set("EMBERMESH_PROTOCOL_DRAIN_DEADLINE", drain_deadline).start();
     let (user, gate) = (User::of(&mesh), Gate::of(&mesh, "job", json!({"limits": {"timeout": 300_000}})));
     gate.shut();
@@ -43,6 +51,13 @@ fn alerts(mesh: &Mesh, tick: &str) -> usize {
     User::of(mesh).types(0, "embermesh --api $n2 schedule pause s");
     until("nothing is owed", || (1..=3).all(|node| mesh[node].status()["owed"] == 0));
     records(&mesh[1], "alert", 1).iter().filter(|record| record["response"].to_string().contains(tick)).count()
+}
+
+fn backup_of(mesh: &Mesh, node: usize) -> usize {
+    let name = format!("n{node}");
+    let view =
+        shown(&mesh[node], "s", "it has a backup", |view| view.node == Some(name.clone()) && view.backup.is_some());
+    view.backup.unwrap()[1..].parse().unwrap()
 }
 
 #[test]
@@ -108,11 +123,67 @@ fn a_node_that_is_cut_off_ends_its_tick_before_the_heir_begins_the_next_and_call
 
 #[test]
 fn a_tick_that_succeeds_while_its_node_stops_does_not_count_as_lost() {
-    let (mut mesh, gate, tick) = with_deadline("60s", 3, "job", "");
+    let (mut mesh, gate, tick) = with_deadline(3, "60s", 3, "job", "");
     mesh[1].signal(Signal::SIGTERM);
     at_heir(&mesh, "a peer has it", |view| view.running == [tick.clone()]);
     gate.open();
     mesh.agent(1).expect_clean_end();
     let view = at_heir(&mesh, "the tick has a fate", |view| !view.running.contains(&tick));
     assert_eq!(count(&view, Fate::Indeterminate), 0, "{view:?}");
+}
+
+#[test]
+fn a_tick_that_yields_reaches_its_handler_although_no_heir_ever_comes() {
+    let (mut mesh, _gate, tick) = with_deadline(2, "300ms", 1, "job", "--on-failure alert");
+    mesh.agent(2).kill();
+    until("the tick yields", || mesh[1].status()["running"] == 0);
+    expect_words(&json!(records(&mesh[1], "alert", 1)).to_string(), &[&tick, "another one was due"]);
+}
+
+#[test]
+fn an_heir_that_returns_drops_its_retry_of_a_tick_that_a_second_heir_has_followed_up() {
+    let (mut mesh, _gate, tick) =
+        with_deadline(4, "300ms", 1, "job", "-a idempotent true --retries 1 --retry-backoff 100ms");
+    let (user, mut chain) = (User::of(&mesh), vec![1]);
+    let mut retries = Vec::new();
+    for _ in 0..2 {
+        let (node, heir) = (chain[chain.len() - 1], backup_of(&mesh, chain[chain.len() - 1]));
+        user.types(0, &format!("embermesh --api $n{heir} action update job --require node=n{heir}"));
+        mesh.agent(node).kill();
+        until("the heir retries the tick", || mesh[heir].status()["running"] == 1);
+        until("the other counts as dead", || mesh.sees(heir, &format!("n{node}"), "dead"));
+        retries.push(annotation(&records(&mesh[heir], "job", 1)[0], "retry").clone());
+        chain.push(heir);
+    }
+    assert_ne!(retries[0], retries[1]);
+    mesh.agent(chain[1]).settings.join = vec![mesh[chain[2]].mesh_addr()];
+    mesh.agent(chain[1]).restart();
+    let retry = mesh[chain[1]].record(retries[0].as_str().unwrap());
+    expect_words(&retry.to_string(), &["has followed this tick up"]);
+    let view = shown(&mesh[chain[2]], "s", "the tick is open", |_| true);
+    assert_eq!((view.running, &mesh[chain[2]].status()["running"]), (vec![tick], &json!(1)));
+}
+
+#[test]
+fn a_tick_outlasts_a_silent_bystander_and_the_stop_of_all_its_peers() {
+    let (mut mesh, gate, tick) = with_deadline(4, "120s", 1, "job", "");
+    let heir = backup_of(&mesh, 1);
+    mesh[1].signal(Signal::SIGTERM);
+    let others = [heir, backup_of(&mesh, heir)];
+    let bystander = (2..=4).find(|node| !others.contains(node)).unwrap();
+    mesh[bystander].signal(Signal::SIGSTOP);
+    let before = count(&shown(&mesh[heir], "s", "it is shown", |_| true), Fate::Overlap);
+    shown(&mesh[heir], "s", "ticks are skipped", |view| count(view, Fate::Overlap) > before + 5);
+    mesh[bystander].signal(Signal::SIGCONT);
+    until("it is back", || mesh.sees(1, &format!("n{bystander}"), "live"));
+    (2..=4).for_each(|node| mesh.agent(node).stop());
+    let alone = Instant::now();
+    until("it has been alone for twice its patience", || {
+        assert_eq!(mesh[1].status()["running"], 1);
+        alone.elapsed() > Duration::from_secs(4)
+    });
+    gate.open();
+    mesh.agent(1).expect_clean_end();
+    mesh.agent(1).restart();
+    assert_eq!(mesh[1].record(&tick)["response"]["success"], true);
 }

@@ -10,7 +10,7 @@ mod async_invoke;
 pub mod invocation;
 pub(crate) mod record;
 mod recovery;
-mod retry;
+pub(crate) mod retry;
 mod sequence;
 mod service_tick;
 pub(crate) mod system;

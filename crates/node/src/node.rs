@@ -298,8 +298,8 @@ impl SystemActions for Parts {
         self.services.send_tick(tick).await
     }
 
-    async fn may_resume(&self, namespace: &str, tick: embermesh_core::ActivationId) -> bool {
-        self.events.may_resume(namespace, tick).await
+    async fn may_resume(&self, namespace: &str, tick: embermesh_core::ActivationId, is_handler: bool) -> bool {
+        self.events.may_resume(namespace, tick, is_handler).await
     }
 
     async fn cancel(&self, namespace: &str, id: embermesh_core::ActivationId) {

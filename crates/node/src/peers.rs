@@ -35,7 +35,8 @@ use embermesh_core::{Epoch, NodeId};
 use embermesh_host::blocking::LARGE_BYTES;
 use embermesh_proto::v1;
 use embermesh_proto::v1::mesh_client::MeshClient;
-use futures::future::join_all;
+use futures::stream::FuturesUnordered;
+use futures::{Stream, StreamExt as _};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
@@ -290,18 +291,29 @@ impl Peers {
 
     /// Asks all live peers. Returns their answers, and the peers that gave none in time.
     pub(crate) async fn inspect<T: DeserializeOwned>(&self, question: v1::InspectRequest) -> (Vec<T>, Vec<String>) {
-        let ask = |(peer, mut client): (NodeId, Client)| {
-            let question = question.clone();
-            async move { (peer, timeout(INSPECT, client.inspect(question)).await) }
-        };
         let (mut answers, mut unreachable) = (Vec::new(), Vec::new());
-        for (peer, reply) in join_all(self.live().into_iter().map(ask).collect::<Vec<_>>()).await {
-            match reply.ok().and_then(|reply| serde_json::from_slice(&reply.ok()?.into_inner().json).ok()) {
+        for (peer, answer) in self.inspections(question).collect::<BTreeMap<_, _>>().await {
+            match answer {
                 Some(answer) => answers.push(answer),
                 None => unreachable.push(peer.to_string()),
             }
         }
         (answers, unreachable)
+    }
+
+    /// The answers of the live peers as they arrive.
+    pub(crate) fn inspections<T: DeserializeOwned>(
+        &self,
+        question: v1::InspectRequest,
+    ) -> impl Stream<Item = (NodeId, Option<T>)> + Unpin + use<T> {
+        let ask = |(peer, mut client): (NodeId, Client)| {
+            let question = question.clone();
+            async move {
+                let reply = timeout(INSPECT, client.inspect(question)).await.ok().and_then(Result::ok);
+                (peer, reply.and_then(|reply| serde_json::from_slice(&reply.into_inner().json).ok()))
+            }
+        };
+        FuturesUnordered::from_iter(self.live().into_iter().map(ask))
     }
 
     /// The peers to query for activation records, and the peers whose records are unavailable. The latter died within

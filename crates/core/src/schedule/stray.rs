@@ -9,15 +9,18 @@ pub struct Stray {
     /// The tick after it, unless the schedule is paused or over.
     pub next_ms: Option<u64>,
     pub overlap: Overlap,
+    /// The timeout of its action, if an heir would retry the tick after that.
+    pub retried_after_ms: Option<u64>,
 }
 
 impl Stray {
     /// Whether its run has to end, when for `unconfirmed_ms` no firing node has shown the tick as open. An heir waits
-    /// twice `takeover_after_ms` before it gives a tick up, so the run ends before the next one begins.
+    /// twice `takeover_after_ms` before it gives a tick up, so the run ends before the next tick or the retry begins.
     pub fn has_to_yield(self, now_ms: u64, unconfirmed_ms: u64, takeover_after_ms: u64) -> bool {
         self.overlap != Overlap::Run
             && unconfirmed_ms >= takeover_after_ms
-            && self.next_ms.is_some_and(|next_ms| next_ms <= now_ms + takeover_after_ms)
+            && (self.next_ms.is_some_and(|next_ms| next_ms <= now_ms + takeover_after_ms)
+                || self.retried_after_ms.is_some_and(|after_ms| unconfirmed_ms >= after_ms))
     }
 
     /// Whether it may begin a run after a restart or a takeover, which would end by `until_ms`. `firing` is the cursor

@@ -202,7 +202,7 @@ fn a_tick_that_a_silent_node_may_have_is_given_up_for_the_next_one_or_after_its_
 
 #[test]
 fn a_stray_run_yields_shortly_before_the_next_tick_unless_ticks_may_overlap() {
-    let stray = Stray { at_ms: 0, next_ms: Some(60), overlap: Overlap::Skip };
+    let stray = Stray { at_ms: 0, next_ms: Some(60), overlap: Overlap::Skip, retried_after_ms: None };
     let yields = [(54, 5), (55, 4), (55, 5)].map(|(now, unconfirmed)| stray.has_to_yield(now, unconfirmed, 5));
     assert_eq!(yields, [false, false, true]);
     for other in [Stray { overlap: Overlap::Run, ..stray }, Stray { next_ms: None, ..stray }] {
@@ -211,9 +211,15 @@ fn a_stray_run_yields_shortly_before_the_next_tick_unless_ticks_may_overlap() {
 }
 
 #[test]
+fn a_stray_run_yields_before_an_heir_retries_it_although_no_tick_is_due() {
+    let stray = Stray { at_ms: 0, next_ms: None, overlap: Overlap::Skip, retried_after_ms: Some(30) };
+    assert_eq!([29, 30].map(|unconfirmed| stray.has_to_yield(99, unconfirmed, 5)), [false, true]);
+}
+
+#[test]
 fn a_recovered_tick_runs_if_its_cursor_waits_for_it_or_no_other_is_in_its_way() {
     let (mut rig, at) = (Rig::new(Missed::Latest, Overlap::Skip), |minute| START + minute * MINUTE);
-    let stray = Stray { at_ms: at(10), next_ms: Some(at(20)), overlap: Overlap::Skip };
+    let stray = Stray { at_ms: at(10), next_ms: Some(at(20)), overlap: Overlap::Skip, retried_after_ms: None };
     let resumes = |firing: Option<&Cursor>| [19, 21].map(|until| stray.may_resume(firing, at(until)));
     rig.begin(10);
     assert_eq!([resumes(Some(&rig.cursor)), resumes(None)], [[true, true], [true, false]]);

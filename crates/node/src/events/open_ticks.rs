@@ -2,11 +2,12 @@
 //!
 //! | the node | does | by the core's |
 //! | --- | --- | --- |
-//! | that fired the tick | ends its run if no firing node waits for it, and the next tick is due | `Stray::has_to_yield` |
+//! | that fired the tick | ends its run if no firing node waits for it, and the next tick or a retry is due | `Stray::has_to_yield` |
 //! | that recovers it from a journal | runs it only if no other tick is in its way | `Stray::may_resume` |
 //! | that has the cursor | seeks its record, and follows it up if it is lost | `Search` |
 
 use std::future::pending;
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use embermesh_core::ActivationId;
@@ -15,22 +16,48 @@ use embermesh_core::schedule::{
 };
 use embermesh_store::ActivationRecord;
 use embermesh_types::json::Json;
+use futures::StreamExt as _;
 use serde::Deserialize;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Events;
 use super::scheduler::call_of;
 use super::triggers::Fire;
+use super::views::{Standing, question_for};
 use crate::actions::registry::entity::Schedule;
 use crate::activations::records::{Gathered, Scope, Sought};
-use crate::context::activation_id::made_ms;
-use crate::invoke::tick::{REFUSED, Submitted, YIELDED, lost_id};
+use crate::context::activation_id::{following, made_ms};
+use crate::invoke::retry::{ON_FAILURE_KEY, RETRY_KEY};
+use crate::invoke::tick::{REFUSED, Submitted, lost_at, lost_id};
 
 /// By then an heir has looked for a record once more.
 const HEIR_LOOKS_WITHIN: Duration = Duration::from_micros(LONGEST_PAUSE_US * 3 / 2);
+/// For so many `takeover_after` a handler waits for an heir, which may call it too. A tick waits for two.
+const HANDLER_PATIENCE: u32 = 12;
+/// The silent nodes whose follow-ups of a lost tick are looked for.
+const MOST_HEIRS: usize = 8;
+/// How long the follow-up of a lost tick waits for a vote on its cursor.
+const LONGEST_DISPUTE: Duration = Duration::from_secs(86_400);
+
+/// Who fires a schedule.
+enum Firing {
+    Node(Cursor),
+    /// All nodes that have not left say that they don't.
+    Nobody,
+    Unknown,
+}
 
 /// A tick's fate, with the error behind it.
 type End = (Fate, String);
+
+impl Firing {
+    fn cursor(&self) -> Option<&Cursor> {
+        match self {
+            Self::Node(cursor) => Some(cursor),
+            Self::Nobody | Self::Unknown => None,
+        }
+    }
+}
 
 impl Events {
     /// Waits for the last attempt of a tick that runs here. Returns `None` if its fate has to be sought.
@@ -65,7 +92,7 @@ impl Events {
     /// Waits until the node with the cursor knows that the tick has ended here.
     pub(super) async fn await_heir(&self, id: CursorId, at_ms: u64) {
         let is_told = async {
-            while self.firing_cursor(id).await.is_none_or(|cursor| cursor.is_open(at_ms)) {
+            while self.firing(id).await.cursor().is_none_or(|cursor| cursor.is_open(at_ms)) {
                 sleep(self.heartbeat() / 5).await;
             }
         };
@@ -78,30 +105,37 @@ impl Events {
         let mut end = self.search(id, birth, at_ms, tick).await;
         // Only the node with the cursor follows a tick up. A dispute ends with a verdict or a `move`.
         if end.is_none() {
-            while self.cursors.change(|custody| custody.disputed(id).any(|cursor| cursor.is_open(at_ms))) {
-                sleep(self.heartbeat()).await;
-            }
+            let is_settled = async {
+                while self.cursors.change(|custody| custody.disputed(id).any(|cursor| cursor.is_open(at_ms))) {
+                    sleep(self.heartbeat()).await;
+                }
+            };
+            timeout(LONGEST_DISPUTE, is_settled).await.ok();
             end = self.follow_lost(id, birth, at_ms).await;
         }
         let lost = || (Fate::Indeterminate, format!("no live node has the outcome of activation {tick}"));
         self.end(id, at_ms, end.unwrap_or_else(lost));
     }
 
-    /// Whether a recovered tick may begin a run. Waits for a moment until a node fires its schedule.
-    pub(crate) async fn may_resume(&self, namespace: &str, tick: ActivationId) -> bool {
+    /// Whether a tick that no task of its schedule watches may begin a run. Waits until a node fires the schedule.
+    pub(crate) async fn may_resume(&self, namespace: &str, tick: ActivationId, is_handler: bool) -> bool {
         let (at_ms, began) = (made_ms(tick), Instant::now());
         let mut schedules = self.actions.registry().collection::<Schedule>(namespace).into_iter();
         let Some(schedule) = schedules.find(|schedule| tick_id(schedule.cursor_id(), at_ms) == tick) else {
             return true;
         };
+        let patience = self.takeover_after() * if is_handler { HANDLER_PATIENCE } else { 2 };
+        // Until it closes the tick, an heir may yet call the handler.
+        let decides = |cursor: &Cursor| !(is_handler && cursor.is_open(at_ms));
         let firing = loop {
-            let firing = self.firing_cursor(schedule.cursor_id()).await;
-            if firing.is_some() || began.elapsed() >= 2 * self.takeover_after() {
+            let firing = self.firing(schedule.cursor_id()).await;
+            if firing.cursor().is_some_and(decides) || began.elapsed() >= patience {
                 break firing;
             }
             sleep(self.heartbeat() / 2).await;
         };
-        stray(&schedule, at_ms).may_resume(firing.as_ref(), self.context.wall_ms() + self.timeout_ms(&schedule))
+        let until_ms = self.context.wall_ms() + self.timeout_ms(&schedule);
+        is_handler || self.stray(&schedule, at_ms).may_resume(firing.cursor(), until_ms)
     }
 
     /// Returns once the tick's run has to end.
@@ -110,7 +144,12 @@ impl Events {
         loop {
             sleep(self.heartbeat()).await;
             let patience = self.takeover_after().saturating_sub(confirmed.elapsed()).max(self.heartbeat());
-            if matches!(timeout(patience, self.firing_cursor(id)).await, Ok(Some(cursor)) if cursor.is_open(at_ms)) {
+            let is_in_no_way = match timeout(patience, self.firing(id)).await {
+                Ok(Firing::Node(cursor)) => cursor.is_open(at_ms),
+                Ok(Firing::Nobody) => true,
+                Ok(Firing::Unknown) | Err(_) => false,
+            };
+            if is_in_no_way {
                 confirmed = Instant::now();
                 continue;
             }
@@ -118,7 +157,7 @@ impl Events {
             let Some(schedule) = self.schedule_or_drop(id, birth) else { return pending().await };
             let [unconfirmed_ms, after_ms] =
                 [confirmed.elapsed(), self.takeover_after()].map(|it| it.as_millis() as u64);
-            if stray(&schedule, at_ms).has_to_yield(self.context.wall_ms(), unconfirmed_ms, after_ms) {
+            if self.stray(&schedule, at_ms).has_to_yield(self.context.wall_ms(), unconfirmed_ms, after_ms) {
                 return;
             }
         }
@@ -136,9 +175,10 @@ impl Events {
                         attempt = retry;
                         Finding::Pending
                     }
-                    (None, Some(end)) if end.0 != Fate::Indeterminate => return Some(end),
-                    _ if self.records.runs_at_owner(namespace, tick).await => Finding::Running,
-                    (None, end) => return end,
+                    (None, (Fate::Indeterminate, _)) if self.records.runs_at_owner(namespace, tick).await => {
+                        Finding::Running
+                    }
+                    (None, end) => return Some(end),
                 },
                 Ok(Gathered { found: Sought::Unfinished { .. }, .. }) => Finding::Pending,
                 Ok(_) if self.records.runs_at_owner(namespace, tick).await => Finding::Running,
@@ -148,23 +188,60 @@ impl Events {
                 }
                 Err(_) => Finding::Error,
             };
-            // A schedule that is paused or gone does not wait for the timeout either.
+            // A schedule that is gone does not wait for the timeout either.
             let is_next_due = self.schedule_or_drop(id, birth).is_none_or(|schedule| {
-                schedule.is_paused || stray(&schedule, at_ms).next_ms.is_some_and(|ms| ms <= self.context.wall_ms())
+                self.stray(&schedule, at_ms).next_ms.is_some_and(|ms| ms <= self.context.wall_ms())
             });
-            let pause_us = search.pause_after(finding, began.elapsed().as_micros() as u64, is_next_due)?;
-            sleep(Duration::from_micros(pause_us)).await;
+            if let Some(pause_us) = search.pause_after(finding, began.elapsed().as_micros() as u64, is_next_due) {
+                sleep(Duration::from_micros(pause_us)).await;
+                continue;
+            }
+            // With two copies, a follow-up outlives the node that has the record before it.
+            match self.follow_up_of(id, birth, attempt).await? {
+                ControlFlow::Continue(retry) => attempt = retry,
+                ControlFlow::Break(end) => return Some(end),
+            }
         }
+    }
+
+    /// The retry of an attempt without a record, or the tick's end if a live node has its handler.
+    async fn follow_up_of(
+        &self,
+        id: CursorId,
+        birth: &Birth,
+        attempt: ActivationId,
+    ) -> Option<ControlFlow<End, ActivationId>> {
+        let schedule = self.schedule_or_drop(id, birth)?;
+        let action = self.actions.registry().get_called(&schedule.target.namespace, &schedule.target.name)?;
+        let [retry, handler] = [RETRY_KEY, ON_FAILURE_KEY].map(|key| following(attempt, key));
+        if action.retries().most > 0 && self.is_known(&birth.namespace, retry).await {
+            return Some(ControlFlow::Continue(retry));
+        }
+        let end = (Fate::Indeterminate, format!("its record is lost, and its handler is activation {handler}"));
+        (action.on_failure().is_some() && self.is_known(&action.namespace, handler).await)
+            .then_some(ControlFlow::Break(end))
+    }
+
+    async fn is_known(&self, namespace: &str, id: ActivationId) -> bool {
+        let found = self.records.find_record(Scope { namespace, all_nodes: true }, id).await;
+        found.is_ok_and(|gathered| !matches!(gathered.found, Sought::Unknown))
     }
 
     /// Retries a lost tick or calls its handler, unless an earlier node with the cursor has done so.
     async fn follow_lost(&self, id: CursorId, birth: &Birth, at_ms: u64) -> Option<End> {
-        let (tick, scope) = (tick_id(id, at_ms), Scope { namespace: &birth.namespace, all_nodes: true });
-        let schedule = self.schedule_or_drop(id, birth)?;
+        let (tick, schedule) = (tick_id(id, at_ms), self.schedule_or_drop(id, birth)?);
         let (target, call) = self.address(&schedule.target, call_of(tick, &schedule, at_ms)).await.ok()?;
-        let found = self.records.find_record(scope, lost_id(tick)).await;
-        if found.is_ok_and(|gathered| matches!(gathered.found, Sought::Record(_))) {
-            return self.search(id, birth, at_ms, lost_id(tick)).await;
+        let (lost, scope) = (lost_id(tick), Scope { namespace: &birth.namespace, all_nodes: true });
+        let silent = match self.records.find_record(scope, lost).await {
+            Ok(Gathered { found: Sought::Record(_), .. }) => return self.search(id, birth, at_ms, lost).await,
+            found => found.map(|gathered| gathered.unanswered).unwrap_or_default(),
+        };
+        for heir in silent.iter().take(MOST_HEIRS).chain([self.context.id()]) {
+            match self.follow_up_of(id, birth, lost_at(lost, heir)).await {
+                Some(ControlFlow::Continue(retry)) => return self.search(id, birth, at_ms, retry).await,
+                Some(ControlFlow::Break(end)) => return Some(end),
+                None => {}
+            }
         }
         if !self.cursors.look(|custody| custody.own().get(&id).is_some_and(|cursor| cursor.is_open(at_ms))) {
             return None;
@@ -173,9 +250,29 @@ impl Events {
         self.await_fate(id, birth, at_ms, submitted).await
     }
 
-    /// The cursor of the node that fires the schedule, if one within reach does.
-    async fn firing_cursor(&self, id: CursorId) -> Option<Cursor> {
-        self.standings(&[id]).await.0.remove(&id).filter(|standing| standing.is_own).map(|standing| standing.cursor)
+    /// Returns at the answer of the firing node, so that a silent one holds nothing up.
+    async fn firing(&self, id: CursorId) -> Firing {
+        if let Some(cursor) = self.cursors.look(|custody| custody.own().get(&id).cloned()) {
+            return Firing::Node(cursor);
+        }
+        let peers = self.membership.peers();
+        let mut unheard = peers.addresses(|peer| !peer.live && !peer.left).len();
+        let mut answers = peers.inspections::<Vec<Standing>>(question_for(&[id]));
+        while let Some((_, answer)) = answers.next().await {
+            unheard += usize::from(answer.is_none());
+            if let Some(standing) = answer.into_iter().flatten().find(|standing| standing.is_own) {
+                return Firing::Node(standing.cursor);
+            }
+        }
+        if unheard == 0 { Firing::Nobody } else { Firing::Unknown }
+    }
+
+    fn stray(&self, schedule: &Schedule, at_ms: u64) -> Stray {
+        let next_ms = schedule.plan().ok().and_then(|plan| plan.timetable?.after(at_ms.max(plan.since_ms)));
+        let action = self.actions.registry().get_called(&schedule.target.namespace, &schedule.target.name);
+        let retried = action.filter(|action| action.retries().pause_ms(0, true, 0).is_some());
+        let retried_after_ms = retried.map(|action| action.limits.timeout);
+        Stray { at_ms, next_ms, overlap: schedule.policy.overlap, retried_after_ms }
     }
 
     /// The timeout of a schedule's action. A trigger has none.
@@ -205,7 +302,7 @@ pub(super) async fn fate_of_fire(Fire { errors, followed }: Fire) -> End {
 }
 
 async fn fate_of_attempts(submitted: &mut Submitted) -> Option<End> {
-    let end = fate_of(&*submitted.ended.recv().await?)?;
+    let end = fate_of(&*submitted.ended.recv().await?);
     if end.0 == Fate::Refused {
         // No limit has admitted the handler. The tick stays open for it, so that `--overlap` bounds such handlers.
         submitted.ended.recv().await;
@@ -213,23 +310,17 @@ async fn fate_of_attempts(submitted: &mut Submitted) -> Option<End> {
     Some(end)
 }
 
-fn stray(schedule: &Schedule, at_ms: u64) -> Stray {
-    let next_ms = schedule.plan().ok().and_then(|plan| plan.timetable?.after(at_ms.max(plan.since_ms)));
-    Stray { at_ms, next_ms, overlap: schedule.policy.overlap }
-}
-
 fn retry_of(record: &ActivationRecord) -> Option<ActivationId> {
-    u128::from_str_radix(record.annotations.value("retry")?.as_str()?, 16).ok().map(ActivationId)
+    u128::from_str_radix(record.annotations.value(RETRY_KEY)?.as_str()?, 16).ok().map(ActivationId)
 }
 
-/// `None` for a tick that has yielded, which counts as lost.
-fn fate_of(record: &ActivationRecord) -> Option<End> {
+fn fate_of(record: &ActivationRecord) -> End {
     #[derive(Deserialize)]
     struct Failure {
         error: Json,
     }
     if record.response.success {
-        return Some((Fate::Success, String::new()));
+        return (Fate::Success, String::new());
     }
     let failure = record.response.result.as_ref().and_then(|result| serde_json::from_str::<Failure>(result.get()).ok());
     let detail = failure.map(|failure| failure.error.to_text()).unwrap_or_default();
@@ -238,5 +329,5 @@ fn fate_of(record: &ActivationRecord) -> Option<End> {
         [_, true] => Fate::Refused,
         _ => Fate::Failed,
     };
-    (detail != YIELDED).then_some((fate, detail))
+    (fate, detail)
 }

@@ -88,18 +88,19 @@ impl Events {
     pub(super) async fn standings(&self, ids: &[CursorId]) -> (BTreeMap<CursorId, Standing>, Option<NodeId>) {
         let (mut all, mut slow) = (self.own_standings(ids), None);
         if all.iter().filter(|standing| standing.is_own).count() < ids.len() {
-            let question = v1::InspectRequest {
-                what: "schedules".to_owned(),
-                scope: serde_json::to_vec(ids).unwrap_or_default(),
-                ..Default::default()
-            };
-            let (answers, silent) = self.membership.peers().inspect::<Vec<_>>(question).await;
+            let (answers, silent) = self.membership.peers().inspect::<Vec<_>>(question_for(ids)).await;
             all.extend(answers.into_iter().flatten());
             slow = self.slow_peer(|peer| silent.contains(&peer.to_string()));
         }
         all.sort_by_key(|standing| (standing.is_own, standing.cursor.due_ms()));
         (all.into_iter().map(|standing| (standing.id, standing)).collect(), slow)
     }
+}
+
+/// Asks a peer for its standings.
+pub(super) fn question_for(ids: &[CursorId]) -> v1::InspectRequest {
+    let scope = serde_json::to_vec(ids).unwrap_or_default();
+    v1::InspectRequest { what: "schedules".to_owned(), scope, ..Default::default() }
 }
 
 fn view(schedule: &Schedule, id: CursorId, standing: Option<Standing>, now_ms: u64) -> ScheduleView {

@@ -126,9 +126,12 @@ impl Durability {
 
 impl Source {
     /// Whether it, or what it follows, comes from the journal.
-    pub(super) fn is_recovered(&self) -> bool {
+    /// Whether a schedule's heir may be following the same tick up: it is recovered, or follows one that has yielded.
+    pub(super) fn is_stray(&self) -> bool {
         match self {
-            Self::RetryOf(earlier) | Self::HandlerOf(earlier) => earlier.durability.source.is_recovered(),
+            Self::RetryOf(earlier) | Self::HandlerOf(earlier) => {
+                earlier.has_yielded() || earlier.durability.source.is_stray()
+            }
             other => matches!(other, Self::Recovery),
         }
     }

@@ -162,7 +162,7 @@ impl Invoker {
     }
 
     /// Rebuilds an activation that has run, with the action's current entry, which may be a tombstone.
-    fn activation_to_record(&self, accepted: &AcceptedCall, attempt: u32) -> Option<Arc<Activation>> {
+    pub(super) fn activation_to_record(&self, accepted: &AcceptedCall, attempt: u32) -> Option<Arc<Activation>> {
         let entry = self.actions.registry().get_accepted(&accepted.namespace, &accepted.name)?;
         Some(activation_of(accepted, entry.into(), attempt))
     }

@@ -21,12 +21,17 @@ use tokio::time::{Instant, sleep_until};
 use super::async_invoke::{Durability, Source};
 use super::invocation::Call;
 use super::recovery::UNKNOWN_ACTION;
+use super::tick::{YIELDED, lost_at};
 use super::{Activation, CANCELLED, Invoker};
+use crate::activations::failure_record;
 use crate::activations::records::{Scope, Sought};
 use crate::containers::ABORTED;
 use crate::context::activation_id::{self, hex};
-use crate::context::transaction::{HANDLER, RETRY, retried};
+use crate::context::transaction::{HANDLER, LOST, RETRY, retried};
 
+/// The annotations that name a follow-up. Its id derives from the key.
+pub(crate) const RETRY_KEY: &str = "retry";
+pub(crate) const ON_FAILURE_KEY: &str = "onFailure";
 /// A node with so many pending activations begins no retry, and with twice as many calls no handler.
 const MOST_PENDING: usize = 32_768;
 const TOO_MANY: &str = "the node has too many pending activations";
@@ -48,12 +53,15 @@ impl Invoker {
             failed.entry.retries().pause_ms(retried, is_indeterminate, activation_id::hash(failed.hex.as_bytes()));
         let handler = failed.entry.on_failure().filter(|_| !transaction.ends_with(HANDLER));
         let has_retries = retried < failed.entry.retries().most;
-        // The schedule's node follows up a tick that has yielded.
-        let is_over = was_cancelled(record) || failed.has_yielded();
+        // A retry would be in the way of what the tick has yielded to.
+        pause_ms.take_if(|_| ended_with(record, YIELDED));
+        let is_over = ended_with(record, CANCELLED) || ended_with(record, ABORTED);
         if !has_retries && handler.is_none() || is_over || !self.may_continue(failed.id).await {
             return None;
         }
-        let [retry, on_failure] = ["retry", "onFailure"].map(|key| (key, activation_id::following(failed.id, key)));
+        let is_lost = failed.call.transaction_id.ends_with(LOST);
+        let earlier = if is_lost { lost_at(failed.id, self.context.id()) } else { failed.id };
+        let [retry, on_failure] = [RETRY_KEY, ON_FAILURE_KEY].map(|key| (key, activation_id::following(earlier, key)));
         for (key, id) in [retry, on_failure] {
             if self.is_followed(failed, id).await {
                 Arc::make_mut(record).annotations.add(key, hex(id));
@@ -90,7 +98,7 @@ impl Invoker {
         let invoker = self.clone();
         self.context.lifecycle().track(Box::pin(async move {
             let accepted = next.accepted();
-            if !invoker.may_begin(&accepted, next.durability.source.is_recovered(), false).await {
+            if !invoker.may_begin(&accepted, next.durability.source.is_stray(), false).await {
                 return;
             }
             let newest = invoker.actions.registry().get_runnable(&accepted.namespace, &accepted.name);
@@ -115,22 +123,32 @@ impl Invoker {
 
     /// Waits until a follow-up or a recovered activation is due. On `false` it has a record, or is no longer this
     /// incarnation's.
-    pub(super) async fn may_begin(&self, accepted: &AcceptedCall, is_recovered: bool, may_have_run: bool) -> bool {
+    pub(super) async fn may_begin(
+        self: &Arc<Self>,
+        accepted: &AcceptedCall,
+        is_stray: bool,
+        may_have_run: bool,
+    ) -> bool {
         if !self.back_off(accepted).await {
             return false;
         }
         let superseded = tokio::select! {
             biased;
-            why = Box::pin(self.why_superseded(accepted, is_recovered)) => why,
+            why = Box::pin(self.why_superseded(accepted, is_stray)) => why,
             () = self.context.lifecycle().stopped() => return false,
         };
         if !self.is_still_pending(accepted.id).await {
             return false;
         }
-        if let Some(why) = superseded {
-            self.record_failed(accepted, why, may_have_run).await;
+        let Some(why) = superseded else { return true };
+        match self.activation_to_record(accepted, 0).filter(|_| why == YIELDED) {
+            Some(tick) => {
+                let record = failure_record(accepted, why, may_have_run, self.context.wall_ms());
+                self.conclude(&tick, record.into(), may_have_run).await;
+            }
+            None => self.record_failed(accepted, why, may_have_run).await,
         }
-        superseded.is_none()
+        false
     }
 
     /// Waits for a retry's time, or for a drain. Returns false if the node stops, which leaves the retry to its next start.
@@ -225,8 +243,7 @@ impl Invoker {
     }
 }
 
-/// Of a run at a peer, only the result tells that.
-fn was_cancelled(record: &ActivationRecord) -> bool {
-    let results = [CANCELLED, ABORTED].map(|error| json!({ "error": error }).to_string());
-    record.response.result.as_ref().is_some_and(|result| results.iter().any(|cancelled| cancelled == result.get()))
+/// Of a run at a peer, only the result tells why it has ended.
+fn ended_with(record: &ActivationRecord, error: &str) -> bool {
+    record.response.result.as_ref().is_some_and(|result| result.get() == json!({ "error": error }).to_string())
 }

@@ -20,8 +20,8 @@ pub(crate) trait SystemActions: Send + Sync {
     async fn alarm(&self, feed: &str, params: Map<String, Value>) -> Result<Value, String>;
     fn api_url(&self) -> String;
     async fn send_tick(&self, tick: &Activation) -> Outcome;
-    /// Whether a recovered tick can run without breaking its schedule's `--overlap`.
-    async fn may_resume(&self, namespace: &str, tick: ActivationId) -> bool;
+    /// Whether a recovered tick can run without breaking its schedule's `--overlap`. Its handler always can.
+    async fn may_resume(&self, namespace: &str, tick: ActivationId, is_handler: bool) -> bool;
     async fn cancel(&self, namespace: &str, id: ActivationId);
 }
 

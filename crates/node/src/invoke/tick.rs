@@ -4,12 +4,14 @@
 //! record has an id of its own, because the tick's node may return with the true one.
 
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
-use embermesh_core::ActivationId;
+use embermesh_core::{ActivationId, NodeId};
 use embermesh_store::ActivationRecord;
 use embermesh_store::journal::AcceptedCall;
 use embermesh_types::name;
 use tokio::sync::mpsc;
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::async_invoke::{Durability, Source};
@@ -17,7 +19,7 @@ use super::invocation::{Call, InvokeError};
 use super::{Activation, Invoker, argument};
 use crate::actions::target::Target;
 use crate::activations::failure_record;
-use crate::activations::records::{Scope, Sought};
+use crate::activations::records::{Gathered, Scope, Sought};
 use crate::context::activation_id::{following, hex};
 use crate::context::transaction::{self, HANDLER, LOST};
 
@@ -26,6 +28,9 @@ pub(crate) const REFUSED: &str = "refused";
 pub(crate) const YIELDED: &str =
     "The node had lost the tick's schedule, and gave the tick up because another one was due.";
 const FOLLOWED_UP: &str = "The schedule's new node has followed this tick up, so this node has dropped the activation.";
+/// A live node that does not answer may have followed a tick up. After these looks, twice is better than never.
+const MOST_LOOKS: u32 = 3;
+const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// A call of a rule or a schedule, with its retries.
 pub(crate) struct Submitted {
@@ -128,24 +133,48 @@ impl Invoker {
         self.conclude(attempt, record.into(), false).await;
     }
 
-    /// Why a tick or its follow-up must not begin, since its schedule has gone on at another node. `is_recovered` says
-    /// that no task of the schedule watches it.
-    pub(super) async fn why_superseded(&self, accepted: &AcceptedCall, is_recovered: bool) -> Option<&'static str> {
+    /// Why a tick or its follow-up must not begin, since its schedule has gone on at another node. `is_stray` says that
+    /// no task of the schedule watches it.
+    pub(super) async fn why_superseded(&self, accepted: &AcceptedCall, is_stray: bool) -> Option<&'static str> {
         let (namespace, chain) = (&accepted.namespace, &accepted.transaction_id);
         let tick = transaction::tick_of(accepted.id, chain)?;
         // This comes first, because it waits until the schedule's node is within reach.
-        let has_room = !is_recovered || self.system.upgrade()?.may_resume(namespace, tick).await;
-        if !chain.contains(LOST) {
-            let mut namespaces = vec![namespace.as_str(), name::called(namespace, &accepted.name).0];
-            namespaces.dedup();
-            for namespace in namespaces {
-                let found = self.records.find_record(Scope { namespace, all_nodes: true }, lost_id(tick)).await;
-                if found.is_ok_and(|gathered| matches!(gathered.found, Sought::Record(_))) {
-                    return Some(FOLLOWED_UP);
-                }
+        let has_room = !is_stray || self.system.upgrade()?.may_resume(namespace, tick, chain.contains(HANDLER)).await;
+        let mut namespaces = vec![namespace.as_str(), name::called(namespace, &accepted.name).0];
+        namespaces.dedup();
+        for namespace in namespaces {
+            let is_followed_up = match chain.contains(LOST) {
+                true => is_stray && self.is_lost_again(namespace, tick).await,
+                false => self.is_lost(namespace, tick).await,
+            };
+            if is_followed_up {
+                return Some(FOLLOWED_UP);
             }
         }
-        (!has_room && !chain.contains(HANDLER)).then_some(YIELDED)
+        (!has_room).then_some(YIELDED)
+    }
+
+    /// Whether an heir has given the tick up, and followed it up.
+    async fn is_lost(&self, namespace: &str, tick: ActivationId) -> bool {
+        for _ in 0..MOST_LOOKS {
+            let is_live = |peer| self.membership.peers().live().iter().any(|(live, _)| *live == peer);
+            match self.records.find_record(Scope { namespace, all_nodes: true }, lost_id(tick)).await {
+                Ok(Gathered { found: Sought::Record(_), .. }) => return true,
+                Ok(Gathered { unanswered, .. }) if !unanswered.iter().cloned().any(is_live) => return false,
+                _ => sleep(LOOK_EVERY).await,
+            }
+        }
+        false
+    }
+
+    /// Whether another heir has done so after this one, whose record it could not see.
+    async fn is_lost_again(&self, namespace: &str, tick: ActivationId) -> bool {
+        match self.records.find_record(Scope { namespace, all_nodes: false }, lost_id(tick)).await {
+            Ok(Gathered { found: Sought::Record(own), .. }) => {
+                self.records.ends_later_at_peer(namespace, lost_id(tick), own.end_ms).await
+            }
+            _ => false,
+        }
     }
 
     fn unadmitted(&self, id: ActivationId, target: Target, call: Call) -> (Arc<Activation>, Submitted) {
@@ -157,6 +186,11 @@ impl Invoker {
 /// The id of the record that stands for a lost tick.
 pub(crate) fn lost_id(tick: ActivationId) -> ActivationId {
     following(tick, "lost")
+}
+
+/// What the ids of an heir's follow-ups derive from. A second heir may not see them, and must not run the same id.
+pub(crate) fn lost_at(lost: ActivationId, heir: &NodeId) -> ActivationId {
+    following(lost, &format!("at {heir}"))
 }
 
 fn has_follow_up(target: &Target) -> bool {

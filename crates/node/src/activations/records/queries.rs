@@ -180,20 +180,24 @@ impl Records {
 
     /// Whether a live peer has the activation's record or is still processing it.
     pub(crate) async fn is_known_to_peers(&self, namespace: &str, id: ActivationId) -> bool {
-        self.any_peer_has(namespace, &Wanted::Record(id)).await
+        self.any_peer_has(namespace, &Wanted::Record(id), is_known).await
+    }
+
+    pub(crate) async fn ends_later_at_peer(&self, namespace: &str, id: ActivationId, than_ms: u64) -> bool {
+        let is_later = |found: &Found| matches!(found, Found::Record(record) if record.end_ms > than_ms);
+        self.any_peer_has(namespace, &Wanted::Record(id), is_later).await
     }
 
     /// Whether a live node runs the tick for a peer, which may be dead.
     pub(crate) async fn runs_at_owner(&self, namespace: &str, tick: ActivationId) -> bool {
-        self.leases.runs_tick(tick) || self.any_peer_has(namespace, &Wanted::RunningTick(tick)).await
+        self.leases.runs_tick(tick) || self.any_peer_has(namespace, &Wanted::RunningTick(tick), is_known).await
     }
 
-    async fn any_peer_has(&self, namespace: &str, wanted: &Wanted) -> bool {
+    async fn any_peer_has(&self, namespace: &str, wanted: &Wanted, fits: impl Fn(&Found) -> bool) -> bool {
         let _turn = self.turns.abandoned.acquire().await;
         let peers = stream::iter(self.record_keepers().await.to_ask);
         let answers = peers.map(|peer| self.ask_for_records(peer, namespace, wanted.clone(), ANSWER));
-        let is_known = |found| std::future::ready(matches!(found, Some(Found::Record(_) | Found::Unfinished)));
-        answers.buffer_unordered(AT_ONCE).any(is_known).await
+        answers.buffer_unordered(AT_ONCE).any(|found| std::future::ready(found.as_ref().is_some_and(&fits))).await
     }
 
     /// Lists activation summaries, newest first.
@@ -363,4 +367,8 @@ impl Place {
             Self::Peer(peer, ..) => Some(peer.clone()),
         }
     }
+}
+
+fn is_known(found: &Found) -> bool {
+    matches!(found, Found::Record(_) | Found::Unfinished)
 }
