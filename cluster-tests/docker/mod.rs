@@ -3,7 +3,7 @@
 mod adoption;
 mod agents;
 mod disks;
-mod engine;
+pub(crate) mod engine;
 mod failures;
 mod images;
 mod interference;

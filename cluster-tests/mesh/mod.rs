@@ -26,6 +26,7 @@ mod names;
 mod node_loss;
 mod options;
 mod records;
+mod sleep;
 mod slow_starts;
 mod stops;
 mod surroundings;

@@ -18,6 +18,7 @@ pub(crate) mod network;
 pub(crate) mod place;
 pub(crate) mod program;
 pub(crate) mod silence;
+pub(crate) mod swap;
 pub(crate) mod user;
 pub(crate) mod window;
 

@@ -19,6 +19,7 @@ pub const ALL: &[(&str, &str)] = scenarios!(
     "old-vetoes",
     "moments",
     "full-pool",
+    "sleepers",
     "limits",
     "rate",
     "split-limits",

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use embermesh_core::Config;
 use embermesh_core::schedule::Missed;
-use embermesh_node::config::{EngineKind, NodeConfig, nearest};
+use embermesh_node::config::{ByteSize, EngineKind, NodeConfig, nearest};
 use embermesh_types::action::KeyValue;
 use embermesh_types::{annotations, quantity, text};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -50,6 +50,9 @@ pub struct MeshPlan {
     pub secured: bool,
     /// Each node's memory for containers.
     pub memory: String,
+    /// Each node's `engine.swap`. Real agents need swap on the host for it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub swap: Option<ByteSize>,
     /// Keys of the agents' configuration. They override the short default times of a run.
     pub settings: toml::Table,
 }
@@ -87,6 +90,9 @@ pub struct Action {
     pub timeout: Span,
     /// The shortest and longest time of a run.
     pub ms: [u64; 2],
+    /// How much longer the built-in action takes to start, and how much more memory it holds.
+    pub load_ms: Option<u32>,
+    pub hold_mb: Option<u16>,
     /// The action's relative frequency.
     pub weight: u32,
     /// Its most containers in the mesh.
@@ -172,6 +178,8 @@ impl Default for Action {
             memory_mb: MEMORY_MB,
             timeout: Span::ms(60_000),
             ms: [0, 0],
+            load_ms: None,
+            hold_mb: None,
             weight: 1,
             instances: None,
             runs_at: None,
@@ -196,6 +204,14 @@ impl Action {
         self.annotations.iter().map(|(key, value)| KeyValue::new(key, json!(value))).chain(placed).collect()
     }
 
+    /// What the built-in action gets at its start.
+    pub fn init_parameters(&self) -> Vec<KeyValue> {
+        let given = [("load_ms", self.load_ms), ("hold_mb", self.hold_mb.map(u32::from))].into_iter();
+        given
+            .filter_map(|(key, value)| Some(KeyValue { init: true, ..KeyValue::new(key, json!(value?.to_string())) }))
+            .collect()
+    }
+
     /// Whether the run can tell from notes and answers how often, and for which call, the action ran.
     pub fn is_traceable(&self) -> bool {
         self.file.is_none() && self.streams.is_none() && !self.annotations.contains_key("idempotent")
@@ -210,6 +226,7 @@ impl Default for MeshPlan {
             engine: EngineKind::Process,
             secured: false,
             memory: "1GiB".to_owned(),
+            swap: None,
             settings: toml::Table::new(),
         }
     }

@@ -63,7 +63,10 @@ pub struct Config {
     pub max_promise_wait_us: Micros,
     /// Memory for containers on this node.
     pub memory_mb: u64,
-    /// How much of it stem cells may hold while it is free, and the labels of the runtimes that have any.
+    /// What containers may have in swap, and how much may be written there in a day. 0 means no sleep.
+    pub swap_mb: u64,
+    pub swap_writes_mb: u64,
+    /// How much of the memory stem cells may hold while it is free, and the labels of the runtimes that have any.
     pub cells_mb: u64,
     pub cell_runtimes: Vec<&'static str>,
     /// The node has no configured or previously known peer. Until one joins, work that this node can't run has nowhere
@@ -119,6 +122,8 @@ impl Default for Config {
             max_queue_wait_us: 65 * SECOND,
             max_promise_wait_us: 600 * SECOND,
             memory_mb: 4096,
+            swap_mb: 0,
+            swap_writes_mb: 0,
             cells_mb: 0,
             cell_runtimes: Vec::new(),
             alone: false,

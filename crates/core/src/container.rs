@@ -13,6 +13,7 @@
 
 mod intent;
 mod lifecycle;
+mod sleep;
 
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
@@ -29,6 +30,7 @@ use crate::usage::Used;
 
 pub use intent::{Cause, Closing, OpenIntent, Rounds};
 pub use lifecycle::{IllegalMove, Lifecycle};
+pub use sleep::{Sleep, Stage};
 
 /// An engine call that takes longer is stuck.
 pub(crate) const STUCK_CALL_US: Micros = 10 * SECOND;
@@ -44,6 +46,7 @@ pub struct Container {
     pub charge_mb: u64,
     /// The charge that its next pause is expected to leave.
     pub paused_mb: u64,
+    pub sleep: Sleep,
     state: Lifecycle,
     /// When the container entered its current state.
     pub since: Time,
@@ -165,7 +168,7 @@ impl Hash for Container {
         (runs_started, runs_ended, intent, rounds, fresh, idle_timer, stays, self.charge_mb, self.is_revoked)
             .hash(hasher);
         (*runs_ended == 0).then_some(created_at).hash(hasher);
-        (self.eviction_clock, self.value, self.paused_mb, self.turn_ends).hash(hasher);
+        (self.eviction_clock, self.value, self.paused_mb, self.turn_ends, &self.sleep).hash(hasher);
         let warm = *state == Lifecycle::Warm;
         ((!warm).then_some(since), (warm && self.unused()).then_some(idle_since)).hash(hasher);
     }
@@ -180,6 +183,7 @@ impl Container {
             memory_mb,
             charge_mb: memory_mb,
             paused_mb: 0,
+            sleep: Sleep::default(),
             state: Lifecycle::Starting,
             since: now,
             created_at: now,
@@ -289,9 +293,43 @@ impl Container {
         used
     }
 
-    /// The memory that a pause is expected to free, or that a removal frees.
+    /// The memory that a pause or a sleep is expected to free, or that a removal frees.
     pub fn frees_mb(&self, kind: IntentKind) -> u64 {
-        self.charge_mb - if kind == IntentKind::Pause { self.paused_mb.min(self.charge_mb) } else { 0 }
+        self.charge_mb.saturating_sub(match kind {
+            IntentKind::Pause => self.paused_mb,
+            // Its page tables and its helpers stay.
+            IntentKind::Sleep => 2 + self.footprint_mb() / 64,
+            IntentKind::Remove => 0,
+        })
+    }
+
+    /// What it holds in memory and in swap together.
+    pub fn footprint_mb(&self) -> u64 {
+        let resident_mb = if self.sleep.stage == Stage::PagingOut { 0 } else { self.charge_mb };
+        (resident_mb + self.sleep.swap_mb).min(self.memory_mb)
+    }
+
+    /// Whether a resume now would be a wake.
+    pub fn is_asleep(&self) -> bool {
+        matches!(self.sleep.stage, Stage::PagingOut | Stage::Asleep)
+    }
+
+    /// Whether its removal would free far less memory than it loses.
+    pub(crate) fn is_mostly_in_swap(&self) -> bool {
+        self.sleep.stage != Stage::PagingOut && self.sleep.swap_mb > self.charge_mb
+    }
+
+    pub(crate) fn intends(&self, kind: IntentKind) -> bool {
+        self.intent.as_ref().is_some_and(|intent| intent.kind == kind)
+    }
+
+    /// Whether an intent of that kind can be carried out in its present state.
+    pub(crate) fn fits(&self, kind: IntentKind) -> bool {
+        match kind {
+            IntentKind::Pause => self.state == Lifecycle::Warm,
+            IntentKind::Sleep => self.state == Lifecycle::Paused && self.sleep.call.is_none(),
+            IntentKind::Remove => matches!(self.state, Lifecycle::Warm | Lifecycle::Paused),
+        }
     }
 
     /// Since when the oldest run has been in progress or awaited. Streams do not count.
@@ -315,6 +353,7 @@ impl Container {
     pub fn transition(&mut self, to: Lifecycle, now: Time) -> Result<(), IllegalMove> {
         self.state = self.state.moved(to)?;
         self.since = now;
+        self.sleep.stage = Stage::Awake;
         if to == Lifecycle::Warm {
             self.idle_since = now;
         }

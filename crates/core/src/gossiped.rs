@@ -29,6 +29,7 @@ impl fmt::Display for IntentNotice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kind = match self.kind {
             IntentKind::Pause => 'p',
+            IntentKind::Sleep => 's',
             IntentKind::Remove => 'r',
         };
         let (urgent, last) = (u8::from(self.urgent), u8::from(self.last_copy));
@@ -125,6 +126,7 @@ pub fn intent(owner: NodeId, epoch: Epoch, text: &str) -> Option<IntentNotice> {
         round: round.parse().ok()?,
         kind: match *kind {
             "p" => IntentKind::Pause,
+            "s" => IntentKind::Sleep,
             "r" => IntentKind::Remove,
             _ => return None,
         },

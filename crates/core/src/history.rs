@@ -196,6 +196,14 @@ pub enum Fact {
         container: u64,
         charge_mb: u64,
     },
+    /// The engine is asked to move a paused container's memory to swap.
+    PagesOut {
+        container: u64,
+    },
+    /// That call has ended, in whatever way.
+    PagedOut {
+        container: u64,
+    },
     Moved {
         container: u64,
         to: Lifecycle,

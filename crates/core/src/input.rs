@@ -344,6 +344,18 @@ pub enum Input {
         /// What the container holds, and can't exceed until it is resumed. `None` if the pause failed.
         charge_mb: Option<u64>,
     },
+    PagedOut {
+        container: u64,
+        /// What it still holds in memory. `None` if the engine failed.
+        charge_mb: Option<u64>,
+        /// What it has in swap, from earlier sleeps too. The maximum if that is not known.
+        swap_mb: u64,
+    },
+    /// What a container that has slept before still has in swap.
+    SwapMeasured {
+        container: u64,
+        swap_mb: u64,
+    },
     ResumeEnded {
         container: u64,
         ok: bool,
@@ -358,6 +370,7 @@ pub enum Input {
         spec: Arc<ActionSpec>,
         /// The charge of a paused container, if it is less than its limit.
         paused_mb: Option<u64>,
+        swap_mb: u64,
     },
     /// The container now belongs to this epoch, and no run of an earlier epoch remains in it.
     ContainerAdopted {

@@ -23,6 +23,7 @@
 //! | `claims` | starts and resumes that wait for memory or a permit |
 //! | `memory` | what containers are charged, and how soon it could be had back |
 //! | `reclaim` | which containers are paused or removed to make room |
+//! | `sleep` | which paused containers go to swap, and their wakes |
 //! | `turns` | whose claim goes first, and which backlog gives way |
 //! | `starts` | whether an action may be started here, and its start |
 //! | `cells` | containers that are started ahead of their code |
@@ -67,6 +68,7 @@ mod prices;
 mod reclaim;
 mod requests;
 mod reserve;
+mod sleep;
 mod starts;
 mod stay;
 mod streams;
@@ -109,6 +111,7 @@ use crate::parts::requests::Requests;
 use crate::parts::sequences::Sequences;
 use crate::parts::start_notices::StartNotices;
 use crate::parts::streams::Streams;
+use crate::parts::swap::Swap;
 use crate::parts::trial_deadlines::TrialDeadlines;
 use crate::parts::warming::Warming;
 use crate::placement::Profile;
@@ -124,6 +127,7 @@ use home::HomeStep;
 use successors::Succession;
 
 pub use forecast::FORECAST_US;
+pub use sleep::SleepView;
 pub use view::{ContainerView, IntentView, LeaseView, UnfinishedView};
 
 /// The protocol state of one node.
@@ -146,6 +150,7 @@ pub struct Node {
     notices: StartNotices,
     cells: Cells,
     claims: Claims,
+    swap: Swap,
     warming: Warming,
     sequences: Sequences,
     streams: Streams,
@@ -259,6 +264,7 @@ impl Node {
             notices: StartNotices::default(),
             cells: Cells::default(),
             claims: Claims::default(),
+            swap: Swap::default(),
             warming: Warming::default(),
             sequences: Sequences::default(),
             streams: Streams::default(),
@@ -364,6 +370,13 @@ impl Node {
         if charged_mb > self.cfg().memory_mb {
             return Err(format!("M1_memory_within_limit: {charged_mb} MB of {} MB", self.cfg().memory_mb));
         }
+        if self.pool.swap_mb() > self.cfg().swap_mb {
+            return Err(format!(
+                "M1_memory_within_limit: {} MB in swap, of {} MB",
+                self.pool.swap_mb(),
+                self.cfg().swap_mb
+            ));
+        }
         self.own_adverts.check(self.actions.values().filter_map(|action| action.published))?;
         self.actions.check()?;
         self.claims.check(self.actions.values().map(|action| &action.claims))?;
@@ -462,9 +475,13 @@ impl Node {
             Input::ContainerReady { container } => self.handle_ready(container),
             Input::ContainerFailed { container, failure } => self.handle_failed(container, failure),
             Input::PauseEnded { container, charge_mb } => self.handle_pause_ended(container, charge_mb),
+            Input::PagedOut { container, charge_mb, swap_mb } => self.handle_paged_out(container, charge_mb, swap_mb),
+            Input::SwapMeasured { container, swap_mb } => self.handle_swap_measured(container, swap_mb),
             Input::ResumeEnded { container, ok } => self.handle_resume_ended(container, ok),
             Input::RemoveEnded { container } => self.handle_remove_ended(container),
-            Input::ContainerFound { found, spec, paused_mb } => self.handle_found(found, spec, paused_mb),
+            Input::ContainerFound { found, spec, paused_mb, swap_mb } => {
+                self.handle_found(found, spec, paused_mb, swap_mb)
+            }
             Input::ContainerAdopted { container, paused } => self.handle_adopted(container, paused),
             Input::ContainerDied { container } => self.handle_died(container),
             Input::RunFinished { container, run, end } => self.handle_run_finished(container, run, end),

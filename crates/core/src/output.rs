@@ -149,6 +149,10 @@ pub enum Output {
     PauseContainer {
         container: u64,
     },
+    /// Move a paused container's memory to swap. A resume or a removal may follow before [`Input::PagedOut`](crate::Input::PagedOut).
+    PageOut {
+        container: u64,
+    },
     ResumeContainer {
         container: u64,
     },
@@ -414,6 +418,8 @@ pub enum RunRefusal {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum IntentKind {
     Pause,
+    /// Page a paused container out.
+    Sleep,
     Remove,
 }
 
@@ -584,6 +590,15 @@ pub enum Event {
         action: ActionId,
     },
     ContainerPaused {
+        container: u64,
+        action: ActionId,
+    },
+    ContainerAsleep {
+        container: u64,
+        action: ActionId,
+    },
+    /// A sleeper is about to be resumed.
+    ContainerWaking {
         container: u64,
         action: ActionId,
     },

@@ -17,6 +17,7 @@ pub(crate) mod requests;
 pub(crate) mod sequences;
 pub(crate) mod start_notices;
 pub(crate) mod streams;
+pub(crate) mod swap;
 pub(crate) mod trial_deadlines;
 pub(crate) mod warming;
 

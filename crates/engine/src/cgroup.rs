@@ -80,23 +80,77 @@ pub(super) struct MemoryController {
 /// What a cgroup is charged by the kernel, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Usage {
-    /// What the kernel can't drop: anonymous and swapped pages, files in memory, and its own structures.
+    /// What the kernel can't drop: anonymous pages, files in memory, and its own structures.
     pub(super) held: u64,
+    /// The part of `held` that could go to swap.
+    pub(super) pageable: u64,
+    pub(super) swapped: u64,
     /// Cached files. They are charged to whoever read them first, though all containers share them.
     pub(super) cache: u64,
 }
 
 impl MemoryController {
     pub(super) fn usage(&self) -> io::Result<Usage> {
-        let (total, files) = match self.version {
-            Version::V1 => ("memory.usage_in_bytes", "cache"),
-            Version::V2 => ("memory.current", "file"),
-        };
         // The total includes what each processor has charged in advance, so it errs upwards.
-        let (total, stat) = (self.number(total)?, self.read("memory.stat")?);
+        let (total, stat) = (self.total()?, self.read("memory.stat")?);
         let bytes = |key| value_of(&stat, key).unwrap_or(0);
-        let cache = bytes(files).saturating_sub(bytes("shmem") + bytes("unevictable")).min(total);
-        Ok(Usage { held: total - cache + bytes("swap"), cache })
+        let (files, swapped) = match self.version {
+            Version::V1 => (bytes("cache"), bytes("swap")),
+            Version::V2 => {
+                (bytes("file"), self.number("memory.swap.current").unwrap_or(0).saturating_sub(bytes("swapcached")))
+            }
+        };
+        let pageable = (bytes("active_anon") + bytes("inactive_anon")).min(total);
+        // Pages that have a copy in swap may be counted as files too.
+        let cache = files.saturating_sub(bytes("shmem") + bytes("unevictable")).min(total - pageable);
+        Ok(Usage { held: total - cache, pageable, swapped, cache })
+    }
+
+    /// All that it has in memory, cached files too. One read.
+    pub(super) fn total(&self) -> io::Result<u64> {
+        self.number(match self.version {
+            Version::V1 => "memory.usage_in_bytes",
+            Version::V2 => "memory.current",
+        })
+    }
+
+    /// Fails if the kernel does not count swap by cgroup.
+    pub(super) fn allow_swap(&self, limit_bytes: u64) -> io::Result<()> {
+        let counter = match self.version {
+            Version::V1 => "memory.memsw.usage_in_bytes",
+            Version::V2 => "memory.swap.current",
+        };
+        self.number(counter)
+            .map_err(|_| io::Error::other("the kernel counts no swap by cgroup: boot with swapaccount=1"))?;
+        let set = |file, value| write(&self.folder.join(file), value);
+        match self.version {
+            // Linux before 5.8 takes at most 100.
+            Version::V1 => set("memory.swappiness", 200).or_else(|_| set("memory.swappiness", 100)),
+            Version::V2 => set("memory.swap.max", limit_bytes),
+        }
+    }
+
+    /// Asks the kernel for so much of a frozen cgroup that has `total` bytes. Kills nothing.
+    pub(super) fn reclaim(&self, bytes: u64, total: u64) -> io::Result<()> {
+        let (reclaim, rest) = (self.folder.join("memory.reclaim"), total.saturating_sub(bytes));
+        match self.version {
+            Version::V1 => self.set_limit(rest),
+            // The file is there since Linux 5.19. Since 6.11 it can overrule the host's `vm.swappiness`.
+            Version::V2 if reclaim.exists() => match write(&reclaim, format_args!("{bytes} swappiness=200")) {
+                Err(error) if error.kind() == io::ErrorKind::InvalidInput => write(&reclaim, bytes),
+                outcome => outcome,
+            },
+            Version::V2 => write(&self.folder.join("memory.high"), rest),
+        }
+    }
+
+    /// Undoes `allow_swap` and `reclaim`, and sets the limit. What is in swap stays there.
+    pub(super) fn forbid_swap(&self, limit_bytes: u64) -> io::Result<()> {
+        let set = |file, value| write(&self.folder.join(file), value);
+        self.set_limit(limit_bytes).and(match self.version {
+            Version::V1 => set("memory.swappiness", "0"),
+            Version::V2 => set("memory.high", "max").and(set("memory.swap.max", "0")),
+        })
     }
 
     fn lowest_limit(&self) -> Option<u64> {
@@ -138,10 +192,9 @@ impl MemoryController {
         let counted = |file, key| self.read(file).is_ok_and(|text| value_of(&text, key).is_some_and(|n| n > 0));
         match self.version {
             Version::V1 => {
+                let reached = |file| self.number(file).is_ok_and(|peak| peak.div_ceil(1 << 20) << 20 >= limit_bytes);
                 counted("memory.oom_control", "oom_kill")
-                    && self
-                        .number("memory.max_usage_in_bytes")
-                        .is_ok_and(|peak| peak.div_ceil(1 << 20) << 20 >= limit_bytes)
+                    && (reached("memory.max_usage_in_bytes") || reached("memory.memsw.max_usage_in_bytes"))
             }
             Version::V2 => counted("memory.events", "oom_kill") && counted("memory.events", "oom"),
         }
@@ -207,13 +260,17 @@ mod tests {
     }
 
     #[test]
-    fn cached_files_are_not_held_but_files_in_memory_and_swapped_pages_are() {
+    fn cached_files_are_not_held_but_files_in_memory_are_and_no_page_counts_twice() {
         let stat = "cache 600\nrss 300\nshmem 100\nswap 7\ntotal_cache 1\n";
         let (_folder, v1) = controller(Version::V1, &[("memory.usage_in_bytes", "1000\n"), ("memory.stat", stat)]);
-        assert_eq!(v1.usage().unwrap(), Usage { held: 507, cache: 500 });
+        assert_eq!(v1.usage().unwrap(), Usage { held: 500, pageable: 0, swapped: 7, cache: 500 });
         let stat = "anon 300\nfile 600\nkernel 100\nshmem 100\nfile_mapped 9\nswapcached 5\nunevictable 50\n";
         let (_folder, v2) = controller(Version::V2, &[("memory.current", "1000\n"), ("memory.stat", stat)]);
-        assert_eq!(v2.usage().unwrap(), Usage { held: 550, cache: 450 });
+        assert_eq!(v2.usage().unwrap(), Usage { held: 550, pageable: 0, swapped: 0, cache: 450 });
+        let stat = "file 600\nactive_anon 500\ninactive_anon 200\nswapcached 300\n";
+        let files = [("memory.current", "1000\n"), ("memory.stat", stat), ("memory.swap.current", "350\n")];
+        let (_folder, woken) = controller(Version::V2, &files);
+        assert_eq!(woken.usage().unwrap(), Usage { held: 700, pageable: 700, swapped: 50, cache: 300 });
     }
 
     #[test]

@@ -15,6 +15,7 @@ mod memory;
 pub mod process;
 mod resident;
 pub mod service;
+mod sleep;
 mod table;
 mod waking;
 
@@ -34,6 +35,7 @@ use archives::{Archives, CodeFolder};
 use logs::LogSink;
 pub use memory::MemoryUse;
 use service::{Body, ServiceSpec};
+pub use sleep::PagedOut;
 
 /// The user and group of Docker containers and confined processes, if the agent is root.
 const ACTION_USER: (u32, u32) = (65532, 65532);
@@ -257,6 +259,16 @@ pub trait Engine: Send + Sync + 'static {
     /// The charge is at least 1 and at most the container's limit. Where nothing can be measured, it is the limit.
     async fn pause(&self, id: &str) -> Result<u64, EngineError>;
 
+    /// Fails with what this host lacks for containers to have so much in swap.
+    fn check_sleep(&self, _budget_mb: u64) -> Result<(), EngineError> {
+        Ok(())
+    }
+
+    /// Moves a paused container's memory to swap, as far as that goes. A resume or a removal cuts it short.
+    async fn page_out(&self, id: &str) -> Result<PagedOut, EngineError> {
+        Err(EngineError::Unknown(id.to_owned()))
+    }
+
     /// Gives the container its full limit back, and then lets it run.
     async fn resume(&self, id: &str) -> Result<(), EngineError>;
 
@@ -343,6 +355,8 @@ pub struct Found {
     pub paused: bool,
     /// The [charge](Engine::pause) of a paused container, which still holds after adoption. `None` means its limit.
     pub charge_mb: Option<u64>,
+    /// What a paused container has in swap.
+    pub swap_mb: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

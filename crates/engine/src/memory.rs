@@ -1,6 +1,6 @@
 //! What a container holds and what it is charged while paused, for any engine.
 
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -8,6 +8,7 @@ use embermesh_host::pace;
 use nix::time::ClockId;
 
 use crate::ContainerSpec;
+use crate::cgroup::{MemoryController, Usage};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 /// Sampling uses at most `1 / MAX_SHARE` of a core, so samples are rarer on a host with many processes.
@@ -15,25 +16,50 @@ const MAX_SHARE: u32 = 200;
 
 /// The latest sample of what a container holds. Its engine writes it.
 #[derive(Debug, Default)]
-pub struct MemoryUse(AtomicU32);
+pub struct MemoryUse {
+    held_mb: AtomicU32,
+    swap_mb: AtomicU32,
+}
 
 impl MemoryUse {
     /// In whole MB. `None` if the engine can't measure the container.
     pub fn mb(&self) -> Option<u32> {
-        Some(self.0.load(Ordering::Relaxed)).filter(|mb| *mb > 0)
+        Some(self.held_mb.load(Ordering::Relaxed)).filter(|mb| *mb > 0)
+    }
+
+    /// What it has in swap, beside that.
+    pub fn swap_mb(&self) -> u32 {
+        self.swap_mb.load(Ordering::Relaxed)
+    }
+
+    pub fn set(&self, held_mb: u64, swap_mb: u64) {
+        for (figure, mb) in [(&self.held_mb, held_mb), (&self.swap_mb, swap_mb)] {
+            figure.store(u32::try_from(mb).unwrap_or(u32::MAX), Ordering::Relaxed);
+        }
     }
 }
 
 /// One measurement, in bytes.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Held {
-    /// What the limit applies to.
+    /// The limit applies to these two together.
     pub(super) inside: u64,
+    pub(super) swapped: u64,
+    pub(super) cache: u64,
     /// The processes that exist only to serve this container: its supervisor or Docker's shim, and those of its network.
     pub(super) helper: u64,
 }
 
 impl Held {
+    pub(super) fn of(usage: Usage, helper: u64) -> Self {
+        Self { inside: usage.held, swapped: usage.swapped, cache: usage.cache, helper }
+    }
+
+    /// What the host has swapped out by itself is no sleep, and counts as memory.
+    pub(super) fn without_sleep(self) -> Self {
+        Self { inside: self.inside + self.swapped, swapped: 0, ..self }
+    }
+
     fn mb(self) -> u64 {
         (self.inside + self.helper).div_ceil(1 << 20).max(1)
     }
@@ -45,15 +71,23 @@ pub(super) struct Charge {
     pub(super) mb: u64,
     /// The part for [`Held::inside`].
     pub(super) inside_bytes: u64,
-    /// Tells one pause from the next.
-    since: Instant,
+    /// Set if it has pages in swap, which `swapoff` would bring back: the most that its cgroup may have, with the cache.
+    /// The kernel does not enforce it, since it would kill only some of the processes.
+    pub(super) watched_bytes: Option<u64>,
+    since: Pause,
 }
+
+/// Tells one pause from the next.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Pause(Instant);
 
 impl Charge {
     pub(super) fn new(held: Held, limit_mb: u64) -> Self {
-        let mb = held.mb().min(limit_mb);
+        // A sleeper's counters settle only after its last pages have been written.
+        let mb = (held.mb() + u64::from(held.swapped > 0)).min(limit_mb);
         let inside_bytes = (mb << 20) - if mb < limit_mb { held.helper } else { 0 };
-        Self { mb, inside_bytes, since: Instant::now() }
+        let watched_bytes = (held.swapped > 0).then_some(inside_bytes + held.cache);
+        Self { mb, inside_bytes, watched_bytes, since: Pause(Instant::now()) }
     }
 }
 
@@ -63,33 +97,93 @@ pub(super) struct Account {
     pub(super) limit_mb: u64,
     used: Arc<MemoryUse>,
     charge: Mutex<Option<Charge>>,
+    /// Held while the container is paged out.
+    paging: Mutex<()>,
+    has_slept: AtomicBool,
 }
 
 impl Account {
     pub(super) fn new(spec: &ContainerSpec) -> Self {
-        Self { limit_mb: spec.memory_mb, used: spec.memory_use.clone(), charge: Mutex::default() }
+        Self {
+            limit_mb: spec.memory_mb,
+            used: spec.memory_use.clone(),
+            charge: Mutex::default(),
+            paging: Mutex::default(),
+            has_slept: AtomicBool::default(),
+        }
     }
 
     /// Charges a container that has stopped with what it holds.
     pub(super) fn charge(&self, held: Held) -> Charge {
-        self.note(held);
+        let held = self.note(held);
         *self.lock().insert(Charge::new(held, self.limit_mb))
     }
 
-    /// Must precede the container's resumption.
+    /// Must precede the container's resumption, and so must [`Self::await_paging`]. Cuts a page-out short.
     pub(super) fn release(&self) {
         *self.lock() = None;
     }
 
-    pub(super) fn note(&self, held: Held) {
-        self.used.0.store(u32::try_from(held.mb()).unwrap_or(u32::MAX), Ordering::Relaxed);
+    /// `None` unless the container is paused and charged.
+    pub(super) fn begin_paging(&self) -> Option<(MutexGuard<'_, ()>, Pause)> {
+        let paging = self.paging.lock().unwrap_or_else(PoisonError::into_inner);
+        Some((paging, self.lock().as_ref()?.since))
+    }
+
+    pub(super) fn is_in(&self, pause: Pause) -> bool {
+        self.lock().is_some_and(|charge| charge.since == pause)
+    }
+
+    pub(super) fn is_paging(&self) -> bool {
+        self.paging.try_lock().is_err()
+    }
+
+    /// Blocks until a page-out has given the cgroup its limit back.
+    pub(super) fn await_paging(&self) {
+        drop(self.paging.lock());
+    }
+
+    /// Replaces the charge if that pause still lasts, which the second value says.
+    pub(super) fn charge_anew(&self, pause: Pause, held: Held) -> (Charge, bool) {
+        self.note(held);
+        let (anew, mut charge) = (Charge::new(held, self.limit_mb), self.lock());
+        (anew, charge.as_mut().filter(|charge| charge.since == pause).map(|charge| *charge = anew).is_some())
+    }
+
+    /// Whether the container is paused with pages in swap.
+    pub(super) fn is_watched(&self) -> bool {
+        self.lock().is_some_and(|charge| charge.watched_bytes.is_some())
+    }
+
+    /// Fails with the reason to end a watched container whose pages are coming back.
+    pub(super) fn check_sleeper(&self, memory: &MemoryController) -> Result<(), String> {
+        let before = *self.lock();
+        match before.and_then(|charge| Some((charge.mb, charge.watched_bytes?, memory.total().ok()?))) {
+            Some((charge_mb, most, total)) if total > most && *self.lock() == before => Err(format!(
+                "it grew to {} MB while it slept, over its charge of {charge_mb} MB: was the swap turned off?",
+                total.div_ceil(1 << 20)
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// From now on its swap is counted apart from its memory.
+    pub(super) fn note_sleep(&self) {
+        self.has_slept.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns the measurement as it counts.
+    pub(super) fn note(&self, held: Held) -> Held {
+        let held = if self.has_slept.load(Ordering::Relaxed) { held } else { held.without_sleep() };
+        self.used.set(held.mb(), held.swapped.div_ceil(1 << 20));
+        held
     }
 
     /// Takes a sample. Fails with the reason to end the container if it has grown beyond its charge.
     pub(super) fn sample(&self, measure: impl FnOnce() -> Option<Held>) -> Result<Option<Held>, String> {
         let before = *self.lock();
         let Some(held) = measure() else { return Ok(None) };
-        self.note(held);
+        let held = self.note(held);
         // The container may have been resumed during the measurement.
         match before.filter(|charge| held.inside > charge.inside_bytes && *self.lock() == before) {
             Some(charge) => {
@@ -133,8 +227,18 @@ fn processor_time(work: impl FnOnce()) -> Duration {
 mod tests {
     use super::*;
 
+    fn account() -> Account {
+        Account {
+            limit_mb: 8,
+            used: Arc::default(),
+            charge: Mutex::default(),
+            paging: Mutex::default(),
+            has_slept: AtomicBool::default(),
+        }
+    }
+
     fn held(inside_kb: u64) -> Held {
-        Held { inside: inside_kb << 10, helper: 512 << 10 }
+        Held { inside: inside_kb << 10, helper: 512 << 10, ..Held::default() }
     }
 
     #[test]
@@ -145,8 +249,16 @@ mod tests {
     }
 
     #[test]
+    fn swap_is_charged_as_memory_until_the_container_has_been_put_to_sleep() {
+        let (account, swapped) = (account(), Held { swapped: 4 << 20, ..held(512) });
+        assert_eq!((account.charge(swapped).mb, account.is_watched()), (5, false));
+        account.note_sleep();
+        assert_eq!((account.charge(swapped).mb, account.is_watched()), (2, true));
+    }
+
+    #[test]
     fn growth_counts_against_a_charge_only_while_the_same_pause_lasts() {
-        let account = Account { limit_mb: 8, used: Arc::default(), charge: Mutex::default() };
+        let account = account();
         account.charge(held(513));
         assert!(account.sample(|| Some(held(1536))).is_ok());
         assert!(account.sample(|| Some(held(1537))).is_err_and(|why| why.contains("3 MB") && why.contains("2 MB")));

@@ -10,11 +10,13 @@ pub(crate) mod outcome;
 pub(crate) mod prices;
 pub(crate) mod runtime_request;
 mod service_logs;
+mod sleep;
 mod start;
 pub(crate) mod trials;
 mod upkeep;
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 use std::time::Duration;
 
@@ -64,6 +66,8 @@ pub(crate) struct LocalContainer {
     /// Set when the node waits for its runs no longer. `aborted` tells of that too.
     interruption: OnceLock<Interruption>,
     timeouts: Mutex<Timeouts>,
+    /// From a wake until a run has been answered.
+    is_waking: AtomicBool,
     /// When its start began, when its initialisation began, and when that ended.
     start: OnceLock<[Instant; 3]>,
 }
@@ -97,6 +101,15 @@ impl LocalContainer {
 
     pub(crate) fn timeouts(&self) -> MutexGuard<'_, Timeouts> {
         self.timeouts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// What its limit applies to, in memory and in swap.
+    fn used_mb(&self) -> Option<u32> {
+        Some(self.memory_use.mb()? + self.memory_use.swap_mb())
+    }
+
+    fn take_wake(&self) -> bool {
+        self.is_waking.load(Ordering::Relaxed) && self.is_waking.swap(false, Ordering::Relaxed)
     }
 
     pub(crate) fn init_ms(&self) -> Option<u64> {
@@ -147,6 +160,8 @@ pub(crate) struct Containers {
     trials: trials::Trials,
     /// Held while the processor is measured.
     measuring: tokio::sync::Mutex<()>,
+    /// Why the last page-out fell short, if it did.
+    sleep_failure: Mutex<Option<String>>,
     start_errors: Mutex<HashMap<(String, String), StartError>>,
     actions: Arc<Actions>,
     /// Makes the API keys of runs, in a secured mesh.
@@ -173,6 +188,7 @@ impl Containers {
             cells: Mutex::default(),
             trials: trials::Trials::default(),
             measuring: tokio::sync::Mutex::default(),
+            sleep_failure: Mutex::default(),
             start_errors: Mutex::default(),
             actions,
             authenticator,
@@ -286,6 +302,7 @@ impl Containers {
             aborted: watch::Sender::default(),
             interruption: OnceLock::new(),
             timeouts: Mutex::default(),
+            is_waking: AtomicBool::default(),
             start: OnceLock::new(),
             memory_use: memory_use.clone(),
         };
@@ -326,6 +343,7 @@ impl Containers {
         let containers = self.clone();
         tokio::spawn(async move {
             let charge_mb = containers.engine_call(container, EngineCall::Pause).await;
+            containers.report_swap(container);
             containers.context.step(Input::PauseEnded { container, charge_mb });
         });
     }
@@ -415,7 +433,7 @@ impl Containers {
                 let outcome = aside_if_large(reply.body.len(), || {
                     Outcome::of_reply(reply, local.entry.limits.memory, limit, took)
                 });
-                let outcome = Outcome { memory_used_mb: local.memory_use.mb(), ..outcome };
+                let outcome = Outcome { memory_used_mb: local.used_mb(), has_woken: local.take_wake(), ..outcome };
                 let end = end_of_answered(local.entry.kind, outcome.status);
                 (Some(outcome), end)
             }

@@ -60,5 +60,7 @@ export function figures(mesh) {
       legend('real', `${memory(total.used_mb)} real`),
       legend('charged', `${memory(total.charged_mb)} charged`),
       note(counted(total.containers, 'container'), capacity > 0 && ` in ${memory(capacity)}`,
-        '. Each is charged its limit until it is paused.')));
+        '. Each is charged its limit until it is paused.'),
+      total.swap_mb + calls.wakes > 0 &&
+        note(`${counted(total.sleepers, 'sleeper')}, ${memory(total.swap_mb)} in swap, ${counted(calls.wakes, 'wake')}.`)));
 }

@@ -17,7 +17,7 @@ const STATES = { dead: 'dead or cut off', silent: 'silent, or too old to ask' };
 export const containerPlace = (of, node) => ({ namespace: of.namespace, action: of.action, node, container: of.container_id });
 
 /** @type {(container: Container) => string} */
-export const stateOf = ({ state, busy }) => (state === 'warm' && busy ? 'busy' : state);
+export const stateOf = ({ state, busy, asleep }) => (asleep ? 'asleep' : state === 'warm' && busy ? 'busy' : state);
 
 /** @type {(node: Member) => string} */
 export const troubleOf = (node) => STATES[node.state] ?? [...new Set([...node.not_ready, ...node.ailments])].join('; ');
@@ -66,7 +66,7 @@ export function nodes(mesh) {
         load.containers > own.length && note(`+${load.containers - own.length}`)));
   };
   const troubledFirst = [...mesh.nodes].sort((a, b) => (isFew ? 0 : +!troubleOf(a) - +!troubleOf(b)));
-  const states = ['busy', 'warm', 'paused', 'starting', 'intent'].map((state) => legend(`block.${state}`, state));
+  const states = ['busy', 'warm', 'paused', 'asleep', 'starting', 'intent'].map((state) => legend(`block.${state}`, state));
   const tiles = troubledFirst.slice(Number(place().tiles ?? 0)).slice(0, TILES).map(tile);
   return card('Nodes', h('div', {}, states), h(isFew ? 'div.nodes' : 'div.nodes.many', {}, tiles), pager('tiles', TILES, mesh.nodes.length));
 }
@@ -90,7 +90,7 @@ export function intents({ intents, events }) {
     const { owner, vetoes, closes_in_ms: left } = intent;
     const running = { 'data-key': left, '--share': left / (intent.window_ms || 1), '--left': `${left}ms` };
     return h('li', { 'data-key': intent.intent_id },
-      `${owner} intends to ${intent.kind} `, link(containerPlace(intent, owner), intent.action), ' ',
+      `${owner} intends to ${intent.kind === 'sleep' ? 'page out' : intent.kind} `, link(containerPlace(intent, owner), intent.action), ' ',
       vetoes.length > 0 && h('b.veto', {}, `vetoed by ${vetoes.map((veto) => veto.peer).join(', ')}`),
       h('div.bar', {}, h('i.window', running)));
   });

@@ -4,14 +4,14 @@ type Numbers<Key extends string = string> = Record<Key, number>;
 type Texts<Key extends string = string> = Record<Key, string>;
 type Child = Node | string | number | false | null | undefined | Child[];
 
-type Calls = Numbers<'ended' | 'failed' | 'refused' | 'local' | 'leased' | 'resumed' | 'cold'> &
+type Calls = Numbers<'ended' | 'failed' | 'refused' | 'local' | 'leased' | 'resumed' | 'cold' | 'wakes'> &
   Record<'cold_reasons' | 'refusal_reasons', Numbers>;
-type Load = Numbers<'per_second' | 'containers' | 'charged_mb' | 'used_mb'> &
+type Load = Numbers<'per_second' | 'containers' | 'charged_mb' | 'used_mb' | 'sleepers' | 'swap_mb'> &
   Record<'p50_us' | 'p99_us', number | null> & { calls: Calls };
 type Member = Texts<'node_id' | 'state'> & Numbers<'memory_mb' | 'queued'> & { not_ready: string[]; ailments: string[]; load: Load };
 type Container = Texts<'container_id' | 'node_id' | 'namespace' | 'action' | 'revision' | 'state' | 'why'> &
   Numbers<'slots' | 'busy' | 'leased' | 'memory_mb' | 'charged_mb' | 'runs'> &
-  { memory_used_mb: number | null; intent: string | null };
+  { memory_used_mb: number | null; intent: string | null; asleep?: boolean };
 type Intent = Texts<'intent_id' | 'owner' | 'container_id' | 'namespace' | 'action' | 'kind'> &
   Numbers<'closes_in_ms' | 'window_ms'> & { vetoes: { peer: string }[] };
 type Schedule = Texts<'namespace' | 'name' | 'target' | 'when' | 'state'> & Record<'problem' | 'node', string | null> &

@@ -17,6 +17,10 @@ pub(crate) const RUNTIME: &str = "runtime=python";
 /// What a paused container holds.
 pub(crate) const PAUSED_MB: u64 = 16;
 
+/// What a sleeper holds, and what it has in swap if it held [`LARGE_MB`] before.
+pub(crate) const ASLEEP_MB: u64 = 2;
+pub(crate) const LARGE_MB: u64 = 200;
+
 pub(crate) enum Effect {
     /// A one-way message: its receiver, and the receiver's input.
     Send(NodeId, Input),
@@ -76,6 +80,7 @@ pub(crate) enum Execution {
 pub(crate) enum EngineCall {
     Start,
     Pause,
+    PageOut,
     Resume,
     Remove,
     StartCell,
@@ -128,6 +133,7 @@ impl Effect {
             Output::PublishList { page } => Self::List { page },
             Output::StartContainer { container, .. } => Self::Engine { container, call: EngineCall::Start },
             Output::PauseContainer { container } => Self::Engine { container, call: EngineCall::Pause },
+            Output::PageOut { container } => Self::Engine { container, call: EngineCall::PageOut },
             Output::ResumeContainer { container } => Self::Engine { container, call: EngineCall::Resume },
             Output::RemoveContainer { container } => Self::Engine { container, call: EngineCall::Remove },
             Output::StartCell { cell, .. } => Self::Engine { container: cell, call: EngineCall::StartCell },
@@ -163,6 +169,7 @@ impl EngineCall {
             Self::Start if ok => Input::ContainerCreated { container },
             Self::Start => Input::ContainerFailed { container, failure: StartFailure::Engine },
             Self::Pause => Input::PauseEnded { container, charge_mb: ok.then_some(PAUSED_MB) },
+            Self::PageOut => Input::PagedOut { container, charge_mb: ok.then_some(ASLEEP_MB), swap_mb: LARGE_MB },
             Self::Resume => Input::ResumeEnded { container, ok },
             Self::Remove => Input::RemoveEnded { container },
             Self::StartCell if ok => Input::CellReady { cell: container, held_mb: Some(PAUSED_MB) },

@@ -27,6 +27,8 @@ pub struct Calls {
     pub leased: u64,
     pub resumed: u64,
     pub cold: u64,
+    /// Containers that were woken, as their owners count them.
+    pub wakes: u64,
     /// The sum of the times from arrival to end.
     pub took_us: u64,
     /// The buckets that have calls, in order, with their counts. Only nodes see them.
@@ -51,6 +53,7 @@ impl Calls {
         self.leased += more.leased;
         self.resumed += more.resumed;
         self.cold += more.cold;
+        self.wakes += more.wakes;
         self.took_us += more.took_us;
         more.latencies.iter().for_each(|(bucket, count)| self.fill(*bucket, *count));
         for (sums, more) in

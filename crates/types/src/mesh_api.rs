@@ -92,6 +92,12 @@ pub struct Container {
     /// What counts against its node's memory.
     #[serde(default)]
     pub charged_mb: u64,
+    /// It is paused, and its memory has gone to swap.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub asleep: bool,
+    /// What counts against its node's swap.
+    #[serde(default)]
+    pub swap_mb: u64,
     /// Why it is still here, in words.
     #[serde(default)]
     pub why: String,
@@ -248,6 +254,8 @@ pub struct Status {
     pub cells: u64,
     #[serde(default)]
     pub cells_mb: u64,
+    #[serde(default)]
+    pub sleep: Sleep,
     pub queued: u64,
     pub running: u64,
     /// Activations that were accepted with a 202 and have not ended.
@@ -266,6 +274,27 @@ pub struct Status {
     pub gossip_buffer: Option<String>,
     /// Counters since start: activations by how served, and what the protocol did.
     pub served: Served,
+}
+
+/// A node's sleeping containers.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sleep {
+    /// `engine.swap`, and how much of it is taken.
+    pub budget_mb: u64,
+    pub swap_mb: u64,
+    pub sleepers: u64,
+    /// Since the node's start.
+    pub sleeps: u64,
+    pub wakes: u64,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub problems: Vec<Problem>,
+}
+
+impl Container {
+    /// Its state for people.
+    pub fn shown_state(&self) -> &str {
+        if self.asleep { "asleep" } else { &self.state }
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -71,6 +71,9 @@ pub struct Load {
     pub charged_mb: u64,
     /// What the containers really hold, as far as that can be measured.
     pub used_mb: u64,
+    /// The containers that sleep, and what all have in swap.
+    pub sleepers: u64,
+    pub swap_mb: u64,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -143,6 +146,8 @@ impl Load {
         self.containers += more.containers;
         self.charged_mb += more.charged_mb;
         self.used_mb += more.used_mb;
+        self.sleepers += more.sleepers;
+        self.swap_mb += more.swap_mb;
     }
 
     /// Replaces the buckets by percentiles, which can't be added up.

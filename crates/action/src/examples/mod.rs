@@ -52,7 +52,18 @@ enum Example {
 pub(crate) struct Examples {
     place: Place,
     chosen: OnceLock<Example>,
+    held: OnceLock<Vec<u64>>,
     bedroom: Bedroom,
+}
+
+/// One MB of xorshift, so many times over: a swap compresses each page by itself.
+fn noise(mb: u16) -> Vec<u64> {
+    let next = |x: &u64| {
+        let x = x ^ (x << 13);
+        let x = x ^ (x >> 7);
+        Some(x ^ (x << 17))
+    };
+    Vec::from_iter(std::iter::successors(Some(0x9e37_79b9_7f4a_7c15), next).take(1 << 17)).repeat(mb.into())
 }
 
 /// Counts the sleeping runs in this process.
@@ -78,7 +89,7 @@ impl Examples {
             "started_at_us": u64::try_from(since_epoch.as_micros()).unwrap_or(u64::MAX),
         });
         let place = Place(place.to_string().trim_end_matches('}').to_owned());
-        Self { place, chosen: OnceLock::new(), bedroom: Bedroom::default() }
+        Self { place, chosen: OnceLock::new(), held: OnceLock::new(), bedroom: Bedroom::default() }
     }
 }
 
@@ -126,6 +137,11 @@ impl Handler for Examples {
             if let Some(ms) = env.get("load_ms") {
                 let ms = ms.parse().map_err(|_| format!("load_ms is {ms:?}; give a number of milliseconds"))?;
                 tokio::time::sleep(Duration::from_millis(ms)).await;
+            }
+            // `hold_mb` makes it large, with memory that does not compress.
+            if let Some(mb) = env.get("hold_mb") {
+                let mb: u16 = mb.parse().map_err(|_| format!("hold_mb is {mb:?}; give a number of MB"))?;
+                self.held.get_or_init(|| noise(mb));
             }
             self.chosen.get_or_init(|| example);
             Ok(())

@@ -19,6 +19,7 @@ pub(super) struct Container {
     pub(super) memory_mb: u64,
     pub(super) charge_mb: u64,
     pub(super) state: Lifecycle,
+    pub(super) pages_out: bool,
     /// When its last start or resume began, and when that ended.
     pub(super) woke: Aside<(Time, Time)>,
     pub(super) leases: BTreeMap<Fence, Lease>,
@@ -90,6 +91,8 @@ impl Life {
             }
             Fact::Moved { container, .. }
             | Fact::Charged { container, .. }
+            | Fact::PagesOut { container }
+            | Fact::PagedOut { container }
             | Fact::Granted { container, .. }
             | Fact::RunBegan { container, .. }
             | Fact::RunEnded { container, .. }
@@ -108,6 +111,11 @@ impl Life {
         match &record.what {
             Fact::Moved { to, .. } => container.moved(*to, at),
             Fact::Charged { charge_mb, .. } => container.charge_mb = *charge_mb,
+            Fact::PagesOut { .. } => {
+                container.explain(|end| *end == IntentEnd::Committed, false);
+                container.pages_out = true;
+            }
+            Fact::PagedOut { .. } => container.pages_out = false,
             Fact::Granted { request, fence, slots, .. } => {
                 container.explain(|end| *end == IntentEnd::Used, true);
                 let (holder, holder_epoch) = (request.holder.clone(), request.epoch);
@@ -209,6 +217,7 @@ impl Container {
             memory_mb,
             charge_mb: memory_mb,
             state: Lifecycle::Starting,
+            pages_out: false,
             woke: Aside::default(),
             leases: BTreeMap::new(),
             runs: BTreeMap::new(),

@@ -259,7 +259,8 @@ impl Node {
     }
 
     fn resume_cost(&self, action: &Action) -> Micros {
-        self.memory_wait_us(action) + self.resume_us(action)
+        let sleeper = self.resumable(action).nth(action.claims.count() as usize).filter(|(_, c)| c.is_asleep());
+        self.memory_wait_us(action) + sleeper.map_or_else(|| self.resume_us(action), |(_, c)| self.wake_us(c))
     }
 
     /// A start here, behind those ahead of it. One that displaces containers costs at least the window for that, and

@@ -10,7 +10,10 @@ use crate::ids::ActionSpec;
 use crate::output::{Event, Output};
 
 impl Node {
-    pub(super) fn handle_found(&mut self, found: u64, spec: Arc<ActionSpec>, paused_mb: Option<u64>) {
+    pub(super) fn handle_found(&mut self, found: u64, spec: Arc<ActionSpec>, paused_mb: Option<u64>, swap_mb: u64) {
+        // What the swap's budget can't hold counts as memory.
+        let in_budget_mb = swap_mb.min(spec.memory_mb).min(self.cfg().swap_mb - self.pool.swap_mb());
+        let paused_mb = paused_mb.map(|paused_mb| paused_mb + swap_mb - in_budget_mb);
         let charge_mb = paused_mb.map_or(spec.memory_mb, |paused_mb| paused_mb.min(spec.memory_mb));
         let fits = charge_mb <= self.vacant_mb(None) && spec.memory_mb <= self.cfg().memory_mb;
         let newest = self.actions.get(&spec.action).is_none_or(|a| !a.deleted && a.spec.revision <= spec.revision);
@@ -24,7 +27,7 @@ impl Node {
         let number = self.pool.next_number();
         let mut container =
             Container::found(name.clone(), spec.revision.clone(), spec.concurrency, spec.memory_mb, self.now);
-        container.charge_mb = charge_mb;
+        (container.charge_mb, container.sleep.swap_mb) = (charge_mb, in_budget_mb);
         self.add_container(number, container);
         self.record(|_| Fact::Moved { container: number, to: Lifecycle::Adopting });
         self.emit(Output::AdoptContainer { found, container: number });
@@ -38,6 +41,7 @@ impl Node {
             return self.fail_container(number);
         }
         self.moved(number, if paused { Lifecycle::Paused } else { Lifecycle::Warm });
+        self.sleep_on(number);
         let Some(name) = self.pool.get(number).map(|c| c.action.clone()) else { return };
         self.note(Event::ContainerAdopted { container: number, action: name.clone() });
         if self.drains(&name) || self.is_outdated(number) {

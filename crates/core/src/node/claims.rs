@@ -80,6 +80,7 @@ impl Node {
         let (survey, holdings) = (self.survey(), self.holdings());
         self.claims.sort(|claim| holdings.place_of(claim));
         let mut permits = self.cfg().parallel_starts.saturating_sub(self.pool.starting());
+        let mut wakes = self.wake_permits();
         let (mut plan, mut earlier, mut pinned_mb) = (Plan::default(), BTreeMap::new(), 0);
         // What the claims so far will get from runs that end. Later claims need not leave it free.
         let mut from_runs_mb = 0;
@@ -87,9 +88,13 @@ impl Node {
             let claim = &self.claims.queued()[at];
             let nth = *earlier.entry(claim.action.clone()).and_modify(|nth| *nth += 1).or_insert(0);
             let paused = self.actions.get(&claim.action).and_then(|action| self.resumable(action).nth(nth));
+            let is_wake = paused.is_some_and(|(_, container)| container.is_asleep());
             let (paused, held_mb) = paused.map_or((None, 0), |(number, container)| (Some(number), container.charge_mb));
             let total_mb = plan.pause_for_mb + claim.memory_mb - held_mb;
-            let has_permit = paused.is_some() || (permits > 0 && self.may_start(&claim.action));
+            let has_permit = match paused {
+                Some(_) => !is_wake || wakes > 0,
+                None => permits > 0 && self.may_start(&claim.action),
+            };
             let now_mb = total_mb - from_runs_mb;
             let kind = self.actions.get(&claim.action).and_then(|a| a.spec.cell_kind()).filter(|_| paused.is_none());
             if has_permit && now_mb <= self.vacant_mb(kind) {
@@ -103,6 +108,7 @@ impl Node {
             };
             if has_permit && outlook != Outlook::Unknown {
                 permits -= usize::from(paused.is_none());
+                wakes -= usize::from(is_wake);
                 (plan.pause_for_mb, pinned_mb) = (total_mb, pinned_mb + held_mb);
                 plan.first.get_or_insert(at);
                 if outlook.is_coming() {
@@ -139,12 +145,19 @@ impl Node {
         // A call that will start cold is slow enough already.
         let least_us = self.resumable(action).next().map_or(0, |_| self.cfg().urgent_window_us);
         let price_us = least_us + more_victims * start_us / 8;
-        let patience_us = price_us.min(self.cfg().max_memory_wait_us / 10);
+        // The little that a sleeper holds is not worth its start, while any run may end.
+        let spares_sleepers =
+            total_mb + pinned_mb + self.sleepers_mb() > survey.unused_mb && survey.unused_mb < self.cfg().memory_mb;
+        let patience_us = match spares_sleepers {
+            true => self.cfg().max_memory_wait_us / 2,
+            false => price_us.min(self.cfg().max_memory_wait_us / 10),
+        };
         let left_us = (claim.asked_at + patience_us).since(self.now);
         // The claims ahead will run in the same memory, one after the other.
         match self.runs_free(claim, short_mb.min(claim.memory_mb), holdings) {
             _ if left_us == 0 => Outlook::Coming(self.cfg().urgent_window_us),
             Some((runs_us, _)) if runs_us < left_us => Outlook::AfterRuns(runs_us),
+            _ if spares_sleepers => Outlook::AfterRuns(left_us),
             // A claim ahead is about to become a run, which may be a short one.
             _ if total_mb > claim.memory_mb => Outlook::AfterRuns(left_us.min(start_us)),
             // The action's own runs may still work its backlog off.
@@ -164,7 +177,7 @@ impl Node {
         self.outlook(&self.claims.draft(&action.spec, self.now), total_mb, held_mb, &self.survey(), &self.holdings())
     }
 
-    /// The action's paused containers. A peer can't have one whose removal has the last word.
+    /// The action's paused containers, the sleepers last. A peer can't have one whose removal has the last word.
     pub(super) fn resumable<'n>(&'n self, action: &'n Action) -> impl Iterator<Item = (u64, &'n Container)> {
         // A claim without a backlog is for one more container to keep warm.
         let is_ahead =
@@ -172,7 +185,11 @@ impl Node {
         let stays = move |c: &Container| {
             !is_ahead && (!action.queue.is_empty() || !c.intent.as_ref().is_some_and(|i| i.last_word))
         };
-        self.current(action).filter(move |(_, container)| container.state() == Lifecycle::Paused && stays(container))
+        let paused = move |is_asleep| {
+            self.current(action)
+                .filter(move |(_, c)| c.state() == Lifecycle::Paused && c.is_asleep() == is_asleep && stays(c))
+        };
+        paused(false).chain(paused(true))
     }
 
     fn meet(&mut self, at: usize, paused: Option<u64>) {

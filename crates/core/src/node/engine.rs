@@ -2,7 +2,7 @@
 
 use super::trials::Trial;
 use super::{Node, Timer};
-use crate::container::{Lifecycle, OpenIntent};
+use crate::container::{Lifecycle, OpenIntent, Stage};
 use crate::history::Fact;
 use crate::ids::{ActionId, IntentId};
 use crate::input::StartFailure;
@@ -44,6 +44,7 @@ impl Node {
         action.trial = action.trial.and(Some(Trial::Passed));
         let sample = Sample::Start { took_us: price_us, revision: action.priced_revision() };
         self.measure(number, Some(sample));
+        self.note_start_after_eviction(number, cold_us);
         self.pool.note_use(number);
         self.pass_trial(&name);
         self.note(Event::ContainerWarm { container: number, action: name.clone(), cold_us });
@@ -114,7 +115,8 @@ impl Node {
             let charge_mb = charge_mb.min(container.memory_mb);
             container.paused_mb = charge_mb;
             self.charge(number, charge_mb);
-            self.measure(number, Some(Sample::Held(charge_mb)));
+            self.sleep_on(number);
+            self.measure(number, Some(Sample::Held(self.pool[number].footprint_mb())));
             self.reassess(number);
             let name = self.pool[number].action.clone();
             self.note(Event::ContainerPaused { container: number, action: name.clone() });
@@ -136,10 +138,11 @@ impl Node {
             let took = self.now.since(asked_at);
             let Some(container) = self.pool.get_mut(number) else { return };
             container.fresh = Some(Served::Resumed);
-            let name = container.action.clone();
+            let (name, is_wake) = (container.action.clone(), container.sleep.resume_us.0.is_some());
+            container.sleep.resume_us.0 = is_wake.then_some(took);
             // Cap the sample: an engine outage says nothing about the usual resume time.
             let start_us = self.actions.get(&name).map_or(took, |a| self.start_us(a));
-            self.measure(number, Some(Sample::Resume(took.min(start_us))));
+            self.measure(number, (!is_wake).then_some(Sample::Resume(took.min(start_us))));
             self.note(Event::ContainerResumed { container: number, action: name.clone() });
             if self.drains(&name) || self.is_outdated(number) {
                 return self.retire_or_keep(number);
@@ -181,6 +184,7 @@ impl Node {
     pub(super) fn resume(&mut self, number: u64) {
         let Some(memory_mb) = self.pool.get(number).map(|container| container.memory_mb) else { return };
         self.note_use(number);
+        self.begin_wake(number);
         self.charge(number, memory_mb);
         if self.moved(number, Lifecycle::Resuming) {
             self.emit(Output::ResumeContainer { container: number });
@@ -293,12 +297,18 @@ impl Node {
             return self.arm_idle(number);
         }
         let kind = match self.pool.get(number).map(|c| c.state()) {
+            Some(Lifecycle::Paused) if self.sleeps_when_idle(number) => IntentKind::Sleep,
             Some(Lifecycle::Paused) => IntentKind::Remove,
             _ if self.never_pauses(number) => IntentKind::Remove,
             _ => IntentKind::Pause,
         };
-        // The gossip ring has limited places. Further removals wait for a window to close.
-        if kind == IntentKind::Remove && self.pool.open_removals() >= MOST_OPEN_REMOVALS {
+        let has_to_wait = match kind {
+            IntentKind::Pause => false,
+            IntentKind::Sleep => self.pages_out(),
+            // The gossip ring has limited places. Further removals wait for a window to close.
+            IntentKind::Remove => self.pool.open_removals() >= MOST_OPEN_REMOVALS,
+        };
+        if has_to_wait {
             let later = now + self.cfg().window_us;
             if let Some(container) = self.pool.get_mut(number) {
                 container.idle_timer = Some(later);
@@ -312,6 +322,7 @@ impl Node {
     pub(super) fn idle_due(&self, number: u64) -> Option<crate::time::Time> {
         let container = self.pool.get(number)?;
         if container.intent.is_some()
+            || container.sleep.stage == Stage::PagingOut
             || !container.unused()
             || self.hands_over()
             || self.successions.contains_key(&number)
@@ -320,12 +331,12 @@ impl Node {
         }
         let due = match container.state() {
             Lifecycle::Warm if container.never_pauses => {
-                container.idle_since + self.idle_timeout_us(&self.keep_view(number)?)
+                container.idle_since + self.idle_timeout_us(container, &self.keep_view(number)?)
             }
             Lifecycle::Warm => container.idle_since + self.cfg().pause_after_us(container.slots),
             Lifecycle::Paused => {
                 let view = self.keep_view(number)?;
-                container.since + self.env.keep.keep_paused(&view, self.idle_timeout_us(&view))
+                container.since + self.env.keep.keep_paused(&view, self.idle_timeout_us(container, &view))
             }
             _ => return None,
         };

@@ -1,4 +1,4 @@
-//! The owner's side of intents: it wants to pause or remove a container, and counts the peers' vetoes.
+//! The owner's side of intents: it wants to pause, page out or remove a container, and counts the peers' vetoes.
 //!
 //! Silence is not consent: safety rests on the owner's own table, looked at again in the step that commits.
 
@@ -80,13 +80,13 @@ impl Node {
         match (cause, kind) {
             (Cause::Demand | Cause::Limit, _) => 0,
             (Cause::Memory, _) if !has_askers && (!self.claims.queued().is_empty() || self.live_peers() == 0) => 0,
-            (Cause::Memory, IntentKind::Pause) => self.short_window_us(),
+            (Cause::Memory, IntentKind::Pause | IntentKind::Sleep) => self.short_window_us(),
             (Cause::Memory, IntentKind::Remove) => self.cfg().urgent_window_us,
             (Cause::Idle | Cause::Drain | Cause::Operator | Cause::Force, _) => self.cfg().window_us,
         }
     }
 
-    /// The window of a pause that makes room. A veto that misses it costs only a resume.
+    /// The window of a pause or a sleep that makes room. A veto that misses it costs only a resume.
     pub(super) fn short_window_us(&self) -> Micros {
         self.cfg().urgent_window_us.div_ceil(10)
     }
@@ -115,11 +115,7 @@ impl Node {
 
     fn check_intent_request(&self, number: u64, kind: IntentKind, force: bool) -> Result<(), IntentProblem> {
         let container = self.pool.get(number).ok_or(IntentProblem::UnknownContainer)?;
-        let fits = match kind {
-            IntentKind::Pause => container.state() == Lifecycle::Warm,
-            IntentKind::Remove => matches!(container.state(), Lifecycle::Warm | Lifecycle::Paused),
-        };
-        if !fits {
+        if !container.fits(kind) || kind == IntentKind::Sleep {
             return Err(IntentProblem::WrongState(container.state()));
         }
         match &container.intent {
@@ -235,14 +231,11 @@ impl Node {
             return self.note_use(number);
         }
         let kind = intent.kind;
-        let fits = match kind {
-            IntentKind::Pause => container.state() == Lifecycle::Warm,
-            IntentKind::Remove => matches!(container.state(), Lifecycle::Warm | Lifecycle::Paused),
-        };
-        if !fits {
+        if !container.fits(kind) {
             return self.overtake_intent(number);
         }
-        if self.pool.note_commit(number) {
+        let worth = if kind == IntentKind::Sleep { self.worth_awake(number) } else { container.value };
+        if self.pool.note_commit(number, worth) && kind == IntentKind::Remove {
             let container = &self.pool[number];
             let (action, for_action) = (container.action.clone(), self.env.evictions.made_room_for(container));
             self.note(Event::Evicted { container: number, action, for_action });
@@ -254,6 +247,7 @@ impl Node {
                     self.emit(Output::PauseContainer { container: number });
                 }
             }
+            IntentKind::Sleep => self.page_out(number),
             IntentKind::Remove => self.begin_removal(number),
         }
     }

@@ -18,9 +18,9 @@ pub(super) enum Usage {
     Busy,
     /// It is warm, and nothing runs in it or waits for it.
     Idle,
-    /// A pause or removal is under way, which frees this much.
+    /// A pause, a sleep or a removal is under way, which frees this much.
     Leaving(u64),
-    /// Only a removal frees its charge. That holds for an idle one that never pauses too.
+    /// Only a sleep or a removal frees its charge. That holds for an idle one that never pauses too.
     Paused,
 }
 
@@ -86,6 +86,7 @@ impl Node {
                 Usage::Leaving(container.frees_mb(IntentKind::Pause))
             }
             (Lifecycle::Warm | Lifecycle::Paused, Some(intent)) => Usage::Leaving(container.frees_mb(intent.kind)),
+            _ if self.pages_out_in_time(container) => Usage::Leaving(container.frees_mb(IntentKind::Sleep)),
             // An operator's round runs its course.
             _ if intent.is_some_and(|intent| intent.cause != Cause::Idle) => Usage::Busy,
             (Lifecycle::Paused, _) => Usage::Paused,
@@ -143,7 +144,8 @@ impl Node {
             && let Some(view) = self.keep_view(number)
         {
             // A container that has been called often would be started again and again.
-            let is_costly = view.last_copy && view.start_us >= self.cfg().slow_start_us;
+            let is_costly =
+                view.last_copy && view.start_us >= self.cfg().slow_start_us && !self.may_sleep_at_once(container);
             let starts = if is_costly { 1 + view.runs.max(1).ilog2() } else { 0 };
             self.pool.rank(number, self.env.keep.value(&view), view.start_us * u64::from(starts));
         }
@@ -170,8 +172,12 @@ impl Node {
         }
     }
 
-    pub(super) fn idle_timeout_us(&self, view: &KeepView) -> Micros {
-        let earned_us = if view.last_copy { view.start_us * STARTS_HELD } else { 0 };
+    pub(super) fn idle_timeout_us(&self, container: &Container, view: &KeepView) -> Micros {
+        let earned_us = match view.last_copy {
+            true if container.is_mostly_in_swap() => Micros::MAX,
+            true => view.start_us * STARTS_HELD,
+            false => 0,
+        };
         earned_us.min(self.cfg().longest_idle_us).max(self.cfg().idle_timeout_us)
     }
 
@@ -180,7 +186,7 @@ impl Node {
         Some(KeepView {
             runs: container.runs_started,
             start_us: self.actions.get(&container.action).map_or(0, |action| self.start_us(action)),
-            memory_mb: container.charge_mb,
+            memory_mb: container.footprint_mb(),
             last_copy: self.is_last_copy(number),
             clock: container.eviction_clock,
         })

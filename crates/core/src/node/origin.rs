@@ -226,6 +226,7 @@ impl Node {
                 if !ended.is_stream {
                     self.env.estimates.served(&name, now.since(ended.started_at));
                 }
+                self.measure_wake(number, (!ended.is_stream).then(|| now.since(ended.started_at)));
                 if is_first {
                     self.measure(number, None);
                 }

@@ -1,6 +1,7 @@
-//! Makes room: pauses idle containers, least recently used first, and then removes paused ones, least valuable first.
+//! Makes room: pauses idle containers, least recently used first, and then pages out or removes paused ones, least valuable
+//! first.
 //!
-//! Both go through urgent intents. A veto moves the choice to another container. A waiting call overrules vetoes when
+//! All go through urgent intents. A veto moves the choice to another container. A waiting call overrules vetoes when
 //! none is left, or when they have held it up for long. Once a call has had to wait, room is also made ahead of need, like a kernel's background reclaim.
 
 use super::Node;
@@ -25,6 +26,7 @@ pub(super) struct Plan {
 impl Node {
     pub(super) fn make_room(&mut self, plan: &Plan) {
         let Some(waited_us) = plan.first.and_then(|at| self.claims.note_shortage(at, self.now)) else { return };
+        self.note_late_page_outs();
         // Holds may lapse faster than the containers are tried.
         let is_overdue = waited_us >= self.cfg().max_memory_wait_us / 5;
         let causes = [Cause::Memory, Cause::Demand].into_iter().skip(is_overdue.into());
@@ -46,6 +48,7 @@ impl Node {
 
     /// Keeps the watermark free by pauses, and a little slack by removals.
     pub(super) fn make_room_ahead(&mut self) {
+        self.sleep_ahead();
         let Some((watermark_mb, rest_us)) = self.watermark() else { return };
         if let Some(idle_since) = self.pause_idle(watermark_mb, rest_us, Cause::Memory) {
             self.arm_claims((idle_since + rest_us).max(self.now + self.short_window_us()));
@@ -89,7 +92,7 @@ impl Node {
         None
     }
 
-    /// Removes paused containers until `wanted_mb` are free or being freed.
+    /// Pages out or removes paused containers until `wanted_mb` are free or being freed.
     fn remove_paused(&mut self, wanted_mb: u64, pinned: &[u64], cause: Cause) {
         let needed_mb = wanted_mb.saturating_sub(self.survey().coming_mb);
         // Containers that are being paused will be candidates in a moment, so nobody's veto is overruled yet.
@@ -106,37 +109,65 @@ impl Node {
             .chain(awake)
             .filter(|(_, c)| self.usage(c) == Usage::Paused && self.may_take(c, cause));
         // A container that a claim waits to resume goes last, and not at all if room is being made for that claim.
-        // So does one that is kept warm. Vetoed ones go just before these, also once vetoes are overruled.
-        let is_claimed = |n, c: &Container| {
-            self.actions.get(&c.action).is_some_and(|action| action.claims.count() > 0) || self.is_kept_warm(n)
-        };
-        let (unvetoed, vetoed): (Vec<_>, Vec<_>) =
-            candidates.clone().filter(|(n, c)| !is_claimed(*n, c)).partition(|(_, c)| self.may_take(c, Cause::Memory));
-        let behind = candidates.filter(|(n, c)| cause == Cause::Demand && is_claimed(*n, c) && !pinned.contains(n));
+        // So does one that is kept warm. Sleepers go before these, and vetoed ones before the sleepers.
+        let is_sleeper = |c: &Container| c.is_mostly_in_swap() && !self.may_sleep(c);
+        let takes_sleepers = self.needs_sleepers(needed_mb, cause);
+        let mut candidates = Vec::from_iter(candidates.filter(|(n, c)| match self.is_claimed(*n, c) {
+            true => cause == Cause::Demand && !pinned.contains(n),
+            false => !is_sleeper(c) || takes_sleepers,
+        }));
+        candidates
+            .sort_by_cached_key(|(n, c)| (self.is_claimed(*n, c), is_sleeper(c), !self.may_take(c, Cause::Memory)));
         let (mut victims, mut freed_mb) = (Vec::new(), 0);
-        for (number, container) in unvetoed.into_iter().chain(vetoed).chain(behind) {
-            victims.push(number);
-            freed_mb += container.charge_mb;
+        for (number, container) in candidates {
+            let frees_mb =
+                container.frees_mb(if self.may_sleep(container) { IntentKind::Sleep } else { IntentKind::Remove });
+            victims.push((number, frees_mb));
+            freed_mb += frees_mb;
             if freed_mb >= needed_mb {
                 break;
             }
         }
         // A large victim may free so much that smaller ones before it can stay.
         for at in (0..victims.len()).rev() {
-            let without_mb = freed_mb - self.pool[victims[at]].charge_mb;
+            let without_mb = freed_mb - victims[at].1;
             if without_mb >= needed_mb {
                 victims.remove(at);
                 freed_mb = without_mb;
             }
         }
-        for number in victims {
-            self.note(Event::Evicting { container: number, needed_mb });
-            self.open_urgent(number, IntentKind::Remove, cause);
+        for (number, _) in victims {
+            // It may have made way in the swap for one before it.
+            if self.usage(&self.pool[number]) == Usage::Paused && !self.put_to_sleep(number, cause, pinned) {
+                self.note(Event::Evicting { container: number, needed_mb });
+                self.open_urgent(number, IntentKind::Remove, cause);
+            }
         }
     }
 
+    /// Whether a waiting call needs the little that sleepers hold, even once all others are paused and gone. A demand
+    /// comes only when nothing else is on its way.
+    fn needs_sleepers(&self, needed_mb: u64, cause: Cause) -> bool {
+        let survey = self.survey();
+        let lacks = || survey.coming_mb + needed_mb + self.sleepers_mb() > survey.unused_mb;
+        cause == Cause::Demand || (!self.claims.queued().is_empty() && lacks())
+    }
+
+    /// The memory that only the removal of sleepers would free.
+    pub(super) fn sleepers_mb(&self) -> u64 {
+        if self.pool.swap_mb() == 0 {
+            return 0;
+        }
+        let sleepers = self.pool.paused().filter(|(_, c)| c.is_mostly_in_swap() && self.usage(c) == Usage::Paused);
+        sleepers.filter(|(_, c)| !self.may_sleep(c)).map(|(_, c)| c.charge_mb).sum()
+    }
+
+    pub(super) fn is_claimed(&self, number: u64, container: &Container) -> bool {
+        self.actions.get(&container.action).is_some_and(|action| action.claims.count() > 0) || self.is_kept_warm(number)
+    }
+
     /// Whether a container can be reclaimed for that cause. Only a waiting call overrules a veto.
-    fn may_take(&self, container: &Container, cause: Cause) -> bool {
+    pub(super) fn may_take(&self, container: &Container, cause: Cause) -> bool {
         let is_vetoed = container.intent.as_ref().is_some_and(|intent| !intent.vetoes.is_empty());
         cause == Cause::Demand || (!is_vetoed && self.now >= container.rounds.hold_until)
     }
@@ -145,7 +176,8 @@ impl Node {
     pub(super) fn open_urgent(&mut self, number: u64, kind: IntentKind, cause: Cause) {
         self.take_back_idle(number);
         self.overtake_intent(number);
-        self.open_intent(number, if self.never_pauses(number) { IntentKind::Remove } else { kind }, cause);
+        let never_pauses = kind == IntentKind::Pause && self.never_pauses(number);
+        self.open_intent(number, if never_pauses { IntentKind::Remove } else { kind }, cause);
         self.review_streams_in(number);
         self.touch_container(number);
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::Node;
-use crate::container::{Container, Lifecycle};
+use crate::container::{Container, Lifecycle, Stage};
 use crate::ids::NodeId;
 use crate::output::IntentKind;
 use crate::policy::VetoReason;
@@ -34,13 +34,20 @@ impl Node {
 
     fn why_idle_one_stays(&self, number: u64, container: &Container) -> String {
         if let Some(intent) = &container.intent {
-            let verb = if intent.kind == IntentKind::Pause { "pause" } else { "remove" };
+            let verb = match intent.kind {
+                IntentKind::Pause => "pause it",
+                IntentKind::Sleep => "let it sleep",
+                IntentKind::Remove => "remove it",
+            };
             let rest = match intent.vetoes.len() {
                 _ if intent.awaits_permit => "waits for the engine".to_owned(),
                 0 => format!("waits {} more for vetoes", time(intent.closes_at.since(self.now))),
                 _ => format!("{} vetoed", names(intent.vetoes.keys())),
             };
-            return format!("Its owner intends to {verb} it, and {rest}.");
+            return format!("Its owner intends to {verb}, and {rest}.");
+        }
+        if container.sleep.stage == Stage::PagingOut {
+            return "Its memory is being written to swap.".to_owned();
         }
         if self.now < container.rounds.hold_until {
             let left = time(container.rounds.hold_until.since(self.now));
@@ -62,7 +69,17 @@ impl Node {
         }
         let Some(due) = self.idle_due(number) else { return "It is kept for its node's next start.".to_owned() };
         let (idle, left) = (time(self.now.since(container.idle_since)), time(due.since(self.now)));
-        let next = if container.state() == Lifecycle::Paused || container.never_pauses { "removal" } else { "pause" };
+        if container.is_asleep() {
+            let swap_mb = container.sleep.swap_mb;
+            return format!(
+                "It sleeps with {swap_mb} MB in swap. Its removal is proposed in {left}, or sooner if swap is short."
+            );
+        }
+        let next = match container.state() {
+            Lifecycle::Paused if self.sleeps_when_idle(number) => "sleep",
+            Lifecycle::Warm if !container.never_pauses => "pause",
+            _ => "removal",
+        };
         format!("It has waited {idle} for a call. Its {next} is proposed in {left}, or sooner if memory is short.")
     }
 }

@@ -33,6 +33,7 @@ mod reclaim;
 mod revisions;
 mod sequences;
 mod shares;
+mod sleep;
 mod slow_starts;
 mod starts;
 mod streams;

@@ -14,18 +14,21 @@ impl Node {
     /// stays once `needed_mb` are gone, so that no team buys the node with slow imports.
     pub(super) fn by_worth(&self, needed_mb: u64) -> Vec<(u64, &Container)> {
         let mut shares_mb = self.paused_shares_mb(needed_mb);
-        if shares_mb.len() < 2 {
+        if shares_mb.len() < 2 && self.cfg().swap_mb == 0 {
             return self.pool.paused().collect();
         }
-        let mut worth = |(number, container): (u64, &Container)| {
-            self.actions.get(&container.action).filter(|action| self.is_slow(action))?;
+        let is_shared = shares_mb.len() > 1;
+        let mut beyond_share = |(number, container): (u64, &Container)| {
+            self.actions.get(&container.action).filter(|action| is_shared && self.is_slow(action))?;
             let share_mb = shares_mb.get_mut(container.action.namespace())?;
             let is_beyond = *share_mb < container.charge_mb;
             *share_mb = share_mb.saturating_sub(container.charge_mb);
             let view = is_beyond.then(|| self.keep_view(number))??;
             Some(self.env.keep.value(&KeepView { start_us: 0, ..view }))
         };
-        let mut all = Vec::from_iter(self.pool.paused().rev().map(|paused| (worth(paused).or(paused.1.value), paused)));
+        let mut worth =
+            |paused: (u64, &Container)| beyond_share(paused).or(self.worth_awake(paused.0)).or(paused.1.value);
+        let mut all = Vec::from_iter(self.pool.paused().rev().map(|paused| (worth(paused), paused)));
         all.sort_by_key(|(worth, (number, _))| (*worth, *number));
         all.into_iter().map(|(_, paused)| paused).collect()
     }
@@ -33,7 +36,9 @@ impl Node {
     /// See [`Room::costly_mb`]. Evictions beyond `most_mb` of free memory are not looked at.
     pub(super) fn costly_mb(&self, survey: &Survey, most_mb: u64) -> [u64; Room::LOSSES_US.len()] {
         let (mut costly_mb, mut free_mb, mut loss_us) = ([0; Room::LOSSES_US.len()], survey.ready_mb, 0);
-        for (_, container) in self.pool.paused() {
+        let sleepers_last =
+            [false, true].map(|it| self.pool.paused().filter(move |(_, c)| c.is_mostly_in_swap() == it));
+        for (_, container) in sleepers_last.into_iter().flatten() {
             if free_mb >= most_mb {
                 break;
             }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, Index};
 
-use crate::container::{Cause, Container, Lease, Lifecycle, OpenIntent, STUCK_CALL_US};
+use crate::container::{Cause, Container, Lease, Lifecycle, OpenIntent, STUCK_CALL_US, Sleep, Stage};
 use crate::ids::{ActionId, ActivationId, Epoch, Fence, RunId};
 use crate::output::IntentKind;
 use crate::parts::PerAction;
@@ -16,12 +16,14 @@ use crate::usage::Usage;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Pool {
     containers: BTreeMap<u64, Container>,
-    /// Index of the containers that are not paused, or have an open intent.
+    /// Index of the containers that are not paused, have an open intent, or are being paged out.
     active: BTreeSet<u64>,
     /// Index of the paused containers by their value.
     by_value: BTreeSet<(u64, u64)>,
     /// The sum of the containers' charges.
     charged_mb: u64,
+    /// The sum of what they have in swap.
+    swap_mb: u64,
     /// Runs of containers that failed, until each is reported as ended.
     voided: BTreeMap<RunId, ActivationId>,
     /// The highest value of an evicted container.
@@ -48,8 +50,8 @@ impl Pool {
         self.containers.get(&number)
     }
 
-    /// For slots, leases, vetoes and timers, which the container guards itself. Its action, state, charge and value, and
-    /// whether it has an intent, are indexed here, and must change through the pool.
+    /// For slots, leases, vetoes and timers, which the container guards itself. Its action, state, charge, swap and
+    /// value, and whether it has an intent, are indexed here, and must change through the pool.
     pub(crate) fn get_mut(&mut self, number: u64) -> Option<&mut Container> {
         self.containers.get_mut(&number)
     }
@@ -71,7 +73,7 @@ impl Pool {
         own.iter().filter_map(|number| Some((*number, self.get(*number)?)))
     }
 
-    /// All containers except the paused ones without an open intent.
+    /// All containers except the paused ones that are at rest.
     pub(crate) fn active(&self) -> impl Iterator<Item = (u64, &Container)> {
         self.active.iter().filter_map(|number| Some((*number, self.get(*number)?)))
     }
@@ -92,6 +94,10 @@ impl Pool {
 
     pub(crate) fn charged_mb(&self) -> u64 {
         self.charged_mb
+    }
+
+    pub(crate) fn swap_mb(&self) -> u64 {
+        self.swap_mb
     }
 
     /// The mean charge of a paused container; 0 if there is none.
@@ -160,6 +166,7 @@ impl Pool {
         // A guess that is too high would evict in vain.
         container.paused_mb = self.mean_paused_mb().min(container.memory_mb / 16).max(1);
         self.charged_mb += container.charge_mb;
+        self.swap_mb += container.sleep.swap_mb;
         if let Some(own) = actions.of(&container.action) {
             own.0.insert(number);
         }
@@ -172,6 +179,7 @@ impl Pool {
         self.get(number).filter(|container| container.state() == Lifecycle::Removing)?;
         let container = self.containers.remove(&number)?;
         self.charged_mb -= container.charge_mb;
+        self.swap_mb -= container.sleep.swap_mb;
         self.active.remove(&number);
         if let Some(own) = actions.of(&container.action) {
             own.0.remove(&number);
@@ -229,6 +237,15 @@ impl Pool {
         true
     }
 
+    /// The caller has checked that a rise of its swap fits.
+    pub(crate) fn change_sleep(&mut self, number: u64, change: impl FnOnce(&mut Sleep)) {
+        let Some(Container { sleep, .. }) = self.containers.get_mut(&number) else { return };
+        self.swap_mb -= sleep.swap_mb;
+        change(sleep);
+        self.swap_mb += sleep.swap_mb;
+        self.update_active(number);
+    }
+
     /// Opens a round, unless one is open or an earlier veto still holds that counts for this one.
     pub(crate) fn open_round(
         &mut self,
@@ -265,11 +282,12 @@ impl Pool {
         Some(intent)
     }
 
-    /// The container's intent is carried out, so its namespace has had its turn. Returns whether that evicts it.
-    pub(crate) fn note_commit(&mut self, number: u64) -> bool {
+    /// The container's intent is carried out, so its namespace has had its turn. Returns whether that takes the memory of
+    /// a paused one, which was `worth` so much.
+    pub(crate) fn note_commit(&mut self, number: u64, worth: Option<u64>) -> bool {
         let Some(container) = self.containers.get(&number) else { return false };
         self.last_commit = container.action.namespace().to_owned();
-        let evicted = container.value.filter(|_| container.intent.as_ref().is_some_and(OpenIntent::urgent));
+        let evicted = worth.filter(|_| container.intent.as_ref().is_some_and(OpenIntent::urgent));
         self.eviction_clock = self.eviction_clock.max(evicted.unwrap_or(0));
         evicted.is_some()
     }
@@ -312,7 +330,7 @@ impl Pool {
             }
             charged_mb += container.charge_mb;
             let is_paused = container.state() == Lifecycle::Paused;
-            let is_active = !is_paused || container.intent.is_some();
+            let is_active = is_active(container);
             (active, paused) = (active + usize::from(is_active), paused + usize::from(is_paused));
             if is_active != self.active.contains(number) || is_paused != container.value.is_some() {
                 return Err(format!("container {number} is indexed wrongly"));
@@ -324,6 +342,9 @@ impl Pool {
         if actions.map(|own| own.len()).sum::<usize>() != self.containers.len() {
             return Err("the index of containers by action is out of date".to_owned());
         }
+        if self.containers().map(|container| container.sleep.swap_mb).sum::<u64>() != self.swap_mb {
+            return Err(format!("swap is not the {} MB that were counted", self.swap_mb));
+        }
         if charged_mb != self.charged_mb {
             return Err(format!("memory is {charged_mb} MB, counted {} MB", self.charged_mb));
         }
@@ -331,12 +352,16 @@ impl Pool {
     }
 
     fn update_active(&mut self, number: u64) {
-        if self.get(number).is_some_and(|c| c.state() != Lifecycle::Paused || c.intent.is_some()) {
+        if self.get(number).is_some_and(is_active) {
             self.active.insert(number);
         } else {
             self.active.remove(&number);
         }
     }
+}
+
+fn is_active(container: &Container) -> bool {
+    container.state() != Lifecycle::Paused || container.intent.is_some() || container.sleep.stage == Stage::PagingOut
 }
 
 impl Index<u64> for Pool {

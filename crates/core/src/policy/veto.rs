@@ -80,7 +80,7 @@ impl VetoReason {
     }
 }
 
-/// What an intent puts at stake, and what this node knows beyond its owner. A pause has only `is_urgent`.
+/// What an intent puts at stake, and what this node knows beyond its owner. A pause or a sleep has only `is_urgent`.
 #[derive(Debug, Clone, Copy, Default)]
 #[non_exhaustive]
 pub struct Foresight {

@@ -42,6 +42,8 @@ impl Search {
     /// `timeout_us` is that of the tick's action.
     pub fn new(takeover_after_us: Micros, timeout_us: Micros) -> Self {
         let (pause_us, yields_within_us) = (takeover_after_us / 10, 2 * takeover_after_us);
+        // A node that is cut off yields to a retry after the timeout, and may be late with that.
+        let timeout_us = timeout_us + takeover_after_us;
         Self { pause_us, looks: 0, in_vain: 0, yields_within_us, timeout_us, pending_at_us: 0 }
     }
 

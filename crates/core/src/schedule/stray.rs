@@ -23,6 +23,11 @@ impl Stray {
                 || self.retried_after_ms.is_some_and(|after_ms| unconfirmed_ms >= after_ms))
     }
 
+    /// Whether it is still retried after it has yielded.
+    pub fn has_time_for_retry(self, now_ms: u64) -> bool {
+        self.retried_after_ms.is_some_and(|timeout_ms| self.next_ms.is_none_or(|next_ms| now_ms + timeout_ms < next_ms))
+    }
+
     /// Whether it may begin a run after a restart or a takeover, which would end by `until_ms`. `firing` is the cursor
     /// of the node that fires the schedule, if one answers.
     pub fn may_resume(self, firing: Option<&Cursor>, until_ms: u64) -> bool {

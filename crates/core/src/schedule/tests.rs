@@ -177,7 +177,7 @@ fn a_clock_that_was_set_has_jumped_and_one_that_was_read_late_has_not() {
 
 /// How many seconds a search lasts, with a takeover after 10 s and a timeout of 100 s. The last finding repeats.
 fn search_seconds(findings: &[Finding], is_next_due: bool) -> u64 {
-    let (mut search, mut at_us) = (Search::new(10 * SECOND, 100 * SECOND), 0);
+    let (mut search, mut at_us) = (Search::new(10 * SECOND, 90 * SECOND), 0);
     for finding in findings.iter().chain(findings.last().into_iter().cycle()) {
         let Some(pause_us) = search.pause_after(*finding, at_us, is_next_due) else { break };
         at_us += pause_us;
@@ -214,6 +214,8 @@ fn a_stray_run_yields_shortly_before_the_next_tick_unless_ticks_may_overlap() {
 fn a_stray_run_yields_before_an_heir_retries_it_although_no_tick_is_due() {
     let stray = Stray { at_ms: 0, next_ms: None, overlap: Overlap::Skip, retried_after_ms: Some(30) };
     assert_eq!([29, 30].map(|unconfirmed| stray.has_to_yield(99, unconfirmed, 5)), [false, true]);
+    let retried = [None, Some(130), Some(129)].map(|next_ms| Stray { next_ms, ..stray }.has_time_for_retry(99));
+    assert_eq!(retried, [true, true, false]);
 }
 
 #[test]

@@ -57,7 +57,12 @@ pub async fn run_scenario(
     }
     std::fs::write(folder.join(evidence::NOTES), "").context("the report can't be written")?;
     let settings = folder.join("agents.toml");
-    std::fs::write(&settings, toml::to_string(&scenario.agent_settings())?).context("the report can't be written")?;
+    let mut table = scenario.agent_settings();
+    if let Some(swap) = scenario.mesh.swap {
+        table
+            .insert("engine".to_owned(), toml::Table::from_iter([("swap".to_owned(), swap.to_string().into())]).into());
+    }
+    std::fs::write(&settings, toml::to_string(&table)?).context("the report can't be written")?;
     let mut mesh = LocalMesh::new(Setup {
         name: "chaos",
         nodes: scenario.mesh.nodes,

@@ -163,7 +163,7 @@ async fn put(client: &Client, action: &Action) -> anyhow::Result<()> {
     let Action { concurrency, memory_mb, timeout, instances, .. } = action;
     let limits =
         json!({"concurrency": concurrency, "memory": memory_mb, "timeout": timeout.as_ms(), "instances": instances});
-    let body = json!({"exec": exec, "limits": limits, "annotations": action.all_annotations()});
+    let body = json!({"exec": exec, "limits": limits, "parameters": action.init_parameters(), "annotations": action.all_annotations()});
     client.send(Method::PUT, &(path(action) + "?overwrite=true"), Some(&body), DEADLINE).await?.ok()?;
     Ok(())
 }

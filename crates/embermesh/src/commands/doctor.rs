@@ -11,7 +11,7 @@ use embermesh_host::local_nodes::{self, LocalNode};
 use embermesh_node::config::{ListenSection, NodeConfig};
 use embermesh_node::operate::own_view::OwnView;
 use embermesh_types::event_api::ScheduleView;
-use embermesh_types::mesh_api::{Ailment, Disagreements, Entities, LinkChecks, Members, Status};
+use embermesh_types::mesh_api::{Ailment, Disagreements, Entities, LinkChecks, Members, Sleep, Status};
 use hyper::StatusCode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -183,6 +183,12 @@ async fn ask_node(client: &Client, findings: &mut Vec<Finding>) -> Result<Status
     });
     findings.extend(status.incidents.iter().map(|incident| Finding::warning("node", &incident.found, &incident.mend)));
     findings.extend(status.leave_failed.iter().map(|why| Finding::warning("node", why, "`undrain` clears this")));
+    let Sleep { budget_mb, swap_mb, sleepers, problems, .. } = &status.sleep;
+    findings.extend(problems.iter().map(|problem| Finding::warning("sleep", &problem.found, &problem.mend)));
+    if *budget_mb > 0 && problems.is_empty() {
+        findings
+            .push(Finding::ok("sleep", format!("{swap_mb} of {budget_mb} MB of swap are taken; sleepers: {sleepers}")));
+    }
     let Members { members } = client.get("/mesh/v1/members").await?.parse()?;
     let of_hosts = |ailment: &&Ailment| matches!(&*ailment.cause, "starved" | "runtime");
     for Ailment { problem, .. } in members.iter().flat_map(|member| &member.ailments).filter(of_hosts) {

@@ -155,7 +155,7 @@ fn containers_table(containers: &[Container]) -> String {
                 c.node_id.clone(),
                 format!("{}/{}", c.namespace, c.action),
                 c.revision.clone(),
-                c.state.clone(),
+                c.shown_state().to_owned(),
                 format!("{}/{}", c.busy, c.slots),
                 c.leased.to_string(),
                 if c.busy > 0 { "-".to_owned() } else { human_ms(c.idle_ms) },
@@ -245,6 +245,19 @@ fn status_details(s: &Status) -> String {
         ("containers", s.containers.to_string()),
         ("memory", format!("{} of {}", human_mb(s.memory_used_mb), human_mb(s.memory_mb))),
         ("stem cells", format!("{} in {}", s.cells, human_mb(s.cells_mb))),
+        (
+            "sleepers",
+            match s.sleep.budget_mb {
+                0 => "off".to_owned(),
+                mb => format!(
+                    "{} in {} of {}; {} wakes",
+                    s.sleep.sleepers,
+                    human_mb(s.sleep.swap_mb),
+                    human_mb(mb),
+                    s.sleep.wakes
+                ),
+            },
+        ),
         ("activations", format!("{} running, {} queued, {} owed", s.running, s.queued, s.owed)),
         (
             "served",

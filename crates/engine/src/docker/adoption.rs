@@ -44,6 +44,7 @@ impl Leftover {
             revision: self.revision.clone(),
             paused: self.paused,
             charge_mb: self.held.map(|(held, limit_mb)| Charge::new(held, limit_mb).mb),
+            swap_mb: self.held.map_or(0, |(held, _)| held.swapped.div_ceil(1 << 20)),
         }
     }
 }
@@ -77,7 +78,8 @@ impl Shared {
     async fn measure(&self, docker_id: &str) -> Option<(Held, u64)> {
         let inspected = self.api.inspect(docker_id).await.ok()?;
         let limit_mb = u64::try_from(inspected.host_config?.memory? >> 20).ok().filter(|mb| *mb > 0)?;
-        Some((Meter::of(&inspected.state?, docker_id)?.held()?, limit_mb))
+        let held = Meter::of(&inspected.state?, docker_id)?.held()?;
+        Some((if held.swapped > held.inside { held } else { held.without_sleep() }, limit_mb))
     }
 
     fn read_leftover(&self, listed: &ContainerSummary, label: String, idle: &BTreeSet<String>) -> Option<Leftover> {

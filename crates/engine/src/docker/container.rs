@@ -290,6 +290,7 @@ impl Container {
     /// Kills the container and waits until it is completely removed.
     pub(super) async fn remove(&self, engine: &Shared) -> Result<(), EngineError> {
         self.removal.cancel();
+        self.account.release();
         let given_up = timeout(CANCELLED_START_TIMEOUT, self.starting.lock()).await;
         let _none_starts = given_up.map_err(|_| EngineError::Indeterminate("the container's start is stuck".into()))?;
         self.delete(engine).await

@@ -33,7 +33,10 @@ use crate::folder::{Folder, Needs, Roots};
 use crate::http::Connecting;
 use crate::service::Body;
 use crate::table::ContainerTable;
-use crate::{ContainerSpec, Engine, EngineError, EngineEvent, Found, NeededImages, Reply, Runtime, UploadedImage};
+use crate::{
+    ContainerSpec, Engine, EngineError, EngineEvent, Found, NeededImages, PagedOut, Reply, Runtime, UploadedImage,
+    sleep,
+};
 
 /// How long a start waits for an unavailable engine to recover.
 const OUTAGE_WAIT: Duration = Duration::from_secs(3);
@@ -223,6 +226,17 @@ impl Engine for DockerEngine {
 
     async fn pause(&self, id: &str) -> Result<u64, EngineError> {
         self.shared.table.get(id)?.pause(&self.shared).await
+    }
+
+    fn check_sleep(&self, budget_mb: u64) -> Result<(), EngineError> {
+        if !nix::unistd::geteuid().is_root() && !self.shared.flavour.rootless {
+            return Err(EngineError::Refused("only root can page Docker's containers out".to_owned()));
+        }
+        sleep::check_host(budget_mb)
+    }
+
+    async fn page_out(&self, id: &str) -> Result<PagedOut, EngineError> {
+        self.shared.table.get(id)?.page_out().await
     }
 
     async fn resume(&self, id: &str) -> Result<(), EngineError> {

@@ -17,7 +17,7 @@ use crate::resident::Resident;
 
 #[derive(Debug, Clone)]
 pub(super) struct Meter {
-    memory: MemoryController,
+    pub(super) memory: MemoryController,
     /// containerd's shim, or Podman's conmon, and the processes that hold the container's own network.
     helpers: Vec<i32>,
 }
@@ -47,18 +47,24 @@ impl Meter {
     }
 
     pub(super) fn held(&self) -> Option<Held> {
-        Some(Held { inside: self.memory.usage().ok()?.held, helper: Resident::of(&self.helpers).private })
+        Some(Held::of(self.memory.usage().ok()?, Resident::of(&self.helpers).private))
     }
 }
 
-/// Samples the containers that are not paused, until the engine is stopped or dropped.
+/// Samples the containers that run or sleep, until the engine is stopped or dropped.
 pub(super) async fn watch(engine: Arc<Shared>) {
-    let running = || Some(engine.table.all().into_iter().filter(|container| !container.wants_pause()).collect());
-    let sample = |containers: &[Arc<Container>]| {
-        for container in containers {
+    let watched = || {
+        let all = engine.table.all().into_iter().filter(|container| !container.wants_pause() || container.sleeps());
+        Some(all.map(|container| (engine.clone(), container)).collect())
+    };
+    let sample = |containers: &[(Arc<Shared>, Arc<Container>)]| {
+        for (engine, container) in containers {
             pace::give_way();
-            container.sample_memory();
+            match container.sleeps() {
+                true => container.check_sleeper(engine),
+                false => container.sample_memory(),
+            }
         }
     };
-    engine.stop.run_until_cancelled(sample_repeatedly(running, sample)).await;
+    engine.stop.run_until_cancelled(sample_repeatedly(watched, sample)).await;
 }

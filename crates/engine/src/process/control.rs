@@ -10,10 +10,10 @@ use nix::sys::signal::Signal;
 use super::cgroups::Cgroup;
 use super::freeze::{self, FreezeError};
 use super::members::{self, Scope};
-use crate::ContainerSpec;
 use crate::memory::{Account, Held};
 use crate::resident::{self, Resident};
 use crate::waking::let_catch_up;
+use crate::{ContainerSpec, EngineError, PagedOut, sleep};
 
 #[derive(Debug)]
 pub(super) struct Control {
@@ -56,6 +56,8 @@ pub(super) enum Activity {
     Running,
     /// It can grow only if something continues it, such as a timer of its own.
     Stopped,
+    /// It is paused with pages in swap.
+    Asleep,
 }
 
 impl Control {
@@ -88,7 +90,10 @@ impl Control {
         let account = &self.limits.account;
         let Some(Cgroup { memory, .. }) = &self.cgroup else { return account.charge(self.held_in_proc(pids)).mb };
         let Ok(usage) = memory.usage() else { return account.limit_mb };
-        let charge = account.charge(self.with_helpers(usage.held));
+        let charge = account.charge(Held::of(usage, self.helper_bytes()));
+        if charge.watched_bytes.is_some() {
+            return charge.mb;
+        }
         // The cap leaves room for cached files. Dropping them would slow down every container that maps them.
         if let Err(error) = memory.set_limit((charge.inside_bytes + usage.cache).min(account.limit_mb << 20)) {
             tracing::debug!(%error, "a paused container can't be capped, so it is charged its limit");
@@ -98,9 +103,24 @@ impl Control {
         charge.mb
     }
 
+    pub(super) fn page_out(&self) -> Result<PagedOut, EngineError> {
+        let cgroup = self.cgroup.as_ref().ok_or_else(|| EngineError::Refused("the container has no cgroup".into()))?;
+        sleep::page_out(&self.limits.account, &cgroup.memory, || self.held_in(cgroup))
+    }
+
+    /// Before a removal.
+    pub(super) fn stop_paging(&self) {
+        self.limits.account.release();
+    }
+
+    pub(super) fn check_sleeper(&self) -> Result<(), String> {
+        self.cgroup.iter().try_for_each(|cgroup| self.limits.account.check_sleeper(&cgroup.memory))
+    }
+
     pub(super) fn resume(&self) -> io::Result<()> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         self.limits.account.release();
+        self.limits.account.await_paging();
         if let Some(cgroup) = &self.cgroup {
             cgroup.memory.set_limit(self.limits.account.limit_mb << 20)?;
         }
@@ -125,6 +145,7 @@ impl Control {
     pub(super) fn activity(&self) -> Option<Activity> {
         match *self.state.try_lock().ok()? {
             State::Running => Some(Activity::Running),
+            _ if self.limits.account.is_watched() => Some(Activity::Asleep),
             State::Stopped { .. } => Some(Activity::Stopped),
             State::Frozen { .. } => None,
         }
@@ -151,10 +172,10 @@ impl Control {
         self.check_oom_kills()?;
         let account = &self.limits.account;
         let held = account.sample(|| match &self.cgroup {
-            Some(cgroup) => Some(self.with_helpers(cgroup.memory.usage().ok()?.held)),
+            Some(cgroup) => self.held_in(cgroup),
             None => Some(self.held_in_proc(pids)),
         })?;
-        match held.map(|held| held.inside.div_ceil(1 << 20)) {
+        match held.map(|held| (held.inside + held.swapped).div_ceil(1 << 20)) {
             Some(used_mb) if used_mb > account.limit_mb => Err(account.out_of_memory(used_mb)),
             _ => Ok(()),
         }
@@ -178,10 +199,14 @@ impl Control {
         }
         // A mapped file in memory appears in both.
         let Resident { private, shared } = Resident::of(pids);
-        self.with_helpers(private + shared.max(files))
+        Held { inside: private + shared.max(files), helper: self.helper_bytes(), ..Held::default() }
     }
 
-    fn with_helpers(&self, inside: u64) -> Held {
-        Held { inside, helper: Resident::of(&self.helpers).private }
+    fn held_in(&self, cgroup: &Cgroup) -> Option<Held> {
+        Some(Held::of(cgroup.memory.usage().ok()?, self.helper_bytes()))
+    }
+
+    fn helper_bytes(&self) -> u64 {
+        Resident::of(&self.helpers).private
     }
 }

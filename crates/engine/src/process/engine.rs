@@ -24,7 +24,7 @@ use crate::folder::{Needs, Roots};
 use crate::http::Connecting;
 use crate::service::Body;
 use crate::table::ContainerTable;
-use crate::{ContainerSpec, Engine, EngineError, EngineEvent, Reply, Runtime};
+use crate::{ContainerSpec, Engine, EngineError, EngineEvent, PagedOut, Reply, Runtime, sleep};
 
 /// Runs containers as processes of this host.
 #[derive(Debug)]
@@ -219,6 +219,17 @@ impl Engine for ProcessEngine {
 
     async fn pause(&self, id: &str) -> Result<u64, EngineError> {
         self.shared.table.get(id)?.pause().await
+    }
+
+    fn check_sleep(&self, budget_mb: u64) -> Result<(), EngineError> {
+        match &self.cgroups_refused {
+            Some(why) => Err(EngineError::Refused(format!("containers have no cgroups, since {why}"))),
+            None => sleep::check_host(budget_mb),
+        }
+    }
+
+    async fn page_out(&self, id: &str) -> Result<PagedOut, EngineError> {
+        self.shared.table.get(id)?.with_control(|control| Ok(control.page_out())).await?
     }
 
     async fn resume(&self, id: &str) -> Result<(), EngineError> {

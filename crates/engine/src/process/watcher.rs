@@ -23,14 +23,20 @@ pub(super) async fn watch(engine: Weak<Shared>) {
         let with = |activity| all.iter().filter(move |container| container.activity() == Some(activity));
         let stopped: Vec<_> = with(Activity::Stopped).collect();
         turn = if turn + STOPPED_PER_PASS < stopped.len() { turn + STOPPED_PER_PASS } else { 0 };
-        Some(with(Activity::Running).chain(stopped.into_iter().skip(turn).take(STOPPED_PER_PASS)).cloned().collect())
+        let stopped = stopped.into_iter().skip(turn).take(STOPPED_PER_PASS);
+        Some(with(Activity::Running).chain(with(Activity::Asleep)).chain(stopped).cloned().collect())
     };
     sample_repeatedly(next, check).await;
 }
 
 fn check(containers: &[Arc<Container>]) {
     let controls = containers.iter().filter_map(|container| Some((container, container.control()?)));
-    let (in_cgroups, others): (Vec<_>, Vec<_>) = controls.partition(|(_, control)| control.cgroup.is_some());
+    let (asleep, controls): (Vec<_>, Vec<_>) = controls.partition(|(_, it)| it.activity() == Some(Activity::Asleep));
+    for (container, control) in asleep {
+        control.check_sleeper().unwrap_or_else(|reason| container.kill_over_limit(reason));
+    }
+    let (in_cgroups, others): (Vec<_>, Vec<_>) =
+        controls.into_iter().partition(|(_, control)| control.cgroup.is_some());
     let mut processes: Vec<_> = in_cgroups.iter().map(|(_, control)| control.processes().unwrap_or_default()).collect();
     if !others.is_empty() {
         match members_of(&others.iter().map(|(_, control)| &control.scope).collect::<Vec<_>>()) {

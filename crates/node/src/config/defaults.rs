@@ -48,6 +48,8 @@ impl Default for EngineSection {
         Self {
             kind: EngineKind::Process,
             memory: None,
+            swap: ByteSize(0),
+            swap_writes: None,
             cell_memory: None,
             parallel_starts: 4,
             confinement: ConfinementPolicy::Auto,

@@ -145,7 +145,12 @@ pub struct EngineSection {
     /// Total memory for containers. Default: three quarters of the host's memory ([`EngineSection::memory_or_share`]).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory: Option<ByteSize>,
-    /// How much of it stem cells may hold while it is free. Default an eighth; 0 for no cells.
+    /// How much of the host's swap sleeping containers may fill. Default 0: no container's memory reaches the disk.
+    pub swap: ByteSize,
+    /// How much may be written to the swap in a day. Default: 24 times `swap`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub swap_writes: Option<ByteSize>,
+    /// How much of the memory stem cells may hold while it is free. Default an eighth; 0 for no cells.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cell_memory: Option<ByteSize>,
     /// The maximum number of concurrent container starts. Default 4.

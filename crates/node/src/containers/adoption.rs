@@ -64,13 +64,13 @@ impl Containers {
         };
         let spec = self.actions.catalog().spec(&entry);
         let paused_mb = found.charge_mb.filter(|_| found.paused);
-        let adopt =
-            self.context.driver().step_and_pick(Input::ContainerFound { found: number, spec, paused_mb }, |output| {
-                match output {
-                    Output::AdoptContainer { found, container } if *found == number => Some(*container),
-                    _ => None,
-                }
-            });
+        let adopt = self.context.driver().step_and_pick(
+            Input::ContainerFound { found: number, spec, paused_mb, swap_mb: found.swap_mb },
+            |output| match output {
+                Output::AdoptContainer { found, container } if *found == number => Some(*container),
+                _ => None,
+            },
+        );
         match adopt {
             Some(container) => Settled::Adopt { found, container, entry },
             None => Settled::Discard(found),

@@ -66,6 +66,8 @@ pub(crate) struct Outcome {
     pub(crate) timed_out: bool,
     /// The latest sample of what the container holds, if it answered.
     pub(crate) memory_used_mb: Option<u32>,
+    /// Its container was asleep before it.
+    pub(crate) has_woken: bool,
     /// Its node went while it ran, so its true outcome is unknown.
     pub(crate) is_interrupted: bool,
     /// What a container printed before its start failed.
@@ -84,6 +86,7 @@ impl Outcome {
             log_lines: None,
             timed_out: false,
             memory_used_mb: None,
+            has_woken: false,
             is_interrupted: false,
             start_logs: Vec::new(),
             start: None,
@@ -152,6 +155,7 @@ impl Outcome {
             log_lines,
             timed_out: false,
             memory_used_mb: None,
+            has_woken: false,
             is_interrupted: false,
             start_logs: Vec::new(),
             start: None,
@@ -178,6 +182,7 @@ impl Outcome {
                 log_lines: None,
                 timed_out: false,
                 memory_used_mb: None,
+                has_woken: false,
                 is_interrupted: false,
                 start_logs: Vec::new(),
                 start: None,

@@ -28,7 +28,7 @@ use crate::actions::registry::entity::Schedule;
 use crate::activations::records::{Gathered, Scope, Sought};
 use crate::context::activation_id::{following, made_ms};
 use crate::invoke::retry::{ON_FAILURE_KEY, RETRY_KEY};
-use crate::invoke::tick::{REFUSED, Submitted, lost_at, lost_id};
+use crate::invoke::tick::{REFUSED, Submitted, YIELDED, lost_at, lost_id};
 
 /// By then an heir has looked for a record once more.
 const HEIR_LOOKS_WITHIN: Duration = Duration::from_micros(LONGEST_PAUSE_US * 3 / 2);
@@ -41,7 +41,7 @@ const LONGEST_DISPUTE: Duration = Duration::from_secs(86_400);
 
 /// Who fires a schedule.
 enum Firing {
-    Node(Cursor),
+    Node(Box<Cursor>),
     /// All nodes that have not left say that they don't.
     Nobody,
     Unknown,
@@ -178,6 +178,10 @@ impl Events {
                     (None, (Fate::Indeterminate, _)) if self.records.runs_at_owner(namespace, tick).await => {
                         Finding::Running
                     }
+                    // It has made way for a retry that no heir has begun.
+                    (None, (_, detail)) if detail == YIELDED && self.has_time_for_retry(id, birth, at_ms) => {
+                        return None;
+                    }
                     (None, end) => return Some(end),
                 },
                 Ok(Gathered { found: Sought::Unfinished { .. }, .. }) => Finding::Pending,
@@ -202,6 +206,11 @@ impl Events {
                 ControlFlow::Break(end) => return Some(end),
             }
         }
+    }
+
+    fn has_time_for_retry(&self, id: CursorId, birth: &Birth, at_ms: u64) -> bool {
+        let stray = self.schedule_or_drop(id, birth).map(|schedule| self.stray(&schedule, at_ms));
+        stray.is_some_and(|stray| stray.has_time_for_retry(self.context.wall_ms()))
     }
 
     /// The retry of an attempt without a record, or the tick's end if a live node has its handler.
@@ -253,7 +262,7 @@ impl Events {
     /// Returns at the answer of the firing node, so that a silent one holds nothing up.
     async fn firing(&self, id: CursorId) -> Firing {
         if let Some(cursor) = self.cursors.look(|custody| custody.own().get(&id).cloned()) {
-            return Firing::Node(cursor);
+            return Firing::Node(Box::new(cursor));
         }
         let peers = self.membership.peers();
         let mut unheard = peers.addresses(|peer| !peer.live && !peer.left).len();
@@ -261,7 +270,7 @@ impl Events {
         while let Some((_, answer)) = answers.next().await {
             unheard += usize::from(answer.is_none());
             if let Some(standing) = answer.into_iter().flatten().find(|standing| standing.is_own) {
-                return Firing::Node(standing.cursor);
+                return Firing::Node(Box::new(standing.cursor));
             }
         }
         if unheard == 0 { Firing::Nobody } else { Firing::Unknown }

@@ -125,7 +125,6 @@ impl Durability {
 }
 
 impl Source {
-    /// Whether it, or what it follows, comes from the journal.
     /// Whether a schedule's heir may be following the same tick up: it is recovered, or follows one that has yielded.
     pub(super) fn is_stray(&self) -> bool {
         match self {

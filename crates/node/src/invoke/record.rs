@@ -136,6 +136,9 @@ impl Invoker {
             revision: entry.revision.to_string(),
             node: ended.ran_at.as_ref().or(ended.log.as_ref().map(|_| self.context.id())).cloned(),
         });
+        if ended.outcome.has_woken && ended.components.is_none() {
+            annotations.add("woken", true);
+        }
         if let Some(cause) = &ended.cold {
             annotations.add("coldStart", cause.name());
             annotations.add("coldStartDetail", cause.seen_by(&activation.call.namespace).to_string());

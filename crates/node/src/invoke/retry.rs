@@ -245,5 +245,6 @@ impl Invoker {
 
 /// Of a run at a peer, only the result tells why it has ended.
 fn ended_with(record: &ActivationRecord, error: &str) -> bool {
-    record.response.result.as_ref().is_some_and(|result| result.get() == json!({ "error": error }).to_string())
+    let expected = json!({ "error": error }).to_string();
+    record.response.result.as_ref().is_some_and(|result| result.get() == expected)
 }

@@ -243,6 +243,7 @@ fn run_end(reply: v1::RunReply) -> Result<Answered, RemoteEnd> {
                 outcome: Outcome {
                     timed_out: result.timed_out,
                     start: result.start.map(Box::new),
+                    has_woken: result.woken,
                     memory_used_mb: Some(result.memory_used_mb).filter(|mb| *mb > 0),
                     ..Outcome::of_parts(result.status, &result.body, took, log_lines)
                 },

@@ -206,6 +206,7 @@ fn result_message(mut outcome: Outcome, renewed_us: u64) -> v1::RunResult {
         log_lines: outcome.log_lines_message(),
         timed_out: outcome.timed_out,
         start: outcome.start.map(|start| *start),
+        woken: outcome.has_woken,
         memory_used_mb: outcome.memory_used_mb.unwrap_or(0),
     }
 }

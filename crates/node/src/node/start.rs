@@ -509,6 +509,8 @@ fn core_config(config: &NodeConfig, engine: &dyn Engine) -> embermesh_core::Conf
         stream_max_age_us: us(protocol.stream_max_age),
         stream_grace_us: us(protocol.stream_grace),
         memory_mb,
+        swap_mb: config.engine.swap.as_mb(),
+        swap_writes_mb: config.engine.swap_writes.map_or(24 * config.engine.swap.as_mb(), |size| size.as_mb()),
         cells_mb,
         cell_runtimes: [Kind::Python, Kind::NodeJs]
             .into_iter()

@@ -87,6 +87,8 @@ impl Operations {
             let load = actions.entry((container.namespace.clone(), container.action.clone())).or_default();
             load.containers += 1;
             load.charged_mb += container.charged_mb;
+            load.sleepers += u64::from(container.asleep);
+            load.swap_mb += container.swap_mb;
             load.used_mb += u64::from(container.memory_used_mb.unwrap_or(0));
         }
         let mut events = self.context.telemetry().notable_events();

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use embermesh_core::NodeId;
+use embermesh_core::container::Stage;
 use embermesh_core::ids::{IntentId, LeaseId};
 use embermesh_proto::v1;
 use embermesh_types::mesh_api;
@@ -111,6 +112,8 @@ impl Operations {
                 memory_mb: c.container.memory_mb,
                 memory_used_mb: self.containers.get(c.id.number).and_then(|local| local.memory_use.mb()),
                 charged_mb: c.container.charge_mb,
+                asleep: c.container.sleep.stage == Stage::Asleep,
+                swap_mb: c.container.sleep.swap_mb,
                 why: core.why_it_stays(c.id.number),
                 awaits_successor: core.awaited_successor(c.id.number).is_some(),
                 runs: c.container.runs_started,
@@ -200,6 +203,7 @@ impl Operations {
             memory_used_mb,
             cells: cells as u64,
             cells_mb,
+            sleep: self.containers.sleep_status(),
             queued: queued as u64,
             running: running as u64,
             owed: self.journal.pending() as u64,
@@ -282,6 +286,8 @@ impl Operations {
         gauges.containers.set(f64::from(status.containers));
         gauges.memory_bytes.set((status.memory_used_mb << 20) as f64);
         gauges.cells.set(status.cells as f64);
+        gauges.sleepers.set(status.sleep.sleepers as f64);
+        gauges.swap_bytes.set((status.sleep.swap_mb << 20) as f64);
         gauges.peers.set(f64::from(status.peers_live));
         gauges.gossip_sent.absolute(status.gossip_bytes_sent);
         gauges.gossip_received.absolute(status.gossip_bytes_received);

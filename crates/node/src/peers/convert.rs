@@ -89,6 +89,7 @@ pub(crate) fn intent(message: v1::IntentRequest) -> Result<Option<IntentNotice>,
     let container = container(message.container)?;
     let kind = match proposed {
         v1::IntentKind::Pause => IntentKind::Pause,
+        v1::IntentKind::Sleep => IntentKind::Sleep,
         v1::IntentKind::Remove => IntentKind::Remove,
         v1::IntentKind::Unspecified => return Ok(None),
     };
@@ -106,6 +107,7 @@ pub(crate) fn intent(message: v1::IntentRequest) -> Result<Option<IntentNotice>,
 pub(crate) fn intent_message(notice: &IntentNotice) -> v1::IntentRequest {
     let kind = match notice.kind {
         IntentKind::Pause => v1::IntentKind::Pause,
+        IntentKind::Sleep => v1::IntentKind::Sleep,
         IntentKind::Remove => v1::IntentKind::Remove,
     };
     v1::IntentRequest {

@@ -44,6 +44,8 @@ pub(super) fn of(source: &Source, event: Event) -> mesh_api::EventView {
         Event::ContainerFailed { container: n, action } => container("container_failed", *n, action),
         Event::ContainerDied { container: n, action } => container("container_died", *n, action),
         Event::ContainerPaused { container: n, action } => container("container_paused", *n, action),
+        Event::ContainerAsleep { container: n, action } => container("container_asleep", *n, action),
+        Event::ContainerWaking { container: n, action } => container("container_waking", *n, action),
         Event::ContainerResumed { container: n, action } => container("container_resumed", *n, action),
         Event::ContainerRetiring { container: n, action } => container("container_retiring", *n, action),
         Event::ContainerRemoved { container: n, action } => container("container_removed", *n, action),
@@ -171,6 +173,7 @@ fn snake_case(variant: &impl std::fmt::Debug) -> String {
 pub(crate) fn kind_name(kind: IntentKind) -> &'static str {
     match kind {
         IntentKind::Pause => "pause",
+        IntentKind::Sleep => "sleep",
         IntentKind::Remove => "remove",
     }
 }

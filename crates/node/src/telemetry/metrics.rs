@@ -56,6 +56,8 @@ pub(crate) struct Metrics {
     refusals: ByReason,
     ingress_refusals: ByReason,
     evictions: Counter,
+    sleeps: Both,
+    wakes: Both,
     /// By [`Fate`].
     pub(crate) ticks: [Counter; Fate::NAMES.len()],
     pub(super) traces_dropped: Counter,
@@ -95,6 +97,8 @@ pub(crate) struct Gauges {
     pub(crate) containers: Gauge,
     pub(crate) memory_bytes: Gauge,
     pub(crate) cells: Gauge,
+    pub(crate) sleepers: Gauge,
+    pub(crate) swap_bytes: Gauge,
     pub(crate) peers: Gauge,
     pub(crate) gossip_sent: Counter,
     pub(crate) gossip_received: Counter,
@@ -165,6 +169,8 @@ impl Metrics {
             ingress_refusals: ByReason::new(r, "embermesh_ingress_refusals_total", &INGRESS_REFUSALS),
             ticks: Fate::NAMES.map(|fate| r.register_counter(&key("embermesh_ticks_total", "fate", fate), &META)),
             evictions: r.register_counter(&key("embermesh_evictions_total", "", ""), &META),
+            sleeps: counter(r, "embermesh_sleeps_total", "", ""),
+            wakes: counter(r, "embermesh_wakes_total", "", ""),
             traces_dropped: r.register_counter(&key("embermesh_traces_dropped_total", "", ""), &META),
             leases_granted: counter(r, "embermesh_leases_total", "outcome", "granted"),
             leases_denied: counter(r, "embermesh_leases_total", "outcome", "denied"),
@@ -205,6 +211,8 @@ impl Metrics {
                 containers: r.register_gauge(&key("embermesh_containers", "", ""), &META),
                 memory_bytes: r.register_gauge(&key("embermesh_container_memory_bytes", "", ""), &META),
                 cells: r.register_gauge(&key("embermesh_stem_cells", "", ""), &META),
+                sleepers: r.register_gauge(&key("embermesh_sleepers", "", ""), &META),
+                swap_bytes: r.register_gauge(&key("embermesh_container_swap_bytes", "", ""), &META),
                 peers: r.register_gauge(&key("embermesh_peers", "", ""), &META),
                 gossip_sent: r.register_counter(&key("embermesh_gossip_bytes_total", "direction", "sent"), &META),
                 gossip_received: r
@@ -263,6 +271,8 @@ impl Metrics {
             }
             Event::ColdStart { cause, .. } => self.cold_causes.add(cause.name()),
             Event::Evicted { .. } => self.evictions.increment(1),
+            Event::ContainerAsleep { .. } => self.sleeps.add(),
+            Event::ContainerWaking { .. } => self.wakes.add(),
             Event::LeaseGranted { .. } => self.leases_granted.add(),
             Event::LeaseDenied { .. } => self.leases_denied.add(),
             Event::LeaseExpired { .. } => self.leases_expired.add(),
@@ -283,6 +293,10 @@ impl Metrics {
     }
 
     /// For `status`.
+    pub(crate) fn sleeps_and_wakes(&self) -> [u64; 2] {
+        [self.sleeps.value(), self.wakes.value()]
+    }
+
     pub(crate) fn served_view(&self) -> mesh_api::Served {
         mesh_api::Served {
             local: self.served[0].value(),
@@ -314,7 +328,7 @@ fn counter(recorder: &PrometheusRecorder, name: &'static str, label: &'static st
     Both { exported: recorder.register_counter(&key(name, label, value), &META), value: AtomicU64::new(0) }
 }
 
-const COUNTERS: [(&str, &str); 25] = [
+const COUNTERS: [(&str, &str); 27] = [
     ("embermesh_traces_dropped_total", "Traced calls whose spans did not reach the collector."),
     ("embermesh_api_refusals_total", "Requests and connections that a secured API refused."),
     ("embermesh_ingress_refusals_total", "Requests that the ingress refused before they became calls of a service."),
@@ -324,6 +338,8 @@ const COUNTERS: [(&str, &str); 25] = [
     ("embermesh_refusals_total", "Calls that were refused, by what they lacked or the limit that they met."),
     ("embermesh_ticks_total", "Ticks of this node's schedules, by what became of them."),
     ("embermesh_evictions_total", "Paused containers that were removed to make room."),
+    ("embermesh_sleeps_total", "Paused containers whose memory went to swap."),
+    ("embermesh_wakes_total", "Sleeping containers that were resumed."),
     ("embermesh_leases_total", "Leases asked of this node, by outcome."),
     ("embermesh_intents_total", "Rounds of this node's intents, by outcome."),
     ("embermesh_vetoes_total", "Vetoes sent, counted and ignored."),
@@ -345,7 +361,7 @@ const COUNTERS: [(&str, &str); 25] = [
     ("embermesh_records_dropped_total", "Activation records that the store could not keep up with."),
 ];
 
-const GAUGES: [(&str, &str); 13] = [
+const GAUGES: [(&str, &str); 15] = [
     ("embermesh_incidents", "Panics, damage to the store and lost changes that `embermesh status` reports."),
     ("embermesh_schedules", "Schedules of the whole mesh."),
     ("embermesh_schedules_here", "Schedules that this node fires."),
@@ -357,6 +373,8 @@ const GAUGES: [(&str, &str); 13] = [
     ("embermesh_containers", "This node's containers, in any state."),
     ("embermesh_container_memory_bytes", "Memory that this node's containers are charged."),
     ("embermesh_stem_cells", "Containers that wait for the code of a first call."),
+    ("embermesh_sleepers", "Paused containers whose memory is in swap."),
+    ("embermesh_container_swap_bytes", "What this node's containers have in swap."),
     ("embermesh_peers", "Live peers."),
     ("embermesh_certificate_expiry_timestamp_seconds", "When this node's certificate expires; 0 in an open mesh."),
 ];

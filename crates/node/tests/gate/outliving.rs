@@ -48,6 +48,7 @@ impl Engine for Outliving {
 
     async fn start(&self, spec: ContainerSpec) -> Result<(), EngineError> {
         let found = Found {
+            swap_mb: 0,
             id: spec.id.to_string(),
             namespace: spec.namespace.clone(),
             action: spec.action.clone(),

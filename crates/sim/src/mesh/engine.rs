@@ -61,6 +61,10 @@ impl World {
                 (5 * MS + self.random.below(40 * MS), self.chance(40))
             }
             EngineCall::Pause => (MS + self.random.below(40 * MS), self.chance(30)),
+            // Some outlast the patience of a claim.
+            EngineCall::PageOut => {
+                (MS + self.random.below(40 * MS) * if self.chance(100) { 12 } else { 1 }, self.chance(100))
+            }
             EngineCall::Resume => (MS + self.random.below(20 * MS), self.chance(30)),
             // It ends before the start that may take it.
             EngineCall::StartCell => (self.random.below(5 * MS), self.chance(40)),

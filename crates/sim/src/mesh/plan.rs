@@ -22,6 +22,8 @@ pub struct Setting {
     pub limited: bool,
     /// The first actions are services.
     pub has_services: bool,
+    /// Paused containers may sleep.
+    pub has_swap: bool,
 }
 
 impl Setting {
@@ -35,6 +37,7 @@ impl Setting {
             calm: true,
             limited: false,
             has_services: false,
+            has_swap: false,
         }
     }
 }
@@ -170,6 +173,7 @@ pub fn plans() -> impl Strategy<Value = Plan> {
             calm: false,
             limited: false,
             has_services: false,
+            has_swap: false,
         },
     );
     (setting, prop::collection::vec(op(), 10..120)).prop_map(|(setting, ops)| Plan { setting, ops })
@@ -191,6 +195,12 @@ pub fn limited_plans() -> impl Strategy<Value = Plan> {
         }
         Plan { setting: Setting { calm, limited: true, ..plan.setting }, ops }
     })
+}
+
+/// Any of the other cases, on nodes with a small swap.
+pub fn swap_plans() -> impl Strategy<Value = Plan> {
+    prop_oneof![2 => plans(), 1 => stream_plans()]
+        .prop_map(|Plan { setting, ops }| Plan { setting: Setting { has_swap: true, ..setting }, ops })
 }
 
 /// Most requests to services are streams, of up to a dozen leases' length. A third of the cases have limits.

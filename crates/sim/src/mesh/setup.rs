@@ -24,7 +24,7 @@ pub(crate) fn config(setting: &Setting) -> Config {
         idle_timeout_us: SECOND,
         longest_idle_us: 2 * SECOND,
         // In every other case, about half of the starts are slow.
-        slow_start_us: if setting.seed % 4 < 2 && !setting.calm { 70 * MS } else { SECOND },
+        slow_start_us: if setting.has_swap || setting.seed % 4 < 2 && !setting.calm { 70 * MS } else { SECOND },
         gossip_interval_us: 50 * MS,
         queue_per_action: 6,
         queue_bytes: 10_000,
@@ -33,6 +33,9 @@ pub(crate) fn config(setting: &Setting) -> Config {
         turn_us: 20 * MS,
         max_queue_wait_us: 2 * SECOND,
         memory_mb: 640,
+        swap_mb: if setting.has_swap { 300 } else { 0 },
+        // In every other case the writes run out.
+        swap_writes_mb: 4_000 << (setting.seed % 2 * 10),
         cells_mb: 64,
         cell_runtimes: if setting.seed % 3 == 1 && !setting.calm { vec![RUNTIME] } else { Vec::new() },
         parallel_starts: 2,

@@ -400,6 +400,8 @@ impl World {
                 Output::SendIntent { notice, .. } if notice.urgent && notice.kind == IntentKind::Pause => {
                     "urgent pause"
                 }
+                Output::Event(CoreEvent::ContainerAsleep { .. }) => "asleep",
+                Output::Event(CoreEvent::ContainerWaking { .. }) => "woken",
                 Output::CutStream { why: Cut::Idle, .. } => "idle stream cut",
                 Output::CutStream { why: Cut::Age, .. } => "old stream cut",
                 Output::PublishList { .. } => "listed",

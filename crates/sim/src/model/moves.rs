@@ -9,7 +9,7 @@ use embermesh_core::{ActivationId, Epoch, Input, RunId};
 
 use super::network::Message;
 use super::state::{Op, State};
-use crate::effect::EngineCall;
+use crate::effect::{EngineCall, LARGE_MB};
 
 const DRAIN_US: u64 = 6_000;
 
@@ -300,6 +300,9 @@ impl State {
                     }
                 }
                 self.step(host, Input::RemoveEnded { container });
+            }
+            Op::Call(EngineCall::Pause) if self.sleeps => {
+                self.step(host, Input::PauseEnded { container, charge_mb: Some(LARGE_MB) });
             }
             Op::Call(call) => {
                 self.step(host, call.result(container, true));

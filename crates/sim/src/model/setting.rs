@@ -6,7 +6,7 @@ use std::sync::Arc;
 use embermesh_core::placement::Constraints;
 use embermesh_core::{ActionId, ActionSpec, Config, NodeId, Revision};
 
-use crate::effect::PAUSED_MB;
+use crate::effect::{LARGE_MB, PAUSED_MB};
 
 /// One configuration. The first node owns the containers; the others have no room for any.
 #[derive(Debug, Clone)]
@@ -17,6 +17,8 @@ pub struct Setting {
     pub containers: usize,
     /// The owner's memory holds one running container beside paused ones, and not all of them running.
     pub full: bool,
+    /// A paused container is large, so that it has to sleep for another to run.
+    pub sleeps: bool,
     pub slots: u32,
     /// How many activations each node accepts, at moments of its choice.
     pub invokes: [u8; 3],
@@ -103,6 +105,8 @@ pub enum Goal {
     CutByOrigin,
     /// An owner cut a stream for which no origin waited any more.
     AbandonedCut,
+    Slept,
+    Woken,
 }
 
 impl Goal {
@@ -118,6 +122,7 @@ const BASE: Setting = Setting {
     nodes: 3,
     containers: 1,
     full: false,
+    sleeps: false,
     slots: 1,
     invokes: [0, 1, 1],
     large: false,
@@ -345,6 +350,17 @@ impl Setting {
                 expects: &[Grant, TakenBack, Reclaimed, GaveWay, Removed],
                 ..BASE
             },
+            Setting {
+                name: "a prompt peer and the owner, two containers, one has to sleep",
+                nodes: 2,
+                containers: 2,
+                full: true,
+                sleeps: true,
+                invokes: [2, 1, 0],
+                delays: prompt,
+                expects: &[Grant, Slept, Woken, Removed],
+                ..BASE
+            },
         ]
     }
 
@@ -490,6 +506,9 @@ impl Setting {
                 0 => 256 * self.containers as u64,
                 _ => 0,
             },
+            swap_mb: if self.sleeps { 2 * LARGE_MB } else { 0 },
+            swap_writes_mb: u64::MAX,
+            slow_start_us: if self.sleeps { 1_000 } else { Config::default().slow_start_us },
             small_body_bytes: 1_000,
             answers_per_holder: 8,
             advert_interval_us: 0,

@@ -204,7 +204,10 @@ impl<'a> World<'a> {
         }
         for (nth, action) in actions.into_iter().enumerate() {
             let spec = self.workload.actions[action].spec.clone();
-            self.step(nth % self.hosts.len(), Input::ContainerFound { found: nth as u64, spec, paused_mb: None });
+            self.step(
+                nth % self.hosts.len(),
+                Input::ContainerFound { found: nth as u64, spec, paused_mb: None, swap_mb: 0 },
+            );
         }
     }
 

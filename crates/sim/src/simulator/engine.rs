@@ -10,7 +10,7 @@ use bytes::Bytes;
 use embermesh_chaos::evidence::Note;
 use embermesh_chaos::stream::Script;
 use embermesh_engine::service::Body;
-use embermesh_engine::{ContainerSpec, Engine, EngineError, EngineEvent, Found, Reply, Runtime};
+use embermesh_engine::{ContainerSpec, Engine, EngineError, EngineEvent, Found, PagedOut, Reply, Runtime};
 use futures::future::BoxFuture;
 use futures::stream;
 use http_body_util::{BodyExt as _, StreamBody};
@@ -21,6 +21,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use super::observer::Observer;
+use crate::effect::ASLEEP_MB;
 use crate::rng::Rng;
 
 /// How often a call polls a stalled engine.
@@ -92,6 +93,8 @@ struct Container {
     slots: u32,
     /// What it holds when it is paused.
     paused_mb: u64,
+    /// All of that is in swap.
+    is_asleep: bool,
     ready: bool,
     paused: bool,
     runs: Vec<Run>,
@@ -367,6 +370,7 @@ impl Engine for SimulatedEngine {
                 kind: (spec.runtime, spec.memory_mb),
                 slots: spec.concurrency,
                 paused_mb: spec.memory_mb / 16,
+                is_asleep: false,
                 ready: false,
                 paused: false,
                 runs: Vec::new(),
@@ -393,7 +397,12 @@ impl Engine for SimulatedEngine {
         taken.told()
     }
 
-    async fn init(&self, id: &str, _: Bytes, longest: Duration) -> Result<Reply, EngineError> {
+    async fn init(&self, id: &str, body: Bytes, longest: Duration) -> Result<Reply, EngineError> {
+        let body: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
+        let given = |key: &str| body["value"]["env"][key].as_str()?.parse::<u64>().ok();
+        if let Some(load_ms) = given("load_ms") {
+            sleep(Duration::from_millis(load_ms)).await;
+        }
         let taken = timeout(longest, self.take_call(5, 60)).await.map_err(|_| EngineError::Timeout(longest))??;
         let unwilling = {
             let mut table = self.table();
@@ -404,7 +413,7 @@ impl Engine for SimulatedEngine {
             return Ok(Reply { status: 502, ..reply(&json!({"error": "not with this code"})) });
         }
         if taken.done {
-            self.change(id, |c| c.ready = true)?;
+            self.change(id, |c| (c.ready, c.paused_mb) = (true, c.paused_mb + given("hold_mb").unwrap_or(0)))?;
         }
         taken.told()?;
         Ok(reply(&json!({"ok": true})))
@@ -445,10 +454,20 @@ impl Engine for SimulatedEngine {
         self.table().containers.get(id).map(|c| c.paused_mb).ok_or_else(|| EngineError::Unknown(id.to_owned()))
     }
 
+    async fn page_out(&self, id: &str) -> Result<PagedOut, EngineError> {
+        let (taken, mut paged) = (self.take_call(50, 300).await?, None);
+        self.change(id, |c| {
+            c.is_asleep = c.paused && taken.done;
+            paged = c.is_asleep.then_some(PagedOut { charge_mb: ASLEEP_MB, swap_mb: c.paused_mb, shortfall: None });
+        })?;
+        taken.told()?;
+        paged.ok_or_else(|| EngineError::Refused("the container is not paused".to_owned()))
+    }
+
     async fn resume(&self, id: &str) -> Result<(), EngineError> {
         let taken = self.take_call(2, 15).await?;
         if taken.done {
-            self.change(id, |c| c.paused = false)?;
+            self.change(id, |c| (c.paused, c.is_asleep) = (false, false))?;
         }
         taken.told()
     }
@@ -495,7 +514,8 @@ impl Engine for SimulatedEngine {
             action: container.action.clone(),
             revision: container.revision.clone(),
             paused: container.paused,
-            charge_mb: Some(container.paused_mb),
+            charge_mb: Some(if container.is_asleep { ASLEEP_MB } else { container.paused_mb }),
+            swap_mb: if container.is_asleep { container.paused_mb } else { 0 },
         });
         Ok(found.collect())
     }

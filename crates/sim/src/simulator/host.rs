@@ -103,6 +103,7 @@ impl Host {
             },
             engine: EngineSection {
                 memory: Some(ByteSize::mib(own.memory_mb)),
+                swap: ByteSize::mib(own.swap_mb),
                 // The engine measures no stem cell, so each is charged its whole limit.
                 cell_memory: Some(ByteSize::mib(own.memory_mb / 2)),
                 ..EngineSection::default()

@@ -81,6 +81,7 @@ pub struct NodeSetting {
     pub drift_ppm: i64,
     pub wall_off_s: i64,
     pub memory_mb: u64,
+    pub swap_mb: u64,
 }
 
 #[derive(Debug, Clone)]
@@ -178,7 +179,7 @@ impl NodeSetting {
             _ => random.below(20_001) as i64 - 10_000,
         };
         let wall_off_s = if random.chance(50) { 0 } else { random.below(6 * 3600) as i64 - 3 * 3600 };
-        Self { drift_ppm, wall_off_s, memory_mb: [512, 768, 1024, 2048][random.index(4)] }
+        Self { drift_ppm, wall_off_s, memory_mb: [512, 768, 1024, 2048][random.index(4)], swap_mb: 0 }
     }
 }
 
@@ -394,7 +395,7 @@ impl fmt::Display for Setting {
             write!(f, ", {} to {} stays cut", name_of(from), name_of(to))?;
         }
         for (n, node) in self.nodes.iter().enumerate() {
-            let NodeSetting { drift_ppm, wall_off_s, memory_mb } = node;
+            let NodeSetting { drift_ppm, wall_off_s, memory_mb, .. } = node;
             write!(f, "; {} {memory_mb} MB, clock {drift_ppm:+} ppm, wall {wall_off_s:+} s", name_of(n))?;
         }
         for action in &self.actions {

@@ -190,7 +190,15 @@ fn setting(scenario: &Scenario) -> Result<Setting, String> {
         journal: config.journal,
         limits: config.limits,
         gossip: config.gossip.interval,
-        nodes: vec![NodeSetting { drift_ppm: 0, wall_off_s: 0, memory_mb }; mesh.nodes as usize],
+        nodes: vec![
+            NodeSetting {
+                drift_ppm: 0,
+                wall_off_s: 0,
+                memory_mb,
+                swap_mb: mesh.swap.map_or(0, ByteSize::as_mb)
+            };
+            mesh.nodes as usize
+        ],
         actions: Vec::new(),
         latency_ms: 2,
         adopts: mesh.engine == EngineKind::Docker,
@@ -215,7 +223,10 @@ fn entries(scenario: &Scenario) -> Vec<(String, String, Change)> {
                 logs: None,
             },
             further_limits: action.instances.map(|most| ("instances".to_owned(), json!(most))).into_iter().collect(),
-            metadata: Metadata::annotated(action.all_annotations()),
+            metadata: Metadata {
+                parameters: Some(action.init_parameters()),
+                ..Metadata::annotated(action.all_annotations())
+            },
             ..ActionChange::default()
         };
         let change = if action.streams.is_some() { as_service(change) } else { change };

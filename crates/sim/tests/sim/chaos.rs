@@ -36,6 +36,19 @@ fn each_example_breaks_what_it_says_with_a_short_counterexample_and_together_the
 }
 
 #[test]
+fn sleepers_save_cold_starts_and_break_no_promise_with_either_engine() {
+    for engine in ["process", "docker"] {
+        let [with, without] = ["300MiB", "0"].map(|swap| {
+            let (_, findings) = play("sleepers", &[("mesh.engine", engine), ("mesh.swap", swap)]);
+            assert!(!findings.checks.iter().any(|check| check.is_violated()), "{engine}, {swap}");
+            let figure = |name| findings.figures.totals.iter().find(|it| it.name == name).unwrap().value.unwrap();
+            (figure("page_outs"), figure("cold_starts"))
+        });
+        assert!(with.0 > 0.0 && without.0 == 0.0 && with.1 < without.1, "{engine}: {with:?}, {without:?}");
+    }
+}
+
+#[test]
 fn within_the_protocols_assumptions_those_examples_break_nothing() {
     for (name, key, value) in [
         ("slow-clock", "faults.1.ppm", "-10000"),

@@ -15,6 +15,12 @@ proptest! {
     }
 
     #[test]
+    fn every_invariant_holds_with_sleepers(plan in plan::swap_plans()) {
+        let violation = run(&plan).violation;
+        prop_assert!(violation.is_none(), "{}", violation.unwrap());
+    }
+
+    #[test]
     fn every_invariant_holds_with_streams(plan in plan::stream_plans()) {
         let violation = run(&plan).violation;
         prop_assert!(violation.is_none(), "{}", violation.unwrap());
@@ -73,6 +79,11 @@ fn the_cases_with_streams_reach_each_of_their_ends() {
         "old stream cut",
     ];
     expect_to_reach(plan::stream_plans(), &expected);
+}
+
+#[test]
+fn the_cases_with_swap_have_sleepers_and_wakes() {
+    expect_to_reach(plan::swap_plans(), &["asleep", "woken"]);
 }
 
 fn expect_to_reach(plans: impl Strategy<Value = Plan>, expected: &[&str]) {

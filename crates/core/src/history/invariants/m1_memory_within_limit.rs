@@ -21,6 +21,12 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
             Some(c) if c.state == Lifecycle::Paused => charge_mb.saturating_sub(c.charge_mb),
             other => return Err(format!("container {container} is charged anew while {:?}", other.map(|c| c.state))),
         },
+        Fact::PagesOut { container } => {
+            return match before.container(record, *container).map(|c| c.state) {
+                Some(Lifecycle::Paused) => Ok(()),
+                other => Err(format!("container {container} is paged out while {other:?}")),
+            };
+        }
         Fact::Moved { container, to: Lifecycle::Resuming | Lifecycle::Warm } => {
             return match before.container(record, *container).filter(|c| c.charge_mb < c.memory_mb) {
                 Some(c) => Err(format!("container {container} wakes with {} of its {} MB", c.charge_mb, c.memory_mb)),

@@ -4,7 +4,7 @@ use super::*;
 use crate::output::{IntentKind, Served};
 
 fn found(spec: &Arc<ActionSpec>) -> Input {
-    Input::ContainerFound { found: 7, spec: spec.clone(), paused_mb: None }
+    Input::ContainerFound { found: 7, spec: spec.clone(), paused_mb: None, swap_mb: 0 }
 }
 
 /// A node that has begun to take over a container of an action with that many slots.

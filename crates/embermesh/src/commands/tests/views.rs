@@ -51,6 +51,8 @@ fn container(container_id: &str, state: &str) -> Container {
         leased: 2,
         idle_ms: 12_300,
         memory_mb: 256,
+        asleep: false,
+        swap_mb: 0,
         memory_used_mb: (state == "paused").then_some(9),
         runs: 1_204,
         intent: (state == "paused").then(|| format!("{container_id}-r1")),
@@ -153,6 +155,7 @@ async fn containers_as_table_and_json() {
           "memory_mb": 256,
           "memory_used_mb": null,
           "charged_mb": 0,
+          "swap_mb": 0,
           "why": "",
           "runs": 1204,
           "intent": null
@@ -171,6 +174,7 @@ async fn containers_as_table_and_json() {
           "memory_mb": 256,
           "memory_used_mb": 9,
           "charged_mb": 0,
+          "swap_mb": 0,
           "why": "",
           "runs": 1204,
           "intent": "n1-7-12-r1"
@@ -295,6 +299,7 @@ async fn status_as_table_and_json() {
     let view = Status {
         cells: 1,
         cells_mb: 8,
+        sleep: Default::default(),
         node_id: "n1".to_owned(),
         instance: "0195f3c4-0000-4000-8000-000000000001".to_owned(),
         epoch: 1_718_000_000_000_000,
@@ -351,6 +356,7 @@ async fn status_as_table_and_json() {
     containers     3
     memory         768 MB of 4096 MB
     stem cells     1 in 8 MB
+    sleepers       off
     activations    2 running, 1 queued, 5 owed
     served         100 local, 20 leased, 0 resumed, 3 cold, 0 refused
     cold starts    3
@@ -387,6 +393,13 @@ async fn status_as_table_and_json() {
       "memory_used_mb": 768,
       "cells": 1,
       "cells_mb": 8,
+      "sleep": {
+        "budget_mb": 0,
+        "swap_mb": 0,
+        "sleepers": 0,
+        "sleeps": 0,
+        "wakes": 0
+      },
       "queued": 1,
       "running": 2,
       "owed": 5,

@@ -206,14 +206,9 @@ impl View {
                 let rows = mesh.containers.into_iter().map(|c| {
                     let (function, real) =
                         (format!("{}/{}", c.namespace, c.action), c.memory_used_mb.map(|mb| human_mb(mb.into())));
-                    let cells = vec![
-                        c.container_id,
-                        function,
-                        c.state,
-                        human_mb(c.charged_mb),
-                        real.unwrap_or_default(),
-                        c.why,
-                    ];
+                    let state = c.shown_state().to_owned();
+                    let cells =
+                        vec![c.container_id, function, state, human_mb(c.charged_mb), real.unwrap_or_default(), c.why];
                     Row {
                         rank: c.charged_mb,
                         ..leading(cells, Subject::Function { namespace: c.namespace, name: c.action })
@@ -311,6 +306,14 @@ fn summary(Overview { total, series, scope, starts_saved, unreachable, .. }: &Ov
             total.containers
         ),
     ];
+    if total.swap_mb + total.calls.wakes > 0 {
+        lines.push(format!(
+            "swap     {}; sleepers: {}; wakes: {}",
+            human_mb(total.swap_mb),
+            total.sleepers,
+            total.calls.wakes
+        ));
+    }
     for (name, list) in [("cold", &why(cold_reasons)), ("refused", &why(refusal_reasons)), ("MISSING", unreachable)] {
         lines.extend((!list.is_empty()).then(|| format!("{name:<9}{}", list.join(", "))));
     }

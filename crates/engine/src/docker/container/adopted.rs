@@ -36,6 +36,9 @@ impl Container {
             ..Self::new(spec, folder)
         };
         if let Some((held, _)) = leftover.held {
+            if held.swapped > 0 {
+                container.account.note_sleep();
+            }
             container.account.charge(held);
         }
         container
@@ -58,6 +61,10 @@ impl Container {
         if paused && Freezer::of(&engine.api, id).await.is_some_and(|freezer| freezer.is_thawed()) {
             // A run may have started in the container.
             return Err(EngineError::Refused("the previous agent run was resuming the container".into()));
+        }
+        if let Some(meter) = self.meter.get().filter(|_| paused) {
+            // The previous agent run may have ended while it paged the container out. Only root can have done so.
+            meter.memory.forbid_swap(self.account.limit_mb << 20).ok();
         }
         if self.custom_image && !paused && !was_idle {
             return Err(EngineError::Refused("a custom image can't report whether it is idle".into()));

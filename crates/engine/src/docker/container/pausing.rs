@@ -12,11 +12,11 @@ use tokio::time::{Instant, sleep};
 
 use super::freezer_state::Freezer;
 use super::{Container, failed};
-use crate::EngineError;
 use crate::docker::api::{Api, Failure};
 use crate::docker::engine::Shared;
 use crate::memory::Held;
 use crate::waking::let_catch_up;
+use crate::{EngineError, PagedOut};
 
 /// Maximum number of external pauses or resumes reverted within a minute. One more ends the container.
 const MOST_CORRECTIONS: usize = 5;
@@ -74,6 +74,26 @@ impl Container {
         Ok(self.account.limit_mb)
     }
 
+    /// Docker has no call for this, so the agent writes to the container's cgroup.
+    pub(in super::super) async fn page_out(self: Arc<Self>) -> Result<PagedOut, EngineError> {
+        let paged = tokio::task::spawn_blocking(move || {
+            let meter =
+                self.meter.get().ok_or_else(|| EngineError::Refused("the agent can't see its cgroup".into()))?;
+            crate::sleep::page_out(&self.account, &meter.memory, || meter.held())
+        });
+        paged.await.unwrap_or_else(|error| Err(EngineError::Indeterminate(error.to_string())))
+    }
+
+    pub(in super::super) fn sleeps(&self) -> bool {
+        self.account.is_watched()
+    }
+
+    pub(in super::super) fn check_sleeper(self: &Arc<Self>, engine: &Arc<Shared>) {
+        if let Some(Err(reason)) = self.meter.get().map(|meter| self.account.check_sleeper(&meter.memory)) {
+            self.died(engine, &reason);
+        }
+    }
+
     /// Returns when the container runs again. The cgroup shows this some milliseconds before the engine responds. The
     /// cgroup is trusted only after a confirmed pause, when no freeze can be in progress. The next change still waits
     /// for the engine's response.
@@ -82,6 +102,10 @@ impl Container {
         let id = self.ready_id()?.to_owned();
         self.want(&mut pausing, false);
         self.account.release();
+        if self.account.is_paging() {
+            let container = self.clone();
+            tokio::task::spawn_blocking(move || container.account.await_paging()).await.ok();
+        }
         // The pause was deferred and never applied.
         if pausing.known == Some(false) {
             return Ok(());

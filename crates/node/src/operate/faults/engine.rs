@@ -9,7 +9,7 @@ use bytes::Bytes;
 use embermesh_engine::archives::{Archives, CodeFolder};
 use embermesh_engine::service::Body;
 use embermesh_engine::{
-    ContainerSpec, Engine, EngineError, EngineEvent, Found, NeededImages, Reply, Runtime, UploadedImage,
+    ContainerSpec, Engine, EngineError, EngineEvent, Found, NeededImages, PagedOut, Reply, Runtime, UploadedImage,
 };
 use futures::future::BoxFuture;
 use tokio::time::sleep;
@@ -111,6 +111,15 @@ impl Engine for FaultyEngine {
     async fn pause(&self, id: &str) -> Result<u64, EngineError> {
         self.goes_on().await;
         self.inner.pause(id).await
+    }
+
+    fn check_sleep(&self, budget_mb: u64) -> Result<(), EngineError> {
+        self.inner.check_sleep(budget_mb)
+    }
+
+    async fn page_out(&self, id: &str) -> Result<PagedOut, EngineError> {
+        self.goes_on().await;
+        self.inner.page_out(id).await
     }
 
     async fn resume(&self, id: &str) -> Result<(), EngineError> {

@@ -335,7 +335,7 @@ fn with_journal<const N: usize>(
     on_a_thread_of_the_seed(seed, move || {
         let drifts = [4_000, -4_000, 0].into_iter().cycle();
         let all: Vec<usize> = (0..N).collect();
-        let node = |(drift_ppm, memory_mb)| NodeSetting { drift_ppm, wall_off_s: 0, memory_mb };
+        let node = |(drift_ppm, memory_mb)| NodeSetting { drift_ppm, wall_off_s: 0, memory_mb, swap_mb: 0 };
         let setting = Setting {
             limits: Default::default(),
             protocol: ProtocolSection::default(),

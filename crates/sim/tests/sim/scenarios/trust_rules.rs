@@ -105,7 +105,8 @@ fn demand(holds: bool, otherwise: &str) -> Verdict {
 
 /// Plays a story in a secured mesh. The clock of n2 is a day behind the issuer's, and that of n3 a day ahead.
 pub(crate) fn secured(nodes: usize, story: impl FnOnce(&mut World) -> Verdict + Send + 'static) -> Verdict {
-    let node = |n: usize| NodeSetting { drift_ppm: 0, wall_off_s: [0, -86_400, 86_400][n % 3], memory_mb: 1024 };
+    let node =
+        |n: usize| NodeSetting { drift_ppm: 0, wall_off_s: [0, -86_400, 86_400][n % 3], memory_mb: 1024, swap_mb: 0 };
     let setting = Setting {
         limits: Default::default(),
         protocol: ProtocolSection::default(),

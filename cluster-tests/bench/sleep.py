@@ -1,0 +1,222 @@
+#!/usr/bin/env python3
+"""Measures sleep on real agents, at default protocol settings. Needs root, Java with Debian's tomcat10, and pip.
+
+It adds a swap file in /var/tmp, and removes it. `apps` and `waiting` use built-in functions that hold 200 MB which do
+not compress, and start in 5 s. `real` installs FastAPI, pandas and scikit-learn in a folder of its own.
+"""
+
+import argparse
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
+from http.client import HTTPConnection
+from pathlib import Path
+from random import Random
+from statistics import mean, median, quantiles
+from threading import Event
+from typing import Any
+
+from agent import ACTIONS, PATIENCE_S, WAIT, agent, builtin, call, free_port
+from tables import print_table
+
+SWAP_MB = 6144
+APP_MB = 200
+FASTAPI = """
+import numpy, pandas
+from fastapi import FastAPI
+from sklearn.ensemble import RandomForestRegressor
+
+table = pandas.DataFrame(numpy.random.default_rng(1).random((1_000_000, 10)))
+model = RandomForestRegressor(20).fit(table[:20_000], table[0][:20_000])
+app = FastAPI()
+
+@app.get("/")
+def look_up():
+    return {"value": float(table.iat[12_345, 3])}
+"""
+TOMCAT = """<Server port="-1"><Service name="Catalina"><Connector port="${port}"/>
+<Engine name="Catalina" defaultHost="localhost"><Host name="localhost" appBase="webapps">
+<Context path="" docBase="/usr/share/tomcat10-examples/examples"/></Host></Engine></Service></Server>
+"""
+
+
+@contextmanager
+def swap_file(folder: Path) -> Iterator[None]:
+    file = str(folder / "swap")
+    subprocess.check_call(["fallocate", "--length", f"{SWAP_MB + 512}MiB", file])
+    Path(file).chmod(0o600)
+    subprocess.check_call(["mkswap", "--quiet", file])
+    subprocess.check_call(["swapon", file])
+    try:
+        yield
+    finally:
+        subprocess.check_call(["swapoff", file])
+
+
+def drop_caches() -> None:
+    os.sync()
+    Path("/proc/sys/vm/drop_caches").write_text("3")
+
+
+def ask(port: int, method: str, path: str, body: object = None) -> Any:  # noqa: ANN401
+    with closing(HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)) as api:
+        return json.loads(call(api, method, path, body or {}))
+
+
+def invoke(port: int, name: str) -> float:
+    began = time.monotonic()
+    ask(port, "POST", ACTIONS + name + WAIT)
+    return time.monotonic() - began
+
+
+def containers(port: int) -> list[dict[str, Any]]:
+    return list(ask(port, "GET", "/mesh/v1/containers?all_nodes=true")["containers"])
+
+
+def create_apps(port: int, count: int, load_ms: int) -> list[str]:
+    names = [f"app{n}" for n in range(count)]
+    init = [{"key": key, "value": str(to), "init": True} for key, to in [("load_ms", load_ms), ("hold_mb", APP_MB)]]
+    for name in names:
+        ask(port, "PUT", ACTIONS + name, {"exec": builtin("echo"), "parameters": init})
+    return names
+
+
+@contextmanager
+def mesh(program: str, folder: Path, swap_mb: int, memories_mib: list[int]) -> Iterator[list[int]]:
+    """Yields the ports of the APIs. The last node has an ingress on the port after them."""
+    data, ingress = Path(tempfile.mkdtemp(dir=folder)), free_port()
+    (data / "agent.toml").write_text(f'[engine]\nswap = "{swap_mb}MiB"\n[limits]\nmemory_max_mb = 1024\n')
+    addresses = [f"127.0.0.1:{free_port()}" for _ in memories_mib]
+    with ExitStack() as stack:
+        ports = []
+        for address, memory_mib in zip(addresses, memories_mib, strict=True):
+            options = ["--config", str(data / "agent.toml"), "--mesh", address, "--join", addresses[0]]
+            options += [f"--ingress=127.0.0.1:{ingress}"] if address == addresses[-1] else []
+            ports.append(stack.enter_context(agent([program], data / address[-5:], memory_mib, options)).port)
+        yield [*ports, ingress]
+
+
+def apps(program: str, folder: Path) -> None:
+    rows = []
+    for swap_mb in (0, 4096):
+        with mesh(program, folder, swap_mb, [1024]) as (port, _):
+            for name in create_apps(port, 26, 1_000):
+                invoke(port, name)
+            kept = containers(port)
+            charges = [it["charged_mb"] for it in kept if it.get("asleep")]
+            rows.append([f"{swap_mb:,}", str(len(kept)), str(len(charges)), str(max(charges, default="-"))])
+    print_table(["engine.swap in MB", "apps kept, of 26", "asleep", "largest charge in MB"], rows)
+
+
+def real_apps(folder: Path) -> dict[str, tuple[Path, str]]:
+    """Each app's folder and command."""
+    python, java = folder / "fastapi", folder / "tomcat"
+    python.mkdir()
+    (python / "app.py").write_text(FASTAPI)
+    modules = ["fastapi", "uvicorn", "pandas", "scikit-learn"]
+    subprocess.check_call([sys.executable, "-m", "pip", "install", "-q", "--target", str(folder / "modules"), *modules])
+    (java / "conf").mkdir(parents=True)
+    (java / "conf/server.xml").write_text(TOMCAT)
+    shutil.copy("/etc/tomcat10/web.xml", java / "conf")
+    uvicorn = f"PYTHONPATH={folder}/modules {sys.executable} -m uvicorn app:app --port $PORT"
+    catalina = 'CATALINA_BASE=$(mktemp -d); cp -r conf $CATALINA_BASE; export CATALINA_BASE JAVA_OPTS=-Dport=$PORT; '
+    return {"fastapi": (python, uvicorn), "tomcat": (java, catalina + "exec /usr/share/tomcat10/bin/catalina.sh run")}
+
+
+def request(ingress: int, name: str) -> float:
+    began = time.monotonic()
+    with closing(HTTPConnection("127.0.0.1", ingress, timeout=PATIENCE_S)) as client:
+        client.request("GET", "/", headers={"Host": f"{name}.guest.localhost"})
+        response = client.getresponse()
+        if response.status != 200:
+            raise SystemExit(f"error: {name} answered {response.status}: {response.read()!r}")
+        response.read()
+    return time.monotonic() - began
+
+
+def real(program: str, folder: Path) -> None:
+    """Each round starts the app, lets other apps push it out, and calls it at a node without memory."""
+    rows = []
+    for name, (code, command) in real_apps(folder).items():
+        colds, wakes, sizes = [], [], []
+        with mesh(program, folder, SWAP_MB, [1024, 128]) as (owner, peer, ingress):
+            cli = [program, "--api", f"127.0.0.1:{owner}"]
+            deploy = ["deploy", str(code), "--name", name, "--run", command, "--memory", "768", "--public"]
+            subprocess.check_call([*cli, *deploy], stdout=subprocess.DEVNULL)
+            ask(owner, "PUT", ACTIONS + "large", {"exec": builtin("echo"), "limits": {"memory": 1000}})
+            for _ in range(3):
+                for it in containers(owner):
+                    subprocess.check_call([*cli, "remove", "--force", it["container_id"]], stdout=subprocess.DEVNULL)
+                while containers(peer):
+                    time.sleep(0.1)
+                drop_caches()
+                colds.append(request(ingress, name))
+                invoke(owner, "large")
+                (sleeper,) = (it for it in containers(owner) if it["action"] == name and it.get("asleep"))
+                sizes.append(f"{sleeper['swap_mb'] + sleeper['charged_mb']} → {sleeper['charged_mb']}")
+                drop_caches()
+                # The agents read their own code again.
+                invoke(peer, "large")
+                wakes.append(request(ingress, name))
+        cold, wake = median(colds), median(wakes)
+        rows.append([name, sizes[-1], f"{cold * 1e3:,.0f}", f"{wake * 1e3:,.0f}", f"{wake / cold:.3f}"])
+    print_table(["app", "MB awake → asleep", "cold start in ms", "request to the sleeper in ms", "ratio"], rows)
+
+
+def neighbours_p99(port: int, is_over: Event) -> float:
+    times = []
+    with closing(HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)) as api:
+        while not is_over.wait(0.005):
+            began = time.monotonic()
+            call(api, "POST", ACTIONS + "neighbour" + WAIT, {})
+            times.append(time.monotonic() - began)
+    return quantiles(times, n=100)[98]
+
+
+def waiting(program: str, folder: Path, seconds: int = 60) -> None:
+    """Calls come at random, one in two seconds, for any of 25 apps. A warm function gets one every 5 ms."""
+    rows = []
+    for swap_mb in (0, SWAP_MB):
+        with mesh(program, folder, swap_mb, [1024, 128]) as (owner, peer, _), ThreadPoolExecutor(64) as pool:
+            names, random, is_over = create_apps(owner, 25, 5_000), Random(1), Event()
+            ask(owner, "PUT", ACTIONS + "neighbour", {"exec": builtin("echo"), "limits": {"memory": 128}})
+            for three in range(0, len(names), 3):
+                list(pool.map(invoke, [owner] * 3, names[three : three + 3]))
+            drop_caches()
+            invoke(owner, "neighbour")
+            alone = pool.submit(neighbours_p99, owner, is_over)
+            time.sleep(10)
+            is_over.set()
+            alone_s, is_over = alone.result(), Event()
+            beside, calls, until = pool.submit(neighbours_p99, owner, is_over), [], time.monotonic() + seconds
+            while time.monotonic() < until:
+                calls.append(pool.submit(invoke, random.choice([owner, peer]), random.choice(names)))
+                time.sleep(random.expovariate(0.5))
+            waits = [done.result() for done in calls]
+            is_over.set()
+            figures = [mean(waits), max(waits), alone_s, beside.result()]
+            rows.append([f"{swap_mb:,}", str(len(waits)), *(f"{figure * 1e3:,.1f}" for figure in figures)])
+    print_table(["engine.swap in MB", "calls", "mean in ms", "longest", "neighbour's p99 alone", "meanwhile"], rows)
+
+
+def main() -> None:
+    parts = {part.__name__: part for part in (apps, real, waiting)}
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("program", type=os.path.abspath, help="a release build of embermesh")
+    parser.add_argument("--only", choices=parts)
+    args = parser.parse_args()
+    with tempfile.TemporaryDirectory(dir="/var/tmp") as folder, swap_file(Path(folder)):
+        Path(folder).chmod(0o755)
+        for name in [args.only] if args.only else parts:
+            parts[name](args.program, Path(folder))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,157 @@
+//! Paused containers in real swap, with both engines, and each way in which a swap fails.
+
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use crate::docker::engine::{DockerMesh, born};
+use crate::support::swap::Swap;
+use crate::support::user::User;
+use crate::support::{Agent, Mesh, Plan, Settings, expect_words, until};
+
+const APPS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
+
+/// n1 has memory for three apps, or for two that run. Other nodes have none.
+fn with_budget(budget: &'static str) -> impl Fn(Settings) -> Settings {
+    move |node| {
+        let memory = if node.id == "n1" { "400MiB" } else { "128MiB" }.to_owned();
+        Settings { memory, ..node }.set("EMBERMESH_ENGINE_SWAP", budget).set("EMBERMESH_ENGINE_CELL_MEMORY", "0")
+    }
+}
+
+fn create(at: &Agent, load_ms: u64) {
+    let init = |key: &str, value: u64| json!({"key": key, "value": value.to_string(), "init": true});
+    for name in APPS {
+        let parameters = [init("load_ms", load_ms), init("hold_mb", 100)];
+        let exec = json!({"kind": "builtin:1", "main": "echo"});
+        at.create(name, &json!({"exec": exec, "limits": {"memory": 160}, "parameters": parameters}));
+    }
+}
+
+/// Calls each app, and returns when its process was born.
+fn round(at: &Agent) -> [u64; 6] {
+    APPS.map(|name| born(&at.run(name, &json!({}))))
+}
+
+fn sleepers(at: &Agent) -> Vec<Value> {
+    at.containers().into_iter().filter(|container| container["asleep"] == true).collect()
+}
+
+fn problems(at: &Agent) -> String {
+    at.status()["sleep"]["problems"].to_string()
+}
+
+/// The first node sleeps, and the last one calls.
+fn expect_all_kept(mesh: &Mesh) -> [u64; 6] {
+    let caller = &mesh[mesh.agents.len()];
+    create(caller, 2_000);
+    let first = round(caller);
+    let asleep = sleepers(&mesh[1]);
+    let is_small =
+        |c: &Value| c["state"] == "paused" && c["charged_mb"].as_u64() < Some(16) && c["swap_mb"].as_u64() >= Some(100);
+    assert!(asleep.len() >= 3 && asleep.iter().all(is_small), "{asleep:?}");
+    let name = asleep[0]["action"].as_str().unwrap();
+    assert_eq!([0; 2].map(|_| caller.run(name, &json!({})).annotation("woken")), [json!(true), Value::Null]);
+    assert_eq!(round(caller), first);
+    first
+}
+
+fn expect_sleepers_gone_without_swap(at: &Agent, swap: &Swap) {
+    until("one sleeps", || !sleepers(at).is_empty());
+    swap.turn_off();
+    until("the sleepers are gone", || sleepers(at).is_empty());
+    assert!(at.log().contains("was the swap turned off?"), "{}", at.log());
+    round(at);
+    expect_words(&problems(at), &["this host has no swap"]);
+}
+
+#[test]
+#[ignore = "needs root, and a host without swap"]
+fn a_peer_wakes_apps_that_memory_cannot_hold_and_a_swapoff_costs_only_their_warmth() {
+    let swap = Swap::of(1024);
+    let mesh = Plan::nodes(2).each(with_budget("1GiB")).start();
+    expect_all_kept(&mesh);
+    let user = User::of(&mesh);
+    expect_words(
+        &user.types(0, "embermesh containers; embermesh status; embermesh top"),
+        &["asleep", "wakes", "sleepers: "],
+    );
+    expect_sleepers_gone_without_swap(&mesh[1], &swap);
+}
+
+#[test]
+#[ignore = "needs Docker, root, and a host without swap"]
+fn dockers_containers_sleep_are_adopted_asleep_and_go_when_the_swap_does() {
+    let swap = Swap::of(1024);
+    let mut mesh = DockerMesh::with(1, with_budget("1GiB"));
+    let first = expect_all_kept(&mesh);
+    let asleep = sleepers(&mesh[1]);
+    mesh.agent(1).halt();
+    mesh.agent(1).restart();
+    until("they are adopted", || sleepers(&mesh[1]).len() >= asleep.len());
+    let name = asleep[0]["action"].as_str().unwrap();
+    assert!(first.contains(&born(&mesh[1].run(name, &json!({})))));
+    expect_sleepers_gone_without_swap(&mesh[1], &swap);
+}
+
+#[test]
+#[ignore = "needs root, and a host without swap"]
+fn a_swap_that_is_full_costs_warmth_and_no_call() {
+    let _swap = Swap::of(130);
+    let mesh = Plan::nodes(1).each(with_budget("1GiB")).start();
+    create(&mesh[1], 1_000);
+    assert_ne!(round(&mesh[1]), round(&mesh[1]));
+    assert!(mesh[1].log().contains("swap is full"), "{}", mesh[1].log());
+    expect_words(
+        &User::of(&mesh).types(0, "embermesh doctor || true"),
+        &["engine.swap is 1024 MB, but this host has only 129 MB"],
+    );
+}
+
+#[test]
+#[ignore = "needs root, cgroup v1, and a host without swap"]
+fn a_swap_that_is_slow_costs_warmth_and_no_call() {
+    let swap = Swap::of(1024);
+    let mesh = Plan::nodes(1).each(with_budget("1GiB")).set("EMBERMESH_PROTOCOL_MAX_MEMORY_WAIT", "5s").start();
+    swap.throttle(4 << 20).unwrap();
+    create(&mesh[1], 1_000);
+    round(&mesh[1]);
+    expect_words(&problems(&mesh[1]), &["the swap was too slow"]);
+}
+
+#[test]
+#[ignore = "needs root, Python, and a host without swap"]
+fn a_woken_container_has_its_memory_whole_and_meets_its_limit_with_what_is_still_in_swap() {
+    let _swap = Swap::of(1024);
+    let mesh = Plan::nodes(1).each(with_budget("1GiB")).start();
+    let code = "import os, time, zlib\ntime.sleep(2)\nheld = os.urandom(100 << 20)\nsum = zlib.crc32(held)\n\
+                def main(args):\n  more = b'x' * (args['mb'] << 20)\n  time.sleep(30 if more else 0)\n  \
+                return {'whole': zlib.crc32(held) == sum}\n";
+    for name in ["reads", "grows"] {
+        mesh[1].create(name, &json!({"exec": {"kind": "python:3", "code": code}, "limits": {"memory": 160}}));
+        mesh[1].run(name, &json!({"mb": 0}));
+    }
+    create(&mesh[1], 1_000);
+    until("both sleep", || {
+        round(&mesh[1]);
+        sleepers(&mesh[1]).iter().filter(|c| !APPS.contains(&c["action"].as_str().unwrap())).count() == 2
+    });
+    let read = mesh[1].run("reads", &json!({"mb": 0}));
+    assert!(read.annotation("woken") == true && read.record.to_string().contains(r#""whole":true"#), "{read:?}");
+    expect_words(mesh[1].invoke("grows", &json!({"mb": 100})).error(), &["out of memory", "160 MB"]);
+}
+
+#[test]
+fn without_a_budget_doctor_says_what_evictions_have_cost() {
+    let mesh = Plan::nodes(1).each(with_budget("0")).start();
+    create(&mesh[1], 2_000);
+    let began = Instant::now();
+    while problems(&mesh[1]) == "null" && began.elapsed() < Duration::from_secs(120) {
+        round(&mesh[1]);
+    }
+    assert_eq!(mesh[1].status()["sleep"]["sleeps"], 0);
+    expect_words(
+        &User::of(&mesh).types(0, "embermesh doctor || true"),
+        &["that sleep would have saved", "set engine.swap"],
+    );
+}

@@ -1,0 +1,61 @@
+//! Swap for one test at a time. The tests that use it expect a host without swap of its own.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::process::Command;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use tempfile::NamedTempFile;
+
+/// A loop device, since not every file system takes a swap file. It is removed with this value.
+pub(crate) struct Swap {
+    device: String,
+    /// The device below it. The kernel throttles no writes that it knows to be swap.
+    disk: String,
+    _file: NamedTempFile,
+    _alone: MutexGuard<'static, ()>,
+}
+
+impl Swap {
+    pub(crate) fn of(mb: u64) -> Self {
+        static HOST: Mutex<()> = Mutex::new(());
+        let alone = HOST.lock().unwrap_or_else(PoisonError::into_inner);
+        let others = fs::read_to_string("/proc/swaps").unwrap();
+        assert_eq!(others.lines().count(), 1, "this test needs a host without swap:\n{others}");
+        let file = NamedTempFile::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        File::set_len(file.as_file(), mb << 20).unwrap();
+        let attach = |path: &str| run("losetup", &["--find", "--show", "--direct-io=on", path]).trim().to_owned();
+        let disk = attach(file.path().to_str().unwrap());
+        let swap = Self { device: attach(&disk), disk, _file: file, _alone: alone };
+        run("mkswap", &[&swap.device]);
+        run("swapon", &[&swap.device]);
+        swap
+    }
+
+    pub(crate) fn turn_off(&self) {
+        run("swapoff", &[&self.device]);
+    }
+
+    /// Lets the device take only so many bytes a second, or any number with 0. Needs cgroup v1.
+    pub(crate) fn throttle(&self, bytes: u64) -> io::Result<()> {
+        let number = fs::metadata(&self.disk)?.rdev();
+        let (major, minor) = (nix::sys::stat::major(number), nix::sys::stat::minor(number));
+        fs::write("/sys/fs/cgroup/blkio/blkio.throttle.write_bps_device", format!("{major}:{minor} {bytes}"))
+    }
+}
+
+impl Drop for Swap {
+    fn drop(&mut self) {
+        self.throttle(0).ok();
+        Command::new("swapoff").arg(&self.device).output().ok();
+        Command::new("losetup").args(["--detach", &self.device, &self.disk]).output().ok();
+    }
+}
+
+#[track_caller]
+fn run(program: &str, args: &[&str]) -> String {
+    let output = Command::new(program).args(args).output().unwrap();
+    assert!(output.status.success(), "{program} {args:?}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}

@@ -1,0 +1,41 @@
+#!/usr/bin/env bash
+# Boots Debian 13 with systemd and cgroup v2 under qemu, and tries limits, the freezer, OOM kills and sleep there, with
+# both engines. The processor is emulated, so its timings say nothing. Needs root, qemu-system-x86 and debootstrap.
+#
+#   deploy/systemd/try-cgroup-v2.sh PROGRAM [FOLDER]
+#
+# FOLDER keeps the guest's files for the next run.
+set -euo pipefail
+program=$(realpath "${1:?give a build of embermesh}")
+here=$(dirname "$(realpath "$0")")
+work=$(mktemp -d -p /var/tmp)
+trap 'rm -rf "$work"' EXIT
+root=${2:-$work/root}
+
+if [ ! -e "$root/vmlinuz" ]; then
+    packages=systemd-sysv,udev,dbus,kmod,procps,iproute2,linux-image-cloud-amd64,python3,docker.io
+    debootstrap --variant=minbase --include=$packages trixie "$root" > /dev/null
+fi
+install "$program" "$root/usr/local/bin/embermesh"
+install "$here/cgroup_v2.py" "$root/usr/local/bin/"
+install -m 644 "$here/embermesh.service" "$root/etc/systemd/system/"
+cat > "$root/etc/systemd/system/try.service" << 'UNIT'
+[Unit]
+Wants=basic.target
+After=basic.target
+SuccessAction=poweroff-force
+FailureAction=poweroff-force
+[Service]
+Type=oneshot
+ExecStart=/usr/bin/python3 -u /usr/local/bin/cgroup_v2.py
+StandardOutput=tty
+TTYPath=/dev/ttyS0
+UNIT
+mkfs.ext4 -q -d "$root" "$work/disk" 4G
+truncate -s 1G "$work/swap"
+
+timeout 1800 qemu-system-x86_64 -m 2048 -smp 2 -nographic -no-reboot -nic none \
+    -kernel "$root/vmlinuz" -initrd "$root/initrd.img" \
+    -append 'root=/dev/vda rw console=ttyS0 quiet loglevel=1 systemd.show_status=0 systemd.unit=try.service' \
+    -drive "file=$work/disk,format=raw,if=virtio" -drive "file=$work/swap,format=raw,if=virtio" < /dev/null | tee "$work/log"
+grep -q '^all hold' "$work/log"
