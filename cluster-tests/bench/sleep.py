@@ -150,12 +150,10 @@ def real(program: str, folder: Path) -> None:
             cli = [program, "--api", f"127.0.0.1:{owner}"]
             deploy = ["deploy", str(code), "--name", name, "--run", command, "--memory", "768", "--public"]
             subprocess.check_call([*cli, *deploy], stdout=subprocess.DEVNULL)
-            ask(owner, "PUT", ACTIONS + "large", {"exec": builtin("echo"), "limits": {"memory": 1000}})
+            ask(owner, "PUT", ACTIONS + "large", {"exec": builtin("echo"), "limits": {"memory": 960}})
             for _ in range(3):
-                for it in containers(owner):
-                    subprocess.check_call([*cli, "remove", "--force", it["container_id"]], stdout=subprocess.DEVNULL)
-                while containers(peer):
-                    time.sleep(0.1)
+                while left := containers(owner):
+                    subprocess.run([*cli, "remove", "--force", left[0]["container_id"]], capture_output=True)
                 drop_caches()
                 colds.append(request(ingress, name))
                 invoke(owner, "large")

@@ -68,7 +68,7 @@ def try_engine(engine: str) -> None:
     sh("systemctl start embermesh")
     expect("the agent runs", lambda: "is ready" in sh("embermesh doctor"), 120)
     for name in APPS:
-        sh(f"embermesh action create {name} builtin:echo --memory 160 --env hold_mb 100 --env load_ms 5000")
+        sh(f"embermesh action create {name} builtin:echo -m 160 -t 300s --env hold_mb 100 --env load_ms 5000")
     first = births()
     expect("sleepers are charged little", lambda: sum(it["charged_mb"] < 16 for it in sleepers().values()) >= 2, 30)
     asleep = {"memory.max": str(160 << 20), "memory.swap.max": "0", "cgroup.freeze": "1"}
@@ -79,7 +79,7 @@ def try_engine(engine: str) -> None:
     expect("five apps wake in the memory of three", lambda: births() == first)
     if engine == "process":
         Path("/tmp/grows.py").write_text(GROWS)
-        sh("embermesh action create grows /tmp/grows.py --memory 160")
+        sh("embermesh action create grows /tmp/grows.py -m 160 -t 300s")
         expect("a call over its limit is killed", lambda: "out of memory" in sh("embermesh invoke grows -p mb 100"))
         expect("the unit outlives that", lambda: sh("systemctl show -P NRestarts embermesh").strip() == "0")
         sh("embermesh invoke grows -p mb 0; embermesh action create large builtin:echo --memory 320")

@@ -159,10 +159,9 @@ impl Account {
     pub(super) fn check_sleeper(&self, memory: &MemoryController) -> Result<(), String> {
         let before = *self.lock();
         match before.and_then(|charge| Some((charge.mb, charge.watched_bytes?, memory.total().ok()?))) {
-            Some((charge_mb, most, total)) if total > most && *self.lock() == before => Err(format!(
-                "it grew to {} MB while it slept, over its charge of {charge_mb} MB: was the swap turned off?",
-                total.div_ceil(1 << 20)
-            )),
+            Some((charge_mb, most, total)) if total > most && *self.lock() == before => {
+                Err(format!("it outgrew its charge of {charge_mb} MB while it slept: was the swap turned off?"))
+            }
             _ => Ok(()),
         }
     }
