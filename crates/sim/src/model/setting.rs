@@ -356,9 +356,20 @@ impl Setting {
                 containers: 2,
                 full: true,
                 sleeps: true,
-                invokes: [2, 1, 0],
+                invokes: [1, 1, 0],
                 delays: prompt,
-                expects: &[Grant, Slept, Woken, Removed],
+                expects: &[Grant, Slept, Removed],
+                ..BASE
+            },
+            Setting {
+                name: "a prompt owner, two containers, one sleeps and wakes",
+                nodes: 2,
+                containers: 2,
+                full: true,
+                sleeps: true,
+                invokes: [3, 0, 0],
+                delays: prompt,
+                expects: &[Slept, Woken, Removed],
                 ..BASE
             },
         ]
