@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::docker::engine::{DockerMesh, born};
+use crate::docker::engine::{DockerMesh, born, docker};
 use crate::support::swap::Swap;
 use crate::support::user::User;
 use crate::support::{Agent, Mesh, Plan, Settings, expect_words, until};
@@ -108,6 +108,21 @@ fn dockers_containers_sleep_are_adopted_asleep_and_go_when_the_swap_does() {
     let name = asleep[0]["action"].as_str().unwrap();
     assert!(first.contains(&born(&mesh[1].run(name, &json!({})))));
     expect_sleepers_gone_without_swap(&mesh[1], &swap);
+}
+
+#[test]
+#[ignore = "needs Docker, root, Python, and a host without swap"]
+fn a_sleeper_whose_pages_the_kernel_reads_ahead_sleeps_on_with_either_engine() {
+    let swap = Swap::of(1024);
+    let expect_kept = |at: &Agent, cgroup_of: &dyn Fn(&str) -> String| {
+        create(at, 2_000);
+        let (first, sleeper) = (round(at), sleepers(at).remove(0));
+        swap.read_ahead(&cgroup_of(sleeper["container_id"].as_str().unwrap()));
+        assert!(first.contains(&born(&at.run(sleeper["action"].as_str().unwrap(), &json!({})))));
+    };
+    expect_kept(&Plan::nodes(1).each(with_budget("1GiB")).start()[1], &str::to_owned);
+    let mesh = DockerMesh::with(1, with_budget("1GiB"));
+    expect_kept(&mesh[1], &|id| docker(&["inspect", "--format={{.Id}}", &mesh.docker.name(id)]).trim().to_owned());
 }
 
 #[test]

@@ -7,6 +7,7 @@ mod networks;
 mod programs;
 mod requests;
 mod schedules;
+mod sleep;
 mod streams;
 
 use std::io::{Read as _, Write as _};

@@ -37,6 +37,11 @@ impl Swap {
         run("swapoff", &[&self.device]);
     }
 
+    /// Brings pages of the cgroup whose name ends so into memory, and waits until its agent has had them dropped.
+    pub(crate) fn read_ahead(&self, cgroup: &str) {
+        run("python3", &["-c", include_str!("read_ahead.py"), cgroup]);
+    }
+
     /// Lets the device `read` or `write` only so many bytes a second, or any number with 0. Needs cgroup v1.
     pub(crate) fn throttle(&self, direction: &str, bytes: u64) -> io::Result<()> {
         let number = fs::metadata(&self.disk)?.rdev();

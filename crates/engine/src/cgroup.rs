@@ -7,6 +7,9 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
+/// A limit in bytes that both versions take, and that no host reaches.
+pub(super) const NO_LIMIT: u64 = 1 << 60;
+
 /// A container's share of a busy processor, in v1's unit. OpenWhisk's default memory gets that of one ordinary process.
 pub(super) fn cpu_shares(memory_mb: u64) -> u64 {
     memory_mb.saturating_mul(1024 / 256).clamp(2, 262_144)
@@ -78,12 +81,14 @@ pub(super) struct MemoryController {
 }
 
 /// What a cgroup is charged by the kernel, in bytes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Usage {
     /// What the kernel can't drop: anonymous pages, files in memory, and its own structures.
     pub(super) held: u64,
     /// The part of `held` that could go to swap.
     pub(super) pageable: u64,
+    /// The part of `pageable` that processes or files in memory have. The kernel has read the rest ahead, or still writes it.
+    pub(super) in_use: u64,
     pub(super) swapped: u64,
     /// Cached files. They are charged to whoever read them first, though all containers share them.
     pub(super) cache: u64,
@@ -94,16 +99,17 @@ impl MemoryController {
         // The total includes what each processor has charged in advance, so it errs upwards.
         let (total, stat) = (self.total()?, self.read("memory.stat")?);
         let bytes = |key| value_of(&stat, key).unwrap_or(0);
-        let (files, swapped) = match self.version {
-            Version::V1 => (bytes("cache"), bytes("swap")),
+        let (files, mapped, swapped) = match self.version {
+            Version::V1 => (bytes("cache"), bytes("rss"), bytes("swap")),
             Version::V2 => {
-                (bytes("file"), self.number("memory.swap.current").unwrap_or(0).saturating_sub(bytes("swapcached")))
+                let slots = self.number("memory.swap.current").unwrap_or(0);
+                (bytes("file"), bytes("anon"), slots.saturating_sub(bytes("swapcached")))
             }
         };
         let pageable = (bytes("active_anon") + bytes("inactive_anon")).min(total);
         // Pages that have a copy in swap may be counted as files too.
         let cache = files.saturating_sub(bytes("shmem") + bytes("unevictable")).min(total - pageable);
-        Ok(Usage { held: total - cache, pageable, swapped, cache })
+        Ok(Usage { held: total - cache, pageable, in_use: mapped + bytes("shmem"), swapped, cache })
     }
 
     /// All that it has in memory, cached files too. One read.
@@ -141,6 +147,14 @@ impl MemoryController {
                 outcome => outcome,
             },
             Version::V2 => write(&self.folder.join("memory.high"), rest),
+        }
+    }
+
+    /// The same for a cgroup that runs, in which a lowered limit could kill. V1 can then only be asked for all of it.
+    pub(super) fn reclaim_running(&self, bytes: u64, total: u64) -> io::Result<()> {
+        match self.version {
+            Version::V1 => write(&self.folder.join("memory.force_empty"), 0),
+            Version::V2 => self.reclaim(bytes, total),
         }
     }
 
@@ -263,14 +277,14 @@ mod tests {
     fn cached_files_are_not_held_but_files_in_memory_are_and_no_page_counts_twice() {
         let stat = "cache 600\nrss 300\nshmem 100\nswap 7\ntotal_cache 1\n";
         let (_folder, v1) = controller(Version::V1, &[("memory.usage_in_bytes", "1000\n"), ("memory.stat", stat)]);
-        assert_eq!(v1.usage().unwrap(), Usage { held: 500, pageable: 0, swapped: 7, cache: 500 });
+        assert_eq!(v1.usage().unwrap(), Usage { held: 500, pageable: 0, in_use: 400, swapped: 7, cache: 500 });
         let stat = "anon 300\nfile 600\nkernel 100\nshmem 100\nfile_mapped 9\nswapcached 5\nunevictable 50\n";
         let (_folder, v2) = controller(Version::V2, &[("memory.current", "1000\n"), ("memory.stat", stat)]);
-        assert_eq!(v2.usage().unwrap(), Usage { held: 550, pageable: 0, swapped: 0, cache: 450 });
-        let stat = "file 600\nactive_anon 500\ninactive_anon 200\nswapcached 300\n";
+        assert_eq!(v2.usage().unwrap(), Usage { held: 550, pageable: 0, in_use: 400, swapped: 0, cache: 450 });
+        let stat = "anon 450\nfile 600\nactive_anon 500\ninactive_anon 200\nswapcached 300\n";
         let files = [("memory.current", "1000\n"), ("memory.stat", stat), ("memory.swap.current", "350\n")];
         let (_folder, woken) = controller(Version::V2, &files);
-        assert_eq!(woken.usage().unwrap(), Usage { held: 700, pageable: 700, swapped: 50, cache: 300 });
+        assert_eq!(woken.usage().unwrap(), Usage { held: 700, pageable: 700, in_use: 450, swapped: 50, cache: 300 });
     }
 
     #[test]

@@ -42,28 +42,42 @@ impl MemoryUse {
 }
 
 /// One measurement, in bytes.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Held {
     /// The limit applies to these two together.
     pub(super) inside: u64,
     pub(super) swapped: u64,
     pub(super) cache: u64,
+    /// See [`Usage::in_use`].
+    pub(super) in_use: u64,
     /// The processes that exist only to serve this container: its supervisor or Docker's shim, and those of its network.
     pub(super) helper: u64,
+    /// The network's processes count here instead, if they have a cgroup that sleeps with the container's.
+    pub(super) network: Usage,
 }
 
 impl Held {
     pub(super) fn of(usage: Usage, helper: u64) -> Self {
-        Self { inside: usage.held, swapped: usage.swapped, cache: usage.cache, helper }
+        let Usage { held: inside, swapped, cache, in_use, .. } = usage;
+        Self { inside, swapped, cache, in_use, helper, network: Usage::default() }
     }
 
     /// What the host has swapped out by itself is no sleep, and counts as memory.
     pub(super) fn without_sleep(self) -> Self {
-        Self { inside: self.inside + self.swapped, swapped: 0, ..self }
+        let network = Usage { held: self.network.held + self.network.swapped, swapped: 0, ..self.network };
+        Self { inside: self.inside + self.swapped, swapped: 0, network, ..self }
+    }
+
+    pub(super) fn swap_mb(self) -> u64 {
+        (self.swapped + self.network.swapped).div_ceil(1 << 20)
+    }
+
+    fn outside(self) -> u64 {
+        self.helper + self.network.held
     }
 
     fn mb(self) -> u64 {
-        (self.inside + self.helper).div_ceil(1 << 20).max(1)
+        (self.inside + self.outside()).div_ceil(1 << 20).max(1)
     }
 }
 
@@ -76,7 +90,15 @@ pub(super) struct Charge {
     /// Set if it has pages in swap, which `swapoff` would bring back: the most that its cgroup may have, with the cache.
     /// The kernel does not enforce it, since it would kill only some of the processes.
     pub(super) watched_bytes: Option<u64>,
+    held: Held,
     since: Pause,
+}
+
+/// The bytes by which a sleeper's cgroups have to shrink, to be as they were charged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Excess {
+    pub(super) inside: u64,
+    pub(super) network: u64,
 }
 
 /// Tells one pause from the next.
@@ -85,11 +107,12 @@ pub(super) struct Pause(Instant);
 
 impl Charge {
     pub(super) fn new(held: Held, limit_mb: u64) -> Self {
+        let has_swap = held.swap_mb() > 0;
         // A sleeper's counters settle only after its last pages have been written.
-        let mb = (held.mb() + u64::from(held.swapped > 0)).min(limit_mb);
-        let inside_bytes = (mb << 20) - if mb < limit_mb { held.helper } else { 0 };
-        let watched_bytes = (held.swapped > 0).then_some(inside_bytes + held.cache);
-        Self { mb, inside_bytes, watched_bytes, since: Pause(Instant::now()) }
+        let mb = (held.mb() + u64::from(has_swap)).min(limit_mb);
+        let inside_bytes = (mb << 20) - if mb < limit_mb { held.outside() } else { 0 };
+        let watched_bytes = has_swap.then_some(inside_bytes + held.cache);
+        Self { mb, inside_bytes, watched_bytes, held, since: Pause(Instant::now()) }
     }
 }
 
@@ -157,18 +180,30 @@ impl Account {
         self.lock().is_some_and(|charge| charge.watched_bytes.is_some())
     }
 
-    /// Fails with the reason to end a watched container whose pages are coming back.
-    pub(super) fn check_sleeper(&self, memory: &MemoryController) -> Result<(), String> {
+    /// What a watched container holds beyond its charge. Fails with the reason to end it if its processes have got pages back.
+    pub(super) fn check_sleeper(
+        &self,
+        memory: &MemoryController,
+        network: Option<&MemoryController>,
+    ) -> Result<Option<Excess>, String> {
         let before = *self.lock();
-        let Some((charge, most)) = before.and_then(|charge| Some((charge, charge.watched_bytes?))) else {
-            return Ok(());
-        };
-        let (total, most_held) = (memory.total().unwrap_or(0), charge.inside_bytes + LAGGING_BYTES);
+        let Some(Charge { mb, inside_bytes, watched_bytes: Some(most), held, .. }) = before else { return Ok(None) };
+        let (total, most_held) = (memory.total().unwrap_or(0), inside_bytes + LAGGING_BYTES);
+        let usage = (total > most.min(most_held)).then(|| memory.usage().ok()).flatten();
         // Its pages may have taken the place of cached files that the host has dropped.
-        let has_grown = total > most || (total > most_held && memory.usage().is_ok_and(|usage| usage.held > most_held));
-        match has_grown && *self.lock() == before {
-            true => Err(format!("it outgrew its charge of {} MB while it slept: was the swap turned off?", charge.mb)),
-            false => Ok(()),
+        let grown = usage.filter(|usage| total > most || usage.held > most_held).unwrap_or_default();
+        let network = network.filter(|_| held.network.swapped > 0).and_then(|network| network.usage().ok());
+        let network = network.map_or(0, |usage| usage.pageable.saturating_sub(held.network.pageable));
+        let excess = Excess {
+            inside: grown.held.saturating_sub(held.inside) + grown.cache.saturating_sub(held.cache),
+            network: if network > LAGGING_BYTES { network } else { 0 },
+        };
+        if *self.lock() != before {
+            Ok(None)
+        } else if grown.in_use > held.in_use + LAGGING_BYTES {
+            Err(format!("it outgrew its charge of {mb} MB while it slept: was the swap turned off?"))
+        } else {
+            Ok((excess.inside + excess.network > 0).then_some(excess))
         }
     }
 
@@ -180,13 +215,14 @@ impl Account {
     /// Returns the measurement as it counts.
     pub(super) fn note(&self, held: Held) -> Held {
         let held = if self.has_slept.load(Ordering::Relaxed) { held } else { held.without_sleep() };
-        self.used.set(held.mb(), held.swapped.div_ceil(1 << 20));
+        self.used.set(held.mb(), held.swap_mb());
         held
     }
 
     /// Takes a sample. Fails with the reason to end the container if it has grown beyond its charge.
     pub(super) fn sample(&self, measure: impl FnOnce() -> Option<Held>) -> Result<Option<Held>, String> {
-        let before = *self.lock();
+        // `check_sleeper` judges a watched container.
+        let before = self.lock().filter(|charge| charge.watched_bytes.is_none());
         let Some(held) = measure() else { return Ok(None) };
         let held = self.note(held);
         // The container may have been resumed during the measurement.
@@ -230,7 +266,13 @@ fn processor_time(work: impl FnOnce()) -> Duration {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use std::fs;
+
     use super::*;
+    use crate::cgroup::Version;
+    use crate::sleep::push_back;
 
     fn account() -> Account {
         Account {
@@ -259,6 +301,55 @@ mod tests {
         assert_eq!((account.charge(swapped).mb, account.is_watched()), (5, false));
         account.note_sleep();
         assert_eq!((account.charge(swapped).mb, account.is_watched()), (2, true));
+    }
+
+    /// Plain files in the place of a v1 cgroup, with so many MB that are mapped, read ahead from swap, and cached files.
+    fn cgroup_with(mb: [u64; 3]) -> (tempfile::TempDir, MemoryController) {
+        let (folder, [mapped, ahead, cached]) = (tempfile::tempdir().unwrap(), mb.map(|mb| mb << 20));
+        let stat = format!("cache {cached}\nrss {mapped}\nactive_anon {mapped}\ninactive_anon {ahead}\n");
+        fs::write(folder.path().join("memory.stat"), stat).unwrap();
+        fs::write(folder.path().join("memory.usage_in_bytes"), (mapped + ahead + cached).to_string()).unwrap();
+        let controller = MemoryController { folder: folder.path().to_owned(), version: Version::V1 };
+        (folder, controller)
+    }
+
+    #[test]
+    fn a_sleeper_is_ended_for_pages_that_its_processes_get_back_and_not_for_those_that_were_read_ahead() {
+        let account = account();
+        account.note_sleep();
+        account.charge(Held { swapped: 6 << 20, cache: 5 << 20, in_use: 1 << 20, ..held(1024) });
+        let check = |mb| account.check_sleeper(&cgroup_with(mb).1, None);
+        assert_eq!(check([1, 1, 5]), Ok(None));
+        for cached_mb in [5, 0] {
+            assert_eq!(check([1, 5, cached_mb]), Ok(Some(Excess { inside: 5 << 20, network: 0 })));
+            assert!(check([6, 0, cached_mb]).is_err_and(|why| why.contains("turned off")));
+        }
+        assert!(account.sample(|| Some(held(6 << 10))).is_ok());
+    }
+
+    #[test]
+    fn a_sleeper_is_ended_if_the_kernel_keeps_what_it_has_read_ahead() {
+        let (account, (folder, memory)) = (account(), cgroup_with([1, 5, 0]));
+        for file in ["memory.memsw.usage_in_bytes", "memory.swappiness", "memory.limit_in_bytes"] {
+            fs::write(folder.path().join(file), "0").unwrap();
+        }
+        account.note_sleep();
+        account.charge(Held { swapped: 6 << 20, in_use: 1 << 20, ..held(1024) });
+        assert!(push_back(&account, &memory, None).is_err_and(|why| why.contains("full")));
+        account.release();
+        assert_eq!(push_back(&account, &memory, None), Ok(()));
+    }
+
+    #[test]
+    fn a_sleepers_network_is_charged_what_it_keeps_in_memory_and_may_read_files_but_not_grow() {
+        let network = Usage { held: 1 << 20, pageable: 1 << 20, swapped: 4 << 20, ..Usage::default() };
+        let account = account();
+        assert_eq!((account.charge(Held { network, ..held(512) }).mb, account.used.swap_mb()), (6, 0));
+        account.note_sleep();
+        assert_eq!((account.charge(Held { network, ..held(512) }).mb, account.used.swap_mb()), (3, 4));
+        let check = |mb| account.check_sleeper(&cgroup_with([1, 0, 0]).1, Some(&cgroup_with(mb).1));
+        assert_eq!(check([1, 0, 9]), Ok(None));
+        assert_eq!(check([4, 0, 0]), Ok(Some(Excess { inside: 0, network: 3 << 20 })));
     }
 
     #[test]

@@ -44,7 +44,7 @@ impl Leftover {
             revision: self.revision.clone(),
             paused: self.paused,
             charge_mb: self.held.map(|(held, limit_mb)| Charge::new(held, limit_mb).mb),
-            swap_mb: self.held.map_or(0, |(held, _)| held.swapped.div_ceil(1 << 20)),
+            swap_mb: self.held.map_or(0, |(held, _)| held.swap_mb()),
         }
     }
 }

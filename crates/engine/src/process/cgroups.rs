@@ -3,6 +3,9 @@
 //! The memory controller is that of v1 or v2, whichever has it. The freezer is always that of v2, which most hosts
 //! mount beside v1. Processes that v1 has frozen can't be killed, so they could outlive their agent. The CPU
 //! controller is used where the agent may.
+//!
+//! A service's network gets a memory cgroup beside its container's. It can so be paged out with the container, without
+//! counting against that one's limit.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -15,7 +18,7 @@ use nix::sys::signal::Signal;
 use nix::unistd::{AccessFlags, access};
 
 use super::freeze::signal_all;
-use crate::cgroup::{MemoryController, Placement, Version, cpu_shares, value_of, write};
+use crate::cgroup::{MemoryController, NO_LIMIT, Placement, Version, cpu_shares, value_of, write};
 
 /// In v2, a cgroup whose children have a memory controller can't hold processes. The agent moves into this child.
 const AGENT: &str = "embermesh-agent";
@@ -75,10 +78,7 @@ impl Cgroups {
             freezer: self.own.freezer.as_ref().map(|folder| folder.join(&name)),
             cpu_v1: self.own.cpu_v1.as_ref().map(|folder| folder.join(&name)),
         };
-        let made = cgroup.folders().try_for_each(|folder| {
-            fs::create_dir(folder)
-                .map_err(|e| io::Error::new(e.kind(), format!("cannot make {}: {e}", folder.display())))
-        });
+        let made = cgroup.folders().try_for_each(|folder| make(folder));
         if let Err(error) = made.and_then(|()| cgroup.memory.configure(limit_mb << 20)) {
             cgroup.remove().ok();
             return Err(error);
@@ -108,6 +108,18 @@ impl Cgroup {
         // Moving a single thread, which only v1 allows, spares newer kernels a global lock and its RCU wait.
         let file = |folder| if Some(folder) == self.freezer.as_ref() { "cgroup.procs" } else { "tasks" };
         self.folders().map(|folder| folder.join(file(folder))).collect()
+    }
+
+    /// Makes the cgroup of this container's network, which is removed with this one.
+    pub(super) fn create_for_network(&self) -> io::Result<Self> {
+        let memory = MemoryController { folder: of_network(&self.memory.folder), version: self.memory.version };
+        make(&memory.folder).and_then(|()| memory.configure(NO_LIMIT))?;
+        // Only v2 has this file. With v1, the network shares the processor as the agent does.
+        if let Ok(weight) = fs::read_to_string(self.memory.folder.join("cpu.weight")) {
+            write(&memory.folder.join("cpu.weight"), weight).ok();
+        }
+        let freezer = (memory.version == Version::V2).then(|| memory.folder.clone());
+        Ok(Self { memory, freezer, cpu_v1: None })
     }
 
     pub(super) fn processes(&self) -> io::Result<Vec<i32>> {
@@ -151,8 +163,23 @@ pub(super) fn join(entrance: &Path) -> io::Result<()> {
     write(entrance, 0)
 }
 
-/// Removes a container's cgroup, and kills what is left in it. A missing cgroup counts as success.
+/// Removes the cgroups of a container and of its network, and kills what is left in them.
 pub(super) fn remove(folder: &Path) -> io::Result<()> {
+    remove_one(folder).and(remove_one(&of_network(folder)))
+}
+
+fn of_network(folder: &Path) -> PathBuf {
+    let mut beside = folder.as_os_str().to_owned();
+    beside.push("-network");
+    beside.into()
+}
+
+fn make(folder: &Path) -> io::Result<()> {
+    fs::create_dir(folder).map_err(|e| io::Error::new(e.kind(), format!("cannot make {}: {e}", folder.display())))
+}
+
+/// A missing cgroup counts as success.
+fn remove_one(folder: &Path) -> io::Result<()> {
     let deadline = Instant::now() + DEADLINE;
     loop {
         match fs::remove_dir(folder) {

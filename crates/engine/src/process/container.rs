@@ -298,7 +298,7 @@ async fn launch(engine: &Arc<Shared>, container: &Arc<Container>, spec: Containe
             None => {}
         }
         if let Some((server, service)) = starting.server.as_ref().zip(spec.service.as_ref()) {
-            let network = Network::new(&engine.binary, service)?;
+            let network = Network::new(&engine.binary, service, starting.cgroup.get())?;
             server.set_place(starting.network.get_or_init(|| network).place.clone());
         }
         launch::start(&engine, &spec, &starting.folder, starting.cgroup.get(), starting.network.get())
@@ -343,8 +343,8 @@ async fn ready(
         }
         () = accepts => {}
     }
-    let keeper = container.network.get().and_then(|network| network.keeper.as_ref()?.id()).map(u32::cast_signed);
-    container.control.get_or_init(|| Control::new(process.pid, keeper, container.cgroup.get().cloned(), limits));
+    let (network, cgroup) = (container.network.get(), container.cgroup.get().cloned());
+    container.control.get_or_init(|| Control::new(process.pid, network, cgroup, limits));
     Ok(())
 }
 

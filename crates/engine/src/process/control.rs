@@ -10,7 +10,9 @@ use nix::sys::signal::Signal;
 use super::cgroups::Cgroup;
 use super::freeze::{self, FreezeError};
 use super::members::{self, Scope};
-use crate::memory::{Account, Held};
+use super::network::Network;
+use crate::cgroup::{MemoryController, Usage};
+use crate::memory::{Account, Excess, Held};
 use crate::resident::{self, Resident};
 use crate::waking::let_catch_up;
 use crate::{ContainerSpec, EngineError, PagedOut, sleep};
@@ -18,8 +20,9 @@ use crate::{ContainerSpec, EngineError, PagedOut, sleep};
 #[derive(Debug)]
 pub(super) struct Control {
     supervisor: i32,
-    /// The supervisor, and the processes that hold a service's network.
+    /// The supervisor, and the processes that hold a service's network unless they are in the cgroup `network`.
     helpers: Vec<i32>,
+    network: Option<MemoryController>,
     pub(super) scope: Scope,
     pub(super) cgroup: Option<Cgroup>,
     limits: Limits,
@@ -61,10 +64,12 @@ pub(super) enum Activity {
 }
 
 impl Control {
-    pub(super) fn new(supervisor: i32, keeper: Option<i32>, cgroup: Option<Cgroup>, limits: Limits) -> Self {
+    pub(super) fn new(supervisor: i32, network: Option<&Network>, cgroup: Option<Cgroup>, limits: Limits) -> Self {
+        let keeper = network.filter(|network| network.memory.is_none()).and_then(Network::keeper);
         let pasta = keeper.and_then(members::walk).unwrap_or_default();
         let helpers = [&[supervisor], keeper.as_slice(), &pasta].concat();
-        Self { supervisor, helpers, scope: Scope::of(supervisor), cgroup, limits, state: Mutex::new(State::Running) }
+        let (network, scope) = (network.and_then(|network| network.memory.clone()), Scope::of(supervisor));
+        Self { supervisor, helpers, network, scope, cgroup, limits, state: Mutex::new(State::Running) }
     }
 
     /// Returns the charge in MB.
@@ -88,14 +93,14 @@ impl Control {
     /// Charges the container with what it holds, and caps its cgroup there.
     fn charge(&self, pids: &[i32]) -> u64 {
         let account = &self.limits.account;
-        let Some(Cgroup { memory, .. }) = &self.cgroup else { return account.charge(self.held_in_proc(pids)).mb };
-        let Ok(usage) = memory.usage() else { return account.limit_mb };
-        let charge = account.charge(Held::of(usage, self.helper_bytes()));
+        let Some(cgroup) = &self.cgroup else { return account.charge(self.held_in_proc(pids)).mb };
+        let Some(held) = self.held_in(cgroup) else { return account.limit_mb };
+        let charge = account.charge(held);
         if charge.watched_bytes.is_some() {
             return charge.mb;
         }
         // The cap leaves room for cached files. Dropping them would slow down every container that maps them.
-        if let Err(error) = memory.set_limit((charge.inside_bytes + usage.cache).min(account.limit_mb << 20)) {
+        if let Err(error) = cgroup.memory.set_limit((charge.inside_bytes + held.cache).min(account.limit_mb << 20)) {
             tracing::debug!(%error, "a paused container can't be capped, so it is charged its limit");
             account.release();
             return account.limit_mb;
@@ -105,7 +110,7 @@ impl Control {
 
     pub(super) fn page_out(&self) -> Result<PagedOut, EngineError> {
         let cgroup = self.cgroup.as_ref().ok_or_else(|| EngineError::Refused("the container has no cgroup".into()))?;
-        sleep::page_out(&self.limits.account, &cgroup.memory, || self.held_in(cgroup))
+        sleep::page_out(&self.limits.account, &cgroup.memory, self.network.as_ref(), || self.held_in(cgroup))
     }
 
     /// Before a removal.
@@ -113,8 +118,14 @@ impl Control {
         self.limits.account.release();
     }
 
-    pub(super) fn check_sleeper(&self) -> Result<(), String> {
-        self.cgroup.iter().try_for_each(|cgroup| self.limits.account.check_sleeper(&cgroup.memory))
+    pub(super) fn check_sleeper(&self) -> Result<Option<Excess>, String> {
+        let Some(cgroup) = &self.cgroup else { return Ok(None) };
+        self.limits.account.check_sleeper(&cgroup.memory, self.network.as_ref())
+    }
+
+    pub(super) fn push_back(&self) -> Result<(), String> {
+        let Some(cgroup) = &self.cgroup else { return Ok(()) };
+        sleep::push_back(&self.limits.account, &cgroup.memory, self.network.as_ref())
     }
 
     pub(super) fn resume(&self) -> io::Result<()> {
@@ -203,7 +214,8 @@ impl Control {
     }
 
     fn held_in(&self, cgroup: &Cgroup) -> Option<Held> {
-        Some(Held::of(cgroup.memory.usage().ok()?, self.helper_bytes()))
+        let network = self.network.as_ref().map_or(Ok(Usage::default()), MemoryController::usage).ok()?;
+        Some(Held { network, ..Held::of(cgroup.memory.usage().ok()?, self.helper_bytes()) })
     }
 
     fn helper_bytes(&self) -> u64 {

@@ -40,14 +40,18 @@ impl Binary {
         File::open(path).map(Self)
     }
 
-    pub(super) fn program(&self) -> Command {
+    /// This program, which first joins the cgroup.
+    pub(super) fn program(&self, cgroup: Option<&Cgroup>) -> Command {
         let mut command = Command::new(format!("/proc/self/fd/{}", self.0.as_raw_fd()));
         std::os::unix::process::CommandExt::arg0(&mut command, "embermesh");
+        if cgroup.is_some() {
+            command.arg(supervisor::COMMAND).args(cgroup_arguments(cgroup)).arg("--enter");
+        }
         command
     }
 
     fn command(&self) -> Command {
-        let mut command = self.program();
+        let mut command = self.program(None);
         command.arg(supervisor::COMMAND);
         command
     }
@@ -83,14 +87,9 @@ impl Binary {
     pub(super) fn usable_cgroups(&self, containers_folder: &Path) -> io::Result<Cgroups> {
         let cgroups = Cgroups::open(containers_folder)?;
         let cgroup = cgroups.create("probe", PROBE_MEMORY_MB)?;
-        let mut command = self.command();
-        command.args(cgroup_arguments(Some(&cgroup)));
-        let refusal = Self::refusal_of(command.args([
-            "--enter",
-            supervisor::COMMAND,
-            "--probe",
-            Isolation::ProcessGroup.as_str(),
-        ]));
+        let mut command = self.program(Some(&cgroup));
+        let refusal =
+            Self::refusal_of(command.args([supervisor::COMMAND, "--probe", Isolation::ProcessGroup.as_str()]));
         let measured = cgroup.memory.usage();
         cgroup.remove()?;
         refusal?.map_or(measured.map(|_| cgroups), |reason| Err(io::Error::other(reason)))
@@ -148,7 +147,7 @@ pub(super) fn start(
         .and_then(|()| pass_on_launcher(engine, spec, &folder.work()))
         .map_err(|error| format!("cannot make the folder {}: {error}", folder.path().display()))?;
     let work = folder.work();
-    if let Some(keeper) = network.and_then(|network| network.keeper.as_ref()?.id()) {
+    if let Some(keeper) = network.and_then(Network::keeper) {
         command.args(["--network", &keeper.to_string()]);
     }
     command

@@ -12,8 +12,10 @@ use nix::sched::{CloneFlags, setns, unshare};
 use nix::unistd::geteuid;
 use tokio::process::{Child, Command};
 
+use super::cgroups::Cgroup;
 use super::launch::Binary;
 use super::supervisor::spawn_retrying;
+use crate::cgroup::MemoryController;
 use crate::service::door::Door;
 use crate::service::keeper::{self, Uplink};
 use crate::service::server::Place;
@@ -22,13 +24,15 @@ use crate::service::{ServiceSpec, USUAL_PORT, resolvers};
 pub(super) struct Network {
     pub(super) place: Place,
     /// It is not reaped before this is dropped, so its pid names no other process.
-    pub(super) keeper: Option<Child>,
+    keeper: Option<Child>,
+    /// Of the keeper and pasta, if the container has a cgroup too.
+    pub(super) memory: Option<MemoryController>,
 }
 
 impl Network {
     /// Blocks; must be called inside the runtime.
-    pub(super) fn new(binary: &Binary, service: &ServiceSpec) -> Result<Self, String> {
-        let why = match Self::own(binary, service) {
+    pub(super) fn new(binary: &Binary, service: &ServiceSpec, container: Option<&Cgroup>) -> Result<Self, String> {
+        let why = match Self::own(binary, service, container) {
             Ok(network) => return Ok(network),
             Err(why) => why,
         };
@@ -44,10 +48,15 @@ impl Network {
         });
         let free = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|listener| listener.local_addr());
         let port = free.map_err(|error| format!("the host has no free port: {error}"))?.port();
-        Ok(Self { place: Place { port, door: None }, keeper: None })
+        Ok(Self { place: Place { port, door: None }, keeper: None, memory: None })
     }
 
-    fn own(binary: &Binary, service: &ServiceSpec) -> io::Result<Self> {
+    /// The keeper's pid.
+    pub(super) fn keeper(&self) -> Option<i32> {
+        self.keeper.as_ref()?.id().map(u32::cast_signed)
+    }
+
+    fn own(binary: &Binary, service: &ServiceSpec, container: Option<&Cgroup>) -> io::Result<Self> {
         let path = env::var_os("PATH").unwrap_or_default();
         let pasta = env::split_paths(&path)
             .map(|folder| folder.join("pasta"))
@@ -60,7 +69,11 @@ impl Network {
             .map_err(|error| io::Error::other(format!("pasta needs /dev/net/tun: {error}")))?;
         resolvers::replacement()?;
         let (ours, theirs) = UnixStream::pair()?;
-        let mut command = Command::from(binary.program());
+        let cgroup = container.and_then(|container| {
+            let made = container.create_for_network();
+            made.inspect_err(|error| tracing::warn!(%error, "a service's network runs without a cgroup")).ok()
+        });
+        let mut command = Command::from(binary.program(cgroup.as_ref()));
         command
             .args(keeper::arguments(Uplink::Pasta(pasta), &service.reach)?)
             .env_clear()
@@ -70,7 +83,8 @@ impl Network {
         let keeper = Some(spawn_retrying(|| command.spawn())?);
         drop(command);
         let door = Some(Arc::new(Door::open(ours)?));
-        Ok(Self { place: Place { port: service.settings.port.unwrap_or(USUAL_PORT), door }, keeper })
+        let place = Place { port: service.settings.port.unwrap_or(USUAL_PORT), door };
+        Ok(Self { place, keeper, memory: cgroup.map(|cgroup| cgroup.memory) })
     }
 }
 

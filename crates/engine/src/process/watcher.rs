@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use embermesh_host::pace;
 
 use super::container::Container;
-use super::control::Activity;
+use super::control::{Activity, Control};
 use super::engine::Shared;
 use super::members::members_of;
 use crate::memory::sample_repeatedly;
@@ -33,7 +33,11 @@ fn check(containers: &[Arc<Container>]) {
     let controls = containers.iter().filter_map(|container| Some((container, container.control()?)));
     let (asleep, controls): (Vec<_>, Vec<_>) = controls.partition(|(_, it)| it.activity() == Some(Activity::Asleep));
     for (container, control) in asleep {
-        control.check_sleeper().unwrap_or_else(|reason| container.kill_over_limit(reason));
+        match control.check_sleeper() {
+            Ok(None) => {}
+            Ok(Some(_)) => spawn_push_back(container.clone()),
+            Err(reason) => container.kill_over_limit(reason),
+        }
     }
     let (in_cgroups, others): (Vec<_>, Vec<_>) =
         controls.into_iter().partition(|(_, control)| control.cgroup.is_some());
@@ -50,4 +54,13 @@ fn check(containers: &[Arc<Container>]) {
             container.kill_over_limit(reason);
         }
     }
+}
+
+/// It may wait for the disk, which a pass must not.
+fn spawn_push_back(container: Arc<Container>) {
+    tokio::task::spawn_blocking(move || {
+        if let Some(Err(reason)) = container.control().map(Control::push_back) {
+            container.kill_over_limit(reason);
+        }
+    });
 }

@@ -15,6 +15,7 @@ use std::process::ExitCode;
 
 use ipnet::IpNet;
 use nix::ifaddrs::getifaddrs;
+use nix::sys::prctl;
 use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
 use nix::unistd::{setgid, setuid};
 use serde::{Deserialize, Serialize};
@@ -75,6 +76,8 @@ pub fn run(mut args: impl Iterator<Item = String>) -> ExitCode {
 }
 
 fn keep(plan: Plan) -> io::Result<()> {
+    // pasta asks for huge pages, and the kernel would form them while its service is paused or asleep.
+    prctl::set_thp_disable(true).ok();
     let network = set_up(&plan);
     let mut agent = match plan.uplink {
         Uplink::Pasta(_) => io::stdin().as_fd().try_clone_to_owned()?.into(),

@@ -79,7 +79,7 @@ impl Container {
         let paged = tokio::task::spawn_blocking(move || {
             let meter =
                 self.meter.get().ok_or_else(|| EngineError::Refused("the agent can't see its cgroup".into()))?;
-            crate::sleep::page_out(&self.account, &meter.memory, || meter.held())
+            crate::sleep::page_out(&self.account, &meter.memory, None, || meter.held())
         });
         paged.await.unwrap_or_else(|error| Err(EngineError::Indeterminate(error.to_string())))
     }
@@ -89,8 +89,19 @@ impl Container {
     }
 
     pub(in super::super) fn check_sleeper(self: &Arc<Self>, engine: &Arc<Shared>) {
-        if let Some(Err(reason)) = self.meter.get().map(|meter| self.account.check_sleeper(&meter.memory)) {
-            self.died(engine, &reason);
+        let Some(meter) = self.meter.get() else { return };
+        match self.account.check_sleeper(&meter.memory, None) {
+            Ok(None) => {}
+            Ok(Some(_)) => {
+                let (container, engine, memory) = (self.clone(), engine.clone(), meter.memory.clone());
+                // It may wait for the disk, which the caller's pass must not.
+                tokio::task::spawn_blocking(move || {
+                    if let Err(reason) = crate::sleep::push_back(&container.account, &memory, None) {
+                        container.died(&engine, &reason);
+                    }
+                });
+            }
+            Err(reason) => self.died(engine, &reason),
         }
     }
 
