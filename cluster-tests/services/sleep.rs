@@ -11,13 +11,13 @@ use super::{SERVER, Site, read_until};
 use crate::support::swap::Swap;
 use crate::support::{Plan, SOON, Settings, until};
 
-/// Makes the server large and slow to start. It sends a database back what it gets from that, beginning with its own cgroups.
+/// Makes the server large and slow to start. It sends a database its own cgroups, and then the first bytes that it gets from there.
 const PROLOGUE: &str = "import os, socket, threading, time
 time.sleep(2)
 held = os.urandom(200 << 20)
 database = socket.create_connection(('169.254.77.1', DATABASE))
 database.sendall(open('/proc/self/cgroup', 'rb').read() + b'\\n')
-threading.Thread(target=lambda: database.sendall(database.recv(9))).start()
+threading.Thread(target=lambda: database.sendall(database.recv(5))).start()
 ";
 
 fn networks_cgroup(database: &mut TcpStream) -> PathBuf {
@@ -54,8 +54,8 @@ fn a_service_sleeps_with_its_network_keeps_its_connections_and_leaves_no_cgroup(
         "{containers:?}"
     );
 
+    database.write_all(&b"news\n".repeat(10_000)).unwrap();
     swap.read_ahead(cgroup.to_str().unwrap());
-    database.write_all(b"news\n").unwrap();
     assert_eq!(site.about(1, "/")["instance"], first["instance"]);
     assert_eq!(read_until(&mut database, "\n"), "news\n");
 

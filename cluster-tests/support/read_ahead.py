@@ -18,12 +18,13 @@ MB = 1 << 20
 folders = [Path(it) for it, _, _ in os.walk("/sys/fs/cgroup") if it.removesuffix(".scope").endswith(sys.argv[1])]
 (usage,) = (it / name for it in folders for name in ("memory.usage_in_bytes", "memory.current") if (it / name).exists())
 pids, before = (usage.parent / "cgroup.procs").read_text(), int(usage.read_text())
+blocks = resource.getrusage(resource.RUSAGE_SELF).ru_inblock
 for pid in pids.split():
     process = os.pidfd_open(int(pid))
     for start, end in re.findall(r"(\w+)-(\w+) rw", Path(f"/proc/{pid}/maps").read_text()):
         pages = (ctypes.c_size_t * 2)(int(start, 16), min(int(end, 16) - int(start, 16), 40 * MB))
         ctypes.CDLL(None).syscall(PROCESS_MADVISE, process, pages, 1, mmap.MADV_WILLNEED, 0)
-assert resource.getrusage(resource.RUSAGE_SELF).ru_inblock * 512 > 6 * MB, "too little was read"
+assert (resource.getrusage(resource.RUSAGE_SELF).ru_inblock - blocks) * 512 > 6 * MB, "too little was read"
 deadline = time.monotonic() + 60
 while int(usage.read_text()) > before + 5 * MB:
     assert time.monotonic() < deadline, "the pages have stayed"

@@ -1,7 +1,7 @@
 //! What a container holds and what it is charged while paused, for any engine.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use embermesh_host::pace;
@@ -15,6 +15,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_SHARE: u32 = 200;
 /// By so much the kernel's counters of a cgroup may differ from its total while cached files are dropped.
 const LAGGING_BYTES: u64 = 2 << 20;
+/// A network that is in swap is charged so much more, for the pages that its timers and arriving data bring back.
+const NETWORK_ROOM_BYTES: u64 = 2 << 20;
 
 /// The latest sample of what a container holds. Its engine writes it.
 #[derive(Debug, Default)]
@@ -73,7 +75,7 @@ impl Held {
     }
 
     fn outside(self) -> u64 {
-        self.helper + self.network.held
+        self.helper + self.network.held + if self.network.swapped > 0 { NETWORK_ROOM_BYTES } else { 0 }
     }
 
     fn mb(self) -> u64 {
@@ -125,6 +127,8 @@ pub(super) struct Account {
     /// Held while the container is paged out.
     paging: Mutex<()>,
     has_slept: AtomicBool,
+    /// Why the sleeper has to end.
+    verdict: OnceLock<String>,
 }
 
 impl Account {
@@ -135,6 +139,7 @@ impl Account {
             charge: Mutex::default(),
             paging: Mutex::default(),
             has_slept: AtomicBool::default(),
+            verdict: OnceLock::new(),
         }
     }
 
@@ -144,7 +149,14 @@ impl Account {
         *self.lock().insert(Charge::new(held, self.limit_mb))
     }
 
-    /// Must precede the container's resumption, and so must [`Self::await_paging`]. Cuts a page-out short.
+    /// Must precede the container's resumption, and so must [`Self::await_paging`]. Fails if the container is about to be
+    /// ended, which would take its next call along.
+    pub(super) fn release_for_resume(&self) -> Result<(), String> {
+        self.release();
+        self.verdict.get().cloned().map_or(Ok(()), Err)
+    }
+
+    /// Cuts a page-out short.
     pub(super) fn release(&self) {
         *self.lock() = None;
     }
@@ -186,25 +198,34 @@ impl Account {
         memory: &MemoryController,
         network: Option<&MemoryController>,
     ) -> Result<Option<Excess>, String> {
-        let before = *self.lock();
-        let Some(Charge { mb, inside_bytes, watched_bytes: Some(most), held, .. }) = before else { return Ok(None) };
+        let Some(Charge { inside_bytes, watched_bytes: Some(most), held, since, .. }) = *self.lock() else {
+            return Ok(None);
+        };
         let (total, most_held) = (memory.total().unwrap_or(0), inside_bytes + LAGGING_BYTES);
         let usage = (total > most.min(most_held)).then(|| memory.usage().ok()).flatten();
         // Its pages may have taken the place of cached files that the host has dropped.
         let grown = usage.filter(|usage| total > most || usage.held > most_held).unwrap_or_default();
         let network = network.filter(|_| held.network.swapped > 0).and_then(|network| network.usage().ok());
-        let network = network.map_or(0, |usage| usage.pageable.saturating_sub(held.network.pageable));
+        let network = network.unwrap_or_default();
+        if grown.in_use > held.in_use + LAGGING_BYTES {
+            self.end_sleeper(since, "was the swap turned off?")?;
+        } else if network.in_use > held.network.in_use + NETWORK_ROOM_BYTES + LAGGING_BYTES {
+            self.end_sleeper(since, "did its network receive much, or was the swap turned off?")?;
+        }
+        let unused = |usage: Usage| usage.pageable.saturating_sub(usage.in_use);
+        let read_ahead = unused(network).saturating_sub(unused(held.network));
         let excess = Excess {
             inside: grown.held.saturating_sub(held.inside) + grown.cache.saturating_sub(held.cache),
-            network: if network > LAGGING_BYTES { network } else { 0 },
+            network: if read_ahead > LAGGING_BYTES { read_ahead } else { 0 },
         };
-        if *self.lock() != before {
-            Ok(None)
-        } else if grown.in_use > held.in_use + LAGGING_BYTES {
-            Err(format!("it outgrew its charge of {mb} MB while it slept: was the swap turned off?"))
-        } else {
-            Ok((excess.inside + excess.network > 0).then_some(excess))
-        }
+        Ok((excess.inside + excess.network > 0 && self.is_in(since)).then_some(excess))
+    }
+
+    /// Fails with the reason to end the container, unless it has been resumed since that pause.
+    pub(super) fn end_sleeper(&self, pause: Pause, guess: &str) -> Result<(), String> {
+        let charge = self.lock();
+        let Some(Charge { mb, .. }) = charge.filter(|charge| charge.since == pause) else { return Ok(()) };
+        Err(self.verdict.get_or_init(|| format!("it outgrew its charge of {mb} MB while it slept: {guess}")).clone())
     }
 
     /// From now on its swap is counted apart from its memory.
@@ -281,6 +302,7 @@ mod tests {
             charge: Mutex::default(),
             paging: Mutex::default(),
             has_slept: AtomicBool::default(),
+            verdict: OnceLock::new(),
         }
     }
 
@@ -336,20 +358,33 @@ mod tests {
         account.note_sleep();
         account.charge(Held { swapped: 6 << 20, in_use: 1 << 20, ..held(1024) });
         assert!(push_back(&account, &memory, None).is_err_and(|why| why.contains("full")));
-        account.release();
-        assert_eq!(push_back(&account, &memory, None), Ok(()));
+        let read = |file| fs::read_to_string(folder.path().join(file)).unwrap();
+        assert_eq!(["memory.swappiness", "memory.limit_in_bytes"].map(read), ["0", "8388608"]);
+    }
+
+    #[test]
+    fn a_sleeper_that_has_to_end_is_not_resumed_and_a_resumed_one_is_not_ended() {
+        let account = account();
+        let pause = account.charge(held(512)).since;
+        assert_eq!(account.release_for_resume(), Ok(()));
+        assert_eq!(account.end_sleeper(pause, "late"), Ok(()));
+        let ended = account.end_sleeper(account.charge(held(512)).since, "in time");
+        assert!(ended.is_err());
+        assert_eq!(account.release_for_resume(), ended);
     }
 
     #[test]
     fn a_sleepers_network_is_charged_what_it_keeps_in_memory_and_may_read_files_but_not_grow() {
-        let network = Usage { held: 1 << 20, pageable: 1 << 20, swapped: 4 << 20, ..Usage::default() };
+        let network = Usage { held: 1 << 20, pageable: 1 << 20, in_use: 1 << 20, swapped: 4 << 20, cache: 0 };
         let account = account();
         assert_eq!((account.charge(Held { network, ..held(512) }).mb, account.used.swap_mb()), (6, 0));
         account.note_sleep();
-        assert_eq!((account.charge(Held { network, ..held(512) }).mb, account.used.swap_mb()), (3, 4));
+        assert_eq!((account.charge(Held { network, ..held(512) }).mb, account.used.swap_mb()), (5, 4));
         let check = |mb| account.check_sleeper(&cgroup_with([1, 0, 0]).1, Some(&cgroup_with(mb).1));
         assert_eq!(check([1, 0, 9]), Ok(None));
-        assert_eq!(check([4, 0, 0]), Ok(Some(Excess { inside: 0, network: 3 << 20 })));
+        assert_eq!(check([3, 0, 0]), Ok(None));
+        assert_eq!(check([1, 3, 0]), Ok(Some(Excess { inside: 0, network: 3 << 20 })));
+        assert!(check([6, 0, 0]).is_err_and(|why| why.contains("its network")));
     }
 
     #[test]

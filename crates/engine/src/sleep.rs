@@ -105,14 +105,14 @@ pub(crate) fn push_back(
     let push = |cgroup: &MemoryController, reclaim: Reclaim, bytes: u64, limit_bytes: u64| {
         // The next measurement shows what came of it.
         cgroup.allow_swap(limit_bytes).and_then(|()| reclaim(cgroup, bytes.min(STEP_BYTES), cgroup.total()?)).ok();
-        cgroup.forbid_swap(limit_bytes).map_err(|error| format!("it outgrew its charge while it slept: {error}"))
+        cgroup.forbid_swap(limit_bytes).map_err(|error| format!("its limit could not be restored: {error}"))
     };
     let began = Instant::now();
     while let Some(excess) = account.check_sleeper(memory, network)?
         && account.is_in(pause)
     {
         if began.elapsed() > PUSH_PATIENCE {
-            return Err("it outgrew its charge while it slept: is the swap full, slow or turned off?".to_owned());
+            return account.end_sleeper(pause, "is the swap full, slow or turned off?");
         }
         match network.filter(|_| excess.inside == 0) {
             Some(network) => push(network, MemoryController::reclaim_running, excess.network, NO_LIMIT)?,
