@@ -1,4 +1,4 @@
-"""Runs in the guest of try-cgroup-v2.sh, as root, with an empty second disk."""
+"""Runs in the guest of try-cgroup-v2.sh, as root, with two empty disks. The last one is slow to read."""
 
 import json
 import subprocess
@@ -6,9 +6,12 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+from urllib.request import Request, urlopen
 
 DATA = Path("/var/lib/embermesh")
 SETTINGS = """
+[listen]
+ingress = "127.0.0.1:8000"
 [engine]
 kind = "{engine}"
 memory = "400MiB"
@@ -25,6 +28,14 @@ def main(args):
     more = b"x" * (args["mb"] << 20)
     time.sleep(30 if more else 0)
     return {}
+"""
+# Small, since an emulated processor encrypts only some MB a second.
+SERVER = """
+import http.server, os, socketserver, time
+time.sleep(30)
+held = os.urandom(20 << 20)
+open("index.html", "w").write(held[:8].hex())
+socketserver.TCPServer(("", int(os.environ["PORT"])), http.server.SimpleHTTPRequestHandler).serve_forever()
 """
 APPS = ["a", "b", "c", "d", "e"]
 
@@ -53,20 +64,26 @@ def births() -> list[int]:
 
 
 def cgroups() -> list[dict[str, str]]:
-    """The control files of each cgroup that has more than 90 MB in swap, and no other below it."""
+    """The name and control files of each cgroup that has more than 90 MB in swap, and no other below it."""
     swaps = Path("/sys/fs/cgroup").glob("**/memory.swap.current")
     folders = [file.parent for file in swaps if int(file.read_text()) > 90 << 20]
     files = ["memory.max", "memory.swap.max", "memory.current", "cgroup.freeze"]
     leaves = [folder for folder in folders if not any(folder in other.parents for other in folders)]
-    return [{file: (folder / file).read_text().strip() for file in files} for folder in leaves]
+    return [{"name": it.stem} | {file: (it / file).read_text().strip() for file in files} for it in leaves]
+
+
+def start(engine: str) -> None:
+    sh(f"rm -rf {DATA}; mkdir -m 700 {DATA}")
+    (DATA / "agent.toml").write_text(SETTINGS.format(engine=engine))
+    sh("systemctl start embermesh")
+    expect("the agent runs", lambda: "is ready" in sh("embermesh doctor"), 120)
+    sh("embermesh action create large builtin:echo --memory 320")
 
 
 def try_engine(engine: str) -> None:
     print(f"== {engine}")
-    sh(f"swapon /dev/vdb; rm -rf {DATA}; mkdir -m 700 {DATA}")
-    (DATA / "agent.toml").write_text(SETTINGS.format(engine=engine))
-    sh("systemctl start embermesh")
-    expect("the agent runs", lambda: "is ready" in sh("embermesh doctor"), 120)
+    sh("swapon /dev/vdb")
+    start(engine)
     for name in APPS:
         sh(f"embermesh action create {name} builtin:echo -m 160 -t 300s --env hold_mb 100 --env load_ms 5000")
     first = births()
@@ -76,14 +93,15 @@ def try_engine(engine: str) -> None:
         "their cgroups are frozen and all but empty, have their limit, and may swap no more",
         lambda: sum(asleep.items() <= it.items() and int(it["memory.current"]) < 16 << 20 for it in cgroups()) >= 2,
     )
+    name = next(it["name"] for it in cgroups() if int(it["memory.current"]) < 16 << 20)
+    expect("what the kernel reads ahead is dropped", lambda: sh(f"python3 /usr/local/bin/read_ahead.py {name}") == "")
     expect("five apps wake in the memory of three", lambda: births() == first)
     if engine == "process":
         Path("/tmp/grows.py").write_text(GROWS)
         sh("embermesh action create grows /tmp/grows.py -m 160 -t 300s")
         expect("a call over its limit is killed", lambda: "out of memory" in sh("embermesh invoke grows -p mb 100"))
         expect("the unit outlives that", lambda: sh("systemctl show -P NRestarts embermesh").strip() == "0")
-        sh("embermesh invoke grows -p mb 0; embermesh action create large builtin:echo --memory 320")
-        sh("embermesh invoke large")
+        sh("embermesh invoke grows -p mb 0; embermesh invoke large")
         expect("it sleeps for another", lambda: "grows" in sleepers())
         expect("its swap counts against its limit", lambda: "out of memory" in sh("embermesh invoke grows -p mb 100"))
     else:
@@ -94,11 +112,46 @@ def try_engine(engine: str) -> None:
     sh("swapoff /dev/vdb")
     expect("sleepers go with the swap", lambda: not sleepers(), 30)
     expect("calls go on", births)
-    sh("systemctl stop embermesh")
+    try_slow_swap()
+    sh("systemctl stop embermesh; swapoff /dev/vdc")
 
 
-print(sh("uname -r; stat -f -c %T /sys/fs/cgroup; ip link set lo up; mkswap -q /dev/vdb"))
+def try_slow_swap() -> None:
+    """The wake's test of the swap needs rights that the unit might deny."""
+    sh("embermesh invoke large; swapon /dev/vdc")
+    sh("embermesh action create last builtin:echo -m 160 -t 300s --env hold_mb 100 --env load_ms 5000")
+    sh("embermesh invoke last; embermesh invoke large")
+    expect("one sleeps in a slow swap", lambda: "last" in sleepers())
+    expect("its call is answered", lambda: "started_at_us" in sh("embermesh invoke --result last"))
+    expect("by a new container", lambda: "the swap would take" in sh("journalctl -I -u embermesh"), 10)
+
+
+def page() -> bytes:
+    with urlopen(Request("http://127.0.0.1:8000", headers={"Host": "web.guest.localhost"}), timeout=300) as answer:
+        return bytes(answer.read())
+
+
+def try_service() -> None:
+    print("== a service")
+    print(sh("sh -e /usr/local/bin/encrypt-swap.sh"))
+    expect("the swap is encrypted", lambda: sh("lsblk -nro TYPE,MOUNTPOINT /dev/mapper/sleep") == "crypt [SWAP]\n")
+    # pasta needs a default route.
+    sh("ip link add a type veth peer name b; ip link set a up; ip link set b up; ip address add 10.9.0.1/24 dev a")
+    sh("ip route add default via 10.9.0.2; mkdir /tmp/web")
+    start("process")
+    Path("/tmp/web/server.py").write_text(SERVER)
+    sh("embermesh deploy /tmp/web --run 'exec python3 server.py' --memory 256 --timeout 300s")
+    first = page()
+    expect("it has a network of its own", lambda: sh("pgrep -cf 'config[-]net'").strip() == "1")
+    sh("embermesh action update large --memory 380; embermesh invoke large")
+    expect("it sleeps with that", lambda: any(it["charged_mb"] <= 10 for it in sleepers().values()), 30)
+    expect("and wakes", lambda: page() == first)
+    sh("systemctl stop embermesh; swapoff --all")
+
+
+print(sh("uname -r; stat -f -c %T /sys/fs/cgroup; ip link set lo up; mkswap -q /dev/vdb; mkswap -q /dev/vdc"))
 try_engine("process")
+try_service()
 sh("systemctl start docker")
 try_engine("docker")
 print("all hold")
