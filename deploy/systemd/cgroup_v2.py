@@ -56,7 +56,8 @@ def expect(what: str, holds: Callable[[], object], seconds: int = 0) -> None:
 
 
 def sleepers() -> dict[str, dict[str, Any]]:
-    return {it["action"]: it for it in json.loads(sh("embermesh containers -o json"))["containers"] if it.get("asleep")}
+    listed = json.loads(sh("embermesh containers -o json 2> /dev/null"))
+    return {it["action"]: it for it in listed["containers"] if it.get("asleep")}
 
 
 def births() -> list[int]:
