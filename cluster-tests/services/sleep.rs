@@ -38,7 +38,8 @@ fn a_service_sleeps_with_its_network_keeps_its_connections_and_leaves_no_cgroup(
     let (mut site, listener) = (Site::start(plan), TcpListener::bind("127.0.0.1:0").unwrap());
     let port = listener.local_addr().unwrap().port().to_string();
     site.user.saves("web/server.py", &(PROLOGUE.replace("DATABASE", &port) + SERVER));
-    site.deploy("--memory 320");
+    // The timeout decides how slow a swap may be, and other tests share the disk.
+    site.deploy("--memory 320 --timeout 30m");
     let first = site.about(1, "/");
     let (mut database, _) = listener.accept().unwrap();
     database.set_read_timeout(Some(SOON)).unwrap();
@@ -50,7 +51,7 @@ fn a_service_sleeps_with_its_network_keeps_its_connections_and_leaves_no_cgroup(
     let containers = site.mesh[1].containers();
     let mb = |container: &Value, field: &str| container[field].as_u64().unwrap();
     assert!(
-        containers.iter().any(|it| it["asleep"] == true && 20 * mb(it, "charged_mb") <= mb(it, "swap_mb")),
+        containers.iter().any(|it| it["asleep"] == true && mb(it, "charged_mb") < 16 && mb(it, "swap_mb") > 200),
         "{containers:?}"
     );
 

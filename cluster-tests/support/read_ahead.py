@@ -4,10 +4,10 @@ The argument ends the name of the sleeper's cgroup. The script fails if the slee
 """
 
 import ctypes
+import itertools
 import mmap
 import os
 import re
-import resource
 import sys
 import time
 from pathlib import Path
@@ -18,14 +18,16 @@ MB = 1 << 20
 folders = [Path(it) for it, _, _ in os.walk("/sys/fs/cgroup") if it.removesuffix(".scope").endswith(sys.argv[1])]
 (usage,) = (it / name for it in folders for name in ("memory.usage_in_bytes", "memory.current") if (it / name).exists())
 pids, before = (usage.parent / "cgroup.procs").read_text(), int(usage.read_text())
-blocks = resource.getrusage(resource.RUSAGE_SELF).ru_inblock
+pieces = []
 for pid in pids.split():
     process = os.pidfd_open(int(pid))
     for start, end in re.findall(r"(\w+)-(\w+) rw", Path(f"/proc/{pid}/maps").read_text()):
-        pages = (ctypes.c_size_t * 2)(int(start, 16), min(int(end, 16) - int(start, 16), 40 * MB))
-        ctypes.CDLL(None).syscall(PROCESS_MADVISE, process, pages, 1, mmap.MADV_WILLNEED, 0)
-assert (resource.getrusage(resource.RUSAGE_SELF).ru_inblock - blocks) * 512 > 6 * MB, "too little was read"
-deadline = time.monotonic() + 60
+        pieces += [(process, at, min(MB, int(end, 16) - at)) for at in range(int(start, 16), int(end, 16), MB)]
+deadline, turns = time.monotonic() + 60, itertools.cycle(pieces)
+while int(usage.read_text()) < before + 8 * MB:
+    assert time.monotonic() < deadline, "too little was read"
+    process, *pages = next(turns)
+    ctypes.CDLL(None).syscall(PROCESS_MADVISE, process, (ctypes.c_size_t * 2)(*pages), 1, mmap.MADV_WILLNEED, 0)
 while int(usage.read_text()) > before + 5 * MB:
     assert time.monotonic() < deadline, "the pages have stayed"
     time.sleep(0.05)
