@@ -106,16 +106,21 @@ async fn one_that_went_over_its_memory_while_the_engine_was_gone_is_told_as_that
     engine.shutdown().await;
 }
 
-async fn an_end_long_after_a_child_went_over_the_memory_is_not_told_as_that(bench: &Bench) {
-    let mut events = bench.engine.events().unwrap();
-    bench.start().await;
+/// A hog goes over the limit only after the call that started it has been answered.
+async fn await_oom_event(bench: &Bench) -> Instant {
     let name = bench.docker_name();
     let filter = HashMap::from([("event", vec!["oom"]), ("container", vec![name.as_str()])]);
     let options = EventsOptionsBuilder::new().since("0").filters(&filter).build();
     let mut told = pin!(bench.docker.events(Some(options)));
-    bench.run(json!({"do": "hogs", "count": 1, "mb": 200})).await;
     tokio::time::timeout(LONG, told.next()).await.expect("the child was not killed for it").unwrap().unwrap();
-    let killed = Instant::now();
+    Instant::now()
+}
+
+async fn an_end_long_after_a_child_went_over_the_memory_is_not_told_as_that(bench: &Bench) {
+    let mut events = bench.engine.events().unwrap();
+    bench.start().await;
+    bench.run(json!({"do": "hogs", "count": 1, "mb": 200})).await;
+    let killed = await_oom_event(bench).await;
     bench.echo().await;
     until("that is long ago", || async { killed.elapsed() > 7 * SECOND }).await;
     assert!(bench.ask(json!({"do": "exit", "code": 7}), LONG).await.is_err());
@@ -128,7 +133,7 @@ async fn an_old_want_of_memory_that_is_told_again_after_a_break_is_not_taken_for
     let mut events = engine.events().unwrap();
     start(&engine, bench.spec()).await.unwrap();
     ask(&engine, &bench.id, json!({"do": "hogs", "count": 1, "mb": 200})).await.unwrap();
-    let killed = Instant::now();
+    let killed = await_oom_event(bench).await;
     until("that is a while ago", || async { killed.elapsed() > 3 * SECOND }).await;
     let path = relay.stop();
     until("it is told", || async { engine.trouble().is_some() }).await;
