@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::tool::{PATIENT, Tool};
 use crate::support::expect_words;
+use crate::support::swap::Swap;
 
 #[test]
 fn a_clock_beyond_its_bound_breaks_l1b_and_l3_which_histories_of_several_hosts_can_not_tell() {
@@ -91,6 +92,14 @@ fn streams_that_lose_their_callers_and_containers_free_their_slots_and_never_loo
             "{said}"
         );
     }
+}
+
+#[test]
+#[ignore = "needs root, and a host without swap"]
+fn sleepers_break_no_promise_while_an_engine_stalls_and_a_node_is_killed() {
+    let _swap = Swap::of(1024);
+    let (_, findings, said) = example("sleepers", "");
+    assert!(findings.figures.totals.iter().any(|it| it.name == "page_outs" && it.value > Some(0.0)), "{said}");
 }
 
 /// Runs it with `changes` to its keys, and expects exactly the violations that it names.

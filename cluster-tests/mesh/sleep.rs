@@ -1,13 +1,15 @@
 //! Paused containers in real swap, with both engines, and each way in which a swap fails.
 
+use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::docker::engine::{DockerMesh, born, docker};
+use crate::docker::engine::{DockerMesh, Image, born, docker};
 use crate::support::swap::Swap;
 use crate::support::user::User;
-use crate::support::{Agent, Mesh, Plan, Settings, expect_words, until};
+use crate::support::{Agent, Browser, Mesh, Plan, Settings, expect_words, until};
 
 const APPS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
@@ -82,7 +84,7 @@ fn put_to_sleep(at: &Agent, names: &[&str]) {
 }
 
 #[test]
-#[ignore = "needs root, and a host without swap"]
+#[ignore = "needs root, Chromium, and a host without swap"]
 fn a_peer_wakes_apps_that_memory_cannot_hold_and_a_swapoff_costs_only_their_warmth() {
     let swap = Swap::of(1024);
     let mesh = Plan::nodes(2).each(with_budget("1GiB")).start();
@@ -92,6 +94,11 @@ fn a_peer_wakes_apps_that_memory_cannot_hold_and_a_swapoff_costs_only_their_warm
         &user.types(0, "embermesh containers; embermesh status; embermesh top"),
         &["asleep", "wakes", "sleepers: "],
     );
+    let mut page = Browser::start(Command::new("sh"));
+    page.open(&format!("http://{}/ui", mesh[2].settings.api));
+    page.until("document.querySelector('.blocks .asleep') !== null");
+    page.until(r"/sleepers, .+ in swap, [1-9]\d* wake/.test(document.body.innerText)");
+    drop(page);
     expect_sleepers_gone_without_swap(&mesh[1], &swap);
 }
 
@@ -152,10 +159,12 @@ fn a_swap_that_is_slow_costs_warmth_and_no_call() {
 
 #[test]
 #[ignore = "needs root, Python, cgroup v1, and a host without swap"]
-fn a_swap_that_slows_down_under_a_sleeper_costs_its_warmth_and_not_its_next_call() {
+fn a_swap_that_slows_down_costs_a_sleepers_warmth_and_not_its_next_call_and_one_stall_costs_neither() {
     let swap = Swap::of(1024);
     let mesh = Plan::nodes(1).each(with_budget("1GiB")).start();
-    put_to_sleep(&mesh[1], &["reads"]);
+    put_to_sleep(&mesh[1], &["stalls", "reads"]);
+    let stalled = swap.with_stall(Duration::from_secs(2), || mesh[1].run("stalls", &json!({"mb": 0})));
+    assert_eq!(stalled.annotation("woken"), true, "{}", mesh[1].log());
     // All of it would take 100 s, and a run may take 60.
     swap.throttle("read", 1 << 20).unwrap();
     assert_eq!(mesh[1].run("reads", &json!({"mb": 0})).annotation("woken"), Value::Null);
@@ -171,6 +180,34 @@ fn a_woken_container_has_its_memory_whole_and_meets_its_limit_with_what_is_still
     let read = mesh[1].run("reads", &json!({"mb": 0}));
     assert!(read.annotation("woken") == true && read.record.to_string().contains(r#""whole":true"#), "{read:?}");
     expect_words(mesh[1].invoke("grows", &json!({"mb": 100})).error(), &["out of memory", "160 MB"]);
+}
+
+#[test]
+#[ignore = "needs Docker, root, Python, and a host without swap"]
+fn an_image_that_serves_sleeps_wakes_whole_and_with_cgroup_v1_meets_its_limit_with_what_is_still_in_swap() {
+    let program = "import http.server, os, socketserver, time
+time.sleep(4)
+held = os.urandom(200 << 20)
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        more = b'x' * (int(self.path[1:] or 0) << 20)
+        self.wfile.write(b'HTTP/1.0 200 OK\\r\\n\\r\\n' + held[::1 << 20].hex().encode())
+socketserver.TCPServer(('', 8123), Handler).serve_forever()";
+    let python = Image::of_python_alone("sleeper");
+    let image = python.running(program, &["--expose=8123"]);
+    let _swap = Swap::of(1024);
+    let mesh = DockerMesh::with(1, |node| with_budget("1GiB")(node).arg("--ingress=127.0.0.1:0"));
+    let (user, ingress) = (User::of(&mesh), &mesh[1].status()["ingress_addr"]);
+    let take = |mb: u64| format!("curl -sf -m 60 -H 'Host: web.guest.localhost' {ingress}/{mb}");
+    user.types(0, &format!("embermesh deploy web --no-upload --image {} --memory 320 --timeout 5m", image.0));
+    let first = user.types(0, &take(0));
+    user.types(0, "embermesh action create large builtin:echo --memory 320 && embermesh invoke large");
+    assert!(sleepers(&mesh[1]).iter().any(|it| it["swap_mb"].as_u64() > Some(200)), "{}", mesh[1].log());
+    assert_eq!(user.types(0, &take(0)), first, "{}", mesh[1].log());
+    if Path::new("/sys/fs/cgroup/memory").exists() {
+        user.types(0, &format!("! {}", take(200)));
+        until("its end is explained", || mesh[1].log().contains("out of memory: over the limit of 320 MB"));
+    }
 }
 
 #[test]

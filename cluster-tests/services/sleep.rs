@@ -57,7 +57,7 @@ fn a_service_sleeps_with_its_network_keeps_its_connections_and_leaves_no_cgroup(
 
     database.write_all(&b"news\n".repeat(10_000)).unwrap();
     swap.read_ahead(cgroup.to_str().unwrap());
-    assert_eq!(site.about(1, "/")["instance"], first["instance"]);
+    assert_eq!(site.about(1, "/")["instance"], first["instance"], "{}", site.mesh[1].log());
     assert_eq!(read_until(&mut database, "\n"), "news\n");
 
     site.mesh.agent(1).kill();

@@ -5,8 +5,12 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use tempfile::NamedTempFile;
+
+use super::until;
 
 /// A loop device, since not every file system takes a swap file. It is removed with this value.
 pub(crate) struct Swap {
@@ -40,6 +44,21 @@ impl Swap {
     /// Brings pages of the cgroup whose name ends so into memory, and waits until its agent has had them dropped.
     pub(crate) fn read_ahead(&self, cgroup: &str) {
         run("python3", &["-c", include_str!("read_ahead.py"), cgroup]);
+    }
+
+    /// Runs `work`, whose first read from the swap takes so long. Needs cgroup v1.
+    pub(crate) fn with_stall<T>(&self, stall: Duration, work: impl FnOnce() -> T) -> T {
+        let under_way = self.device.replace("/dev/", "/sys/block/") + "/inflight";
+        self.throttle("read", 2).unwrap();
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                until("a read waits", || !fs::read_to_string(&under_way).unwrap().trim().starts_with('0'));
+                let began = Instant::now();
+                until("the stall is over", || began.elapsed() > stall);
+                self.throttle("read", 0).unwrap();
+            });
+            work()
+        })
     }
 
     /// Lets the device `read` or `write` only so many bytes a second, or any number with 0. Needs cgroup v1.

@@ -167,6 +167,11 @@ impl MemoryController {
         })
     }
 
+    /// Whether `reclaim` has left it with less than its limit.
+    pub(super) fn is_held_below(&self, limit_bytes: u64) -> bool {
+        ["memory.limit_in_bytes", "memory.high"].iter().any(|file| self.number(file).is_ok_and(|it| it < limit_bytes))
+    }
+
     fn lowest_limit(&self) -> Option<u64> {
         let of_v2 = |folder: &Path| fs::read_to_string(folder.join("memory.max")).ok()?.trim().parse().ok();
         match self.version {
@@ -298,6 +303,18 @@ mod tests {
         }
         let (_folder, v1) = controller(Version::V1, &[("memory.stat", "rss 1\nhierarchical_memory_limit 2048\n")]);
         assert_eq!(v1.lowest_limit(), Some(2048));
+    }
+
+    #[test]
+    fn a_page_out_that_was_not_finished_shows_in_either_version() {
+        let v1 = [("memory.limit_in_bytes", "8192"), ("memory.swappiness", "0")];
+        let v2 = [("memory.max", "8192"), ("memory.high", "max"), ("memory.swap.max", "0")];
+        for (_folder, memory) in [controller(Version::V1, &v1), controller(Version::V2, &v2)] {
+            memory.reclaim(4096, 8192).unwrap();
+            assert!(memory.is_held_below(8192));
+            memory.forbid_swap(8192).unwrap();
+            assert!(!memory.is_held_below(8192));
+        }
     }
 
     #[test]

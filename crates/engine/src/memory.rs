@@ -13,6 +13,8 @@ use crate::cgroup::{MemoryController, Usage};
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 /// Sampling uses at most `1 / MAX_SHARE` of a core, so samples are rarer on a host with many processes.
 const MAX_SHARE: u32 = 200;
+/// Only a sample stops what `swapoff` brings back, which may be more than the host can hold.
+const MAX_SHARE_WITH_SLEEPERS: u32 = 20;
 /// By so much the kernel's counters of a cgroup may differ from its total while cached files are dropped.
 const LAGGING_BYTES: u64 = 2 << 20;
 /// A network that is in swap is charged so much more, for the pages that its timers and arriving data bring back.
@@ -149,14 +151,7 @@ impl Account {
         *self.lock().insert(Charge::new(held, self.limit_mb))
     }
 
-    /// Must precede the container's resumption, and so must [`Self::await_paging`]. Fails if the container is about to be
-    /// ended, which would take its next call along.
-    pub(super) fn release_for_resume(&self) -> Result<(), String> {
-        self.release();
-        self.verdict.get().cloned().map_or(Ok(()), Err)
-    }
-
-    /// Cuts a page-out short.
+    /// Cuts a page-out short. A resume begins with this, then [`Self::await_paging`], then [`Self::check_verdict`].
     pub(super) fn release(&self) {
         *self.lock() = None;
     }
@@ -178,6 +173,16 @@ impl Account {
     /// Blocks until a page-out has given the cgroup its limit back.
     pub(super) fn await_paging(&self) {
         drop(self.paging.lock());
+    }
+
+    /// Fails if the container has to end, which would take its next call along.
+    pub(super) fn check_verdict(&self) -> Result<(), String> {
+        self.verdict.get().cloned().map_or(Ok(()), Err)
+    }
+
+    /// Keeps the container from being resumed. Returns the first reason that was given.
+    pub(super) fn condemn(&self, reason: String) -> String {
+        self.verdict.get_or_init(|| reason).clone()
     }
 
     /// Replaces the charge if that pause still lasts, which the second value says.
@@ -225,7 +230,7 @@ impl Account {
     pub(super) fn end_sleeper(&self, pause: Pause, guess: &str) -> Result<(), String> {
         let charge = self.lock();
         let Some(Charge { mb, .. }) = charge.filter(|charge| charge.since == pause) else { return Ok(()) };
-        Err(self.verdict.get_or_init(|| format!("it outgrew its charge of {mb} MB while it slept: {guess}")).clone())
+        Err(self.condemn(format!("it outgrew its charge of {mb} MB while it slept: {guess}")))
     }
 
     /// From now on its swap is counted apart from its memory.
@@ -265,14 +270,19 @@ impl Account {
 }
 
 /// Runs the passes that `next` gives on a blocking thread, at intervals that grow with their cost, until it gives none.
-pub(super) async fn sample_repeatedly<T: Send + 'static>(mut next: impl FnMut() -> Option<Vec<T>>, pass: fn(&[T])) {
-    let mut cost = Duration::ZERO;
+pub(super) async fn sample_repeatedly<T: Send + 'static>(
+    mut next: impl FnMut() -> Option<Vec<T>>,
+    sleeps: fn(&T) -> bool,
+    pass: fn(&[T]),
+) {
+    let mut rest = Duration::ZERO;
     loop {
-        tokio::time::sleep(SAMPLE_INTERVAL.max(std::mem::take(&mut cost) * MAX_SHARE)).await;
+        tokio::time::sleep(SAMPLE_INTERVAL.max(std::mem::take(&mut rest))).await;
         let Some(containers) = next() else { return };
         if !containers.is_empty() {
+            let share = if containers.iter().any(sleeps) { MAX_SHARE_WITH_SLEEPERS } else { MAX_SHARE };
             let pass = move || processor_time(|| pace::run(true, || pass(&containers)));
-            cost = tokio::task::spawn_blocking(pass).await.unwrap_or_default();
+            rest = tokio::task::spawn_blocking(pass).await.unwrap_or_default() * share;
         }
     }
 }
@@ -366,11 +376,22 @@ mod tests {
     fn a_sleeper_that_has_to_end_is_not_resumed_and_a_resumed_one_is_not_ended() {
         let account = account();
         let pause = account.charge(held(512)).since;
-        assert_eq!(account.release_for_resume(), Ok(()));
-        assert_eq!(account.end_sleeper(pause, "late"), Ok(()));
+        account.release();
+        assert_eq!((account.end_sleeper(pause, "late"), account.check_verdict()), (Ok(()), Ok(())));
         let ended = account.end_sleeper(account.charge(held(512)).since, "in time");
         assert!(ended.is_err());
-        assert_eq!(account.release_for_resume(), ended);
+        account.release();
+        assert_eq!(account.check_verdict(), ended);
+    }
+
+    #[test]
+    fn a_sleeper_whose_limit_cannot_be_restored_is_not_resumed() {
+        let (account, (_folder, without_limit_file)) = (account(), cgroup_with([1, 5, 0]));
+        account.note_sleep();
+        account.charge(Held { swapped: 6 << 20, in_use: 1 << 20, ..held(1024) });
+        assert!(push_back(&account, &without_limit_file, None).is_err());
+        account.release();
+        assert!(account.check_verdict().is_err_and(|why| why.contains("its limit could not be restored")));
     }
 
     #[test]

@@ -15,7 +15,7 @@ const REST_BYTES: u64 = 256 << 10;
 const MOST_IN_VAIN: u32 = 7;
 const FIRST_PAUSE: Duration = Duration::from_millis(5);
 const DEADLINE: Duration = Duration::from_secs(100);
-/// So long may a sleeper stay above its charge, while the kernel reads ahead or writes.
+/// So long may a sleeper stay above its charge without shrinking, while the kernel reads ahead or writes.
 const PUSH_PATIENCE: Duration = Duration::from_secs(2);
 const PUSH_PAUSE: Duration = Duration::from_millis(1);
 const FULL: &str = "this host's swap is full";
@@ -60,7 +60,8 @@ pub(crate) fn page_out(
     measure: impl Fn() -> Option<Held>,
 ) -> Result<PagedOut, EngineError> {
     let refused = |error: &dyn std::fmt::Display| EngineError::Refused(error.to_string());
-    let unknown = |error: io::Error| EngineError::Indeterminate(error.to_string());
+    // Its next call might meet a lowered limit, or a swap that nobody has tried.
+    let unknown = |error: io::Error| EngineError::Indeterminate(account.condemn(error.to_string()));
     let (_paging, pause) = account.begin_paging().ok_or_else(|| refused(&"the container is not paused"))?;
     if host_swap_mb().1 << 20 < STEP_BYTES {
         return Err(refused(&check_host(0).map_or_else(|error| error.to_string(), |()| FULL.to_owned())));
@@ -80,7 +81,7 @@ pub(crate) fn page_out(
         squeeze(network, MemoryController::reclaim_running, 0, goes_on);
         network.forbid_swap(NO_LIMIT).map_err(unknown)?;
     }
-    let held = measure().ok_or_else(|| EngineError::Indeterminate("the container can't be measured".to_owned()))?;
+    let held = measure().ok_or_else(|| unknown(io::Error::other("the container can't be measured")))?;
     let (charge, is_paused) = account.charge_anew(pause, held);
     let shortfall = (is_paused && 2 * held.inside > before.held).then(|| match host_swap_mb().1 << 20 < STEP_BYTES {
         true => FULL.to_owned(),
@@ -105,13 +106,18 @@ pub(crate) fn push_back(
     let push = |cgroup: &MemoryController, reclaim: Reclaim, bytes: u64, limit_bytes: u64| {
         // The next measurement shows what came of it.
         cgroup.allow_swap(limit_bytes).and_then(|()| reclaim(cgroup, bytes.min(STEP_BYTES), cgroup.total()?)).ok();
-        cgroup.forbid_swap(limit_bytes).map_err(|error| format!("its limit could not be restored: {error}"))
+        cgroup
+            .forbid_swap(limit_bytes)
+            .map_err(|error| account.condemn(format!("its limit could not be restored: {error}")))
     };
-    let began = Instant::now();
+    let (mut least, mut shrank) = (u64::MAX, Instant::now());
     while let Some(excess) = account.check_sleeper(memory, network)?
         && account.is_in(pause)
     {
-        if began.elapsed() > PUSH_PATIENCE {
+        let bytes = excess.inside + excess.network;
+        if bytes + REST_BYTES < least {
+            (least, shrank) = (bytes, Instant::now());
+        } else if shrank.elapsed() > PUSH_PATIENCE {
             return account.end_sleeper(pause, "is the swap full, slow or turned off?");
         }
         match network.filter(|_| excess.inside == 0) {

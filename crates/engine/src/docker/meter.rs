@@ -66,5 +66,8 @@ pub(super) async fn watch(engine: Arc<Shared>) {
             }
         }
     };
-    engine.stop.run_until_cancelled(sample_repeatedly(watched, sample)).await;
+    engine
+        .stop
+        .run_until_cancelled(sample_repeatedly(watched, |(_, it): &(_, Arc<Container>)| it.sleeps(), sample))
+        .await;
 }

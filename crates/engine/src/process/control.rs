@@ -130,8 +130,9 @@ impl Control {
 
     pub(super) fn resume(&self) -> io::Result<()> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        self.limits.account.release_for_resume().map_err(io::Error::other)?;
+        self.limits.account.release();
         self.limits.account.await_paging();
+        self.limits.account.check_verdict().map_err(io::Error::other)?;
         if let Some(cgroup) = &self.cgroup {
             cgroup.memory.set_limit(self.limits.account.limit_mb << 20)?;
         }

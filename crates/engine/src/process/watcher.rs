@@ -26,13 +26,14 @@ pub(super) async fn watch(engine: Weak<Shared>) {
         let stopped = stopped.into_iter().skip(turn).take(STOPPED_PER_PASS);
         Some(with(Activity::Running).chain(with(Activity::Asleep)).chain(stopped).cloned().collect())
     };
-    sample_repeatedly(next, check).await;
+    sample_repeatedly(next, |container: &Arc<Container>| container.activity() == Some(Activity::Asleep), check).await;
 }
 
 fn check(containers: &[Arc<Container>]) {
     let controls = containers.iter().filter_map(|container| Some((container, container.control()?)));
     let (asleep, controls): (Vec<_>, Vec<_>) = controls.partition(|(_, it)| it.activity() == Some(Activity::Asleep));
     for (container, control) in asleep {
+        pace::give_way();
         match control.check_sleeper() {
             Ok(None) => {}
             Ok(Some(_)) => spawn_push_back(container.clone()),

@@ -64,7 +64,12 @@ impl Container {
         }
         if let Some(meter) = self.meter.get().filter(|_| paused) {
             // The previous agent run may have ended while it paged the container out. Only root can have done so.
-            meter.memory.forbid_swap(self.account.limit_mb << 20).ok();
+            let limit_bytes = self.account.limit_mb << 20;
+            if let Err(error) = meter.memory.forbid_swap(limit_bytes)
+                && meter.memory.is_held_below(limit_bytes)
+            {
+                return Err(EngineError::Refused(format!("its limit could not be restored: {error}")));
+            }
         }
         if self.custom_image && !paused && !was_idle {
             return Err(EngineError::Refused("a custom image can't report whether it is idle".into()));

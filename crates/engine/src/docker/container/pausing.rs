@@ -111,12 +111,13 @@ impl Container {
     pub(in super::super) async fn resume(self: &Arc<Self>, engine: &Arc<Shared>) -> Result<(), EngineError> {
         let mut pausing = self.pausing.clone().lock_owned().await;
         let id = self.ready_id()?.to_owned();
-        self.account.release_for_resume().map_err(EngineError::Died)?;
-        self.want(&mut pausing, false);
+        self.account.release();
         if self.account.is_paging() {
             let container = self.clone();
             tokio::task::spawn_blocking(move || container.account.await_paging()).await.ok();
         }
+        self.account.check_verdict().map_err(EngineError::Died)?;
+        self.want(&mut pausing, false);
         // The pause was deferred and never applied.
         if pausing.known == Some(false) {
             return Ok(());
