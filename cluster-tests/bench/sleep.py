@@ -22,13 +22,14 @@ from pathlib import Path
 from random import Random
 from statistics import mean, median, quantiles
 from threading import Event
-from typing import Any
+from typing import Any, NamedTuple
 
 from agent import ACTIONS, PATIENCE_S, WAIT, agent, builtin, call, free_port
 from tables import print_table
 
 SWAP_MB = 6144
 APP_MB = 200
+LOAD_S = 60
 FASTAPI = """
 import numpy, pandas
 from fastapi import FastAPI
@@ -50,10 +51,26 @@ time.sleep(5)
 def main(args):
     return {{"sum": sum(held[: len(held) // 2 : 4096])}}
 """
+BUSY = """
+import time
+
+def main(args):
+    until = time.monotonic() + args["s"]
+    while time.monotonic() < until:
+        pass
+    return {}
+"""
 TOMCAT = """<Server port="-1"><Service name="Catalina"><Connector port="${port}"/>
 <Engine name="Catalina" defaultHost="localhost"><Host name="localhost" appBase="webapps">
 <Context path="" docBase="/usr/share/tomcat10-examples/examples"/></Host></Engine></Service></Server>
 """
+
+
+class Call(NamedTuple):
+    at_s: float
+    port: int
+    name: str
+    args: object = None
 
 
 @contextmanager
@@ -79,9 +96,9 @@ def ask(port: int, method: str, path: str, body: object = None) -> Any:  # noqa:
         return json.loads(call(api, method, path, body or {}))
 
 
-def invoke(port: int, name: str) -> float:
+def invoke(port: int, name: str, args: object = None) -> float:
     began = time.monotonic()
-    ask(port, "POST", ACTIONS + name + WAIT)
+    ask(port, "POST", ACTIONS + name + WAIT, args)
     return time.monotonic() - began
 
 
@@ -188,30 +205,58 @@ def neighbours_p99(port: int, is_over: Event) -> float:
     return quantiles(times, n=100)[98]
 
 
-def waiting(program: str, folder: Path, code: str | None = None, seconds: int = 60) -> None:
-    """Calls come at random, one in two seconds, for any of 25 apps. A warm function gets one every 5 ms."""
+def play(owner: int, calls: list[Call]) -> tuple[list[float], float]:
+    """Returns the time that each call took, and the neighbour's p99 meanwhile."""
+    is_over, began, sent = Event(), time.monotonic(), []
+    with ThreadPoolExecutor(64) as pool:
+        p99 = pool.submit(neighbours_p99, owner, is_over)
+        try:
+            for it in calls:
+                time.sleep(max(0, began + it.at_s - time.monotonic()))
+                sent.append(pool.submit(invoke, it.port, it.name, it.args))
+            time.sleep(max(0, began + LOAD_S - time.monotonic()))
+            waits = [done.result() for done in sent]
+        finally:
+            is_over.set()
+        return waits, p99.result()
+
+
+def random_calls(ports: list[int], names: list[str]) -> Iterator[Call]:
+    random, at_s = Random(1), 0.0
+    while at_s < LOAD_S:
+        yield Call(at_s, random.choice(ports), random.choice(names))
+        at_s += random.expovariate(0.5)
+
+
+def measure(label: str, owner: int, calls: list[Call]) -> tuple[list[float], list[str]]:
+    """Returns the time that each call took, and the table's row."""
+    ask(owner, "PUT", ACTIONS + "neighbour", {"exec": builtin("echo"), "limits": {"memory": 128}})
+    invoke(owner, "neighbour")
+    (_, alone_s), (waits, beside_s) = play(owner, []), play(owner, calls)
+    figures = [mean(waits), max(waits), alone_s, beside_s]
+    return waits, [label, str(len(waits)), *(f"{figure * 1e3:,.1f}" for figure in figures)]
+
+
+def waiting(program: str, folder: Path, code: str | None = None) -> None:
+    """Calls come at random, one in two seconds, for any of 25 apps. A warm function gets one every 5 ms.
+
+    The last row has no swap: a small function computes whenever a call to a sleeper was under way.
+    """
     rows = []
-    for swap_mb in (0, SWAP_MB):
-        with mesh(program, folder, swap_mb, [1024, 128]) as (owner, peer, _), ThreadPoolExecutor(64) as pool:
-            names, random, is_over = create_apps(owner, 25, 5_000, code), Random(1), Event()
-            ask(owner, "PUT", ACTIONS + "neighbour", {"exec": builtin("echo"), "limits": {"memory": 128}})
+    for label, swap_mb in [("without sleep", 0), ("with sleep", SWAP_MB)]:
+        with mesh(program, folder, swap_mb, [1024, 128]) as (owner, peer, _), ThreadPoolExecutor(3) as pool:
+            names = create_apps(owner, 25, 5_000, code)
             for three in range(0, len(names), 3):
                 list(pool.map(invoke, [owner] * 3, names[three : three + 3]))
             drop_caches()
-            invoke(owner, "neighbour")
-            alone = pool.submit(neighbours_p99, owner, is_over)
-            time.sleep(10)
-            is_over.set()
-            alone_s, is_over = alone.result(), Event()
-            beside, calls, until = pool.submit(neighbours_p99, owner, is_over), [], time.monotonic() + seconds
-            while time.monotonic() < until:
-                calls.append(pool.submit(invoke, random.choice([owner, peer]), random.choice(names)))
-                time.sleep(random.expovariate(0.5))
-            waits = [done.result() for done in calls]
-            is_over.set()
-            figures = [mean(waits), max(waits), alone_s, beside.result()]
-            rows.append([f"{swap_mb:,}", str(len(waits)), *(f"{figure * 1e3:,.1f}" for figure in figures)])
-    print_table(["engine.swap in MB", "calls", "mean in ms", "longest", "neighbour's p99 alone", "meanwhile"], rows)
+            calls = list(random_calls([owner, peer], names))
+            waits, row = measure(label, owner, calls)
+            rows.append(row)
+    with mesh(program, folder, 0, [1024, 128]) as (owner, _, _):
+        ask(owner, "PUT", ACTIONS + "busy", {"exec": {"kind": "python:3", "code": BUSY}})
+        calls = [Call(it.at_s, owner, "busy", {"s": wait}) for it, wait in zip(calls, waits, strict=True)]
+        rows.append(measure("only computing", owner, calls)[1])
+    print_table(["load", "calls", "mean in ms", "longest", "neighbour's p99 alone", "meanwhile"], rows)
 
 
 def touching(program: str, folder: Path) -> None:
