@@ -17,6 +17,7 @@ const FIRST_PAUSE: Duration = Duration::from_millis(5);
 const DEADLINE: Duration = Duration::from_secs(100);
 /// So long may a sleeper stay above its charge without shrinking, while the kernel reads ahead or writes.
 const PUSH_PATIENCE: Duration = Duration::from_secs(2);
+const PUSH_DEADLINE: Duration = Duration::from_secs(20);
 const PUSH_PAUSE: Duration = Duration::from_millis(1);
 const FULL: &str = "this host's swap is full";
 
@@ -110,14 +111,16 @@ pub(crate) fn push_back(
             .forbid_swap(limit_bytes)
             .map_err(|error| account.condemn(format!("its limit could not be restored: {error}")))
     };
-    let (mut least, mut shrank) = (u64::MAX, Instant::now());
+    let began = Instant::now();
+    let (mut least, mut shrank) = (u64::MAX, began);
     while let Some(excess) = account.check_sleeper(memory, network)?
         && account.is_in(pause)
     {
         let bytes = excess.inside + excess.network;
         if bytes + REST_BYTES < least {
             (least, shrank) = (bytes, Instant::now());
-        } else if shrank.elapsed() > PUSH_PATIENCE {
+        }
+        if shrank.elapsed() > PUSH_PATIENCE || began.elapsed() > PUSH_DEADLINE {
             return account.end_sleeper(pause, "is the swap full, slow or turned off?");
         }
         match network.filter(|_| excess.inside == 0) {
