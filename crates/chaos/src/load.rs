@@ -1,5 +1,7 @@
 //! The calls of a scenario in the order of their times: drawn from its seed, or read from a trace.
 
+mod trace;
+
 use std::collections::{BTreeSet, VecDeque};
 use std::iter;
 use std::path::Path;
@@ -7,9 +9,8 @@ use std::time::Duration;
 
 use embermesh_host::rng::Rng;
 use embermesh_node::config::ByteSize;
-use embermesh_types::text;
-use serde::Deserialize;
 
+use self::trace::{Row, read};
 use crate::scenario::{Action, MEMORY_MB, Readers, Scenario};
 use crate::stream::Reader;
 use crate::validate::LONGEST_RUN_MS;
@@ -40,19 +41,6 @@ impl Call {
 }
 
 pub type Calls = Box<dyn Iterator<Item = Call> + Send + Sync>;
-
-/// One call of a trace. The aliases are the fields of an activation record.
-#[derive(Debug, Deserialize)]
-struct Row {
-    #[serde(alias = "start")]
-    at_ms: f64,
-    #[serde(alias = "name")]
-    action: String,
-    #[serde(alias = "duration")]
-    ms: Option<f64>,
-    node: Option<String>,
-    blocking: Option<bool>,
-}
 
 /// Drawn calls never end.
 pub fn calls(scenario: &Scenario) -> Result<Calls, String> {
@@ -171,70 +159,4 @@ fn ballast(scenario: &Scenario) -> VecDeque<Call> {
 
 fn index_of(id: Option<&String>, scenario: &Scenario) -> Option<usize> {
     id.and_then(|id| scenario.node_ids().iter().position(|other| other == id))
-}
-
-fn read(path: &Path) -> Result<Vec<Row>, String> {
-    let rows = text::read(path).map_err(|error| error.to_string()).and_then(|text| parse(text.trim()));
-    rows.map_err(|why| {
-        format!(
-            "the trace {}: {why}; give a CSV file with the columns at_ms, action and ms, or a JSON list of activations",
-            path.display()
-        )
-    })
-}
-
-/// The first call is at time 0.
-fn parse(text: &str) -> Result<Vec<Row>, String> {
-    let mut rows: Vec<Row> = if text.starts_with('[') {
-        serde_json::from_str(text).map_err(|error| error.to_string())?
-    } else {
-        let delimiter = text.bytes().find(|byte| b",;\t".contains(byte)).unwrap_or(b',');
-        let mut reader =
-            csv::ReaderBuilder::new().delimiter(delimiter).trim(csv::Trim::All).from_reader(text.as_bytes());
-        let heads = reader.headers().map_err(|error| error.to_string())?.iter().map(str::to_lowercase).collect();
-        let row = |(record, line): (csv::Result<csv::StringRecord>, u64)| {
-            // Spreadsheets write TRUE, and decimal commas.
-            let plain = |cell: &str| {
-                if matches!(cell, "TRUE" | "FALSE" | "True" | "False") {
-                    cell.to_lowercase()
-                } else {
-                    cell.replace(',', ".")
-                }
-            };
-            record
-                .and_then(|record| record.iter().map(plain).collect::<csv::StringRecord>().deserialize(Some(&heads)))
-                .map_err(|error| format!("row {line}: {error}"))
-        };
-        let is_blank = |record: &csv::StringRecord| record.iter().all(str::is_empty);
-        reader
-            .records()
-            .zip(2..)
-            .filter(|(record, _)| !record.as_ref().is_ok_and(is_blank))
-            .map(row)
-            .collect::<Result<_, _>>()?
-    };
-    rows.sort_by(|a, b| a.at_ms.total_cmp(&b.at_ms));
-    let first = rows.first().ok_or("it has no calls")?.at_ms;
-    rows.iter_mut().for_each(|row| row.at_ms -= first);
-    Ok(rows)
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-
-    use super::*;
-
-    #[test]
-    fn a_trace_is_read_as_programs_and_spreadsheets_save_it() {
-        for text in [
-            "at_ms,action,ms\n1020.5,b,7\n1000,a,",
-            "Action; MS; At_ms; blocking\r\n\"a\";;0;TRUE\r\nb;7;20,5;FALSE\r\n;;;",
-            r#"[{"name": "b", "start": 21.5, "duration": 7, "end": 9}, {"name": "a", "start": 1}]"#,
-        ] {
-            let rows: Vec<_> = parse(text).unwrap().into_iter().map(|row| (row.at_ms, row.action, row.ms)).collect();
-            assert_eq!(rows, [(0.0, "a".into(), None), (20.5, "b".into(), Some(7.0))], "{text}");
-        }
-        assert!(parse("at_ms,action\n1,a\nsoon,b").unwrap_err().contains("row 3"));
-    }
 }
