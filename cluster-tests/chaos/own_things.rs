@@ -1,4 +1,4 @@
-//! Runs with a user's functions, trace, policy and mesh.
+//! Runs with a user's functions, server, trace, policy and mesh.
 
 use std::fs;
 use std::process::Command;
@@ -16,6 +16,14 @@ workload.trace = 'calls.csv'
 workload.actions = [{name = 'py', file = 'a.py', params.who = 'Ada'}, {name = 'js', file = 'a.js', namespace = 'shop'}]
 expect.failed_share = 0.0
 faults = [{kind = 'message', at = '0s', for = '2s', how = 'duplicate'}, {kind = 'memory', at = '0s', for = '2s', nodes = ['n1'], memory = '256MiB'}]
+";
+
+const OWN_SERVER: &str = "
+duration = '6s'
+mesh = {nodes = 2, secured = true}
+workload.rate = 10
+workload.actions = [{name = 'site', file = 'site', run = 'python3 -m http.server $PORT', paths = ['/', '/about.html'], concurrency = 80}]
+faults = [{kind = 'kill', at = '2s', for = '500ms', nodes = ['n1']}]
 ";
 
 #[test]
@@ -40,6 +48,43 @@ fn python_and_javascript_get_the_calls_of_a_trace_in_a_secured_mesh() {
         .collect();
     assert_eq!(calls, ["py n1", "ballast.n1 n1", "ballast.n1 n1", "js n2", "py n2", "other n1"]);
     tool.expect_nothing_left();
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_users_server_is_called_at_each_node_and_serves_again_after_its_node_is_killed() {
+    let tool = with_own_server();
+    tool.says(0, &format!("run --scenario mine.toml --report report {PATIENT}"));
+    let evidence = Findings::of(&tool.path("report")).unwrap().evidence;
+    for node in ["n1", "n2"] {
+        let mut later = evidence.requests.iter().filter(|call| call.from_ms >= evidence.faults[0].to_ms);
+        assert!(later.any(|call| call.node == node && call.is_served()), "{:?}", evidence.requests);
+    }
+    tool.expect_nothing_left();
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_mistake_in_a_users_server_is_named_and_breaks_no_promise() {
+    let tool = with_own_server();
+    for (code, change, words) in [
+        (2, "paths=['about']", "begin each with /"),
+        (1, "file=nowhere", "nowhere"),
+        (1, "paths=['/','/missing']", "GET /missing: 404"),
+        (1, "run=no-such-server", "no-such-server"),
+    ] {
+        let said = tool.says(code, &format!("run --scenario mine.toml --set workload.actions.1.{change}"));
+        assert!(said.contains(words) && !said.contains("VIOLATED"), "{said}");
+    }
+    tool.expect_no_processes();
+}
+
+fn with_own_server() -> Tool {
+    let tool = Tool::new();
+    fs::create_dir(tool.path("site")).unwrap();
+    tool.file("site/about.html", "Hello");
+    tool.file("mine.toml", OWN_SERVER);
+    tool
 }
 
 #[test]

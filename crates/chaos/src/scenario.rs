@@ -104,6 +104,11 @@ pub struct Action {
     pub called_at: Vec<String>,
     /// Its code, as for `action create`. The default is a built-in action that waits, and notes its runs.
     pub file: Option<PathBuf>,
+    /// Makes it a service: the command that starts a server in the folder `file`, as for `deploy --run`.
+    pub run: Option<String>,
+    /// What the calls of that server ask for. The default is `/`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub paths: Vec<String>,
     /// Makes it a service, each of whose calls is a stream that lasts for its run time.
     pub streams: Option<Readers>,
     #[serde(skip_serializing_if = "toml::Table::is_empty")]
@@ -185,6 +190,8 @@ impl Default for Action {
             runs_at: None,
             called_at: Vec::new(),
             file: None,
+            run: None,
+            paths: Vec::new(),
             streams: None,
             params: toml::Table::new(),
             annotations: toml::Table::new(),
@@ -210,6 +217,15 @@ impl Action {
         given
             .filter_map(|(key, value)| Some(KeyValue { init: true, ..KeyValue::new(key, json!(value?.to_string())) }))
             .collect()
+    }
+
+    pub fn is_service(&self) -> bool {
+        self.run.is_some() || self.streams.is_some()
+    }
+
+    /// The path that the call with this number asks its server for.
+    pub fn path_of_call(&self, n: u64) -> &str {
+        (n as usize).checked_rem(self.paths.len()).map_or("/", |nth| &self.paths[nth])
     }
 
     /// Whether the run can tell from notes and answers how often, and for which call, the action ran.

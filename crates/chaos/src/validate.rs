@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use embermesh_core::quota::Limit;
 use embermesh_node::config::ByteSize;
 use embermesh_types::service::is_host_label;
+use hyper::http::uri::PathAndQuery;
 
 use crate::fault::{Fault, How, Kind, word};
 use crate::load::BALLAST;
@@ -68,8 +69,8 @@ impl Scenario {
             "`workload.schedule` is too short: give 1s or more".to_owned(),
         );
         demand(
-            work.schedule.is_none() || work.actions.first().is_none_or(|action| action.streams.is_none()),
-            "`workload.schedule` calls the first action, which has `streams`: put another one first".to_owned(),
+            work.schedule.is_none() || work.actions.first().is_none_or(|action| !action.is_service()),
+            "`workload.schedule` calls the first action, which is a service: put another one first".to_owned(),
         );
         let known = Limit::OF_NAMESPACES.map(Limit::name);
         for name in work.limits.keys() {
@@ -77,7 +78,7 @@ impl Scenario {
         }
         demand(self.node_ids().len() == mesh.nodes as usize, format!("`mesh.ids` must name {} nodes", mesh.nodes));
         problems.extend(work.actions.iter().filter_map(action_problem));
-        problems.extend(self.actions().iter().filter_map(streams_problem));
+        problems.extend(self.actions().iter().filter_map(service_problem));
         problems.extend(
             self.unknown(work.actions.iter().flat_map(|action| action.called_at.iter().chain(&action.runs_at))),
         );
@@ -263,13 +264,22 @@ fn action_problem(action: &Action) -> Option<String> {
     Some(format!("action `{name}`: {why}"))
 }
 
-fn streams_problem(action: &Action) -> Option<String> {
-    let Readers { hang_up, stall } = action.streams?;
+fn service_problem(action: &Action) -> Option<String> {
+    let Readers { hang_up, stall } = action.streams.unwrap_or_default();
+    let is_path = |path: &str| path.starts_with('/') && path.parse::<PathAndQuery>().is_ok();
     let why = if ![hang_up, stall, hang_up + stall].iter().all(|share| (0.0..=1.0).contains(share)) {
         format!("`hang_up` is {hang_up} and `stall` is {stall}: give shares that add up to at most 1")
-    } else if action.file.is_some() {
-        "the run brings its own server for `streams`: leave `file` out".to_owned()
-    } else if !is_host_label(&action.name) || !is_host_label(action.namespace()) {
+    } else if action.streams.is_some() && (action.file.is_some() || action.run.is_some()) {
+        "the run brings its own server for `streams`: leave `file` and `run` out".to_owned()
+    } else if action.run.is_some() && action.file.is_none() {
+        "`run` needs the server's folder: give it as `file`".to_owned()
+    } else if action.run.is_some() && !action.params.is_empty() {
+        "a server gets no `params`: put them into `run` or `paths`".to_owned()
+    } else if action.run.is_none() && !action.paths.is_empty() {
+        "`paths` are for a server: give its command as `run`".to_owned()
+    } else if let Some(path) = action.paths.iter().find(|path| !is_path(path)) {
+        format!("`paths` has `{path}`: begin each with /, and write a space as %20")
+    } else if action.is_service() && !(is_host_label(&action.name) && is_host_label(action.namespace())) {
         "its name and namespace make its host name: use small letters, digits and -".to_owned()
     } else {
         return None;

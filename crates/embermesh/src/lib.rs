@@ -68,7 +68,7 @@ pub fn main_with(policies: Policies) -> ExitCode {
         Some("__manual") => return cli::manual::write_pages(),
         Some("__echo") => return demo::echo::serve(),
         Some(demo::service::COMMAND) => return demo::service::serve(),
-        Some(chaos::streams::COMMAND) => return chaos::streams::serve(),
+        Some(chaos::services::COMMAND) => return chaos::services::serve(),
         Some(chaos::HOLD) => return chaos::hold(args),
         _ => {}
     }

@@ -1,7 +1,7 @@
 //! Chaos runs on real agents. The crate `embermesh-chaos` describes and judges them.
 //!
 //! `command`, `sweep` and `shrink` are the commands, and `plan` makes a scenario of their options. `run` executes it on
-//! a `testbed`, such as a `running` mesh: `traffic` and `streams` make the calls, and `nemesis` injects the faults,
+//! a `testbed`, such as a `running` mesh: `traffic` and `services` make the calls, and `nemesis` injects the faults,
 //! with `containers`, `disk` and `hold`.
 
 pub(crate) mod command;
@@ -14,9 +14,9 @@ mod plan;
 mod progress;
 mod run;
 mod running;
+pub(crate) mod services;
 pub(crate) mod shrink;
 mod simulator;
-pub(crate) mod streams;
 pub(crate) mod sweep;
 mod testbed;
 mod traffic;

@@ -8,9 +8,9 @@ use embermesh_chaos::scenario::{Scenario, Span};
 use embermesh_chaos::{generate, load, validate};
 use embermesh_node::config::EngineKind;
 
-use super::disk;
+use super::{disk, traffic};
 use crate::cli::chaos::ScenarioArgs;
-use crate::commands::{CommandError, exec_of};
+use crate::commands::CommandError;
 
 const DEFAULT_DURATION: Span = Span::ms(120_000);
 
@@ -49,10 +49,13 @@ impl Plan {
             let why = "this program serves `streams`, and containers can't run it with Docker, `secured` or --running";
             refuse(&[format!("{why}: leave that out, or give --simulate")])?;
         }
-        for file in
-            plan.scenario.workload.actions.iter().flat_map(|action| &action.file).filter(|_| stage != Stage::Simulator)
-        {
-            exec_of(file)?;
+        let runs_commands = stage == Stage::OwnAgents && mesh.engine == EngineKind::Process;
+        for action in plan.scenario.workload.actions.iter().filter(|_| stage != Stage::Simulator) {
+            if action.run.is_some() && !runs_commands {
+                let why = "needs the run's own agents with the process engine: leave Docker and --running out";
+                refuse(&[format!("the server `{}` {why}", action.name)])?;
+            }
+            traffic::own_exec(action)?;
         }
         if args.scenario.is_none() {
             plan.generate(&args.faults, stage);

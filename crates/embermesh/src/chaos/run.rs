@@ -10,7 +10,7 @@ use anyhow::Context as _;
 use embermesh_chaos::evidence::{self, Evidence, Run, Stage};
 use embermesh_chaos::fault::Kind;
 use embermesh_chaos::host::Watch;
-use embermesh_chaos::scenario::Scenario;
+use embermesh_chaos::scenario::{Action, Scenario};
 use embermesh_chaos::{load, schedule};
 use embermesh_host::clock::wall_ms;
 use embermesh_node::config::{DockerSection, EngineKind};
@@ -83,7 +83,7 @@ pub async fn run_scenario(
     })
     .await?;
     mesh.secured = scenario.mesh.secured;
-    if scenario.has_streams() {
+    if scenario.workload.actions.iter().any(Action::is_service) {
         mesh.nodes.iter_mut().for_each(|node| node.args.push("--ingress=127.0.0.1:0".into()));
     }
     let mut mounted = Vec::new();

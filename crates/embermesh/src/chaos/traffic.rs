@@ -19,9 +19,9 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::streams;
+use super::services;
 use crate::client::{Answer, Client, ClientError, encoded};
-use crate::commands::exec_of;
+use crate::commands::{CommandError, exec_of, public_server_exec};
 use crate::harness::eventually;
 use crate::local_mesh::{DEADLINE, LocalMesh, LocalNode, service};
 
@@ -142,6 +142,10 @@ pub(super) async fn prepare(mesh: &LocalMesh, scenario: &Scenario) -> anyhow::Re
             ensure!(known, "{} did not receive the action {} within {DEADLINE:?}", node.id, action.name);
         }
     }
+    for server in actions.iter().filter(|action| action.run.is_some()) {
+        let node = mesh.nodes.iter().find(|node| server.runs_at.as_ref() == Some(&node.id)).unwrap_or(first);
+        services::try_paths(&node.client, server).await?;
+    }
     if !limits.is_empty() {
         first.set_limits(&encoded(&scenario.workload.namespace), &json!(limits)).await?;
     }
@@ -154,10 +158,19 @@ pub(super) async fn prepare(mesh: &LocalMesh, scenario: &Scenario) -> anyhow::Re
     Ok(())
 }
 
+/// The `exec` object of the user's own code, if the action has any.
+pub(super) fn own_exec(action: &Action) -> Result<Option<Value>, CommandError> {
+    match (&action.file, &action.run) {
+        (Some(folder), Some(run)) => public_server_exec(folder, run).map(Some),
+        (Some(file), None) => exec_of(file).map(Some),
+        (None, _) => Ok(None),
+    }
+}
+
 async fn put(client: &Client, action: &Action) -> anyhow::Result<()> {
-    let exec = match &action.file {
-        Some(file) => exec_of(file)?,
-        None if action.streams.is_some() => service::exec(streams::COMMAND)?,
+    let exec = match own_exec(action)? {
+        Some(exec) => exec,
+        None if action.streams.is_some() => service::exec(services::COMMAND)?,
         None => json!({"kind": "builtin:1", "main": "note"}),
     };
     let Action { concurrency, memory_mb, timeout, instances, .. } = action;
@@ -260,9 +273,9 @@ impl Shared {
         let ((id, client), action) = (&self.nodes[call.node], &self.actions[call.action]);
         self.counts.made.fetch_add(1, Ordering::Relaxed);
         let mut request = Request::new(n, call, id, &action.name, self.now_ms());
-        if action.streams.is_some() {
+        if action.is_service() {
             (request.outcome, request.said) =
-                streams::call(client, action, Script { n, ms: call.ms, reader: call.reader }).await;
+                services::call(client, action, Script { n, ms: call.ms, reader: call.reader }).await;
         } else {
             classify(&mut request, action, self.invoke(n, call, params).await);
         }

@@ -34,6 +34,11 @@ pub(crate) fn exec_of(path: &Path) -> Result<Value, CommandError> {
     exec(None, Source::small(&path.to_string_lossy())?, None, None)
 }
 
+/// The `exec` object of a service that runs a command in a folder, and whose callers need no key.
+pub(crate) fn public_server_exec(folder: &Path, run: &str) -> Result<Value, CommandError> {
+    service_exec(json!({"run": run, "public": true}), None, Some(Source::small(&folder.to_string_lossy())?))
+}
+
 /// Builds an action's `exec` object. The previous kind, `before`, is kept unless `kind` or the file indicates another.
 pub(super) fn exec(
     before: Option<&str>,

@@ -51,7 +51,7 @@ use crate::cli::{DrainArgs, OperatorCommand, TargetArgs};
 
 use crate::output::Output;
 
-pub(crate) use code::exec_of;
+pub(crate) use code::{exec_of, public_server_exec};
 use connect::{Environment, Reach, client};
 pub(crate) use error::{CommandError, Exit};
 pub(crate) use removals::Parts;

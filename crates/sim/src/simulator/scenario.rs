@@ -229,7 +229,7 @@ fn entries(scenario: &Scenario) -> Vec<(String, String, Change)> {
             },
             ..ActionChange::default()
         };
-        let change = if action.streams.is_some() { as_service(change) } else { change };
+        let change = if action.is_service() { as_service(change) } else { change };
         (action.namespace().to_owned(), action.name, change.into())
     };
     (!work.limits.is_empty()).then_some(limits).into_iter().chain(scenario.actions().into_iter().map(entry)).collect()

@@ -51,6 +51,6 @@ impl Evidence {
             Some(How::Runtime) => !needs_it,
             _ => !needs_it && !fault.nodes.contains(&call.node),
         };
-        is_spared && !call.said.starts_with("Too many") && action.is_some_and(|action| action.streams.is_none())
+        is_spared && !call.said.starts_with("Too many") && action.is_some_and(|action| !action.is_service())
     }
 }

@@ -124,7 +124,7 @@ impl Callers {
 }
 
 fn send(world: &World, call: Call, action: &Action, n: u64) -> Option<Pending<Answer>> {
-    if action.streams.is_some() {
+    if action.is_service() {
         let (action, script) = (action.clone(), Script { n, ms: call.ms, reader: call.reader });
         return world.begin(call.node, async move |node| {
             Answer::Stream(streams::call(&node, action.namespace(), &action.name, script).await)

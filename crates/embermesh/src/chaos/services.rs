@@ -1,0 +1,108 @@
+//! A scenario's services: their calls through a node's ingress, and the server of its streams.
+
+use std::process::ExitCode;
+
+use anyhow::ensure;
+use embermesh_chaos::evidence::Outcome;
+use embermesh_chaos::scenario::Action;
+use embermesh_chaos::stream::{Ending, Reader, Script, unserved};
+use embermesh_engine::service::Body;
+use http_body_util::{BodyExt as _, Limited};
+use hyper::body::Incoming;
+use hyper::client::conn::http1::SendRequest;
+use hyper::header::HOST;
+use hyper::{Method, Request, Response, StatusCode, http};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::traffic::CALL_TIMEOUT;
+use crate::client::Client;
+use crate::local_mesh::service;
+
+pub(crate) const COMMAND: &str = "__streams";
+/// A longer error page is not quoted.
+const MOST_ERROR_BYTES: usize = 64 << 10;
+const QUOTED_CHARS: usize = 500;
+
+/// `embermesh __streams`. A path that is no script is a readiness probe.
+pub(crate) fn serve() -> ExitCode {
+    service::serve(|request| Script::of_path(request.uri().path()).map(Script::response).unwrap_or_default())
+}
+
+pub(super) async fn call(client: &Client, action: &Action, script: Script) -> Ending {
+    let called = async {
+        let sender = match connect(client).await {
+            Ok(sender) => sender,
+            Err(error) => return (Outcome::Unreached, error.to_string()),
+        };
+        let ending = match action.run {
+            Some(_) => visit(sender, action, action.path_of_call(script.n)).await,
+            None => stream(sender, action, script).await,
+        };
+        // A body that breaks at once may take its head along.
+        ending.unwrap_or_else(|error| (Outcome::Failed, error.to_string()))
+    };
+    timeout(CALL_TIMEOUT, called).await.unwrap_or_else(|_| (Outcome::Silent, format!("no end within {CALL_TIMEOUT:?}")))
+}
+
+/// Asks a user's server for each of its paths. A wrong command or path would otherwise look like a broken mesh.
+pub(super) async fn try_paths(client: &Client, action: &Action) -> anyhow::Result<()> {
+    for n in 0..action.paths.len().max(1) as u64 {
+        let (outcome, said) = call(client, action, Script { n, ms: 0, reader: Reader::Reads }).await;
+        ensure!(
+            outcome == Outcome::Answered,
+            "the server `{}` fails before any fault, so check its `run`, `paths` and `memory_mb`: {said}",
+            action.name
+        );
+    }
+    Ok(())
+}
+
+/// The ingress has another port after each start.
+async fn connect(client: &Client) -> anyhow::Result<SendRequest<Body>> {
+    let status = client.send(Method::GET, "/mesh/v1/status", None::<&()>, CALL_TIMEOUT).await?.ok()?.parse()?;
+    service::connect(status).await
+}
+
+async fn stream(sender: SendRequest<Body>, action: &Action, script: Script) -> anyhow::Result<Ending> {
+    let (head, body) = send(sender, action, script.request()).await?.into_parts();
+    if head.status == StatusCode::OK {
+        return Ok(script.read(service::boxed(body)).await);
+    }
+    Ok(unserved(head.status, error_text(body).await))
+}
+
+/// A user's server may answer with any status, so none is the mesh's mistake.
+async fn visit(sender: SendRequest<Body>, action: &Action, path: &str) -> anyhow::Result<Ending> {
+    let deadline = Instant::now() + action.timeout.0;
+    let (head, mut body) = send(sender, action, Request::get(path)).await?.into_parts();
+    if head.status.is_client_error() || head.status.is_server_error() {
+        let is_refusal = matches!(head.status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS);
+        let outcome = if is_refusal { Outcome::Refused } else { Outcome::Failed };
+        return Ok((outcome, format!("GET {path}: {}: {}", head.status, error_text(body).await)));
+    }
+    let reading = async {
+        while body.frame().await.transpose()?.is_some() {}
+        Ok::<_, hyper::Error>(())
+    };
+    Ok(match timeout_at(deadline, reading).await {
+        Ok(Ok(())) => (Outcome::Answered, String::new()),
+        Ok(Err(error)) => (Outcome::Cut, format!("GET {path}: {error}")),
+        Err(_) => (Outcome::Failed, format!("GET {path}: the body did not end within {}", action.timeout)),
+    })
+}
+
+async fn send(
+    mut sender: SendRequest<Body>,
+    action: &Action,
+    request: http::request::Builder,
+) -> anyhow::Result<Response<Incoming>> {
+    let request = request.header(HOST, format!("{}.{}.localhost", action.name, action.namespace()));
+    Ok(sender.send_request(request.body(Body::default())?).await?)
+}
+
+/// The beginning of a body, in one line.
+async fn error_text(body: Incoming) -> String {
+    let bytes = Limited::new(body, MOST_ERROR_BYTES).collect().await.unwrap_or_default().to_bytes();
+    let line = Vec::from_iter(String::from_utf8_lossy(&bytes).split_whitespace()).join(" ");
+    line.chars().take(QUOTED_CHARS).collect()
+}
