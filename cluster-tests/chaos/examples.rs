@@ -12,7 +12,7 @@ use crate::support::swap::Swap;
 
 #[test]
 fn a_clock_beyond_its_bound_breaks_l1b_and_l3_which_histories_of_several_hosts_can_not_tell() {
-    let (tool, _, said) = example("slow-clock", "");
+    let (tool, _, said) = example("slow-clock");
     expect_words(
         &said,
         &["n2 gets a fault: clock", "n1 lets lease", "n2 breaks the promise", "left the protocol's assumptions"],
@@ -34,26 +34,28 @@ fn a_clock_beyond_its_bound_breaks_l1b_and_l3_which_histories_of_several_hosts_c
 }
 
 #[test]
+fn the_starter_scenario_kills_its_node_and_its_progress_says_so() {
+    expect_words(&example("starter").2, &["struck at n2: kill n2", "3 of 3 faults struck"]);
+}
+
+#[test]
 fn a_window_shorter_than_the_delay_loses_warmth() {
-    expect_words(&example("late-veto", "").2, &["n2 vetoes round", "as committed", "a veto was sent and not counted"]);
+    expect_words(&example("late-veto").2, &["n2 vetoes round", "as committed", "a veto was sent and not counted"]);
 }
 
 #[test]
 fn a_lost_disk_with_one_copy_loses_202s() {
-    expect_words(
-        &example("lost-disk", "").2,
-        &["with a 202", "lose the data folder", "has no record", "the only copy"],
-    );
+    expect_words(&example("lost-disk").2, &["with a 202", "lose the data folder", "has no record", "the only copy"]);
 }
 
 #[test]
 fn a_bad_network_and_a_fast_clock_fail_no_call() {
-    assert_eq!(example("bad-network", "").1.evidence.faults.len(), 3);
+    assert_eq!(example("bad-network").1.evidence.faults.len(), 3);
 }
 
 #[test]
 fn requests_that_come_twice_or_lose_their_replies_run_once() {
-    let (_, findings, _) = example("lost-replies", "");
+    let (_, findings, _) = example("lost-replies");
     for situation in ["a granted request came again", "a run's request came again"] {
         assert!(findings.checks.iter().any(|check| check.met.get(situation) > Some(&0)), "{situation}");
     }
@@ -61,10 +63,7 @@ fn requests_that_come_twice_or_lose_their_replies_run_once() {
 
 #[test]
 fn an_owner_that_is_killed_at_a_grant_has_not_replied() {
-    // The traps stay set for longer, and fewer calls leave a slow machine time to reach them.
-    let changes = "faults.1.for=6s faults.2.for=5s faults.3.at=8500ms faults.4.at=9500ms faults.4.for=5s \
-                   faults.5.at=17s faults.5.for=5s faults.6.at=24s duration=25s workload.rate=15";
-    let (tool, findings, _) = example("moments", changes);
+    let (tool, findings, _) = example("moments");
     assert!(findings.evidence.faults.iter().all(|fault| !fault.nodes.is_empty()), "{:?}", findings.evidence.faults);
     let [owner, holders @ ..] =
         ["n1", "n2", "n3"].map(|id| fs::read_to_string(tool.path(&format!("report/history/{id}.history"))).unwrap());
@@ -79,13 +78,13 @@ fn an_owner_that_is_killed_at_a_grant_has_not_replied() {
 
 #[test]
 fn limits_hold_while_their_home_is_killed() {
-    let (_, findings, _) = example("limits", "");
+    let (_, findings, _) = example("limits");
     assert!(findings.checks.iter().any(|check| check.name.starts_with("P1_") && check.word() == "held"));
 }
 
 #[test]
 fn streams_that_lose_their_callers_and_containers_free_their_slots_and_never_look_whole() {
-    let (_, findings, said) = example("streams", "");
+    let (_, findings, said) = example("streams");
     for promise in ["L9_", "A6_"] {
         assert!(
             findings.checks.iter().any(|check| check.name.starts_with(promise) && check.word() == "held"),
@@ -98,21 +97,20 @@ fn streams_that_lose_their_callers_and_containers_free_their_slots_and_never_loo
 #[ignore = "needs root, and a host without swap"]
 fn sleepers_break_no_promise_while_an_engine_stalls_and_a_node_is_killed() {
     let _swap = Swap::of(1024);
-    let (_, findings, said) = example("sleepers", "");
+    let (_, findings, said) = example("sleepers");
     assert!(findings.figures.totals.iter().any(|it| it.name == "page_outs" && it.value > Some(0.0)), "{said}");
 }
 
-/// Runs it with `changes` to its keys, and expects exactly the violations that it names.
+/// Runs it, and expects exactly the violations that it names.
 #[track_caller]
-fn example(name: &str, changes: &str) -> (Tool, Findings, String) {
+fn example(name: &str) -> (Tool, Findings, String) {
     let (tool, breaks) = (Tool::new(), examples::breaks(examples::named(name).unwrap()));
     tool.says(0, &format!("example {name} scenario.toml"));
-    let changes = String::from_iter(changes.split_whitespace().map(|change| format!(" --set={change}")));
-    let run = format!("run --scenario scenario.toml --report report {PATIENT}{changes}");
+    let run = format!("run --scenario scenario.toml --report report {PATIENT}");
     let said = tool.says(i32::from(!breaks.is_empty()), &run);
     let findings = Findings::of(&tool.path("report")).unwrap();
     assert_eq!(
-        Vec::from_iter(findings.checks.iter().filter(|check| check.is_violated()).map(|check| &check.name)),
+        Vec::from_iter(findings.checks.iter().filter(|check| check.fails()).map(|check| &check.name)),
         breaks,
         "{said}"
     );

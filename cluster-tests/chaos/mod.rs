@@ -9,3 +9,4 @@ mod reports;
 mod runs;
 mod tool;
 mod unprivileged;
+mod verdicts;

@@ -82,8 +82,8 @@ fn expect_all_held(checks: &[Check], docker: bool) {
     for Check { name, verdict, seen, .. } in checks {
         eprintln!("{name:<40} {verdict:?}: {seen}");
     }
-    let violated: Vec<&Check> = checks.iter().filter(|check| check.verdict == Verdict::Violated).collect();
-    assert!(violated.is_empty(), "checks are violated: {violated:#?}");
+    let failed: Vec<&Check> = checks.iter().filter(|check| check.fails()).collect();
+    assert!(failed.is_empty(), "checks fail: {failed:#?}");
     for name in JUDGED.into_iter().chain(NOTED.into_iter().filter(|_| !docker)) {
         assert!(
             checks.iter().any(|check| check.name == name && check.verdict == Verdict::Held),

@@ -1,4 +1,4 @@
-//! What a reader must know to weigh a run's verdicts and figures. A caveat changes no verdict.
+//! What a reader must know to weigh a run's verdicts and figures.
 
 use serde::{Deserialize, Serialize};
 
@@ -49,7 +49,8 @@ impl Caveat {
 }
 
 /// `lost_warmth` counts the rounds that committed although a peer had sent a veto.
-pub(crate) fn of(evidence: &Evidence, lost_warmth: usize, host: &[Sample]) -> Vec<Caveat> {
+pub(crate) fn of(evidence: &Evidence, lost_warmth: usize) -> Vec<Caveat> {
+    let host = evidence.host_during_calls();
     let all = [clocks(evidence), folders(evidence), vetoes(evidence, lost_warmth), split(evidence), overload(host)];
     all.into_iter().flatten().collect()
 }

@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::counterexample::{Step, Story};
 
+const FAULTS_WERE_MADE: &str = "faults were made";
+
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Check {
     pub name: String,
@@ -48,8 +50,11 @@ impl By {
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
     Held,
+    /// The mesh broke the promise.
     Violated,
-    /// There was no evidence. This is not a pass.
+    /// The run is no pass, but the cause may lie outside the mesh: an idle fault, an overloaded host or a backlog.
+    Inconclusive,
+    /// There was no evidence.
     NotJudged,
 }
 
@@ -59,6 +64,7 @@ impl Check {
         match self.verdict {
             Verdict::Held => "held",
             Verdict::Violated => "VIOLATED",
+            Verdict::Inconclusive => "INCONCLUSIVE",
             Verdict::NotJudged if self.met.is_empty() => "not judged",
             Verdict::NotJudged => "not exercised",
         }
@@ -66,6 +72,23 @@ impl Check {
 
     pub fn is_violated(&self) -> bool {
         self.verdict == Verdict::Violated
+    }
+
+    pub fn is_inconclusive(&self) -> bool {
+        self.verdict == Verdict::Inconclusive
+    }
+
+    /// Whether this verdict keeps its run from passing.
+    pub fn fails(&self) -> bool {
+        self.is_violated() || self.is_inconclusive()
+    }
+
+    /// The headline of an inconclusive check.
+    pub fn doubt(&self) -> String {
+        match self.name.as_str() {
+            FAULTS_WERE_MADE => "A fault did not strike as planned".to_owned(),
+            name => format!("The run can't tell whether \"{name}\" holds"),
+        }
     }
 }
 
@@ -81,7 +104,13 @@ pub(crate) fn beside(mut checks: Vec<Check>, story: &Story<'_>) -> Vec<Check> {
             checks.push(check);
         }
     }
-    checks.sort_by_key(|check| !check.is_violated());
+    // An idle fault qualifies all other verdicts, so it comes first.
+    checks.sort_by_key(|check| match check.verdict {
+        Verdict::Inconclusive if check.name == FAULTS_WERE_MADE => 0,
+        Verdict::Violated => 1,
+        Verdict::Inconclusive => 2,
+        Verdict::Held | Verdict::NotJudged => 3,
+    });
     checks
 }
 

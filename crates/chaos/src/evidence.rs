@@ -23,6 +23,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::fault::Kind;
+use crate::host::{self, Sample};
 use crate::load::Call;
 use crate::scenario::{Action, Scenario};
 
@@ -71,7 +72,19 @@ pub struct Run {
     pub not_at_rest: Vec<String>,
     /// When the mesh became idle.
     pub at_rest_ms: Option<u64>,
-    /// Agents that exited unexpectedly, did not respond, or did not shut down on request.
+    /// When the run stopped waiting for that.
+    #[serde(default)]
+    pub waited_until_ms: u64,
+    /// Whether the nodes were still working off calls then.
+    #[serde(default)]
+    pub has_backlog: bool,
+    /// The 202s that still waited or ran then.
+    #[serde(default)]
+    pub owed: u64,
+    /// Names the agents that were killed because they did not leave in time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub late_to_leave: Option<String>,
+    /// Agents that exited unexpectedly or did not respond.
     #[serde(rename = "agents_astray")]
     pub agent_failures: Vec<String>,
     /// Nodes that did not return their records.
@@ -125,7 +138,7 @@ pub struct InjectedFault {
     pub from_ms: u64,
     /// A kill lasts until the restarted agent answers.
     pub to_ms: u64,
-    /// Why the fault could not be injected or reverted.
+    /// Why the fault never struck, or could not be reverted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed: Option<String>,
 }
@@ -253,6 +266,7 @@ pub struct Evidence {
     pub requests: Vec<Request>,
     pub records: Vec<Record>,
     pub notes: Vec<Note>,
+    pub host: Vec<Sample>,
 }
 
 /// Why a folder can't be written or judged.
@@ -310,6 +324,7 @@ impl Evidence {
             requests: read_lines(&folder.join(REQUESTS))?,
             records: read_lines(&folder.join(RECORDS))?,
             notes: read_lines(&folder.join(NOTES))?,
+            host: host::read(folder)?,
             run,
             scenario,
         })
@@ -318,8 +333,8 @@ impl Evidence {
     /// Of a run in which nothing has happened yet.
     #[cfg(test)]
     pub(crate) fn before(scenario: Scenario) -> Self {
-        let (run, faults, requests, records, notes) = Default::default();
-        Self { run, scenario, faults, requests, records, notes }
+        let (run, faults, requests, records, notes, host) = Default::default();
+        Self { run, scenario, faults, requests, records, notes, host }
     }
 
     /// The run's time at a Unix time.

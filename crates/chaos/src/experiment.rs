@@ -32,6 +32,7 @@ pub struct Variant {
 pub struct Trial {
     pub seed: u64,
     pub violated: Vec<String>,
+    pub inconclusive: Vec<String>,
     pub caveats: Vec<Cause>,
     pub figures: Vec<Figure>,
     /// Its folder inside the sweep's, if that was kept.
@@ -48,25 +49,25 @@ impl Experiment {
         let row = |name: &str, cell: &dyn Fn(&Variant) -> String| {
             once(name.to_owned()).chain(self.variants.iter().map(cell)).collect()
         };
-        let broken = |variant: &Variant| {
-            format!(
-                "{} of {}",
-                variant.trials.iter().filter(|trial| !trial.violated.is_empty()).count(),
-                variant.trials.len()
-            )
+        let runs_with = |variant: &Variant, checks: fn(&Trial) -> &[String]| {
+            let count = variant.trials.iter().filter(|trial| !checks(trial).is_empty()).count();
+            format!("{count} of {}", variant.trials.len())
         };
-        once(row("broken runs", &broken))
+        let inconclusive = row("inconclusive runs", &|variant| runs_with(variant, |trial| &trial.inconclusive));
+        once(row("broken runs", &|variant| runs_with(variant, |trial| &trial.violated)))
+            .chain((!self.doubts().is_empty()).then_some(inconclusive))
             .chain(self.names().map(|name| row(name, &|variant| variant.spread(name, short))))
             .collect()
     }
 
     /// Each broken promise with the runs that broke it.
     pub fn failures(&self) -> BTreeMap<&str, Vec<&Trial>> {
-        let mut failures = BTreeMap::<_, Vec<_>>::new();
-        for trial in self.trials() {
-            trial.violated.iter().for_each(|name| failures.entry(name.as_str()).or_default().push(trial));
-        }
-        failures
+        self.by_check(|trial| &trial.violated)
+    }
+
+    /// Each check with the runs in which it was inconclusive.
+    pub fn doubts(&self) -> BTreeMap<&str, Vec<&Trial>> {
+        self.by_check(|trial| &trial.inconclusive)
     }
 
     /// A sentence for each kind of caveat that some runs have.
@@ -87,7 +88,13 @@ impl Experiment {
     }
 
     pub fn write(&self, folder: &Path) -> Result<(), ReportError> {
-        let heads = self.keys.iter().map(String::as_str).chain(["seed", "violated"]).chain(self.names());
+        let heads = self
+            .keys
+            .iter()
+            .map(String::as_str)
+            .chain(["seed", "violated"])
+            .chain(self.names())
+            .chain(["inconclusive"]);
         let mut rows = vec![heads.map(str::to_owned).collect::<Vec<_>>()];
         for Variant { values, trials } in &self.variants {
             for trial in trials {
@@ -99,6 +106,7 @@ impl Experiment {
                         .cloned()
                         .chain([trial.seed.to_string(), trial.violated.join("; ")])
                         .chain(figures)
+                        .chain([trial.inconclusive.join("; ")])
                         .collect(),
                 );
             }
@@ -106,6 +114,14 @@ impl Experiment {
         evidence::write_csv(&folder.join("sweep.csv"), rows)?;
         evidence::write_json(&folder.join("sweep.json"), self)?;
         evidence::write(&folder.join(PAGE), page::draw(self).as_bytes())
+    }
+
+    fn by_check(&self, checks: fn(&Trial) -> &[String]) -> BTreeMap<&str, Vec<&Trial>> {
+        let mut trials = BTreeMap::<_, Vec<_>>::new();
+        for trial in self.trials() {
+            checks(trial).iter().for_each(|name| trials.entry(name.as_str()).or_default().push(trial));
+        }
+        trials
     }
 
     fn trials(&self) -> impl Iterator<Item = &Trial> {

@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::scenario::Span;
 
+pub(crate) const NO_MESSAGE_HIT: &str = "it hit no message";
+
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Fault {
@@ -261,9 +263,20 @@ impl Fault {
             || (way != Way::Send && outside(sender) && inside(receiver))
     }
 
-    /// What became of a fault at a moment.
-    pub fn describe_hits(hit: &[String]) -> String {
-        if hit.is_empty() { "the moment never came".to_owned() } else { format!("it hit {}", hit.join(", ")) }
+    /// Whether the fault strikes only when the mesh does something: reaches a moment, or sends a message.
+    pub fn lies_in_wait(&self) -> bool {
+        self.on.is_some() || self.kind == Kind::Message
+    }
+
+    /// What the fault lacked, if it never struck.
+    pub fn why_idle(&self) -> &'static str {
+        match self.kind {
+            _ if self.on.is_some() => "that moment never came",
+            Kind::Message => NO_MESSAGE_HIT,
+            Kind::Intent => "no container was warm",
+            Kind::Engine => "no container was running",
+            _ => "the node was away",
+        }
     }
 
     /// The plain fault that a node has once its moment has come.
@@ -331,7 +344,7 @@ impl std::fmt::Display for Fault {
             },
         }?;
         match self.on {
-            Some(moment) => write!(f, " {}, until {}", moment.says(), self.ends()),
+            Some(moment) => write!(f, " {}, for up to {}", moment.says(), self.lasts),
             None => write!(f, " for {}", self.lasts),
         }
     }

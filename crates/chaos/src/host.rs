@@ -1,5 +1,6 @@
 //! Whether the host kept up with a run on real agents: measured each second, and kept in the report.
 
+use std::ops::Range;
 use std::path::Path;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::{self, JoinHandle};
@@ -7,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use crate::evidence::{self, ReportError};
+use crate::evidence::{self, Evidence, ReportError};
 
 const FILE: &str = "host.jsonl";
 const PRESSURE: &str = "/proc/pressure/cpu";
@@ -43,6 +44,20 @@ impl Sample {
 
     pub(crate) fn is_overloaded(&self) -> bool {
         self.has_stall() || self.waited.is_some_and(|share| share >= OVERLOADED_SHARE)
+    }
+}
+
+impl Evidence {
+    pub(crate) fn host_during_calls(&self) -> &[Sample] {
+        &self.host[..self.host.partition_point(|sample| sample.from_ms < self.run.calls_ended_ms)]
+    }
+
+    /// For how much of this time the host was overloaded.
+    pub(crate) fn overloaded_ms(&self, during: Range<u64>) -> u64 {
+        let later = &self.host[self.host.partition_point(|sample| sample.to_ms <= during.start)..];
+        let samples = later.iter().take_while(|sample| sample.from_ms < during.end);
+        let overloaded = samples.filter(|sample| sample.is_overloaded());
+        overloaded.map(|sample| sample.to_ms.min(during.end).saturating_sub(sample.from_ms.max(during.start))).sum()
     }
 }
 

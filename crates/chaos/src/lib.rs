@@ -7,6 +7,7 @@
 //! | [`load`] | its calls, drawn or from a trace |
 //! | [`stream`] | both ends of a call that is a stream |
 //! | [`table`] | the part of its faults that a node applies itself |
+//! | [`timetable`], [`rest`] | when its faults begin and end; how long it waits for work that outlasts the calls |
 //! | [`evidence`] | what a run leaves in its folder |
 //! | [`checks`], [`counterexample`] | the verdicts, and the events behind a violation |
 //! | [`caveats`], [`host`] | where a run left the protocol's assumptions; whether its host kept up |
@@ -28,10 +29,12 @@ mod lanes;
 pub mod load;
 mod page;
 pub mod report;
+pub mod rest;
 pub mod scenario;
 pub mod schedule;
 pub mod shrink;
 pub mod stream;
 pub mod table;
 mod timeline;
+pub mod timetable;
 pub mod validate;

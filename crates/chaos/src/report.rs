@@ -11,7 +11,6 @@ use crate::checks::{self, Check};
 use crate::counterexample::Story;
 use crate::evidence::{self, Evidence, ReportError, Stage};
 use crate::figures::Figures;
-use crate::host::{self, Sample};
 use crate::lanes::{self, Lane};
 use crate::timeline;
 
@@ -27,7 +26,6 @@ pub struct Findings {
     pub checks: Vec<Check>,
     pub caveats: Vec<Caveat>,
     pub figures: Figures,
-    pub(crate) host: Vec<Sample>,
     pub(crate) lanes: Vec<Lane>,
 }
 
@@ -66,11 +64,11 @@ impl Findings {
         let measured = &judgement.records[..judgement.records.partition_point(is_measured)];
         let (story, lanes) =
             (Story { judgement: &judgement, evidence: Some(&evidence) }, lanes::of(&evidence, measured));
-        let (lost_warmth, host) = (lanes::lost_warmth(&lanes), host::read(folder)?);
+        let lost_warmth = lanes::lost_warmth(&lanes);
         let checks = checks::beside(evidence.checks(&story, &lost_warmth), &story);
-        let caveats = caveats::of(&evidence, lost_warmth.len(), &host);
+        let caveats = caveats::of(&evidence, lost_warmth.len());
         let figures = Figures::of(&evidence, measured, &lanes);
-        Ok(Self { evidence, checks, caveats, figures, host, lanes })
+        Ok(Self { evidence, checks, caveats, figures, lanes })
     }
 
     pub fn page(&self) -> String {

@@ -1,7 +1,7 @@
 //! The part of the active faults that a node applies itself.
 
 use embermesh_node::config::ByteSize;
-use embermesh_types::fault_api::{Direction, FaultsRequest, LinkFaultView, Message, MessageFault, Mishap};
+use embermesh_types::fault_api::{Direction, FaultsRequest, FaultsView, LinkFaultView, Message, MessageFault, Mishap};
 
 use crate::fault::{Fault, How};
 use crate::scenario::Span;
@@ -33,6 +33,12 @@ pub fn of(me: &str, nodes: &[(String, String)], active: &[Fault]) -> FaultsReque
         messages: Some(own().flat_map(|fault| peers().flat_map(|(peer, _)| on_messages(fault, peer))).collect()),
         traps: Some(own().filter_map(Fault::trap).collect()),
     }
+}
+
+/// Whether a `message` fault has hit a message at the node that shows this table.
+pub fn has_hit_message(fault: &Fault, table: &FaultsView) -> bool {
+    let mut hit = table.messages.iter().filter(|entry| !table.idle_messages.contains(entry));
+    hit.any(|entry| on_messages(fault, &entry.peer).contains(entry))
 }
 
 fn worsen(direction: &mut Direction, fault: &Fault) {

@@ -37,6 +37,11 @@ pub(crate) fn draw(findings: &Findings) -> String {
     let Findings { evidence, checks, caveats, figures, .. } = findings;
     let parts = [
         summary(evidence, checks, caveats),
+        checks
+            .iter()
+            .filter(|check| check.is_inconclusive())
+            .map(|check| warning(&check.doubt(), &check.seen))
+            .collect(),
         caveats.iter().map(|caveat| warning(caveat.cause.title(), &caveat.says)).collect(),
         checks.iter().filter(|check| check.is_violated()).map(|check| broken(check, caveats)).collect(),
         "<h2>Time line</h2>".to_owned(),
@@ -55,6 +60,9 @@ pub(crate) fn draw(findings: &Findings) -> String {
 fn summary(evidence: &Evidence, checks: &[Check], caveats: &[Caveat]) -> String {
     let count = |word| checks.iter().filter(|check| check.word() == word).count();
     let verdict = match count("VIOLATED") {
+        0 if checks.iter().any(Check::is_inconclusive) => {
+            "<b class=inconclusive>the run is inconclusive</b>".to_owned()
+        }
         0 => "<b class=held>every promise that was judged held</b>".to_owned(),
         n => {
             let is_explained = |check: &&Check| check.is_violated() && caveats.iter().any(|it| it.explains(check));
@@ -244,16 +252,18 @@ fn calls(findings: &Findings) -> String {
 }
 
 fn host(findings: &Findings) -> String {
-    if findings.host.is_empty() {
+    let samples = findings.evidence.host_during_calls();
+    if samples.is_empty() {
         return String::new();
     }
     let mut chart = scaled(findings, 100.0, "%");
-    for sample in &findings.host {
+    for sample in samples {
         let length_ms = sample.to_ms.saturating_sub(sample.from_ms).max(1);
         let share = sample.waited.unwrap_or(0.0).max(sample.late_ms as f64 / length_ms as f64);
         let (height, colour) = (chart.height * share, if sample.is_overloaded() { AMBER } else { GREY });
+        let to_ms = sample.to_ms.min(findings.evidence.run.calls_ended_ms);
         let tip = format!("{:.0} %; timers were up to {} ms late", 100.0 * share, sample.late_ms);
-        chart.bar((sample.from_ms as f64, sample.to_ms as f64), (chart.height - height, height), colour, &tip);
+        chart.bar((sample.from_ms as f64, to_ms as f64), (chart.height - height, height), colour, &tip);
     }
     chart.finish("Time in which the host&#39;s processes waited to run", &[("kept up", GREY), ("overloaded", AMBER)])
 }
@@ -363,7 +373,7 @@ fn tables(evidence: &Evidence, checks: &[Check]) -> String {
         vec![
             seconds(fault.from_ms),
             seconds(fault.to_ms),
-            format!("{} <span class=violated>{failed}</span>", escaped(&fault.says)),
+            format!("{} <span class=inconclusive>{failed}</span>", escaped(&fault.says)),
         ]
     });
     format!(

@@ -24,7 +24,7 @@ use embermesh_engine::service::Body;
 use embermesh_store::{ActivationFilter, ActivationRecord, ActivationSummary, Journal, StoreError};
 use embermesh_types::action::Collection;
 use embermesh_types::event_api::{ScheduleBody, ScheduleView};
-use embermesh_types::fault_api::FaultsRequest;
+use embermesh_types::fault_api::{FaultsRequest, FaultsView};
 use embermesh_types::mesh_api;
 use embermesh_types::name::EntityName;
 use futures::future::BoxFuture;
@@ -248,6 +248,10 @@ impl Node {
 
     pub fn pause<'a>(&'a self, container: &'a str) -> BoxFuture<'a, Result<mesh_api::IntentOutcome, OperatorError>> {
         Box::pin(self.0.operations.open_intent(container, IntentKind::Pause, false))
+    }
+
+    pub fn injected_faults(&self) -> Result<FaultsView, OperatorError> {
+        self.0.operations.injected_faults()
     }
 
     pub fn change_faults(&self, request: FaultsRequest) -> Result<(), OperatorError> {

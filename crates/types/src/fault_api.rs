@@ -18,6 +18,9 @@ pub struct FaultsView {
     pub clock_shift_s: Option<i32>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub messages: Vec<MessageFault>,
+    /// Those of `messages` that have hit no message yet. A node before 0.5 lists none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub idle_messages: Vec<MessageFault>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub traps: Vec<Trap>,
     /// The trap that has sprung.

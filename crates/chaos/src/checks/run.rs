@@ -1,9 +1,12 @@
 //! The verdicts by what callers, actions and the host have seen.
 
 mod accepted;
+mod deadlines;
+mod faults;
 mod healthy;
 mod limits;
 mod ticks;
+mod violations;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,89 +14,16 @@ use embermesh_core::ContainerId;
 use embermesh_core::history::Fact;
 use embermesh_core::ids::IntentId;
 
-use super::{By, Check, Verdict};
-use crate::counterexample::{Step, Story};
+use self::deadlines::{BACKLOG, OVERLOAD};
+use self::violations::Violations;
+use super::Check;
+use crate::counterexample::Story;
 use crate::evidence::{Evidence, InjectedFault, Note, Outcome, Record, Request, Stage};
-use crate::fault::Kind;
 use crate::load::BALLAST;
 use crate::schedule::TICK;
 
 /// The tolerance for comparing the time of a call with the time of a fault.
 const SLACK_MS: u64 = 2_000;
-/// A check lists at most this many violations.
-const EXAMPLES: usize = 5;
-const AT_REST_WITHIN_MS: u64 = 30_000;
-
-/// Collects the violations of one promise.
-struct Violations {
-    name: &'static str,
-    says: &'static str,
-    found: Vec<String>,
-    counterexample: Vec<Step>,
-    at_ms: Option<f64>,
-}
-
-impl Violations {
-    fn new(name: &'static str, says: &'static str) -> Self {
-        Self { name, says, found: Vec::new(), counterexample: Vec::new(), at_ms: None }
-    }
-
-    fn add(&mut self, what: String) {
-        self.found.push(what);
-    }
-
-    fn add_at(&mut self, ms: u64, what: String) {
-        self.at_ms = Some(self.at_ms.map_or(ms as f64, |first| first.min(ms as f64)));
-        self.add(what);
-    }
-
-    fn add_of(&mut self, activation: &str, story: &Story<'_>, what: String) {
-        if self.found.is_empty() {
-            self.counterexample = story.of_activation(activation, &what);
-        }
-        self.add(what);
-    }
-
-    /// `seen` summarizes the evidence, and is shown if the promise held.
-    fn check(self, seen: String) -> Check {
-        let Self { name, says, found, counterexample, at_ms } = self;
-        // These counterexamples end with the verdict, which comes only after the run.
-        let at_ms = at_ms.or(counterexample.iter().rfind(|step| !step.is_fault).map(|step| step.at_ms));
-        let (verdict, seen) = match found.len() {
-            0 => (Verdict::Held, seen),
-            count => {
-                let examples = found.iter().take(EXAMPLES).map(String::as_str).collect::<Vec<_>>().join("; ");
-                let more = if count > EXAMPLES { format!("; and {} more", count - EXAMPLES) } else { String::new() };
-                (Verdict::Violated, format!("{examples}{more}"))
-            }
-        };
-        Check {
-            name: name.to_owned(),
-            by: By::Run,
-            says: says.to_owned(),
-            verdict,
-            seen,
-            met: BTreeMap::new(),
-            counterexample,
-            at_ms,
-        }
-    }
-
-    /// Like `check`, but a pass becomes `not exercised` if the situation never came.
-    fn resting_on(self, times: usize, situation: &str) -> Check {
-        let seen = format!("{times} × {situation}");
-        Check { met: [(situation.to_owned(), times as u64)].into(), ..self.unless(times > 0, &seen, seen.clone()) }
-    }
-
-    /// Like `check`, but a pass becomes `not judged` if `judged` is false. A violation always counts.
-    fn unless(self, judged: bool, why_not: &str, seen: String) -> Check {
-        let check = self.check(seen);
-        if judged || check.verdict == Verdict::Violated {
-            return check;
-        }
-        Check { verdict: Verdict::NotJudged, seen: why_not.to_owned(), ..check }
-    }
-}
 
 impl Evidence {
     pub(crate) fn checks(&self, story: &Story<'_>, lost_warmth: &[IntentId]) -> Vec<Check> {
@@ -127,7 +57,8 @@ impl Evidence {
     /// The history of a killed or crashed agent may lack its last line.
     pub(crate) fn may_have_been_killed(&self, id: &str) -> bool {
         let killed = |made: &InjectedFault| made.kind.ends_agent() && made.nodes.iter().any(|node| node == id);
-        self.faults.iter().any(killed) || !self.run.agent_failures.is_empty() || self.run.stage == Stage::RunningMesh
+        let has_failed = !self.run.agent_failures.is_empty() || self.run.late_to_leave.is_some();
+        self.faults.iter().any(killed) || has_failed || self.run.stage == Stage::RunningMesh
     }
 
     fn by_notes(&self, violations: Violations, seen: String) -> Check {
@@ -149,11 +80,25 @@ impl Evidence {
         );
 
         if let Some(first) = lost.first().filter(|_| lost.len() as u64 > most) {
-            violations.counterexample = story.of_round(first);
-            violations.add(format!("lost warmth: {} rounds committed although a peer had sent a veto", lost.len()));
+            let what = format!("lost warmth: {} rounds committed although a peer had sent a veto", lost.len());
+            let mut unexcused = lost.iter().filter(|round| !self.host_delayed_veto(story, round));
+            if unexcused.nth(most as usize).is_some() {
+                violations.counterexample = story.of_round(first);
+                violations.add(what);
+            } else {
+                violations.add_late(None, Some(OVERLOAD), what);
+            }
         }
         let vetoes = story.judgement.records.iter().filter(|(_, record)| matches!(record.what, Fact::VetoSent { .. }));
         Some(violations.resting_on(vetoes.count(), "a veto was sent"))
+    }
+
+    /// Whether a round met an overloaded host, and no fault.
+    fn host_delayed_veto(&self, story: &Story<'_>, round: &IntentId) -> bool {
+        let steps = story.of_round(round);
+        let [from_ms, to_ms] = [steps.first(), steps.last()].map(|step| step.map_or(0, |step| step.at_ms as u64));
+        let is_calm = self.faults.iter().all(|fault| fault.to_ms < from_ms || to_ms < fault.from_ms);
+        is_calm && self.overload(from_ms..to_ms).is_some()
     }
 
     /// A1, judged by the actions' notes.
@@ -267,20 +212,21 @@ impl Evidence {
             "every call is answered, unless its node was killed meanwhile",
         );
         for request in &self.requests {
-            let excused = match request.outcome {
-                Outcome::Broken | Outcome::Unreached => self.was_killed(request),
-                Outcome::Silent => false,
+            let excuse = match request.outcome {
+                Outcome::Broken | Outcome::Unreached if !self.was_killed(request) => None,
+                Outcome::Silent => self.overload_of_call(request),
                 _ => continue,
             };
-            if !excused {
-                violations.add_at(
-                    request.to_ms,
-                    format!("call {} at {} ended as {:?}: {}", request.n, request.node, request.outcome, request.said),
-                );
-            }
+            let Request { n, node, outcome, said, .. } = request;
+            violations.add_late(
+                Some(request.to_ms),
+                excuse,
+                format!("call {n} at {node} ended as {outcome:?}: {said}"),
+            );
         }
         if self.run.open_calls > 0 {
-            violations.add(format!("{} calls were still open long after the traffic stopped", self.run.open_calls));
+            let what = format!("{} calls were still open long after the traffic stopped", self.run.open_calls);
+            violations.add_late(None, self.overload(self.run.faults_ended_ms..self.run.calls_ended_ms), what);
         }
         violations.check(format!("{} calls", self.requests.len()))
     }
@@ -302,49 +248,6 @@ impl Evidence {
                 && made.from_ms <= request.to_ms + SLACK_MS
                 && request.from_ms <= made.to_ms + SLACK_MS
         })
-    }
-
-    fn views_converge(&self) -> Check {
-        let violations = Violations::new(
-            "G3_views_converge",
-            "after the last fault, every node is soon ready and knows every other",
-        );
-        self.in_time(violations, self.run.converged_ms.or(self.run.healed_ms))
-    }
-
-    fn actions_are_served(&self) -> Check {
-        let violations =
-            Violations::new("no action starves", "after the last fault, every node soon serves every action");
-        if self.views_converge().is_violated() {
-            return violations.unless(false, "the views did not converge in time", String::new());
-        }
-        self.in_time(violations, self.run.healed_ms)
-    }
-
-    fn in_time(&self, mut violations: Violations, reached_ms: Option<u64>) -> Check {
-        let within = self.scenario.expect.healed_within;
-        let due_ms = self.run.faults_ended_ms.saturating_add(within.as_ms());
-        let took = reached_ms.map(|at| at.saturating_sub(self.run.faults_ended_ms));
-        match took {
-            None => violations.add_at(due_ms, format!("the mesh never healed: {}", self.run.not_healed.join("; "))),
-            Some(took) if took > within.as_ms() => {
-                violations.add_at(due_ms, format!("healing took {took} ms, the limit is {within}"))
-            }
-            Some(_) => {}
-        }
-        violations.check(format!("healed {} ms after the last fault", took.unwrap_or_default()))
-    }
-
-    fn at_rest(&self) -> Check {
-        let mut violations = Violations::new(
-            "L7_no_slot_leak",
-            "after the last call no lease, no run and no waiting call is left at any node",
-        );
-        let took = self.run.at_rest_ms.map(|at| at.saturating_sub(self.run.calls_ended_ms));
-        if took.is_none_or(|took| took > AT_REST_WITHIN_MS) {
-            violations.add(format!("the mesh is not idle: {}", self.run.not_at_rest.join("; ")));
-        }
-        violations.check(format!("idle {} ms after the last call", took.unwrap_or_default()))
     }
 
     fn nothing_left_behind(&self, story: &Story<'_>) -> Check {
@@ -376,48 +279,11 @@ impl Evidence {
         let mut violations =
             Violations::new("agents stay up", "no agent crashes or panics, and each agent leaves on request");
         self.run.agent_failures.iter().chain(&self.run.panics).for_each(|what| violations.add(what.clone()));
+        if let Some(what) = &self.run.late_to_leave {
+            let leaving = self.run.waited_until_ms..self.host.last().map_or(0, |sample| sample.to_ms);
+            violations.add_late(None, self.backlog().or(self.overload(leaving)), what.clone());
+        }
         violations.check(format!("{} agents", self.run.nodes.len()))
-    }
-
-    fn faults_were_made(&self, story: &Story<'_>) -> Check {
-        let mut violations =
-            Violations::new("faults were made", "each fault of the scenario was injected and reverted");
-        for made in &self.faults {
-            if let Some(why) = &made.failed {
-                violations.add_at(made.from_ms, format!("{}: {why}", made.says));
-            }
-        }
-        let planned = self.scenario.faults.len();
-        if self.faults.len() != planned {
-            violations.add(format!("{planned} faults were planned, {} were injected", self.faults.len()));
-        }
-        let hits = story
-            .judgement
-            .records
-            .iter()
-            .filter(|(_, record)| matches!(record.what, Fact::Injected { peer: Some(_), .. }));
-        let hits: BTreeSet<_> = hits.map(|(us, _)| self.ms_at(*us) as u64).collect();
-        let is_idle = |f: &&InjectedFault| {
-            f.nodes.is_empty()
-                || f.kind == Kind::Message && hits.range(f.from_ms..).next().is_none_or(|at| *at > f.to_ms)
-        };
-        violations.check(format!(
-            "{} faults, of which {} hit nothing",
-            self.faults.len(),
-            self.faults.iter().filter(is_idle).count()
-        ))
-    }
-
-    /// A requested fault that this host can't inject must not count as passed.
-    fn left_out(&self) -> impl Iterator<Item = Check> {
-        self.run.left_out.iter().map(|(kind, why)| Check {
-            name: format!("fault {}", kind.name()),
-            ..Violations::new("", "the mesh tolerates this fault").unless(
-                false,
-                &format!("left out: {why}"),
-                String::new(),
-            )
-        })
     }
 
     fn expectations(&self) -> Check {
@@ -425,14 +291,30 @@ impl Evidence {
         let mut violations = Violations::new("expectations", "calls succeed as the scenario expects");
         let succeeded = self.successes();
         let made = self.calls().count() as u64;
-        if succeeded < expect.successes {
-            violations.add(format!("{succeeded} of {made} calls succeeded, the scenario expects {}", expect.successes));
-        }
-        let failed = (made - succeeded) as f64 / made.max(1) as f64;
-        if failed > expect.failed_share {
-            violations
-                .add(format!("{failed:.3} of the calls did not succeed, the scenario allows {}", expect.failed_share));
-        }
+        let successful = self.successful();
+        let failed = self.calls().filter(|call| !call.has_succeeded(&successful));
+        let overloaded = failed.filter(|call| self.overload_of_call(call).is_some()).count() as u64;
+        // An excuse counts if the expectation would be met with the calls that it covers.
+        let mut demand = |is_met: &dyn Fn(u64) -> bool, what: String| {
+            if !is_met(succeeded) {
+                let excuses = [(self.run.owed, BACKLOG), (self.run.owed + overloaded, OVERLOAD)];
+                let excuse = excuses.into_iter().find(|(calls, _)| is_met(made.min(succeeded + calls)));
+                violations.add_late(None, excuse.map(|(_, excuse)| excuse), what);
+            }
+        };
+        demand(
+            &|successes| successes >= expect.successes,
+            format!("{succeeded} of {made} calls succeeded, the scenario expects {}", expect.successes),
+        );
+        let failed_share = |successes: u64| (made - successes) as f64 / made.max(1) as f64;
+        demand(
+            &|successes| failed_share(successes) <= expect.failed_share,
+            format!(
+                "{:.3} of the calls did not succeed, the scenario allows {}",
+                failed_share(succeeded),
+                expect.failed_share
+            ),
+        );
         violations.check(format!("{succeeded} of {made} calls succeeded"))
     }
 

@@ -36,19 +36,21 @@ fn link(trial: &Trial) -> Option<String> {
 }
 
 fn verdicts(sweep: &Experiment) -> String {
-    let (failures, runs) = (sweep.failures(), sweep.trials().count());
+    let runs = sweep.trials().count();
     let mut text = String::new();
-    if failures.is_empty() {
-        let _ = write!(text, "<p><b class=held>No promise was violated in {runs} runs.</b>");
+    for (verdict, checks) in [("inconclusive", sweep.doubts()), ("violated", sweep.failures())] {
+        for (name, trials) in checks {
+            let links: String = trials.iter().filter_map(|trial| link(trial)).collect();
+            let name = escaped(name);
+            let _ = write!(
+                text,
+                "<p><b class={verdict}>{name} was {verdict} in {} of {runs} runs:</b> {links}",
+                trials.len()
+            );
+        }
     }
-    for (name, trials) in failures {
-        let links: String = trials.iter().filter_map(|trial| link(trial)).collect();
-        let _ = write!(
-            text,
-            "<p><b class=violated>{} was violated in {} of {runs} runs:</b> {links}",
-            escaped(name),
-            trials.len()
-        );
+    if text.is_empty() {
+        let _ = write!(text, "<p><b class=held>No promise was violated in {runs} runs.</b>");
     }
     text.extend(sweep.caveats().iter().map(|(cause, says)| warning(cause.title(), says)));
     if sweep.variants.len() > 1 && sweep.variants.iter().any(|variant| variant.trials.len() < ENOUGH_RUNS) {
@@ -177,7 +179,14 @@ fn a_sweep_leads_with_the_figures_that_differ_by_more_than_chance_and_names_them
             let figures = [("cold_starts", starts + 10.0 * seed as f64), ("heal_ms", heal_ms + seed as f64)]
                 .map(|(name, value)| Figure { name: name.to_owned(), value: Some(value) });
             let caveats = Vec::from_iter((seed == 0).then_some(Cause::Overload));
-            Trial { seed, violated: Vec::new(), caveats, figures: figures.into(), report: None }
+            Trial {
+                seed,
+                violated: Vec::new(),
+                inconclusive: Vec::new(),
+                caveats,
+                figures: figures.into(),
+                report: None,
+            }
         };
         Variant { values: vec![ttl.to_owned()], trials: (0..3).map(trial).collect() }
     };

@@ -97,7 +97,7 @@ pub(crate) fn compare(folders: &[PathBuf; 2], output: &mut Output<'_>) -> Result
     let verdicts = promises.into_iter().filter_map(|name| {
         let checks = both.each_ref().map(|findings| findings.checks.iter().find(|check| check.name == *name));
         let [one, other] = checks.map(|check| check.map_or("-", Check::word));
-        (one != other || checks[0].is_some_and(Check::is_violated))
+        (one != other || checks[0].is_some_and(Check::fails))
             .then(|| [name.as_str(), one, other, ""].map(str::to_owned).into())
     });
     let figures = both[0].figures.totals.iter().zip(&both[1].figures.totals).map(|(one, other)| {
@@ -131,7 +131,7 @@ fn print_findings(findings: &Findings, output: &mut Output<'_>) -> Result<Exit, 
     Ok(exit)
 }
 
-/// Prints the verdicts, and last the counterexamples, where a terminal shows them. Fails if a promise is violated.
+/// Prints the verdicts, and last the counterexamples, where a terminal shows them.
 pub(crate) fn print_verdicts(checks: &[Check], output: &mut Output<'_>) -> Result<Exit, CommandError> {
     let shown = output.answer(&serde_json::to_vec(checks).map_err(failed)?, || {
         let row = |check: &Check| {
@@ -164,9 +164,16 @@ pub(crate) fn print_verdicts(checks: &[Check], output: &mut Output<'_>) -> Resul
     }
     let count = |verdict| checks.iter().filter(|check| check.verdict == verdict).count();
     let (held, violated) = (count(Verdict::Held), count(Verdict::Violated));
+    for check in checks.iter().filter(|check| check.is_inconclusive()) {
+        output.remark(&format!("warning: {}: {}", check.doubt(), check.seen));
+    }
     if violated > 0 {
         output.remark(&format!("error: {violated} of {} promises do not hold", checks.len()));
         return Ok(Exit::Failure);
+    }
+    if count(Verdict::Inconclusive) > 0 {
+        output.remark("error: the run is inconclusive: it shows no broken promise, but it is no pass");
+        return Ok(Exit::Unavailable);
     }
     let promises = if held == 1 { "promise" } else { "promises" };
     output.remark(&format!("{held} {promises} held, {} not judged or not exercised", count(Verdict::NotJudged)));

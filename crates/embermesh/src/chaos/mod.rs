@@ -2,7 +2,7 @@
 //!
 //! `command`, `sweep` and `shrink` are the commands, and `plan` makes a scenario of their options. `run` executes it on
 //! a `testbed`, such as a `running` mesh: `traffic` and `services` make the calls, and `nemesis` injects the faults,
-//! with `containers`, `disk` and `hold`.
+//! with `containers`, `disk` and `hold`. `rest` waits for the work that outlasts the calls.
 
 pub(crate) mod command;
 mod containers;
@@ -12,6 +12,7 @@ mod leftovers;
 mod nemesis;
 mod plan;
 mod progress;
+mod rest;
 mod run;
 mod running;
 pub(crate) mod services;

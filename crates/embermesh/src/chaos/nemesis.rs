@@ -2,6 +2,7 @@
 //! engine themselves. Each agent gets its complete fault table after every change, and after a restart or a stop.
 
 mod moments;
+mod strikes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -10,8 +11,8 @@ use std::time::Duration;
 use anyhow::Context as _;
 use embermesh_chaos::evidence::InjectedFault;
 use embermesh_chaos::fault::{Fault, How, Kind};
-use embermesh_chaos::scenario::Span;
 use embermesh_chaos::table;
+use embermesh_chaos::timetable::{Timetable, Turn};
 use embermesh_host::rng::Rng;
 use embermesh_node::config::DockerSection;
 use embermesh_types::fault_api::FaultsRequest;
@@ -60,8 +61,13 @@ struct Active {
     owner: Option<String>,
     /// The agents that have applied their part of the fault.
     applied_by: BTreeSet<usize>,
-    /// For a fault at a moment: the nodes whose moment has come, and whether it is too late for the others.
+    /// For a fault that needs a moment, a message or a granted request: the nodes at which it has struck.
     hit: Vec<String>,
+    /// Why a node last refused that request.
+    refusal: Option<String>,
+    /// Whether the progress has shown that the fault struck.
+    is_told: bool,
+    /// For a fault at a moment: whether it is too late for the other nodes.
     is_disarmed: bool,
     held: Vec<Hold>,
     ballast: Vec<PathBuf>,
@@ -101,38 +107,37 @@ impl Nemesis {
         Self { began, faults, active, nodes, relays, injected, rng: Rng::new(seed ^ 0xc0ffee), crashes }
     }
 
-    /// Returns when the last fault has ended. `log` gets a line when a fault begins or ends.
+    /// Returns when the last fault has ended, with how much later than planned. `log` gets a line for all that happens.
     pub(super) async fn run<T: Testbed>(
         &mut self,
         mesh: &mut LocalMesh,
         testbed: &mut T,
         traffic: &TrafficHandle,
         log: &(impl Fn(&str) + Sync),
-    ) {
-        let mut moments: Vec<(Span, bool, usize)> = Vec::new();
-        for (n, fault) in self.faults.iter().enumerate() {
-            moments.extend([(fault.at, true, n), (fault.ends(), false, n)]);
-        }
-        // At equal times, ends sort before beginnings.
-        moments.sort();
-        let mut ends = BTreeMap::new();
-        for (planned, begins, n) in moments {
-            let at = ends.remove(&n).unwrap_or(planned.0);
-            while self.began.elapsed() < at {
-                let left = at.saturating_sub(self.began.elapsed());
-                tokio::time::sleep(left.min(POLL_INTERVAL)).await;
-                self.sync_agents(mesh).await;
-            }
-            if begins {
-                self.begin(mesh, testbed, traffic, n, log).await;
-                if T::VERIFIES_EFFECTS {
-                    ends.insert(n, self.began.elapsed() + self.faults[n].lasts.0);
+    ) -> Duration {
+        let mut timetable = Timetable::new(self.faults.clone());
+        while !timetable.is_over() {
+            match timetable.take_turn(self.began.elapsed(), |n| self.is_waiting(n)) {
+                Some(Turn::Begin(n)) => {
+                    self.begin(mesh, testbed, traffic, n, log).await;
+                    timetable.injected(n, self.began.elapsed());
                 }
-            } else {
-                self.end(mesh, testbed, n, log).await;
-                self.sync_agents(mesh).await;
+                Some(Turn::End(n)) => {
+                    self.end(mesh, testbed, n, log).await;
+                    self.sync_agents(mesh).await;
+                }
+                None => {
+                    let left = timetable.next_due().unwrap_or_default().saturating_sub(self.began.elapsed());
+                    tokio::time::sleep(left.min(POLL_INTERVAL)).await;
+                    self.sync_agents(mesh).await;
+                    for n in Vec::from_iter(self.active.keys().copied()) {
+                        self.request(traffic, n).await;
+                        self.tell_strike(n, log);
+                    }
+                }
             }
         }
+        timetable.delay()
     }
 
     /// Whether all agents are up and have cleared their faults.
@@ -166,7 +171,7 @@ impl Nemesis {
         let (external, says) = (testbed.injects(&fault), testbed.describe(n, &fault));
         let mut active = Active { external, from_ms: self.now_ms(), says, ..Active::default() };
         let mut begun =
-            if external || fault.on.is_some() { Ok(()) } else { self.inject(mesh, traffic, &fault, &mut active).await };
+            if external || fault.on.is_some() { Ok(()) } else { self.inject(mesh, &fault, &mut active).await };
         self.active.insert(n, active);
         self.sync_agents(mesh).await;
         if T::VERIFIES_EFFECTS {
@@ -177,19 +182,14 @@ impl Nemesis {
         }
         let Some(active) = self.active.get_mut(&n) else { return };
         active.failed = begun.err().map(|error| format!("{error:#}"));
-        match &active.failed {
-            None => log(&active.says),
-            Some(why) => log(&format!("{}: the injection failed: {why}", active.says)),
+        self.request(traffic, n).await;
+        if self.is_waiting(n) {
+            log(&format!("waiting for its chance: {}", self.active[&n].says));
         }
+        self.tell_strike(n, log);
     }
 
-    async fn inject(
-        &mut self,
-        mesh: &mut LocalMesh,
-        traffic: &TrafficHandle,
-        fault: &Fault,
-        active: &mut Active,
-    ) -> anyhow::Result<()> {
+    async fn inject(&mut self, mesh: &mut LocalMesh, fault: &Fault, active: &mut Active) -> anyhow::Result<()> {
         if fault.is_container_fault() {
             // Skip killed agents: their containers serve no calls, so the fault would test nothing.
             let up = |id: &&String| self.nodes.iter().any(|node| node.id == **id && !node.down);
@@ -206,14 +206,6 @@ impl Nemesis {
         for at in self.indices(&fault.nodes) {
             match fault.kind {
                 Kind::Kill | Kind::Wipe => self.nodes[at].down = true,
-                Kind::Update | Kind::Intent if self.nodes[at].is_away() => active.says += ": the node was away",
-                // Another fault, such as a full disk, may rightly make the node refuse.
-                Kind::Update => {
-                    if let Err(error) = traffic.update(at, fault.action.as_deref()).await {
-                        active.says = format!("{}: refused: {error}", active.says);
-                    }
-                }
-                Kind::Intent => active.says += &format!(": {} containers", traffic.propose_pauses(at).await?),
                 Kind::Stop => {
                     let pid = mesh.nodes[at].pid().context("the agent is not running")?;
                     active.held.push(Hold::new(mesh, pid)?);
@@ -235,6 +227,8 @@ impl Nemesis {
                 | Kind::Clock
                 | Kind::Message
                 | Kind::Memory
+                | Kind::Update
+                | Kind::Intent
                 | Kind::Sick => {}
             }
         }
@@ -243,9 +237,13 @@ impl Nemesis {
 
     async fn end(&mut self, mesh: &mut LocalMesh, testbed: &mut impl Testbed, n: usize, log: &impl Fn(&str)) {
         self.disarm(mesh, n).await;
+        self.tell_strike(n, log);
+        let is_idle = self.is_waiting(n);
         let Some(active) = self.active.remove(&n) else { return };
         let mut fault = self.faults[n].clone();
-        let Active { external, from_ms, mut says, mut failed, mut owner, applied_by, held, ballast, hit, .. } = active;
+        let Active {
+            external, from_ms, mut says, mut failed, mut owner, applied_by, held, ballast, hit, refusal, ..
+        } = active;
         match testbed.end(n, mesh).await {
             Ok(effect) => {
                 says.extend(effect.observed.map(|observed| format!(": {observed}")));
@@ -255,15 +253,16 @@ impl Nemesis {
         }
         let missed = (0..self.nodes.len()).filter(|at| !applied_by.contains(at) && self.must_apply(*at, &fault));
         let missed: Vec<&str> = missed.map(|at| self.nodes[at].id.as_str()).collect();
-        if !external && !missed.is_empty() {
-            let said = format!("{} did not apply the fault", missed.join(", "));
-            match applied_by.is_empty() {
-                true => _ = failed.get_or_insert(said),
-                false => says = format!("{says}: {said}"),
-            }
+        let unapplied =
+            (!external && !missed.is_empty()).then(|| format!("{} did not apply the fault", missed.join(", ")));
+        if is_idle {
+            failed = unapplied.or(refusal).or_else(|| Some(fault.why_idle().to_owned()));
+        } else if let Some(unapplied) = unapplied {
+            says = format!("{says}: {unapplied}");
         }
         if fault.on.is_some() {
-            (says, fault.nodes) = (format!("{says}: {}", Fault::describe_hits(&hit)), hit);
+            says.extend((!hit.is_empty()).then(|| format!(": it hit {}", hit.join(", "))));
+            fault.nodes = hit;
         }
         for held in held {
             held.release().await;
@@ -302,7 +301,11 @@ impl Nemesis {
                 _ => {}
             }
         }
-        log(&format!("over: {}", fault.kind.name()));
+        match &failed {
+            None => log(&format!("over: {}", fault.kind.name())),
+            Some(why) if is_idle => log(&format!("never struck: {says}: {why}")),
+            Some(why) => log(&format!("failed: {says}: {why}")),
+        }
         let to_ms = self.now_ms();
         let nodes = owner.map_or(fault.nodes, |owner| vec![owner]);
         self.injected.push(InjectedFault { kind: fault.kind, nodes, says, from_ms, to_ms, failed });
@@ -328,6 +331,7 @@ impl Nemesis {
             }
             if self.is_in_sync(at) {
                 self.mark_applied(at);
+                self.notice_messages(mesh, at).await;
                 continue;
             }
             let wanted = self.wanted(at);

@@ -2,20 +2,22 @@
 //! evidence.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use embermesh_chaos::evidence::{self, Evidence, Run, Stage};
+use embermesh_chaos::evidence::{self, Evidence, Run};
 use embermesh_chaos::fault::Kind;
 use embermesh_chaos::host::Watch;
 use embermesh_chaos::scenario::{Action, Scenario};
 use embermesh_chaos::{load, schedule};
 use embermesh_host::clock::wall_ms;
 use embermesh_node::config::{DockerSection, EngineKind};
-use embermesh_types::mesh_api::{Containers, Leases, Members, Status};
+use embermesh_types::mesh_api::{Members, Status};
 use futures::future::join_all;
+use nix::sys::signal::Signal;
 use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -24,14 +26,14 @@ use super::nemesis::Nemesis;
 use super::progress::Progress;
 use super::testbed::Testbed;
 use super::traffic::{self, CALL_TIMEOUT, Traffic, TrafficHandle};
-use super::{disk, leftovers};
+use super::{disk, leftovers, rest};
 use crate::commands;
 use crate::harness::{Relay, eventually};
 use crate::local_mesh::{LEAVE_TIMEOUT, LocalMesh, LocalNode, Setup};
 
 /// The run waits at least this long for the mesh to heal. The scenario sets the limit for the verdict.
 const HEALS_WITHIN: Duration = Duration::from_secs(60);
-const AT_REST_WITHIN: Duration = Duration::from_secs(30);
+const SCHEDULE_RESTS_WITHIN: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The report quotes at most this many panics of each agent.
@@ -134,11 +136,12 @@ async fn observe<T: Testbed>(
     traffic::prepare(mesh, &scenario).await?;
     drop(forming);
     let began = Instant::now();
+    let began_unix_ms = wall_ms();
     let (progress, host) = (Progress::new(began), Watch::start(began.into_std()));
     progress.say("the mesh has formed; calls begin");
     let mut run = Run {
         stage: T::STAGE,
-        began_unix_ms: wall_ms(),
+        began_unix_ms,
         nodes: scenario.node_ids(),
         again: testbed.repeat_command(),
         left_out,
@@ -166,7 +169,7 @@ async fn observe<T: Testbed>(
 
     let nodes = mesh.nodes.iter().map(|node| (node.id.clone(), node.mesh.to_string())).collect();
     let mut nemesis = Nemesis::new(began, scenario.faults.clone(), nodes, relays, scenario.seed);
-    nemesis.run(mesh, testbed, &caller, &|line: &str| progress.say(line)).await;
+    let delay = nemesis.run(mesh, testbed, &caller, &|line: &str| progress.say(line)).await;
     sleep(scenario.faults_end().0.saturating_sub(began.elapsed())).await;
     run.faults_ended_ms = since(began);
     let unserved = Mutex::new(BTreeSet::new());
@@ -192,7 +195,7 @@ async fn observe<T: Testbed>(
             }));
         }
     }
-    sleep(scenario.duration.0.saturating_sub(began.elapsed())).await;
+    sleep((scenario.duration.0 + delay).saturating_sub(began.elapsed())).await;
     caller.stop();
     progress.say("the traffic has stopped; waiting for open calls");
     if let Ok(Some(Err(error))) = timeout(CALL_TIMEOUT * 2, flowing.join_next()).await {
@@ -205,21 +208,9 @@ async fn observe<T: Testbed>(
     }
     run.open_calls = caller.open();
     run.calls_ended_ms = since(began);
-    host.finish(folder)?;
-    let rested = Instant::now();
-    loop {
-        run.not_at_rest = busy(mesh, T::STAGE, &scenario).await;
-        if run.not_at_rest.is_empty() {
-            run.at_rest_ms = Some(since(began));
-            break;
-        }
-        if rested.elapsed() > AT_REST_WITHIN {
-            break;
-        }
-        sleep(POLL_INTERVAL).await;
-    }
+    rest::wait(mesh, &scenario, &caller, &mut run, began, &progress).await;
     if let Some(path) = &schedule {
-        eventually(AT_REST_WITHIN, async || {
+        eventually(SCHEDULE_RESTS_WITHIN, async || {
             query(&mesh.nodes[0], path).await.is_ok_and(|view| schedule::is_at_rest(&view))
         })
         .await;
@@ -239,16 +230,21 @@ async fn observe<T: Testbed>(
     run.agent_failures.extend(testbed.collect(folder).await);
     progress.say("cleaning up");
     let stopped = mesh.stop_agents(LEAVE_TIMEOUT).await;
+    host.finish(folder)?;
     run.left_behind = testbed.leftovers(mesh).await;
     let removed = mesh.clean_up().await;
     // The nemesis owns the relays, which the agents need until they exit.
     let (faults, crashes) = nemesis.finish();
     run.agent_failures.extend(crashes);
+    run.late_to_leave = stopped.err().map(|error| format!("{error:#}"));
     for node in &mut mesh.nodes {
-        let failure = node.exit_status().filter(|status| !status.success());
-        run.agent_failures.extend(failure.map(|status| format!("{} exited with {status}", node.id)));
+        let Some(status) = node.exit_status() else { continue };
+        let was_late = run.late_to_leave.is_some() && status.signal() == Some(Signal::SIGKILL as i32);
+        if !status.success() && !was_late {
+            run.agent_failures.push(format!("{} exited with {status}", node.id));
+        }
     }
-    match stopped.and(removed) {
+    match removed {
         Ok(0) => {}
         Ok(left) => run.left_behind.push(format!("{left} containers of the Docker engine")),
         Err(error) => run.agent_failures.push(format!("{error:#}")),
@@ -257,7 +253,7 @@ async fn observe<T: Testbed>(
     run.skipped_calls = caller.skipped_calls();
     run.panics.extend(logged_panics(mesh)?);
     let requests = caller.take_done();
-    let mut seen = Evidence { run, scenario, faults, requests, records, notes: Vec::new() };
+    let mut seen = Evidence { run, scenario, faults, requests, records, notes: Vec::new(), host: Vec::new() };
     seen.write(folder)?;
     Ok(())
 }
@@ -293,35 +289,7 @@ async fn unhealthy_nodes(mesh: &LocalMesh) -> Vec<String> {
     join_all(asked).await.into_iter().flatten().collect()
 }
 
-/// Lists the remaining leases, runs and waiting calls. A running mesh may have other people's too.
-async fn busy(mesh: &mut LocalMesh, stage: Stage, scenario: &Scenario) -> Vec<String> {
-    let (actions, is_shared) = (scenario.actions(), stage == Stage::RunningMesh);
-    let is_own = |namespace: &str| actions.iter().any(|action| action.namespace() == namespace);
-    // Skip agents that have exited.
-    let there = mesh.nodes.iter_mut().filter_map(|node| node.exit_status().is_none().then_some(&*node));
-    let asked = there.map(|node| async move {
-        let looked = async {
-            let status: Status = query(node, "/mesh/v1/status").await?;
-            let leases: Leases = query(node, "/mesh/v1/leases").await?;
-            let containers: Containers = query(node, "/mesh/v1/containers").await?;
-            let mut found = Vec::new();
-            for (what, count) in [("waiting", status.queued), ("running", status.running), ("owed", status.owed)] {
-                if count > 0 && !is_shared {
-                    found.push(format!("{count} {what} at {}", node.id));
-                }
-            }
-            let leases = leases.granted.iter().chain(&leases.held).filter(|lease| is_own(&lease.namespace));
-            found.extend(leases.map(|lease| format!("lease {} at {}", lease.lease_id, node.id)));
-            let taken = containers.containers.iter().filter(|c| c.busy + c.leased > 0 && is_own(&c.namespace));
-            found.extend(taken.map(|c| format!("{} with {} busy and {} leased", c.container_id, c.busy, c.leased)));
-            anyhow::Ok(found)
-        };
-        looked.await.unwrap_or_else(|error| vec![format!("{} did not report its state: {error:#}", node.id)])
-    });
-    join_all(asked).await.into_iter().flatten().collect()
-}
-
-async fn query<T: serde::de::DeserializeOwned>(node: &LocalNode, path: &str) -> anyhow::Result<T> {
+pub(super) async fn query<T: serde::de::DeserializeOwned>(node: &LocalNode, path: &str) -> anyhow::Result<T> {
     let answer = node.client.send(hyper::Method::GET, path, None::<&()>, QUERY_TIMEOUT).await?.ok()?;
     Ok(answer.parse()?)
 }
@@ -338,6 +306,6 @@ fn logged_panics(mesh: &LocalMesh) -> anyhow::Result<Vec<String>> {
     Ok(panics)
 }
 
-fn since(began: Instant) -> u64 {
+pub(super) fn since(began: Instant) -> u64 {
     u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX)
 }

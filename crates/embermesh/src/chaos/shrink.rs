@@ -37,12 +37,14 @@ pub(crate) fn run(args: &ShrinkArgs, output: &mut Output<'_>) -> Result<Exit, Co
             runs += 1;
             let folder = report.folder().join(format!("run-{runs}"));
             let ended = trial::command(&scenario, simulates, &folder)?.output();
-            let breaks = trial::outcome(scenario.seed, &folder, ended)?.violated.contains(promise);
-            output.remark(&format!(
-                "with {} faults {promise} {}",
-                faults.len(),
-                if breaks { "breaks" } else { "holds" }
-            ));
+            let trial = trial::outcome(scenario.seed, &folder, ended)?;
+            let breaks = trial.violated.contains(promise);
+            let verdict = match breaks {
+                true => "breaks",
+                false if trial.inconclusive.is_empty() => "holds",
+                false => "does not break, in an inconclusive run",
+            };
+            output.remark(&format!("with {} faults {promise} {verdict}", faults.len()));
             if breaks {
                 fs::copy(folder.join(SCENARIO), &file).map_err(failed)?;
                 smallest = folder;

@@ -18,7 +18,7 @@ use crate::harness::interruption;
 use crate::output::{Output, table};
 
 const MOST_VARIANTS: usize = 100;
-/// Besides each variant's first, so many reports of broken runs are kept.
+/// Besides each variant's first, so many reports of broken runs are kept, and as many of inconclusive ones.
 const MOST_KEPT: usize = 20;
 
 pub(crate) async fn run(args: SweepArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
@@ -48,12 +48,16 @@ pub(crate) async fn run(args: SweepArgs, output: &mut Output<'_>) -> Result<Exit
     );
     let style = ProgressStyle::with_template("{wide_bar} {pos} of {len} runs, {eta} left").map_err(failed)?;
     let (bar, mut broken, mut error) = (ProgressBar::new(count).with_style(style), 0, None);
+    let mut inconclusive = 0;
     bar.tick();
     while let Some(next) = trials.next().await {
         let Ok((variant, mut trial)) = next.map_err(|cause| error = Some(cause)) else { break };
         let (earlier, is_broken) = (&mut experiment.variants[variant].trials, !trial.violated.is_empty());
         broken += usize::from(is_broken);
-        let is_kept = earlier.is_empty() || is_broken && broken <= MOST_KEPT;
+        let is_inconclusive = !trial.inconclusive.is_empty();
+        inconclusive += usize::from(is_inconclusive);
+        let is_kept =
+            earlier.is_empty() || is_broken && broken <= MOST_KEPT || is_inconclusive && inconclusive <= MOST_KEPT;
         if let Some(name) = trial.report.take_if(|_| !is_kept) {
             fs::remove_dir_all(folder.join(name)).ok();
         }
@@ -69,7 +73,9 @@ pub(crate) async fn run(args: SweepArgs, output: &mut Output<'_>) -> Result<Exit
     match error {
         _ if is_cancelled => Err(failed("the sweep was interrupted")),
         Some(error) => Err(error),
-        None => Ok(if broken == 0 { Exit::Ok } else { Exit::Failure }),
+        None if broken > 0 => Ok(Exit::Failure),
+        None if inconclusive > 0 => Ok(Exit::Unavailable),
+        None => Ok(Exit::Ok),
     }
 }
 
@@ -107,9 +113,12 @@ fn show(experiment: &Experiment, folder: &Path, output: &mut Output<'_>) -> Resu
     output.answer(&serde_json::to_vec(experiment).map_err(failed)?, || {
         table(&Vec::from_iter(heads.iter().map(String::as_str)), experiment.rows())
     })?;
-    for (name, trials) in experiment.failures() {
-        let first = trials.iter().find_map(|trial| trial.report.clone()).unwrap_or(format!("seed {}", trials[0].seed));
-        output.remark(&format!("error: `{name}` does not hold in {} runs, such as {first}", trials.len()));
+    for (verdict, checks) in [("is inconclusive", experiment.doubts()), ("does not hold", experiment.failures())] {
+        for (name, trials) in checks {
+            let first =
+                trials.iter().find_map(|trial| trial.report.clone()).unwrap_or(format!("seed {}", trials[0].seed));
+            output.remark(&format!("error: `{name}` {verdict} in {} runs, such as {first}", trials.len()));
+        }
     }
     experiment.caveats().iter().for_each(|(cause, says)| output.remark(&format!("note: {}. {says}", cause.title())));
     output.remark(&format!("plots: {}", folder.join(PAGE).display()));

@@ -15,8 +15,7 @@ use crate::local_mesh::LocalMesh;
 /// In all methods, `n` is the index of a fault in the scenario.
 #[allow(async_fn_in_trait, reason = "a run stays on the thread that owns its namespaces")]
 pub trait Testbed {
-    /// Whether each fault must be observable, even if that delays the schedule. A fault then waits for its agents,
-    /// and lasts its full length after a late beginning.
+    /// Whether each fault must be observable, even if that delays the schedule. A fault then waits for all its agents.
     const VERIFIES_EFFECTS: bool = false;
     const STAGE: Stage = Stage::OwnAgents;
 

@@ -249,6 +249,13 @@ impl TrafficHandle {
         self.shared.skipped_calls.load(Ordering::Relaxed)
     }
 
+    /// The activations that were accepted with a 202, and whose callers saw no record.
+    pub(super) fn unrecorded(&self) -> BTreeSet<String> {
+        let done = self.shared.done.lock().unwrap_or_else(PoisonError::into_inner);
+        let unseen = done.iter().filter(|request| request.outcome == Outcome::Accepted && request.seen.is_none());
+        unseen.filter_map(|request| request.activation_id.clone()).collect()
+    }
+
     pub(super) fn take_done(&self) -> Vec<Request> {
         let mut done = std::mem::take(&mut *self.shared.done.lock().unwrap_or_else(PoisonError::into_inner));
         done.sort_by_key(|request| request.n);

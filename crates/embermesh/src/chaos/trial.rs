@@ -44,6 +44,7 @@ pub(super) fn outcome(seed: u64, folder: &Path, ended: io::Result<Output>) -> Re
     };
     fs::remove_file(file).ok();
     let checks = serde_json::from_slice::<Vec<Check>>(&checks).map_err(failed)?;
+    let inconclusive = checks.iter().filter(|check| check.is_inconclusive()).map(|check| check.name.clone()).collect();
     let broken = Vec::from_iter(checks.into_iter().filter(Check::is_violated));
     let mut caveats = serde_json::from_slice::<Vec<Caveat>>(&caveats).map_err(failed)?;
     // A sweep must not excuse a violation that no caveat explains.
@@ -53,6 +54,7 @@ pub(super) fn outcome(seed: u64, folder: &Path, ended: io::Result<Output>) -> Re
     Ok(Trial {
         seed,
         violated: violated.into_iter().collect(),
+        inconclusive,
         caveats: BTreeSet::from_iter(caveats.iter().map(|caveat| caveat.cause)).into_iter().collect(),
         figures: serde_json::from_slice::<Figures>(&figures).map_err(failed)?.totals,
         report: folder.file_name().map(|name| name.display().to_string()),

@@ -60,7 +60,8 @@ const RUN_EXAMPLES: &str = "\
 Agents are real processes of this program, on loopback, with everything in one temporary folder.
 They get blocking and non-blocking calls in an open loop. After the last fault the mesh must heal.
 The promises are then judged by the nodes' histories, the actions' notes and any leftovers.
-Exits 1 when a promise is violated. Ctrl-C stops the run and removes everything.
+Exits 1 when a promise is violated, and 5 when the run is inconclusive, as when a fault never struck.
+Ctrl-C stops the run and removes everything.
 
 Without root the disk fault is reported as left out.
 The scenario format is in /usr/share/doc/embermesh/docs/chaos.md.
@@ -94,7 +95,7 @@ pub(crate) struct ChaosRunArgs {
 }
 
 const SWEEP_EXAMPLES: &str = "\
-Exits 1 when a run violates a promise. Keys are as for --set.
+Exits 1 when a run violates a promise, or else 5 when one is inconclusive. Keys are as for --set.
 
 Examples:
   embermesh chaos sweep --scenario lease-time.toml protocol.ttl=200ms,1s,5s

@@ -29,10 +29,17 @@ pub(crate) struct MessageFaults(Mutex<Table>);
 
 #[derive(Debug)]
 struct Table {
-    /// Each with the time at which its throttled messages will have left.
-    faults: Vec<(MessageFault, Instant)>,
+    faults: Vec<Entry>,
     rng: Rng,
     places: Arc<Semaphore>,
+}
+
+#[derive(Debug, Clone)]
+struct Entry {
+    fault: MessageFault,
+    /// When its throttled messages will have left.
+    free_at: Instant,
+    has_hit: bool,
 }
 
 /// What becomes of one message.
@@ -57,22 +64,30 @@ impl MessageFaults {
 
     pub(crate) fn set(&self, faults: Vec<MessageFault>) {
         let mut table = self.table();
-        let free_at = |new: &MessageFault| {
-            table.faults.iter().find(|(old, _)| old == new).map_or_else(Instant::now, |(_, at)| *at)
+        let entry = |fault: MessageFault| match table.faults.iter().find(|old| old.fault == fault) {
+            Some(old) => old.clone(),
+            None => Entry { fault, free_at: Instant::now(), has_hit: false },
         };
-        table.faults = faults.iter().map(|fault| (fault.clone(), free_at(fault))).collect();
+        table.faults = faults.into_iter().map(entry).collect();
     }
 
     pub(crate) fn all(&self) -> Vec<MessageFault> {
-        self.table().faults.iter().map(|(fault, _)| fault.clone()).collect()
+        self.table().faults.iter().map(|entry| entry.fault.clone()).collect()
+    }
+
+    /// The faults that have hit no message yet.
+    pub(crate) fn idle(&self) -> Vec<MessageFault> {
+        self.table().faults.iter().filter(|entry| !entry.has_hit).map(|entry| entry.fault.clone()).collect()
     }
 
     fn fate(&self, message: Message, to: &NodeId, bytes: usize) -> Fate {
         let (Table { faults, rng, places }, mut fate) = (&mut *self.table(), Fate::default());
-        for (fault, free_at) in faults.iter_mut().filter(|(f, _)| f.message == message && f.peer == to.as_str()) {
-            if fate.is_lost || rng.fraction() >= fault.share {
+        for Entry { fault, free_at, has_hit } in faults {
+            let applies = fault.message == message && fault.peer == to.as_str();
+            if !applies || fate.is_lost || rng.fraction() >= fault.share {
                 continue;
             }
+            *has_hit = true;
             let delay = Duration::from_millis(fault.delay_ms + rng.between(0, fault.jitter_ms));
             let queue = free_at.saturating_duration_since(Instant::now());
             let (wait, is_lost, stray, effect) = match fault.how {
@@ -197,6 +212,16 @@ mod tests {
                 assert_eq!((wait, is_lost, strays, effects), (Duration::ZERO, false, vec![], vec![]), "{how:?}");
             }
         }
+    }
+
+    #[test]
+    fn a_fault_is_idle_until_it_hits_and_a_new_table_keeps_that() {
+        let faults = table(Mishap::Drop);
+        faults.fate(Message::Veto, &NodeId::new("n2"), 1);
+        assert_eq!(faults.idle(), faults.all());
+        faults.fate(Message::Run, &NodeId::new("n2"), 1);
+        faults.set(faults.all());
+        assert_eq!(faults.idle(), []);
     }
 
     #[test]

@@ -32,6 +32,7 @@ impl Operations {
             clock_drift_ppm: faults.drift_ppm(),
             clock_shift_s: Some(self.context.driver().clock.shift_s()).filter(|seconds| *seconds != 0),
             messages: faults.messages.all(),
+            idle_messages: faults.messages.idle(),
             traps: faults.traps(),
             sprung: faults.sprung(),
         })

@@ -16,7 +16,7 @@ use crate::rng::Rng;
 
 /// What monotonic clocks show when a simulation begins, and wall clocks: 2026-01-01.
 const MONOTONIC_S: i64 = 1_000_000;
-const WALL_S: i64 = 1_767_225_600;
+pub(super) const WALL_S: i64 = 1_767_225_600;
 /// The metrics' clock calibrates itself for up to 200 ms in each process, and so for each seed. After this many clock
 /// reads, time jumps ahead to end the calibration.
 const CALIBRATION_READS: u32 = 2_000;

@@ -26,6 +26,13 @@ struct Active {
     fault: Fault,
     from: Duration,
     hit: Vec<usize>,
+    has_hit_message: bool,
+}
+
+impl Active {
+    fn is_waiting(&self) -> bool {
+        if self.fault.kind == Kind::Message { !self.has_hit_message } else { self.hit.is_empty() }
+    }
 }
 
 impl Nemesis {
@@ -40,31 +47,47 @@ impl Nemesis {
         }
     }
 
-    pub(super) fn is_over(&self) -> bool {
-        self.active.is_empty()
-    }
-
     pub(super) fn is_away(&self, world: &World, node: usize) -> bool {
         self.down[node] || world.is_paused(node) || world.node(node).is_none()
     }
 
     pub(super) fn begin(&mut self, world: &mut World, fault: Fault) {
-        let mut active = Active { from: world.elapsed(), hit: Vec::new(), fault };
+        let mut active = Active { from: world.elapsed(), hit: Vec::new(), has_hit_message: false, fault };
         if active.fault.on.is_none() {
-            let mut nodes = numbers(world, &active.fault);
-            if active.fault.is_container_fault() {
-                nodes = Vec::from_iter(nodes.into_iter().find(|node| !world.engine(*node).containers().is_empty()));
-            }
-            active.hit = nodes.into_iter().filter(|node| self.hit(world, &active.fault, *node)).collect();
+            active.hit = self.hit_all(world, &active.fault);
             cut(world, &active.fault, true);
         }
         self.active.push(active);
         self.apply(world);
     }
 
-    /// Call this after each step. Ends the faults that are due, and completes those whose traps have sprung.
+    /// Whether an active fault has had no effect yet.
+    pub(super) fn is_waiting(&self, fault: &Fault) -> bool {
+        self.active.iter().any(|active| active.fault == *fault && active.is_waiting())
+    }
+
+    /// Looks whether the faults that still wait have hit a message, and tries those again that found nothing to hit.
+    pub(super) fn pursue(&mut self, world: &mut World) {
+        for n in Vec::from_iter((0..self.active.len()).filter(|n| self.active[*n].is_waiting())) {
+            let fault = self.active[n].fault.clone();
+            if fault.kind == Kind::Message {
+                let mut tables =
+                    numbers(world, &fault).into_iter().filter_map(|node| world.node(node)?.injected_faults().ok());
+                self.active[n].has_hit_message = tables.any(|view| table::has_hit_message(&fault, &view));
+            } else if fault.on.is_none() {
+                self.active[n].hit = self.hit_all(world, &fault);
+            }
+        }
+    }
+
+    /// For faults that keep their times, call this after each step.
     pub(super) fn advance(&mut self, world: &mut World) {
-        self.end(world, world.elapsed() - self.began);
+        self.end_until(world, world.elapsed() - self.began);
+        self.spring_traps(world);
+    }
+
+    /// Completes the faults whose traps have sprung in the last step.
+    pub(super) fn spring_traps(&mut self, world: &mut World) {
         for n in 0..self.active.len() {
             let Active { fault, hit, .. } = &self.active[n];
             let armed = fault.on.map(|_| numbers(world, fault)).unwrap_or_default().into_iter();
@@ -87,32 +110,51 @@ impl Nemesis {
     }
 
     /// Ends the faults that last until `by` at most.
-    pub(super) fn end(&mut self, world: &mut World, by: Duration) {
-        while let Some(n) = self.active.iter().position(|active| active.fault.ends().0 <= by) {
-            let Active { from, fault, hit } = self.active.remove(n);
-            let (nodes, mut says) = (Vec::from_iter(hit.iter().copied().map(name_of)), fault.to_string());
-            world.observer().trace(&format!("over: {fault}"));
-            if fault.on.is_some() {
-                says = format!("{says}: {}", Fault::describe_hits(&nodes));
-                nodes.iter().for_each(|id| cut(world, &fault.sprung_at(id), false));
-            } else {
-                cut(world, &fault, false);
-            }
-            for node in hit {
-                let has_drained = matches!(fault.how, Some(How::Drain | How::Force));
-                if fault.kind == Kind::Stop {
-                    world.pause(node, false);
-                } else if fault.kind.ends_agent() && !(has_drained && self.down[node]) {
-                    // The node may have only drained, or not have shut down in time.
-                    world.crash(node, Loses::Nothing);
-                    world.restart(node);
-                    self.down[node] = false;
-                }
-            }
-            self.apply(world);
-            let [from_ms, to_ms] = [from, world.elapsed()].map(|at| (at - self.began).as_millis() as u64);
-            self.ended.push(InjectedFault { kind: fault.kind, nodes, says, from_ms, to_ms, failed: None });
+    pub(super) fn end_until(&mut self, world: &mut World, by: Duration) {
+        while let Some(due) = self.active.iter().find(|active| active.fault.ends().0 <= by) {
+            self.end(world, &due.fault.clone());
         }
+    }
+
+    pub(super) fn end(&mut self, world: &mut World, fault: &Fault) {
+        let Some(n) = self.active.iter().position(|active| active.fault == *fault) else { return };
+        let failed = self.active[n].is_waiting().then(|| fault.why_idle().to_owned());
+        let Active { from, fault, hit, .. } = self.active.remove(n);
+        let (nodes, mut says) = (Vec::from_iter(hit.iter().copied().map(name_of)), fault.to_string());
+        world.observer().trace(&format!("over: {fault}"));
+        if fault.on.is_some() {
+            says.extend((!nodes.is_empty()).then(|| format!(": it hit {}", nodes.join(", "))));
+            nodes.iter().for_each(|id| cut(world, &fault.sprung_at(id), false));
+        } else {
+            cut(world, &fault, false);
+        }
+        for node in hit {
+            let has_drained = matches!(fault.how, Some(How::Drain | How::Force));
+            if fault.kind == Kind::Stop {
+                world.pause(node, false);
+            } else if fault.kind.ends_agent() && !(has_drained && self.down[node]) {
+                // The node may have only drained, or not have shut down in time.
+                world.crash(node, Loses::Nothing);
+                world.restart(node);
+                self.down[node] = false;
+            }
+        }
+        self.apply(world);
+        let [from_ms, to_ms] = [from, world.elapsed()].map(|at| (at - self.began).as_millis() as u64);
+        self.ended.push(InjectedFault { kind: fault.kind, nodes, says, from_ms, to_ms, failed });
+    }
+
+    /// Returns the nodes that were there to be hit.
+    fn hit_all(&mut self, world: &mut World, fault: &Fault) -> Vec<usize> {
+        let mut nodes = numbers(world, fault);
+        if fault.is_container_fault() || fault.kind == Kind::Intent {
+            nodes.retain(|node| !world.engine(*node).containers().is_empty());
+        }
+        if fault.is_container_fault() {
+            nodes.truncate(1);
+        }
+        nodes.retain(|node| self.hit(world, fault, *node));
+        nodes
     }
 
     /// Returns whether the node was there to be hit.

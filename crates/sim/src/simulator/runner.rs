@@ -269,7 +269,7 @@ impl Runner {
     /// Heals all faults except the permanent one and calls each node once more. All work must then finish.
     fn settle(&mut self) -> Result<(), Missed> {
         self.world.observer().trace("all heals");
-        self.nemesis.end(&mut self.world, Duration::MAX);
+        self.nemesis.end_until(&mut self.world, Duration::MAX);
         if let Some((from, to)) = self.plan.setting.frozen {
             self.world.cut(from, to, true);
             self.world.observer().trace(&format!("what {} sends to {} stays lost", name_of(from), name_of(to)));
@@ -339,7 +339,7 @@ impl Runner {
         if let Some(call) = self.world.observer().unanswered() {
             return Err(format!("A4_every_request_answered: call {call} has no answer"));
         }
-        if let Some(owes) = all.iter().find(|node| self.world.host(**node).store().owes()) {
+        if let Some(owes) = all.iter().find(|node| self.world.host(**node).store().owed() > 0) {
             return Err(format!("A5_accepted_has_one_outcome: {} still owes", name_of(*owes)));
         }
         self.world.observer().at_rest(&self.world.cores()).map_err(|v| format!("{}: {}", v.invariant, v.what))?;

@@ -10,8 +10,10 @@ use std::time::Duration;
 
 use embermesh_chaos::evidence::{self, Evidence, Run, Stage};
 use embermesh_chaos::load::{self, Call, Calls};
+use embermesh_chaos::rest::{Wait, Work};
 use embermesh_chaos::scenario::{Action, Scenario};
 use embermesh_chaos::schedule;
+use embermesh_chaos::timetable::{Timetable, Turn};
 use embermesh_node::actions::registry::{ActionChange, Change, LIMITS_ENTRY, LimitsChange, Metadata};
 use embermesh_node::config::{ByteSize, EngineKind};
 use embermesh_node::telemetry::history;
@@ -28,7 +30,7 @@ use super::runner::prepare;
 use super::streams::as_service;
 use super::world::{Missed, World};
 
-/// How long the run waits at least for the mesh to heal, and then for it to rest.
+/// How long the run waits at least for the mesh to heal.
 const PATIENCE: Duration = Duration::from_secs(60);
 const LOOK_EVERY_MS: u64 = 50;
 
@@ -83,31 +85,43 @@ fn simulate(scenario: Scenario) -> Result<(Evidence, Collected), Missed> {
     }
     faults.sort_by_key(|fault| fault.from_ms);
     let (requests, records) = callers.finish(&world);
-    Ok((Evidence { run, scenario, faults, requests, records, notes: Vec::new() }, world.observer().collect()))
+    Ok((
+        Evidence { run, scenario, faults, requests, records, notes: Vec::new(), host: Vec::new() },
+        world.observer().collect(),
+    ))
 }
 
 impl Player {
     fn disturb_and_heal(&mut self, scenario: &Scenario, calls: Calls) -> Result<(), Missed> {
         let Self { world, nemesis, callers, run } = self;
-        let mut faults = scenario.faults.clone();
-        faults.sort_by_key(|fault| fault.at);
+        let mut timetable = Timetable::new(scenario.faults.clone());
         run.faults_ended_ms = scenario.faults_end().as_ms();
-        let gives_up_ms = run.faults_ended_ms + PATIENCE.max(scenario.expect.healed_within.0).as_millis() as u64;
-        let (mut faults, mut calls, all) =
-            (faults.into_iter().peekable(), calls.peekable(), Vec::from_iter(0..world.nodes()));
+        let patience_ms = PATIENCE.max(scenario.expect.healed_within.0).as_millis() as u64;
+        let mut calls = calls.peekable();
+        let all = Vec::from_iter(0..world.nodes());
         callers.unserved = load::probes(scenario);
         loop {
             let now_ms = callers.now_ms(world);
-            nemesis.advance(world);
-            while let Some(fault) = faults.next_if(|fault| fault.at.as_ms() <= now_ms) {
-                nemesis.begin(world, fault);
+            let now = Duration::from_millis(now_ms);
+            nemesis.spring_traps(world);
+            if now_ms.is_multiple_of(LOOK_EVERY_MS) || timetable.next_due() == Some(now) {
+                nemesis.pursue(world);
+            }
+            while let Some(turn) = timetable.take_turn(now, |n| nemesis.is_waiting(&scenario.faults[n])) {
+                match turn {
+                    Turn::Begin(n) => nemesis.begin(world, scenario.faults[n].clone()),
+                    Turn::End(n) => {
+                        nemesis.end(world, &scenario.faults[n]);
+                        run.faults_ended_ms = now_ms;
+                    }
+                }
             }
             while let Some(call) = calls.next_if(|call| call.at.as_millis() as u64 <= now_ms) {
                 callers.call(world, call);
             }
             callers.advance(world);
             if now_ms.checked_sub(run.faults_ended_ms).is_some_and(|since| since.is_multiple_of(LOOK_EVERY_MS))
-                && nemesis.is_over()
+                && timetable.is_over()
             {
                 let is_ready = |node: &usize| world.node(*node).is_some_and(|node| node.not_ready().is_empty());
                 run.converged_ms = run
@@ -118,7 +132,8 @@ impl Player {
                 }
             }
             run.healed_ms = run.healed_ms.or(callers.unserved.is_empty().then_some(now_ms));
-            if now_ms >= scenario.duration.as_ms() && (run.healed_ms.is_some() || now_ms >= gives_up_ms) {
+            let gives_up = timetable.is_over() && now_ms >= run.faults_ended_ms + patience_ms;
+            if now >= scenario.duration.0 + timetable.delay() && (run.healed_ms.is_some() || gives_up) {
                 break;
             }
             world.step()?;
@@ -142,12 +157,9 @@ impl Player {
         }
         run.schedule.extend(put_schedule(world, scenario, schedule::pause())?);
         run.calls_ended_ms = callers.now_ms(world);
-        while callers.now_ms(world) < run.calls_ended_ms + PATIENCE.as_millis() as u64 {
-            run.not_at_rest = (0..world.nodes()).filter_map(|node| work_at(world, node)).collect();
-            if run.not_at_rest.is_empty() {
-                run.at_rest_ms = Some(callers.now_ms(world));
-                break;
-            }
+        let mut wait = Wait::new(scenario, run);
+        while wait.goes_on(callers.now_ms(world), (0..world.nodes()).filter_map(|node| work_at(world, node)).sum(), run)
+        {
             world.pass(Duration::from_millis(LOOK_EVERY_MS))?;
         }
         Ok(())
@@ -168,17 +180,17 @@ fn put_schedule(world: &mut World, scenario: &Scenario, body: ScheduleBody) -> R
     world.end("the schedule is shown", PATIENCE, view)?.map(Some).map_err(|error| error.to_string())
 }
 
-fn work_at(world: &World, node: usize) -> Option<String> {
-    let (owes, node) = (world.host(node).store().owes(), world.node(node)?);
-    // A run that has timed out keeps its slot until its container has gone.
-    let (calls, leases) = node.look(|core, _| {
-        (
-            core.queued() + core.running().max(core.containers().map(|view| view.container.runs().len()).sum()),
-            core.granted_leases().chain(core.held_leases()).count(),
-        )
-    });
-    (owes || calls > 0 || leases > 0).then(|| {
-        format!("{calls} calls and {leases} leases at {}{}", node.id(), if owes { ", and open 202s" } else { "" })
+fn work_at(world: &World, node: usize) -> Option<Work> {
+    let owed = world.host(node).store().owed() as u64;
+    let node = world.node(node)?;
+    node.look(|core, _| {
+        let waiting = core.queued() as u64;
+        // A run that has timed out keeps its slot until its container has gone.
+        let running = core.running().max(core.containers().map(|view| view.container.runs().len()).sum()) as u64;
+        let leases = core.granted_leases().chain(core.held_leases()).count() as u64;
+        let says = vec![format!("{} calls, {leases} leases and {owed} open 202s at {}", waiting + running, core.id())];
+        let takes_slots = running + leases > 0;
+        (waiting + owed > 0 || takes_slots).then_some(Work { waiting, running, owed, takes_slots, says })
     })
 }
 

@@ -77,10 +77,10 @@ impl SimulatedStore {
     }
 
     /// Whether any activation is pending.
-    pub(super) fn owes(&self) -> bool {
+    pub(super) fn owed(&self) -> usize {
         let disk = self.disk();
         // Rows of kind 0 are calls.
-        !disk.journal.is_empty() || disk.replicated.keys().any(|(.., kind)| *kind == 0)
+        disk.journal.len() + disk.replicated.keys().filter(|(.., kind)| *kind == 0).count()
     }
 
     pub(super) fn has_cursor(&self) -> bool {

@@ -17,7 +17,7 @@ fn each_example_breaks_what_it_says_with_a_short_counterexample_and_together_the
     let (mut guarded, mut met) = (BTreeSet::new(), BTreeSet::new());
     for (name, text) in examples::ALL {
         let (_, findings) = play(name, &[]);
-        let broken: Vec<_> = findings.checks.iter().filter(|check| check.is_violated()).collect();
+        let broken: Vec<_> = findings.checks.iter().filter(|check| check.fails()).collect();
         assert_eq!(
             Vec::from_iter(broken.iter().map(|check| &check.name)),
             examples::breaks(text),
@@ -40,7 +40,7 @@ fn sleepers_save_cold_starts_and_break_no_promise_with_either_engine() {
     for engine in ["process", "docker"] {
         let [with, without] = ["300MiB", "0"].map(|swap| {
             let (_, findings) = play("sleepers", &[("mesh.engine", engine), ("mesh.swap", swap)]);
-            assert!(!findings.checks.iter().any(|check| check.is_violated()), "{engine}, {swap}");
+            assert!(!findings.checks.iter().any(|check| check.fails()), "{engine}, {swap}");
             let figure = |name| findings.figures.totals.iter().find(|it| it.name == name).unwrap().value.unwrap();
             (figure("page_outs"), figure("cold_starts"))
         });
@@ -56,7 +56,7 @@ fn within_the_protocols_assumptions_those_examples_break_nothing() {
         ("lost-disk", "journal.copies", "2"),
     ] {
         let (_, findings) = play(name, &[(key, value)]);
-        assert!(!findings.checks[0].is_violated(), "{name}: {:?}", findings.checks[0]);
+        assert!(!findings.checks[0].fails(), "{name}: {:?}", findings.checks[0]);
     }
 }
 
@@ -84,9 +84,58 @@ fn serve_beside_sick_nodes(seeds: Range<u64>) {
         let mut calm = Scenario::calm(Span::ms(110_000), seed);
         (calm.mesh.nodes, calm.mesh.secured, calm.workload.rate) = (3 + seed as u32 % 3, seed == 3, 8.0);
         let (_, Findings { checks, .. }) = play_scenario(None, &generate::scenario(calm, &[Kind::Sick], false));
-        assert!(!checks[0].is_violated(), "seed {seed}: {:?}", checks[0]);
+        assert!(!checks[0].fails(), "seed {seed}: {:?}", checks[0]);
         assert_eq!(checks.iter().find(|check| check.name.starts_with("H1_")).unwrap().word(), "held");
     }
+}
+
+#[test]
+fn a_fault_that_never_strikes_comes_first_and_is_no_pass() {
+    for (fault, why) in [
+        ("kind = 'kill', on = 'grant'", "that moment never came"),
+        ("kind = 'message', how = 'drop', messages = ['recall']", "it hit no message"),
+        ("kind = 'intent'", "no container was warm"),
+        ("kind = 'engine', how = 'kill'", "no container was running"),
+    ] {
+        // All containers are at n1. The other fault hits messages at the same time.
+        let busy = "{kind = 'message', how = 'duplicate', at = '0s', for = '2s'}";
+        let faults = format!("[{{{fault}, at = '1s', for = '1s', nodes = ['n2']}}, {busy}]");
+        let (_, findings) = play("lease-time", &[("workload.rate", "2"), ("faults", &faults)]);
+        let first = &findings.checks[0];
+        assert!(first.is_inconclusive() && first.seen.ends_with(why), "{first:?}");
+        assert!(!findings.checks[1].fails() && !findings.page().contains("<b class=held>"), "{:?}", findings.checks[1]);
+    }
+}
+
+#[test]
+fn a_fault_whose_moment_comes_after_its_end_still_strikes() {
+    let faults = "[{kind = 'kill', on = 'grant', at = '0s', for = '1ms', nodes = ['n1']}]";
+    let (_, findings) = play("lease-time", &[("faults", faults)]);
+    assert!(!findings.checks[0].fails(), "{:?}", findings.checks[0]);
+    assert!(findings.evidence.faults[0].from_ms > 1);
+}
+
+#[test]
+fn a_backlog_that_is_worked_off_breaks_no_promise() {
+    let Findings { checks, evidence, .. } = with_jobs_of(1_500);
+    assert!(!checks[0].fails(), "{:?}", checks[0]);
+    assert!(evidence.run.at_rest_ms > Some(evidence.run.calls_ended_ms + 40_000), "{:?}", evidence.run);
+}
+
+#[test]
+fn a_backlog_that_outlasts_the_run_is_inconclusive_and_not_lost() {
+    let Findings { checks, .. } = with_jobs_of(10_000);
+    assert!(!checks.iter().any(Check::is_violated), "{:?}", checks[0]);
+    for promise in ["A5_", "L7_"] {
+        assert!(checks.iter().any(|check| check.name.starts_with(promise) && check.is_inconclusive()), "{promise}");
+    }
+}
+
+/// Two jobs a second for one container, without a fault.
+fn with_jobs_of(ms: u64) -> Findings {
+    let job = format!("{{name = 'job', ms = [{ms}, {ms}], instances = 1, called_at = ['n1']}}");
+    let text = format!("duration = '10s'\nmesh.nodes = 2\nworkload = {{rate = 2, blocking = 0, actions = [{job}]}}");
+    play_scenario(None, &Scenario::parse(&text).unwrap()).1
 }
 
 #[test]

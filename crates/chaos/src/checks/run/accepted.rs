@@ -25,12 +25,13 @@ impl Evidence {
         let told = |r: &&Request| r.outcome == Outcome::Accepted && !self.run.silent.contains(&r.node);
         let accepted: Vec<&Request> = self.requests.iter().filter(told).collect();
         let is_replicated = self.is_replicated();
+        let mut unrecorded = Vec::new();
         for request in &accepted {
             let id = request.activation_id.as_deref().unwrap_or_default();
             let copies = kept.get(id).map(Vec::as_slice).unwrap_or_default();
             let Some(one) = copies.first() else {
                 if !self.may_be_lost(request) {
-                    violations.add_of(id, story, format!("{id}, accepted by {}, has no record", request.node));
+                    unrecorded.push((id, request));
                 }
                 continue;
             };
@@ -40,6 +41,16 @@ impl Evidence {
             if let Some(other) = copies.iter().copied().chain(&request.seen).find(|other| !other.is_copy_of(one)) {
                 violations.add_of(id, story, format!("{id} has had two records: {other:?} and {one:?}"));
             }
+        }
+        // A record that its caller has seen can't be one that is still owed.
+        let are_owed =
+            unrecorded.len() as u64 <= self.run.owed && unrecorded.iter().all(|(_, call)| call.seen.is_none());
+        if !are_owed {
+            for (id, request) in unrecorded {
+                violations.add_of(id, story, format!("{id}, accepted by {}, has no record", request.node));
+            }
+        } else if !unrecorded.is_empty() {
+            violations.doubt(format!("{} accepted calls still waited or ran when the run ended", unrecorded.len()));
         }
         violations.unless(
             !accepted.is_empty(),

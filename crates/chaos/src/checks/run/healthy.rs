@@ -11,29 +11,33 @@ const ANSWERED_WITHIN_MS: u64 = 2_500;
 impl Evidence {
     /// H1, if the scenario makes a node sick. It is judged while no other fault can have an effect.
     pub(super) fn healthy_nodes_serve(&self) -> Option<Check> {
-        let faults = &self.scenario.faults;
-        faults.iter().find(|fault| fault.kind == Kind::Sick)?;
+        let mut planned = Vec::from_iter(self.scenario.faults.iter().filter(|fault| fault.kind == Kind::Sick));
+        if planned.is_empty() {
+            return None;
+        }
+        planned.sort_by_key(|fault| fault.at);
         let mut violations = Violations::new(
             "H1_healthy_nodes_serve",
             "once the mesh has had time to notice a sick node, calls at the healthy nodes succeed",
         );
         let (noticed_ms, successful, mut judged) = (self.scenario.noticed_within().as_ms(), self.successful(), 0);
-        for fault in faults.iter().filter(|fault| fault.kind == Kind::Sick) {
+        let injected = self.faults.iter().filter(|fault| fault.kind == Kind::Sick);
+        for (fault, made) in planned.into_iter().zip(injected) {
             let is_disturbed = |call: &Request| {
-                let mut others = faults.iter().filter(|other| *other != fault);
-                others.any(|other| other.at.as_ms() <= call.to_ms && call.from_ms < other.ends().as_ms() + noticed_ms)
+                let mut others = self.faults.iter().filter(|other| !std::ptr::eq(*other, made));
+                others.any(|other| other.from_ms <= call.to_ms && call.from_ms < other.to_ms + noticed_ms)
             };
             let is_due = |call: &Request| {
-                call.from_ms >= fault.at.as_ms() + noticed_ms
-                    && call.from_ms + call.ms + ANSWERED_WITHIN_MS <= fault.ends().as_ms()
+                call.from_ms >= made.from_ms + noticed_ms && call.from_ms + call.ms + ANSWERED_WITHIN_MS <= made.to_ms
             };
             for call in self.calls().filter(|call| is_due(call) && !is_disturbed(call) && self.is_spared(call, fault)) {
                 judged += 1;
-                if !call.has_succeeded(&successful) || call.to_ms > fault.ends().as_ms() {
+                if !call.has_succeeded(&successful) || call.to_ms > made.to_ms {
                     let Request { n, action, node, outcome, said, .. } = call;
                     let took_ms = call.to_ms - call.from_ms;
-                    violations.add_at(
-                        call.to_ms,
+                    violations.add_late(
+                        Some(call.to_ms),
+                        self.overload(made.from_ms..call.to_ms),
                         format!("call {n} of {action} at {node}: {outcome:?} after {took_ms} ms {said}"),
                     );
                 }

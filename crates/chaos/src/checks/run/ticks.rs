@@ -31,6 +31,7 @@ impl Evidence {
         }
         let twice = twice.resting_on(ran.len(), "a tick ran");
         let why_not = match &self.run.schedule[..] {
+            _ if self.run.has_backlog => "ticks may have waited in the backlog",
             [_, end] if end.problem.is_some() => "the schedule shows that it is stopped",
             [_, end] if end.misses.len() == Tally::MOST_MISSES => {
                 "the schedule lists only its latest misses: shorten the run"

@@ -15,6 +15,9 @@ use crate::local_mesh::LocalMesh;
 impl Active {
     /// What the agents' tables must show of the fault.
     pub(super) fn in_effect(&self, fault: &Fault) -> Vec<Fault> {
+        if fault.on.is_none() {
+            return vec![fault.clone()];
+        }
         let nodes = fault.nodes.iter().filter(|id| !self.is_disarmed && !self.hit.contains(id)).cloned().collect();
         self.hit.iter().map(|id| fault.sprung_at(id)).chain([Fault { nodes, ..fault.clone() }]).collect()
     }

@@ -11,6 +11,7 @@ use embermesh_node::invoke::invocation::{self, InvokeError, Invoked, Wait};
 use embermesh_store::{ActivationRecord, ActivationStatus, Store as _};
 use serde_json::json;
 
+use crate::simulator::libc_overrides::WALL_S;
 use crate::simulator::observer::may_still_run;
 use crate::simulator::{Answered, Parameters, Pending, World, name_of, streams};
 
@@ -176,13 +177,15 @@ fn classify(request: &mut Request, answer: Answer) -> Outcome {
 }
 
 fn summary(node: usize, record: &ActivationRecord) -> Record {
+    // All times in a report count from the beginning of the simulation.
+    let simulated = |unix_ms: u64| unix_ms.saturating_add_signed(-1000 * WALL_S);
     Record {
         node: name_of(node),
         activation_id: record.activation_id.clone(),
         status: record.response.status.code(),
         indeterminate: is_indeterminate(record),
-        start_ms: record.start_ms,
-        end_ms: record.end_ms,
+        start_ms: simulated(record.start_ms),
+        end_ms: simulated(record.end_ms),
     }
 }
 

@@ -1,0 +1,152 @@
+//! The verdicts on healing and resting in time, and what excuses a missed time bound.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use super::Violations;
+use crate::checks::Check;
+use crate::evidence::{Evidence, Outcome, Request};
+use crate::{load, rest};
+
+pub(super) const OVERLOAD: &str = "the host was overloaded meanwhile";
+pub(super) const BACKLOG: &str = "the run ended before the mesh had worked off its calls: lower `workload.rate`";
+
+impl Evidence {
+    pub(super) fn views_converge(&self) -> Check {
+        let violations = Violations::new(
+            "G3_views_converge",
+            "after the last fault, every node is soon ready and knows every other",
+        );
+        self.in_time(violations, self.run.converged_ms.or(self.run.healed_ms))
+    }
+
+    pub(super) fn actions_are_served(&self) -> Check {
+        let violations =
+            Violations::new("no action starves", "after the last fault, every node soon serves every action");
+        if self.views_converge().fails() {
+            return violations.unless(false, "the views did not converge in time", String::new());
+        }
+        if self.run.healed_ms.is_none_or(|ms| ms > self.healing_due_ms()) && self.workload_was_served() {
+            return violations.check("every node served every action, while new calls waited behind others".to_owned());
+        }
+        self.in_time(violations, self.run.healed_ms)
+    }
+
+    pub(super) fn at_rest(&self) -> Check {
+        let mut violations = Violations::new(
+            "L7_no_slot_leak",
+            "after the last call no lease, no run and no waiting call is left at any node",
+        );
+        let run = &self.run;
+        if run.at_rest_ms.is_none() {
+            let stuck = run.waited_until_ms.saturating_sub(rest::patience_ms(&self.scenario))..run.waited_until_ms;
+            let what = format!("the mesh is not idle: {}", run.not_at_rest.join("; "));
+            violations.add_late(None, self.backlog().or(self.overload(stuck)), what);
+        }
+        let took_ms = run.at_rest_ms.unwrap_or_default().saturating_sub(run.calls_ended_ms);
+        violations.check(format!("idle {took_ms} ms after the last call"))
+    }
+
+    pub(super) fn backlog(&self) -> Option<&'static str> {
+        self.run.has_backlog.then_some(BACKLOG)
+    }
+
+    /// An excuse, if the host was overloaded for at least half of this time.
+    pub(super) fn overload(&self, during: Range<u64>) -> Option<&'static str> {
+        let half_ms = during.end.saturating_sub(during.start) / 2;
+        (self.overloaded_ms(during) >= half_ms.max(1)).then_some(OVERLOAD)
+    }
+
+    pub(super) fn overload_of_call(&self, call: &Request) -> Option<&'static str> {
+        let ended_ms = call.seen.as_ref().map_or(0, |record| record.end_ms.saturating_sub(self.run.began_unix_ms));
+        self.overload(call.from_ms..call.to_ms.max(ended_ms) + 1)
+    }
+
+    fn healing_due_ms(&self) -> u64 {
+        self.run.faults_ended_ms.saturating_add(self.scenario.expect.healed_within.as_ms())
+    }
+
+    fn in_time(&self, mut violations: Violations, reached_ms: Option<u64>) -> Check {
+        let due_ms = self.healing_due_ms();
+        let healing = self.run.faults_ended_ms..reached_ms.unwrap_or(self.run.calls_ended_ms);
+        let took_ms = healing.end.saturating_sub(healing.start);
+        match reached_ms {
+            None => {
+                let what = format!("the mesh never healed: {}", self.run.not_healed.join("; "));
+                violations.add_late(Some(due_ms), self.overload(healing), what);
+            }
+            Some(reached_ms) if reached_ms > due_ms => {
+                let covers_miss = self.overloaded_ms(healing.clone()) >= reached_ms - due_ms;
+                let excuse = if covers_miss { Some(OVERLOAD) } else { self.overload(healing) };
+                let what = format!("healing took {took_ms} ms, the limit is {}", self.scenario.expect.healed_within);
+                violations.add_late(Some(due_ms), excuse, what);
+            }
+            Some(_) => {}
+        }
+        violations.check(format!("healed {took_ms} ms after the last fault"))
+    }
+
+    /// Probes queue like all calls. Behind a backlog, the runs of earlier calls show that a node serves an action.
+    fn workload_was_served(&self) -> bool {
+        // Without a fault there is nothing to heal from, so any time will do.
+        let until_ms = if self.faults.is_empty() { u64::MAX } else { self.healing_due_ms() };
+        let successes = self.records.iter().filter(|record| record.status == 0);
+        let starts_ms = BTreeMap::from_iter(successes.map(|record| (&record.activation_id, record.start_ms)));
+        let ran_ms = |call: &Request| match &call.activation_id {
+            Some(id) => starts_ms.get(id)?.checked_sub(self.run.began_unix_ms),
+            None => (call.outcome == Outcome::Answered).then_some(call.to_ms.saturating_sub(call.ms)),
+        };
+        let is_in_time =
+            |call: &&Request| ran_ms(call).is_some_and(|ms| (self.run.faults_ended_ms..=until_ms).contains(&ms));
+        let served =
+            BTreeSet::from_iter(self.requests.iter().filter(is_in_time).map(|call| (&call.node, &call.action)));
+        let ids = self.scenario.node_ids();
+        let actions = &self.scenario.workload.actions;
+        load::probes(&self.scenario)
+            .into_iter()
+            .all(|(node, action)| served.contains(&(&ids[node], &actions[action].name)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::Sample;
+    use crate::scenario::{Scenario, Span};
+
+    /// A run of a minute, whose host was overloaded in these seconds.
+    fn overloaded(seconds: Range<u64>) -> Evidence {
+        let sample = |second: u64| Sample {
+            from_ms: second * 1000,
+            to_ms: second * 1000 + 1000,
+            waited: Some(if seconds.contains(&second) { 0.9 } else { 0.1 }),
+            late_ms: 1,
+        };
+        Evidence { host: (0..60).map(sample).collect(), ..Evidence::before(Scenario::calm(Span::ms(60_000), 0)) }
+    }
+
+    #[test]
+    fn late_healing_is_excused_only_by_enough_overload_at_that_time() {
+        for (seconds, converged_ms, word) in [
+            (0..60, Some(19_000), "held"),
+            (0..0, Some(23_000), "VIOLATED"),
+            (0..12, Some(23_000), "VIOLATED"),
+            (12..15, Some(23_000), "INCONCLUSIVE"),
+            (12..15, None, "VIOLATED"),
+            (10..40, None, "INCONCLUSIVE"),
+        ] {
+            let mut evidence = overloaded(seconds.clone());
+            evidence.run.faults_ended_ms = 10_000;
+            evidence.run.calls_ended_ms = 60_000;
+            evidence.run.converged_ms = converged_ms;
+            assert_eq!(evidence.views_converge().word(), word, "{seconds:?}, {converged_ms:?}");
+        }
+    }
+
+    #[test]
+    fn one_stall_excuses_no_leaked_slot() {
+        let mut evidence = overloaded(40..41);
+        evidence.run.waited_until_ms = 60_000;
+        assert!(evidence.at_rest().is_violated());
+    }
+}
