@@ -139,21 +139,23 @@ def check_bundle(new: str, old: str, folder: Path) -> None:
     (code / "main.py").write_text(PYTHON["code"])
     with agent([old], folder / "old", 4096, [f"--mesh={mesh}"]) as older:
 
-        def deploy(api: HTTPConnection, *options: str) -> str:
+        def deploy(api: HTTPConnection, *options: str) -> None:
             command = [new, f"--api=http://127.0.0.1:{api.port}", "deploy", str(code), *options]
-            done = subprocess.run(command, capture_output=True, text=True, check=False, env={"HOME": str(folder)})
-            return done.stderr
+            subprocess.check_output(command, env={"HOME": str(folder)})
 
         deploy(older, "--name=small")
         expect("the older node runs a main.py", ask(older, "POST", ACTIONS + "small" + WAIT, {"n": 2})[0], 200)
         (code / "weights").write_bytes(os.urandom(50 << 20))
-        expect("it refuses large code", "before 0.4" in deploy(older), True)
+        deploy(older)
+        expect("it runs large code", ask(older, "POST", ACTIONS + "code" + WAIT, {"n": 2})[0], 200)
         with agent([new], folder / "new", 1024, joining(mesh)) as api:
-            call(api, "POST", ACTIONS + "small" + WAIT, {"n": 2})
-            name = ask(older, "GET", "/mesh/v1/status")[1]["node_id"]
-            expect("a deployment of large code names it", name in deploy(api).partition("warning")[2], True)
-            expect("that code runs beside it", ask(api, "POST", ACTIONS + "code" + WAIT, {"n": 2})[0], 200)
-            expect("the mesh keeps its limits", "memory_max_mb" in deploy(api, "--memory=1024"), True)
+            call(api, "POST", ACTIONS + "code" + WAIT, {"n": 2})
+            for uploader, runner in ((older, api), (api, older)):
+                name = ask(runner, "GET", "/mesh/v1/status")[1]["node_id"]
+                (code / "weights").write_bytes(os.urandom(50 << 20))
+                deploy(uploader, f"--name=at-{name}", f"--require=node={name}")
+                result = json.loads(call(runner, "POST", f"{ACTIONS}at-{name}{WAIT}", {"n": 2}))
+                expect(f"{name} runs large code that its peer was given", result, {"twice": 4})
 
 
 def joining(mesh: str) -> list[str]:

@@ -24,6 +24,6 @@ pub mod trace;
 #[macro_export]
 macro_rules! release {
     () => {
-        "0.4.0"
+        "0.5.0"
     };
 }
