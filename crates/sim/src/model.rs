@@ -65,11 +65,12 @@ impl Mesh {
         Self { setting, goals: Arc::default() }
     }
 
-    /// Explores all states, or as many as `limit` allows.
-    pub fn check(self, limit: Duration, threads: usize) -> Report {
+    /// Explores all states, but gives up after `most_states`, which counts a state each time that it is reached.
+    pub fn check(self, most_states: usize, threads: usize) -> Report {
         let begun = Instant::now();
         let (goals, setting) = (self.goals.clone(), self.setting.clone());
-        let checker = self.checker().threads(threads).timeout(limit).finish_when(HasDiscoveries::AnyFailures);
+        let checker =
+            self.checker().threads(threads).target_state_count(most_states).finish_when(HasDiscoveries::AnyFailures);
         let checker = checker.spawn_dfs().join();
         let took = begun.elapsed();
         let reached = goals.load(Ordering::Relaxed);
@@ -82,7 +83,7 @@ impl Mesh {
             unique: checker.unique_state_count(),
             depth: checker.max_depth(),
             took,
-            complete: took < limit && violation.is_none(),
+            complete: checker.state_count() < most_states && violation.is_none(),
             reached,
             missing: setting.missing(reached),
             violation,

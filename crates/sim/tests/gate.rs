@@ -5,7 +5,6 @@
 #![allow(clippy::unwrap_used)]
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::time::Duration;
 
 use embermesh_core::mutations::{Mutation, set};
 use embermesh_core::time::{MS, SECOND};
@@ -29,8 +28,8 @@ const BEYOND_THE_MODEL: [Mutation; 5] = [
     Mutation::BusyLeaked,
     Mutation::BusyTakenBack,
 ];
-/// The time limit for one configuration.
-const LIMIT: Duration = Duration::from_secs(600);
+/// Of one configuration, whose states a bug may make endless.
+const MOST_STATES: usize = 10_000_000;
 
 /// A checker's report of a bug.
 struct Caught {
@@ -156,7 +155,7 @@ fn by_model(mutation: Mutation, counts: Counts<'_>) -> Option<Caught> {
     let settings = if Mutation::STREAMS.contains(&mutation) { Setting::with_streams() } else { Setting::small() };
     for setting in settings.into_iter().take(CONFIGURATIONS).filter(may_show) {
         let name = setting.name;
-        let report = Mesh::new(setting).check(LIMIT, 2);
+        let report = Mesh::new(setting).check(MOST_STATES, 2);
         states += report.states;
         if let Some((violation, path)) = report.violation.filter(|(v, _)| counts(v.invariant)) {
             let after = format!("{states} states, {} moves, {name}", path.len());

@@ -5,7 +5,6 @@
 //! checks the invariants in every state, and reports a state that has no moves but is not quiescent.
 
 use std::collections::HashMap;
-use std::time::{Duration, Instant};
 
 use embermesh_core::history::Violation;
 
@@ -24,8 +23,8 @@ pub enum Paths {
     Cycle(Vec<Move>),
     /// This path leads to a violation.
     Violation(Violation, Vec<Move>),
-    /// The search timed out.
-    TimedOut(usize),
+    /// The search gave up after so many different states.
+    TooMany(usize),
 }
 
 /// A state on the path, and its untried moves.
@@ -37,8 +36,7 @@ struct Step {
 }
 
 impl Mesh {
-    pub fn paths(&self, limit: Duration) -> Paths {
-        let until = Instant::now() + limit;
+    pub fn paths(&self, most_states: usize) -> Paths {
         let first = Step::new(State::first(&self.setting), None);
         if let Some(violation) = first.state.verdict() {
             return Paths::Violation(violation, Vec::new());
@@ -69,8 +67,8 @@ impl Mesh {
             }
             on_path.insert(step.fingerprint, true);
             path.push(step);
-            if on_path.len().is_multiple_of(1_024) && Instant::now() > until {
-                return Paths::TimedOut(on_path.len());
+            if on_path.len() > most_states {
+                return Paths::TooMany(on_path.len());
             }
         }
         Paths::End { states: on_path.len(), missing: self.setting.missing(reached) }

@@ -2,12 +2,11 @@
 
 use std::sync::Mutex;
 use std::thread;
-use std::time::Duration;
 
 use embermesh_sim::model::{Goal, Mesh, Paths, Setting};
 
-/// Longer than any small configuration takes; one that is not done by then fails.
-const LIMIT: Duration = Duration::from_secs(1_200);
+/// More than any small configuration has. Unlike a time limit, it gives the same verdict on a busy machine.
+const MOST_STATES: usize = 20_000_000;
 
 /// Checks the liveness of R5, L7 and A4. Each quiescent state is checked for unfinished work, so it is enough that
 /// every path reaches one. The search also checks the invariants in every state.
@@ -47,7 +46,7 @@ fn walk_all_paths(settings: Vec<Setting>) {
     let walk = || {
         while let Some(setting) = next() {
             let name = setting.name;
-            match Mesh::new(setting).paths(LIMIT) {
+            match Mesh::new(setting).paths(MOST_STATES) {
                 Paths::End { states, missing } if missing.is_empty() => {
                     println!("{name}: all paths end, {states} states")
                 }
@@ -76,8 +75,8 @@ fn the_reductions_reach_the_same_goals_under_each_kind_of_fault() {
 fn compare_reductions(settings: impl Iterator<Item = Setting>) {
     for setting in settings {
         let name = setting.name;
-        let unreduced = Mesh::new(Setting { unreduced: true, ..setting.clone() }).check(LIMIT, 2);
-        let reduced = Mesh::new(setting).check(LIMIT, 2);
+        let unreduced = Mesh::new(Setting { unreduced: true, ..setting.clone() }).check(MOST_STATES, 2);
+        let reduced = Mesh::new(setting).check(MOST_STATES, 2);
         println!("{name}: {} different states, of {}", reduced.unique, unreduced.unique);
         assert!(unreduced.complete && reduced.complete, "{name}: {unreduced:#?} {reduced:#?}");
         assert_eq!(unreduced.reached, reduced.reached, "{name}");
@@ -103,34 +102,34 @@ mod long {
 
 /// A run that proves nothing must not pass for proof.
 #[test]
-fn a_configuration_that_misses_a_goal_or_times_out_fails() {
+fn a_configuration_that_misses_a_goal_or_has_too_many_states_fails() {
     let [calm, ..] = &Setting::small()[..] else { panic!("there are none") };
     // Nothing fails in it.
     let blind = Setting { name: "blind", expects: &[Goal::Grant, Goal::NotBegun], ..calm.clone() };
-    let failure = failure_of(blind, LIMIT, 1);
+    let failure = failure_of(blind, MOST_STATES, 1);
     assert_eq!(failure.as_deref(), Some("blind: never reached [NotBegun], so it proves nothing"));
-    let slow = Setting { name: "slow", ..calm.clone() };
-    let failure = failure_of(slow, Duration::from_millis(1), 1);
-    assert_eq!(failure.as_deref(), Some("slow: not done after 1ms"));
-    assert_eq!(failure_of(calm.clone(), LIMIT, 1), None);
+    let large = Setting { name: "large", ..calm.clone() };
+    let failure = failure_of(large, 10, 1);
+    assert_eq!(failure.as_deref(), Some("large: not done after 10 states"));
+    assert_eq!(failure_of(calm.clone(), MOST_STATES, 1), None);
 }
 
 fn check(settings: impl Iterator<Item = Setting>) {
     let only = std::env::var("EMBERMESH_MODEL").unwrap_or_default();
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse().ok());
-    let limit = number("EMBERMESH_MODEL_SECONDS").map_or(LIMIT, Duration::from_secs);
-    let threads = number("EMBERMESH_MODEL_THREADS").unwrap_or(2) as usize;
+    let most_states = number("EMBERMESH_MODEL_STATES").unwrap_or(100 * MOST_STATES);
+    let threads = number("EMBERMESH_MODEL_THREADS").unwrap_or(2);
     let settings: Vec<_> = settings.filter(|s| s.name.contains(&only)).collect();
     let is_whole_name = settings.iter().any(|s| s.name == only);
     let settings = settings.into_iter().filter(|s| !is_whole_name || s.name == only);
-    let failures: Vec<_> = settings.filter_map(|setting| failure_of(setting, limit, threads)).collect();
+    let failures: Vec<_> = settings.filter_map(|setting| failure_of(setting, most_states, threads)).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
-/// Checks a configuration. Describes any violation, missed goal or timeout.
-fn failure_of(setting: Setting, limit: Duration, threads: usize) -> Option<String> {
+/// Checks a configuration. Describes any violation, missed goal or excess of states.
+fn failure_of(setting: Setting, most_states: usize, threads: usize) -> Option<String> {
     let name = setting.name;
-    let report = Mesh::new(setting).check(limit, threads);
+    let report = Mesh::new(setting).check(most_states, threads);
     println!(
         "{name}: {} states, {} different, depth {}, {:.1} s",
         report.states,
@@ -142,7 +141,7 @@ fn failure_of(setting: Setting, limit: Duration, threads: usize) -> Option<Strin
         return Some(format!("{name}: {violation}\n{path:#?}"));
     }
     if !report.complete {
-        return Some(format!("{name}: not done after {limit:?}"));
+        return Some(format!("{name}: not done after {most_states} states"));
     }
     let missing = report.missing;
     (!missing.is_empty()).then(|| format!("{name}: never reached {missing:?}, so it proves nothing"))
