@@ -2,7 +2,6 @@
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use embermesh::harness::poll;
@@ -10,8 +9,7 @@ use embermesh::harness::processes::processes_of;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-/// One at a time: each wants the machine for itself.
-static ALONE: Mutex<()> = Mutex::new(());
+use crate::support::take_turn;
 
 #[test]
 fn the_demo_shows_every_step_and_leaves_nothing_running() {
@@ -36,7 +34,7 @@ fn the_demo_shows_every_step_on_docker_and_leaves_nothing_running() {
 
 #[test]
 fn a_demo_of_which_a_step_can_not_happen_fails_and_says_which() {
-    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = take_turn("demo");
     let mut demo = started(&["demo"]);
     let cluster = format!("demo-{}", demo.id());
     let mut told = BufReader::new(demo.stderr.take().unwrap()).lines().map_while(Result::ok);
@@ -55,7 +53,7 @@ fn a_demo_of_which_a_step_can_not_happen_fails_and_says_which() {
 
 #[test]
 fn a_replay_counts_containers_and_failed_calls_and_refuses_a_node_that_is_not_there() {
-    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = take_turn("demo");
     let replay = |node: u32| {
         let call = |action, run_ms| serde_json::json!({"at_us": 0, "node": node, "action": action, "run_ms": run_ms});
         let trace = serde_json::json!({
@@ -80,7 +78,7 @@ fn a_replay_counts_containers_and_failed_calls_and_refuses_a_node_that_is_not_th
 
 #[test]
 fn an_interrupted_demo_fails_and_leaves_nothing_running() {
-    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = take_turn("demo");
     for step in ["start", "reuse"] {
         let mut demo = started(&["demo"]);
         let cluster = format!("demo-{}", demo.id());
@@ -96,7 +94,7 @@ fn an_interrupted_demo_fails_and_leaves_nothing_running() {
 
 #[test]
 fn a_demo_that_is_kept_can_be_talked_to_and_ended_as_it_says() {
-    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = take_turn("demo");
     let demo = started(&["demo", "--keep"]);
     let cluster = format!("demo-{}", demo.id());
     let output = demo.wait_with_output().unwrap();
@@ -139,7 +137,7 @@ fn started(args: &[&str]) -> Child {
 
 /// Its figures, and the name of its mesh.
 fn demo(options: &[&str]) -> (serde_json::Value, String) {
-    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let _turn = take_turn("demo");
     let began = Instant::now();
     let demo = started(&[&["demo", "--json"], options].concat());
     let cluster = format!("demo-{}", demo.id());

@@ -19,15 +19,11 @@ mod run;
 mod support;
 mod testbed;
 
-use std::sync::{Mutex, PoisonError};
 use std::thread;
 
 use embermesh_node::config::EngineKind;
 
 pub(crate) const NODES: usize = 5;
-
-/// Runs take turns, because their checks have time limits.
-static ALONE: Mutex<()> = Mutex::new(());
 
 #[test]
 #[ignore = "needs root"]
@@ -43,7 +39,8 @@ fn five_agents_with_containers_of_docker_bear_a_nemesis_and_keep_every_promise()
 }
 
 fn alone_in_a_thread(engine: EngineKind) {
-    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+    // Runs take turns, because their checks have time limits.
+    let _turn = support::take_turn("nemesis");
     // A run moves its thread into new namespaces permanently.
     let runner = thread::spawn(move || run::run(engine));
     if let Err(panic) = runner.join() {

@@ -1,6 +1,5 @@
 //! One agent: the real binary, as a process of its own.
 
-use std::collections::HashSet;
 use std::fs;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::ops::Deref;
@@ -8,7 +7,6 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Output, Stdio};
 use std::sync::atomic::AtomicBool;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use embermesh::harness::AgentProcess;
@@ -17,6 +15,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::api::Api;
+use super::locks::reserve_port;
 use super::place::runtime_folders;
 use super::{Place, SOON, Settings, poll, until};
 
@@ -282,14 +281,12 @@ pub(crate) fn container_folders(data_dir: &Path) -> Vec<String> {
         .collect()
 }
 
-/// An address of loopback that is free for TCP and UDP, and was not given to another test of this process.
+/// An address of loopback that is free for TCP and UDP, and was not given to another test.
 pub(crate) fn free_address() -> SocketAddr {
-    static GIVEN: Mutex<Option<HashSet<u16>>> = Mutex::new(None);
     for _ in 0..1000 {
         let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
         let address = udp.local_addr().unwrap();
-        let mut given = GIVEN.lock().unwrap_or_else(PoisonError::into_inner);
-        if TcpListener::bind(address).is_ok() && given.get_or_insert_default().insert(address.port()) {
+        if TcpListener::bind(address).is_ok() && reserve_port(address.port()) {
             return address;
         }
     }

@@ -4,13 +4,12 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::process::Command;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use tempfile::NamedTempFile;
 
-use super::until;
+use super::{take_turn, until};
 
 /// A loop device, since not every file system takes a swap file. It is removed with this value.
 pub(crate) struct Swap {
@@ -18,20 +17,19 @@ pub(crate) struct Swap {
     /// The device below it. The kernel throttles no writes that it knows to be swap.
     disk: String,
     _file: NamedTempFile,
-    _alone: MutexGuard<'static, ()>,
+    _turn: File,
 }
 
 impl Swap {
     pub(crate) fn of(mb: u64) -> Self {
-        static HOST: Mutex<()> = Mutex::new(());
-        let alone = HOST.lock().unwrap_or_else(PoisonError::into_inner);
+        let turn = take_turn("swap");
         let others = fs::read_to_string("/proc/swaps").unwrap();
         assert_eq!(others.lines().count(), 1, "this test needs a host without swap:\n{others}");
         let file = NamedTempFile::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         File::set_len(file.as_file(), mb << 20).unwrap();
         let attach = |path: &str| run("losetup", &["--find", "--show", "--direct-io=on", path]).trim().to_owned();
         let disk = attach(file.path().to_str().unwrap());
-        let swap = Self { device: attach(&disk), disk, _file: file, _alone: alone };
+        let swap = Self { device: attach(&disk), disk, _file: file, _turn: turn };
         run("mkswap", &[&swap.device]);
         run("swapon", &[&swap.device]);
         swap
