@@ -13,7 +13,7 @@ const OWN_FUNCTIONS: &str = "
 duration = '4s'
 mesh = {nodes = 2, secured = true}
 workload.trace = 'calls.csv'
-workload.actions = [{name = 'py', file = 'a.py', params.who = 'Ada'}, {name = 'js', file = 'a.js', namespace = 'shop'}]
+workload.actions = [{name = 'py', file = 'a.py', params.who = 'Ada', runs_at = 'n1'}, {name = 'js', file = 'a.js', namespace = 'shop'}]
 expect.failed_share = 0.0
 faults = [{kind = 'message', at = '0s', for = '2s', how = 'duplicate'}, {kind = 'memory', at = '0s', for = '2s', nodes = ['n1'], memory = '256MiB'}]
 ";
@@ -34,7 +34,7 @@ fn python_and_javascript_get_the_calls_of_a_trace_in_a_secured_mesh() {
     tool.file("mine/scenario.toml", OWN_FUNCTIONS);
     let run = &format!("run --scenario mine/scenario.toml --report report {PATIENT}");
     expect_words(&tool.says(2, run), &["calls.csv", "at_ms"]);
-    tool.file("mine/calls.csv", "at_ms,action,node\n50,py,n1\n300,js,n2\n900,py,n2\n1000,other,n1\n");
+    tool.file("mine/calls.csv", "at_ms,action,node\n50,py,n1\n300,js,n2\n900,py,n2\n1000,other,n1\n3500,py,n2\n");
     expect_words(&tool.says(1, run), &["a.js"]);
     tool.file("mine/a.py", "def main(args):\n    return {'hello': args['who']}\n");
     tool.file("mine/a.js", "function main() { return {} }");

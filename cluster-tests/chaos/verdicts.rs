@@ -19,13 +19,13 @@ faults = [
 ]
 ";
 
-/// The fault lets the mesh heal before the jobs come.
+/// The early fault lets the mesh heal before the jobs come, so that the calls end while all of them are owed.
 const LATE_JOBS: &str = "
 duration = '5s'
 mesh.nodes = 2
 workload = {trace = 'calls.csv', actions = [{name = 'job', instances = 1}]}
-expect.healed_within = '60s'
 faults = [{kind = 'delay', at = '0s', for = '100ms', nodes = ['n2'], delay = '5ms'}]
+expect.healed_within = '60s'
 ";
 
 #[test]

@@ -81,10 +81,10 @@ pub struct Run {
     /// The 202s that still waited or ran then.
     #[serde(default)]
     pub owed: u64,
-    /// Names the agents that were killed because they did not leave in time.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub late_to_leave: Option<String>,
-    /// Agents that exited unexpectedly or did not respond.
+    /// Agents that did not answer or leave in time at the run's end.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub late_agents: Vec<String>,
+    /// Agents that exited unexpectedly or failed a request.
     #[serde(rename = "agents_astray")]
     pub agent_failures: Vec<String>,
     /// Nodes that did not return their records.

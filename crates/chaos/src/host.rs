@@ -52,12 +52,12 @@ impl Evidence {
         &self.host[..self.host.partition_point(|sample| sample.from_ms < self.run.calls_ended_ms)]
     }
 
-    /// For how much of this time the host was overloaded.
-    pub(crate) fn overloaded_ms(&self, during: Range<u64>) -> u64 {
+    /// For how much of this time the host was in such a state.
+    pub(crate) fn host_ms(&self, during: Range<u64>, is_such: fn(&Sample) -> bool) -> u64 {
         let later = &self.host[self.host.partition_point(|sample| sample.to_ms <= during.start)..];
         let samples = later.iter().take_while(|sample| sample.from_ms < during.end);
-        let overloaded = samples.filter(|sample| sample.is_overloaded());
-        overloaded.map(|sample| sample.to_ms.min(during.end).saturating_sub(sample.from_ms.max(during.start))).sum()
+        let such = samples.filter(|sample| is_such(sample));
+        such.map(|sample| sample.to_ms.min(during.end).saturating_sub(sample.from_ms.max(during.start))).sum()
     }
 }
 

@@ -11,7 +11,7 @@ const LONGEST_WAIT_MS: u64 = 300_000;
 const LEAST_PATIENCE_MS: u64 = 30_000;
 
 /// What one node, or all of them, have not finished.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Work {
     pub waiting: u64,
     pub running: u64,

@@ -1,7 +1,7 @@
 //! Decides when a scenario's faults begin and end, on real agents and in the simulator.
 //!
 //! A fault lasts its full length, however late it began. One that has not struck by then gets overtime. The later
-//! faults move back by as much, so that faults which were planned apart never overlap.
+//! faults move back by as much, so that a node never gets two that exclude each other.
 
 use std::time::Duration;
 

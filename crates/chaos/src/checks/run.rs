@@ -1,6 +1,7 @@
 //! The verdicts by what callers, actions and the host have seen.
 
 mod accepted;
+mod backlog;
 mod deadlines;
 mod faults;
 mod healthy;
@@ -57,7 +58,7 @@ impl Evidence {
     /// The history of a killed or crashed agent may lack its last line.
     pub(crate) fn may_have_been_killed(&self, id: &str) -> bool {
         let killed = |made: &InjectedFault| made.kind.ends_agent() && made.nodes.iter().any(|node| node == id);
-        let has_failed = !self.run.agent_failures.is_empty() || self.run.late_to_leave.is_some();
+        let has_failed = !self.run.agent_failures.is_empty() || !self.run.late_agents.is_empty();
         self.faults.iter().any(killed) || has_failed || self.run.stage == Stage::RunningMesh
     }
 
@@ -279,9 +280,9 @@ impl Evidence {
         let mut violations =
             Violations::new("agents stay up", "no agent crashes or panics, and each agent leaves on request");
         self.run.agent_failures.iter().chain(&self.run.panics).for_each(|what| violations.add(what.clone()));
-        if let Some(what) = &self.run.late_to_leave {
-            let leaving = self.run.waited_until_ms..self.host.last().map_or(0, |sample| sample.to_ms);
-            violations.add_late(None, self.backlog().or(self.overload(leaving)), what.clone());
+        for what in &self.run.late_agents {
+            let ending = self.run.calls_ended_ms..self.host.last().map_or(0, |sample| sample.to_ms);
+            violations.add_late(None, self.backlog().or(self.overload(ending)), what.clone());
         }
         violations.check(format!("{} agents", self.run.nodes.len()))
     }
@@ -293,11 +294,20 @@ impl Evidence {
         let made = self.calls().count() as u64;
         let successful = self.successful();
         let failed = self.calls().filter(|call| !call.has_succeeded(&successful));
-        let overloaded = failed.filter(|call| self.overload_of_call(call).is_some()).count() as u64;
+        let backlog = self.backlog_before(None);
+        let mut crowded_out = self.run.owed;
+        let mut overloaded = 0;
+        for call in failed {
+            if call.outcome == Outcome::Refused && backlog.fills(call.from_ms..call.to_ms) {
+                crowded_out += 1;
+            } else if self.overload_of_call(call).is_some() {
+                overloaded += 1;
+            }
+        }
         // An excuse counts if the expectation would be met with the calls that it covers.
         let mut demand = |is_met: &dyn Fn(u64) -> bool, what: String| {
             if !is_met(succeeded) {
-                let excuses = [(self.run.owed, BACKLOG), (self.run.owed + overloaded, OVERLOAD)];
+                let excuses = [(crowded_out, BACKLOG), (crowded_out + overloaded, OVERLOAD)];
                 let excuse = excuses.into_iter().find(|(calls, _)| is_met(made.min(succeeded + calls)));
                 violations.add_late(None, excuse.map(|(_, excuse)| excuse), what);
             }

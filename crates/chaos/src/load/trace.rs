@@ -1,5 +1,6 @@
 //! Reads recorded calls: a JSON list of activations, or a CSV file as programs and spreadsheets save it.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use csv::{ReaderBuilder, StringRecord, Trim};
@@ -61,8 +62,10 @@ fn parse_csv(text: &str) -> Result<Vec<Row>, String> {
     let heads: StringRecord = heads.iter().map(str::to_lowercase).collect();
 
     let cells = records.iter().flat_map(|record| heads.iter().zip(record));
-    let numbers = cells.filter(|(head, _)| NUMBER_COLUMNS.contains(head)).map(|(_, cell)| cell);
-    let sheet = Sheet { decimal_mark: decimal_mark_of(numbers), delimiter, heads };
+    let numbers = Vec::from_iter(cells.filter(|(head, cell)| NUMBER_COLUMNS.contains(head) && !cell.is_empty()));
+    let shown_mark = decimal_mark_of(numbers.iter().map(|(_, cell)| *cell));
+    let by_program = delimiter != b';' && has_fixed_decimals(&numbers);
+    let sheet = Sheet { decimal_mark: shown_mark.or(by_program.then_some('.')), heads };
     let row = |record| sheet.row(record).map_err(|why| format!("row {}: {why}", line_of(record, text)));
     records.iter().map(row).collect()
 }
@@ -70,7 +73,6 @@ fn parse_csv(text: &str) -> Result<Vec<Row>, String> {
 /// How the rows of one CSV file are written.
 struct Sheet {
     heads: StringRecord,
-    delimiter: u8,
     /// Known if some number shows it, as `20.5` or `1,200,000` do.
     decimal_mark: Option<char>,
 }
@@ -95,12 +97,14 @@ impl Sheet {
     }
 
     fn number(&self, cell: &str) -> Result<f64, String> {
+        // Excel saves a Unix time in milliseconds with six digits.
+        if cell.strip_suffix("E+12").is_some_and(|digits| digits.len() < 13) {
+            return Err("has lost digits: save the column as plain numbers".to_owned());
+        }
         match MARKS.map(|mark| number_with(mark, cell)) {
             [Some(with_point), Some(with_comma)] if with_point != with_comma => match self.decimal_mark {
                 Some('.') => Ok(with_point),
                 Some(_) => Ok(with_comma),
-                // Programs write decimal points, and commas between the cells.
-                None if self.delimiter == b',' && cell.contains('.') => Ok(with_point),
                 None => Err(format!("may mean {with_point} or {with_comma}: save the numbers without thousands marks")),
             },
             [with_point, with_comma] => with_point.or(with_comma).ok_or_else(|| "is no number".to_owned()),
@@ -119,13 +123,21 @@ fn decimal_mark_of<'a>(cells: impl Iterator<Item = &'a str>) -> Option<char> {
     shown.all(|mark| mark == first).then_some(first)
 }
 
+/// Whether the numbers look like a program's: without commas, and in each column all or none with a point.
+fn has_fixed_decimals(cells: &[(&str, &str)]) -> bool {
+    let mut has_point = BTreeMap::new();
+    cells.iter().all(|(head, cell)| {
+        !cell.contains(',') && *has_point.entry(head).or_insert(cell.contains('.')) == cell.contains('.')
+    })
+}
+
 /// Reads a number with this decimal mark. The other mark may group its digits.
 fn number_with(decimal_mark: char, cell: &str) -> Option<f64> {
     let (whole, fraction) = cell.split_at(cell.find(decimal_mark).unwrap_or(cell.len()));
     let groups = Vec::from_iter(whole.split(|c| MARKS.contains(&c) || SPACERS.contains(&c)));
-    if let [first, .., last] = groups[..] {
+    if let [first, middle @ .., last] = &groups[..] {
         let leads = (1..=3).contains(&first.len()) && !first.starts_with('0');
-        if !leads || last.len() != 3 {
+        if !leads || last.len() != 3 || middle.iter().any(|group| !(2..=3).contains(&group.len())) {
             return None;
         }
     }
@@ -156,7 +168,7 @@ mod tests {
             "\"sep=|\"\nat_ms|action|ms\n1\u{202f}020,5|b|7\n1'000|a|",
             "sep=,\nat_ms,action,ms\n\"1,020.5\",b,7\n\"1,000\",a,",
             "at_ms\taction\tms\n20.500\tb\t7.000\n0.000\ta\t",
-            "at_ms,action,ms\n20.500,b,7e0\n0,a,",
+            "at_ms,action,ms\n21.500,b,7e0\n1.000,a,",
             r#"[{"name": "b", "start": 21.5, "duration": 7, "end": 9}, {"name": "a", "start": 1}]"#,
         ] {
             let rows: Vec<_> = parse(text).unwrap().into_iter().map(|row| (row.at_ms, row.action, row.ms)).collect();
@@ -171,6 +183,8 @@ mod tests {
             ("at_ms,action\r\n1,a\r\n\r\nNaN,b", "row 4: `NaN`"),
             ("at_ms,action,ms\n0,a,\"1,200\"", "row 2: `1,200` in the column ms may mean 1200 or 1.2"),
             ("sep=;\nat_ms;action\n0;a\n1.200;a", "row 4: `1.200` in the column at_ms may mean 1.2 or 1200"),
+            ("at_ms,action\n800,a\n1.200,a", "row 3: `1.200`"),
+            ("start,name\n1.76723E+12,a", "row 2: `1.76723E+12` in the column start has lost digits"),
             ("at_ms,action,ms\n0,a,1,200", "row 2: it has 4 cells under 3 headings"),
         ] {
             let error = parse(text).unwrap_err();

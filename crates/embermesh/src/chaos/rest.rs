@@ -1,6 +1,6 @@
 //! Watches the agents after the last call, until they are idle or the run gives up.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use embermesh_chaos::evidence::{Run, Stage};
@@ -32,15 +32,26 @@ pub(super) async fn wait(
     let mut told_ms = run.calls_ended_ms;
     let is_shared = run.stage == Stage::RunningMesh;
     let mut unrecorded = if is_shared { caller.unrecorded() } else { BTreeSet::new() };
+    let mut last_known = BTreeMap::<String, Work>::new();
     loop {
         let nodes =
             Vec::from_iter(mesh.nodes.iter_mut().filter_map(|node| node.exit_status().is_none().then_some(&*node)));
-        let mut work: Work = join_all(nodes.iter().map(|node| work_at(node, scenario))).await.into_iter().sum();
+        let answers = join_all(nodes.iter().map(|node| work_at(node, scenario))).await;
+        let of_nodes = nodes.iter().zip(answers).map(|(node, answer)| {
+            // A node that does not answer keeps its last counts, so its calls look neither done nor lost.
+            let last = last_known.entry(node.id.clone()).or_default();
+            match answer {
+                Ok(work) => *last = work,
+                Err(error) => last.says = vec![format!("{} did not report its state: {error:#}", node.id)],
+            }
+            last.clone()
+        });
+        let mut work: Work = of_nodes.sum();
         if is_shared {
             // The nodes count other people's calls too.
             forget_recorded(&mut unrecorded, &nodes, scenario).await;
             work.owed = work.owed.min(unrecorded.len() as u64);
-            work.waiting = work.owed;
+            work.waiting = work.owed.min(work.waiting + work.running);
             work.running = 0;
         }
         let counts =
@@ -74,22 +85,16 @@ async fn forget_recorded(activations: &mut BTreeSet<String>, nodes: &[&LocalNode
 }
 
 /// Counts all calls of the node, and names the leases and slots of the scenario's namespaces.
-async fn work_at(node: &LocalNode, scenario: &Scenario) -> Work {
+async fn work_at(node: &LocalNode, scenario: &Scenario) -> anyhow::Result<Work> {
     let actions = scenario.actions();
     let is_own = |namespace: &str| actions.iter().any(|action| action.namespace() == namespace);
-    let looked = async {
-        let status: Status = query(node, "/mesh/v1/status").await?;
-        let leases: Leases = query(node, "/mesh/v1/leases").await?;
-        let Containers { containers, .. } = query(node, "/mesh/v1/containers").await?;
-        let leases = leases.granted.iter().chain(&leases.held).filter(|lease| is_own(&lease.namespace));
-        let mut says = Vec::from_iter(leases.map(|lease| format!("lease {} at {}", lease.lease_id, node.id)));
-        let taken = containers.iter().filter(|c| c.busy + c.leased > 0 && is_own(&c.namespace));
-        says.extend(taken.map(|c| format!("{} with {} busy and {} leased", c.container_id, c.busy, c.leased)));
-        let takes_slots = !says.is_empty();
-        anyhow::Ok(Work { waiting: status.queued, running: status.running, owed: status.owed, takes_slots, says })
-    };
-    looked.await.unwrap_or_else(|error| Work {
-        says: vec![format!("{} did not report its state: {error:#}", node.id)],
-        ..Work::default()
-    })
+    let status: Status = query(node, "/mesh/v1/status").await?;
+    let leases: Leases = query(node, "/mesh/v1/leases").await?;
+    let Containers { containers, .. } = query(node, "/mesh/v1/containers").await?;
+    let leases = leases.granted.iter().chain(&leases.held).filter(|lease| is_own(&lease.namespace));
+    let mut says = Vec::from_iter(leases.map(|lease| format!("lease {} at {}", lease.lease_id, node.id)));
+    let taken = containers.iter().filter(|c| c.busy + c.leased > 0 && is_own(&c.namespace));
+    says.extend(taken.map(|c| format!("{} with {} busy and {} leased", c.container_id, c.busy, c.leased)));
+    let takes_slots = !says.is_empty();
+    Ok(Work { waiting: status.queued, running: status.running, owed: status.owed, takes_slots, says })
 }

@@ -27,6 +27,7 @@ use super::progress::Progress;
 use super::testbed::Testbed;
 use super::traffic::{self, CALL_TIMEOUT, Traffic, TrafficHandle};
 use super::{disk, leftovers, rest};
+use crate::client::ClientError;
 use crate::commands;
 use crate::harness::{Relay, eventually};
 use crate::local_mesh::{LEAVE_TIMEOUT, LocalMesh, LocalNode, Setup};
@@ -198,13 +199,13 @@ async fn observe<T: Testbed>(
     sleep((scenario.duration.0 + delay).saturating_sub(began.elapsed())).await;
     caller.stop();
     progress.say("the traffic has stopped; waiting for open calls");
-    if let Ok(Some(Err(error))) = timeout(CALL_TIMEOUT * 2, flowing.join_next()).await {
+    if let Ok(Some(Err(error))) = timeout(CALL_TIMEOUT * 3, flowing.join_next()).await {
         run.panics.push(format!("the traffic task: {error}"));
     }
     if let Some(path) = &schedule
         && let Err(error) = mesh.nodes[0].client.put(&format!("{path}?overwrite=true"), &schedule::pause()).await
     {
-        run.agent_failures.push(format!("the schedule was not paused: {error}"));
+        note_failure(&mut run, "the schedule was not paused", &error);
     }
     run.open_calls = caller.open();
     run.calls_ended_ms = since(began);
@@ -222,7 +223,7 @@ async fn observe<T: Testbed>(
             Ok(mut of_node) => records.append(&mut of_node),
             // The node's other evidence can still be judged.
             Err(error) => {
-                run.agent_failures.push(format!("{} did not return its records: {error}", node.id));
+                note_failure(&mut run, &format!("{} did not return its records", node.id), &error);
                 run.silent.push(node.id.clone());
             }
         }
@@ -236,10 +237,10 @@ async fn observe<T: Testbed>(
     // The nemesis owns the relays, which the agents need until they exit.
     let (faults, crashes) = nemesis.finish();
     run.agent_failures.extend(crashes);
-    run.late_to_leave = stopped.err().map(|error| format!("{error:#}"));
+    run.late_agents.extend(stopped.as_ref().err().map(|error| format!("{error:#}")));
     for node in &mut mesh.nodes {
         let Some(status) = node.exit_status() else { continue };
-        let was_late = run.late_to_leave.is_some() && status.signal() == Some(Signal::SIGKILL as i32);
+        let was_late = stopped.is_err() && status.signal() == Some(Signal::SIGKILL as i32);
         if !status.success() && !was_late {
             run.agent_failures.push(format!("{} exited with {status}", node.id));
         }
@@ -256,6 +257,14 @@ async fn observe<T: Testbed>(
     let mut seen = Evidence { run, scenario, faults, requests, records, notes: Vec::new(), host: Vec::new() };
     seen.write(folder)?;
     Ok(())
+}
+
+fn note_failure(run: &mut Run, what: &str, error: &ClientError) {
+    let list = match error {
+        ClientError::Deadline { .. } => &mut run.late_agents,
+        _ => &mut run.agent_failures,
+    };
+    list.push(format!("{what}: {error}"));
 }
 
 /// Waits until every node has served every action. `unserved` holds the pairs of them that have not succeeded yet.

@@ -12,7 +12,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
 use hyper::header::HOST;
 use hyper::{Method, Request, Response, StatusCode, http};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::timeout;
 
 use super::traffic::CALL_TIMEOUT;
 use crate::client::Client;
@@ -41,7 +41,9 @@ pub(super) async fn call(client: &Client, action: &Action, script: Script) -> En
         // A body that breaks at once may take its head along.
         ending.unwrap_or_else(|error| (Outcome::Failed, error.to_string()))
     };
-    timeout(CALL_TIMEOUT, called).await.unwrap_or_else(|_| (Outcome::Silent, format!("no end within {CALL_TIMEOUT:?}")))
+    // A user's server may take its timeout for the head and for the body, after the longest wait for a slot.
+    let patience = if action.run.is_some() { CALL_TIMEOUT + 2 * action.timeout.0 } else { CALL_TIMEOUT };
+    timeout(patience, called).await.unwrap_or_else(|_| (Outcome::Silent, format!("no end within {patience:?}")))
 }
 
 /// Asks a user's server for each of its paths. A wrong command or path would otherwise look like a broken mesh.
@@ -73,7 +75,6 @@ async fn stream(sender: SendRequest<Body>, action: &Action, script: Script) -> a
 
 /// A user's server may answer with any status, so none is the mesh's mistake.
 async fn visit(sender: SendRequest<Body>, action: &Action, path: &str) -> anyhow::Result<Ending> {
-    let deadline = Instant::now() + action.timeout.0;
     let (head, mut body) = send(sender, action, Request::get(path)).await?.into_parts();
     if head.status.is_client_error() || head.status.is_server_error() {
         let is_refusal = matches!(head.status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS);
@@ -84,7 +85,7 @@ async fn visit(sender: SendRequest<Body>, action: &Action, path: &str) -> anyhow
         while body.frame().await.transpose()?.is_some() {}
         Ok::<_, hyper::Error>(())
     };
-    Ok(match timeout_at(deadline, reading).await {
+    Ok(match timeout(action.timeout.0, reading).await {
         Ok(Ok(())) => (Outcome::Answered, String::new()),
         Ok(Err(error)) => (Outcome::Cut, format!("GET {path}: {error}")),
         Err(_) => (Outcome::Failed, format!("GET {path}: the body did not end within {}", action.timeout)),

@@ -179,6 +179,9 @@ impl Nemesis {
                     world.begin(node, async move |node| node.pause(&container).await.is_ok());
                 }
             }
+            (Kind::Update, _) if self.active.iter().any(|it| it.fault.kind == Kind::Disk && it.hit.contains(&node)) => {
+                return false;
+            }
             (Kind::Update, _) => {
                 for namespace in self.namespaces.clone() {
                     let name = fault.action.clone().unwrap_or_default();

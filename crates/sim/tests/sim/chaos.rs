@@ -131,6 +131,13 @@ fn a_backlog_that_outlasts_the_run_is_inconclusive_and_not_lost() {
     }
 }
 
+#[test]
+fn a_backlog_of_blocking_calls_after_a_fault_is_no_violation() {
+    let changes = [("workload.actions.1.ms", "[4000, 4000]"), ("workload.rate", "4"), ("workload.blocking", "1")];
+    let (_, Findings { checks, .. }) = play("lease-time", &changes);
+    assert!(checks[0].is_inconclusive() && !checks.iter().any(Check::is_violated), "{:?}", checks[0]);
+}
+
 /// Two jobs a second for one container, without a fault.
 fn with_jobs_of(ms: u64) -> Findings {
     let job = format!("{{name = 'job', ms = [{ms}, {ms}], instances = 1, called_at = ['n1']}}");

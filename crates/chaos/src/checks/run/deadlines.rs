@@ -1,15 +1,15 @@
 //! The verdicts on healing and resting in time, and what excuses a missed time bound.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::Violations;
 use crate::checks::Check;
-use crate::evidence::{Evidence, Outcome, Request};
-use crate::{load, rest};
+use crate::evidence::{Evidence, Request};
+use crate::host::Sample;
+use crate::rest;
 
 pub(super) const OVERLOAD: &str = "the host was overloaded meanwhile";
-pub(super) const BACKLOG: &str = "the run ended before the mesh had worked off its calls: lower `workload.rate`";
+pub(super) const BACKLOG: &str = "the mesh had a backlog of calls";
 
 impl Evidence {
     pub(super) fn views_converge(&self) -> Check {
@@ -21,15 +21,20 @@ impl Evidence {
     }
 
     pub(super) fn actions_are_served(&self) -> Check {
-        let violations =
+        let mut violations =
             Violations::new("no action starves", "after the last fault, every node soon serves every action");
         if self.views_converge().fails() {
             return violations.unless(false, "the views did not converge in time", String::new());
         }
-        if self.run.healed_ms.is_none_or(|ms| ms > self.healing_due_ms()) && self.workload_was_served() {
-            return violations.check("every node served every action, while new calls waited behind others".to_owned());
+        let is_late = self.run.healed_ms.is_none_or(|ms| ms > self.healing_due_ms());
+        if !is_late || !self.probes_met_backlog() {
+            return self.in_time(violations, self.run.healed_ms);
         }
-        self.in_time(violations, self.run.healed_ms)
+        if self.faults.is_empty() {
+            return violations.unless(false, BACKLOG, String::new());
+        }
+        violations.add_late(None, Some(BACKLOG), "not every node served a new call in time".to_owned());
+        violations.check(String::new())
     }
 
     pub(super) fn at_rest(&self) -> Check {
@@ -39,9 +44,12 @@ impl Evidence {
         );
         let run = &self.run;
         if run.at_rest_ms.is_none() {
-            let stuck = run.waited_until_ms.saturating_sub(rest::patience_ms(&self.scenario))..run.waited_until_ms;
+            // A host that is merely busy frees a slot in that time.
+            let patience_ms = rest::patience_ms(&self.scenario);
+            let stuck = run.waited_until_ms.saturating_sub(patience_ms)..run.waited_until_ms;
+            let has_stalled = self.host_ms(stuck, Sample::has_stall) >= patience_ms / 2;
             let what = format!("the mesh is not idle: {}", run.not_at_rest.join("; "));
-            violations.add_late(None, self.backlog().or(self.overload(stuck)), what);
+            violations.add_late(None, self.backlog().or(has_stalled.then_some(OVERLOAD)), what);
         }
         let took_ms = run.at_rest_ms.unwrap_or_default().saturating_sub(run.calls_ended_ms);
         violations.check(format!("idle {took_ms} ms after the last call"))
@@ -54,7 +62,7 @@ impl Evidence {
     /// An excuse, if the host was overloaded for at least half of this time.
     pub(super) fn overload(&self, during: Range<u64>) -> Option<&'static str> {
         let half_ms = during.end.saturating_sub(during.start) / 2;
-        (self.overloaded_ms(during) >= half_ms.max(1)).then_some(OVERLOAD)
+        (self.host_ms(during, Sample::is_overloaded) >= half_ms.max(1)).then_some(OVERLOAD)
     }
 
     pub(super) fn overload_of_call(&self, call: &Request) -> Option<&'static str> {
@@ -62,7 +70,7 @@ impl Evidence {
         self.overload(call.from_ms..call.to_ms.max(ended_ms) + 1)
     }
 
-    fn healing_due_ms(&self) -> u64 {
+    pub(super) fn healing_due_ms(&self) -> u64 {
         self.run.faults_ended_ms.saturating_add(self.scenario.expect.healed_within.as_ms())
     }
 
@@ -76,7 +84,7 @@ impl Evidence {
                 violations.add_late(Some(due_ms), self.overload(healing), what);
             }
             Some(reached_ms) if reached_ms > due_ms => {
-                let covers_miss = self.overloaded_ms(healing.clone()) >= reached_ms - due_ms;
+                let covers_miss = self.host_ms(healing.clone(), Sample::is_overloaded) >= reached_ms - due_ms;
                 let excuse = if covers_miss { Some(OVERLOAD) } else { self.overload(healing) };
                 let what = format!("healing took {took_ms} ms, the limit is {}", self.scenario.expect.healed_within);
                 violations.add_late(Some(due_ms), excuse, what);
@@ -85,33 +93,11 @@ impl Evidence {
         }
         violations.check(format!("healed {took_ms} ms after the last fault"))
     }
-
-    /// Probes queue like all calls. Behind a backlog, the runs of earlier calls show that a node serves an action.
-    fn workload_was_served(&self) -> bool {
-        // Without a fault there is nothing to heal from, so any time will do.
-        let until_ms = if self.faults.is_empty() { u64::MAX } else { self.healing_due_ms() };
-        let successes = self.records.iter().filter(|record| record.status == 0);
-        let starts_ms = BTreeMap::from_iter(successes.map(|record| (&record.activation_id, record.start_ms)));
-        let ran_ms = |call: &Request| match &call.activation_id {
-            Some(id) => starts_ms.get(id)?.checked_sub(self.run.began_unix_ms),
-            None => (call.outcome == Outcome::Answered).then_some(call.to_ms.saturating_sub(call.ms)),
-        };
-        let is_in_time =
-            |call: &&Request| ran_ms(call).is_some_and(|ms| (self.run.faults_ended_ms..=until_ms).contains(&ms));
-        let served =
-            BTreeSet::from_iter(self.requests.iter().filter(is_in_time).map(|call| (&call.node, &call.action)));
-        let ids = self.scenario.node_ids();
-        let actions = &self.scenario.workload.actions;
-        load::probes(&self.scenario)
-            .into_iter()
-            .all(|(node, action)| served.contains(&(&ids[node], &actions[action].name)))
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::host::Sample;
     use crate::scenario::{Scenario, Span};
 
     /// A run of a minute, whose host was overloaded in these seconds.
@@ -144,8 +130,8 @@ mod tests {
     }
 
     #[test]
-    fn one_stall_excuses_no_leaked_slot() {
-        let mut evidence = overloaded(40..41);
+    fn a_busy_host_excuses_no_leaked_slot() {
+        let mut evidence = overloaded(0..60);
         evidence.run.waited_until_ms = 60_000;
         assert!(evidence.at_rest().is_violated());
     }

@@ -39,7 +39,10 @@ impl Evidence {
             }
             Kind::Memory => {
                 let calls = self.requests.iter().filter(|call| call.action.starts_with(BALLAST));
-                let mut own = calls.filter(|call| fault.nodes.contains(&call.node));
+                let during = fault.from_ms.saturating_sub(SLACK_MS)..fault.to_ms + SLACK_MS;
+                let mut own = calls.filter(|call| {
+                    fault.nodes.contains(&call.node) && call.from_ms < during.end && during.start < call.to_ms
+                });
                 let is_idle = own.all(|call| matches!(call.outcome, Outcome::Refused | Outcome::Unreached));
                 is_idle.then_some("none of the calls that hold the memory ran")
             }
