@@ -12,27 +12,6 @@ use nix::unistd::Pid;
 use crate::support::take_turn;
 
 #[test]
-fn the_demo_shows_every_step_and_leaves_nothing_running() {
-    let (figures, cluster) = demo(&[]);
-    assert_eq!(figures["engine"], "process");
-    assert!(figures["stream_piece_us"]["p50"].as_f64().unwrap() > 0.0, "{figures}");
-    assert!(!running(&cluster), "agents of {cluster} are left");
-}
-
-#[test]
-#[ignore = "needs Docker"]
-fn the_demo_shows_every_step_on_docker_and_leaves_nothing_running() {
-    let (figures, cluster) = demo(&["--docker"]);
-    assert_eq!(figures["engine"], "docker");
-    assert!(figures["bare_start_ms"]["p50"].as_f64().unwrap() > 0.0, "{figures}");
-    assert!(figures["resumed_ms"]["p50"].as_f64() < figures["cold_start_ms"]["p50"].as_f64(), "{figures}");
-    assert!(!running(&cluster), "agents of {cluster} are left");
-    let docker = |args: &[&str]| Command::new("docker").args(args).stderr(Stdio::null()).output();
-    let left = docker(&["ps", "-aq", "--filter", &format!("label=embermesh.cluster={cluster}")]).unwrap();
-    assert_eq!(String::from_utf8_lossy(&left.stdout), "", "containers of {cluster} are left");
-}
-
-#[test]
 fn a_demo_of_which_a_step_can_not_happen_fails_and_says_which() {
     let _turn = take_turn("demo");
     let mut demo = started(&["demo"]);
@@ -172,4 +151,29 @@ fn demo(options: &[&str]) -> (serde_json::Value, String) {
 /// Whether a process of the mesh is left. The mesh's folder has the cluster in its name.
 fn running(cluster: &str) -> bool {
     !processes_of(cluster.as_ref()).is_empty()
+}
+
+mod timed {
+    use super::*;
+
+    #[test]
+    fn the_demo_shows_every_step_and_leaves_nothing_running() {
+        let (figures, cluster) = demo(&[]);
+        assert_eq!(figures["engine"], "process");
+        assert!(figures["stream_piece_us"]["p50"].as_f64().unwrap() > 0.0, "{figures}");
+        assert!(!running(&cluster), "agents of {cluster} are left");
+    }
+
+    #[test]
+    #[ignore = "needs Docker"]
+    fn the_demo_shows_every_step_on_docker_and_leaves_nothing_running() {
+        let (figures, cluster) = demo(&["--docker"]);
+        assert_eq!(figures["engine"], "docker");
+        assert!(figures["bare_start_ms"]["p50"].as_f64().unwrap() > 0.0, "{figures}");
+        assert!(figures["resumed_ms"]["p50"].as_f64() < figures["cold_start_ms"]["p50"].as_f64(), "{figures}");
+        assert!(!running(&cluster), "agents of {cluster} are left");
+        let docker = |args: &[&str]| Command::new("docker").args(args).stderr(Stdio::null()).output();
+        let left = docker(&["ps", "-aq", "--filter", &format!("label=embermesh.cluster={cluster}")]).unwrap();
+        assert_eq!(String::from_utf8_lossy(&left.stdout), "", "containers of {cluster} are left");
+    }
 }

@@ -64,7 +64,7 @@ fn the_websocket_server_relays_messages() {
 
 #[test]
 #[ignore = "needs Docker, Python and curl"]
-fn the_image_is_built_uploaded_and_served() {
+fn the_docker_image_is_built_uploaded_and_served() {
     let base = Image::of_python_alone("example");
     let built = Image(format!("{}-built", base.0));
     let mesh = DockerMesh::with(1, |node| node.arg(INGRESS));

@@ -17,7 +17,11 @@ concurrency:
 jobs:
   checks:
     runs-on: ubuntu-24.04
-    timeout-minutes: 150
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        parts: [lint, unit sim, cluster, docker timed]
     steps:
       - uses: actions/checkout@v4
         with:
@@ -51,4 +55,4 @@ jobs:
           sudo --set-home env
           "PATH=$RUNNER_TEMP/micromamba:$HOME/.cargo/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
           "RUSTUP_HOME=$HOME/.rustup"
-          .ci/run --skip mesh::sleep::a_swap_that_is_slow --skip mesh::sleep::a_swap_that_slows_down
+          .ci/run ${{ matrix.parts }} --skip mesh::sleep::a_swap_that_is_slow --skip mesh::sleep::a_swap_that_slows_down

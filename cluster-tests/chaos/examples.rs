@@ -6,7 +6,7 @@ use embermesh_chaos::examples;
 use embermesh_chaos::report::Findings;
 use serde_json::Value;
 
-use super::tool::{PATIENT, Tool};
+use super::tool::{Tool, heal_bound};
 use crate::support::expect_words;
 use crate::support::swap::Swap;
 
@@ -34,11 +34,6 @@ fn a_clock_beyond_its_bound_breaks_l1b_and_l3_which_histories_of_several_hosts_c
 }
 
 #[test]
-fn the_starter_scenario_kills_its_node_and_its_progress_says_so() {
-    expect_words(&example("starter").2, &["struck at n2: kill n2", "3 of 3 faults struck"]);
-}
-
-#[test]
 fn a_window_shorter_than_the_delay_loses_warmth() {
     expect_words(&example("late-veto").2, &["n2 vetoes round", "as committed", "a veto was sent and not counted"]);
 }
@@ -46,40 +41,6 @@ fn a_window_shorter_than_the_delay_loses_warmth() {
 #[test]
 fn a_lost_disk_with_one_copy_loses_202s() {
     expect_words(&example("lost-disk").2, &["with a 202", "lose the data folder", "has no record", "the only copy"]);
-}
-
-#[test]
-fn a_bad_network_and_a_fast_clock_fail_no_call() {
-    assert_eq!(example("bad-network").1.evidence.faults.len(), 3);
-}
-
-#[test]
-fn requests_that_come_twice_or_lose_their_replies_run_once() {
-    let (_, findings, _) = example("lost-replies");
-    for situation in ["a granted request came again", "a run's request came again"] {
-        assert!(findings.checks.iter().any(|check| check.met.get(situation) > Some(&0)), "{situation}");
-    }
-}
-
-#[test]
-fn an_owner_that_is_killed_at_a_grant_has_not_replied() {
-    let (tool, findings, _) = example("moments");
-    assert!(findings.evidence.faults.iter().all(|fault| !fault.nodes.is_empty()), "{:?}", findings.evidence.faults);
-    let [owner, holders @ ..] =
-        ["n1", "n2", "n3"].map(|id| fs::read_to_string(tool.path(&format!("report/history/{id}.history"))).unwrap());
-    let before = owner.lines().take_while(|line| !line.contains("is killed between a grant"));
-    let grant: Value =
-        serde_json::from_str(before.filter(|line| line.contains("\"granted\"")).last().unwrap()).unwrap();
-    let fence = &grant["what"]["granted"]["fence"];
-    let is_known =
-        |text: &String| text.contains(&format!("{{\"epoch\":{},\"counter\":{}}}", fence["epoch"], fence["counter"]));
-    assert!(is_known(&owner) && !holders.iter().any(is_known), "{grant}");
-}
-
-#[test]
-fn limits_hold_while_their_home_is_killed() {
-    let (_, findings, _) = example("limits");
-    assert!(findings.checks.iter().any(|check| check.name.starts_with("P1_") && check.word() == "held"));
 }
 
 #[test]
@@ -106,7 +67,7 @@ fn sleepers_break_no_promise_while_an_engine_stalls_and_a_node_is_killed() {
 fn example(name: &str) -> (Tool, Findings, String) {
     let (tool, breaks) = (Tool::new(), examples::breaks(examples::named(name).unwrap()));
     tool.says(0, &format!("example {name} scenario.toml"));
-    let run = format!("run --scenario scenario.toml --report report {PATIENT}");
+    let run = format!("run --scenario scenario.toml --report report {}", heal_bound());
     let said = tool.says(i32::from(!breaks.is_empty()), &run);
     let findings = Findings::of(&tool.path("report")).unwrap();
     assert_eq!(
@@ -116,4 +77,48 @@ fn example(name: &str) -> (Tool, Findings, String) {
     );
     tool.expect_nothing_left();
     (tool, findings, said)
+}
+
+mod timed {
+    use super::*;
+
+    #[test]
+    fn the_starter_scenario_kills_its_node_and_its_progress_says_so() {
+        expect_words(&example("starter").2, &["struck at n2: kill n2", "3 of 3 faults struck"]);
+    }
+
+    #[test]
+    fn a_bad_network_and_a_fast_clock_fail_no_call() {
+        assert_eq!(example("bad-network").1.evidence.faults.len(), 3);
+    }
+
+    #[test]
+    fn requests_that_come_twice_or_lose_their_replies_run_once() {
+        let (_, findings, _) = example("lost-replies");
+        for situation in ["a granted request came again", "a run's request came again"] {
+            assert!(findings.checks.iter().any(|check| check.met.get(situation) > Some(&0)), "{situation}");
+        }
+    }
+
+    #[test]
+    fn an_owner_that_is_killed_at_a_grant_has_not_replied() {
+        let (tool, findings, _) = example("moments");
+        assert!(findings.evidence.faults.iter().all(|fault| !fault.nodes.is_empty()), "{:?}", findings.evidence.faults);
+        let [owner, holders @ ..] = ["n1", "n2", "n3"]
+            .map(|id| fs::read_to_string(tool.path(&format!("report/history/{id}.history"))).unwrap());
+        let before = owner.lines().take_while(|line| !line.contains("is killed between a grant"));
+        let grant: Value =
+            serde_json::from_str(before.filter(|line| line.contains("\"granted\"")).last().unwrap()).unwrap();
+        let fence = &grant["what"]["granted"]["fence"];
+        let is_known = |text: &String| {
+            text.contains(&format!("{{\"epoch\":{},\"counter\":{}}}", fence["epoch"], fence["counter"]))
+        };
+        assert!(is_known(&owner) && !holders.iter().any(is_known), "{grant}");
+    }
+
+    #[test]
+    fn limits_hold_while_their_home_is_killed() {
+        let (_, findings, _) = example("limits");
+        assert!(findings.checks.iter().any(|check| check.name.starts_with("P1_") && check.word() == "held"));
+    }
 }

@@ -6,7 +6,7 @@ mod examples;
 mod experiments;
 mod own_things;
 mod reports;
-mod runs;
+mod timed;
 mod tool;
 mod unprivileged;
 mod verdicts;

@@ -6,7 +6,7 @@ use std::process::Command;
 use embermesh_chaos::report::Findings;
 use serde_json::json;
 
-use super::tool::{PATIENT, Tool};
+use super::tool::{Tool, heal_bound};
 use crate::support::{Plan, expect_words, until};
 
 const OWN_FUNCTIONS: &str = "
@@ -32,7 +32,7 @@ fn python_and_javascript_get_the_calls_of_a_trace_in_a_secured_mesh() {
     let tool = Tool::new();
     fs::create_dir(tool.path("mine")).unwrap();
     tool.file("mine/scenario.toml", OWN_FUNCTIONS);
-    let run = &format!("run --scenario mine/scenario.toml --report report {PATIENT}");
+    let run = &format!("run --scenario mine/scenario.toml --report report {}", heal_bound());
     expect_words(&tool.says(2, run), &["calls.csv", "at_ms"]);
     tool.file("mine/calls.csv", "at_ms,action,node\n50,py,n1\n300,js,n2\n900,py,n2\n1000,other,n1\n3500,py,n2\n");
     expect_words(&tool.says(1, run), &["a.js"]);
@@ -54,7 +54,7 @@ fn python_and_javascript_get_the_calls_of_a_trace_in_a_secured_mesh() {
 #[ignore = "needs Python"]
 fn a_users_server_is_called_at_each_node_and_serves_again_after_its_node_is_killed() {
     let tool = with_own_server();
-    tool.says(0, &format!("run --scenario mine.toml --report report {PATIENT}"));
+    tool.says(0, &format!("run --scenario mine.toml --report report {}", heal_bound()));
     let evidence = Findings::of(&tool.path("report")).unwrap().evidence;
     for node in ["n1", "n2"] {
         let mut later = evidence.requests.iter().filter(|call| call.from_ms >= evidence.faults[0].to_ms);
@@ -93,7 +93,8 @@ fn a_program_with_its_own_policy_runs_agents_with_that_policy() {
     tool.says(0, "example late-veto mine.toml");
     let program = std::path::Path::new(env!("CARGO_BIN_EXE_embermesh")).with_file_name("examples/last_copy");
     let run = "chaos run --scenario mine.toml --report report --set faults=[] --set duration=5s --set expect={}";
-    let output = Command::new(program).args(run.split(' ')).arg(PATIENT).current_dir(tool.path("")).output().unwrap();
+    let output =
+        Command::new(program).args(run.split(' ')).arg(heal_bound()).current_dir(tool.path("")).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     let history = fs::read_to_string(tool.path("report/history/n1.history")).unwrap();
     let vetoes: Vec<_> = history.lines().filter(|line| line.contains("{\"veto\":")).collect();
@@ -109,7 +110,7 @@ fn a_running_mesh_is_judged_and_left_as_it_was() {
         "mine.toml",
         &format!("duration = '3s'\nworkload.rate = 10\nworkload.limits.actions = 9\nfaults = {faults}"),
     );
-    let run = |api| format!("run --running --api {api} --scenario mine.toml {PATIENT}");
+    let run = |api| format!("run --running --api {api} --scenario mine.toml {}", heal_bound());
     expect_words(
         &tool.says(0, &run(mesh[2].settings.api)),
         &["left out: kill", "over: partition", "× an activation ended"],

@@ -10,7 +10,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 
-use super::tool::{PATIENT, Tool, expect_exit};
+use super::tool::{Tool, expect_exit, heal_bound};
 use crate::support::{Browser, expect_words};
 
 const SCENARIO: &str = "
@@ -31,7 +31,7 @@ nodes = ['n2']
 fn a_report_is_judged_by_what_is_in_it_and_refused_if_it_was_damaged() {
     let tool = Tool::new();
     tool.file("scenario.toml", SCENARIO);
-    let output = tool.run(&["run", "--scenario", "scenario.toml", "--report", "report", PATIENT]);
+    let output = tool.run(&["run", "--scenario", "scenario.toml", "--report", "report", heal_bound()]);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     let report = tool.path("report");
     assert_eq!(tool.run(&["check", "report"]).status.code(), Some(0));
@@ -134,7 +134,7 @@ fn a_report_that_nobody_asked_for_is_kept_if_something_does_not_hold_and_its_pat
 fn a_run_whose_host_stood_still_says_so_and_a_report_without_such_measurements_still_opens() {
     let tool = Tool::new();
     tool.file("scenario.toml", "duration = '6s'\n[mesh]\nnodes = 2\n");
-    let mut run = tool.start(&["run", "--scenario", "scenario.toml", "--report", "report", PATIENT]);
+    let mut run = tool.start(&["run", "--scenario", "scenario.toml", "--report", "report", heal_bound()]);
     let (mut remarks, mut said) = (BufReader::new(run.stderr.take().unwrap()), String::new());
     assert!((&mut remarks).lines().any(|line| line.unwrap().contains("calls begin")));
     let pid = Pid::from_raw(run.id().try_into().unwrap());
@@ -161,7 +161,7 @@ fn a_run_whose_host_stood_still_says_so_and_a_report_without_such_measurements_s
 fn on_a_phone_the_time_line_shows_the_whole_run_and_marks_the_violation() {
     let tool = Tool::new();
     tool.says(0, "example lost-disk scenario.toml");
-    tool.says(1, &format!("run --scenario scenario.toml --report report {PATIENT}"));
+    tool.says(1, &format!("run --scenario scenario.toml --report report {}", heal_bound()));
     let mut page = Browser::start(Command::new("sh"));
     let phone = json!({"width": 390, "height": 700, "deviceScaleFactor": 1, "mobile": true});
     page.ask("Emulation.setDeviceMetricsOverride", phone);

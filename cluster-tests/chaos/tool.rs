@@ -11,13 +11,10 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::support::api::text;
-use crate::support::expect_words;
+use crate::support::{expect_words, is_quiet};
 
 /// The timeout for quick operations. It allows for a machine that is busy with other tests.
 const SOON: Duration = Duration::from_secs(20);
-/// For runs of real agents beside other tests, whose backlog takes long to clear on a busy machine. The nemesis and the
-/// simulator hold a mesh to its scenario's own limit.
-pub(crate) const PATIENT: &str = "--set=expect.healed_within=60s";
 
 pub(crate) struct Tool {
     /// Holds the temporary folder of the tool, and what tests write.
@@ -85,6 +82,12 @@ impl Tool {
     pub(crate) fn expect_no_processes(&self) {
         until("all processes are gone", || processes_of(&self.path("tmp")).is_empty());
     }
+}
+
+/// The option that bounds the healing of real agents. Beside other tests their backlog takes long to clear. The nemesis
+/// and the simulator hold a mesh to its scenario's own limit.
+pub(crate) fn heal_bound() -> &'static str {
+    if is_quiet() { "--set=expect.healed_within=20s" } else { "--set=expect.healed_within=60s" }
 }
 
 /// Asserts a run's exit code, and words of its standard error.

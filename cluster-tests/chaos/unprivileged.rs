@@ -4,7 +4,7 @@ use std::os::unix::fs::chown;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Stdio};
 
-use super::tool::{PATIENT, Tool, expect_exit, verdicts};
+use super::tool::{Tool, expect_exit, heal_bound, verdicts};
 use crate::support::program;
 
 const NOBODY: u32 = 65534;
@@ -20,7 +20,7 @@ fn without_root_the_disk_is_left_out_and_not_judged_and_alone_nothing_is_left_to
     );
     assert!(!tool.path("report").exists(), "nothing was begun");
 
-    let run = ["run", "--nodes=2", "--duration=8s", "--seed=1", "--faults=clock,disk", "--report=report", PATIENT];
+    let run = ["run", "--nodes=2", "--duration=8s", "--seed=1", "--faults=clock,disk", "--report=report", heal_bound()];
     expect_exit(refused(&tool, &run), 0, &["left out: disk, mounting a small disk needs root"]);
     let verdicts = verdicts(&tool.path("report"));
     let of = |name: &str| verdicts.iter().filter(|(n, _)| n == name).map(|(_, v)| v.as_str()).collect::<Vec<_>>();

@@ -5,7 +5,7 @@ use std::fs;
 use embermesh_chaos::report::Findings;
 use serde_json::{Value, json};
 
-use super::tool::{PATIENT, Tool};
+use super::tool::{Tool, heal_bound};
 use crate::support::expect_words;
 
 const IDLE_FAULTS: &str = "
@@ -32,7 +32,7 @@ expect.healed_within = '60s'
 fn faults_that_never_struck_are_said_first_and_fail_a_run_and_a_sweep() {
     let tool = Tool::new();
     tool.file("mine.toml", IDLE_FAULTS);
-    let said = tool.says(5, &format!("run --scenario mine.toml --report report {PATIENT}"));
+    let said = tool.says(5, &format!("run --scenario mine.toml --report report {}", heal_bound()));
     expect_words(said.lines().nth(1).unwrap(), &["faults were made", "INCONCLUSIVE"]);
     expect_words(&said, &["never struck: kill n2", "never struck: drop", "never struck: propose"]);
     assert!(!said.contains("over: ") && !said.contains("VIOLATED"), "{said}");

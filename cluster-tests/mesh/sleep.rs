@@ -119,7 +119,7 @@ fn dockers_containers_sleep_are_adopted_asleep_and_go_when_the_swap_does() {
 
 #[test]
 #[ignore = "needs Docker, root, Python, and a host without swap"]
-fn a_sleeper_whose_pages_the_kernel_reads_ahead_sleeps_on_with_either_engine() {
+fn a_sleeper_whose_pages_the_kernel_reads_ahead_sleeps_on_as_a_process_and_in_docker() {
     let swap = Swap::of(1024);
     let expect_kept = |at: &Agent, cgroup_of: &dyn Fn(&str) -> String| {
         create(at, 2_000);
@@ -184,7 +184,7 @@ fn a_woken_container_has_its_memory_whole_and_meets_its_limit_with_what_is_still
 
 #[test]
 #[ignore = "needs Docker, root, Python, and a host without swap"]
-fn an_image_that_serves_sleeps_wakes_whole_and_with_cgroup_v1_meets_its_limit_with_what_is_still_in_swap() {
+fn a_docker_image_that_serves_sleeps_wakes_whole_and_with_cgroup_v1_meets_its_limit_with_what_is_still_in_swap() {
     let program = "import http.server, os, socketserver, time
 time.sleep(4)
 held = os.urandom(200 << 20)

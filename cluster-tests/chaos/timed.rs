@@ -1,14 +1,14 @@
-//! Runs generated from a seed.
+//! Long runs with many kinds of faults, after which the mesh has to heal in time.
 
 use embermesh_chaos::report::Findings;
 
-use super::tool::{PATIENT, Tool, verdicts};
+use super::tool::{Tool, heal_bound, verdicts};
 
 #[test]
 fn five_agents_under_all_faults_keep_every_promise_and_heal() {
     let tool = Tool::new();
     let report = tool.path("report");
-    let output = tool.run(&["run", "--duration", "50s", "--seed", "7", "--report", "report", PATIENT]);
+    let output = tool.run(&["run", "--duration", "50s", "--seed", "7", "--report", "report", heal_bound()]);
     let said = String::from_utf8_lossy(&output.stderr);
     let told = String::from_utf8_lossy(&output.stdout);
     eprintln!("{said}{told}");
@@ -48,7 +48,7 @@ fn five_agents_under_all_faults_keep_every_promise_and_heal() {
 fn containers_killed_and_paused_behind_their_agents_backs_and_a_docker_that_hangs_break_no_promise() {
     let tool = Tool::new();
     tool.file("scenario.toml", DISTURBED);
-    let output = tool.run(&["run", "--scenario", "scenario.toml", "--report", "report", PATIENT]);
+    let output = tool.run(&["run", "--scenario", "scenario.toml", "--report", "report", heal_bound()]);
     let said = format!("{}{}", String::from_utf8_lossy(&output.stderr), String::from_utf8_lossy(&output.stdout));
     assert_eq!(output.status.code(), Some(0), "{said}");
     // Docker containers write no notes, so the checks that need notes are not judged.
