@@ -2,6 +2,7 @@
 //!
 //! The driver makes every decision. An engine only executes commands and reports events.
 
+mod abilities;
 pub mod archives;
 pub mod bundle;
 mod call;
@@ -20,22 +21,21 @@ mod swap_probe;
 mod table;
 mod waking;
 
+pub use abilities::{Adoption, Images, Preparation, Services, Sleep};
 pub use cgroup::own_memory_limit;
 
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::http::{Request, Response};
 use async_trait::async_trait;
 use bytes::Bytes;
 use embermesh_types::action::Kind;
 use futures::future::BoxFuture;
 
-use archives::{Archives, CodeFolder};
 use logs::LogSink;
 pub use memory::MemoryUse;
-use service::{Body, ServiceSpec};
+use service::ServiceSpec;
 pub use sleep::PagedOut;
 
 /// The user and group of Docker containers and confined processes, if the agent is root.
@@ -60,7 +60,7 @@ pub struct ContainerSpec {
     pub outbound: Option<Vec<ipnet::IpNet>>,
     /// The stored size of the action's code.
     pub code_bytes: u64,
-    /// Its code is a bundle, so its folder has to be on the disk of the [`Archives`].
+    /// Its code is a bundle, so its folder has to be on the disk of the [`Archives`](archives::Archives).
     pub has_bundle: bool,
     pub memory_mb: u64,
     /// Receives samples of what the container holds.
@@ -189,7 +189,7 @@ pub struct Reply {
     pub log_lines: Option<u32>,
 }
 
-/// Runs containers. Each call may be slow, fail, or have an unknown outcome.
+/// Takes containers through their life cycle. Each call may be slow, fail, or have an unknown outcome.
 #[async_trait]
 pub trait Engine: Send + Sync + 'static {
     /// As shown by `status`: `process`, `docker`.
@@ -216,26 +216,6 @@ pub trait Engine: Send + Sync + 'static {
     /// Creates and starts the container. Returns when its socket accepts connections.
     async fn start(&self, spec: ContainerSpec) -> Result<(), EngineError>;
 
-    /// Whether containers for Python and Node.js may be started ahead of their action.
-    fn keeps_cells(&self) -> bool {
-        false
-    }
-
-    /// Returns when the interpreter of a started container waits for its code. An action's `spec` binds a stem cell.
-    async fn prepare(&self, spec: &ContainerSpec) -> Result<(), EngineError> {
-        Err(EngineError::Unknown(spec.id.to_string()))
-    }
-
-    /// `None` if containers can't share unpacked code on this host.
-    fn archives(&self) -> Option<Arc<Archives>> {
-        None
-    }
-
-    /// Where an archive can be put for a container that has no code yet. Only a prepared container takes it from there.
-    fn code_folder(&self, _id: &str) -> Option<CodeFolder> {
-        None
-    }
-
     /// `POST /init`, sent once (connecting is retried until `timeout`). For a service it returns when the program is ready.
     async fn init(&self, id: &str, body: Bytes, timeout: Duration) -> Result<Reply, EngineError>;
 
@@ -243,61 +223,19 @@ pub trait Engine: Send + Sync + 'static {
     /// container ends.
     fn run<'a>(&'a self, id: &'a str, body: Bytes, timeout: Duration) -> BoxFuture<'a, Result<Reply, EngineError>>;
 
-    /// Sends a request to a service, once, and returns at the response's head. The caller sets the deadline.
-    ///
-    /// The request has a path and a `Host` header. A 101 has hyper's `OnUpgrade` in its extensions. Dropping the future
-    /// or the response's body hangs up on the program.
-    async fn request(&self, id: &str, _request: Request<Body>) -> Result<Response<Body>, EngineError> {
-        Err(EngineError::Unknown(id.to_owned()))
-    }
-
-    /// Repeats a service's readiness probe, once. The caller sets the deadline. `Refused` says that it is not ready.
-    async fn probe(&self, id: &str) -> Result<(), EngineError> {
-        Err(EngineError::Unknown(id.to_owned()))
-    }
-
     /// Stops the container, and returns its *charge* in whole MB: what it holds, and can't exceed until it is resumed.
     /// The charge is at least 1 and at most the container's limit. Where nothing can be measured, it is the limit.
     async fn pause(&self, id: &str) -> Result<u64, EngineError>;
 
-    /// Fails with what this host lacks for containers to have so much in swap.
-    fn check_sleep(&self, _budget_mb: u64) -> Result<(), EngineError> {
-        Ok(())
-    }
-
-    /// Moves a paused container's memory to swap, as far as that goes. A resume or a removal cuts it short.
-    async fn page_out(&self, id: &str) -> Result<PagedOut, EngineError> {
-        Err(EngineError::Unknown(id.to_owned()))
-    }
-
     /// Gives the container its full limit back, and then lets it run.
     async fn resume(&self, id: &str) -> Result<(), EngineError>;
-
-    /// Fails if a resumed container could not read so much back from the swap in that time.
-    async fn probe_swap(&self, _id: &str, _swap_mb: u64, _within: Duration) -> Result<(), EngineError> {
-        Ok(())
-    }
-
-    /// Sends a service SIGTERM, and waits some seconds for its end. A paused one is left alone unless `may_thaw`.
-    /// Only `remove` may follow.
-    async fn stop(&self, _id: &str, _may_thaw: bool) {}
 
     /// Kills and removes the container. A missing container counts as success.
     async fn remove(&self, id: &str) -> Result<(), EngineError>;
 
-    /// Loads the image ahead of a start, unless the engine has it. The load goes on if the future is dropped.
-    async fn load_image(&self, _image: &UploadedImage) -> Result<(), EngineError> {
-        Ok(())
-    }
-
-    /// Removes the uploaded images that this engine has loaded, except those that are needed.
-    async fn remove_unused_images(&self, _needed: NeededImages<'_>) {}
-
     /// Whether the source address belongs to one of this node's containers. Such requests are not answered, because
     /// action code must not have the rights of peers and users.
-    fn is_own_container(&self, _from: IpAddr) -> bool {
-        false
-    }
+    fn is_own_container(&self, from: IpAddr) -> bool;
 
     /// Why the engine is unavailable, if it is. Running containers may be unaffected.
     fn trouble(&self) -> Option<String> {
@@ -315,37 +253,29 @@ pub trait Engine: Send + Sync + 'static {
     /// Ends every container of this engine; called once, at shutdown.
     async fn shutdown(&self);
 
-    /// Whether containers can outlive the agent, for its next incarnation to adopt.
-    fn hands_over(&self) -> bool {
-        false
+    /// `None` if a container can only start together with its code.
+    fn preparation(&self) -> Option<&dyn Preparation> {
+        None
     }
 
-    /// Shuts down and leaves all containers in place. `idle` lists the containers without an active run. Called once,
-    /// instead of `shutdown`.
-    async fn hand_over(&self, _idle: &[String]) {
-        self.shutdown().await;
+    /// `None` if the engine runs only functions.
+    fn services(&self) -> Option<&dyn Services> {
+        None
     }
 
-    /// Lists the containers of earlier incarnations of this agent. Called once, before any start. Each container is
-    /// then adopted or discarded.
-    async fn found(&self) -> Result<Vec<Found>, EngineError> {
-        Ok(Vec::new())
+    /// `None` if the engine can't page containers out on any host.
+    fn sleep(&self) -> Option<&dyn Sleep> {
+        None
     }
 
-    /// Adopts a container under the id in `spec`. The container then rejects requests from earlier incarnations.
-    /// Returns how many of their runs are still active.
-    async fn adopt(&self, found: &Found, _spec: ContainerSpec) -> Result<u32, EngineError> {
-        Err(EngineError::Unknown(found.id.clone()))
+    /// `None` if the engine runs no images.
+    fn images(&self) -> Option<&dyn Images> {
+        None
     }
 
-    /// How many runs of earlier incarnations are still active in an adopted container.
-    async fn runs_left(&self, id: &str) -> Result<u32, EngineError> {
-        Err(EngineError::Unknown(id.to_owned()))
-    }
-
-    /// Removes a found container instead of adopting it.
-    async fn discard(&self, found: &Found) -> Result<(), EngineError> {
-        Err(EngineError::Unknown(found.id.clone()))
+    /// `None` if containers end with the agent.
+    fn adoption(&self) -> Option<&dyn Adoption> {
+        None
     }
 }
 
@@ -399,6 +329,11 @@ pub enum EngineError {
 }
 
 impl EngineError {
+    /// For a call that needs an ability which the engine lacks, such as "sleep".
+    pub fn lacks(ability: &str) -> Self {
+        Self::Refused(format!("the engine does not support {ability}"))
+    }
+
     fn no_service() -> Self {
         Self::Refused("the container runs no service".into())
     }

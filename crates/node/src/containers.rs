@@ -25,6 +25,7 @@ use embermesh_core::history::Fact;
 use embermesh_core::input::RunEnd;
 use embermesh_core::service::Timeouts;
 use embermesh_core::{ActionId, ContainerId, Input, NodeId, RunId};
+use embermesh_engine::archives::{Archives, CodeFolder};
 use embermesh_engine::service::ServiceSpec;
 use embermesh_engine::{CallbackApi, ContainerSpec, Engine, EngineError, EngineEvent, MemoryUse, Reply};
 use embermesh_host::blocking::aside_if_large;
@@ -390,10 +391,24 @@ impl Containers {
         self.read().values().for_each(|local| local.interrupt(Interruption::HandedOver));
     }
 
+    async fn prepare(&self, spec: &ContainerSpec) -> Result<(), EngineError> {
+        self.engine.preparation().ok_or_else(|| EngineError::lacks("prepared containers"))?.prepare(spec).await
+    }
+
+    fn archives(&self) -> Option<Arc<Archives>> {
+        self.engine.preparation()?.archives()
+    }
+
+    fn code_folder(&self, id: &str) -> Option<CodeFolder> {
+        self.engine.preparation()?.code_folder(id)
+    }
+
     async fn stop_service(&self, container: u64) {
         if let Some(local) = self.get(container).filter(|local| local.entry.kind == Kind::Service) {
             let may_thaw = self.context.driver().look(|core| core.may_thaw(container));
-            self.engine.stop(&local.id, may_thaw).await;
+            if let Some(services) = self.engine.services() {
+                services.stop(&local.id, may_thaw).await;
+            }
             // `service_logs` has these lines, so the agent's log is spared them.
             drop(local.log.take_own());
         }

@@ -34,8 +34,8 @@ use crate::http::Connecting;
 use crate::service::Body;
 use crate::table::ContainerTable;
 use crate::{
-    ContainerSpec, Engine, EngineError, EngineEvent, Found, NeededImages, PagedOut, Reply, Runtime, UploadedImage,
-    sleep,
+    Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Found, Images, NeededImages, PagedOut, Preparation,
+    Reply, Runtime, Services, Sleep, UploadedImage, sleep,
 };
 
 /// How long a start waits for an unavailable engine to recover.
@@ -178,23 +178,6 @@ impl Engine for DockerEngine {
         started.await.unwrap_or_else(|_| Err(EngineError::shutting_down()))
     }
 
-    fn keeps_cells(&self) -> bool {
-        self.shared.config.pull != Pull::Always
-    }
-
-    async fn prepare(&self, spec: &ContainerSpec) -> Result<(), EngineError> {
-        self.shared.table.get(&spec.id)?.prepare(&self.shared, spec).await
-    }
-
-    fn archives(&self) -> Option<Arc<Archives>> {
-        self.shared.archives.clone()
-    }
-
-    fn code_folder(&self, id: &str) -> Option<CodeFolder> {
-        let folder = self.shared.table.get(id).ok()?.folder.path().to_owned();
-        CodeFolder::new(self.shared.archives.as_ref()?, folder, spec::SOCKET_FOLDER.into())
-    }
-
     async fn init(&self, id: &str, body: Bytes, timeout: Duration) -> Result<Reply, EngineError> {
         let container = self.shared.table.get(id)?;
         let reply = match container.await_service(timeout).await {
@@ -210,40 +193,8 @@ impl Engine for DockerEngine {
         boxed(|| async move { self.shared.table.get(id)?.post("/run", body, timeout, Connecting::Once).await })
     }
 
-    async fn request(&self, id: &str, request: Request<Body>) -> Result<Response<Body>, EngineError> {
-        self.shared.table.get(id)?.request(request).await
-    }
-
-    async fn probe(&self, id: &str) -> Result<(), EngineError> {
-        self.shared.table.get(id)?.probe().await
-    }
-
-    async fn stop(&self, id: &str, may_thaw: bool) {
-        if let Ok(container) = self.shared.table.get(id) {
-            container.stop(&self.shared, may_thaw).await;
-        }
-    }
-
     async fn pause(&self, id: &str) -> Result<u64, EngineError> {
         self.shared.table.get(id)?.pause(&self.shared).await
-    }
-
-    fn check_sleep(&self, budget_mb: u64) -> Result<(), EngineError> {
-        if !nix::unistd::geteuid().is_root() && !self.shared.flavour.rootless {
-            return Err(EngineError::Refused("only root can page Docker's containers out".to_owned()));
-        }
-        sleep::check_host(budget_mb)
-    }
-
-    async fn page_out(&self, id: &str) -> Result<PagedOut, EngineError> {
-        self.shared.table.get(id)?.page_out().await
-    }
-
-    async fn probe_swap(&self, id: &str, swap_mb: u64, within: Duration) -> Result<(), EngineError> {
-        let container = self.shared.table.get(id)?;
-        let probed =
-            tokio::task::spawn_blocking(move || crate::swap_probe::probe(&container.processes(), swap_mb, within));
-        probed.await.unwrap_or_else(|error| Err(EngineError::Indeterminate(error.to_string())))
     }
 
     async fn resume(&self, id: &str) -> Result<(), EngineError> {
@@ -257,48 +208,6 @@ impl Engine for DockerEngine {
             Ok(container) => container.remove(&self.shared).await,
             Err(_) => Ok(()),
         }
-    }
-
-    async fn load_image(&self, image: &UploadedImage) -> Result<(), EngineError> {
-        self.shared.images.uploaded(image).await.map(drop)
-    }
-
-    async fn remove_unused_images(&self, needed: NeededImages<'_>) {
-        self.shared.images.uploads.remove_unused(needed).await;
-    }
-
-    fn hands_over(&self) -> bool {
-        true
-    }
-
-    async fn hand_over(&self, idle: &[String]) {
-        // A service's network ends with this agent.
-        let services = self.shared.table.close().into_iter().filter(|container| container.server.is_some());
-        let ends = services.map(|container| async move {
-            container.stop(&self.shared, true).await;
-            container.remove(&self.shared).await
-        });
-        timeout(SHUTDOWN, futures::future::join_all(ends)).await.ok();
-        self.shared.hand_over(idle);
-        self.shared.stop.cancel();
-    }
-
-    async fn found(&self) -> Result<Vec<Found>, EngineError> {
-        // Startup is now committed: the agent holds its ports and its node id.
-        self.shared.forget_idle_record();
-        Ok(self.shared.leftovers().iter().map(Leftover::found).collect())
-    }
-
-    async fn adopt(&self, found: &Found, spec: ContainerSpec) -> Result<u32, EngineError> {
-        self.shared.adopt(found, &spec).await
-    }
-
-    async fn runs_left(&self, id: &str) -> Result<u32, EngineError> {
-        self.shared.table.get(id)?.runs_left().await
-    }
-
-    async fn discard(&self, found: &Found) -> Result<(), EngineError> {
-        self.shared.discard(found).await
     }
 
     fn is_own_container(&self, from: IpAddr) -> bool {
@@ -340,6 +249,128 @@ impl Engine for DockerEngine {
             tracing::error!("containers outlive the agent: its next start finds them");
         }
         self.shared.stop.cancel();
+    }
+
+    fn preparation(&self) -> Option<&dyn Preparation> {
+        Some(self)
+    }
+
+    fn services(&self) -> Option<&dyn Services> {
+        Some(self)
+    }
+
+    fn sleep(&self) -> Option<&dyn Sleep> {
+        Some(self)
+    }
+
+    fn images(&self) -> Option<&dyn Images> {
+        Some(self)
+    }
+
+    fn adoption(&self) -> Option<&dyn Adoption> {
+        Some(self)
+    }
+}
+
+#[async_trait]
+impl Preparation for DockerEngine {
+    fn keeps_cells(&self) -> bool {
+        self.shared.config.pull != Pull::Always
+    }
+
+    async fn prepare(&self, spec: &ContainerSpec) -> Result<(), EngineError> {
+        self.shared.table.get(&spec.id)?.prepare(&self.shared, spec).await
+    }
+
+    fn archives(&self) -> Option<Arc<Archives>> {
+        self.shared.archives.clone()
+    }
+
+    fn code_folder(&self, id: &str) -> Option<CodeFolder> {
+        let folder = self.shared.table.get(id).ok()?.folder.path().to_owned();
+        CodeFolder::new(self.shared.archives.as_ref()?, folder, spec::SOCKET_FOLDER.into())
+    }
+}
+
+#[async_trait]
+impl Services for DockerEngine {
+    async fn request(&self, id: &str, request: Request<Body>) -> Result<Response<Body>, EngineError> {
+        self.shared.table.get(id)?.request(request).await
+    }
+
+    async fn check_ready(&self, id: &str) -> Result<(), EngineError> {
+        self.shared.table.get(id)?.probe().await
+    }
+
+    async fn stop(&self, id: &str, may_thaw: bool) {
+        if let Ok(container) = self.shared.table.get(id) {
+            container.stop(&self.shared, may_thaw).await;
+        }
+    }
+}
+
+#[async_trait]
+impl Sleep for DockerEngine {
+    fn check_host(&self, budget_mb: u64) -> Result<(), EngineError> {
+        if !nix::unistd::geteuid().is_root() && !self.shared.flavour.rootless {
+            return Err(EngineError::Refused("only root can page Docker's containers out".to_owned()));
+        }
+        sleep::check_host(budget_mb)
+    }
+
+    async fn page_out(&self, id: &str) -> Result<PagedOut, EngineError> {
+        self.shared.table.get(id)?.page_out().await
+    }
+
+    async fn check_swap(&self, id: &str, swap_mb: u64, within: Duration) -> Result<(), EngineError> {
+        let container = self.shared.table.get(id)?;
+        let probed =
+            tokio::task::spawn_blocking(move || crate::swap_probe::probe(&container.processes(), swap_mb, within));
+        probed.await.unwrap_or_else(|error| Err(EngineError::Indeterminate(error.to_string())))
+    }
+}
+
+#[async_trait]
+impl Images for DockerEngine {
+    async fn load_image(&self, image: &UploadedImage) -> Result<(), EngineError> {
+        self.shared.images.uploaded(image).await.map(drop)
+    }
+
+    async fn remove_unused_images(&self, needed: NeededImages<'_>) {
+        self.shared.images.uploads.remove_unused(needed).await;
+    }
+}
+
+#[async_trait]
+impl Adoption for DockerEngine {
+    async fn hand_over(&self, idle: &[String]) {
+        // A service's network ends with this agent.
+        let services = self.shared.table.close().into_iter().filter(|container| container.server.is_some());
+        let ends = services.map(|container| async move {
+            container.stop(&self.shared, true).await;
+            container.remove(&self.shared).await
+        });
+        timeout(SHUTDOWN, futures::future::join_all(ends)).await.ok();
+        self.shared.hand_over(idle);
+        self.shared.stop.cancel();
+    }
+
+    async fn found(&self) -> Result<Vec<Found>, EngineError> {
+        // Startup is now committed: the agent holds its ports and its node id.
+        self.shared.forget_idle_record();
+        Ok(self.shared.leftovers().iter().map(Leftover::found).collect())
+    }
+
+    async fn adopt(&self, found: &Found, spec: ContainerSpec) -> Result<u32, EngineError> {
+        self.shared.adopt(found, &spec).await
+    }
+
+    async fn runs_left(&self, id: &str) -> Result<u32, EngineError> {
+        self.shared.table.get(id)?.runs_left().await
+    }
+
+    async fn discard(&self, found: &Found) -> Result<(), EngineError> {
+        self.shared.discard(found).await
     }
 }
 

@@ -1,6 +1,7 @@
 //! The process engine's `Engine` implementation.
 
 use std::fmt;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -24,7 +25,10 @@ use crate::folder::{Needs, Roots};
 use crate::http::Connecting;
 use crate::service::Body;
 use crate::table::ContainerTable;
-use crate::{ContainerSpec, Engine, EngineError, EngineEvent, PagedOut, Reply, Runtime, sleep, swap_probe};
+use crate::{
+    ContainerSpec, Engine, EngineError, EngineEvent, PagedOut, Preparation, Reply, Runtime, Services, Sleep, sleep,
+    swap_probe,
+};
 
 /// Runs containers as processes of this host.
 #[derive(Debug)]
@@ -162,6 +166,67 @@ impl Engine for ProcessEngine {
         started.await.unwrap_or_else(|_| Err(EngineError::shutting_down()))
     }
 
+    async fn init(&self, id: &str, body: Bytes, timeout: Duration) -> Result<Reply, EngineError> {
+        let container = self.shared.table.get(id)?;
+        let reply = container.init(body, timeout).await?;
+        // For the first run's record.
+        container.sample_memory().await;
+        Ok(reply)
+    }
+
+    fn run<'a>(&'a self, id: &'a str, body: Bytes, timeout: Duration) -> BoxFuture<'a, Result<Reply, EngineError>> {
+        boxed(|| async move { self.shared.table.get(id)?.post("/run", body, timeout, Connecting::Once).await })
+    }
+
+    async fn pause(&self, id: &str) -> Result<u64, EngineError> {
+        self.shared.table.get(id)?.pause().await
+    }
+
+    async fn resume(&self, id: &str) -> Result<(), EngineError> {
+        self.shared.table.get(id)?.with_control(|control| Ok(control.resume()?)).await
+    }
+
+    async fn remove(&self, id: &str) -> Result<(), EngineError> {
+        match self.shared.table.get(id) {
+            Ok(container) => container.remove().await,
+            Err(_) => Ok(()),
+        }
+    }
+
+    fn events(&self) -> Option<mpsc::Receiver<EngineEvent>> {
+        self.shared.table.take_events()
+    }
+
+    async fn shutdown(&self) {
+        let containers = self.shared.table.close();
+        futures::future::join_all(containers.iter().map(|container| container.stop(true))).await;
+        let ends = containers.iter().map(|container| container.remove());
+        for outcome in futures::future::join_all(ends).await {
+            if let Err(error) = outcome {
+                tracing::error!(%error, "a container outlives the engine");
+            }
+        }
+    }
+
+    fn is_own_container(&self, _: IpAddr) -> bool {
+        false
+    }
+
+    fn preparation(&self) -> Option<&dyn Preparation> {
+        Some(self)
+    }
+
+    fn services(&self) -> Option<&dyn Services> {
+        Some(self)
+    }
+
+    fn sleep(&self) -> Option<&dyn Sleep> {
+        Some(self)
+    }
+}
+
+#[async_trait]
+impl Preparation for ProcessEngine {
     fn keeps_cells(&self) -> bool {
         true
     }
@@ -190,24 +255,15 @@ impl Engine for ProcessEngine {
         let work = self.shared.table.get(id).ok()?.folder.work();
         CodeFolder::new(self.shared.archives.as_ref()?, work.clone(), work)
     }
+}
 
-    async fn init(&self, id: &str, body: Bytes, timeout: Duration) -> Result<Reply, EngineError> {
-        let container = self.shared.table.get(id)?;
-        let reply = container.init(body, timeout).await?;
-        // For the first run's record.
-        container.sample_memory().await;
-        Ok(reply)
-    }
-
-    fn run<'a>(&'a self, id: &'a str, body: Bytes, timeout: Duration) -> BoxFuture<'a, Result<Reply, EngineError>> {
-        boxed(|| async move { self.shared.table.get(id)?.post("/run", body, timeout, Connecting::Once).await })
-    }
-
+#[async_trait]
+impl Services for ProcessEngine {
     async fn request(&self, id: &str, request: Request<Body>) -> Result<Response<Body>, EngineError> {
         self.shared.table.get(id)?.request(request).await
     }
 
-    async fn probe(&self, id: &str) -> Result<(), EngineError> {
+    async fn check_ready(&self, id: &str) -> Result<(), EngineError> {
         self.shared.table.get(id)?.probe().await
     }
 
@@ -216,12 +272,11 @@ impl Engine for ProcessEngine {
             container.stop(may_thaw).await;
         }
     }
+}
 
-    async fn pause(&self, id: &str) -> Result<u64, EngineError> {
-        self.shared.table.get(id)?.pause().await
-    }
-
-    fn check_sleep(&self, budget_mb: u64) -> Result<(), EngineError> {
+#[async_trait]
+impl Sleep for ProcessEngine {
+    fn check_host(&self, budget_mb: u64) -> Result<(), EngineError> {
         match &self.cgroups_refused {
             Some(why) => Err(EngineError::Refused(format!("containers have no cgroups, since {why}"))),
             None => sleep::check_host(budget_mb),
@@ -232,35 +287,9 @@ impl Engine for ProcessEngine {
         self.shared.table.get(id)?.with_control(|control| Ok(control.page_out())).await?
     }
 
-    async fn resume(&self, id: &str) -> Result<(), EngineError> {
-        self.shared.table.get(id)?.with_control(|control| Ok(control.resume()?)).await
-    }
-
-    async fn probe_swap(&self, id: &str, swap_mb: u64, within: Duration) -> Result<(), EngineError> {
+    async fn check_swap(&self, id: &str, swap_mb: u64, within: Duration) -> Result<(), EngineError> {
         let container = self.shared.table.get(id)?;
         container.with_control(move |control| Ok(swap_probe::probe(&control.processes()?, swap_mb, within))).await?
-    }
-
-    async fn remove(&self, id: &str) -> Result<(), EngineError> {
-        match self.shared.table.get(id) {
-            Ok(container) => container.remove().await,
-            Err(_) => Ok(()),
-        }
-    }
-
-    fn events(&self) -> Option<mpsc::Receiver<EngineEvent>> {
-        self.shared.table.take_events()
-    }
-
-    async fn shutdown(&self) {
-        let containers = self.shared.table.close();
-        futures::future::join_all(containers.iter().map(|container| container.stop(true))).await;
-        let ends = containers.iter().map(|container| container.remove());
-        for outcome in futures::future::join_all(ends).await {
-            if let Err(error) = outcome {
-                tracing::error!(%error, "a container outlives the engine");
-            }
-        }
     }
 }
 

@@ -10,7 +10,7 @@ use embermesh_core::history::Fact;
 use embermesh_core::mutations::{Mutation, on};
 use embermesh_core::output::Output;
 use embermesh_core::{ContainerId, Input};
-use embermesh_engine::{EngineError, Found};
+use embermesh_engine::{Adoption, EngineError, Found};
 use futures::{StreamExt, stream};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -34,7 +34,8 @@ impl Containers {
     /// Adopts or discards the containers of previous incarnations. Returns when the idle ones are ready, or after
     /// `SETTLE`.
     pub(crate) async fn adopt_found(self: &Arc<Self>) {
-        let found = match self.engine().found().await {
+        let Some(adoption) = self.engine().adoption() else { return };
+        let found = match adoption.found().await {
             Ok(found) if found.is_empty() => return,
             Ok(found) => found,
             Err(error) => {
@@ -100,7 +101,8 @@ impl Containers {
             local.log.had_runs();
             local.log.mask(self.actions.secrets_of(&entry).await.unwrap_or_default().values());
         }
-        match self.engine().adopt(&found, spec).await {
+        let adopted = async { self.adoption()?.adopt(&found, spec).await }.await;
+        match adopted {
             Ok(0) => self.adopted(container, &found),
             Ok(left) => {
                 // Wait in a separate task, so that the other containers are not delayed.
@@ -124,7 +126,7 @@ impl Containers {
                 return Err(EngineError::Refused(format!("{left} runs from before the restart did not end in time")));
             }
             sleep(LOOK_EVERY).await;
-            left = match self.engine().runs_left(&id).await {
+            left = match self.adoption()?.runs_left(&id).await {
                 // A CPU-bound handler may keep its runtime from responding.
                 Err(EngineError::Timeout(_)) => left,
                 answer => answer?,
@@ -150,9 +152,14 @@ impl Containers {
         }
         tracing::info!(was = found.id, action = found.action, "removing an unusable container of a previous run");
         self.record_found(found, |container| Fact::Settled { container });
-        if let Err(error) = self.engine().discard(found).await {
+        let discarded = async { self.adoption()?.discard(found).await }.await;
+        if let Err(error) = discarded {
             tracing::warn!(was = found.id, %error, "the container could not be removed yet");
         }
+    }
+
+    fn adoption(&self) -> Result<&dyn Adoption, EngineError> {
+        self.engine().adoption().ok_or_else(|| EngineError::lacks("adoption"))
     }
 
     fn record_found(&self, found: &Found, what: impl FnOnce(ContainerId) -> Fact) {

@@ -66,9 +66,9 @@ impl Containers {
         spec: &ContainerSpec,
     ) -> Result<Unpacked, Failure> {
         let away = |why: String| (StartFailure::Away, why);
-        let folder = self.engine().code_folder(&spec.id);
+        let folder = self.code_folder(&spec.id);
         let folder = folder.ok_or_else(|| away("the container has no folder on the disk of its code".to_owned()))?;
-        let (mut filled, prepared) = tokio::join!(folder.fill(archive), self.engine().prepare(spec));
+        let (mut filled, prepared) = tokio::join!(folder.fill(archive), self.prepare(spec));
         prepared.map_err(|error| away(error.to_string()))?;
         if matches!(filled, Err(ArchiveError::Changed)) {
             self.unpacked_bundle(action).await?;
@@ -81,7 +81,7 @@ impl Containers {
         let Some((main, bundle)) = action.program().and_then(|it| Some((it.main.clone(), it.bundle.as_ref()?))) else {
             return Ok(None);
         };
-        let Some(archives) = &self.engine().archives() else {
+        let Some(archives) = &self.archives() else {
             let why =
                 "large code can't run from a `noexec` data folder, or with Docker under SELinux: deploy it as an image";
             return Err((StartFailure::Unfit, why.to_owned()));
@@ -100,7 +100,9 @@ impl Containers {
         let load = |pieces| async move {
             let (namespace, hash) = (action.namespace.clone(), bundle.hash.clone());
             let image = UploadedImage { namespace, hash, id: id.clone(), bundle: pieces };
-            match self.engine().load_image(&image).await {
+            // An engine without images refuses the start, and says what to do.
+            let Some(images) = self.engine().images() else { return Ok(Some(image)) };
+            match images.load_image(&image).await {
                 Ok(()) => Ok(Some(image)),
                 // Another node's Docker may have room for it.
                 Err(EngineError::Refused(why)) => Err((StartFailure::Unfit, why)),

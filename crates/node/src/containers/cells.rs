@@ -52,7 +52,7 @@ impl Containers {
         tokio::spawn(async move {
             let start = async {
                 containers.engine.start(spec.clone()).await?;
-                containers.engine.prepare(&spec).await
+                containers.prepare(&spec).await
             };
             let started = start
                 .await

@@ -9,13 +9,14 @@ const SWEEP_EVERY: Duration = Duration::from_secs(60);
 
 impl Containers {
     pub(crate) async fn remove_unused_images(&self) {
+        let Some(images) = self.engine().images() else { return };
         let needed = || {
             let mut actions = self.actions.registry().all::<Action>(|action| image_of(action).is_some());
             actions.extend(self.read().values().map(|container| container.entry.clone()));
             actions.iter().filter_map(|action| image_of(action)).collect()
         };
         loop {
-            self.engine().remove_unused_images(&needed).await;
+            images.remove_unused_images(&needed).await;
             tokio::time::sleep(SWEEP_EVERY).await;
         }
     }

@@ -55,7 +55,7 @@ impl Containers {
         let woken = async {
             self.engine.resume(&local.id).await?;
             // Only now has a page-out that was cut short told what it wrote.
-            self.engine.probe_swap(&local.id, local.memory_use.swap_mb().into(), within).await
+            self.engine_sleep()?.check_swap(&local.id, local.memory_use.swap_mb().into(), within).await
         };
         let woken = timeout(WAKE, woken).await.unwrap_or(Err(EngineError::Timeout(WAKE)));
         woken.inspect_err(|why| tracing::warn!(container = %local.id, %why, "a sleeper could not be woken")).is_ok()
@@ -66,7 +66,8 @@ impl Containers {
             (self.context.driver().look(|core| core.sleep_view()), self.context.config().engine.swap.as_mb());
         let mut problems = Vec::new();
         let mut report = |found: String, mend: &str| problems.push(Problem { found, mend: mend.to_owned() });
-        let lack = (budget_mb > 0).then(|| self.engine.check_sleep(budget_mb).err()).flatten();
+        let lack =
+            (budget_mb > 0).then(|| self.engine_sleep().and_then(|sleep| sleep.check_host(budget_mb)).err()).flatten();
         if let Some(why) = lack.map(|lack| lack.to_string()).or_else(|| self.sleep_failure.lock().ok()?.clone()) {
             report(format!("engine.swap is {budget_mb} MB, but {why}"), "see docs/sleep.md#what-a-host-needs");
         }
@@ -99,8 +100,8 @@ impl Containers {
     /// Returns the new charge, and what may be in swap.
     async fn page_out(&self, container: u64) -> (Option<u64>, u64) {
         let Some(local) = self.get(container) else { return (None, 0) };
-        let paged =
-            timeout(PAGE_OUT, self.engine.page_out(&local.id)).await.unwrap_or(Err(EngineError::Timeout(PAGE_OUT)));
+        let paged = async { self.engine_sleep()?.page_out(&local.id).await };
+        let paged = timeout(PAGE_OUT, paged).await.unwrap_or(Err(EngineError::Timeout(PAGE_OUT)));
         let (result, failure) = match paged {
             Ok(PagedOut { charge_mb, swap_mb, shortfall }) => ((Some(charge_mb), swap_mb), shortfall),
             Err(EngineError::Refused(why)) => ((None, local.memory_use.swap_mb().into()), Some(why)),
@@ -115,5 +116,9 @@ impl Containers {
             *last = failure;
         }
         result
+    }
+
+    fn engine_sleep(&self) -> Result<&dyn embermesh_engine::Sleep, EngineError> {
+        self.engine.sleep().ok_or_else(|| EngineError::lacks("sleep"))
     }
 }

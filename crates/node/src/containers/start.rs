@@ -145,7 +145,7 @@ impl Containers {
         if reply.status != 200 {
             return Err(failed(init_error(&reply, entry.limits.memory)));
         }
-        if let Some((archive, folder)) = shared.zip(self.engine().code_folder(&id))
+        if let Some((archive, folder)) = shared.zip(self.code_folder(&id))
             && let Err(error) = unless_stalled(folder.keep_compiled(archive).await)?
         {
             tracing::debug!(container = %id, %error, "not all compiled files are kept");
@@ -189,7 +189,7 @@ impl Containers {
             Some(cell) if !*cell.is_up.wait().await => {
                 Err((StartFailure::Busy, "its stem cell did not start".to_owned()))
             }
-            Some(_) => self.engine().prepare(spec).await.map_err(|error| (StartFailure::Busy, error.to_string())),
+            Some(_) => self.prepare(spec).await.map_err(|error| (StartFailure::Busy, error.to_string())),
             None => match self.engine().start(spec.clone()).await {
                 Ok(()) => Ok(()),
                 Err(error) => Err((
@@ -223,7 +223,7 @@ impl Containers {
         archive: &Packed,
         spec: &ContainerSpec,
     ) -> Result<Option<(Unpacked, Arc<Archive>)>, Failure> {
-        let Some((archives, folder)) = self.engine().archives().zip(self.engine().code_folder(&spec.id)) else {
+        let Some((archives, folder)) = self.archives().zip(self.code_folder(&spec.id)) else {
             return Ok(None);
         };
         let mut missing = None;
@@ -233,7 +233,7 @@ impl Containers {
             let archive = archives.zip(archive, code).await?;
             Ok((folder.fill(&archive).await?, archive))
         };
-        let (filled, prepared) = tokio::join!(fill, self.engine().prepare(spec));
+        let (filled, prepared) = tokio::join!(fill, self.prepare(spec));
         let unpacked = prepared.map_err(|error| error.to_string()).and(missing.map_or(unless_stalled(filled), Err)?);
         Ok(unpacked
             .inspect_err(|error| tracing::info!(container = %spec.id, %error, "a container unpacks its own archive"))

@@ -17,7 +17,7 @@ const LAST_SAVE: Duration = Duration::from_secs(3);
 impl Containers {
     /// Returns after the node has stopped.
     pub(crate) async fn tidy_archives(&self) {
-        let Some(archives) = self.engine().archives() else { return };
+        let Some(archives) = self.archives() else { return };
         let (lifecycle, registry) = (self.context.lifecycle(), self.actions.registry());
         let rounds = async {
             let mut seen = None;

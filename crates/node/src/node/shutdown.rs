@@ -37,8 +37,9 @@ impl Parts {
             tracing::warn!(reason, "this node stops with schedules that no peer has taken over");
         }
         let deadline = self.context.config().protocol.drain_deadline;
-        let hands_over = self.containers.engine().hands_over() && self.context.lifecycle().leaving().is_none();
-        if hands_over {
+        let comes_back = self.context.lifecycle().leaving().is_none();
+        let adoption = if comes_back { self.containers.engine().adoption() } else { None };
+        if adoption.is_some() {
             self.hand_over(deadline).await;
         } else {
             self.stop_work(deadline).await;
@@ -56,8 +57,8 @@ impl Parts {
             known_peers::forget(self.context.identity().data_dir());
             roster::forget(self.context.identity().data_dir());
         }
-        if hands_over {
-            self.containers.engine().hand_over(&self.idle_containers()).await;
+        if let Some(adoption) = adoption {
+            adoption.hand_over(&self.idle_containers()).await;
         } else {
             self.containers.engine().shutdown().await;
         }

@@ -484,7 +484,8 @@ fn core_config(config: &NodeConfig, engine: &dyn Engine) -> embermesh_core::Conf
     let given = node.labels.iter().chain(dedication.as_ref().map(|dedication| &dedication.label)).cloned();
     let memory_mb = config.engine.memory_or_share().as_mb();
     let cells_mb = config.engine.cell_memory.map_or(memory_mb / 8, |size| size.as_mb());
-    let has_cells = |kind: &Kind| cells_mb > 0 && engine.keeps_cells() && offers(*kind);
+    let keeps_cells = engine.preparation().is_some_and(|preparation| preparation.keeps_cells());
+    let has_cells = |kind: &Kind| cells_mb > 0 && keeps_cells && offers(*kind);
     embermesh_core::Config {
         ttl_us: us(protocol.ttl),
         margin_us: us(protocol.margin),

@@ -25,9 +25,10 @@ impl Services {
         slot.enter(local.aborted.subscribe());
         let moved = slot.moved();
         let head = async {
+            let Some(engine) = self.containers.engine().services() else { return Ok(None) };
             let mut response = loop {
                 let request = Request::from_parts(offer.head.clone(), offer.upload.lend(&moved));
-                match self.containers.engine().request(&local.id, request).await {
+                match engine.request(&local.id, request).await {
                     Ok(response) => break response,
                     Err(EngineError::Busy(_)) if offer.upload.is_intact() => sleep(BUSY_PAUSE).await,
                     Err(EngineError::Refused(_) | EngineError::Away(_) | EngineError::Unknown(_))
@@ -66,7 +67,8 @@ impl Services {
         let containers = self.containers.clone();
         self.context.lifecycle().for_one_call(async move {
             let fails = async {
-                let why = match timeout(PROBE_PATIENCE, containers.engine().probe(&local.id)).await {
+                let Some(engine) = containers.engine().services() else { return false };
+                let why = match timeout(PROBE_PATIENCE, engine.check_ready(&local.id)).await {
                     Ok(Err(EngineError::Refused(why))) => why,
                     Ok(_) => return false,
                     Err(_) => format!("no answer within {PROBE_PATIENCE:?}"),

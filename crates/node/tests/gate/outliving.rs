@@ -1,13 +1,14 @@
 //! An engine whose containers outlive the agent. Removals of the current agent's containers never finish in time.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use embermesh_engine::{ContainerSpec, Engine, EngineError, EngineEvent, Found, Reply, Runtime};
+use embermesh_engine::{Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Found, Reply, Runtime};
 use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 
@@ -89,14 +90,29 @@ impl Engine for Outliving {
 
     async fn shutdown(&self) {}
 
-    fn hands_over(&self) -> bool {
-        true
+    fn is_own_container(&self, _: IpAddr) -> bool {
+        false
     }
 
+    fn adoption(&self) -> Option<&dyn Adoption> {
+        Some(self)
+    }
+}
+
+#[async_trait]
+impl Adoption for Outliving {
     async fn hand_over(&self, _: &[String]) {}
 
     async fn found(&self) -> Result<Vec<Found>, EngineError> {
         Ok(self.containers.lock().unwrap().values().cloned().collect())
+    }
+
+    async fn adopt(&self, found: &Found, _: ContainerSpec) -> Result<u32, EngineError> {
+        Err(EngineError::Unknown(found.id.clone()))
+    }
+
+    async fn runs_left(&self, id: &str) -> Result<u32, EngineError> {
+        Err(EngineError::Unknown(id.to_owned()))
     }
 
     async fn discard(&self, found: &Found) -> Result<(), EngineError> {

@@ -2,6 +2,7 @@
 //! notes what no container may ever see.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -229,6 +230,10 @@ impl Engine for EchoEngine {
 
     async fn shutdown(&self) {
         self.table().containers.clear();
+    }
+
+    fn is_own_container(&self, _: IpAddr) -> bool {
+        false
     }
 }
 

@@ -2,6 +2,7 @@
 //! continues after its caller or agent has gone. Violations that a container observes are reported to the [`Observer`].
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -9,8 +10,12 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use embermesh_chaos::evidence::Note;
 use embermesh_chaos::stream::Script;
+use embermesh_engine::archives::{Archives, CodeFolder};
 use embermesh_engine::service::Body;
-use embermesh_engine::{ContainerSpec, Engine, EngineError, EngineEvent, Found, PagedOut, Reply, Runtime};
+use embermesh_engine::{
+    Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Found, PagedOut, Preparation, Reply, Runtime, Services,
+    Sleep,
+};
 use futures::future::BoxFuture;
 use futures::stream;
 use http_body_util::{BodyExt as _, StreamBody};
@@ -383,20 +388,6 @@ impl Engine for SimulatedEngine {
         taken.told()
     }
 
-    fn keeps_cells(&self) -> bool {
-        true
-    }
-
-    async fn prepare(&self, spec: &ContainerSpec) -> Result<(), EngineError> {
-        let taken = self.take_call(1, 20).await?;
-        self.change(&spec.id, |cell| {
-            if taken.done && !spec.action.is_empty() {
-                self.bind(cell, spec);
-            }
-        })?;
-        taken.told()
-    }
-
     async fn init(&self, id: &str, body: Bytes, longest: Duration) -> Result<Reply, EngineError> {
         let body: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
         let given = |key: &str| body["value"]["env"][key].as_str()?.parse::<u64>().ok();
@@ -430,16 +421,6 @@ impl Engine for SimulatedEngine {
         })
     }
 
-    async fn request(&self, id: &str, request: Request<Body>) -> Result<Response<Body>, EngineError> {
-        let script =
-            Script::of_path(request.uri().path()).ok_or_else(|| EngineError::Refused("no script".to_owned()))?;
-        let table = self.table();
-        let container = table.containers.get(id).ok_or_else(|| EngineError::Unknown(id.to_owned()))?;
-        let (life, name) = (container.requests.subscribe(), format!("stream {}", script.n));
-        self.observer.ran(&name, script.n, id, container.judge_arrival(id, &name, ""));
-        Ok(script.response().map(|body| until_death(body, life)))
-    }
-
     async fn pause(&self, id: &str) -> Result<u64, EngineError> {
         let taken = self.take_call(2, 15).await?;
         if taken.done {
@@ -452,16 +433,6 @@ impl Engine for SimulatedEngine {
         }
         taken.told()?;
         self.table().containers.get(id).map(|c| c.paused_mb).ok_or_else(|| EngineError::Unknown(id.to_owned()))
-    }
-
-    async fn page_out(&self, id: &str) -> Result<PagedOut, EngineError> {
-        let (taken, mut paged) = (self.take_call(50, 300).await?, None);
-        self.change(id, |c| {
-            c.is_asleep = c.paused && taken.done;
-            paged = c.is_asleep.then_some(PagedOut { charge_mb: ASLEEP_MB, swap_mb: c.paused_mb, shortfall: None });
-        })?;
-        taken.told()?;
-        paged.ok_or_else(|| EngineError::Refused("the container is not paused".to_owned()))
     }
 
     async fn resume(&self, id: &str) -> Result<(), EngineError> {
@@ -493,10 +464,98 @@ impl Engine for SimulatedEngine {
         self.table().containers.clear();
     }
 
-    fn hands_over(&self) -> bool {
-        self.adopts
+    fn is_own_container(&self, _: IpAddr) -> bool {
+        false
     }
 
+    fn preparation(&self) -> Option<&dyn Preparation> {
+        Some(self)
+    }
+
+    fn services(&self) -> Option<&dyn Services> {
+        Some(self)
+    }
+
+    fn sleep(&self) -> Option<&dyn Sleep> {
+        Some(self)
+    }
+
+    fn adoption(&self) -> Option<&dyn Adoption> {
+        self.adopts.then_some(self)
+    }
+}
+
+#[async_trait]
+impl Preparation for SimulatedEngine {
+    fn keeps_cells(&self) -> bool {
+        true
+    }
+
+    async fn prepare(&self, spec: &ContainerSpec) -> Result<(), EngineError> {
+        let taken = self.take_call(1, 20).await?;
+        self.change(&spec.id, |cell| {
+            if taken.done && !spec.action.is_empty() {
+                self.bind(cell, spec);
+            }
+        })?;
+        taken.told()
+    }
+
+    fn archives(&self) -> Option<Arc<Archives>> {
+        None
+    }
+
+    fn code_folder(&self, _: &str) -> Option<CodeFolder> {
+        None
+    }
+}
+
+#[async_trait]
+impl Services for SimulatedEngine {
+    async fn request(&self, id: &str, request: Request<Body>) -> Result<Response<Body>, EngineError> {
+        let script =
+            Script::of_path(request.uri().path()).ok_or_else(|| EngineError::Refused("no script".to_owned()))?;
+        let table = self.table();
+        let container = table.containers.get(id).ok_or_else(|| EngineError::Unknown(id.to_owned()))?;
+        let (life, name) = (container.requests.subscribe(), format!("stream {}", script.n));
+        self.observer.ran(&name, script.n, id, container.judge_arrival(id, &name, ""));
+        Ok(script.response().map(|body| until_death(body, life)))
+    }
+
+    /// A simulated program stays ready.
+    async fn check_ready(&self, _: &str) -> Result<(), EngineError> {
+        Ok(())
+    }
+
+    /// A simulated program has nothing to finish.
+    async fn stop(&self, _: &str, _: bool) {}
+}
+
+#[async_trait]
+impl Sleep for SimulatedEngine {
+    /// The simulated swap is large enough for any budget.
+    fn check_host(&self, _: u64) -> Result<(), EngineError> {
+        Ok(())
+    }
+
+    async fn page_out(&self, id: &str) -> Result<PagedOut, EngineError> {
+        let (taken, mut paged) = (self.take_call(50, 300).await?, None);
+        self.change(id, |c| {
+            c.is_asleep = c.paused && taken.done;
+            paged = c.is_asleep.then_some(PagedOut { charge_mb: ASLEEP_MB, swap_mb: c.paused_mb, shortfall: None });
+        })?;
+        taken.told()?;
+        paged.ok_or_else(|| EngineError::Refused("the container is not paused".to_owned()))
+    }
+
+    /// The simulated swap never slows down.
+    async fn check_swap(&self, _: &str, _: u64, _: Duration) -> Result<(), EngineError> {
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Adoption for SimulatedEngine {
     async fn hand_over(&self, _idle: &[String]) {
         self.agent_died();
     }

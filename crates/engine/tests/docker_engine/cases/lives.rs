@@ -3,7 +3,7 @@
 use bollard::models::ContainerCreateBody;
 use bollard::query_parameters::{CreateContainerOptionsBuilder, RemoveContainerOptionsBuilder, StartContainerOptions};
 use embermesh_engine::docker::DockerEngine;
-use embermesh_engine::{ContainerSpec, Engine, EngineError, Found};
+use embermesh_engine::{Adoption, ContainerSpec, Engine, EngineError, Found};
 use serde_json::json;
 
 use super::Case;

@@ -9,7 +9,8 @@ use bytes::Bytes;
 use embermesh_engine::archives::{Archives, CodeFolder};
 use embermesh_engine::service::Body;
 use embermesh_engine::{
-    ContainerSpec, Engine, EngineError, EngineEvent, Found, NeededImages, PagedOut, Reply, Runtime, UploadedImage,
+    Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Found, Images, NeededImages, PagedOut, Preparation,
+    Reply, Runtime, Services, Sleep, UploadedImage,
 };
 use futures::future::BoxFuture;
 use tokio::time::sleep;
@@ -62,31 +63,6 @@ impl Engine for FaultyEngine {
         self.inner.start(spec).await
     }
 
-    async fn load_image(&self, image: &UploadedImage) -> Result<(), EngineError> {
-        self.inner.load_image(image).await
-    }
-
-    async fn remove_unused_images(&self, needed: NeededImages<'_>) {
-        self.inner.remove_unused_images(needed).await;
-    }
-
-    fn keeps_cells(&self) -> bool {
-        self.inner.keeps_cells()
-    }
-
-    async fn prepare(&self, spec: &ContainerSpec) -> Result<(), EngineError> {
-        self.goes_on().await;
-        self.inner.prepare(spec).await
-    }
-
-    fn archives(&self) -> Option<Arc<Archives>> {
-        self.inner.archives()
-    }
-
-    fn code_folder(&self, id: &str) -> Option<CodeFolder> {
-        self.inner.code_folder(id)
-    }
-
     async fn init(&self, id: &str, body: Bytes, timeout: Duration) -> Result<Reply, EngineError> {
         self.inner.init(id, body, timeout).await
     }
@@ -95,40 +71,14 @@ impl Engine for FaultyEngine {
         self.inner.run(id, body, timeout)
     }
 
-    async fn request(&self, id: &str, request: http::Request<Body>) -> Result<http::Response<Body>, EngineError> {
-        self.inner.request(id, request).await
-    }
-
-    async fn probe(&self, id: &str) -> Result<(), EngineError> {
-        self.inner.probe(id).await
-    }
-
-    async fn stop(&self, id: &str, may_thaw: bool) {
-        self.goes_on().await;
-        self.inner.stop(id, may_thaw).await;
-    }
-
     async fn pause(&self, id: &str) -> Result<u64, EngineError> {
         self.goes_on().await;
         self.inner.pause(id).await
     }
 
-    fn check_sleep(&self, budget_mb: u64) -> Result<(), EngineError> {
-        self.inner.check_sleep(budget_mb)
-    }
-
-    async fn page_out(&self, id: &str) -> Result<PagedOut, EngineError> {
-        self.goes_on().await;
-        self.inner.page_out(id).await
-    }
-
     async fn resume(&self, id: &str) -> Result<(), EngineError> {
         self.goes_on().await;
         self.inner.resume(id).await
-    }
-
-    async fn probe_swap(&self, id: &str, swap_mb: u64, within: Duration) -> Result<(), EngineError> {
-        self.inner.probe_swap(id, swap_mb, within).await
     }
 
     async fn remove(&self, id: &str) -> Result<(), EngineError> {
@@ -156,31 +106,124 @@ impl Engine for FaultyEngine {
         self.inner.events()
     }
 
-    fn hands_over(&self) -> bool {
-        self.inner.hands_over()
-    }
-
-    async fn hand_over(&self, idle: &[String]) {
-        self.inner.hand_over(idle).await;
-    }
-
-    async fn found(&self) -> Result<Vec<Found>, EngineError> {
-        self.inner.found().await
-    }
-
-    async fn adopt(&self, found: &Found, spec: ContainerSpec) -> Result<u32, EngineError> {
-        self.inner.adopt(found, spec).await
-    }
-
-    async fn runs_left(&self, id: &str) -> Result<u32, EngineError> {
-        self.inner.runs_left(id).await
-    }
-
-    async fn discard(&self, found: &Found) -> Result<(), EngineError> {
-        self.inner.discard(found).await
-    }
-
     async fn shutdown(&self) {
         self.inner.shutdown().await;
     }
+
+    fn preparation(&self) -> Option<&dyn Preparation> {
+        self.inner.preparation().and(Some(self))
+    }
+
+    fn services(&self) -> Option<&dyn Services> {
+        self.inner.services().and(Some(self))
+    }
+
+    fn sleep(&self) -> Option<&dyn Sleep> {
+        self.inner.sleep().and(Some(self))
+    }
+
+    fn images(&self) -> Option<&dyn Images> {
+        self.inner.images().and(Some(self))
+    }
+
+    fn adoption(&self) -> Option<&dyn Adoption> {
+        self.inner.adoption().and(Some(self))
+    }
+}
+
+#[async_trait]
+impl Preparation for FaultyEngine {
+    fn keeps_cells(&self) -> bool {
+        self.inner.preparation().is_some_and(Preparation::keeps_cells)
+    }
+
+    async fn prepare(&self, spec: &ContainerSpec) -> Result<(), EngineError> {
+        self.goes_on().await;
+        offered(self.inner.preparation())?.prepare(spec).await
+    }
+
+    fn archives(&self) -> Option<Arc<Archives>> {
+        self.inner.preparation()?.archives()
+    }
+
+    fn code_folder(&self, id: &str) -> Option<CodeFolder> {
+        self.inner.preparation()?.code_folder(id)
+    }
+}
+
+#[async_trait]
+impl Services for FaultyEngine {
+    async fn request(&self, id: &str, request: http::Request<Body>) -> Result<http::Response<Body>, EngineError> {
+        offered(self.inner.services())?.request(id, request).await
+    }
+
+    async fn check_ready(&self, id: &str) -> Result<(), EngineError> {
+        offered(self.inner.services())?.check_ready(id).await
+    }
+
+    async fn stop(&self, id: &str, may_thaw: bool) {
+        self.goes_on().await;
+        if let Some(inner) = self.inner.services() {
+            inner.stop(id, may_thaw).await;
+        }
+    }
+}
+
+#[async_trait]
+impl Sleep for FaultyEngine {
+    fn check_host(&self, budget_mb: u64) -> Result<(), EngineError> {
+        offered(self.inner.sleep())?.check_host(budget_mb)
+    }
+
+    async fn page_out(&self, id: &str) -> Result<PagedOut, EngineError> {
+        self.goes_on().await;
+        offered(self.inner.sleep())?.page_out(id).await
+    }
+
+    async fn check_swap(&self, id: &str, swap_mb: u64, within: Duration) -> Result<(), EngineError> {
+        offered(self.inner.sleep())?.check_swap(id, swap_mb, within).await
+    }
+}
+
+#[async_trait]
+impl Images for FaultyEngine {
+    async fn load_image(&self, image: &UploadedImage) -> Result<(), EngineError> {
+        offered(self.inner.images())?.load_image(image).await
+    }
+
+    async fn remove_unused_images(&self, needed: NeededImages<'_>) {
+        if let Some(inner) = self.inner.images() {
+            inner.remove_unused_images(needed).await;
+        }
+    }
+}
+
+#[async_trait]
+impl Adoption for FaultyEngine {
+    async fn hand_over(&self, idle: &[String]) {
+        if let Some(inner) = self.inner.adoption() {
+            inner.hand_over(idle).await;
+        }
+    }
+
+    async fn found(&self) -> Result<Vec<Found>, EngineError> {
+        offered(self.inner.adoption())?.found().await
+    }
+
+    async fn adopt(&self, found: &Found, spec: ContainerSpec) -> Result<u32, EngineError> {
+        offered(self.inner.adoption())?.adopt(found, spec).await
+    }
+
+    async fn runs_left(&self, id: &str) -> Result<u32, EngineError> {
+        offered(self.inner.adoption())?.runs_left(id).await
+    }
+
+    async fn discard(&self, found: &Found) -> Result<(), EngineError> {
+        offered(self.inner.adoption())?.discard(found).await
+    }
+}
+
+/// Never fails in practice, because the wrapper offers only the abilities of the inner engine.
+fn offered<T>(ability: Option<T>) -> Result<T, EngineError> {
+    ability.ok_or_else(|| EngineError::lacks("this call"))
 }

@@ -1,0 +1,91 @@
+//! What only some engines do. [`Engine`](crate::Engine) has an accessor for each trait.
+//!
+//! No method has a default, so an engine can't seem to do what it doesn't.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use http::{Request, Response};
+
+use crate::archives::{Archives, CodeFolder};
+use crate::service::Body;
+use crate::{ContainerSpec, EngineError, Found, NeededImages, PagedOut, UploadedImage};
+
+/// Starts a container's interpreter ahead of its code: as a stem cell, or while the node unpacks an archive.
+#[async_trait]
+pub trait Preparation: Send + Sync {
+    /// Whether containers for Python and Node.js may be started ahead of their action.
+    fn keeps_cells(&self) -> bool;
+
+    /// Returns when the interpreter of a started container waits for its code. An action's `spec` binds a stem cell.
+    async fn prepare(&self, spec: &ContainerSpec) -> Result<(), EngineError>;
+
+    /// `None` if containers can't share unpacked code on this host.
+    fn archives(&self) -> Option<Arc<Archives>>;
+
+    /// Where an archive can be put for a container that has no code yet. Only a prepared container takes it from there.
+    fn code_folder(&self, id: &str) -> Option<CodeFolder>;
+}
+
+/// Runs containers that serve HTTP themselves.
+#[async_trait]
+pub trait Services: Send + Sync {
+    /// Sends a request to a service, once, and returns at the response's head. The caller sets the deadline.
+    ///
+    /// The request has a path and a `Host` header. A 101 has hyper's `OnUpgrade` in its extensions. Dropping the future
+    /// or the response's body hangs up on the program.
+    async fn request(&self, id: &str, request: Request<Body>) -> Result<Response<Body>, EngineError>;
+
+    /// Repeats a service's readiness check, once. The caller sets the deadline. `Refused` says that it is not ready.
+    async fn check_ready(&self, id: &str) -> Result<(), EngineError>;
+
+    /// Sends a service SIGTERM, and waits some seconds for its end. A paused one is left alone unless `may_thaw`.
+    /// Only `remove` may follow.
+    async fn stop(&self, id: &str, may_thaw: bool);
+}
+
+/// Moves the memory of paused containers to swap.
+#[async_trait]
+pub trait Sleep: Send + Sync {
+    /// Fails with what this host lacks for containers to have so much in swap.
+    fn check_host(&self, budget_mb: u64) -> Result<(), EngineError>;
+
+    /// Moves a paused container's memory to swap, as far as that goes. A resume or a removal cuts it short.
+    async fn page_out(&self, id: &str) -> Result<PagedOut, EngineError>;
+
+    /// Fails if a resumed container could not read so much back from the swap in that time.
+    async fn check_swap(&self, id: &str, swap_mb: u64, within: Duration) -> Result<(), EngineError>;
+}
+
+/// Runs images that came as bundles.
+#[async_trait]
+pub trait Images: Send + Sync {
+    /// Loads the image ahead of a start, unless the engine has it. The load goes on if the future is dropped.
+    async fn load_image(&self, image: &UploadedImage) -> Result<(), EngineError>;
+
+    /// Removes the uploaded images that this engine has loaded, except those that are needed.
+    async fn remove_unused_images(&self, needed: NeededImages<'_>);
+}
+
+/// Lets containers outlive the agent, for its next incarnation to adopt.
+#[async_trait]
+pub trait Adoption: Send + Sync {
+    /// Shuts down and leaves all containers in place. `idle` lists the containers without an active run. Called once,
+    /// instead of `shutdown`.
+    async fn hand_over(&self, idle: &[String]);
+
+    /// Lists the containers of earlier incarnations of this agent. Called once, before any start. Each container is
+    /// then adopted or discarded.
+    async fn found(&self) -> Result<Vec<Found>, EngineError>;
+
+    /// Adopts a container under the id in `spec`. The container then rejects requests from earlier incarnations.
+    /// Returns how many of their runs are still active.
+    async fn adopt(&self, found: &Found, spec: ContainerSpec) -> Result<u32, EngineError>;
+
+    /// How many runs of earlier incarnations are still active in an adopted container.
+    async fn runs_left(&self, id: &str) -> Result<u32, EngineError>;
+
+    /// Removes a found container instead of adopting it.
+    async fn discard(&self, found: &Found) -> Result<(), EngineError>;
+}
