@@ -87,3 +87,9 @@ impl Context {
         self.telemetry.record_history(&self.driver.clock, what);
     }
 }
+
+impl AsRef<Driver> for Context {
+    fn as_ref(&self) -> &Driver {
+        &self.driver
+    }
+}

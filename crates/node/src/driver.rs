@@ -5,8 +5,8 @@
 //! dispatched after the lock is released.
 
 mod core_mutex;
+mod place;
 
-use std::any::Any;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -21,6 +21,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::sleep_until;
 
 pub(crate) use core_mutex::{CoreMutex, Locked};
+pub(crate) use place::Place;
 
 /// Owns the core. Its mutex is held for microseconds at a time.
 #[derive(Debug)]
@@ -65,8 +66,10 @@ pub(crate) enum Assignment {
     },
     Leased(Arc<SendRun>),
     Reserve(Arc<SendReserve>),
-    /// Run the components of a sequence. Dropping the value frees its place in the core.
-    Sequence(Box<dyn Any + Send + Sync>),
+    /// Run the components of a sequence, or a system action.
+    Sequence(Place),
+    /// Send a tick's request to a service.
+    ServiceTick(Place),
     /// With the peers that failed to start a container for it.
     Refused(Refusal, Vec<NodeId>),
     Indeterminate,
@@ -181,7 +184,10 @@ impl Driver {
                 self.step(Input::RunAnswered { request: send.request.clone(), end: RemoteEnd::Withdrawn });
             }
             Assignment::Reserve(send) => self.step(Input::ReserveWithdrawn { request: send.request.clone() }),
-            Assignment::Sequence(_) | Assignment::Refused(..) | Assignment::Indeterminate => {}
+            Assignment::Sequence(_)
+            | Assignment::ServiceTick(_)
+            | Assignment::Refused(..)
+            | Assignment::Indeterminate => {}
         }
     }
 

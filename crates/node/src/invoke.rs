@@ -286,8 +286,12 @@ impl Invoker {
 
     /// Asks the core for the first assignment.
     pub(crate) fn ask(&self, activation: &Activation, journaled: bool) -> Next {
-        if matches!(activation.entry.kind, Kind::Sequence | Kind::System | Kind::Service) {
-            return StepOutput::Now(self.admit_sequence(activation));
+        match activation.entry.kind {
+            Kind::Sequence | Kind::System => {
+                return StepOutput::Now(self.ask_for_place(activation, Assignment::Sequence));
+            }
+            Kind::Service => return StepOutput::Now(self.ask_for_place(activation, Assignment::ServiceTick)),
+            _ => {}
         }
         let input = Input::InvokeRequested {
             activation: activation.id,
@@ -377,7 +381,7 @@ impl Invoker {
                 Assignment::Reserve(send) => {
                     Box::pin(self.reserve_and_run(activation, &send)).await.noting(&send.to, &mut asked)
                 }
-                Assignment::Sequence(place) if activation.entry.kind == Kind::Service => {
+                Assignment::ServiceTick(place) => {
                     return Box::pin(self.run_service_tick(activation, place)).await;
                 }
                 Assignment::Sequence(place) => return Box::pin(self.run_sequence(activation, place)).await,

@@ -142,7 +142,10 @@ impl Dispatch {
             Assignment::Local { run, attempt, .. } => Some(Self::Local { run: *run, attempt: *attempt }),
             Assignment::Leased(send) => Some(Self::Run(send.clone())),
             Assignment::Reserve(send) => Some(Self::Reserve(send.clone())),
-            Assignment::Sequence(_) | Assignment::Refused(..) | Assignment::Indeterminate => None,
+            Assignment::Sequence(_)
+            | Assignment::ServiceTick(_)
+            | Assignment::Refused(..)
+            | Assignment::Indeterminate => None,
         }
     }
 

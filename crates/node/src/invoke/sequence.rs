@@ -25,18 +25,11 @@ use super::{Activation, Invoker};
 use crate::actions::registry::{MAX_SEQUENCE_ACTIONS, ReferenceError, RegistryError};
 use crate::actions::target::Target;
 use crate::containers::outcome::Outcome;
-use crate::context::Context;
-use crate::driver::Assignment;
+use crate::driver::{Assignment, Place};
 
 /// How long and how often a sequence that has begun tries to get a component into a full queue.
 const FULL_QUEUE_PATIENCE: Duration = Duration::from_secs(60);
 const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(200);
-
-/// An admitted sequence's place in the core, until this is dropped.
-struct Place {
-    context: Arc<Context>,
-    number: u64,
-}
 
 /// What the record of a sequence says about the components that ran.
 #[derive(Debug, Default)]
@@ -63,24 +56,18 @@ enum Failure {
     NoFunction(InvokeError),
 }
 
-impl Drop for Place {
-    fn drop(&mut self) {
-        self.context.step(Input::SequenceEnded { number: self.number });
-    }
-}
-
 impl Invoker {
-    /// Asks the core to admit a sequence or a system action.
-    pub(crate) fn admit_sequence(&self, sequence: &Activation) -> Assignment {
+    /// Asks the core to admit a sequence, a system action or a service's tick.
+    pub(crate) fn ask_for_place(&self, activation: &Activation, assign: fn(Place) -> Assignment) -> Assignment {
         let input = Input::SequenceRequested {
-            activation: sequence.id,
-            action: ActionId::new(&sequence.entry.namespace, &sequence.entry.name),
-            body_bytes: sequence.call.params.len() as u64,
-            promised: sequence.durability.is_promised(),
+            activation: activation.id,
+            action: ActionId::new(&activation.entry.namespace, &activation.entry.name),
+            body_bytes: activation.call.params.len() as u64,
+            promised: activation.durability.is_promised(),
         };
         let answer = |output: &Output| if let Output::SequenceAnswer(answer) = output { Some(*answer) } else { None };
         match self.context.driver().step_and_pick(input, answer).unwrap_or(Err(Refusal::Draining)) {
-            Ok(number) => Assignment::Sequence(Box::new(Place { context: self.context.clone(), number })),
+            Ok(number) => assign(Place::new(self.context.clone(), number)),
             Err(refusal) => Assignment::Refused(refusal, Vec::new()),
         }
     }
@@ -89,7 +76,7 @@ impl Invoker {
     pub(crate) fn run_sequence<'a>(
         self: &'a Arc<Self>,
         sequence: &'a Arc<Activation>,
-        place: impl Send + 'a,
+        place: Place,
     ) -> BoxFuture<'a, Result<Ended, InvokeError>> {
         Box::pin(async move {
             let ended = Run { invoker: self, actions: 0 }.sequence(sequence, 1).await;

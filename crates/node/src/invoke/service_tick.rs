@@ -6,13 +6,14 @@ use super::invocation::InvokeError;
 use super::record::Ended;
 use super::tick::YIELDED;
 use super::{Activation, Invoker};
+use crate::driver::Place;
 
 const STOPPED: &str =
     "The node stopped before the service had answered: whether the request ran to its end is not known.";
 
 impl Invoker {
     /// A drain waits until the `place` is dropped.
-    pub(super) async fn run_service_tick(&self, tick: &Activation, _place: impl Send) -> Result<Ended, InvokeError> {
+    pub(super) async fn run_service_tick(&self, tick: &Activation, _place: Place) -> Result<Ended, InvokeError> {
         let system = self.system.upgrade().ok_or(InvokeError::Draining)?;
         let waited = tick.arrived.elapsed();
         let yielded = tick.watch().map(|watch| watch.yielded.clone()).unwrap_or_default();
