@@ -184,6 +184,13 @@ impl SimulatedEngine {
         Self { adopts, table: Arc::new(Mutex::new(table)), observer }
     }
 
+    /// An engine without adoption begins empty, even if a start ended after the last agent's shutdown.
+    pub(super) fn agent_starts(&self) {
+        if !self.adopts {
+            self.table().containers.clear();
+        }
+    }
+
     /// Containers started so far.
     pub fn started(&self) -> usize {
         self.table().started

@@ -175,6 +175,7 @@ impl Host {
             // The run goes on, and reports the panic as a violation.
             on_core_panic: || {},
         };
+        self.engine.agent_starts();
         let node = Node::start(config, dependencies).await?;
         if let Some(operator) = &self.operator {
             operator.back_up(&node);
