@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use hyper::StatusCode;
 use hyper_util::client::legacy;
+use rustls::CertificateError::NotValidForNameContext;
 use serde::Deserialize;
 
 use crate::commands::Exit;
@@ -22,6 +23,8 @@ pub(crate) enum ClientError {
         base: String,
         cause: String,
         is_untrusted: bool,
+        /// The certificate lacks the name that was called.
+        lacks_name: bool,
     },
     /// No connection: nothing was sent.
     Connect {
@@ -89,7 +92,8 @@ impl ClientError {
                     rustls::Error::General(pin_mismatch) => (pin_mismatch.clone(), true),
                     other => (other.to_string(), matches!(other, rustls::Error::InvalidCertificate(_))),
                 };
-                return Self::Tls { base, cause, is_untrusted };
+                let lacks_name = matches!(tls, rustls::Error::InvalidCertificate(NotValidForNameContext { .. }));
+                return Self::Tls { base, cause, is_untrusted, lacks_name };
             }
             let refused = chain.iter().any(|e| io_kind(*e) == Some(io::ErrorKind::ConnectionRefused));
             return Self::Connect { base, cause: deepest(&chain), refused };
@@ -138,7 +142,7 @@ impl ClientError {
                 "is an agent running at {base}? start one with `embermesh agent`, or set --api / EMBERMESH_API; \
                  a node that root started is found only with sudo"
             )),
-            Self::Tls { cause, .. } if cause.contains("not valid for name") => Some(
+            Self::Tls { lacks_name: true, .. } => Some(
                 "call a name that the certificate has, or add this one: to listen.names for the node's own certificate, \
                  as a subjectAltName for that of listen.tls_cert"
                     .to_owned(),

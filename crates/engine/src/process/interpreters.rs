@@ -16,8 +16,6 @@ use crate::Runtime;
 
 /// Timeout for one candidate to print its path.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(5);
-/// Begins the errors that tell of a busy host, and not of the interpreter.
-const NO_ANSWER: &str = "no answer";
 const ANSWER_POLL: Duration = Duration::from_millis(2);
 const MAX_ANSWER_BYTES: u64 = 16 * 1024;
 /// How long a failure is cached. The operator may be installing the interpreter.
@@ -135,6 +133,26 @@ struct Lookup {
     found: Mutex<Option<(Instant, Result<Interpreter, String>)>>,
 }
 
+/// Why no interpreter was found.
+#[derive(Debug)]
+struct NotFound {
+    why: String,
+    /// A candidate got no chance to answer, so this says nothing about the interpreter.
+    host_is_busy: bool,
+}
+
+impl NotFound {
+    fn on_busy_host(why: String) -> Self {
+        Self { why, host_is_busy: true }
+    }
+}
+
+impl<T: Into<String>> From<T> for NotFound {
+    fn from(why: T) -> Self {
+        Self { why: why.into(), host_is_busy: false }
+    }
+}
+
 impl Lookup {
     fn new(family: Family) -> Self {
         Self { family, found: Mutex::new(None) }
@@ -148,7 +166,8 @@ impl Lookup {
             Some((at, Err(error))) if at.elapsed() < RETRY_AFTER => return Err(error.clone()),
             _ => {}
         }
-        let outcome = self.family.search(env::var_os("PATH").unwrap_or_default().as_os_str());
+        let outcome =
+            self.family.search(env::var_os("PATH").unwrap_or_default().as_os_str()).map_err(|error| error.why);
         *found = Some((Instant::now(), outcome.clone()));
         outcome
     }
@@ -160,10 +179,10 @@ impl Lookup {
         if found.as_ref().is_none_or(|(at, _)| *at < asked) {
             let began = Instant::now();
             let outcome = self.family.search(env::var_os("PATH").unwrap_or_default().as_os_str());
-            if outcome.as_ref().is_err_and(|error| error.contains(NO_ANSWER)) {
+            if outcome.as_ref().is_err_and(|error| error.host_is_busy) {
                 return None;
             }
-            *found = Some((began, outcome));
+            *found = Some((began, outcome.map_err(|error| error.why)));
         }
         found.as_ref().map(|(_, outcome)| outcome.clone().map(drop))
     }
@@ -177,27 +196,32 @@ impl Family {
             .filter(|file| file.is_file())
     }
 
-    fn search(&self, path: &std::ffi::OsStr) -> Result<Interpreter, String> {
+    fn search(&self, path: &std::ffi::OsStr) -> Result<Interpreter, NotFound> {
+        let mut host_is_busy = false;
         let mut refused = Vec::new();
         for candidate in self.candidates(path) {
             match self.ask(&candidate) {
                 Ok(found) => return Ok(found),
-                Err(error) => refused.push(format!("{}: {error}", candidate.display())),
+                Err(error) => {
+                    host_is_busy |= error.host_is_busy;
+                    refused.push(format!("{}: {}", candidate.display(), error.why));
+                }
             }
         }
         let why = match refused.is_empty() {
             true => format!("`{}` is not on PATH", self.names[0]),
             false => refused.join("; "),
         };
-        Err(format!("this host cannot run {}: {why}. Install {}", self.runtime, self.install))
+        let why = format!("this host cannot run {}: {why}. Install {}", self.runtime, self.install);
+        Err(NotFound { why, host_is_busy })
     }
 
-    fn ask(&self, candidate: &Path) -> Result<Interpreter, String> {
+    fn ask(&self, candidate: &Path) -> Result<Interpreter, NotFound> {
         let answer = answer(candidate, self.question)?;
         let (version, paths) = answer.trim().split_once('\n').ok_or("it does not answer as expected")?;
         let version: u32 = version.trim().parse().map_err(|_| "it does not tell its version")?;
         if version < self.least {
-            return Err(format!("version {}.{} is too old", version / 100, version % 100));
+            return Err(format!("version {}.{} is too old", version / 100, version % 100).into());
         }
         let mut paths = paths.lines().map(|path| PathBuf::from(path.trim()));
         let program = paths.next().filter(|path| path.is_absolute() && path.is_file());
@@ -205,7 +229,7 @@ impl Family {
     }
 }
 
-fn answer(program: &Path, args: &[&str]) -> Result<String, String> {
+fn answer(program: &Path, args: &[&str]) -> Result<String, NotFound> {
     let mut child = Command::new(program)
         .args(args)
         .stdin(Stdio::null())
@@ -213,8 +237,10 @@ fn answer(program: &Path, args: &[&str]) -> Result<String, String> {
         .stderr(Stdio::null())
         .spawn()
         .map_err(|error| match error.raw_os_error().map(Errno::from_raw) {
-            Some(Errno::EAGAIN | Errno::ENOMEM | Errno::EMFILE | Errno::ENFILE) => format!("{NO_ANSWER}: {error}"),
-            _ => error.to_string(),
+            Some(Errno::EAGAIN | Errno::ENOMEM | Errno::EMFILE | Errno::ENFILE) => {
+                NotFound::on_busy_host(format!("no answer: {error}"))
+            }
+            _ => error.to_string().into(),
         })?;
     let deadline = Instant::now() + ANSWER_DEADLINE;
     let status = loop {
@@ -224,13 +250,13 @@ fn answer(program: &Path, args: &[&str]) -> Result<String, String> {
             Ok(None) => {
                 let _ = child.kill();
                 let _ = child.wait();
-                return Err(format!("{NO_ANSWER} within {ANSWER_DEADLINE:?}"));
+                return Err(NotFound::on_busy_host(format!("no answer within {ANSWER_DEADLINE:?}")));
             }
-            Err(error) => return Err(error.to_string()),
+            Err(error) => return Err(error.to_string().into()),
         }
     };
     if !status.success() {
-        return Err(format!("it ended with {status}"));
+        return Err(format!("it ended with {status}").into());
     }
     let mut text = String::new();
     let stdout = child.stdout.take().ok_or("its answer is not there")?;
@@ -264,8 +290,8 @@ mod tests {
     /// Other tests fork while a script is open for writing, so that it may be busy for a moment.
     fn search(folder: &tempfile::TempDir) -> Result<Interpreter, String> {
         super::super::supervisor::spawn_retrying(|| match FAMILY.search(folder.path().as_os_str()) {
-            Err(error) if error.contains("busy") => Err(std::io::ErrorKind::ExecutableFileBusy.into()),
-            outcome => Ok(outcome),
+            Err(error) if error.why.contains("busy") => Err(std::io::ErrorKind::ExecutableFileBusy.into()),
+            outcome => Ok(outcome.map_err(|error| error.why)),
         })
         .unwrap()
     }

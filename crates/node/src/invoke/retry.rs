@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep_until};
 use super::async_invoke::{Durability, Source};
 use super::invocation::Call;
 use super::recovery::UNKNOWN_ACTION;
-use super::tick::{YIELDED, lost_at};
+use super::tick::{Superseded, YIELDED, lost_at};
 use super::{Activation, CANCELLED, Invoker};
 use crate::activations::failure_record;
 use crate::activations::records::{Scope, Sought};
@@ -140,8 +140,9 @@ impl Invoker {
         if !self.is_still_pending(accepted.id).await {
             return false;
         }
-        let Some(why) = superseded else { return true };
-        match self.activation_to_record(accepted, 0).filter(|_| why == YIELDED) {
+        let Some(superseded) = superseded else { return true };
+        let why = superseded.message();
+        match self.activation_to_record(accepted, 0).filter(|_| superseded == Superseded::Yielded) {
             Some(tick) => {
                 let record = failure_record(accepted, why, may_have_run, self.context.wall_ms());
                 self.conclude(&tick, record.into(), may_have_run).await;
@@ -244,6 +245,7 @@ impl Invoker {
 }
 
 /// Of a run at a peer, only the result tells why it has ended.
+/// A stored record has no code for these ends, so their messages are part of its format.
 fn ended_with(record: &ActivationRecord, error: &str) -> bool {
     let expected = json!({ "error": error }).to_string();
     record.response.result.as_ref().is_some_and(|result| result.get() == expected)

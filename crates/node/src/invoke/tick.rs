@@ -56,6 +56,22 @@ impl Watch {
     }
 }
 
+/// Why a tick or its follow-up does not begin.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Superseded {
+    FollowedUp,
+    Yielded,
+}
+
+impl Superseded {
+    pub(super) fn message(self) -> &'static str {
+        match self {
+            Self::FollowedUp => FOLLOWED_UP,
+            Self::Yielded => YIELDED,
+        }
+    }
+}
+
 impl Invoker {
     /// Accepts a call of a rule or a schedule. A tick that is refused for now counts as a failed attempt, if its action
     /// has retries or a handler.
@@ -135,7 +151,7 @@ impl Invoker {
 
     /// Why a tick or its follow-up must not begin, since its schedule has gone on at another node. `is_stray` says that
     /// no task of the schedule watches it.
-    pub(super) async fn why_superseded(&self, accepted: &AcceptedCall, is_stray: bool) -> Option<&'static str> {
+    pub(super) async fn why_superseded(&self, accepted: &AcceptedCall, is_stray: bool) -> Option<Superseded> {
         let (namespace, chain) = (&accepted.namespace, &accepted.transaction_id);
         let tick = transaction::tick_of(accepted.id, chain)?;
         // This comes first, because it waits until the schedule's node is within reach.
@@ -148,10 +164,10 @@ impl Invoker {
                 false => self.is_lost(namespace, tick).await,
             };
             if is_followed_up {
-                return Some(FOLLOWED_UP);
+                return Some(Superseded::FollowedUp);
             }
         }
-        (!has_room).then_some(YIELDED)
+        (!has_room).then_some(Superseded::Yielded)
     }
 
     /// Whether an heir has given the tick up, and followed it up.
