@@ -3,6 +3,7 @@
 mod image;
 mod install;
 mod project;
+mod refusal;
 mod saves;
 mod service;
 
@@ -20,6 +21,7 @@ use tokio::sync::OnceCell;
 use self::image::Uploaded;
 pub(super) use self::image::copy_upload;
 use self::install::{Installer, Platform};
+use self::refusal::Refusal;
 use self::saves::Saves;
 use super::action::{Before, Change};
 use super::source::Source;
@@ -214,17 +216,15 @@ impl Deployment<'_> {
         let answer = self.client.send(Method::PUT, &path, Some(change), patience).await?;
         let hint =
             "`embermesh package create NAME` makes a package; a node of an older version takes only `action update`";
+        let refusal = Refusal::of(answer.status, &answer.body);
         match answer.status {
             StatusCode::NOT_FOUND => Err(CommandError::Hinted(answer.into_error(), hint.to_owned())),
-            StatusCode::BAD_REQUEST if String::from_utf8_lossy(&answer.body).contains("runtime 'service'") => {
+            _ if refusal == Some(Refusal::NoServices) => {
                 let hint = "this node's version has no services: upgrade it, or ask another";
                 Err(CommandError::Hinted(answer.into_error(), hint.to_owned()))
             }
             StatusCode::UNPROCESSABLE_ENTITY => Ok(answer),
-            _ if matches!(self.image.get(), Some(Some(_)))
-                && !answer.status.is_success()
-                && String::from_utf8_lossy(&answer.body).contains("code_bytes") =>
-            {
+            _ if matches!(self.image.get(), Some(Some(_))) && refusal == Some(Refusal::CodeLimit) => {
                 let hint = "an uploaded image counts as code; with --no-upload the nodes pull it";
                 Err(CommandError::Hinted(answer.into_error(), hint.to_owned()))
             }

@@ -8,6 +8,7 @@ use embermesh_core::NodeId;
 use embermesh_core::cause::Lack;
 use embermesh_core::quota::Limit;
 use embermesh_http::Response;
+use embermesh_store::bundles::NoRoom;
 use embermesh_store::{CodeError, StoreError};
 use embermesh_types::action::UnknownKind;
 use embermesh_types::text::shortened;
@@ -22,6 +23,7 @@ use super::web::WebError;
 use crate::actions::ActionError;
 use crate::actions::registry::{ReferenceError, RegistryError};
 use crate::activations::records::RecordsError;
+use crate::code::bundles::BundleError;
 use crate::events::EventError;
 use crate::invoke::invocation::InvokeError;
 use crate::operate::OperatorError;
@@ -144,6 +146,9 @@ struct Body<'a> {
     /// The offending value and what to try, where `error` is OpenWhisk's message alone.
     #[serde(skip_serializing_if = "Option::is_none")]
     detail: Option<String>,
+    /// The namespace's limit that a change of an entity would exceed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    limit: Option<&'static str>,
     /// Why the node is not ready, for `/readyz` only.
     #[serde(skip_serializing_if = "<[String]>::is_empty")]
     not_ready: &'a [String],
@@ -238,7 +243,8 @@ impl ApiError {
         let not_ready: &[String] = if let Self::NotReady(reasons) = self { reasons } else { &[] };
         let detail = self.detail().map(|detail| shortened(&detail, MAX_MESSAGE_CHARS).into_owned());
         let logs: &[String] = if let Self::Action(ActionError::TrialFailed { logs, .. }) = self { logs } else { &[] };
-        let body = Body { error: &message, code: transaction, detail, not_ready, logs };
+        let limit = self.exceeded_limit().map(Limit::name);
+        let body = Body { error: &message, code: transaction, detail, limit, not_ready, logs };
         let mut response = json(self.status(), &body).unwrap_or_else(|_| empty(self.status()));
         let headers = &mut response.headers;
         if let Some(after) = self.retry_after() {
@@ -282,6 +288,15 @@ impl ApiError {
             }
             Self::Access(error) => Some(error.detail()),
             Self::Web(error) => Some(error.detail()),
+            _ => None,
+        }
+    }
+
+    fn exceeded_limit(&self) -> Option<Limit> {
+        let Self::Action(error) = self else { return None };
+        match error {
+            ActionError::Registry(RegistryError::OverLimit { limit, .. }) => Some(*limit),
+            ActionError::Bundle(BundleError::Store(CodeError::NoRoom(NoRoom::Namespace { .. }))) => Some(Limit::Code),
             _ => None,
         }
     }
@@ -383,4 +398,15 @@ fn operator_status(error: &OperatorError) -> StatusCode {
 /// Rounded up: an earlier retry would be refused again.
 fn whole_seconds(after: Duration) -> u64 {
     (after.as_secs() + u64::from(after.subsec_nanos() > 0)).max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_beyond_a_limit_is_refused_with_that_limit() {
+        let over = RegistryError::OverLimit { namespace: "shop".to_owned(), limit: Limit::Code, most: 1, asked: 2 };
+        assert_eq!(ApiError::from(over).exceeded_limit(), Some(Limit::Code));
+    }
 }
