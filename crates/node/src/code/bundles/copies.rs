@@ -23,6 +23,8 @@ use crate::peers::convert;
 const ANSWER: Duration = Duration::from_secs(15);
 /// A peer that has got no further piece for this long has failed. Its last sync has to fit in.
 const STALLED: Duration = Duration::from_secs(180);
+/// How a reply says that it can't tell the missing bytes yet. Nodes of release 0.4 send and expect this value.
+const UNKNOWN_ON_WIRE: u64 = u64::MAX;
 
 impl Bundles {
     /// Replicates a bundle of that action. The local copy counts as one of the copies.
@@ -46,7 +48,7 @@ impl Bundles {
         let kept = kept.ok().transpose().map_err(|why| Status::unavailable(format!("the code {why}")))?;
         Ok(v1::KeepBundleReply {
             is_kept: kept.is_some(),
-            missing_bytes: self.missing_bytes(namespace, hash).unwrap_or(u64::MAX),
+            missing_bytes: self.missing_bytes(namespace, hash).unwrap_or(UNKNOWN_ON_WIRE),
         })
     }
 
@@ -128,12 +130,15 @@ impl Bundles {
     }
 
     async fn ask_to_keep(&self, id: &BundleId, peer: &NodeId) -> Stored {
-        let (mut least_bytes, mut progressed) = (u64::MAX, Instant::now());
+        let mut least_bytes = None;
+        let mut progressed = Instant::now();
         while progressed.elapsed() < STALLED {
             match self.ask_once(id, peer).await {
                 Ok(reply) if reply.is_kept => return Stored::Yes,
-                Ok(reply) if reply.missing_bytes < least_bytes => {
-                    (least_bytes, progressed) = (reply.missing_bytes, Instant::now())
+                Ok(reply) if reply.missing_bytes == UNKNOWN_ON_WIRE => {}
+                Ok(reply) if least_bytes.is_none_or(|least| reply.missing_bytes < least) => {
+                    least_bytes = Some(reply.missing_bytes);
+                    progressed = Instant::now();
                 }
                 Ok(_) => {}
                 Err(status) => {
