@@ -88,7 +88,7 @@ fn a_zip_that_just_fits_is_not_taken_for_too_large_and_what_is_known_is_not_read
 
 #[test]
 fn patterns_mean_what_they_mean_to_git() {
-    for (lines, covered, spared) in [
+    expect_patterns(&[
         ("*.sql", "a/.b.sql", "a.sqlite"),
         ("/data", "data/x", "lib/data/x"),
         ("./data", "data", "lib/data"),
@@ -100,7 +100,42 @@ fn patterns_mean_what_they_mean_to_git() {
         ("#a\n\\#b", "#b", "#a"),
         ("\\[id].js", "[id].js", "i.js"),
         ("[^a]**.c", "bb.c", "ab.c"),
-    ] {
+    ]);
+}
+
+#[test]
+fn a_posix_class_matches_as_in_git() {
+    expect_patterns(&[
+        ("log[[:digit:]]", "a/log7", "a/logd]"),
+        ("[![:digit:]].c", "a.c", "1.c"),
+        ("[_[:upper:][:digit:]]*", "Makefile", "main.py"),
+        ("*[[:cntrl:]]*", "a\tb", "aäb"),
+    ]);
+}
+
+#[test]
+fn braces_in_a_pattern_stand_for_themselves() {
+    expect_patterns(&[("*.{a,b}", "x.{a,b}", "x.a"), ("{{name}", "{{name}", "name"), ("\\{a[}]", "{a}", "a")]);
+}
+
+#[test]
+fn a_wildcard_stands_for_a_whole_letter() {
+    expect_patterns(&[
+        ("caf?", "café", "cafés"),
+        ("[äü]l", "ül", "öl"),
+        ("[а-я].md", "ж.md", "é.md"),
+        ("ä*", "äb", "öb"),
+    ]);
+}
+
+#[test]
+fn a_pattern_may_have_untidy_ends() {
+    expect_patterns(&[("a\t", "a", "b"), ("//a//", "a/x", "b/a/x"), ("a\\", "a", "b"), ("a\n!./a\n/\n!", "b/a", "a")]);
+}
+
+/// Each case has the lines, a file that they cover, and one that they spare.
+fn expect_patterns(cases: &[(&str, &str, &str)]) {
+    for (lines, covered, spared) in cases {
         let patterns = Patterns::default().and(lines.lines());
         assert!(patterns.cover(covered, false) && !patterns.cover(spared, false), "{lines}");
     }
