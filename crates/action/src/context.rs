@@ -16,6 +16,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone)]
 pub struct Context(Arc<Inner>);
 
+// The gate and the log use std's mutex, because parking_lot's is not `RefUnwindSafe`, which would show in `Context`.
 #[derive(Debug)]
 struct Inner {
     /// Activation id, namespace, action name, version, transaction id and traceparent in one allocation, and where each begins.

@@ -14,13 +14,14 @@ use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use embermesh_types::action::Kind;
 use embermesh_types::bundle::Layer;
 use nix::sys::statvfs::{FsFlags, statvfs};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -178,7 +179,7 @@ impl Archives {
     }
 
     fn parts(&self) -> MutexGuard<'_, HashMap<Key, Arc<Part>>> {
-        self.parts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.parts.lock()
     }
 }
 

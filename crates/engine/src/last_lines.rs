@@ -1,9 +1,10 @@
 //! Keeps a container's last stderr lines, to explain its exit.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use crate::ContainerSpec;
@@ -32,7 +33,7 @@ impl LogSink for LastLines {
     fn line(&self, stream: Stream, activation: Option<&str>, text: &str) {
         if stream == Stream::Stderr
             && activation.is_none()
-            && let Some(kept) = &mut *self.stderr.lock().unwrap_or_else(PoisonError::into_inner)
+            && let Some(kept) = &mut *self.stderr.lock()
         {
             if kept.len() == KEPT_LINES {
                 kept.pop_front();
@@ -57,7 +58,7 @@ impl LastLines {
     pub(super) fn run_begins(&self) {
         if !self.marked {
             let alone = self.concurrency == 1;
-            *self.stderr.lock().unwrap_or_else(PoisonError::into_inner) = alone.then(VecDeque::new);
+            *self.stderr.lock() = alone.then(VecDeque::new);
         }
     }
 
@@ -70,7 +71,7 @@ impl LastLines {
     }
 
     pub(super) fn error_suffix(&self) -> String {
-        let kept = self.stderr.lock().unwrap_or_else(PoisonError::into_inner);
+        let kept = self.stderr.lock();
         let lines: Vec<&str> = kept.iter().flatten().map(String::as_str).collect();
         if lines.is_empty() { String::new() } else { format!("; it said: {}", lines.join(" | ")) }
     }

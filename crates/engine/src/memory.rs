@@ -1,11 +1,12 @@
 //! What a container holds and what it is charged while paused, for any engine.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use embermesh_host::pace;
 use nix::time::ClockId;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::ContainerSpec;
 use crate::cgroup::{MemoryController, Usage};
@@ -158,7 +159,7 @@ impl Account {
 
     /// `None` unless the container is paused and charged.
     pub(super) fn begin_paging(&self) -> Option<(MutexGuard<'_, ()>, Pause)> {
-        let paging = self.paging.lock().unwrap_or_else(PoisonError::into_inner);
+        let paging = self.paging.lock();
         Some((paging, self.lock().as_ref()?.since))
     }
 
@@ -167,7 +168,7 @@ impl Account {
     }
 
     pub(super) fn is_paging(&self) -> bool {
-        self.paging.try_lock().is_err()
+        self.paging.is_locked()
     }
 
     /// Blocks until a page-out has given the cgroup its limit back.
@@ -265,7 +266,7 @@ impl Account {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Charge>> {
-        self.charge.lock().unwrap_or_else(PoisonError::into_inner)
+        self.charge.lock()
     }
 }
 

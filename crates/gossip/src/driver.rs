@@ -13,7 +13,7 @@ use std::collections::HashSet;
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use chitchat::{Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, spawn_chitchat};
@@ -258,7 +258,7 @@ impl Driver {
     /// Reads the kernel's drop count, since the socket reports no overflow.
     fn count_overflow(&self) {
         let wiring = &self.shared.wiring;
-        let Some(buffer) = *wiring.kernel_buffer.lock().unwrap_or_else(PoisonError::into_inner) else {
+        let Some(buffer) = *wiring.kernel_buffer.lock() else {
             return;
         };
         let before = wiring.counters.snapshot();

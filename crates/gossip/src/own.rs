@@ -4,8 +4,8 @@
 //! chitchat, everything.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::{GossipError, MAX_KEY_BYTES, MAX_KEYS, MAX_VALUE_BYTES, STATE_KEY, wire};
@@ -71,7 +71,7 @@ impl OwnKeys {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 }
 

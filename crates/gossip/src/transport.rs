@@ -5,12 +5,13 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use chitchat::transport::{Socket, Transport};
 use chitchat::{ChitchatId, ChitchatMessage, Deserializable, Serializable};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
@@ -70,11 +71,11 @@ pub(super) struct Wiring {
 
 impl Wiring {
     pub(super) fn with_roster<T>(&self, use_it: impl FnOnce(&mut Roster) -> T) -> T {
-        use_it(&mut self.roster.lock().unwrap_or_else(PoisonError::into_inner))
+        use_it(&mut self.roster.lock())
     }
 
     pub(super) fn with_seeds<T>(&self, use_it: impl FnOnce(&mut SeedTable) -> T) -> T {
-        use_it(&mut self.seeds.lock().unwrap_or_else(PoisonError::into_inner))
+        use_it(&mut self.seeds.lock())
     }
 }
 
@@ -97,7 +98,7 @@ impl Seam {
 impl Transport for Seam {
     async fn open(&self, listen: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         let socket = self.datagrams.open(listen).await?;
-        *self.wiring.kernel_buffer.lock().unwrap_or_else(PoisonError::into_inner) = socket.kernel_buffer();
+        *self.wiring.kernel_buffer.lock() = socket.kernel_buffer();
         Ok(Box::new(SeamSocket {
             socket,
             header: header(&self.wiring.cluster),

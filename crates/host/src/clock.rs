@@ -1,9 +1,10 @@
 //! The node's clocks: a monotonic clock for the core, and the wall clock for timestamps.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use embermesh_core::Time;
+use parking_lot::RwLock;
 use tokio::time::Instant;
 
 /// Monotonic microseconds since the node started: tokio's clock, so that paused and simulated time work.
@@ -66,7 +67,7 @@ impl Clock {
     /// Sets the wall clock of this clock and its clones ahead or back. Has no effect unless the clock is adjustable.
     pub fn set_shift(&self, shift_s: i32) {
         if let Some(bent) = &self.bent {
-            bent.write().unwrap_or_else(PoisonError::into_inner).shift_s = shift_s;
+            bent.write().shift_s = shift_s;
         }
     }
 
@@ -90,7 +91,7 @@ impl Clock {
     /// Sets the drift of this clock and its clones, in parts per million. Has no effect unless the clock is adjustable.
     pub fn set_drift(&self, drift_ppm: i64) {
         if let Some(bent) = &self.bent {
-            let mut bend = bent.write().unwrap_or_else(PoisonError::into_inner);
+            let mut bend = bent.write();
             let now = Instant::now();
             // A frozen clock must still jump by all the time since it stopped.
             *bend = Bend {
@@ -106,7 +107,7 @@ impl Clock {
     /// elapsed time. Has no effect unless the clock is adjustable.
     pub fn stand_still(&self, still: bool) {
         if let Some(bent) = &self.bent {
-            let mut bend = bent.write().unwrap_or_else(PoisonError::into_inner);
+            let mut bend = bent.write();
             let now = Instant::now();
             if still && !bend.still {
                 *bend = Bend { since: now, shown_us: bend.shown_at(now), still, ..*bend };
@@ -123,7 +124,7 @@ impl Clock {
     fn bend(&self) -> Bend {
         match &self.bent {
             None => Bend { since: self.start, shown_us: FIRST_SHOWN_US, drift_ppm: 0, still: false, shift_s: 0 },
-            Some(bent) => *bent.read().unwrap_or_else(PoisonError::into_inner),
+            Some(bent) => *bent.read(),
         }
     }
 }

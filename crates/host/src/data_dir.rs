@@ -7,9 +7,9 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -171,7 +171,7 @@ impl DataDir {
     /// Persists and returns the next epoch. It exceeds all earlier epochs of this folder and `highest_known`, the
     /// highest that peers know for this node id. It is at least `now_us`, if that time is plausible.
     pub fn next_epoch(&self, now_us: u64, highest_known: Option<u64>) -> Result<u64, DataDirError> {
-        let _serial = self.epoch.lock().unwrap_or_else(PoisonError::into_inner);
+        let _serial = self.epoch.lock();
         let path = self.path.join(EPOCH);
         let persisted = read_epoch(&path)?;
         let highest = persisted.max(highest_known.unwrap_or(0));

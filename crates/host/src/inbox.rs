@@ -1,8 +1,8 @@
 //! A set of things that one task has to look at. Adding never waits, and what is added twice is there once.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 #[derive(Debug)]
@@ -19,7 +19,7 @@ impl<T> Default for Inbox<T> {
 
 impl<T: Ord> Inbox<T> {
     pub fn add(&self, items: impl IntoIterator<Item = T>) {
-        let mut all = self.items.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.items.lock();
         all.extend(items);
         if !all.is_empty() {
             self.filled.notify_one();
@@ -29,6 +29,6 @@ impl<T: Ord> Inbox<T> {
     /// Waits for items and takes all, which may be none. Cancelling it loses nothing.
     pub async fn take(&self) -> BTreeSet<T> {
         self.filled.notified().await;
-        std::mem::take(&mut self.items.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.items.lock())
     }
 }

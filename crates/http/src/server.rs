@@ -6,13 +6,14 @@ mod request;
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_core::stream::BoxStream;
 use http::StatusCode;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::io::AsyncWrite;
 use tokio::time::timeout;
 
@@ -66,7 +67,7 @@ impl Exchange {
 impl Shared {
     #[inline]
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
@@ -129,7 +130,7 @@ impl Connection {
 
     /// `None` while a request is still in use.
     pub(crate) fn into_wire(self) -> Option<Wire> {
-        Some(Arc::into_inner(self.0.0)?.into_inner().unwrap_or_else(PoisonError::into_inner).wire)
+        Some(Arc::into_inner(self.0.0)?.into_inner().wire)
     }
 
     async fn flush(&self) -> io::Result<()> {

@@ -12,13 +12,14 @@ mod unused;
 use std::collections::HashSet;
 use std::fs::File;
 use std::io::Read as _;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::NodeId;
 use embermesh_store::bundles::{BundleStore, NoRoom};
 use embermesh_store::code::Place;
 use embermesh_store::{CodeError, CodeStore};
+use parking_lot::{RwLock, RwLockReadGuard};
 
 use self::download::Downloads;
 use crate::context::Context;
@@ -112,7 +113,7 @@ impl CodeFiles {
 
     /// Blocks.
     pub(crate) fn adding(&self) -> Adding<'_> {
-        Adding { store: &self.store, _guard: self.adding.read().unwrap_or_else(PoisonError::into_inner) }
+        Adding { store: &self.store, _guard: self.adding.read() }
     }
 
     /// A file whose content has that hash. Dropping the future does not stop its download.

@@ -17,7 +17,7 @@ mod upkeep;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,6 +32,7 @@ use embermesh_host::blocking::aside_if_large;
 use embermesh_proto::v1::ContainerStart;
 use embermesh_store::ActivationStatus;
 use embermesh_types::action::Kind;
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use foldhash::fast::FixedState;
 use tokio::sync::watch;
@@ -101,7 +102,7 @@ impl LocalContainer {
     }
 
     pub(crate) fn timeouts(&self) -> MutexGuard<'_, Timeouts> {
-        self.timeouts.lock().unwrap_or_else(PoisonError::into_inner)
+        self.timeouts.lock()
     }
 
     /// What its limit applies to, in memory and in swap.
@@ -272,15 +273,15 @@ impl Containers {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, ByNumber> {
-        self.containers.read().unwrap_or_else(PoisonError::into_inner)
+        self.containers.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, ByNumber> {
-        self.containers.write().unwrap_or_else(PoisonError::into_inner)
+        self.containers.write()
     }
 
     fn errors(&self) -> MutexGuard<'_, HashMap<(String, String), StartError>> {
-        self.start_errors.lock().unwrap_or_else(PoisonError::into_inner)
+        self.start_errors.lock()
     }
 
     /// Adds a local container to the table and returns its specification for the engine.

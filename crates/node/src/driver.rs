@@ -9,7 +9,7 @@ mod place;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use embermesh_core::cause::ColdCause;
 use embermesh_core::input::{RemoteEnd, RunEnd};
@@ -17,6 +17,7 @@ use embermesh_core::output::{Cut, Output, Refusal, ReserveAnswer, SendReserve, S
 use embermesh_core::quota::{Namespace, Throttle};
 use embermesh_core::{ActivationId, Input, NodeId, RequestId, RunId, StreamId, Time};
 use embermesh_host::clock::Clock;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::sleep_until;
 
@@ -327,7 +328,7 @@ impl Driver {
     }
 
     fn waiting(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 
     fn carry_out(&self, outputs: Vec<Output>) {

@@ -25,7 +25,7 @@ pub mod run_frame;
 use std::collections::BTreeMap;
 use std::mem::discriminant;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use embermesh_core::config::MOST_PEERS;
@@ -37,6 +37,7 @@ use embermesh_proto::v1;
 use embermesh_proto::v1::mesh_client::MeshClient;
 use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt as _};
+use parking_lot::{Mutex, MutexGuard};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
@@ -379,7 +380,7 @@ impl Peers {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Peer>> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 }
 

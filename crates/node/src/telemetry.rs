@@ -9,13 +9,14 @@ pub(crate) mod otlp;
 
 use std::collections::VecDeque;
 use std::fmt::Display;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use embermesh_core::history::{Fact, Record};
 use embermesh_core::output::{Event, IntentEnd};
 use embermesh_core::{Epoch, NodeId};
 use embermesh_host::clock::Clock;
 use embermesh_types::mesh_api;
+use parking_lot::Mutex;
 use tokio::sync::broadcast;
 use tokio::time::Instant;
 
@@ -74,7 +75,7 @@ impl Telemetry {
 
     /// The latest events that leave nothing behind for an overview to see.
     pub(crate) fn notable_events(&self) -> Vec<mesh_api::EventView> {
-        self.notable.lock().unwrap_or_else(PoisonError::into_inner).clone().into()
+        self.notable.lock().clone().into()
     }
 
     /// Subscribes to this node's events.
@@ -94,7 +95,7 @@ impl Telemetry {
         | Event::ContainerDied { .. }
         | Event::ContainerFailed { .. } = event
         {
-            let mut notable = self.notable.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut notable = self.notable.lock();
             notable.push_front(event_view::of(&self.source, event.clone()));
             notable.truncate(MOST_NOTABLE);
         }

@@ -3,15 +3,16 @@
 pub(crate) mod wire;
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use embermesh_core::Input;
 use embermesh_core::quota::{Limit, Limits, Namespace, Pace, Throttle};
 use embermesh_core::time::SECOND;
 use foldhash::fast::FixedState;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
@@ -69,17 +70,11 @@ impl Tenants {
     }
 
     pub(crate) fn get(&self, namespace: &str) -> Option<Arc<Tenant>> {
-        self.has_any().then(|| self.by_name.read().unwrap_or_else(PoisonError::into_inner).get(namespace).cloned())?
+        self.has_any().then(|| self.by_name.read().get(namespace).cloned())?
     }
 
     pub(crate) fn names(&self) -> Vec<Namespace> {
-        self.by_name
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .keys()
-            .filter(|name| !name.ends_with(FIRES))
-            .cloned()
-            .collect()
+        self.by_name.read().keys().filter(|name| !name.ends_with(FIRES)).cloned().collect()
     }
 
     /// Counts a fire against `fires_per_minute`.
@@ -100,7 +95,7 @@ impl Tenants {
 
     /// Takes a namespace's limits from `newest`. Changes may be reported in any order.
     pub(crate) fn update(&self, namespace: &str, newest: impl FnOnce() -> Limits) {
-        let _in_order = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _in_order = self.changing.lock();
         let (limits, fires) = (newest(), [namespace, FIRES].concat());
         let rate = limits.get(Limit::FiresPerMinute).map(|most| (Limit::InvocationsPerMinute, most));
         if rate.is_some() || self.get(&fires).is_some() {
@@ -111,7 +106,7 @@ impl Tenants {
 
     fn set(&self, namespace: Namespace, limits: Arc<Limits>) {
         self.context.step(Input::LimitsChanged { namespace: namespace.clone(), limits: limits.clone() });
-        let mut by_name = self.by_name.write().unwrap_or_else(PoisonError::into_inner);
+        let mut by_name = self.by_name.write();
         if limits.is_empty() {
             by_name.remove(&namespace);
         } else {

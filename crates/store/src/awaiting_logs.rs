@@ -2,10 +2,11 @@
 //! Readers of records first wait for these, with a timeout.
 
 use std::collections::HashSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::ActivationId;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
@@ -55,7 +56,7 @@ impl AwaitingLogs {
     }
 
     fn ids(&self) -> MutexGuard<'_, HashSet<ActivationId>> {
-        self.ids.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ids.lock()
     }
 }
 

@@ -11,11 +11,12 @@ mod shape;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use embermesh_types::bundle::{Layer, Manifest};
+use parking_lot::Mutex;
 
 use self::folder::Folder;
 pub use self::piece::PieceFile;
@@ -72,7 +73,7 @@ impl BundleStore {
     }
 
     pub fn ids(&self) -> Vec<BundleId> {
-        let folders = lock(&self.folders);
+        let folders = self.folders.lock();
         folders
             .iter()
             .flat_map(|(namespace, folder)| folder.hashes().map(|hash| BundleId::new(namespace, hash)))
@@ -80,12 +81,12 @@ impl BundleStore {
     }
 
     pub fn bundle(&self, id: &BundleId) -> Option<Arc<StoredBundle>> {
-        lock(&self.folders).get(&id.namespace)?.bundle(&id.hash).cloned()
+        self.folders.lock().get(&id.namespace)?.bundle(&id.hash).cloned()
     }
 
     /// `None` unless a manifest of that namespace names it.
     pub fn piece(&self, namespace: &str, hash: &str) -> Option<Arc<PieceFile>> {
-        lock(&self.folders).get(namespace)?.piece(hash).cloned()
+        self.folders.lock().get(namespace)?.piece(hash).cloned()
     }
 
     /// How many pieces have been found damaged or gone.
@@ -100,9 +101,9 @@ impl BundleStore {
         manifest: &CheckedManifest,
         room: &Room,
     ) -> Result<Arc<StoredBundle>, CodeError> {
-        let _changing = lock(&self.changing);
+        let _changing = self.changing.lock();
         let (id, disk) = (BundleId::new(namespace, &manifest.hash), room::Disk::at(&self.dir)?);
-        let mut folders = lock(&self.folders);
+        let mut folders = self.folders.lock();
         let folder = folders.entry(namespace.to_owned());
         let folder = folder.or_insert_with(|| Folder::new(&self.dir, namespace, &self.ledger));
         let is_new = folder.bundle(&id.hash).is_none();
@@ -118,7 +119,7 @@ impl BundleStore {
             folder::write_manifest(&bundle.path, namespace, &manifest.json).map_err(io_error(&bundle.path))
         });
         if added.is_err() && is_new {
-            let removal = take(&mut lock(&self.folders), &id);
+            let removal = take(&mut self.folders.lock(), &id);
             removal.into_iter().for_each(folder::Removal::carry_out);
         }
         added.map(|()| bundle)
@@ -126,8 +127,8 @@ impl BundleStore {
 
     /// Removes a bundle unless it is held. Blocks.
     pub fn remove(&self, id: &BundleId) {
-        let _changing = lock(&self.changing);
-        let mut folders = lock(&self.folders);
+        let _changing = self.changing.lock();
+        let mut folders = self.folders.lock();
         let is_free = folders.get(&id.namespace).is_some_and(|folder| folder.unheld(&id.hash).is_some());
         let removal = is_free.then(|| take(&mut folders, id)).flatten();
         drop(folders);
@@ -195,8 +196,4 @@ fn take(folders: &mut BTreeMap<String, Folder>, id: &BundleId) -> Option<folder:
         folders.remove(&id.namespace);
     }
     Some(removal)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -9,7 +9,7 @@
 use std::collections::{HashSet, VecDeque};
 use std::future::Future;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use bytes::Bytes;
 use embermesh_core::ActivationId;
 use embermesh_host::blocking::Blocking;
 use embermesh_host::detached::Detached;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -406,7 +407,7 @@ impl Drop for Journal {
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
         // The state is consistent at every step that could panic.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn admit(&self, state: &mut State, id: ActivationId) -> Result<(), JournalError> {

@@ -6,10 +6,11 @@
 
 use std::fmt::Debug;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
 pub mod activation;
@@ -174,7 +175,7 @@ fn decode<T: DeserializeOwned>(content: &[u8], what: impl FnOnce() -> String) ->
 
 /// Joins a writing thread that has finished its work, so that it has released the store.
 fn join(thread: &Mutex<Option<JoinHandle<()>>>) {
-    if let Some(thread) = thread.lock().unwrap_or_else(PoisonError::into_inner).take() {
+    if let Some(thread) = thread.lock().take() {
         let _ = thread.join();
     }
 }

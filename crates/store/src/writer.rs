@@ -6,13 +6,14 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use embermesh_host::blocking::{Blocking, LARGE_BYTES};
 use embermesh_host::pace;
 use embermesh_host::supervision::Vital;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::awaiting_logs::AwaitingLogs;
 use crate::replica_rows::Choose;
@@ -285,9 +286,7 @@ impl RecordWriter {
             state.hurry = true;
             state.sync_wanted |= sync;
             self.shared.work.notify_one();
-            state = pace::suspended(|| self.shared.done.wait_timeout(state, left))
-                .unwrap_or_else(PoisonError::into_inner)
-                .0;
+            pace::suspended(|| self.shared.done.wait_for(&mut state, left));
         }
         true
     }
@@ -303,7 +302,7 @@ impl Drop for RecordWriter {
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
         // The state is consistent at every step that could panic.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 
@@ -408,7 +407,7 @@ impl Thread {
             let Some(left) = left.filter(|left| !left.is_zero()) else {
                 break;
             };
-            state = self.shared.work.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
+            self.shared.work.wait_for(&mut state, left);
         }
         let batch: Vec<_> = state.queue.iter().take(options.batch_records).cloned().collect();
         // Clear `hurry` with the batch that empties the queue.

@@ -14,12 +14,13 @@
 
 use std::collections::HashMap;
 use std::os::unix::net::UnixStream as StdUnixStream;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::{fmt, io};
 
 use bytes::Bytes;
 use embermesh_http::UnixSocket;
+use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -99,7 +100,7 @@ impl Channel {
 
     /// Fails all pending and future calls.
     pub(super) fn close(&self) {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.waiting.lock().take();
     }
 
     async fn drive(self, socket: UnixSocket, before_replies: impl Fn()) -> String {
@@ -152,7 +153,7 @@ impl Channel {
     }
 
     fn with_waiting<T>(&self, f: impl FnOnce(&mut Waiting) -> T) -> Option<T> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner).as_mut().map(f)
+        self.waiting.lock().as_mut().map(f)
     }
 }
 

@@ -8,14 +8,15 @@
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
 use std::process::Command;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::signal::{self, Signal};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
+use parking_lot::Mutex;
 use tokio::signal::unix::{SignalKind, signal as on_signal};
 use tokio::sync::watch;
 
@@ -75,7 +76,7 @@ impl Children {
     fn register(&self, pid: u32) -> Child {
         let pid = pid.cast_signed();
         let (sender, exit) = watch::channel(None);
-        self.known.lock().unwrap_or_else(PoisonError::into_inner).insert(pid, sender);
+        self.known.lock().insert(pid, sender);
         self.current.0.store(pid, Ordering::Release);
         Child { pid, exit }
     }
@@ -90,7 +91,7 @@ impl Children {
             };
             let pid = pid.as_raw();
             let _ = self.current.0.compare_exchange(pid, 0, Ordering::AcqRel, Ordering::Relaxed);
-            if let Some(sender) = self.known.lock().unwrap_or_else(PoisonError::into_inner).remove(&pid) {
+            if let Some(sender) = self.known.lock().remove(&pid) {
                 sender.send_replace(Some(how));
             }
         }

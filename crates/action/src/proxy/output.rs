@@ -6,9 +6,10 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::io::{self, PipeReader};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::left_behind::LeftBehind;
 use super::pump::Pump;
@@ -163,7 +164,7 @@ impl Runs {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -7,7 +7,7 @@ mod session;
 
 use std::io::Write as _;
 use std::process::Stdio;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use embermesh_http::server::{Connection, Request};
 use embermesh_node::api::page;
 use embermesh_types::trace::TraceParent;
 use hyper::{Method, StatusCode};
+use parking_lot::Mutex;
 use serde_json::json;
 use serde_json::value::RawValue;
 use tempfile::NamedTempFile;
@@ -101,7 +102,7 @@ impl Proxy {
         request.body.read_to_end(&mut body, MOST_BODY_BYTES).await.map_err(|_| {
             (StatusCode::PAYLOAD_TOO_LARGE, "The page sends 1 MiB at most: use `embermesh invoke`.".to_owned())
         })?;
-        let session = || self.session.lock().unwrap_or_else(PoisonError::into_inner);
+        let session = || self.session.lock();
         if request.path() == "/session"
             && let Some(token) = session().sign_in(&body)
         {

@@ -7,9 +7,11 @@ use std::io::{self, Read as _, Write as _};
 use std::net::Shutdown;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// Dropping the relay stops it.
 #[derive(Debug)]
@@ -135,10 +137,10 @@ impl Shared {
         if state.stalled {
             state.held_bytes += bytes as u64;
         }
-        drop(self.resumed.wait_while(state, |state| state.stalled));
+        self.resumed.wait_while(&mut state, |state| state.stalled);
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }

@@ -13,12 +13,13 @@ use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockWriteGuard};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use embermesh_host::remove_tree::remove_tree;
 use nix::unistd::geteuid;
+use parking_lot::{RwLock, RwLockWriteGuard};
 use serde::{Deserialize, Serialize};
 
 use super::ArchiveError;
@@ -110,12 +111,12 @@ impl Part {
 
     /// Does not wait: `None` also while the part is being changed.
     pub(super) fn peek<T>(&self, look: impl FnOnce(&Note) -> T) -> Option<T> {
-        self.state.try_read().ok()?.note.as_ref().map(look)
+        self.state.try_read()?.note.as_ref().map(look)
     }
 
     /// False while it is being made.
     pub(super) fn is_absent(&self) -> bool {
-        self.state.try_read().is_ok_and(|state| state.note.is_none())
+        self.state.try_read().is_some_and(|state| state.note.is_none())
     }
 
     /// Has `unpack` fill the folder, unless that has been done.
@@ -135,7 +136,7 @@ impl Part {
 
     /// Keeps the folder as it is during `read`. Removes it if that finds it changed.
     pub(super) fn read<T>(&self, read: impl FnOnce(&Note) -> Result<T, ArchiveError>) -> Result<T, ArchiveError> {
-        let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
+        let state = self.state.read();
         let (outcome, changes) = (read(state.note.as_ref().ok_or(ArchiveError::Changed)?), state.changes);
         drop(state);
         if matches!(outcome, Err(ArchiveError::Changed)) {
@@ -157,7 +158,7 @@ impl Part {
 
     /// The count of its changes, if some are not saved.
     pub(super) fn unsaved(&self) -> Option<u64> {
-        self.state.try_read().ok().filter(|state| state.note.is_some() && !state.is_saved).map(|state| state.changes)
+        self.state.try_read().filter(|state| state.note.is_some() && !state.is_saved).map(|state| state.changes)
     }
 
     /// The caller has flushed the disk since it saw that count of changes.
@@ -178,7 +179,7 @@ impl Part {
     /// Returns false if it is in use. Containers keep their links.
     pub(super) fn remove(self: &Arc<Self>) -> io::Result<bool> {
         match self.state.try_write() {
-            Ok(mut state) if !self.is_in_use() => self.clear(&mut state).map(|()| true),
+            Some(mut state) if !self.is_in_use() => self.clear(&mut state).map(|()| true),
             _ => Ok(false),
         }
     }
@@ -204,6 +205,6 @@ impl Part {
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, State> {
-        self.state.write().unwrap_or_else(PoisonError::into_inner)
+        self.state.write()
     }
 }

@@ -5,7 +5,7 @@ use std::error::Error as _;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bollard::container::AttachContainerResults;
@@ -18,6 +18,7 @@ use bollard::query_parameters::{
 use bollard::{API_DEFAULT_VERSION, BollardRequest, Docker};
 use futures::Stream;
 use hyper::Uri;
+use parking_lot::RwLock;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::engine_health::EngineHealth;
@@ -111,7 +112,7 @@ impl Api {
             ))
         })?;
         let version = format!("/v{major}.{}", minor.min(newest));
-        *self.version.write().unwrap_or_else(PoisonError::into_inner) = version;
+        *self.version.write() = version;
         Ok(())
     }
 
@@ -240,7 +241,7 @@ fn versioned(mut request: BollardRequest, version: &Version) -> BollardRequest {
     }
     let mut parts = uri.clone().into_parts();
     let path = parts.path_and_query.as_ref().map_or("/", |path| path.as_str());
-    let path = format!("{}{path}", version.read().unwrap_or_else(PoisonError::into_inner));
+    let path = format!("{}{path}", version.read());
     parts.path_and_query = path.parse().ok();
     if let Ok(uri) = Uri::from_parts(parts) {
         *request.uri_mut() = uri;

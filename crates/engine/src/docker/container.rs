@@ -19,11 +19,12 @@ mod start;
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_host::write_batching::Cohort;
+use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, SetOnce};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -213,14 +214,14 @@ impl Container {
 
     pub(super) fn ran_out_of_memory(&self, ago: Duration) {
         let at = Instant::now().checked_sub(ago);
-        let mut last = self.out_of_memory.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.out_of_memory.lock();
         *last = (*last).max(at);
     }
 
     /// Whether the container exited because it ran out of memory. After an OOM kill of one process, the runtime may
     /// exit shortly afterwards, or survive and exit later for another reason.
     async fn ended_out_of_memory(&self, engine: &Shared, code: Option<i64>) -> bool {
-        let killed_at = *self.out_of_memory.lock().unwrap_or_else(PoisonError::into_inner);
+        let killed_at = *self.out_of_memory.lock();
         if killed_at.is_some_and(|killed_at| killed_at.elapsed() < OOM_EXIT_WINDOW) {
             return true;
         }

@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -15,6 +15,7 @@ use embermesh_host::supervision::vital;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use http::{Request, Response};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::{Mutex as AsyncMutex, Semaphore, mpsc, oneshot, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -211,7 +212,7 @@ impl Engine for DockerEngine {
     }
 
     fn is_own_container(&self, from: IpAddr) -> bool {
-        let blocked_subnets = self.shared.blocked_subnets.read().unwrap_or_else(PoisonError::into_inner);
+        let blocked_subnets = self.shared.blocked_subnets.read();
         blocked_subnets.iter().any(|subnet| subnet.contains(from))
     }
 
@@ -406,7 +407,7 @@ impl Shared {
         // Serialize listings, so that an older one can't overwrite a newer one.
         let _alone = self.listing_networks.lock().await;
         let subnets = network::subnets(&self.api, &self.config.network).await?;
-        let mut blocked_subnets = self.blocked_subnets.write().unwrap_or_else(PoisonError::into_inner);
+        let mut blocked_subnets = self.blocked_subnets.write();
         if *blocked_subnets != subnets {
             tracing::info!(?subnets, "this agent ignores requests from container subnets");
             *blocked_subnets = subnets;
@@ -488,7 +489,7 @@ impl Shared {
     }
 
     pub(super) fn leftovers(&self) -> MutexGuard<'_, Vec<Leftover>> {
-        self.leftovers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.leftovers.lock()
     }
 }
 

@@ -1,8 +1,8 @@
 //! Detects an engine that answers pings but is slow or hangs on other calls.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::api::Failure;
@@ -24,13 +24,13 @@ impl EngineHealth {
     /// Records the latency of a call.
     pub(super) fn answered(&self, took: Duration, limit: Duration) {
         if took * SLOW_PART > limit {
-            *self.slow.lock().unwrap_or_else(PoisonError::into_inner) = Some((Instant::now(), took));
+            *self.slow.lock() = Some((Instant::now(), took));
         }
     }
 
     /// Records the outcome of a container's creation or start.
     pub(super) fn started<T>(&self, outcome: &Result<T, Failure>) {
-        let mut hung = self.hung.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut hung = self.hung.lock();
         match outcome {
             Ok(_) => *hung = None,
             Err(Failure::Unknown(why)) => *hung = Some((Instant::now(), why.clone())),
@@ -44,13 +44,13 @@ impl EngineHealth {
     }
 
     fn slow(&self) -> Option<String> {
-        let slow = self.slow.lock().unwrap_or_else(PoisonError::into_inner);
+        let slow = self.slow.lock();
         let (_, took) = slow.filter(|(at, _)| at.elapsed() < SLOW_FOR)?;
         Some(format!("the Docker engine is slow: it took {:.1} s for an answer", took.as_secs_f64()))
     }
 
     fn hung(&self) -> Option<String> {
-        let hung = self.hung.lock().unwrap_or_else(PoisonError::into_inner);
+        let hung = self.hung.lock();
         let (_, why) = hung.as_ref().filter(|(at, _)| at.elapsed() < HUNG_FOR)?;
         Some(format!("a start had no answer: {why}"))
     }

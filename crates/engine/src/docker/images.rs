@@ -3,13 +3,14 @@
 
 use std::collections::HashMap;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bollard::models::{CreateImageInfo, ImageInspect};
 use bollard::query_parameters::{CreateImageOptionsBuilder, PruneImagesOptionsBuilder};
 use embermesh_host::data_dir::lock_on_host;
 use futures::StreamExt;
+use parking_lot::Mutex;
 use tokio::sync::{OnceCell, OwnedMutexGuard, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout};
 
@@ -311,7 +312,7 @@ impl ImageStore {
     }
 
     fn pull_lock(&self, name: &str) -> Arc<tokio::sync::Mutex<()>> {
-        let mut pulls = self.pulls.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pulls = self.pulls.lock();
         if pulls.len() >= MOST_PULLS {
             pulls.retain(|_, lock| Arc::strong_count(lock) > 1);
         }

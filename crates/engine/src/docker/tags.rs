@@ -3,10 +3,10 @@
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bollard::models::ImageInspect;
 use embermesh_host::data_dir::write_durably;
+use parking_lot::{Mutex, MutexGuard};
 
 /// So many starts of a revision ask a registry that fails.
 const TRIES: u8 = 3;
@@ -65,7 +65,7 @@ impl Tags {
     }
 
     fn tries_left(&self) -> MutexGuard<'_, HashMap<String, u8>> {
-        self.tries_left.lock().unwrap_or_else(PoisonError::into_inner)
+        self.tries_left.lock()
     }
 }
 

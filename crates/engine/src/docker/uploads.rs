@@ -9,13 +9,14 @@ mod tests;
 
 use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bollard::models::ImageInspect;
 use bollard::query_parameters::{ImportImageOptionsBuilder, ListImagesOptionsBuilder, RemoveImageOptions};
 use embermesh_host::data_dir::write_durably;
 use futures::StreamExt;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedMutexGuard, Semaphore};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
@@ -201,7 +202,7 @@ impl Uploads {
     }
 
     fn unclaimed(&self) -> MutexGuard<'_, HashMap<String, Instant>> {
-        self.unclaimed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.unclaimed.lock()
     }
 }
 

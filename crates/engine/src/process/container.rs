@@ -11,12 +11,13 @@
 
 use std::io;
 use std::process::ExitStatus;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, Response};
 use nix::sys::signal::Signal;
+use parking_lot::Mutex;
 use tokio::process::{Child, ChildStdin};
 use tokio::sync::{Notify, SetOnce, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -304,7 +305,7 @@ async fn launch(engine: &Arc<Shared>, container: &Arc<Container>, spec: Containe
         launch::start(&engine, &spec, &starting.folder, starting.cgroup.get(), starting.network.get())
     });
     let mut child = launched.await.map_err(|error| format!("the launch was cancelled: {error}"))??;
-    *container.stdin.lock().unwrap_or_else(PoisonError::into_inner) = child.stdin.take();
+    *container.stdin.lock() = child.stdin.take();
     if let (Some(stdout), Some(stderr)) = (child.stdout.take(), child.stderr.take()) {
         let outputs = || {
             let stdout = Output::follow(stdout.into_owned_fd()?, Stream::Stdout, container.last_lines.clone())?;
@@ -416,7 +417,7 @@ async fn terminate(container: &Container, process: &mut Process) -> Result<(), S
     if process.all_exited {
         return Ok(());
     }
-    drop(container.stdin.lock().unwrap_or_else(PoisonError::into_inner).take());
+    drop(container.stdin.lock().take());
     let deadline = Instant::now() + END_DEADLINE;
     let scope = container.control.get().map_or(Scope::Supervisor(process.pid), |control| control.scope.clone());
     while timeout(END_PATIENCE, process.child.wait()).await.is_err() {

@@ -3,9 +3,9 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use nix::sys::signal::Signal;
+use parking_lot::Mutex;
 
 use super::cgroups::Cgroup;
 use super::freeze::{self, FreezeError};
@@ -74,7 +74,7 @@ impl Control {
 
     /// Returns the charge in MB.
     pub(super) fn pause(&self) -> Result<u64, FreezeError> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         if let State::Frozen { charge_mb } | State::Stopped { charge_mb, .. } = *state {
             return Ok(charge_mb);
         }
@@ -129,7 +129,7 @@ impl Control {
     }
 
     pub(super) fn resume(&self) -> io::Result<()> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         self.limits.account.release();
         self.limits.account.await_paging();
         self.limits.account.check_verdict().map_err(io::Error::other)?;
@@ -155,7 +155,7 @@ impl Control {
 
     /// `None` while the container is frozen, or changes its state.
     pub(super) fn activity(&self) -> Option<Activity> {
-        match *self.state.try_lock().ok()? {
+        match *self.state.try_lock()? {
             State::Running => Some(Activity::Running),
             _ if self.limits.account.is_watched() => Some(Activity::Asleep),
             State::Stopped { .. } => Some(Activity::Stopped),

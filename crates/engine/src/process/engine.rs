@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -12,6 +12,7 @@ use embermesh_host::processor;
 use embermesh_host::supervision::vital;
 use futures::future::BoxFuture;
 use http::{Request, Response};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use super::cgroups::Cgroups;
@@ -240,7 +241,7 @@ impl Preparation for ProcessEngine {
         container.prepare(spec).await?;
         if spec.is_cell() {
             if let Ok(compiled) = tokio::fs::read(container.folder.work().join(COMPILED_LAUNCHER)).await {
-                *self.shared.launcher.lock().unwrap_or_else(PoisonError::into_inner) = compiled.into();
+                *self.shared.launcher.lock() = compiled.into();
             }
             container.sample_memory().await;
         }
@@ -295,14 +296,14 @@ impl Sleep for ProcessEngine {
 
 impl Shared {
     fn ensure_memory_watcher(self: &Arc<Self>) {
-        if !std::mem::replace(&mut *self.watching.lock().unwrap_or_else(PoisonError::into_inner), true) {
+        if !std::mem::replace(&mut *self.watching.lock(), true) {
             tokio::spawn(vital(watcher::watch(Arc::downgrade(self))));
         }
     }
 
     /// All containers. Returns `None` if there are none, and the watcher must then exit.
     pub(super) fn containers_to_watch(&self) -> Option<Vec<Arc<Container>>> {
-        let mut watching = self.watching.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut watching = self.watching.lock();
         let containers = self.table.all();
         *watching = !containers.is_empty();
         watching.then_some(containers)

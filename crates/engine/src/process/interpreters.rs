@@ -6,11 +6,11 @@
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
 use nix::errno::Errno;
+use parking_lot::Mutex;
 
 use crate::Runtime;
 
@@ -159,7 +159,7 @@ impl Lookup {
     }
 
     fn find(&self) -> Result<Interpreter, String> {
-        let mut found = self.found.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut found = self.found.lock();
         match &*found {
             // An upgrade may have removed the file.
             Some((_, Ok(known))) if known.program.is_file() => return Ok(known.clone()),
@@ -174,7 +174,7 @@ impl Lookup {
 
     fn check(&self) -> Option<Result<(), String>> {
         let asked = Instant::now();
-        let mut found = self.found.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut found = self.found.lock();
         // An older answer may be from before the interpreter broke. Checks that wait together share one.
         if found.as_ref().is_none_or(|(at, _)| *at < asked) {
             let began = Instant::now();
@@ -326,7 +326,7 @@ mod tests {
     #[test]
     fn one_that_has_gone_since_is_looked_for_again() {
         let lookup = Lookup::new(FAMILY);
-        *lookup.found.lock().unwrap() =
+        *lookup.found.lock() =
             Some((Instant::now(), Ok(Interpreter { program: "/nowhere/tester".into(), base: None })));
         assert!(lookup.find().unwrap_err().contains("`tester` is not on PATH"));
     }
@@ -335,7 +335,7 @@ mod tests {
     fn a_check_trusts_no_answer_from_before_it() {
         let lookup = Lookup::new(FAMILY);
         let a_moment_ago = Instant::now() - Duration::from_millis(1);
-        *lookup.found.lock().unwrap() = Some((a_moment_ago, Ok(Interpreter { program: "/bin/sh".into(), base: None })));
+        *lookup.found.lock() = Some((a_moment_ago, Ok(Interpreter { program: "/bin/sh".into(), base: None })));
         assert!(lookup.check().unwrap().is_err());
     }
 

@@ -6,7 +6,7 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, chown};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{Once, PoisonError};
+use std::sync::Once;
 use std::time::{Duration, Instant};
 use std::{env, io, thread};
 
@@ -196,7 +196,7 @@ fn pass_on_launcher(engine: &Shared, spec: &ContainerSpec, work: &Path) -> io::R
     if spec.runtime != Runtime::Python {
         return Ok(());
     }
-    let compiled = engine.launcher.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let compiled = engine.launcher.lock().clone();
     let (file, owner) = (work.join(COMPILED_LAUNCHER), work.metadata()?);
     fs::write(&file, compiled)?;
     chown(file, Some(owner.uid()), None)

@@ -4,11 +4,11 @@ use std::io::{self, BufRead, BufReader, IoSliceMut, Read, Write};
 use std::net::{Shutdown, SocketAddr};
 use std::os::fd::{AsRawFd, FromRawFd, RawFd};
 use std::os::unix::net::UnixStream;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
+use parking_lot::Mutex;
 use tokio::net::TcpSocket;
 
 use super::keeper::{IPV4_SOCKET, IPV6_SOCKET, LISTENERS};
@@ -48,7 +48,7 @@ impl Door {
     }
 
     fn ask<T>(&self, question: u8, read: fn(&Self) -> io::Result<T>) -> io::Result<T> {
-        let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = self.turn.lock();
         (&self.stream).write_all(&[question]).and_then(|()| read(self)).map_err(|error| {
             // A late answer would be taken for the next one.
             self.close();

@@ -4,12 +4,12 @@
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 use std::{io, mem};
 
 use bytes::{Buf, BufMut, Bytes};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
@@ -84,7 +84,7 @@ impl<Runs> Shared<Runs> {
 
     #[inline]
     pub(super) fn lock(&self) -> MutexGuard<'_, (Link, Runs)> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Writes what the senders have left queued, and reads with `receive` until that is ready.

@@ -1,7 +1,7 @@
 //! `…/bundles` and `…/pieces`: large code and images go up and down in pieces.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_host::data_dir::is_full;
@@ -9,6 +9,7 @@ use embermesh_store::CodeError;
 use embermesh_store::bundles::MAX_MANIFEST_BYTES;
 use embermesh_types::bundle::MAX_PIECE_BYTES;
 use http::StatusCode;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
@@ -95,7 +96,7 @@ impl Turns {
     }
 
     fn of(&self, namespace: &str) -> Arc<Semaphore> {
-        let mut all = self.of_namespaces.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.of_namespaces.lock();
         all.retain(|_, turns| Arc::strong_count(turns) > 1);
         all.entry(namespace.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(TURNS_OF_NAMESPACE))).clone()
     }

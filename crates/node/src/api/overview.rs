@@ -2,12 +2,13 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::api_keys::Right;
 use embermesh_types::overview::{Function, Overview, SORTS, Scope};
 use http::StatusCode;
+use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
 
@@ -81,7 +82,7 @@ fn scope(request: &Request) -> Result<Scope, ApiError> {
 
 impl Overviews {
     fn of(&self, scope: &Scope) -> Arc<OnceCell<Arc<Survey>>> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         all.retain(|_, kept| {
             kept.get().map_or(Arc::strong_count(kept) > 1, |survey| Instant::now() < survey.good_until)
         });

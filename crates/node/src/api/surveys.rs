@@ -1,10 +1,11 @@
 //! A request that asks all nodes keeps them all busy, so those of one namespace take turns, with a pause between them.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::api_keys::Grant;
+use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -23,7 +24,7 @@ impl Surveys {
         if grant.administers() {
             return Ok(None);
         }
-        let all = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = || self.0.lock();
         let own = all().entry(grant.namespace.clone()).or_insert_with(|| Arc::new(Instant::now().into())).clone();
         let busy = |_| {
             OperatorError::Unavailable("too many requests of this namespace ask all nodes: try again later".to_owned())

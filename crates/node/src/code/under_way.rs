@@ -1,10 +1,11 @@
 //! Runs each download once, however many ask for it and however long they wait.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use super::Unavailable;
@@ -58,7 +59,7 @@ impl<K, T> UnderWay<K, T> {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<K, Pending<T>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -3,7 +3,7 @@
 //! A node that is cut off may update an action that was deleted or replaced here. That update can win, and then needs
 //! the old code. So code goes quickly only while no member is dead, and otherwise after a day.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::CodeFiles;
@@ -50,7 +50,7 @@ impl CodeFiles {
 
     /// Removes the code of deleted and replaced actions, one call after it was released. Blocks.
     fn remove_released(&self) {
-        let _alone = self.adding.write().unwrap_or_else(PoisonError::into_inner);
+        let _alone = self.adding.write();
         for error in self.uses.take_unused().iter().filter_map(|hash| self.store.remove(hash).err()) {
             tracing::warn!(%error, "could not remove unused action code");
         }
@@ -58,7 +58,7 @@ impl CodeFiles {
 
     /// Looks at every file. Blocks.
     pub(super) fn remove_long_unused(&self, uptime: Duration) {
-        let _alone = self.adding.write().unwrap_or_else(PoisonError::into_inner);
+        let _alone = self.adding.write();
         let now_ms = self.ran_ms.saturating_add(u64::try_from(uptime.as_millis()).unwrap_or(u64::MAX));
         match self.store.forget_unused(&self.uses.in_use(), now_ms, UNUSED_CODE) {
             Ok(0) => {}

@@ -1,12 +1,13 @@
 //! Starts and removes the stem cells that the core asks for.
 
 use std::collections::HashMap;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::{CellKind, Input};
 use embermesh_engine::{ContainerSpec, MemoryUse, Runtime};
 use embermesh_types::action::Kind;
+use parking_lot::MutexGuard;
 use tokio::sync::SetOnce;
 use tokio::time::timeout;
 
@@ -93,6 +94,6 @@ impl Containers {
     }
 
     pub(super) fn cells(&self) -> MutexGuard<'_, HashMap<u64, Arc<Cell>>> {
-        self.cells.lock().unwrap_or_else(PoisonError::into_inner)
+        self.cells.lock()
     }
 }

@@ -12,12 +12,13 @@ mod secret_mask;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use embermesh_engine::Runtime;
 use embermesh_engine::logs::{END_MARK, LogSink, Stream};
 use embermesh_host::clock::{log_stamp, wall_ms};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -170,7 +171,7 @@ impl LogBook {
     }
 
     fn lock(&self) -> MutexGuard<'_, Pages> {
-        self.pages.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pages.lock()
     }
 }
 
@@ -364,7 +365,7 @@ impl ContainerLog {
     }
 
     fn lock(&self) -> MutexGuard<'_, ContainerState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

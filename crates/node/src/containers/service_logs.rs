@@ -1,12 +1,13 @@
 //! The last lines that each service has printed on this node. They are kept in memory, beyond their container's end.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use embermesh_core::ActionId;
 use embermesh_engine::logs::{LogSink, Stream};
 use embermesh_host::clock::wall_us;
 use embermesh_types::mesh_api::ServiceLine;
+use parking_lot::Mutex;
 
 /// Of one service.
 const MOST_BYTES: usize = 256 << 10;
@@ -35,10 +36,10 @@ struct Sink {
 impl ServiceLogs {
     /// Keeps a container's lines, and passes them on to `next`.
     pub(super) fn sink(&self, service: ActionId, container: Arc<str>, next: Arc<dyn LogSink>) -> Arc<dyn LogSink> {
-        let mut all = lock(&self.0);
+        let mut all = self.0.lock();
         let lines = all.entry(service).or_default().clone();
         let ended = all.iter().filter(|(_, lines)| Arc::strong_count(lines) == 1);
-        let mut ended = Vec::from_iter(ended.map(|(service, lines)| (lock(lines).last_us, service.clone())));
+        let mut ended = Vec::from_iter(ended.map(|(service, lines)| (lines.lock().last_us, service.clone())));
         ended.sort_unstable();
         for (_, service) in ended.iter().rev().skip(MOST_ENDED) {
             all.remove(service);
@@ -47,15 +48,15 @@ impl ServiceLogs {
     }
 
     pub(crate) fn after(&self, service: &ActionId, time_us: u64) -> Vec<ServiceLine> {
-        let Some(lines) = lock(&self.0).get(service).cloned() else { return Vec::new() };
-        lock(&lines).kept.iter().filter(|line| line.time_us > time_us).cloned().collect()
+        let Some(lines) = self.0.lock().get(service).cloned() else { return Vec::new() };
+        lines.lock().kept.iter().filter(|line| line.time_us > time_us).cloned().collect()
     }
 }
 
 impl LogSink for Sink {
     fn line(&self, stream: Stream, _: Option<&str>, text: &str) {
         self.next.line(stream, None, text);
-        let mut lines = lock(&self.lines);
+        let mut lines = self.lines.lock();
         let time_us = wall_us().max(lines.last_us + 1);
         lines.last_us = time_us;
         lines.bytes += LINE_BYTES + text.len();
@@ -73,8 +74,4 @@ impl LogSink for Sink {
     }
 
     fn end(&self, _: Stream, _: &str) {}
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

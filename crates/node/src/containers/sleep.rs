@@ -1,7 +1,7 @@
 //! Pages containers out for the core, and tells the operator what keeps them from sleeping.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use embermesh_core::Input;
@@ -68,7 +68,7 @@ impl Containers {
         let mut report = |found: String, mend: &str| problems.push(Problem { found, mend: mend.to_owned() });
         let lack =
             (budget_mb > 0).then(|| self.engine_sleep().and_then(|sleep| sleep.check_host(budget_mb)).err()).flatten();
-        if let Some(why) = lack.map(|lack| lack.to_string()).or_else(|| self.sleep_failure.lock().ok()?.clone()) {
+        if let Some(why) = lack.map(|lack| lack.to_string()).or_else(|| self.sleep_failure.lock().clone()) {
             report(format!("engine.swap is {budget_mb} MB, but {why}"), "see docs/sleep.md#what-a-host-needs");
         }
         if view.lacks_writes {
@@ -109,7 +109,7 @@ impl Containers {
         };
         // A resume or a removal that cuts it short is no failure.
         if self.context.driver().look(|core| core.is_paging_out(container)) {
-            let mut last = self.sleep_failure.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut last = self.sleep_failure.lock();
             if let Some(why) = failure.as_ref().filter(|why| last.as_ref() != Some(why)) {
                 tracing::warn!(container = %local.id, why, "a container could not be put to sleep");
             }

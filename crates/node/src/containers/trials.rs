@@ -1,13 +1,14 @@
 //! Has the core start a revision that is not published yet, and tells how that start ended.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::output::TrialLapse;
 use embermesh_core::{ActionId, Input};
 use embermesh_host::detached::Detached;
 use embermesh_proto::v1::TrialReply;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
@@ -122,6 +123,6 @@ impl Trials {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<ActionId, Trial>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -4,8 +4,8 @@
 //! The promise holds as long as the data folder exists. If a dispatch can't be journaled, the activation is withdrawn
 //! from the core so that it holds no slot. It is resubmitted when the disk works again.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,6 +18,7 @@ use embermesh_proto::v1;
 use embermesh_store::journal::{AcceptedCall, JournalError, Request, Started};
 use embermesh_store::{ActivationRecord, ActivationStatus};
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
@@ -111,16 +112,16 @@ impl Durability {
 
     fn note(&self, dispatch: Dispatch) {
         self.attempt.store(dispatch.attempt(), Ordering::Relaxed);
-        *self.dispatch.lock().unwrap_or_else(PoisonError::into_inner) = Some(dispatch);
+        *self.dispatch.lock() = Some(dispatch);
     }
 
     /// Clears the last dispatch, which certainly did not run.
     fn came_back(&self) {
-        *self.dispatch.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.dispatch.lock() = None;
     }
 
     fn dispatch(&self) -> Option<Dispatch> {
-        self.dispatch.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.dispatch.lock().clone()
     }
 }
 

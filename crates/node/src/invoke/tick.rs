@@ -3,13 +3,14 @@
 //! Such a tick has no journal entry here. It gets a record, and its follow-up is journaled like any other. A lost tick's
 //! record has an id of its own, because the tick's node may return with the true one.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::{ActivationId, NodeId};
 use embermesh_store::ActivationRecord;
 use embermesh_store::journal::AcceptedCall;
 use embermesh_types::name;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -51,8 +52,7 @@ pub(crate) struct Watch {
 
 impl Watch {
     pub(super) fn note(&self, activation: &Activation) {
-        *self.latest.lock().unwrap_or_else(PoisonError::into_inner) =
-            Some((activation.entry.namespace.clone(), activation.id));
+        *self.latest.lock() = Some((activation.entry.namespace.clone(), activation.id));
     }
 }
 
@@ -137,7 +137,7 @@ impl Invoker {
     /// Lets no further attempt or step of a tick begin, and cancels the latest at all nodes within reach.
     pub(crate) async fn make_yield(&self, watch: &Watch) {
         watch.yielded.cancel();
-        let latest = watch.latest.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let latest = watch.latest.lock().clone();
         if let Some(((namespace, id), system)) = latest.zip(self.system.upgrade()) {
             system.cancel(&namespace, id).await;
         }

@@ -1,6 +1,6 @@
 //! Injected faults on single messages, which their sender applies.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::NodeId;
@@ -8,6 +8,7 @@ use embermesh_core::history::Fact;
 use embermesh_host::rng::Rng;
 use embermesh_types::fault_api::{Message, MessageFault, Mishap};
 use futures::future::{BoxFuture, FutureExt as _};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -121,7 +122,7 @@ impl MessageFaults {
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -3,12 +3,12 @@
 //! Duplicates are rare, so they do the searching. A run that nobody joins only appends its reply to a ring.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use embermesh_core::RunId;
 use embermesh_proto::v1::RunReply;
 use foldhash::fast::FixedState;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tonic::Status;
 
@@ -78,7 +78,7 @@ impl RunsForPeers {
     }
 
     fn lock(&self) -> MutexGuard<'_, Runs> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,9 +1,10 @@
 //! `leave` and `undrain`: a node's way out of the mesh, and back into service.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::Input;
+use parking_lot::{Mutex, MutexGuard};
 use tokio_util::sync::CancellationToken;
 
 use super::{Operations, OperatorError};
@@ -97,7 +98,7 @@ impl Departure {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -14,8 +14,8 @@ mod traps;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use embermesh_engine::Engine;
@@ -23,6 +23,7 @@ use embermesh_gossip::Datagrams;
 use embermesh_host::clock::Clock;
 use embermesh_host::rng::Rng;
 use embermesh_types::fault_api::{Direction, Halt};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use crate::leases::faults::MessageFaults;
@@ -161,16 +162,16 @@ impl Faults {
     }
 
     fn delay(&self, Direction { delay_ms, jitter_ms, .. }: Direction) -> Duration {
-        let jitter = || self.rng.lock().unwrap_or_else(PoisonError::into_inner).between(0, jitter_ms);
+        let jitter = || self.rng.lock().between(0, jitter_ms);
         Duration::from_millis(delay_ms + if jitter_ms > 0 { jitter() } else { 0 })
     }
 
     fn happens(&self, share: f64) -> bool {
-        share > 0.0 && self.rng.lock().unwrap_or_else(PoisonError::into_inner).fraction() < share
+        share > 0.0 && self.rng.lock().fraction() < share
     }
 
     fn links(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, LinkFault>> {
-        self.links.lock().unwrap_or_else(PoisonError::into_inner)
+        self.links.lock()
     }
 }
 

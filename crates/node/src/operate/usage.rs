@@ -2,13 +2,14 @@
 
 use std::fmt::Write as _;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::{Input, Output, usage};
 use embermesh_proto::v1;
 use embermesh_store::usage::{MINUTE_MS, UsageFiles};
 use embermesh_types::tenant_api::{Usage, Used, UsedBy};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{sleep, timeout};
 
 use super::{Operations, OperatorError};
@@ -124,7 +125,7 @@ impl Operations {
 
     /// The figures, with all that the core has counted until now.
     fn figures(&self) -> MutexGuard<'_, Figures> {
-        let mut figures = self.usage.figures.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut figures = self.usage.figures.lock();
         let pick = |output: &Output| match output {
             Output::Usage(usage) => Some(shown(self.context.id().as_str(), usage)),
             _ => None,

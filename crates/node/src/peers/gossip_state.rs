@@ -2,12 +2,13 @@
 //! Malformed ones are dropped and counted.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use embermesh_core::output::IntentNotice;
 use embermesh_core::{Epoch, Input, NodeId, gossiped};
 use embermesh_gossip::{GossipError, GossipEvent, STATE_KEY, STATE_LEFT};
+use parking_lot::Mutex;
 
 use super::About;
 use super::duplicate_id::is_confirmed_twin;
@@ -48,7 +49,7 @@ impl Membership {
     /// Gossips what an advert slot holds now. Outputs of two steps may arrive here in either order, so the content is read
     /// from the core and not from the output.
     pub(crate) fn publish_advert(&self, slot: usize) {
-        let _in_order = self.slots().adverts.lock().unwrap_or_else(PoisonError::into_inner);
+        let _in_order = self.slots().adverts.lock();
         if let Some((hash, advert)) = self.context.driver().look(|core| core.advert_slots().get(slot).copied()) {
             self.publish(&format!("a/{slot}"), &format!("{hash},{advert}"));
         }
@@ -56,7 +57,7 @@ impl Membership {
 
     /// Like `publish_advert`, for a page of the node's list.
     pub(crate) fn publish_page(&self, page: usize) {
-        let _in_order = self.slots().adverts.lock().unwrap_or_else(PoisonError::into_inner);
+        let _in_order = self.slots().adverts.lock();
         self.publish(
             &format!("l/{page}"),
             &self.context.driver().look(|core| gossiped::page_text(core.list_page(page))),
@@ -65,7 +66,7 @@ impl Membership {
 
     /// Like `publish_advert`, for a page of the node's prices.
     pub(crate) fn publish_prices(&self, page: usize) {
-        let _in_order = self.slots().adverts.lock().unwrap_or_else(PoisonError::into_inner);
+        let _in_order = self.slots().adverts.lock();
         self.publish(
             &format!("c/{page}"),
             &gossiped::prices_text(self.context.driver().look(|core| core.prices().page(page))),

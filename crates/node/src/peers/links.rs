@@ -5,13 +5,14 @@
 mod table;
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::NodeId;
 use embermesh_gossip::Gossip;
 use embermesh_types::mesh_api::Problem;
 use futures::future::join_all;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep};
 
 use self::table::{Finding, Table, Target};
@@ -40,7 +41,7 @@ impl Links {
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,10 +1,11 @@
 //! A node's view of the mesh: its peers, the state of the links to them, and its handle to gossip.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use embermesh_gossip::{Datagrams, Gossip, GossipConfig, GossipError, GossipEvent};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::Peers;

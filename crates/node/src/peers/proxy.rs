@@ -5,7 +5,7 @@
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +16,7 @@ use h2::client::ResponseFuture;
 use h2::server::SendResponse;
 use h2::{RecvStream, SendStream};
 use http::{HeaderValue, Request};
+use parking_lot::Mutex;
 use tokio::io::AsyncReadExt as _;
 use tokio::time::timeout;
 
@@ -59,7 +60,7 @@ impl ProxyClient {
     }
 
     pub(crate) fn run_frame(&self, run: &Run, activation: v1::Activation) -> Bytes {
-        self.encoder.lock().unwrap_or_else(PoisonError::into_inner).encode(run, activation)
+        self.encoder.lock().encode(run, activation)
     }
 
     pub(crate) async fn open_stream(&self) -> Result<(ResponseFuture, SendStream<Bytes>), CallError> {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use embermesh_core::NodeId;
 use embermesh_core::fitness::{Probe, Route};
@@ -46,7 +46,7 @@ impl Membership {
     /// Outputs of two steps may arrive here in either order, so the routes are read from the core. Requests that are under
     /// way keep their connections.
     pub(crate) fn follow_routes(&self) {
-        let _in_order = self.routing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _in_order = self.routing.lock();
         let (routes, peers) = (self.context.driver().look(|core| core.verdicts().routes.clone()), self.peers());
         let mut table = peers.lock();
         let wanted = table.iter().map(|(id, peer)| (id, peer, routes.get(id).cloned().unwrap_or_default()));

@@ -1,7 +1,7 @@
 //! Serves the requests that a holder sends on its leases. Unlike a function's run, each ends when its holder hangs up.
 
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use h2::server::SendResponse;
 use h2::{Reason, RecvStream};
 use http::Request;
 use hyper::body::Body as _;
+use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::pump::{Sink, Tunnel, pump};
@@ -78,7 +79,7 @@ impl Services {
         }
         let mut receiver = Receiver::new(stream.into_body());
         let request: v1::ProxyRequest = timeout(FIRST_MESSAGE, receiver.message()).await??;
-        let decoded = holder.decoder.lock().unwrap_or_else(PoisonError::into_inner).decode(request.run);
+        let decoded = holder.decoder.lock().decode(request.run);
         let (run, activation) = decoded.inspect_err(|_| self.context.metrics().malformed_calls.add())?;
         authorize(self.keyring.as_deref(), Some(&holder.caller), &run)?;
         let (mut head, ()) = Request::builder().method(&*request.method).uri(request.target).body(())?.into_parts();

@@ -1,9 +1,10 @@
 //! The number of connections that this host allows, and a stream's hold on its seat among them.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use embermesh_core::service;
 use nix::sys::resource::{Resource, getrlimit};
+use parking_lot::{Mutex, MutexGuard};
 
 const MOST_CONNECTIONS: u64 = 16_384;
 
@@ -33,7 +34,7 @@ impl Seats {
     }
 
     fn lock(&self) -> MutexGuard<'_, service::Seats> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

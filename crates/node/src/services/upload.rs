@@ -1,7 +1,7 @@
 //! A request's body, kept so that a slot which refuses the request has taken nothing from it.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use bytes::Bytes;
 use embermesh_engine::service::{Body, BodyError};
 use http_body_util::BodyExt as _;
 use hyper::body::{Body as _, Frame, SizeHint};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
@@ -104,7 +105,7 @@ impl Drop for Upload {
 
 impl Source {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -3,12 +3,12 @@
 //! A call touches only `fresh`. Readers take that away in one move, so their sums hold up no call.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use embermesh_types::calls::Calls;
 use embermesh_types::overview::{Latest, Load, Scope};
 use foldhash::fast::FixedState;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::metrics::actions::ActionMetrics;
@@ -50,7 +50,7 @@ impl CallBook {
     }
 
     pub(crate) fn count(&self, namespace: &str, action: &str, change: impl FnOnce(&mut Calls)) {
-        let mut fresh = self.fresh.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut fresh = self.fresh.lock();
         match fresh.get_mut(namespace).and_then(|actions| actions.get_mut(action)) {
             Some(calls) => change(calls),
             None => change(fresh.entry(namespace.to_owned()).or_default().entry(action.to_owned()).or_default()),
@@ -113,8 +113,8 @@ impl CallBook {
 
     /// With all calls until now.
     fn history(&self) -> MutexGuard<'_, History> {
-        let mut history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
-        let fresh = std::mem::take(&mut *self.fresh.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut history = self.history.lock();
+        let fresh = std::mem::take(&mut *self.fresh.lock());
         for (namespace, actions) in fresh {
             actions.iter().for_each(|(action, calls)| history.metrics.add(&namespace, action, calls));
             let open = history.open.entry(namespace).or_default();

@@ -12,13 +12,13 @@ mod read;
 use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, BufWriter, Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use embermesh_core::history::Record;
 use embermesh_core::{Micros, NodeId, Time};
 use embermesh_host::clock::{Clock, wall_us};
 use nix::time::{ClockId, clock_gettime};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 pub use self::judgement::{Judgement, judge, judge_since};
@@ -150,7 +150,7 @@ impl HistoryFile {
     }
 
     pub(crate) fn write(&self, record: &Record) {
-        let mut open = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.lines.lock();
         let Some(lines) = open.as_mut() else { return };
         // Flush each record to the kernel, so that it survives if the agent is killed.
         let is_tied = record.at.since(lines.tied) < TIE_EVERY_US && lines.drift_ppm == self.clock.drift_ppm();
@@ -169,7 +169,7 @@ impl HistorySink for HistoryFile {
     }
 
     fn end(&self) {
-        let lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let lines = self.lines.lock().take();
         let Some(mut lines) = lines else { return };
         if let Err(error) = lines.tie(&self.node, &self.clock, true).and_then(|()| lines.file.flush()) {
             tracing::error!(path = %self.path.display(), %error, "the history lacks its end");

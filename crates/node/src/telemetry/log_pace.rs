@@ -1,9 +1,9 @@
 //! Bounds the log lines about things that may happen thousands of times a second.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -17,7 +17,7 @@ pub(super) struct LogPace(Mutex<BTreeMap<Topic, (Instant, u64)>>);
 impl LogPace {
     /// If a line may be written now, returns how many like it were left out before it.
     pub(super) fn admit(&self, subject: &'static str, reason: &'static str, now: Instant) -> Option<u64> {
-        let mut lines = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lines = self.0.lock();
         match lines.get_mut(&(subject, reason)) {
             Some((last, left_out)) if now < *last + INTERVAL => {
                 *left_out += 1;

@@ -5,7 +5,6 @@ mod settings;
 
 use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use embermesh_core::ActivationId;
@@ -17,6 +16,7 @@ use opentelemetry_proto::tonic::resource::v1::Resource;
 use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
 use opentelemetry_proto::tonic::trace::v1::status::StatusCode;
 use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, ScopeSpans, Span, Status};
+use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::time::{Instant, sleep};
 
@@ -84,7 +84,7 @@ impl Telemetry {
     }
 
     pub(crate) fn export(&self, call: TracedCall) {
-        let mut batch = self.traces.batch.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut batch = self.traces.batch.lock();
         if batch.len() < MOST_CALLS { batch.push(call) } else { self.lose_traces(1, "the collector does not keep up") }
     }
 
@@ -108,7 +108,7 @@ impl Telemetry {
                 () = sleep(INTERVAL) => false,
                 () = stopped.clone() => true,
             };
-            let batch = std::mem::take(&mut *self.traces.batch.lock().unwrap_or_else(PoisonError::into_inner));
+            let batch = std::mem::take(&mut *self.traces.batch.lock());
             if batch.is_empty() {
                 continue;
             }

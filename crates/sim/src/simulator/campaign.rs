@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
-use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use embermesh_chaos::shrink::shrink;
+use parking_lot::Mutex;
 
 use super::{Mode, Options, Outcome, Plan};
 
@@ -71,25 +71,25 @@ impl Campaign {
         let work = || {
             loop {
                 let over = until.is_some_and(|until| Instant::now() >= until);
-                if over || lock(&failed).is_some() || lock(&summary).failures.len() >= self.enough {
+                if over || failed.lock().is_some() || summary.lock().failures.len() >= self.enough {
                     return;
                 }
-                let Some(seed) = lock(&seeds).next() else { return };
+                let Some(seed) = seeds.lock().next() else { return };
                 match self.run_seed(seed, None, None) {
                     Ok(outcome) => {
-                        let mut summary = lock(&summary);
+                        let mut summary = summary.lock();
                         summary.add(seed, &outcome);
                         report(seed, &outcome, &summary);
                     }
-                    Err(error) => *lock(&failed) = Some(error),
+                    Err(error) => *failed.lock() = Some(error),
                 }
             }
         };
         thread::scope(|scope| (0..self.jobs.max(1)).for_each(|_| drop(scope.spawn(work))));
-        if let Some(error) = failed.into_inner().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(error) = failed.into_inner() {
             return Err(error);
         }
-        let summary = summary.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let summary = summary.into_inner();
         Ok(Summary { took: began.elapsed(), ..summary })
     }
 
@@ -182,8 +182,4 @@ fn outcome_of(output: &Output) -> Outcome {
         let violation = Some(format!("the seed's process ended ({}): {last}", output.status));
         Outcome { violation, ..Outcome::default() }
     })
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

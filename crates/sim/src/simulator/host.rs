@@ -3,8 +3,8 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 use std::{env, fs, io, iter, process};
 
@@ -17,6 +17,7 @@ use embermesh_node::operate::faults::Faults;
 use embermesh_node::security::trust::enrol::Enrolment;
 use embermesh_node::{Dependencies, Node};
 use embermesh_types::fault_api::FaultsRequest;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::sleep;
 
@@ -291,7 +292,7 @@ impl Host {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -2,12 +2,13 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use embermesh_gossip::{DatagramSocket, Datagrams};
 use embermesh_node::peers::net::{Listener, Net, Stream};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use turmoil::net::{TcpListener, TcpStream, UdpSocket, lookup_host};
@@ -54,7 +55,7 @@ pub(super) struct SimulatedDatagrams {
 
 impl SimulatedDatagrams {
     pub(super) fn record(&self) -> Vec<Vec<u8>> {
-        self.recorded.lock().unwrap_or_else(PoisonError::into_inner).replace(Vec::new()).unwrap_or_default()
+        self.recorded.lock().replace(Vec::new()).unwrap_or_default()
     }
 
     pub(super) fn break_down(&self, broken: bool) {
@@ -89,7 +90,7 @@ struct SimulatedSocket {
 impl DatagramSocket for SimulatedSocket {
     async fn send_to(&self, to: SocketAddr, datagram: &[u8]) -> io::Result<()> {
         self.datagrams.check()?;
-        if let Some(recorded) = &mut *self.datagrams.recorded.lock().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(recorded) = &mut *self.datagrams.recorded.lock() {
             recorded.push(datagram.to_vec());
         }
         self.socket.send_to(datagram, to).await.map(drop)

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_chaos::evidence::{Note, Outcome};
@@ -18,6 +18,7 @@ use embermesh_core::{ActivationId, Epoch, Micros, Node as Core, NodeId, Time};
 use embermesh_node::invoke::invocation::{InvokeError, Invoked};
 use embermesh_node::telemetry::history::HistorySink;
 use embermesh_store::{ActivationRecord, ActivationStatus};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::engine::Answered;
 
@@ -308,7 +309,7 @@ impl Observer {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

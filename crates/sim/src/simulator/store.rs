@@ -1,7 +1,7 @@
 //! A store in memory that outlives its agent, on a disk that can be full.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use embermesh_core::ActivationId;
@@ -12,6 +12,7 @@ use embermesh_store::{
     ActivationFilter, ActivationRecord, ActivationSummary, EncodedRecord, Pruned, Retention, Store, StoreError,
     StoredEntry,
 };
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::rng::Rng;
 
@@ -89,7 +90,7 @@ impl SimulatedStore {
     }
 
     fn disk(&self) -> MutexGuard<'_, Disk> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, Once, PoisonError};
+use std::sync::{Arc, Once};
 use std::time::Duration;
 use std::{fmt, thread};
 
@@ -13,6 +13,7 @@ use embermesh_core::{Node as Core, Time};
 use embermesh_node::Node;
 use embermesh_store::{ActivationRecord, Store as _};
 use embermesh_types::mesh_api::Member;
+use parking_lot::Mutex;
 use tempfile::TempDir;
 use turmoil::Sim;
 
@@ -52,7 +53,7 @@ pub struct Pending<T>(Arc<Mutex<Option<T>>>);
 
 impl<T> Pending<T> {
     pub(super) fn take(&self) -> Option<T> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.0.lock().take()
     }
 
     /// Whether the job has ended, or was lost with its host.
@@ -158,7 +159,7 @@ impl World {
             let job = job(node);
             Box::pin(async move {
                 let value = job.await;
-                *result.lock().unwrap_or_else(PoisonError::into_inner) = Some(value);
+                *result.lock() = Some(value);
             })
         });
         self.hosts[node].send(job).then_some(Pending(brought))

@@ -11,13 +11,13 @@
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use embermesh_types::bundle::Piece;
+use parking_lot::Mutex;
 
-use super::lock;
 use super::room::{Disk, Ledger};
 use crate::CodeError;
 use crate::code::{io_error, read_chunk};
@@ -78,7 +78,7 @@ impl PieceFile {
         if !self.matches(chunks) {
             return Err(CodeError::OtherCode(self.piece.hash.clone()));
         }
-        let (mut state, path) = (lock(&self.state), self.path(State::Unsynced));
+        let (mut state, path) = (self.state.lock(), self.path(State::Unsynced));
         if matches!(*state, State::Missing | State::Doubtful) {
             // Others may have taken the room since the manifest came.
             self.ledger.shortage(self.piece.bytes, Disk::at(&self.folder)?).map_or(Ok(()), Err)?;
@@ -96,18 +96,18 @@ impl PieceFile {
     }
 
     pub(super) fn is_unsynced(&self) -> bool {
-        *lock(&self.state) == State::Unsynced
+        *self.state.lock() == State::Unsynced
     }
 
     pub(super) fn sync(&self) -> io::Result<()> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let file = File::open(self.path(*state))?;
         drop(state);
         file.sync_all()
     }
 
     pub(super) fn mark_synced(&self) -> io::Result<()> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if *state == State::Unsynced {
             fs::rename(self.path(State::Unsynced), self.path(State::Durable))?;
             *state = State::Durable;
@@ -116,11 +116,11 @@ impl PieceFile {
     }
 
     pub(super) fn recall(&self, found: State) {
-        self.set(&mut lock(&self.state), found);
+        self.set(&mut self.state.lock(), found);
     }
 
     pub(super) fn remove(&self) {
-        self.delete(&mut lock(&self.state), State::Removed);
+        self.delete(&mut self.state.lock(), State::Removed);
     }
 
     /// `work` returns `None` if it finds the file damaged.
@@ -128,7 +128,7 @@ impl PieceFile {
         &self,
         work: impl FnOnce(&Path, &mut State) -> io::Result<Option<T>>,
     ) -> Result<Option<T>, CodeError> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if !self.is_here() {
             return Ok(None);
         }

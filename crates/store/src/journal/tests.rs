@@ -67,7 +67,7 @@ impl Store for Flaky {
     }
     fn commit_journal(&self, steps: &[Step]) -> Result<(), StoreError> {
         self.tries.fetch_add(1, Ordering::SeqCst);
-        drop(self.hang.lock().unwrap());
+        drop(self.hang.lock());
         let failed = || StoreError::Failed { what: "write the journal", reason: "no space left".to_owned() };
         if self.refuse.load(Ordering::SeqCst) {
             return Err(failed());
@@ -91,7 +91,7 @@ impl Held {
         let (tell, told) = std::sync::mpsc::channel();
         let store = Arc::clone(store);
         let thread = thread::spawn(move || {
-            let held = store.hang.lock().unwrap();
+            let held = store.hang.lock();
             tell.send(()).unwrap();
             released.recv().ok();
             drop(held);
@@ -185,7 +185,7 @@ async fn a_second_end_of_an_activation_changes_nothing() {
 async fn what_gathers_while_the_disk_is_busy_shares_one_transaction() {
     let store = Flaky::new();
     let journal = start(&store);
-    let held = store.hang.lock().unwrap();
+    let held = store.hang.lock();
     let first = journal.accept(kept(0), None);
     eventually(|| store.tries.load(Ordering::SeqCst) == 1);
     let others: Vec<_> = (1..=500).map(|id| journal.accept(kept(id), None)).collect();
@@ -218,7 +218,7 @@ async fn an_end_lets_promises_go_first_only_within_the_interval_and_never_waits_
 async fn large_bodies_are_spread_over_transactions_and_each_goes_into_one() {
     let store = Flaky::new();
     let journal = start_with(&store, JournalOptions { group_bytes: 1_000, ..JournalOptions::default() });
-    let held = store.hang.lock().unwrap();
+    let held = store.hang.lock();
     let large = |id| {
         let params = Bytes::from(format!("{{\"x\": \"{}\"}}", "y".repeat(if id == 3 { 5_000 } else { 600 })));
         journal.accept(Arc::new(AcceptedCall { params, ..(*kept(id)).clone() }), None)
@@ -235,7 +235,7 @@ async fn large_bodies_are_spread_over_transactions_and_each_goes_into_one() {
 async fn a_promise_that_finds_too_many_waiting_is_refused_and_is_not_owed() {
     let store = Flaky::new();
     let journal = start_with(&store, JournalOptions { most_waiting: 2, ..JournalOptions::default() });
-    let held = store.hang.lock().unwrap();
+    let held = store.hang.lock();
     let first = journal.accept(kept(0), None);
     eventually(|| store.tries.load(Ordering::SeqCst) == 1);
     let (second, third) = (journal.accept(kept(1), None), journal.accept(kept(2), None));
@@ -328,7 +328,7 @@ async fn a_disk_that_does_not_answer_holds_nobody_up_and_what_it_writes_late_is_
 async fn closing_writes_what_waits_and_takes_nothing_more() {
     let store = Flaky::new();
     let journal = start(&store);
-    let held = store.hang.lock().unwrap();
+    let held = store.hang.lock();
     let promises: Vec<_> = (0..50).map(|id| journal.accept(kept(id), None)).collect();
     drop(held);
     assert!(journal.close(DEADLINE).await);

@@ -4,12 +4,12 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use embermesh_host::pace;
 use embermesh_host::supervision::contain;
 use nix::errno::Errno;
+use parking_lot::Mutex;
 
 use super::{META, RedbStore, failed, figure, salvage};
 use crate::{Rebuilt, StoreError};
@@ -29,11 +29,11 @@ pub(super) struct Mending {
 impl Mending {
     pub(super) fn failure(&self) -> Option<String> {
         // Damage that is still in the way causes another attempt. Other damage may have been pruned.
-        lock(&self.failure).clone().filter(|(_, at)| at.elapsed() < 3 * REBUILD_PAUSE).map(|(why, _)| why)
+        self.failure.lock().clone().filter(|(_, at)| at.elapsed() < 3 * REBUILD_PAUSE).map(|(why, _)| why)
     }
 
     pub(super) fn rebuilt(&self) -> Option<Rebuilt> {
-        let mut rebuilt = lock(&self.rebuilt);
+        let mut rebuilt = self.rebuilt.lock();
         rebuilt.take_if(|rebuilt| !rebuilt.damaged_file.exists());
         rebuilt.clone()
     }
@@ -55,7 +55,7 @@ impl RedbStore {
             let transaction = self.begin_read(WHAT)?;
             let meta = transaction.open_table(META).map_err(failed(WHAT))?;
             let lost_records = figure(&meta, salvage::META_LOST).map_err(failed(WHAT))?;
-            *lock(&self.mending.rebuilt) = Some(Rebuilt { lost_records, damaged_file });
+            *self.mending.rebuilt.lock() = Some(Rebuilt { lost_records, damaged_file });
         }
         Ok(())
     }
@@ -64,7 +64,7 @@ impl RedbStore {
     fn rebuild_after(&self, error: &StoreError) -> bool {
         let is_damage = matches!(error, StoreError::Damaged { .. });
         let Some(path) = self.opened.path().filter(|_| is_damage || is_eio(error)) else { return false };
-        let mut last = lock(&self.mending.last);
+        let mut last = self.mending.last.lock();
         if last.is_some_and(|last| last.elapsed() < REBUILD_PAUSE) {
             return is_damage;
         }
@@ -81,7 +81,7 @@ impl RedbStore {
         if let Some(error) = &failure {
             tracing::error!(%error, "the store can't be rebuilt");
         }
-        *lock(&self.mending.failure) = failure.map(|error| (error.to_string(), Instant::now()));
+        *self.mending.failure.lock() = failure.map(|error| (error.to_string(), Instant::now()));
     }
 }
 
@@ -109,8 +109,4 @@ fn first_bad_block(path: &Path) -> Option<u64> {
 /// redb checks no checksum when it reads, and panics at a page that makes no sense.
 pub(super) fn contained<T>(work: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
     contain(work).unwrap_or_else(|panic| Err(StoreError::Damaged { reason: format!("a page is invalid: {panic}") }))
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

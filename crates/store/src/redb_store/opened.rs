@@ -9,12 +9,12 @@ use std::fs::File;
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 
 use embermesh_host::data_dir::sync_folder_of;
 use embermesh_host::pace;
 use embermesh_host::supervision::contain;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use redb::{Builder, Database, DatabaseError, ReadTransaction, ReadableDatabase, WriteTransaction};
 
 use super::{CACHE_BYTES, contained, failed, open_error};
@@ -68,14 +68,14 @@ impl Opened {
     }
 
     pub(super) fn begin_read(&self, what: &'static str) -> Result<Reading<'_>, StoreError> {
-        let open = self.database.read().unwrap_or_else(PoisonError::into_inner);
+        let open = self.database.read();
         let database = open.as_ref().ok_or_else(|| closed(what))?;
         let transaction = database.begin_read().map_err(failed(what))?;
         Ok(Reading { transaction, _open: open })
     }
 
     pub(super) fn begin_write(&self, what: &'static str) -> Result<Writing<'_>, StoreError> {
-        let turn = pace::suspended(|| self.writer.lock()).unwrap_or_else(PoisonError::into_inner);
+        let turn = pace::suspended(|| self.writer.lock());
         if !self.broken.load(Ordering::Relaxed)
             && let Ok((transaction, open)) = self.try_write(what)
         {
@@ -92,7 +92,7 @@ impl Opened {
 
     /// Closes the file for `work`, and opens what is at its path then. All transactions wait meanwhile.
     pub(super) fn while_closed(&self, work: impl FnOnce(&Path) -> Result<(), StoreError>) -> Result<(), StoreError> {
-        self.reopen(&self.writer.lock().unwrap_or_else(PoisonError::into_inner), work)
+        self.reopen(&self.writer.lock(), work)
     }
 
     /// Whether the file was reopened since the last call. Reopening loses commits that were not yet durable.
@@ -106,7 +106,7 @@ impl Opened {
     }
 
     fn try_write(&self, what: &'static str) -> Result<(WriteTransaction, Open<'_>), StoreError> {
-        let open = self.database.read().unwrap_or_else(PoisonError::into_inner);
+        let open = self.database.read();
         let database = open.as_ref().ok_or_else(|| closed(what))?;
         let mut transaction = database.begin_write().map_err(|error| {
             self.broken.store(true, Ordering::Relaxed);
@@ -129,7 +129,7 @@ impl Opened {
             self.broken.store(false, Ordering::Relaxed);
             return Ok(());
         };
-        let mut database = self.database.write().unwrap_or_else(PoisonError::into_inner);
+        let mut database = self.database.write();
         self.broken.store(true, Ordering::Relaxed);
         // Drop the old database first, because it holds the file lock. It may panic while it closes.
         contain(|| drop(database.take())).ok();
@@ -151,7 +151,7 @@ impl Opened {
 impl Drop for Opened {
     fn drop(&mut self) {
         // Closing writes to the file, and panics at a damaged page.
-        contain(|| drop(self.database.get_mut().unwrap_or_else(PoisonError::into_inner).take())).ok();
+        contain(|| drop(self.database.get_mut().take())).ok();
     }
 }
 

@@ -56,7 +56,7 @@ impl Store for Flaky {
     }
     fn append_activations(&self, records: &[EncodedRecord]) -> Result<(), StoreError> {
         self.appends.fetch_add(1, Ordering::SeqCst);
-        drop(self.hang.lock().unwrap());
+        drop(self.hang.lock());
         if self.refuse.load(Ordering::SeqCst) {
             return Err(StoreError::Failed { what: "write", reason: "no space left".to_owned() });
         }
@@ -117,7 +117,7 @@ fn eventually(mut holds: impl FnMut() -> bool) {
 fn a_record_is_found_at_once_and_after_it_was_written() {
     let store = Flaky::new();
     let writer = start(&store, |_| {});
-    let held = store.hang.lock().unwrap();
+    let held = store.hang.lock();
     writer.record(&record("guest", "hello", 1, 1_000));
     assert_eq!(writer.get("guest", &id(1)).unwrap().unwrap().name, "hello");
     assert!(writer.get("other", &id(1)).unwrap().is_none());
@@ -132,7 +132,7 @@ fn a_record_is_found_at_once_and_after_it_was_written() {
 fn records_are_written_in_groups_and_in_order() {
     let store = Flaky::new();
     let writer = start(&store, |o| o.batch_records = 100);
-    let held = store.hang.lock().unwrap();
+    let held = store.hang.lock();
     for number in 0..1_000 {
         writer.record(&record("guest", "hello", number, 1_000));
     }
@@ -179,7 +179,7 @@ fn a_full_queue_drops_and_counts_but_never_waits() {
         o.queue_records = 10;
         o.batch_records = 4;
     });
-    let held = store.hang.lock().unwrap();
+    let held = store.hang.lock();
     for number in 0..25 {
         writer.record(&record("guest", "hello", number, 1_000));
     }
@@ -195,7 +195,7 @@ fn a_full_queue_drops_and_counts_but_never_waits() {
 fn the_queue_is_bounded_in_bytes() {
     let store = Flaky::new();
     let writer = start(&store, |o| o.queue_bytes = 100_000);
-    let _held = store.hang.lock().unwrap();
+    let _held = store.hang.lock();
     for number in 0..10 {
         let mut large = record("guest", "hello", number, 1_000);
         large.logs = vec!["x".repeat(30_000)];
@@ -210,7 +210,7 @@ fn the_queue_is_bounded_in_bytes() {
 fn large_records_leave_room_in_the_queue_for_small_ones() {
     let store = Flaky::new();
     let writer = start(&store, |o| o.queue_bytes = 4 * LARGE_BYTES + 100_000);
-    let _held = store.hang.lock().unwrap();
+    let _held = store.hang.lock();
     for (number, bytes) in (0..).zip([LARGE_BYTES, LARGE_BYTES, LARGE_BYTES, LARGE_BYTES, 200_000]) {
         let mut record = record("guest", "hello", number, 1_000);
         record.logs = vec!["x".repeat(bytes)];
@@ -268,7 +268,7 @@ fn memory_holds_a_bounded_number_of_recent_records() {
 fn a_flush_that_can_not_finish_says_so() {
     let store = Flaky::new();
     let writer = start(&store, |_| {});
-    let held = store.hang.lock().unwrap();
+    let held = store.hang.lock();
     writer.record(&record("guest", "hello", 1, 1_000));
     assert!(!writer.flush(Duration::from_millis(20)));
     drop(held);

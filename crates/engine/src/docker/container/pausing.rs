@@ -2,8 +2,8 @@
 //!
 //! The `pausing` lock is held during each engine call, so a change in progress is not mistaken for an external one.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use bollard::models::ContainerState;
@@ -214,7 +214,7 @@ impl Container {
 
     /// Counts an external change. Returns whether it may still be reverted.
     fn may_correct(&self) -> bool {
-        let mut corrections = self.corrections.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut corrections = self.corrections.lock();
         let now = Instant::now();
         corrections.retain(|at| now - *at < MINUTE);
         corrections.push_back(now);

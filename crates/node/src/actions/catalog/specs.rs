@@ -1,13 +1,14 @@
 //! Caches the core's view of each action revision, since every warm activation needs it.
 
 use std::collections::HashMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use embermesh_core::placement::{Bundle, Constraints};
 use embermesh_core::{ActionId, ActionSpec, NodeId, Revision};
 use embermesh_types::annotations::{NEEDS_MAJORITY, PREFER_LABELS, REQUIRE_LABELS};
 use embermesh_types::bundle;
 use foldhash::fast::FixedState;
+use parking_lot::RwLock;
 
 use crate::actions::registry::MOST_WARM;
 use crate::actions::registry::entity::Action;
@@ -23,7 +24,7 @@ type Known = (Arc<Action>, Arc<ActionSpec>);
 impl Specs {
     pub(super) fn get(&self, entry: &Arc<Action>) -> Arc<ActionSpec> {
         let key = Arc::as_ptr(entry).addr();
-        let known = self.0.read().unwrap_or_else(PoisonError::into_inner).get(&key).map(|(_, spec)| spec.clone());
+        let known = self.0.read().get(&key).map(|(_, spec)| spec.clone());
         known.unwrap_or_else(|| {
             // A runtime is usually only preferred. But an older node must never be asked for a service or a bundle, and no
             // node should fetch a bundle that it can't run.
@@ -56,7 +57,7 @@ impl Specs {
                     bundles: entry.bundles().map(|it| Bundle { hash: it.hash.clone(), bytes: it.bytes }).collect(),
                 },
             });
-            let mut specs = self.0.write().unwrap_or_else(PoisonError::into_inner);
+            let mut specs = self.0.write();
             if specs.len().is_power_of_two() {
                 // Evict the revisions that the registry no longer holds.
                 specs.retain(|_, (entry, _)| Arc::strong_count(entry) > 1);
@@ -90,7 +91,7 @@ mod tests {
         for counter in 2..100 {
             specs.get(&revision(counter));
         }
-        assert!(specs.0.read().unwrap().len() <= 4);
+        assert!(specs.0.read().len() <= 4);
         assert!(Arc::ptr_eq(&first, &specs.get(&kept)));
     }
 }

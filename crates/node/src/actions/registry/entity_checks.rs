@@ -1,7 +1,5 @@
 //! Checks an entity that a user submits against this node's limits.
 
-use std::sync::PoisonError;
-
 use embermesh_types::action::{KeyValue, Kind, Limits};
 use embermesh_types::service::Service;
 
@@ -17,12 +15,12 @@ pub const BUILTINS: [&str; 7] = ["echo", "sleep", "cpu", "note", "fail", "fail-i
 
 impl Registry {
     pub(crate) fn set_default_ceilings(&self, ceilings: Ceilings) {
-        *self.default_ceilings.lock().unwrap_or_else(PoisonError::into_inner) = ceilings;
+        *self.default_ceilings.lock() = ceilings;
     }
 
     /// The defaults fall when the largest node is away. An action may keep what it has.
     pub(super) fn ceilings_for(&self, before: Option<&Entity>) -> Ceilings {
-        let defaults = *self.default_ceilings.lock().unwrap_or_else(PoisonError::into_inner);
+        let defaults = *self.default_ceilings.lock();
         // The limits of a sequence have never been checked.
         let checked = before.and_then(Action::of).filter(|action| action.program().is_some());
         let (memory_mb, timeout_ms) = checked.map_or((0, 0), |action| (action.limits.memory, action.limits.timeout));

@@ -5,13 +5,14 @@
 //! to a fixed number. Reads never wait for the disk. Changes block and belong on a blocking thread.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
+use std::sync::{Arc, Weak};
 
 use embermesh_core::quota::Limit;
 use embermesh_core::{Epoch, revisions};
 use embermesh_host::blocking::aside_if_large;
 use embermesh_store::{Store, StoreError, StoredEntry};
 use embermesh_types::name;
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::config::{Ceilings, LimitsSection};
 use crate::security::trust::Keyring;
@@ -562,15 +563,15 @@ impl Registry {
     }
 
     fn serialise(&self) -> Serial<'_> {
-        Serial(self.change.lock().unwrap_or_else(PoisonError::into_inner))
+        Serial(self.change.lock())
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Known> {
-        self.known.read().unwrap_or_else(PoisonError::into_inner)
+        self.known.read()
     }
 
     fn write_known(&self) -> RwLockWriteGuard<'_, Known> {
-        self.known.write().unwrap_or_else(PoisonError::into_inner)
+        self.known.write()
     }
 }
 

@@ -2,12 +2,13 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_store::CodeError;
 use embermesh_store::bundles::{BundleId, CheckedManifest, Expendable, MOST_PIECES, Room, StoredBundle};
 use futures::future::join_all;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::Bundles;
@@ -193,7 +194,7 @@ impl Notes {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<BundleId, Note>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

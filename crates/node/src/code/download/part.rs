@@ -1,7 +1,7 @@
 //! Downloads the parts of a bundle, which are its manifest and its pieces. Each passes through memory as a whole.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,6 +10,7 @@ use embermesh_proto::v1;
 use embermesh_store::bundles::PieceFile;
 use embermesh_store::{CodeError, code};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -112,7 +113,7 @@ impl<'a> Parts<'a> {
     }
 
     fn sender(&self) -> MutexGuard<'_, Option<NodeId>> {
-        self.sender.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sender.lock()
     }
 }
 

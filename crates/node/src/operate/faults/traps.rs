@@ -1,10 +1,11 @@
 //! Faults at a moment of the protocol. They watch the history, which is written before a step's messages leave.
 
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use embermesh_core::history::{Fact, Record};
 use embermesh_core::output::IntentEnd;
 use embermesh_types::fault_api::{Halt, Moment, Trap};
+use parking_lot::MutexGuard;
 
 use super::Faults;
 use crate::telemetry::history::HistorySink;
@@ -41,7 +42,7 @@ impl Faults {
     }
 
     fn lock_traps(&self) -> MutexGuard<'_, Traps> {
-        self.traps.lock().unwrap_or_else(PoisonError::into_inner)
+        self.traps.lock()
     }
 }
 

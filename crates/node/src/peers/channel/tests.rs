@@ -277,13 +277,13 @@ impl FakeNet {
     }
 
     fn made(&self) -> usize {
-        *self.made.lock().unwrap()
+        *self.made.lock()
     }
 
     /// The size of each write, excluding pings and pongs.
     fn writes(&self) -> Vec<usize> {
         const PING: usize = 17;
-        self.writes.lock().unwrap().iter().copied().filter(|size| *size != PING).collect()
+        self.writes.lock().iter().copied().filter(|size| *size != PING).collect()
     }
 }
 
@@ -295,8 +295,8 @@ impl Net for FakeNet {
 
     async fn connect(&self, _: SocketAddr) -> io::Result<Box<dyn Stream>> {
         self.hanging.subscribe().wait_for(|hanging| !hanging).await.unwrap();
-        let end = self.ends.lock().unwrap().pop_front().ok_or_else(|| io::Error::other("nobody listens"))?;
-        *self.made.lock().unwrap() += 1;
+        let end = self.ends.lock().pop_front().ok_or_else(|| io::Error::other("nobody listens"))?;
+        *self.made.lock() += 1;
         Ok(Box::new(Counted { end, writes: self.writes.clone() }))
     }
 }
@@ -316,7 +316,7 @@ impl AsyncWrite for Counted {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let written = ready!(Pin::new(&mut self.end).poll_write(cx, bytes));
         if let Ok(size) = written {
-            self.writes.lock().unwrap().push(size);
+            self.writes.lock().push(size);
         }
         Poll::Ready(written)
     }

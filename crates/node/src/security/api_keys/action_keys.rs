@@ -5,10 +5,11 @@
 //! container that outlives its agent.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use embermesh_core::api_keys::{Grant, Right};
 use embermesh_types::action::EntryRevision;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{Authenticator, PlainKey};
 use crate::security::guest;
@@ -70,7 +71,7 @@ impl ActionKeys {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<String, InUse>> {
-        self.valid.lock().unwrap_or_else(PoisonError::into_inner)
+        self.valid.lock()
     }
 }
 

@@ -3,14 +3,15 @@
 use std::io;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 
 use embermesh_core::trust::Membership;
 use futures::task::AtomicWaker;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::keyring::{Keyring, lock};
+use super::keyring::Keyring;
 use crate::peers::net::{Caller, Stream};
 
 #[derive(Debug, Default)]
@@ -38,14 +39,14 @@ impl Switch {
 
 impl Connections {
     pub(super) fn cut_refused(&self, membership: &Membership) {
-        lock(&self.0).iter().filter_map(Weak::upgrade).for_each(|switch| switch.cut_if_refused(membership));
+        self.0.lock().iter().filter_map(Weak::upgrade).for_each(|switch| switch.cut_if_refused(membership));
     }
 }
 
 /// Returns a stream that fails as soon as the mesh refuses its peer.
 pub(super) fn revocable(keyring: &Keyring, stream: impl Stream + 'static, peer: Caller) -> Box<dyn Stream> {
     let switch = Arc::new(Switch { peer, is_cut: AtomicBool::new(false), reader: AtomicWaker::new() });
-    let mut all = lock(&keyring.connections.0);
+    let mut all = keyring.connections.0.lock();
     all.retain(|switch| switch.strong_count() > 0);
     all.push(Arc::downgrade(&switch));
     // The peer may have been ejected during the handshake.

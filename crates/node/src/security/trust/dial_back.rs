@@ -15,16 +15,16 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::{Mutex, OnceLock};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use embermesh_proto::v1;
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use super::keyring::lock;
 use super::{Trust, TrustError, random};
 use crate::config::ListenSection;
 use crate::peers::net::Net;
@@ -44,13 +44,13 @@ pub(super) struct DialBacks(Mutex<BTreeMap<Tag, oneshot::Sender<()>>>);
 impl DialBacks {
     /// Whether a datagram at the gossip port is a joiner's answer.
     pub(super) fn take_answer(&self, datagram: &[u8]) -> bool {
-        let waiting = Tag::try_from(datagram).ok().and_then(|tag| lock(&self.0).remove(&tag));
+        let waiting = Tag::try_from(datagram).ok().and_then(|tag| self.0.lock().remove(&tag));
         waiting.is_some_and(|waiting| waiting.send(()).is_ok())
     }
 
     /// `None` if there is no room. A dial-back has ended once its receiver is dropped.
     fn begin(&self, tag: Tag) -> Option<oneshot::Receiver<()>> {
-        let mut all = lock(&self.0);
+        let mut all = self.0.lock();
         all.retain(|_, waiting| !waiting.is_closed());
         (all.len() < MOST_AT_ONCE && !all.contains_key(&tag)).then(|| {
             let (sender, receiver) = oneshot::channel();

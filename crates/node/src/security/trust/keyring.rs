@@ -3,14 +3,15 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use embermesh_core::trust::{HandshakeBudget, Membership, Presented, TrustState};
 use embermesh_host::blocking::Blocking;
 use embermesh_host::clock::Clock;
 use embermesh_host::data_dir::{CREDENTIALS, DataDir};
+use parking_lot::Mutex;
 use rustls::ServerConfig;
 use rustls::sign::CertifiedKey;
 use tokio::sync::watch;
@@ -241,8 +242,4 @@ impl Keyring {
         });
         timeout(DISK_PATIENCE, done).await.map_err(hangs)?.unwrap_or(Err(TrustError::ShuttingDown))
     }
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

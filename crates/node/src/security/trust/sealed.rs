@@ -20,7 +20,7 @@ use embermesh_core::trust::{BootId, Freshness, ReplayWindows};
 use embermesh_gossip::{DatagramSocket, Datagrams, KernelBuffer};
 use embermesh_host::aead::{Aead, NONCE_BYTES, TAG_BYTES};
 
-use super::keyring::{Keyring, lock};
+use super::keyring::Keyring;
 use super::random;
 use crate::driver::CoreMutex;
 use crate::telemetry::metrics::security::Refusal;
@@ -185,7 +185,7 @@ impl SealedSocket {
 
     fn refuse(&self, why: Refusal, from: SocketAddr) {
         self.keyring.metrics.refused(why);
-        let mut senders = lock(&self.keyring.other_keys);
+        let mut senders = self.keyring.other_keys.lock();
         if why != Refusal::DatagramForged && senders.len() < MOST_ADDRESSES {
             senders.insert(SocketAddr::new(from.ip().to_canonical(), from.port()));
         }

@@ -11,7 +11,7 @@ use futures::FutureExt as _;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::certificates::api_names;
-use super::keyring::{Snapshot, lock};
+use super::keyring::Snapshot;
 use super::{Trust, TrustError, client};
 use crate::context::Context;
 use crate::peers::{duplicate_id, membership};
@@ -85,7 +85,7 @@ impl Upkeep {
         loop {
             sleep(TICK).await;
             keyring.store_if_behind().await;
-            let (current, other_keys) = (keyring.current(), std::mem::take(&mut *lock(&keyring.other_keys)));
+            let (current, other_keys) = (keyring.current(), std::mem::take(&mut *keyring.other_keys.lock()));
             let differing = self.trust.peers.addresses(|peer| {
                 let has_other_digest = peer.trust_digest.as_ref().is_some_and(|digest| *digest != current.digest);
                 peer.live && has_other_digest || other_keys.contains(&peer.mesh)
