@@ -42,8 +42,8 @@ def serving(command: Sequence[str], port: int) -> Iterator[None]:
 
 
 def accepts(port: int) -> bool:
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0
+    with socket.socket() as client:
+        return client.connect_ex(("127.0.0.1", port)) == 0
 
 
 def call(api: HTTPConnection, method: str, path: str, body: object) -> str:

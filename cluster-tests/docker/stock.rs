@@ -66,7 +66,7 @@ fn serve() {
     let listener = TcpListener::bind("0.0.0.0:8080").unwrap();
     let mut code = Value::Null;
     for stream in listener.incoming() {
-        // The engine may probe the port without sending a request.
+        // The engine may check the port without sending a request.
         let _ = answer(stream.unwrap(), &mut code);
     }
 }

@@ -1,4 +1,4 @@
-//! How a service's command is started, probed and stopped, and where its output goes.
+//! How a service's command is started, checked and stopped, and where its output goes.
 
 use std::fs;
 

@@ -114,7 +114,7 @@ fn an_upload_that_is_reset_without_an_error_does_not_look_whole() {
 
 #[test]
 #[ignore = "needs Python"]
-fn after_three_timeouts_in_a_row_a_server_is_probed_and_replaced_only_if_it_hangs() {
+fn after_three_timeouts_in_a_row_a_server_is_checked_and_replaced_only_if_it_hangs() {
     let site = Site::start(owner_and_holder());
     let noted = "seen.append(self.path)";
     site.user.saves("web/server.py", &SERVER.replace(noted, &format!("{noted}; time.sleep(600 * ('/hang' in seen))")));

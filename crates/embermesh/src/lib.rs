@@ -45,7 +45,7 @@ pub fn main() -> ExitCode {
 /// Like [`main`], with other policies for the agent. `examples/credits.rs` shows one.
 pub fn main_with(policies: Policies) -> ExitCode {
     embermesh_host::allocator::cache_on_this_thread();
-    // Child processes, such as actions and interpreter probes, must not inherit our file descriptors.
+    // Child processes, such as actions and interpreter checks, must not inherit our file descriptors.
     close_fds::set_fds_cloexec(3, &[]);
     let first = std::env::args_os().nth(1);
     let args = std::env::args_os().skip(2).map(|arg| arg.to_string_lossy().into_owned());

@@ -30,8 +30,8 @@ use tokio::time::timeout;
 const LEAST_FREE_BYTES: u64 = 4 << 20;
 /// Space kept free on the spare root's disk for the temporary files of other programs.
 const LEFT_TO_OTHERS_BYTES: u64 = 64 << 20;
-/// Timeout for probing the usual disk. After it, the spare root is used if possible.
-const DISK_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for checking the usual disk. After it, the spare root is used if possible.
+const DISK_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// Attempts to create a folder in the spare root, which the removal of another container may delete concurrently.
 const MAKE_TRIES: u32 = 10;
 
@@ -52,8 +52,8 @@ pub(super) struct Folder {
 pub(super) struct Roots {
     usual: PathBuf,
     spare: PathBuf,
-    /// Held while the usual disk is probed, so that a hung disk blocks only one thread.
-    probing: Arc<Mutex<()>>,
+    /// Held while the usual disk is checked, so that a hung disk blocks only one thread.
+    checking: Arc<Mutex<()>>,
 }
 
 /// What a container will do in its folder.
@@ -70,7 +70,7 @@ impl Roots {
     /// Creates the usual root if it is missing.
     pub(super) fn new(usual: &Path, spare: &Path) -> io::Result<Self> {
         DirBuilder::new().recursive(true).mode(0o700).create(usual)?;
-        Ok(Self { usual: usual.canonicalize()?, spare: spare.to_owned(), probing: Arc::default() })
+        Ok(Self { usual: usual.canonicalize()?, spare: spare.to_owned(), checking: Arc::default() })
     }
 
     pub(super) fn usual(&self) -> &Path {
@@ -114,17 +114,17 @@ impl Roots {
     /// Whether the usual disk has room for another container and is writable. A failing disk may show no error before a
     /// write. Returns `None` on a timeout.
     async fn usual_has_room(&self, id: &str, needs: Needs) -> Option<bool> {
-        let (root, probe) = (self.usual.clone(), self.usual.join(format!("{id}.probe")));
+        let (root, scratch) = (self.usual.clone(), self.usual.join(format!("{id}.probe")));
         let asked = async {
-            let probing = self.probing.clone().lock_owned().await;
+            let checking = self.checking.clone().lock_owned().await;
             let takes = spawn_blocking(move || {
-                let _probing = probing;
+                let _checking = checking;
                 has_room(&root, LEAST_FREE_BYTES + needs.bytes)
-                    && fs::create_dir(&probe).and_then(|()| fs::remove_dir(&probe)).is_ok()
+                    && fs::create_dir(&scratch).and_then(|()| fs::remove_dir(&scratch)).is_ok()
             });
             takes.await.unwrap_or(false)
         };
-        timeout(DISK_PROBE_TIMEOUT, asked).await.ok()
+        timeout(DISK_CHECK_TIMEOUT, asked).await.ok()
     }
 
     fn spare_has_room(&self, needs: Needs) -> bool {
@@ -313,7 +313,7 @@ mod tests {
         assert!(!is_spare(Needs::default()).await);
         let nowhere = roots.new_folder("c1", Needs { bytes: u64::MAX / 2, ..Needs::default() }).await.unwrap_err();
         assert!(nowhere.contains("make room"), "{nowhere}");
-        let hangs = roots.probing.clone().lock_owned().await;
+        let hangs = roots.checking.clone().lock_owned().await;
         assert!(!is_spare(Needs { links: true, ..Needs::default() }).await);
         assert!(is_spare(Needs::default()).await);
         let folder = roots.new_folder("c1", Needs::default()).await.unwrap();

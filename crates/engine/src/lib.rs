@@ -17,7 +17,7 @@ pub mod process;
 mod resident;
 pub mod service;
 mod sleep;
-mod swap_probe;
+mod swap_check;
 mod table;
 mod waking;
 

@@ -53,7 +53,7 @@ pub(crate) fn check_host(budget_mb: u64) -> Result<(), EngineError> {
 }
 
 /// Blocks until the container is paged out, the swap takes no more, or its account is released. `measure` adds the helpers.
-/// `network` is not frozen, since it answers the keep-alive probes of the container's connections.
+/// `network` is not frozen, since it answers the keep-alive packets of the container's connections.
 pub(crate) fn page_out(
     account: &Account,
     memory: &MemoryController,

@@ -51,7 +51,7 @@ struct Exchange {
     framing: Framing,
     is_head: bool,
     is_http_10: bool,
-    /// How much of [`PREFIX`] was sent ahead, to probe the client.
+    /// How much of [`PREFIX`] was sent ahead, to check the client.
     sent_ahead: usize,
 }
 

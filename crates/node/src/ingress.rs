@@ -100,7 +100,7 @@ impl Ingress {
         grant.check_right(Right::Invoke).and(grant.check_namespace(owner)).map_err(|_| Refusal::Denied)
     }
 
-    /// A probe that reached the program would keep its container from ever being idle.
+    /// A health check that reached the program would keep its container from ever being idle.
     fn health(&self, action: &Arc<Action>) -> Result<Response<Body>, Refusal> {
         if self.context.driver().look(|core| core.draining()) {
             return Err(Refusal::Unhealthy("this node is draining; use another one"));

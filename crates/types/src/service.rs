@@ -112,7 +112,7 @@ pub fn is_host_label(text: &str) -> bool {
     is_plain && (1..=63).contains(&text.len()) && text.trim_matches('-') == text
 }
 
-/// Parses the path of a probe.
+/// Parses the path of a readiness check or a health check.
 pub fn path(text: &str) -> Result<String, String> {
     let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "/-._~%!$&'()*+,;=:@?".contains(c));
     if is_plain && text.starts_with('/') && text.len() <= MAX_PATH_BYTES {

@@ -1,4 +1,4 @@
-//! A service's command. The proxy starts and stops it; the agent probes it and sends its requests straight to its port.
+//! A service's command. The proxy starts and stops it; the agent checks it and sends its requests straight to its port.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;

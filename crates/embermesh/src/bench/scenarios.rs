@@ -111,11 +111,11 @@ fn arithmetic_limit(load: Load, wait_ms: u32) -> Option<Limit> {
 
 async fn reuse(mesh: &LocalMesh) -> anyhow::Result<Vec<Row>> {
     let [local, held, new, echo] = warm_samples(mesh).await?;
-    let mut probe = Samples::default();
+    let mut round_trip = Samples::default();
     for _ in 0..local.len() {
         let began = Instant::now();
         mesh.nodes[0].client.get("/livez").await?;
-        probe.add(began.elapsed());
+        round_trip.add(began.elapsed());
     }
     let (mut cold, mut process) = (Samples::default(), Samples::default());
     for n in 0..COLD_SAMPLES {
@@ -128,7 +128,7 @@ async fn reuse(mesh: &LocalMesh) -> anyhow::Result<Vec<Row>> {
         |parts: &[&Samples], of| Some(Limit::Latency { p50_us: parts.iter().map(|part| part.in_us().p50).sum(), of });
     let remote = sum(&[&local, &echo], "local + a bare gRPC echo");
     Ok(vec![
-        Row::of_calls("local", &local, sum(&[&probe; 2], "two HTTP round trips")),
+        Row::of_calls("local", &local, sum(&[&round_trip; 2], "two HTTP round trips")),
         Row::of_calls("held lease", &held, remote),
         Row::of_calls("new lease", &new, remote),
         Row::of_calls("cold", &cold, sum(&[&process; 2], "two process starts")),

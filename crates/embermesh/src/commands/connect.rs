@@ -21,7 +21,7 @@ use crate::client::{BaseUrl, Client, ClientError, DEFAULT_API};
 use crate::{host_node, interfaces};
 
 /// How long a node may take to show that it serves, when there are others.
-const PROBE: Duration = Duration::from_secs(2);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 const MOST_LEARNED: usize = 8;
 
 /// Which node a command needs.
@@ -161,7 +161,7 @@ pub(super) async fn client(
 /// answering node knows.
 async fn put_answering_first(nodes: &mut [Client]) -> Vec<String> {
     for _ in 0..nodes.len() {
-        match nodes[0].send(Method::GET, "/mesh/v1/addresses", None::<&()>, PROBE).await {
+        match nodes[0].send(Method::GET, "/mesh/v1/addresses", None::<&()>, CHECK_TIMEOUT).await {
             Ok(answer) if answer.status.is_server_error() => {}
             Ok(answer) => {
                 let Addresses { own, others } = answer.parse().unwrap_or_default();

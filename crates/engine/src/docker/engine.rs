@@ -129,7 +129,7 @@ impl DockerEngine {
         tokio::spawn(vital(monitor::watch(shared.clone())));
         tokio::spawn(vital(meter::watch(shared.clone())));
         let engine = shared.clone();
-        tokio::spawn(async move { engine.probe_isolation_at_startup().await });
+        tokio::spawn(async move { engine.check_isolation_at_startup().await });
         Ok(Self { shared })
     }
 }
@@ -242,7 +242,7 @@ impl Engine for DockerEngine {
                 tracing::warn!(%error, "leftover containers could not be listed or removed");
             }
             self.shared.images.uploads.remove_all().await;
-            // Wait for a running isolation probe, which uses the network.
+            // Wait for a running isolation check, which uses the network.
             self.shared.isolation.forget().await;
             network::remove_if_unused(&self.shared.api, &self.shared.config.network).await;
         };
@@ -300,7 +300,7 @@ impl Services for DockerEngine {
     }
 
     async fn check_ready(&self, id: &str) -> Result<(), EngineError> {
-        self.shared.table.get(id)?.probe().await
+        self.shared.table.get(id)?.check_ready().await
     }
 
     async fn stop(&self, id: &str, may_thaw: bool) {
@@ -325,9 +325,9 @@ impl Sleep for DockerEngine {
 
     async fn check_swap(&self, id: &str, swap_mb: u64, within: Duration) -> Result<(), EngineError> {
         let container = self.shared.table.get(id)?;
-        let probed =
-            tokio::task::spawn_blocking(move || crate::swap_probe::probe(&container.processes(), swap_mb, within));
-        probed.await.unwrap_or_else(|error| Err(EngineError::Indeterminate(error.to_string())))
+        let checked =
+            tokio::task::spawn_blocking(move || crate::swap_check::check(&container.processes(), swap_mb, within));
+        checked.await.unwrap_or_else(|error| Err(EngineError::Indeterminate(error.to_string())))
     }
 }
 
@@ -387,9 +387,9 @@ impl Shared {
         Ok(())
     }
 
-    /// Probes isolation in the background at startup. An existing bridge means that custom images are in use, so the
-    /// operator should be warned early. Without a bridge, the first start of a custom image runs the probe.
-    async fn probe_isolation_at_startup(&self) {
+    /// Checks isolation in the background at startup. An existing bridge means that custom images are in use, so the
+    /// operator should be warned early. Without a bridge, the first start of a custom image runs the check.
+    async fn check_isolation_at_startup(&self) {
         if let Err(error) = self.supports_custom_images() {
             tracing::warn!(%error, "custom images are not run");
             return;

@@ -1,7 +1,7 @@
-//! Probes whether the bridge isolates containers from each other. The engine may ignore the isolation option: Docker
+//! Checks whether the bridge isolates containers from each other. The engine may ignore the isolation option: Docker
 //! with `"iptables": false` creates no rule, and Podman does not know the option.
 //!
-//! The probe briefly starts two containers that hold only this program. One tries to connect to the other.
+//! The check briefly starts two containers that hold only this program. One tries to connect to the other.
 
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Write};
@@ -20,16 +20,16 @@ use super::labels::ISOLATION;
 use super::spec::PROGRAM;
 use crate::EngineError;
 
-/// The subcommand that probe containers run: `embermesh __neighbour`.
+/// The subcommand that check containers run: `embermesh __neighbour`.
 pub const NEIGHBOUR: &str = "__neighbour";
 
 const PORT: u16 = 8080;
-/// A leftover probe container exits after this time, and the engine removes it.
+/// A leftover check container exits after this time, and the engine removes it.
 const LIFE: Duration = Duration::from_secs(60);
 /// A neighbour on the same host answers within a millisecond; a packet that is dropped is not answered.
 const REACHED_WITHIN: Duration = Duration::from_millis(300);
 const REACH_TRIES: usize = 2;
-/// Timeout for both probe containers to listen and respond.
+/// Timeout for both check containers to listen and respond.
 const DEADLINE: Duration = Duration::from_secs(15);
 const POLL: Duration = Duration::from_millis(5);
 const MEMORY_BYTES: i64 = 64 << 20;
@@ -39,18 +39,18 @@ const FAILURE_TTL: Duration = Duration::from_secs(10);
 const REACHED: &str = "reached";
 const NOT_REACHED: &str = "not reached";
 
-/// The cached probe result for one bridge.
+/// The cached check result for one bridge.
 #[derive(Debug, Default)]
-pub(super) struct Isolation(Mutex<Option<ProbeResult>>);
+pub(super) struct Isolation(Mutex<Option<CheckResult>>);
 
 #[derive(Debug)]
-struct ProbeResult {
+struct CheckResult {
     network: String,
     at: Instant,
     isolated: bool,
 }
 
-impl ProbeResult {
+impl CheckResult {
     fn is_current(&self) -> bool {
         self.isolated || self.at.elapsed() < FAILURE_TTL
     }
@@ -62,14 +62,14 @@ impl Isolation {
         *self.0.lock().await = None;
     }
 
-    /// Whether a recent probe found that containers reach each other.
+    /// Whether a recent check found that containers reach each other.
     pub(super) fn is_missing(&self) -> bool {
         self.0
             .try_lock()
             .is_ok_and(|result| result.as_ref().is_some_and(|result| !result.isolated && result.is_current()))
     }
 
-    /// Whether the network isolates its containers. Concurrent callers wait for a running probe.
+    /// Whether the network isolates its containers. Concurrent callers wait for a running check.
     pub(super) async fn holds(&self, engine: &Shared, network: &str) -> Result<bool, EngineError> {
         let mut result = self.0.lock().await;
         if let Some(result) = &*result
@@ -81,7 +81,7 @@ impl Isolation {
         let began = Instant::now();
         let isolated = !Box::pin(neighbours_connect(engine, network)).await?;
         tracing::info!(network, isolated, took = ?began.elapsed(), "probed the bridge's container isolation");
-        *result = Some(ProbeResult { network: network.to_owned(), at: Instant::now(), isolated });
+        *result = Some(CheckResult { network: network.to_owned(), at: Instant::now(), isolated });
         Ok(isolated)
     }
 }
@@ -97,7 +97,7 @@ async fn neighbours_connect(engine: &Shared, network: &str) -> Result<bool, Engi
         other.ask(None).await;
         Ok::<_, EngineError>(one.ask(Some(other.address)).await == REACHED)
     };
-    // Engine calls have their own timeouts. A timeout around the whole probe would skip the removal.
+    // Engine calls have their own timeouts. A timeout around the whole check would skip the removal.
     let reached = timeout(DEADLINE, asked).await.unwrap_or_else(|_| {
         let why = format!("no container on the network answered within {DEADLINE:?}");
         Err(EngineError::Refused(format!("the container isolation probe failed: {why}")))
@@ -154,7 +154,7 @@ impl Neighbour {
         }
     }
 
-    /// Asks the probe container whether it can connect to `address`. Retries until it responds.
+    /// Asks the check container whether it can connect to `address`. Retries until it responds.
     async fn ask(&self, address: Option<SocketAddr>) -> String {
         loop {
             let asked = async {
@@ -173,7 +173,7 @@ impl Neighbour {
     }
 }
 
-/// The server in a probe container. Reads an address from each client and replies whether it is reachable.
+/// The server in a check container. Reads an address from each client and replies whether it is reachable.
 pub fn neighbour() -> ExitCode {
     std::thread::spawn(|| {
         std::thread::sleep(LIFE);
@@ -208,8 +208,8 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_failed_probe_refuses_custom_images_only_until_it_expires() {
-        let failed = ProbeResult { network: "bridge".to_owned(), at: Instant::now(), isolated: false };
+    async fn a_failed_check_refuses_custom_images_only_until_it_expires() {
+        let failed = CheckResult { network: "bridge".to_owned(), at: Instant::now(), isolated: false };
         let isolation = Isolation(Mutex::new(Some(failed)));
         assert!(isolation.is_missing());
         tokio::time::advance(FAILURE_TTL).await;

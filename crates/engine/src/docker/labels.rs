@@ -23,7 +23,7 @@ pub(super) const UPLOAD_OWNER: &str = "embermesh.upload.instance";
 pub(super) const OUTBOUND: &str = "embermesh.outbound";
 /// Marks a bridge that an agent created.
 pub(super) const NETWORK: &str = "embermesh.network";
-/// Marks isolation probe containers. They belong to no agent and remove themselves.
+/// Marks isolation check containers. They belong to no agent and remove themselves.
 pub(super) const ISOLATION: &str = "embermesh.isolation";
 
 /// Who owns a container.

@@ -29,7 +29,7 @@ pub(super) struct Confinement {
     pub(super) isolation: Isolation,
     /// The action's user and group on the host.
     pub(super) user: (u32, u32),
-    /// The container's folder and its `/tmp`. A probe has none, so that a full disk can't fail it.
+    /// The container's folder and its `/tmp`. A check has none, so that a full disk can't fail it.
     pub(super) own_folders: Option<[PathBuf; 2]>,
     /// What the action may read besides the system's software.
     pub(super) shown: Vec<PathBuf>,

@@ -143,8 +143,8 @@ impl Container {
         self.server.as_ref().ok_or_else(EngineError::no_service)?.request(&self.ended, request).await
     }
 
-    pub(super) async fn probe(&self) -> Result<(), EngineError> {
-        self.server.as_ref().ok_or_else(EngineError::no_service)?.probe_again().await
+    pub(super) async fn check_ready(&self) -> Result<(), EngineError> {
+        self.server.as_ref().ok_or_else(EngineError::no_service)?.check_again().await
     }
 
     pub(super) async fn pause(self: Arc<Self>) -> Result<u64, EngineError> {

@@ -28,7 +28,7 @@ use crate::service::Body;
 use crate::table::ContainerTable;
 use crate::{
     ContainerSpec, Engine, EngineError, EngineEvent, PagedOut, Preparation, Reply, Runtime, Services, Sleep, sleep,
-    swap_probe,
+    swap_check,
 };
 
 /// Runs containers as processes of this host.
@@ -60,7 +60,7 @@ pub(super) struct Shared {
 }
 
 impl ProcessEngine {
-    /// Removes the folders and cgroups of earlier incarnations and probes the host's isolation. Blocks for some milliseconds.
+    /// Removes the folders and cgroups of earlier incarnations and checks the host's isolation. Blocks for some milliseconds.
     pub fn new(config: ProcessEngineConfig) -> Result<Self, EngineError> {
         let refused = |what: &str, path: &std::path::Path, error: &dyn fmt::Display| {
             EngineError::Refused(format!("cannot {what} {}: {error}", path.display()))
@@ -74,9 +74,9 @@ impl ProcessEngine {
             return Err(refused("use the folder", &config.root, &"its path is not UTF-8; choose another data folder"));
         }
         let confinement = Confinement::new();
-        // Only a refusal by the host lets actions run unconfined. A probe without a result does not.
-        let probed = if config.confine { binary.probe(confinement.isolation, Some(&confinement)) } else { Ok(None) };
-        let confinement_refused = probed.map_err(|error| refused("probe confinement with", &config.binary, &error))?;
+        // Only a refusal by the host lets actions run unconfined. A check without a result does not.
+        let checked = if config.confine { binary.check(confinement.isolation, Some(&confinement)) } else { Ok(None) };
+        let confinement_refused = checked.map_err(|error| refused("probe confinement with", &config.binary, &error))?;
         let confines = config.confine && confinement_refused.is_none();
         let isolation = if confines { confinement.isolation } else { binary.strongest_isolation(config.isolation) };
         let (cgroups, cgroups_refused) = match config.cgroups.then(|| binary.usable_cgroups(roots.usual())).transpose()
@@ -265,7 +265,7 @@ impl Services for ProcessEngine {
     }
 
     async fn check_ready(&self, id: &str) -> Result<(), EngineError> {
-        self.shared.table.get(id)?.probe().await
+        self.shared.table.get(id)?.check_ready().await
     }
 
     async fn stop(&self, id: &str, may_thaw: bool) {
@@ -290,7 +290,7 @@ impl Sleep for ProcessEngine {
 
     async fn check_swap(&self, id: &str, swap_mb: u64, within: Duration) -> Result<(), EngineError> {
         let container = self.shared.table.get(id)?;
-        container.with_control(move |control| Ok(swap_probe::probe(&control.processes()?, swap_mb, within))).await?
+        container.with_control(move |control| Ok(swap_check::check(&control.processes()?, swap_mb, within))).await?
     }
 }
 

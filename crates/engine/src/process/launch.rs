@@ -26,9 +26,9 @@ use crate::{ContainerSpec, Runtime};
 
 /// In the `work` folder of a Python container.
 pub(super) const COMPILED_LAUNCHER: &str = ".embermesh-launcher.pyc";
-const PROBE_MEMORY_MB: u64 = 64;
-const PROBE_DEADLINE: Duration = Duration::from_secs(20);
-const PROBE_POLL: Duration = Duration::from_millis(1);
+const CHECK_MEMORY_MB: u64 = 64;
+const CHECK_DEADLINE: Duration = Duration::from_secs(20);
+const CHECK_POLL: Duration = Duration::from_millis(1);
 const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
 
 /// An open handle to the executable that each container runs.
@@ -60,7 +60,7 @@ impl Binary {
     pub(super) fn strongest_isolation(&self, most: Isolation) -> Isolation {
         let candidates = Isolation::ALL.into_iter().skip_while(|isolation| *isolation != most);
         for isolation in candidates.filter(|isolation| *isolation != Isolation::ProcessGroup) {
-            match self.probe(isolation, None) {
+            match self.check(isolation, None) {
                 Ok(None) => return isolation,
                 Ok(Some(reason)) => tracing::debug!(%isolation, %reason, "isolation is not available"),
                 Err(error) => tracing::warn!(%isolation, %error, "cannot find out whether isolation is available"),
@@ -70,7 +70,7 @@ impl Binary {
     }
 
     /// Returns the reason if the host refuses that isolation or confinement.
-    pub(super) fn probe(&self, isolation: Isolation, confinement: Option<&Confinement>) -> io::Result<Option<String>> {
+    pub(super) fn check(&self, isolation: Isolation, confinement: Option<&Confinement>) -> io::Result<Option<String>> {
         let mut command = self.command();
         if let Some(confinement) = confinement {
             command.arg("--confine").arg(confinement.to_argument().map_err(io::Error::other)?);
@@ -78,7 +78,7 @@ impl Binary {
         Self::refusal_of(command.args(["--probe", isolation.as_str()]))
     }
 
-    /// Needs a probe, because a seccomp filter such as systemd's `~@resources` kills a process that only tries.
+    /// Needs a check, because a seccomp filter such as systemd's `~@resources` kills a process that only tries.
     pub(super) fn may_schedule_as_batch(&self) -> bool {
         matches!(Self::refusal_of(self.command().arg("--probe-batch")), Ok(None))
     }
@@ -86,7 +86,7 @@ impl Binary {
     /// The parents of containers' cgroups, if a process can run in such a cgroup.
     pub(super) fn usable_cgroups(&self, containers_folder: &Path) -> io::Result<Cgroups> {
         let cgroups = Cgroups::open(containers_folder)?;
-        let cgroup = cgroups.create("probe", PROBE_MEMORY_MB)?;
+        let cgroup = cgroups.create("probe", CHECK_MEMORY_MB)?;
         let mut command = self.program(Some(&cgroup));
         let refusal =
             Self::refusal_of(command.args([supervisor::COMMAND, "--probe", Isolation::ProcessGroup.as_str()]));
@@ -98,7 +98,7 @@ impl Binary {
     fn refusal_of(command: &mut Command) -> io::Result<Option<String>> {
         command.current_dir("/").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
         let mut child = spawn_retrying(|| command.spawn())?;
-        let deadline = Instant::now() + PROBE_DEADLINE;
+        let deadline = Instant::now() + CHECK_DEADLINE;
         loop {
             match child.try_wait()? {
                 Some(status) if status.success() => return Ok(None),
@@ -108,7 +108,7 @@ impl Binary {
                     let reason = reason.map_or_else(|| format!("the probe ended with {status}"), str::to_owned);
                     return if is_refusal(status) { Ok(Some(reason)) } else { Err(io::Error::other(reason)) };
                 }
-                None if Instant::now() < deadline => thread::sleep(PROBE_POLL),
+                None if Instant::now() < deadline => thread::sleep(CHECK_POLL),
                 None => {
                     child.kill()?;
                     child.wait()?;

@@ -49,8 +49,8 @@ const END_DEADLINE: Duration = Duration::from_secs(5);
 /// has any other thread.
 pub fn supervise(args: impl Iterator<Item = String>) -> ExitCode {
     let outcome = match Task::parse(args) {
-        Ok(Task::Probe(isolation, place)) => probe(isolation, &place).map(|()| 0),
-        Ok(Task::ProbeBatch) => schedule_as_batch().map(|()| 0).map_err(|error| Failure::of("SCHED_BATCH", error)),
+        Ok(Task::Check(isolation, place)) => check(isolation, &place).map(|()| 0),
+        Ok(Task::CheckBatch) => schedule_as_batch().map(|()| 0).map_err(|error| Failure::of("SCHED_BATCH", error)),
         Ok(Task::Enter(place, args)) => enter(&place, &args),
         Ok(Task::Run(options)) => run(&options),
         Err(message) => Err(message.into()),
@@ -81,8 +81,8 @@ pub(super) fn spawn_retrying<C>(mut spawn: impl FnMut() -> io::Result<C>) -> io:
 #[derive(Debug, PartialEq, Eq)]
 enum Task {
     Run(Options),
-    Probe(Isolation, Place),
-    ProbeBatch,
+    Check(Isolation, Place),
+    CheckBatch,
     Enter(Place, Vec<String>),
 }
 
@@ -125,7 +125,7 @@ impl Task {
                 }));
             }
             if name == "--probe-batch" {
-                return Ok(Task::ProbeBatch);
+                return Ok(Task::CheckBatch);
             }
             if name == "--enter" {
                 return Ok(Task::Enter(place, args.collect()));
@@ -138,7 +138,7 @@ impl Task {
             let number = || value.parse().map_err(|_| format!("{name} {value}: not a number"));
             match name.as_str() {
                 "--isolation" => isolation = Some(value.parse()?),
-                "--probe" => return Ok(Task::Probe(value.parse()?, place)),
+                "--probe" => return Ok(Task::Check(value.parse()?, place)),
                 "--confine" => place.confinement = Some(value),
                 "--cgroup" => place.cgroups.push(value),
                 "--network" => network = Some(number()?),
@@ -263,7 +263,7 @@ pub(crate) fn enter_user_namespace((user, group): (u32, u32)) -> io::Result<()> 
 }
 
 /// Tests an isolation by applying it to this disposable process.
-fn probe(isolation: Isolation, place: &Place) -> Result<(), Failure> {
+fn check(isolation: Isolation, place: &Place) -> Result<(), Failure> {
     isolate(isolation, place.confinement.is_some())?;
     if isolation == Isolation::ProcessGroup {
         return Ok(());

@@ -23,7 +23,7 @@ use crate::{ContainerSpec, EngineError};
 
 /// Only a full backlog makes connecting slow.
 const CONNECT: Duration = Duration::from_secs(30);
-/// Within these bounds, the pause between two probes is a twentieth of the time that the start has taken.
+/// Within these bounds, the pause between two checks is a twentieth of the time that the start has taken.
 const LEAST_PAUSE: Duration = Duration::from_millis(5);
 const MOST_PAUSE: Duration = Duration::from_millis(250);
 const MOST_NAMED: usize = 8;
@@ -61,7 +61,7 @@ impl Server {
         self.place.get_or_init(|| place);
     }
 
-    /// Probes the program until it is ready. On the host's network, only the sockets of `processes` count.
+    /// Checks the program until it is ready. On the host's network, only the sockets of `processes` count.
     pub(crate) async fn await_readiness(
         &self,
         ended: &SetOnce<String>,
@@ -70,7 +70,7 @@ impl Server {
     ) -> Result<(), EngineError> {
         let place = self.place.get().ok_or_else(starting)?;
         let (began, mut obstacle) = (Instant::now(), "it was not started".to_owned());
-        let probes = async {
+        let checks = async {
             let (mut told, mut told_at) = (String::new(), began);
             loop {
                 obstacle = match self.find(place, processes.clone()).await {
@@ -78,7 +78,7 @@ impl Server {
                         if !obstacle.starts_with("GET") {
                             obstacle = format!("GET {} got no answer", self.ready_path());
                         }
-                        match self.probe(connection).await {
+                        match self.check(connection).await {
                             Ok(()) => return address,
                             Err(why) => format!("GET {} {why}", self.ready_path()),
                         }
@@ -95,7 +95,7 @@ impl Server {
         let address = tokio::select! {
             biased;
             reason = ended.wait() => return Err(EngineError::Died(reason.clone())),
-            address = timeout(patience, Box::pin(probes)) => address,
+            address = timeout(patience, Box::pin(checks)) => address,
         };
         let late =
             |_| EngineError::Refused(format!("the program was not ready within its --start-timeout: {obstacle}"));
@@ -103,10 +103,10 @@ impl Server {
         Ok(())
     }
 
-    pub(crate) async fn probe_again(&self) -> Result<(), EngineError> {
+    pub(crate) async fn check_again(&self) -> Result<(), EngineError> {
         let (place, address) = self.place.get().zip(self.address.get()).ok_or_else(starting)?;
         let connection = self.connect(place, *address).await.map_err(not_connected)?;
-        self.probe(connection).await.map_err(|why| EngineError::Refused(format!("GET {} {why}", self.ready_path())))
+        self.check(connection).await.map_err(|why| EngineError::Refused(format!("GET {} {why}", self.ready_path())))
     }
 
     pub(crate) fn was_ready(&self) -> bool {
@@ -195,7 +195,7 @@ impl Server {
         self.settings.ready.as_deref().unwrap_or("/")
     }
 
-    async fn probe(&self, connection: Connection) -> Result<(), String> {
+    async fn check(&self, connection: Connection) -> Result<(), String> {
         // A program may refuse names that are not its own.
         let host = self.settings.hosts.first().map_or("localhost", String::as_str);
         let request = Request::get(self.ready_path()).header(HOST, host).header(USER_AGENT, "embermesh-probe");

@@ -43,9 +43,9 @@ fn main() -> ExitCode {
 fn run_tests() -> ExitCode {
     let runtime = Arc::new(tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap());
     let images = Arc::new(OnceLock::new());
-    let trials = cases::all().map(|(name, case)| {
+    let tests = cases::all().map(|(name, case)| {
         let (runtime, images) = (runtime.clone(), images.clone());
-        let trial = Trial::test(*name, move || {
+        let test = Trial::test(*name, move || {
             let images = images.get_or_init(|| runtime.block_on(images::TestImages::make()).unwrap());
             let bench = runtime.block_on(bench::Bench::new(images));
             let outcome = catch_unwind(AssertUnwindSafe(|| runtime.block_on(case(&bench))));
@@ -54,10 +54,10 @@ fn run_tests() -> ExitCode {
             assert!(left.is_empty(), "left behind: {left:?}");
             Ok(())
         });
-        trial.with_kind("needs Docker").with_ignored_flag(true)
+        test.with_kind("needs Docker").with_ignored_flag(true)
     });
     let arguments = Arguments { test_threads: Some(AT_ONCE), ..Arguments::from_args() };
-    let conclusion = libtest_mimic::run(&arguments, trials.collect());
+    let conclusion = libtest_mimic::run(&arguments, tests.collect());
     if let Some(images) = Arc::into_inner(images).and_then(OnceLock::into_inner) {
         runtime.block_on(images.remove());
     }

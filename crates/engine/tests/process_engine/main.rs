@@ -28,10 +28,10 @@ fn main() -> ExitCode {
 fn run_tests() -> ExitCode {
     let modes = || Isolation::ALL.map(Isolation::as_str).into_iter().chain([cases::CONFINED]);
     let runtime = || tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-    let mut trials = Vec::new();
+    let mut tests = Vec::new();
     for mode in modes() {
-        trials.extend(cases::ALL.iter().chain(cases::memory::ALL).map(|(name, case)| {
-            let trial = Trial::ignorable_test(format!("{mode}::{name}"), move || {
+        tests.extend(cases::ALL.iter().chain(cases::memory::ALL).map(|(name, case)| {
+            let test = Trial::ignorable_test(format!("{mode}::{name}"), move || {
                 let runtime = runtime();
                 let Some(bench) = cases::Bench::new(mode) else {
                     return Ok(Completion::ignored_with("this host refuses that isolation"));
@@ -41,7 +41,7 @@ fn run_tests() -> ExitCode {
                 outcome.unwrap_or_else(|panic| resume_unwind(panic));
                 Ok(Completion::Completed)
             });
-            if name.contains("_with_python_") { trial.with_kind("needs Python").with_ignored_flag(true) } else { trial }
+            if name.contains("_with_python_") { test.with_kind("needs Python").with_ignored_flag(true) } else { test }
         }));
     }
     let has_namespaces = Trial::test("some_cases_run_in_a_pid_namespace", move || {
@@ -50,6 +50,6 @@ fn run_tests() -> ExitCode {
         runtime.block_on(bench.ok_or("this host refuses each isolation by PID namespace")?.end());
         Ok(())
     });
-    trials.push(has_namespaces.with_kind("needs root").with_ignored_flag(true));
-    libtest_mimic::run(&Arguments { test_threads: Some(1), ..Arguments::from_args() }, trials).exit_code()
+    tests.push(has_namespaces.with_kind("needs root").with_ignored_flag(true));
+    libtest_mimic::run(&Arguments { test_threads: Some(1), ..Arguments::from_args() }, tests).exit_code()
 }

@@ -25,11 +25,11 @@ impl Connection {
     /// Ends when the client has left. Poll it after the request's handler, in the same task.
     pub async fn hung_up(&self) {
         if poll_fn(|context| self.0.lock().poll_half_closed(context)).await.is_ok() {
-            let Err(_) = Box::pin(self.probe()).await;
+            let Err(_) = Box::pin(self.check()).await;
         }
     }
 
-    async fn probe(&self) -> io::Result<Infallible> {
+    async fn check(&self) -> io::Result<Infallible> {
         let closed = Instant::now();
         loop {
             sleep(CHECK_INTERVAL).await;

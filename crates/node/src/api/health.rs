@@ -1,4 +1,4 @@
-//! Health probes and Prometheus metrics.
+//! Health checks and Prometheus metrics.
 
 use embermesh_core::api_keys::Grant;
 use http::{Method, StatusCode};
@@ -17,7 +17,7 @@ pub(super) async fn livez(_front: Shared, _request: Request) -> Answer {
 
 /// Reports whether this node is ready for requests.
 pub(super) async fn readyz(front: Shared, request: Request) -> Answer {
-    // A browser's preflight is no probe.
+    // A browser's preflight is no check.
     if request.method() == Method::OPTIONS && request.headers().get("origin").is_some() {
         return Ok(empty(StatusCode::OK));
     }

@@ -1,4 +1,4 @@
-//! The node's HTTP API: OpenWhisk's REST API under `/api/v1`, the mesh API under `/mesh/v1`, health probes and metrics.
+//! The node's HTTP API: OpenWhisk's REST API under `/api/v1`, the mesh API under `/mesh/v1`, health checks and metrics.
 //!
 //! | module | contents |
 //! | --- | --- |

@@ -14,7 +14,7 @@ const PUT: &[Method] = &[Method::PUT];
 pub(super) const POST: &[Method] = &[Method::POST];
 const DELETE: &[Method] = &[Method::DELETE];
 /// HAProxy's health check asks with OPTIONS, by default for `/`.
-const PROBE: &[Method] = &[Method::GET, Method::HEAD, Method::OPTIONS];
+const HEALTH_CHECK: &[Method] = &[Method::GET, Method::HEAD, Method::OPTIONS];
 const OPTIONS: &[Method] = &[Method::OPTIONS];
 const WEB: &[Method] =
     &[Method::GET, Method::HEAD, Method::PUT, Method::POST, Method::DELETE, Method::PATCH, Method::OPTIONS];
@@ -102,8 +102,8 @@ fn mesh_api() -> Vec<Route<Front>> {
         route(GET, "/ui", Public, page::serve),
         route(GET, "/ui/{file}", Public, page::serve),
         route(GET, "/ca.pem", Public, keys::ca),
-        route(PROBE, "/livez", Public, health::livez),
-        route(PROBE, "/readyz", Public, health::readyz),
+        route(HEALTH_CHECK, "/livez", Public, health::livez),
+        route(HEALTH_CHECK, "/readyz", Public, health::readyz),
         route(OPTIONS, "/", Public, health::readyz),
         route(GET, "/metrics", AnyKey, health::metrics),
     ]

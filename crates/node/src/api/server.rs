@@ -374,7 +374,7 @@ mod tests {
         timeout(DEADLINE, server.task).await.unwrap().unwrap();
     }
 
-    /// During the slow request, the server probes the client with the first bytes of the response.
+    /// During the slow request, the server checks the client with the first bytes of the response.
     #[tokio::test]
     async fn a_client_that_has_closed_its_sending_side_gets_its_answers() {
         let slow = async || {

@@ -14,7 +14,7 @@ use super::{Containers, LocalContainer};
 
 /// Longer than an engine tries. Only a disk that hangs takes so long.
 const PAGE_OUT: Duration = Duration::from_secs(120);
-/// For a resume and its probe of the swap. The call then gets another container.
+/// For a resume and its check of the swap. The call then gets another container.
 const WAKE: Duration = Duration::from_secs(10);
 /// Less time lost to evictions is not worth a swap.
 const NOTABLE_US: u64 = 10 * SECOND;

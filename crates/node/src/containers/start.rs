@@ -269,7 +269,7 @@ impl Containers {
             _ => {}
         }
         let (engine, runtime, concurrency) = (self.engine.clone(), spec.runtime, spec.concurrency);
-        // Probing for an interpreter may block for as long as the interpreter takes to start.
+        // Checking for an interpreter may block for as long as the interpreter takes to start.
         let supported = move || engine.supports(runtime, concurrency).is_ok();
         match blocking.run(supported).await {
             Ok(false) => StartFailure::Unfit,

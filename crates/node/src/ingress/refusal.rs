@@ -56,7 +56,7 @@ impl Refusal {
         response
     }
 
-    /// As the metric shows it. Calls have metrics of their own, and a redirect or a probe's answer refuses nobody.
+    /// As the metric shows it. Calls have metrics of their own, and a redirect or a health check's answer refuses nobody.
     pub(super) fn reason(&self) -> Option<&'static str> {
         Some(match self {
             Self::Malformed(_) => "malformed",

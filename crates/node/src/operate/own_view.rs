@@ -17,11 +17,11 @@ pub struct OwnView {
 impl Operations {
     pub(crate) async fn own_view(&self) -> OwnView {
         let containers = self.containers.clone();
-        let probes = self.context.lifecycle().blocking().run(move || {
+        let checks = self.context.lifecycle().blocking().run(move || {
             let refusal = |runtime| Some(containers.engine().supports(runtime, 1).err()?.to_string());
             [Runtime::Python, Runtime::NodeJs].into_iter().filter_map(refusal).collect::<Vec<_>>()
         });
-        let missing_runtimes = probes.await.unwrap_or_default();
+        let missing_runtimes = checks.await.unwrap_or_default();
         OwnView { settings: serde_json::to_value(self.context.config()).unwrap_or_default(), missing_runtimes }
     }
 }

@@ -133,9 +133,9 @@ impl Trust {
     /// Fails if the node can't be ejected, or only with a new CA. Changes nothing.
     pub fn check_ejection_keeps_ca(&self, node: &str) -> Result<(), TrustError> {
         let current = self.keyring.current();
-        let mut trial = current.credentials.clone();
-        trial.eject(node)?;
-        let is_kept = trial.membership().authority().key == current.membership().authority().key;
+        let mut without_node = current.credentials.clone();
+        without_node.eject(node)?;
+        let is_kept = without_node.membership().authority().key == current.membership().authority().key;
         if is_kept { Ok(()) } else { Err(TrustError::ReplacesCa(node.to_owned())) }
     }
 

@@ -14,7 +14,7 @@ use crate::containers::LocalContainer;
 
 /// The pause before the next try at a container that takes no connection just now. The action's timeout ends the tries.
 const BUSY_PAUSE: Duration = Duration::from_millis(20);
-const PROBE_PATIENCE: Duration = Duration::from_secs(10);
+const CHECK_PATIENCE: Duration = Duration::from_secs(10);
 
 impl Services {
     pub(super) async fn send_local(&self, container: u64, offer: &Offer, slot: &mut Slot) -> Sent {
@@ -55,23 +55,23 @@ impl Services {
             Ok(Some(_)) => local.timeouts().reset(),
             Err(Error::Failed(_)) if local.is_interrupted() => return Err(Error::NodeGone),
             Err(Error::Timeout(_)) if local.timeouts().add() => {
-                self.spawn_probe(local.clone(), slot.hand_over());
+                self.spawn_check(local.clone(), slot.hand_over());
             }
             _ => {}
         }
         self.seat_stream(&local.entry.namespace, sent, slot)
     }
 
-    /// The slot keeps the container from being paused under the probe.
-    fn spawn_probe(&self, local: Arc<LocalContainer>, slot: Slot) {
+    /// The slot keeps the container from being paused under the check.
+    fn spawn_check(&self, local: Arc<LocalContainer>, slot: Slot) {
         let containers = self.containers.clone();
         self.context.lifecycle().for_one_call(async move {
             let fails = async {
                 let Some(engine) = containers.engine().services() else { return false };
-                let why = match timeout(PROBE_PATIENCE, engine.check_ready(&local.id)).await {
+                let why = match timeout(CHECK_PATIENCE, engine.check_ready(&local.id)).await {
                     Ok(Err(EngineError::Refused(why))) => why,
                     Ok(_) => return false,
-                    Err(_) => format!("no answer within {PROBE_PATIENCE:?}"),
+                    Err(_) => format!("no answer within {CHECK_PATIENCE:?}"),
                 };
                 let (container, action) = (&local.id, &local.entry.name);
                 tracing::warn!(%container, %action, %why, "retiring a service's container that is no longer ready");

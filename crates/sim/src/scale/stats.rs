@@ -76,8 +76,8 @@ pub struct Report {
     /// Container memory, integrated over time.
     pub memory_mb_us: u128,
     /// Reserves for a slot that is free at once, and those of them that were denied.
-    pub probes: u64,
-    pub probes_denied: u64,
+    pub instant_reserves: u64,
+    pub instant_reserves_denied: u64,
     /// Messages between nodes, including responses and excluding gossip.
     pub messages: u64,
     /// From arrival to the start of the run.
@@ -102,7 +102,7 @@ impl Report {
     }
 
     pub fn denied_share(&self) -> f64 {
-        self.probes_denied as f64 / self.probes.max(1) as f64
+        self.instant_reserves_denied as f64 / self.instant_reserves.max(1) as f64
     }
 
     pub fn messages_each(&self) -> f64 {
@@ -115,7 +115,7 @@ impl Report {
 
     pub fn head() -> String {
         "| nodes | containers | known to all, p50 / p99 / max (ms) | gossip sent per node (kB/s) \
-         | largest datagram (B) | adverts published per s | core steps per node and s | probes denied \
+         | largest datagram (B) | adverts published per s | core steps per node and s | instant Reserves denied \
          | cold starts | idle one at the origin missing | messages per activation | waited, p50 / p99 (ms) \
          | answered / refused |\n\
          | --- | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: | ---: |"
@@ -141,7 +141,7 @@ impl Report {
             self.published as f64 / seconds,
             self.steps as f64 / self.nodes as f64 / seconds,
             100.0 * self.denied_share(),
-            self.probes,
+            self.instant_reserves,
             100.0 * self.cold_share(),
             100.0 * self.local_miss_share(),
             self.messages_each(),

@@ -85,7 +85,7 @@ struct Body {
 struct Pending {
     attempt: Option<Attempt>,
     /// The request asks for a slot that is free at once.
-    probe: bool,
+    is_instant: bool,
     served: &'static str,
 }
 
@@ -341,8 +341,8 @@ impl<'a> World<'a> {
             }
             Input::ReserveDenied { request, .. } => {
                 let pending = self.requests.remove(&(to, request.number));
-                if self.counting && pending.is_some_and(|pending| pending.probe) {
-                    self.report.probes_denied += 1;
+                if self.counting && pending.is_some_and(|pending| pending.is_instant) {
+                    self.report.instant_reserves_denied += 1;
                 }
             }
             Input::RunAnswered { request, end } => {
@@ -399,12 +399,13 @@ impl<'a> World<'a> {
             Output::SendRun(m) => {
                 let served = if m.served == Served::NewLease { "new lease" } else { "held lease" };
                 self.requests
-                    .insert((host, m.request.number), Pending { attempt: Some(m.attempt), probe: false, served });
+                    .insert((host, m.request.number), Pending { attempt: Some(m.attempt), is_instant: false, served });
             }
             Output::SendReserve(m) => {
-                let probe = m.wait_us == 0 && !m.start;
-                self.report.probes += u64::from(self.counting && probe);
-                self.requests.insert((host, m.request.number), Pending { attempt: m.run, probe, served: "new lease" });
+                let is_instant = m.wait_us == 0 && !m.start;
+                self.report.instant_reserves += u64::from(self.counting && is_instant);
+                self.requests
+                    .insert((host, m.request.number), Pending { attempt: m.run, is_instant, served: "new lease" });
             }
             // The acknowledgements of one-way messages.
             Output::SendRelease { .. }

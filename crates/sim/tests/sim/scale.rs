@@ -21,7 +21,7 @@ fn forty_nodes_share_what_is_warm_and_know_of_it_soon() {
         report.local_miss_share()
     );
     assert!(report.cold_share() < 0.1, "{} cold starts for each activation", report.cold_share());
-    assert!(report.denied_share() < 0.5, "{} of the probes were denied", report.denied_share());
+    assert!(report.denied_share() < 0.5, "{} of the Reserves for a free slot were denied", report.denied_share());
     assert!(report.messages_each() < 10.0, "{} messages for each activation", report.messages_each());
 }
 

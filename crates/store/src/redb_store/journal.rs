@@ -21,7 +21,7 @@ type StartedRow = (&'static str, u64, u32, u8, &'static [u8]);
 pub(super) const JOURNAL: TableDefinition<'_, u128, AcceptedRow> = TableDefinition::new("journal");
 pub(super) const STARTED: TableDefinition<'_, u128, StartedRow> = TableDefinition::new("started");
 /// Counts transactions that had nothing else to write.
-const META_PROBES: &str = "probes";
+const META_CHECKS: &str = "probes";
 
 const LOCAL: u8 = 0;
 const RUN: u8 = 1;
@@ -125,8 +125,8 @@ pub(super) fn commit(store: &RedbStore, steps: &[Step]) -> Result<(), StoreError
     }
     if steps.is_empty() {
         let mut meta = transaction.open_table(META).map_err(failed(WRITE))?;
-        let probes = meta.get(META_PROBES).map_err(failed(WRITE))?.map_or(0, |n| n.value());
-        meta.insert(META_PROBES, probes.wrapping_add(1)).map_err(failed(WRITE))?;
+        let checks = meta.get(META_CHECKS).map_err(failed(WRITE))?.map_or(0, |n| n.value());
+        meta.insert(META_CHECKS, checks.wrapping_add(1)).map_err(failed(WRITE))?;
     }
     transaction.commit(WRITE)
 }

@@ -80,7 +80,7 @@ impl<'a> Deployment<'a> {
         if asked.is_none() {
             output.remark("note: the action was deployed with --install, which holds until --install=no");
         }
-        // Under `--watch`, only the first deployment probes and renews.
+        // Under `--watch`, only the first deployment asks for the platform and renews.
         let (platform, anew) = match self.platform.take().filter(|known| known.installer == installer) {
             Some(known) => (known, false),
             None => (Platform::of_nodes(installer, self).await?, *reinstall),

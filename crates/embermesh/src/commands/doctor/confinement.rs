@@ -23,7 +23,7 @@ pub(super) fn check(config: &NodeConfig) -> Option<Finding> {
     if confined.is_some() && !is_wanted(config) && !is_secured(&config.node.data_dir) {
         return None;
     }
-    let refusal = probe().unwrap_or_else(|error| Some(error.to_string()));
+    let refusal = refusal_by_host().unwrap_or_else(|error| Some(error.to_string()));
     Some(match (config.engine.confinement, refusal) {
         (ConfinementPolicy::Off, _) => {
             Finding::warning(CHECK, UNCONFINED, "change engine.confinement from `off` to `auto`, and restart the agent")
@@ -40,7 +40,7 @@ pub(super) fn check(config: &NodeConfig) -> Option<Finding> {
 }
 
 /// Returns the reason if the host refuses confinement.
-fn probe() -> anyhow::Result<Option<String>> {
+fn refusal_by_host() -> anyhow::Result<Option<String>> {
     // An engine clears its folders, so it must not get those of a node.
     let scratch = tempfile::tempdir()?;
     let roots = ["containers", "spare"].map(|name| scratch.path().join(name));

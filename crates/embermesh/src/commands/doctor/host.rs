@@ -27,7 +27,7 @@ const DOCKER_TIMEOUT_SECS: u64 = 5;
 const SERVICE_PATH: [&str; 4] = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin"];
 const INSTALL: &str = "install it in the agent's PATH to run such actions; `systemctl edit` changes that of a service";
 
-/// What a running agent has found itself. It counts instead of this command's probes.
+/// What a running agent has found itself. It counts instead of this command's checks.
 pub(super) struct Seen {
     pub(super) is_running: bool,
     pub(super) isolation: Option<Isolation>,
@@ -149,13 +149,13 @@ fn process_engine(seen: Seen) -> anyhow::Result<Vec<Finding>> {
         isolation => Finding::ok("engine", format!("containers are processes, isolated by {isolation}")),
     }];
     let will_be_service = !seen.is_running && systemd::unavailable().is_none();
-    let probe = |(runtime, program): (Runtime, &str)| match engine.supports(runtime, 1) {
+    let check = |(runtime, program): (Runtime, &str)| match engine.supports(runtime, 1) {
         Err(error) => Some(error.to_string()),
         Ok(()) => (will_be_service && !SERVICE_PATH.iter().any(|folder| Path::new(folder).join(program).is_file()))
             .then(|| format!("`{program}` is on this shell's PATH, but not on that of a service")),
     };
-    let probed = || [(Runtime::Python, "python3"), (Runtime::NodeJs, "node")].into_iter().filter_map(probe).collect();
-    let missing = seen.missing_runtimes.unwrap_or_else(probed);
+    let checked = || [(Runtime::Python, "python3"), (Runtime::NodeJs, "node")].into_iter().filter_map(check).collect();
+    let missing = seen.missing_runtimes.unwrap_or_else(checked);
     findings.extend(missing.into_iter().map(|found| Finding::warning("engine", found, INSTALL)));
     Ok(findings)
 }

@@ -96,8 +96,8 @@ impl Container {
         self.server.as_ref().ok_or_else(EngineError::no_service)?.request(&self.ended, request).await
     }
 
-    pub(in crate::docker) async fn probe(&self) -> Result<(), EngineError> {
-        self.server.as_ref().ok_or_else(EngineError::no_service)?.probe_again().await
+    pub(in crate::docker) async fn check_ready(&self) -> Result<(), EngineError> {
+        self.server.as_ref().ok_or_else(EngineError::no_service)?.check_again().await
     }
 
     pub(in crate::docker) async fn stop(self: &Arc<Self>, engine: &Arc<Shared>, may_thaw: bool) {

@@ -1,4 +1,4 @@
-//! Only a container knows its platform, since images and labels decide it. So a probe is deployed with the action's
+//! Only a container knows its platform, since images and labels decide it. So a short script is deployed with the action's
 //! settings. It fails its trial on purpose, with the platform as its error.
 
 use std::fmt;
@@ -11,9 +11,9 @@ use super::{Installer, PATIENCE};
 use crate::commands::CommandError;
 use crate::commands::deploy::{Deployment, Failure};
 
-const PYTHON_PROBE: &str = "import platform as p
+const PYTHON_SCRIPT: &str = "import platform as p
 raise RuntimeError('|'.join(['', 'probe', '%s.%s' % p.python_version_tuple()[:2], p.machine(), '-'.join(p.libc_ver()), '']))";
-const NODEJS_PROBE: &str = "const libc = process.report.getReport().header.glibcVersionRuntime ? 'glibc' : 'musl';
+const NODEJS_SCRIPT: &str = "const libc = process.report.getReport().header.glibcVersionRuntime ? 'glibc' : 'musl';
 throw new Error(['', 'probe', process.versions.node, process.arch, libc, ''].join('|'));";
 
 /// In the words of its interpreter.
@@ -30,10 +30,10 @@ impl Platform {
         installer: Installer,
         deployment: &Deployment<'_>,
     ) -> Result<Self, CommandError> {
-        let (kind, probe) =
-            if installer == Installer::Pip { ("python", PYTHON_PROBE) } else { ("nodejs", NODEJS_PROBE) };
+        let (kind, script) =
+            if installer == Installer::Pip { ("python", PYTHON_SCRIPT) } else { ("nodejs", NODEJS_SCRIPT) };
         let mut change = deployment.settings.clone();
-        change.exec = Some(json!({"kind": kind, "code": probe, "binary": false}));
+        change.exec = Some(json!({"kind": kind, "code": script, "binary": false}));
         let Failure { error, .. } = deployment.send(&change).await?.parse()?;
         Self::parse(installer, &error)
             .ok_or_else(|| CommandError::Input(format!("the nodes' platform is not known: {error}")))
@@ -41,8 +41,8 @@ impl Platform {
 
     pub(super) async fn is_this_machine(&self) -> bool {
         let (program, args) = match self.installer {
-            Installer::Pip => ("python3", ["-Ic", PYTHON_PROBE]),
-            Installer::Npm => ("node", ["-e", NODEJS_PROBE]),
+            Installer::Pip => ("python3", ["-Ic", PYTHON_SCRIPT]),
+            Installer::Npm => ("node", ["-e", NODEJS_SCRIPT]),
         };
         let said = timeout(PATIENCE, Command::new(program).args(args).kill_on_drop(true).output()).await;
         let Ok(Ok(said)) = said else { return false };

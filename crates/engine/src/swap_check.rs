@@ -12,7 +12,7 @@ use crate::EngineError;
 
 /// The swap is judged after each such sample, so a sound one is read only once.
 const SAMPLE_BYTES: u64 = 256 << 10;
-/// The search for pages ends after this long. A trial fails if the swap has been too slow for half of it.
+/// The search for pages ends after this long. A check fails if the swap has been too slow for half of it.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// The format of `/proc/PID/pagemap`: 64 bits for each page, of which this one says that it is in swap.
 const IS_SWAPPED: u64 = 1 << 62;
@@ -21,12 +21,12 @@ const ENTRIES_AT_ONCE: usize = 4096;
 
 /// Reads some pages of these processes back, and fails if `swap_mb` would take longer than `within` at that speed.
 /// It passes if it may read none, or finds too few.
-pub(crate) fn probe(pids: &[i32], swap_mb: u64, within: Duration) -> Result<(), EngineError> {
-    // One read that waits behind another program's writes can fail a trial. The second reads other pages.
-    trial(pids, swap_mb, within).or_else(|_| trial(pids, swap_mb, within))
+pub(crate) fn check(pids: &[i32], swap_mb: u64, within: Duration) -> Result<(), EngineError> {
+    // One read that waits behind another program's writes can fail a check. The second reads other pages.
+    check_once(pids, swap_mb, within).or_else(|_| check_once(pids, swap_mb, within))
 }
 
-fn trial(pids: &[i32], swap_mb: u64, within: Duration) -> Result<(), EngineError> {
+fn check_once(pids: &[i32], swap_mb: u64, within: Duration) -> Result<(), EngineError> {
     let page_bytes = sysconf(SysconfVar::PAGE_SIZE).ok().flatten().map_or(4096, i64::unsigned_abs);
     let (began, mut read_bytes, mut took) = (Instant::now(), 0, Duration::ZERO);
     for pid in pids {
