@@ -27,7 +27,7 @@ fn number(node: &Option<String>) -> usize {
     node.as_ref().unwrap()[1..].parse().unwrap()
 }
 
-/// Waits for two more successes, of which the second was claimed after `before`.
+/// Waits for two more successes, of which the second was taken on after `before`.
 fn goes_on(mesh: &Mesh, at: usize, before: &ScheduleView) -> ScheduleView {
     shown(&mesh[at], "beat", "it fires again", |view| {
         view.state == "active" && count(view, Fate::Success) > count(before, Fate::Success) + 1

@@ -103,7 +103,7 @@ fn no_token_an_old_token_and_an_ejected_certificate_are_refused_and_counted() {
 
 #[test]
 #[ignore = "needs root"]
-fn gossip_alone_can_not_stop_a_node_by_claiming_its_id() {
+fn gossip_alone_can_not_stop_a_node_by_using_its_id() {
     let hosts = Hosts::new(3);
     let [_, original, copy] = hosts.all() else { unreachable!() };
     secured(&hosts.all()[..2]);

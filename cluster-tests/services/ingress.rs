@@ -12,13 +12,13 @@ use crate::support::{Plan, Settings, expect_words, until};
 fn a_request_arrives_as_it_was_sent_but_for_the_headers_of_its_hop_and_its_caller() {
     let site = Site::start(Plan::nodes(2).memory_of(2, "0").set("EMBERMESH_LISTEN_TRUSTED_PROXIES", "127.0.0.2"));
     site.deploy("");
-    let claims = "-H 'X-Forwarded-For: 192.0.2.1' -H 'X_Forwarded_For: 192.0.2.2' -H 'X-Forwarded-Proto: https' \
+    let forged = "-H 'X-Forwarded-For: 192.0.2.1' -H 'X_Forwarded_For: 192.0.2.2' -H 'X-Forwarded-Proto: https' \
                   -H 'X-Embermesh-Tick: now' -H 'X_Embermesh_Tick: now'";
     let own = "-H User-Agent: -H Accept: -H 'Authorization: Bearer t' -H 'Cookie: a=1' -H 'Cookie: b=2'";
     for node in [1, 2] {
         for hop in ["-H 'Connection: x-hop, host' -H 'X-Hop: 1'", "--http2-prior-knowledge", "--http2", "--http1.0"] {
             let about =
-                site.about(node, &format!("'//a/../%2f%7E?b=%20&b' {own} {claims} {hop} -H 'X-Embermesh-Key: k'"));
+                site.about(node, &format!("'//a/../%2f%7E?b=%20&b' {own} {forged} {hop} -H 'X-Embermesh-Key: k'"));
             assert_eq!(about["line"], "GET //a/../%2f%7E?b=%20&b HTTP/1.1");
             let expected = json!({
                 "host": HOST, "authorization": "Bearer t", "cookie": "a=1; b=2", "x-real-ip": "127.0.0.1",
@@ -34,7 +34,7 @@ fn a_request_arrives_as_it_was_sent_but_for_the_headers_of_its_hop_and_its_calle
         expect_words(&moved, &[" 302 ", "location: /there", "set-cookie: a=1\r\nset-cookie: b=2"]);
         assert!(!moved.contains("x-hop") && !moved.contains("keep-alive"), "{moved}");
     }
-    let proxied = site.about(1, &format!("/ --interface 127.0.0.2 {claims}"));
+    let proxied = site.about(1, &format!("/ --interface 127.0.0.2 {forged}"));
     let told = ["x-forwarded-for", "x-real-ip", "x-forwarded-proto"].map(|name| &proxied["headers"][name]);
     assert_eq!(told, ["192.0.2.1, 127.0.0.2", "192.0.2.1", "https"]);
     assert!(!proxied["headers"].to_string().contains("tick"), "{proxied}");

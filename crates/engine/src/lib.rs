@@ -92,7 +92,7 @@ pub struct UploadedImage {
     pub namespace: String,
     /// Of the bundle.
     pub hash: String,
-    /// `sha256:…`, as its client claims.
+    /// `sha256:…`, as its client says.
     pub id: String,
     pub bundle: Arc<dyn bundle::Bundle>,
 }

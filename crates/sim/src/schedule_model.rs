@@ -74,7 +74,7 @@ pub enum Move {
     EndsPair,
     GetsBatch(PairId),
     GetsAcknowledgement(PairId),
-    Claims {
+    Bids {
         pair: PairId,
         voter: Role,
         is_answered: bool,
@@ -132,7 +132,7 @@ impl Model for Bounds {
             }
             for (pair, side) in custody.held_pairs() {
                 for voter in ROLES.into_iter().filter(|voter| *voter != side) {
-                    moves.extend([true, false].map(|is_answered| Move::Claims { pair, voter, is_answered }));
+                    moves.extend([true, false].map(|is_answered| Move::Bids { pair, voter, is_answered }));
                 }
             }
             all.extend(moves.into_iter().map(|made| (node, made)));
@@ -198,7 +198,7 @@ impl State {
                 let (batch, _) = self.pairs.get_mut(&pair)?.batch.take()?;
                 self.run(node, host.custody.on_stored(&batch, Role::Backup));
             }
-            Move::Claims { pair, voter, is_answered } => {
+            Move::Bids { pair, voter, is_answered } => {
                 let (side, held) = host.custody.claim(pair)?;
                 let answer = match (0..self.hosts.len()).find(|other| self.role(pair, *other) == voter) {
                     Some(other) => (voter, self.hosts[other].as_mut()?.votes.on_claim(pair, voter, side)?.clone()),

@@ -74,8 +74,8 @@ enum Progress {
 struct Pair {
     /// Nodes, by role.
     members: Vec<usize>,
-    /// By side: its claim is on the network, and may arrive at any time.
-    claims: [bool; 2],
+    /// By side: its bid is on the network, and may arrive at any time.
+    bids: [bool; 2],
     batch: Option<Progress>,
     acknowledgement: Option<u64>,
     /// On the backup's disk.
@@ -95,11 +95,11 @@ pub enum Move {
     AcknowledgementArrives {
         pair: usize,
     },
-    Claims {
+    Bids {
         pair: usize,
         side: Role,
     },
-    ClaimArrives {
+    BidArrives {
         pair: usize,
         side: Role,
         voter: Role,
@@ -139,7 +139,7 @@ impl Bounds {
         !moves.into_iter().any(|made| match made {
             Move::Restarts { .. } | Move::IsLost { .. } => false,
             Move::VoteArrives { pair, voter, .. } if is_lost(pair, voter) => false,
-            Move::ClaimArrives { pair, side, .. } if is_lost(pair, side) => false,
+            Move::BidArrives { pair, side, .. } if is_lost(pair, side) => false,
             _ => self.next_state(state, made).is_some(),
         })
     }
@@ -166,13 +166,13 @@ impl Model for Bounds {
             moves.extend(now.acknowledgement.map(|_| Move::AcknowledgementArrives { pair }));
             moves.extend(now.copy.map(|_| Move::TakesOver { pair }));
             for side in SIDES {
-                if !now.claims[side as usize] {
-                    moves.push(Move::Claims { pair, side });
+                if !now.bids[side as usize] {
+                    moves.push(Move::Bids { pair, side });
                     continue;
                 }
                 let roles = [Role::Primary, Role::Backup, Role::Witness].into_iter().take(now.members.len());
                 for voter in roles.filter(|voter| *voter != side) {
-                    moves.extend([Move::ClaimArrives { pair, side, voter }, Move::VoteArrives { pair, side, voter }]);
+                    moves.extend([Move::BidArrives { pair, side, voter }, Move::VoteArrives { pair, side, voter }]);
                 }
             }
         }
@@ -222,17 +222,17 @@ impl State {
                 let version = self.pairs[pair].acknowledgement.take()?;
                 self.entry_in(pair)?.replica.copied = version;
             }
-            Move::Claims { pair, side } => {
+            Move::Bids { pair, side } => {
                 let copy = self.pairs[pair].copy;
-                // The backup may claim for the sake of other activations, before it has this one.
+                // The backup may bid for the sake of other activations, before it has this one.
                 let has_entry = side == Role::Backup || self.entry_in(pair).is_some();
                 let host = self.member(pair, side).filter(|_| has_entry)?;
                 if !bounds.has_witness {
                     host.votes.on_vote(id_of(pair), side, Votes::without_witness(), copy.iter().map(|_| ID));
                 }
-                self.pairs[pair].claims[side as usize] = true;
+                self.pairs[pair].bids[side as usize] = true;
             }
-            Move::ClaimArrives { pair, side, voter } => {
+            Move::BidArrives { pair, side, voter } => {
                 self.member(pair, voter)?.votes.on_claim(id_of(pair), voter, side);
             }
             Move::VoteArrives { pair, side, voter } => {
@@ -250,7 +250,7 @@ impl State {
             Move::Restarts { node } => {
                 let entry = self.hosts[node].entry.as_mut()?;
                 *entry = Entry::stored(entry.pair, entry.replica.side, entry.on_disk);
-                self.pairs[entry.pair].claims[entry.replica.side as usize] = true;
+                self.pairs[entry.pair].bids[entry.replica.side as usize] = true;
                 self.restarts += 1;
             }
             Move::IsLost { node } => {
@@ -268,7 +268,7 @@ impl State {
         let pair = &mut self.pairs[entry.pair];
         let state = match self.hosts[node].votes.get(id_of(entry.pair)) {
             Some(vote) => PairState::Decided(vote.clone()),
-            None if pair.claims[entry.replica.side as usize] => PairState::Disputed,
+            None if pair.bids[entry.replica.side as usize] => PairState::Disputed,
             None => PairState::Open,
         };
         match entry.replica.next(entry.latest.version(), &state) {
@@ -311,7 +311,7 @@ impl State {
     fn withstands_loss_of(&self, node: usize) -> bool {
         self.pairs.last().is_some_and(|pair| {
             let is_whole = pair.members.iter().all(|member| !self.hosts[*member].is_lost);
-            is_whole && pair.copy.is_some() && pair.claims == [false; 2] && pair.members[1..] != [node]
+            is_whole && pair.copy.is_some() && pair.bids == [false; 2] && pair.members[1..] != [node]
         })
     }
 

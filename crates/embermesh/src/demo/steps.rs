@@ -1,4 +1,4 @@
-//! The demo's steps. Each verifies its claim from the actions' responses, and fails if the claim does not hold.
+//! The demo's steps. Each verifies what it says from the actions' responses, and fails if that does not hold.
 //! A mesh has at least two nodes.
 
 use std::time::Duration;

@@ -86,7 +86,7 @@ impl ImageStore {
             Runtime::Service => return Err(super::engine::runs_no_commands()),
             Runtime::Image | Runtime::ServiceImage => {
                 return match (&spec.upload, &spec.image) {
-                    (Some(upload), _) => self.uploaded(upload).await.inspect(|_| self.uploads.claim(upload)),
+                    (Some(upload), _) => self.uploaded(upload).await.inspect(|_| self.uploads.note_use(upload)),
                     (None, Some(name)) => self.named_by_action(spec, name).await,
                     (None, None) => Err(EngineError::Refused("the action names no image".to_owned())),
                 };

@@ -42,7 +42,7 @@ const LIST_TRIES: u8 = 5;
 /// For a listing or a removal.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// How long an image stays whose load has outlasted its start, so that a repeated deployment finds it.
-const UNCLAIMED: Duration = Duration::from_secs(3600);
+const AWAITS_FIRST_USE: Duration = Duration::from_secs(3600);
 
 pub(super) struct Uploads {
     api: Api,
@@ -53,7 +53,7 @@ pub(super) struct Uploads {
     /// Goes into the marks. Otherwise an image from a registry could carry the mark of somebody's upload.
     secret: OnceLock<String>,
     /// When each load began that no start has used yet, by mark.
-    unclaimed: Mutex<HashMap<String, Instant>>,
+    never_used: Mutex<HashMap<String, Instant>>,
 }
 
 impl Uploads {
@@ -67,7 +67,7 @@ impl Uploads {
             loads: Arc::new(Semaphore::new(PARALLEL_LOADS)),
             secret_file,
             secret: secret.map(OnceLock::from).unwrap_or_default(),
-            unclaimed: Mutex::default(),
+            never_used: Mutex::default(),
         }
     }
 
@@ -92,8 +92,8 @@ impl Uploads {
     }
 
     /// A start uses the image. From now on it stays only while it is needed.
-    pub(super) fn claim(&self, image: &UploadedImage) {
-        self.unclaimed().remove(&self.mark(&image.namespace, &image.hash));
+    pub(super) fn note_use(&self, image: &UploadedImage) {
+        self.never_used().remove(&self.mark(&image.namespace, &image.hash));
     }
 
     /// Once begun, a load goes on for the next start if this one is given up. It holds `alone` until its end.
@@ -117,7 +117,7 @@ impl Uploads {
         self.check_room(bytes).await?;
         let limit = self.load_timeout.saturating_add(Duration::from_secs(bytes / SLOWEST_BYTES_PER_SECOND));
         let (began, mark) = (Instant::now(), self.mark(&image.namespace, &image.hash));
-        self.unclaimed().insert(mark.clone(), began);
+        self.never_used().insert(mark.clone(), began);
         let (labels, id) = ([(UPLOAD, mark), (UPLOAD_OWNER, self.instance.clone())], image.id.clone());
         let (body, mut unwritten) =
             written_by(move |to| archive::rewrite(Reader::archive(image.bundle), &image.id, &labels, to));
@@ -167,8 +167,8 @@ impl Uploads {
         }
         let Ok(loaded) = self.list(UPLOAD_OWNER, &self.instance).await else { return };
         let mut kept: HashSet<_> = needed().iter().map(|(namespace, bundle)| self.mark(namespace, bundle)).collect();
-        self.unclaimed().retain(|_, since| since.elapsed() < UNCLAIMED);
-        kept.extend(self.unclaimed().keys().cloned());
+        self.never_used().retain(|_, since| since.elapsed() < AWAITS_FIRST_USE);
+        kept.extend(self.never_used().keys().cloned());
         for (id, _) in loaded.iter().filter(|(_, mark)| !kept.contains(mark)) {
             // Without force, the engine keeps an image that a container has.
             match self.api.within(PATIENCE, self.api.docker.remove_image(id, None::<RemoveImageOptions>, None)).await {
@@ -179,7 +179,7 @@ impl Uploads {
     }
 
     pub(super) async fn remove_all(&self) {
-        self.unclaimed().clear();
+        self.never_used().clear();
         self.remove_unused(Vec::new).await;
     }
 
@@ -201,8 +201,8 @@ impl Uploads {
         Ok(listed.into_iter().filter_map(|mut image| Some((image.id, image.labels.remove(UPLOAD)?))).collect())
     }
 
-    fn unclaimed(&self) -> MutexGuard<'_, HashMap<String, Instant>> {
-        self.unclaimed.lock()
+    fn never_used(&self) -> MutexGuard<'_, HashMap<String, Instant>> {
+        self.never_used.lock()
     }
 }
 

@@ -6,7 +6,7 @@
 //! | `pair` | forms pairs, sends their batches and heartbeats |
 //! | `backup` | holds other nodes' entries, and takes them over |
 //! | `cursors` | both sides of the pairs that hold the cursors of schedules |
-//! | `votes` | claims the entries of a pair that has ended, and answers claims |
+//! | `votes` | bids for the entries of a pair that has ended, and answers bids |
 //! | `wire`, `rows` | the encoding for peers, and for the disk |
 //! | `senders` | who may send a pair's messages |
 

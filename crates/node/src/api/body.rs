@@ -13,7 +13,7 @@ use serde::Deserialize;
 use tokio::time::{Instant, timeout};
 
 use super::error::ApiError;
-use super::room::Claim;
+use super::room::Booking;
 
 /// The timeout between two chunks of a body.
 const IDLE: Duration = Duration::from_secs(10);
@@ -45,18 +45,18 @@ impl Intake {
 }
 
 /// The whole body. One that has arrived with its head needs no timer.
-pub(super) async fn read(body: &mut Body, intake: &Intake, claim: &mut Claim<'_>) -> Result<Bytes, ApiError> {
+pub(super) async fn read(body: &mut Body, intake: &Intake, booking: &mut Booking<'_>) -> Result<Bytes, ApiError> {
     let (what, mut all, mut deadline) = (intake.what, Vec::new(), None);
     let mut poll =
         |context: &mut Context<'_>, all: &mut Vec<u8>, limit| pin!(body.read_to_end(all, limit)).poll(context);
-    let mut limit = claim.allows(intake.max_bytes);
+    let mut limit = booking.allows(intake.max_bytes);
     let mut progress = poll_fn(|context| Poll::Ready(poll(context, &mut all, limit))).await;
     loop {
         let received = all.len() as u64;
         match progress {
             Poll::Ready(Ok(())) => return Ok(all.into()),
             Poll::Ready(Err(BodyError::TooLarge { bytes, exact })) if bytes <= intake.max_bytes => {
-                Box::pin(claim.take(if exact && !intake.is_packed { bytes } else { intake.max_bytes })).await?;
+                Box::pin(booking.take(if exact && !intake.is_packed { bytes } else { intake.max_bytes })).await?;
                 (limit, deadline) = (intake.max_bytes, None);
             }
             Poll::Ready(Err(BodyError::TooLarge { bytes, exact })) => return Err(intake.too_large(bytes, !exact)),
@@ -111,7 +111,7 @@ mod tests {
     }
 
     async fn read(body: &mut Body, intake: &Intake) -> Result<Bytes, ApiError> {
-        super::read(body, intake, &mut Claim::Needless).await
+        super::read(body, intake, &mut Booking::Needless).await
     }
 
     async fn whole(body: &[u8]) -> Body {
@@ -161,11 +161,11 @@ mod tests {
             tokio::spawn(
                 async move { client.write_all(&[&vec![0; bytes as usize], &b"\r\n0\r\n\r\n"[..]].concat()).await },
             );
-            let read = super::read(&mut request.body, &intake, &mut Claim::Open(&rooms)).await;
+            let read = super::read(&mut request.body, &intake, &mut Booking::Open(&rooms)).await;
             read.map(|body| body.len() as u64).map_err(|error| error.status().as_u16())
         };
         for is_chunked in [false, true] {
-            let mut other = Claim::Open(&rooms);
+            let mut other = Booking::Open(&rooms);
             other.take(2 * FREE_BYTES).await.unwrap();
             assert_eq!(sent(FREE_BYTES, is_chunked).await, Ok(FREE_BYTES));
             assert_eq!(sent(FREE_BYTES + 1, is_chunked).await, Err(503));

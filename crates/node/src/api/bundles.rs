@@ -17,7 +17,7 @@ use super::Shared;
 use super::body::Intake;
 use super::error::ApiError;
 use super::request::{Answer, Request, empty, json_large, with_body};
-use super::room::Claim;
+use super::room::Booking;
 use crate::actions::registry::check_name;
 use crate::code::bundles::BundleError;
 
@@ -49,7 +49,7 @@ pub(super) async fn announce(front: Shared, mut request: Request) -> Answer {
 pub(super) async fn put_piece(front: Shared, mut request: Request) -> Answer {
     let _turn = front.piece_turns.take(request.namespace()?).await?;
     let content =
-        request.read_bytes(&intake("the piece", MAX_PIECE_BYTES, "cut smaller pieces"), &mut Claim::Needless).await?;
+        request.read_bytes(&intake("the piece", MAX_PIECE_BYTES, "cut smaller pieces"), &mut Booking::Needless).await?;
     front.node.actions.bundles().put_piece(request.namespace()?, request.path("hash")?, content).await?;
     Ok(empty(StatusCode::NO_CONTENT))
 }

@@ -13,7 +13,7 @@ use super::body::Intake;
 use super::error::ApiError;
 use super::media_type::MediaType;
 use super::request::apart_if;
-use super::room::Claim;
+use super::room::Booking;
 
 /// The codings that [`unpack`] knows.
 pub(super) const CODINGS: &str = "gzip, deflate, zstd";
@@ -25,7 +25,7 @@ pub(super) async fn unpack(
     body: Bytes,
     headers: &Headers,
     intake: Intake,
-    claim: &mut Claim<'_>,
+    booking: &mut Booking<'_>,
 ) -> Result<Bytes, ApiError> {
     let listed = headers.get_all("content-encoding").flat_map(|line| line.split(|byte| *byte == b','));
     // Some clients put their charset into this header.
@@ -37,10 +37,10 @@ pub(super) async fn unpack(
     if coding.is_empty() || body.is_empty() {
         return Ok(body);
     }
-    let max_bytes = claim.allows(intake.max_bytes);
+    let max_bytes = booking.allows(intake.max_bytes);
     match decode(body.clone(), coding.clone(), Intake { max_bytes, ..intake }).await {
         Err(ApiError::TooLarge { .. }) if max_bytes < intake.max_bytes => {
-            claim.take(intake.max_bytes).await?;
+            booking.take(intake.max_bytes).await?;
             decode(body, coding, intake).await
         }
         decoded => decoded,

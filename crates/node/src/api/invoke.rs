@@ -16,7 +16,7 @@ use serde_json::value::RawValue;
 use super::body::{self, Intake};
 use super::error::ApiError;
 use super::request::{Answer, JSON, Request, json, with_body};
-use super::room::Claim;
+use super::room::Booking;
 use super::sharing::Sight;
 use super::{Shared, actions, activations};
 use crate::actions::registry::entity::Action;
@@ -39,12 +39,12 @@ pub(super) async fn invoke(front: Shared, mut request: Request) -> Answer {
 
     let (namespace, name) = call_names(&front, &request)?;
     let intake = Intake::new(PARAMETERS, front.node.context.limits().json_bytes() as u64, ADVICE);
-    let (ticket, mut claim) = match may_be_refused_unread(&front, &request) {
+    let (ticket, mut booking) = match may_be_refused_unread(&front, &request) {
         true => Box::pin(admit_unread(&front, &namespace, &name, request.announced_bytes(), intake.max_bytes)).await?,
-        false => (None, Claim::Open(&front.state.rooms)),
+        false => (None, Booking::Open(&front.state.rooms)),
     };
-    let params = request.read_into(&intake, &mut claim).await?;
-    let room = claim.into_room(params.len());
+    let params = request.read_into(&intake, &mut booking).await?;
+    let room = booking.into_room(params.len());
     let call = Call {
         namespace,
         name,
@@ -101,14 +101,14 @@ pub(super) async fn admit_unread<'f>(
     name: &str,
     bytes: Option<u64>,
     max_bytes: u64,
-) -> Result<(Option<Ticket>, Claim<'f>), ApiError> {
-    let open = Claim::Open(&front.state.rooms);
+) -> Result<(Option<Ticket>, Booking<'f>), ApiError> {
+    let open = Booking::Open(&front.state.rooms);
     Ok(match (front.node.actions.tenants().get(namespace), bytes) {
         (Some(tenant), Some(bytes)) if bytes <= max_bytes => {
             (Some(front.node.invoker.admit(tenant, name, bytes).await?), open)
         }
         (Some(tenant), None) => {
-            (None, tenant.body_turns().map_or(open, |turns| Claim::InTurn(&front.state.rooms, turns)))
+            (None, tenant.body_turns().map_or(open, |turns| Booking::InTurn(&front.state.rooms, turns)))
         }
         _ => (None, open),
     })

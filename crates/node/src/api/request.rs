@@ -23,7 +23,7 @@ use super::body::{self, Intake};
 use super::content;
 use super::error::ApiError;
 use super::query::Query;
-use super::room::{Claim, Rooms};
+use super::room::{Booking, Rooms};
 use crate::actions::catalog::Catalog;
 use crate::invoke::invocation::InvokeError;
 use crate::security::api_keys::Caller;
@@ -294,15 +294,15 @@ impl Request {
 
     /// Consumes the body and returns it unpacked and in UTF-8. A missing body is empty.
     pub(super) async fn read(&mut self, intake: &Intake) -> Result<Bytes, ApiError> {
-        self.read_into(intake, &mut Claim::Needless).await
+        self.read_into(intake, &mut Booking::Needless).await
     }
 
     /// Like `read`, for a body that needs room if it is large.
-    pub(super) async fn read_into(&mut self, intake: &Intake, claim: &mut Claim<'_>) -> Result<Bytes, ApiError> {
+    pub(super) async fn read_into(&mut self, intake: &Intake, booking: &mut Booking<'_>) -> Result<Bytes, ApiError> {
         let is_packed = self.is_encoded();
-        let mut body = body::read(&mut self.http.body, &Intake { is_packed, ..*intake }, claim).await?;
+        let mut body = body::read(&mut self.http.body, &Intake { is_packed, ..*intake }, booking).await?;
         if is_packed {
-            body = Box::pin(content::unpack(body, &self.http.headers, *intake, claim)).await?;
+            body = Box::pin(content::unpack(body, &self.http.headers, *intake, booking)).await?;
         }
         let charset = content::charset(&self.http.headers);
         let body = aside_if_large(body.len(), || content::json(body, charset, intake.what))?;
@@ -321,8 +321,8 @@ impl Request {
     }
 
     /// Consumes the body and returns it unchanged.
-    pub(super) async fn read_bytes(&mut self, intake: &Intake, claim: &mut Claim<'_>) -> Result<Bytes, ApiError> {
-        body::read(&mut self.http.body, intake, claim).await
+    pub(super) async fn read_bytes(&mut self, intake: &Intake, booking: &mut Booking<'_>) -> Result<Bytes, ApiError> {
+        body::read(&mut self.http.body, intake, booking).await
     }
 }
 

@@ -26,7 +26,7 @@ pub(crate) struct Rooms {
 
 /// The room of one request's body, which is taken once the body turns out to be large.
 #[derive(Debug)]
-pub(super) enum Claim<'r> {
+pub(super) enum Booking<'r> {
     /// The route has a bound of its own.
     Needless,
     Open(&'r Rooms),
@@ -59,8 +59,8 @@ async fn take(room: &Arc<Semaphore>, bytes: u64, patience: Duration) -> Option<O
     timeout(patience, room.clone().acquire_many_owned(bytes as u32)).await.ok()?.ok()
 }
 
-impl Claim<'_> {
-    /// How many of `max_bytes` may be read without [`Claim::take`].
+impl Booking<'_> {
+    /// How many of `max_bytes` may be read without [`Booking::take`].
     pub(super) fn allows(&self, max_bytes: u64) -> u64 {
         if matches!(self, Self::Open(_) | Self::InTurn(..)) { max_bytes.min(FREE_BYTES) } else { max_bytes }
     }
@@ -96,7 +96,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_body_keeps_only_the_room_that_it_has_turned_out_to_need() {
         let rooms = Rooms::beside_queue(80);
-        let [mut chunked, mut next] = [Claim::Open(&rooms), Claim::Open(&rooms)];
+        let [mut chunked, mut next] = [Booking::Open(&rooms), Booking::Open(&rooms)];
         assert!(chunked.take(100).await.is_ok() && next.take(1).await.is_err());
         let _room = chunked.into_room(10);
         assert!(next.take(21).await.is_err() && next.take(20).await.is_ok());
@@ -105,7 +105,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_limited_namespace_has_room_for_one_body_of_unknown_size_at_a_time() {
         let (rooms, turns) = (Rooms::beside_queue(80), Arc::new(Semaphore::new(1)));
-        let [mut first, mut next] = [(); 2].map(|()| Claim::InTurn(&rooms, turns.clone()));
+        let [mut first, mut next] = [(); 2].map(|()| Booking::InTurn(&rooms, turns.clone()));
         assert!(first.take(10).await.is_ok() && next.take(10).await.is_err());
         let _room = first.into_room(10);
         assert!(next.take(10).await.is_ok());

@@ -19,7 +19,7 @@ use super::error::ApiError;
 use super::invoke::{MAX_WAIT_MS, admit_unread, may_be_refused_unread, of_activation};
 use super::media_type::MediaType;
 use super::request::{Answer, Request, empty};
-use super::room::Claim;
+use super::room::Booking;
 use super::router::refusal;
 use super::{Shared, content, unsupported};
 use crate::actions::target::Target;
@@ -119,13 +119,13 @@ async fn run(front: &Shared, request: &mut Request, url: WebUrl, target: Target)
     let limits = front.node.context.limits();
     let max_bytes =
         if class == Class::Json && !is_raw { limits.json_bytes() as u64 } else { limits.payload_max.bytes() };
-    let (ticket, mut claim) = match may_be_refused_unread(front, request) {
+    let (ticket, mut booking) = match may_be_refused_unread(front, request) {
         true => Box::pin(admit_unread(front, &url.namespace, &url.name, request.announced_bytes(), max_bytes)).await?,
-        false => (None, Claim::Open(&front.state.rooms)),
+        false => (None, Booking::Open(&front.state.rooms)),
     };
     let body = match headers_only {
         true => Bytes::new(),
-        false => read_body(max_bytes, request, &mut headers, in_base64, &mut claim).await?,
+        false => read_body(max_bytes, request, &mut headers, in_base64, &mut booking).await?,
     };
     let proxies = &front.node.context.config().listen.trusted_proxies;
     caller::describe(&mut headers, request.peer.address, request.peer.has_tls, proxies);
@@ -144,7 +144,7 @@ async fn run(front: &Shared, request: &mut Request, url: WebUrl, target: Target)
         user: user.as_deref(),
     };
     let params = aside_if_large(http.body.len(), move || if is_raw { http.raw() } else { http.parsed() })?;
-    let room = claim.into_room(params.len());
+    let room = booking.into_room(params.len());
     if params.len() > MAX_PARAMETERS_BYTES {
         let (bytes, limit) = (params.len() as u64, MAX_PARAMETERS_BYTES as u64);
         return Err(WebError::TooLarge { bytes, limit, advice: GROWN }.into());
@@ -180,16 +180,16 @@ async fn read_body(
     request: &mut Request,
     headers: &mut HeaderMap,
     in_base64: bool,
-    claim: &mut Claim<'_>,
+    booking: &mut Booking<'_>,
 ) -> Result<Bytes, ApiError> {
     let is_packed = !in_base64 && headers.remove(CONTENT_ENCODING).is_some();
     let intake = Intake { is_packed, ..Intake::new(argument::BODY, max_bytes, ADVICE) };
     let read = async {
-        let body = request.read_bytes(&intake, claim).await?;
+        let body = request.read_bytes(&intake, booking).await?;
         if !is_packed {
             return Ok(body);
         }
-        let body = content::unpack(body, request.headers(), intake, claim).await?;
+        let body = content::unpack(body, request.headers(), intake, booking).await?;
         if let Some(length) = headers.get_mut(CONTENT_LENGTH) {
             *length = body.len().into();
         }

@@ -351,7 +351,7 @@ pub struct StoreSection {
 pub struct JournalSection {
     /// Nodes that have an activation on disk before its 202: 1 or 2. Default 1.
     pub copies: u32,
-    /// A backup claims the activations of a primary that has been silent for this long. Default `5s`.
+    /// A backup bids for the activations of a primary that has been silent for this long. Default `5s`.
     #[serde(with = "values::duration")]
     pub takeover_after: Duration,
     /// Activations end as indeterminate when no vote on them could be obtained for this long. Default `1h`.
@@ -364,7 +364,7 @@ impl JournalSection {
         self.takeover_after / 5
     }
 
-    /// Short enough for a live primary to claim before its backup does.
+    /// Short enough for a live primary to bid before its backup does.
     pub(crate) fn peer_timeout(&self) -> Duration {
         3 * self.heartbeat()
     }

@@ -30,7 +30,7 @@ const MOST_ACTIVATIONS: usize = 10_000;
 const MOST_TOTAL_BYTES: usize = 64 << 20;
 const MOST_PEEKED_BYTES: usize = 256 << 10;
 /// The maximum number of lines in each of a container's two buffers of unattributed lines.
-const MOST_UNCLAIMED: usize = 200;
+const MOST_UNATTRIBUTED: usize = 200;
 /// How many of the lines left out of all records are logged, and how many characters of each.
 const MOST_LOGGED: usize = 20;
 const MOST_LOGGED_CHARS: usize = 300;
@@ -382,7 +382,7 @@ impl ContainerState {
 
 impl LineBuffer {
     fn push(&mut self, line: String) {
-        if self.lines.len() >= MOST_UNCLAIMED {
+        if self.lines.len() >= MOST_UNATTRIBUTED {
             self.lines.pop_front();
             self.dropped += 1;
         }
@@ -427,7 +427,7 @@ impl LogSink for ContainerLog {
             return state.running.iter().for_each(|running| self.book.end(running));
         }
         // Search from the newest, since lines usually arrive while their activation runs.
-        let claimed = match activation {
+        let attributed = match activation {
             Some(activation) => state.ran.iter().rev().find(|ran| *ran == activation).cloned(),
             None => state.running.clone(),
         };
@@ -435,7 +435,7 @@ impl LogSink for ContainerLog {
             state.doubted = DOUBTED_RUNS;
         }
         // Hold the lock, so that no line is added after the page has been collected.
-        if let Some(activation) = claimed {
+        if let Some(activation) = attributed {
             return self.book.add(
                 &activation,
                 format!("{stamp} {name}: {text}"),

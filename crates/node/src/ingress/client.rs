@@ -39,9 +39,9 @@ impl Client {
     /// Adds to what a trusted proxy says of the caller, and replaces what anybody else says.
     pub(super) fn describe(&self, headers: &mut HeaderMap, authority: &Authority, proxies: &[IpNet]) {
         let is_believed = |name: &str| self.is_proxy && !name.contains('_');
-        let is_claim = |name: &str| describes_caller(name) && !is_believed(name) || marks_tick(name);
-        let claims = headers.keys().filter(|name| is_claim(name.as_str()));
-        for name in Vec::from_iter(claims.cloned()) {
+        let is_untrusted = |name: &str| describes_caller(name) && !is_believed(name) || marks_tick(name);
+        let untrusted = headers.keys().filter(|name| is_untrusted(name.as_str()));
+        for name in Vec::from_iter(untrusted.cloned()) {
             headers.remove(name);
         }
         // Programs prefer `Forwarded`, so one of this hop alone would hide a proxy's `X-Forwarded-*`.

@@ -184,7 +184,7 @@ impl Mesh for Service {
     }
 
     async fn claim(&self, request: Request<v1::ClaimRequest>) -> Reply<v1::Vote> {
-        self.node.replication.on_claim(self.authorized(request)?).await.map(Response::new)
+        self.node.replication.on_bid(self.authorized(request)?).await.map(Response::new)
     }
 
     async fn inspect(&self, request: Request<v1::InspectRequest>) -> Reply<v1::InspectReply> {

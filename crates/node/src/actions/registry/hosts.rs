@@ -1,7 +1,7 @@
 //! Which service a host name leads to.
 //!
-//! Every service has a name under `.localhost`, and the hosts that it claims within the domains of its namespace. Nodes
-//! that are apart may accept two claims of one host. Then the first by namespace and name wins, on all nodes alike.
+//! Every service has a name under `.localhost`, and the hosts that it declares within the domains of its namespace. Nodes
+//! that are apart may accept two services with one host. Then the first by namespace and name wins, on all nodes alike.
 
 use std::collections::HashMap;
 use std::iter::successors;
@@ -15,8 +15,8 @@ use super::{LIMITS_ENTRY, Registry, RegistryError};
 
 #[derive(Debug, Default)]
 pub(super) struct Hosts {
-    /// The services that claim each host.
-    claims: HashMap<String, Vec<Arc<Action>>>,
+    /// The services that declare each host.
+    services: HashMap<String, Vec<Arc<Action>>>,
     /// The namespaces that have each domain.
     grants: HashMap<String, Vec<String>>,
 }
@@ -28,7 +28,7 @@ impl Hosts {
         }
         let Some(action) = Action::of(entity) else { return };
         for host in action.hosts() {
-            self.claims.entry(host).or_default().push(action.clone());
+            self.services.entry(host).or_default().push(action.clone());
         }
     }
 
@@ -38,7 +38,7 @@ impl Hosts {
         }
         let Some(action) = Action::of(entity) else { return };
         for host in action.hosts() {
-            retain_at(&mut self.claims, &host, |other| !Arc::ptr_eq(other, action));
+            retain_at(&mut self.services, &host, |other| !Arc::ptr_eq(other, action));
         }
     }
 
@@ -50,14 +50,14 @@ impl Hosts {
 }
 
 impl Action {
-    /// A service's name under `.localhost`, and then those that it claims. A function has none.
+    /// A service's name under `.localhost`, and then those that it declares. A function has none.
     pub(crate) fn hosts(&self) -> Vec<String> {
         let Some(service) = self.service() else { return Vec::new() };
         let labels = Vec::from_iter(self.name.rsplit('/').chain([&*self.namespace, "localhost"]).map(label));
         [labels.join(".")].into_iter().chain(service.hosts.iter().cloned()).collect()
     }
 
-    fn claims(&self) -> &[String] {
+    fn declared_hosts(&self) -> &[String] {
         self.service().map_or(&[], |service| &service.hosts)
     }
 }
@@ -67,16 +67,16 @@ impl Registry {
     pub(crate) fn service_at(&self, host: &str) -> Option<Arc<Action>> {
         let known = self.read();
         let granted =
-            known.hosts.claims.get(host)?.iter().filter(|action| self.check_domain(&known, action, host).is_ok());
+            known.hosts.services.get(host)?.iter().filter(|action| self.check_domain(&known, action, host).is_ok());
         granted.min_by_key(|action| (&action.namespace, &action.name)).cloned()
     }
 
-    /// A warning that names the hosts which the namespace's services claim outside its domains.
+    /// A warning that names the hosts which the namespace's services declare outside its domains.
     pub(crate) fn lost_hosts(&self, namespace: &str) -> Option<String> {
         let known = self.read();
         let mut lost = Vec::new();
         for action in known.live::<Action>(namespace) {
-            let hosts = action.claims().iter().filter(|host| self.check_domain(&known, action, host).is_err());
+            let hosts = action.declared_hosts().iter().filter(|host| self.check_domain(&known, action, host).is_err());
             lost.extend(hosts.map(|host| format!("{host} of service {}", action.name)));
         }
         (!lost.is_empty())
@@ -96,9 +96,9 @@ impl Registry {
         Err(RegistryError::HostTaken { host: host.to_owned(), holder })
     }
 
-    /// In an open mesh, a namespace without a list of domains may claim any host outside those of others.
+    /// In an open mesh, a namespace without a list of domains may declare any host outside those of others.
     fn check_domain(&self, known: &Known, action: &Action, host: &str) -> Result<(), RegistryError> {
-        if !action.claims().iter().any(|claim| claim == host) {
+        if !action.declared_hosts().iter().any(|declared| declared == host) {
             return Ok(());
         }
         let own = known.get(&action.namespace, LIMITS_ENTRY).and_then(domains);
@@ -116,9 +116,9 @@ impl Registry {
 }
 
 /// Only these are checked in a change, so that the loss of one host blocks no deployment.
-pub(super) fn new_claims<'a>(action: &'a Action, before: Option<&'a Entity>) -> impl Iterator<Item = &'a String> {
-    let old = before.and_then(Action::of).map_or(&[][..], |before| before.claims());
-    action.claims().iter().filter(|host| !old.contains(host))
+pub(super) fn newly_declared<'a>(action: &'a Action, before: Option<&'a Entity>) -> impl Iterator<Item = &'a String> {
+    let old = before.and_then(Action::of).map_or(&[][..], |before| before.declared_hosts());
+    action.declared_hosts().iter().filter(|host| !old.contains(host))
 }
 
 fn domains(entity: &Entity) -> Option<&[String]> {

@@ -484,7 +484,7 @@ impl Registry {
         // A backup has no secrets, so they are set after its import.
         if let Some(action) = Action::of(&entity).filter(|_| !is_import) {
             self.check_secrets_of(action)?;
-            hosts::new_claims(action, live).try_for_each(|host| self.check_granted(action, host))?;
+            hosts::newly_declared(action, live).try_for_each(|host| self.check_granted(action, host))?;
         }
         Ok(entity)
     }
@@ -503,7 +503,7 @@ impl Registry {
     fn check_among_others(&self, entry: &Entity, live: Option<&Entity>) -> Result<(), RegistryError> {
         self.check_references(entry, live)?;
         if let Some(action) = Action::of(entry) {
-            hosts::new_claims(action, live).try_for_each(|host| self.check_free(action, host))?;
+            hosts::newly_declared(action, live).try_for_each(|host| self.check_free(action, host))?;
         }
         self.check_within(&self.limits_of(&entry.namespace), entry, live)?;
         let entries = self.read().size;

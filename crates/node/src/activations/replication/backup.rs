@@ -28,7 +28,7 @@ pub(super) struct Copies {
     entries: BTreeMap<ActivationId, (Arc<AcceptedCall>, Progress)>,
     bytes: u64,
     heard: Instant,
-    is_claimed: bool,
+    has_bid: bool,
 }
 
 struct Change {
@@ -70,7 +70,7 @@ impl State {
     /// Records contact from the pair's primary. Fails if the pair has ended.
     fn hear(&mut self, pair: PairId) -> Result<(), Status> {
         let copies = self.copies.get_mut(&pair);
-        if !self.votes.takes_copies(pair) || copies.as_ref().is_some_and(|copies| copies.is_claimed) {
+        if !self.votes.takes_copies(pair) || copies.as_ref().is_some_and(|copies| copies.has_bid) {
             return Err(Status::aborted("the pair has ended"));
         }
         if let Some(copies) = copies {
@@ -146,7 +146,7 @@ impl Replication {
     fn copies_of<'s>(self: &Arc<Self>, state: &'s mut State, pair: &Pair) -> &'s mut Copies {
         state.copies.entry(pair.id).or_insert_with(|| {
             self.context.lifecycle().until_stopped(self.clone().watch_primary(pair.clone()));
-            Copies { entries: BTreeMap::new(), bytes: 0, heard: Instant::now(), is_claimed: false }
+            Copies { entries: BTreeMap::new(), bytes: 0, heard: Instant::now(), has_bid: false }
         })
     }
 
@@ -162,11 +162,11 @@ impl Replication {
             };
             let is_silent = copies.heard.elapsed() >= settings.takeover_after;
             if is_silent && !self.context.lifecycle().is_stopping() || votes.get(pair.id).is_some() {
-                copies.is_claimed = true;
+                copies.has_bid = true;
                 break copies.entries.values().cloned().collect();
             }
         };
-        let verdict = self.claim(&pair, Role::Backup).await;
+        let verdict = self.bid(&pair, Role::Backup).await;
         self.take_over(&pair, verdict, entries).await;
         self.lock().copies.remove(&pair.id);
     }

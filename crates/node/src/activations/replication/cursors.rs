@@ -1,6 +1,6 @@
 //! Keeps the cursors of schedules on the disks of two nodes. The rules are the core's ([`Custody`]).
 //!
-//! One task writes and copies the own cursors, pair after pair. Each pair with held cursors has a task that claims them.
+//! One task writes and copies the own cursors, pair after pair. Each pair with held cursors has a task that bids for them.
 //! Unlike an activation, a cursor is never abandoned: without a verdict its schedule stays stopped.
 
 use std::collections::BTreeMap;
@@ -152,7 +152,7 @@ impl Cursors {
             durable.await.map_err(unwritten)?;
         }
         if request.hands_over {
-            self.claim(&pair).await;
+            self.bid(&pair).await;
         }
         Ok(())
     }
@@ -280,7 +280,7 @@ impl Cursors {
         }
     }
 
-    /// Runs as long as this node holds cursors of the pair, and claims them once it has ended.
+    /// Runs as long as this node holds cursors of the pair, and bids for them once it has ended.
     async fn watch(self: Arc<Self>, pair: Pair) {
         let mut pause = self.settings().heartbeat() / 16;
         loop {
@@ -299,16 +299,16 @@ impl Cursors {
                     || self.replication.lock().votes.get(pair.id).is_some()
             };
             if has_ended {
-                self.claim(&pair).await;
+                self.bid(&pair).await;
             }
             sleep(pause).await;
             pause = (pause * 2).min(self.settings().heartbeat() / 2);
         }
     }
 
-    async fn claim(&self, pair: &Pair) {
+    async fn bid(&self, pair: &Pair) {
         let Some((side, held)) = self.lock().custody.claim(pair.id) else { return };
-        let Some(vote) = self.replication.claim_once(pair, side, &held).await else { return };
+        let Some(vote) = self.replication.bid_once(pair, side, &held).await else { return };
         let won = self.change(|custody| custody.on_verdict(pair.id, &vote));
         if side == Role::Backup && !won.is_empty() {
             tracing::info!(primary = %pair.primary.node, schedules = won.len(), "this node takes over the schedules of a peer");

@@ -158,7 +158,7 @@ impl Replication {
     pub(super) async fn dispute(self: Arc<Self>, link: Arc<Link>) {
         link.state.send_replace(PairState::Disputed);
         tokio::select! {
-            verdict = self.claim(&link.pair, Role::Primary) => drop(link.state.send_replace(verdict)),
+            verdict = self.bid(&link.pair, Role::Primary) => drop(link.state.send_replace(verdict)),
             () = self.unused(&link) => {}
         }
     }

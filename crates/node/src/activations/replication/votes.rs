@@ -1,4 +1,4 @@
-//! Claims the entries of a pair that has ended, and votes on the claims of other nodes.
+//! Bids for the entries of a pair that has ended, and votes on the bids of other nodes.
 
 use embermesh_core::copies::FolderId;
 use embermesh_core::replication::{PairId, PairState, Role, Vote, Votes};
@@ -15,12 +15,12 @@ use super::{Copies, Member, Pair, Replication, State, wire};
 use crate::activations::check_journal;
 
 impl Replication {
-    /// Claims the pair's entries until there is a verdict, or `journal.abandon_after` has passed.
-    pub(super) async fn claim(&self, pair: &Pair, side: Role) -> PairState {
+    /// Bids for the pair's entries until there is a verdict, or `journal.abandon_after` has passed.
+    pub(super) async fn bid(&self, pair: &Pair, side: Role) -> PairState {
         let (began, settings) = (Instant::now(), &self.context.config().journal);
         let mut pause = settings.heartbeat() / 16;
         loop {
-            if let Some(verdict) = self.claim_once(pair, side, &[]).await {
+            if let Some(verdict) = self.bid_once(pair, side, &[]).await {
                 return PairState::Decided(verdict);
             }
             if began.elapsed() >= settings.abandon_after {
@@ -36,8 +36,8 @@ impl Replication {
     }
 
     /// `cursors` are those that this node holds of the pair.
-    pub(super) async fn claim_once(&self, pair: &Pair, side: Role, cursors: &[CursorId]) -> Option<Vote> {
-        // A win makes the other side drop its copies, so a node whose disk fails must not claim.
+    pub(super) async fn bid_once(&self, pair: &Pair, side: Role, cursors: &[CursorId]) -> Option<Vote> {
+        // A win makes the other side drop its copies, so a node whose disk fails must not bid.
         check_journal(&self.journal).ok()?;
         let count = |answer: Option<(Role, Vote)>| {
             self.vote(pair.id, move |State { votes, copies, .. }| match answer {
@@ -58,19 +58,17 @@ impl Replication {
     }
 
     async fn ask_vote(&self, pair: &Pair, role: Role, voter: &Member) -> Option<(Role, Vote)> {
-        let claim =
+        let bid =
             v1::ClaimRequest { pair: Some(wire::pair_message(pair)), claimant: self.context.identity().folder().0 };
-        let reply =
-            self.call_member(&voter.node, 0, |mut client| async move { client.claim(claim).await }).await.ok()?;
+        let reply = self.call_member(&voter.node, 0, |mut client| async move { client.claim(bid).await }).await.ok()?;
         Some((role, wire::vote(&reply).ok()?))
     }
 
-    pub(crate) async fn on_claim(&self, claim: v1::ClaimRequest) -> Result<v1::Vote, Status> {
-        let pair = wire::pair(claim.pair)?;
-        let (own, claimant) =
-            (pair.role_of(self.context.identity().folder())?, pair.role_of(FolderId(claim.claimant))?);
+    pub(crate) async fn on_bid(&self, bid: v1::ClaimRequest) -> Result<v1::Vote, Status> {
+        let pair = wire::pair(bid.pair)?;
+        let (own, bidder) = (pair.role_of(self.context.identity().folder())?, pair.role_of(FolderId(bid.claimant))?);
         check_journal(&self.journal)?;
-        let vote = self.vote(pair.id, |state| state.votes.on_claim(pair.id, own, claimant).cloned()).await;
+        let vote = self.vote(pair.id, |state| state.votes.on_claim(pair.id, own, bidder).cloned()).await;
         Ok(vote.as_ref().map(wire::vote_message).unwrap_or_default())
     }
 

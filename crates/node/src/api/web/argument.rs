@@ -117,7 +117,7 @@ fn form(encoded: &[u8], charset: Option<&str>, what: &'static str) -> Result<Fie
     pairs.map(|mut parts| Ok((decode(parts.next())?, decode(parts.next())?))).collect()
 }
 
-/// The charset in an XML declaration that is readable as ASCII, and so is not in the UTF-16 that it may claim.
+/// The charset in an XML declaration that is readable as ASCII, and so is not in the UTF-16 that it may declare.
 fn xml_charset(body: &[u8]) -> Option<&str> {
     let declaration = str::from_utf8(body.strip_prefix(b"<?xml ")?.split(|byte| *byte == b'>').next()?).ok()?;
     let charset = declaration.split_once("encoding")?.1.split(['"', '\'']).nth(1)?;

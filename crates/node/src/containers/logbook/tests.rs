@@ -211,11 +211,11 @@ async fn a_peer_that_asks_gets_its_runs_lines_and_those_of_nobody_once() {
 #[tokio::test]
 async fn lines_that_no_record_took_make_room_for_newer_ones_and_say_so() {
     let (_book, log) = container(2, 1000);
-    for number in 0..MOST_UNCLAIMED + 7 {
+    for number in 0..MOST_UNATTRIBUTED + 7 {
         log.line(Stream::Stderr, None, &number.to_string());
     }
     let lines = log.take("a", Some(0)).await;
-    assert_eq!(lines.len(), MOST_UNCLAIMED + 1);
+    assert_eq!(lines.len(), MOST_UNATTRIBUTED + 1);
     assert_eq!(
         (text(&lines[0]), text(&lines[1])),
         ("stderr: [unattributed] [7 lines dropped]", "stderr: [unattributed] 7")
@@ -251,7 +251,7 @@ impl tracing::Subscriber for Logged {
 #[test]
 fn of_what_a_container_wrote_after_its_last_record_only_the_end_is_logged() {
     let (_book, log) = container(2, 1000);
-    for _ in 0..MOST_UNCLAIMED {
+    for _ in 0..MOST_UNATTRIBUTED {
         log.line(Stream::Stderr, None, "nobody's");
     }
     let count = Arc::new(AtomicUsize::new(0));

@@ -10,11 +10,12 @@ fn service(hosts: &[&str]) -> ActionChange {
 }
 
 #[test]
-fn all_nodes_give_a_host_that_was_claimed_twice_to_the_same_service_among_those_with_its_domain() {
+fn all_nodes_give_a_host_that_was_declared_twice_to_the_same_service_among_those_with_its_domain() {
     let [a, b] = ["n1", "n2"].map(registry_of);
-    let claims = [(&a, "early"), (&b, "late")].map(|(at, of)| at.create(of, "s", service(&["x.example"]), 1).unwrap());
+    let services =
+        [(&a, "early"), (&b, "late")].map(|(at, of)| at.create(of, "s", service(&["x.example"]), 1).unwrap());
     for registry in [&a, &b] {
-        claims.iter().for_each(|claim| drop(take(registry, claim)));
+        services.iter().for_each(|service| drop(take(registry, service)));
         let holder = || registry.service_at("x.example").map(|action| action.namespace.clone());
         assert_eq!(holder().unwrap(), "early");
         let third = registry.create("a", "s", ActionChange { is_import: true, ..service(&["x.example"]) }, 2);
