@@ -90,11 +90,11 @@ def node(program: str, host: Host, *options: str) -> Iterator[Node]:
 @contextmanager
 def far_host(rate: str) -> Iterator[Host]:
     """Another namespace, behind a link with that rate and a queue of 5 ms."""
-    with running(["unshare", "--net", "sleep", "infinity"]) as keeper:
-        namespace = Path(f"/proc/{keeper.pid}/ns/net")
+    with running(["unshare", "--net", "sleep", "infinity"]) as far_end:
+        namespace = Path(f"/proc/{far_end.pid}/ns/net")
         until("the namespace exists", lambda: namespace.readlink() != Path("/proc/self/ns/net").readlink())
         far = Host(FAR, ["nsenter", f"--net={namespace}"])
-        subprocess.check_call(f"ip link add wire type veth peer name wire netns {keeper.pid}".split())
+        subprocess.check_call(f"ip link add wire type veth peer name wire netns {far_end.pid}".split())
         for host in [Host(NEAR), far]:
             shape = f"tc qdisc add dev wire root tbf rate {rate} burst 512kb latency 5ms"
             for line in [f"ip addr add {host.address}/24 dev wire", "ip link set wire up", "ip link set lo up", shape]:

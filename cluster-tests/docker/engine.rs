@@ -160,7 +160,7 @@ impl Docker {
     pub(crate) fn sweep(&self) -> Vec<String> {
         let mut left: Vec<String> = self.containers().into_iter().map(|(name, _)| name).collect();
         for name in &left {
-            // The keeper of a service's network may be removing itself.
+            // The warden of a service's network may be removing itself.
             try_docker(&["rm", "-f", name]).ok();
         }
         let filter = format!("name=^{}$", self.cluster);

@@ -44,7 +44,7 @@ fn a_service_sleeps_with_its_network_keeps_its_connections_and_leaves_no_cgroup(
     let (mut database, _) = listener.accept().unwrap();
     database.set_read_timeout(Some(SOON)).unwrap();
     let cgroup = networks_cgroup(&mut database);
-    assert_eq!(fs::read_to_string(cgroup.join("cgroup.procs")).unwrap().lines().count(), 2, "the keeper and pasta");
+    assert_eq!(fs::read_to_string(cgroup.join("cgroup.procs")).unwrap().lines().count(), 2, "the warden and pasta");
 
     site.mesh[1].create("large", &json!({"exec": {"kind": "builtin:1", "main": "echo"}, "limits": {"memory": 320}}));
     site.mesh[1].run("large", &json!({}));

@@ -94,7 +94,7 @@ fn stored(at: &Agent) -> usize {
     files.filter(|file| file.metadata().is_ok_and(|found| found.len() == PIECE_BYTES as u64)).count()
 }
 
-/// The numbers of four nodes: the action's keepers, and then the other.
+/// The numbers of four nodes: the action's depots, and then the other.
 fn by_rank(action: &str) -> [usize; 4] {
     let nodes = ["n1", "n2", "n3", "n4"].map(NodeId::new);
     let order = in_order(&format!("guest/{action}"), &nodes);

@@ -77,12 +77,12 @@ fn an_upgrade_lets_no_limited_namespace_store_more() {
 #[test]
 fn only_a_copy_that_others_keep_gives_way() {
     let mesh = Plan::nodes(4).set("EMBERMESH_STORE_BUNDLES_MAX", &size(3)).start();
-    let [keeper, .., other] = by_rank("a");
+    let [depot, .., other] = by_rank("a");
     publish(&mesh[other], "a", 0..2);
     mesh.await_action("a");
-    announce(&mesh[keeper], 2..4).refusal(507);
+    announce(&mesh[depot], 2..4).refusal(507);
     until("it has made room", || announce(&mesh[other], 2..4).status == 200);
-    assert_eq!([keeper, other].map(|n| stored(&mesh[n])), [2, 0]);
+    assert_eq!([depot, other].map(|n| stored(&mesh[n])), [2, 0]);
 }
 
 #[test]

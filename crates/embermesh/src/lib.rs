@@ -34,7 +34,7 @@ use std::process::ExitCode;
 use cli::{AgentArgs, Cli, Command, DemoArgs, Format};
 use embermesh_core::policy::Policies;
 use embermesh_engine::docker;
-use embermesh_engine::service::keeper;
+use embermesh_engine::service::warden;
 pub use embermesh_host::allocator::Allocator;
 
 /// Runs the command that the arguments of this process name.
@@ -61,7 +61,7 @@ pub fn main_with(policies: Policies) -> ExitCode {
                 }
             };
         }
-        Some(keeper::COMMAND) => return keeper::run(args),
+        Some(warden::COMMAND) => return warden::run(args),
         Some(docker::NEIGHBOUR) => return docker::neighbour(),
         Some("__function") => return bench::bare_function::serve(),
         Some("__proxy") => return bench::bare_proxy::serve(args),

@@ -3,12 +3,11 @@
 //! - `server`: one program as the agent sees it: where it listens, whether it is ready, its requests.
 //! - `pool`: the connections to it; `received` tells a whole body from a broken one.
 //! - `listeners`: the listening sockets of a network.
-//! - `keeper`: the process that holds a service's own network; `door` is the agent's way into that network.
+//! - `warden`: the process that holds a service's own network; `door` is the agent's way into that network.
 //! - `firewall`: what may leave that network; `pasta` connects it to the outside where Docker does not.
 
 pub(crate) mod door;
 mod firewall;
-pub mod keeper;
 mod listeners;
 mod pasta;
 mod pool;
@@ -17,6 +16,7 @@ pub(crate) mod resolvers;
 pub(crate) mod server;
 #[cfg(test)]
 mod tests;
+pub mod warden;
 
 use std::fmt;
 use std::sync::Arc;

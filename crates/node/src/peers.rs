@@ -140,7 +140,7 @@ impl Peer {
 
 /// Nodes that may have activation records.
 #[derive(Debug, Default)]
-pub(crate) struct RecordKeepers {
+pub(crate) struct RecordSources {
     pub(crate) to_ask: Vec<(NodeId, Epoch, Client)>,
     /// Nodes whose records are currently unavailable.
     pub(crate) silent: Vec<NodeId>,
@@ -319,17 +319,17 @@ impl Peers {
 
     /// The peers to query for activation records, and the peers whose records are unavailable. The latter died within
     /// `retention`, left recently (perhaps to restart), or don't support the query.
-    pub(crate) fn record_keepers(&self, retention: Duration) -> RecordKeepers {
-        let mut keepers = RecordKeepers::default();
+    pub(crate) fn record_sources(&self, retention: Duration) -> RecordSources {
+        let mut sources = RecordSources::default();
         for (id, peer) in self.lock().iter() {
             let missed_for = if peer.left { COMES_BACK } else { retention };
             if peer.live && !peer.lacks_record_queries {
-                keepers.to_ask.push((id.clone(), peer.epoch, peer.clients.usual.clone()));
+                sources.to_ask.push((id.clone(), peer.epoch, peer.clients.usual.clone()));
             } else if peer.gone_since.is_none_or(|since| since.elapsed() < missed_for) {
-                keepers.silent.push(id.clone());
+                sources.silent.push(id.clone());
             }
         }
-        keepers
+        sources
     }
 
     /// The live peers that are neither draining nor leaving.
@@ -486,9 +486,9 @@ mod tests {
         peers.down(&left, epoch);
         let hour = Duration::from_secs(3600);
         let shown = || {
-            let keepers = peers.record_keepers(hour);
-            let asked: Vec<NodeId> = keepers.to_ask.into_iter().map(|(id, ..)| id).collect();
-            (asked, keepers.silent)
+            let sources = peers.record_sources(hour);
+            let asked: Vec<NodeId> = sources.to_ask.into_iter().map(|(id, ..)| id).collect();
+            (asked, sources.silent)
         };
         assert_eq!(shown(), (vec![live.clone()], vec![dead.clone(), left.clone(), old.clone()]));
         tokio::time::sleep(COMES_BACK).await;

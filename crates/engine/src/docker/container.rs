@@ -66,7 +66,7 @@ pub(super) struct Container {
     is_outbound: bool,
     /// Only a service has one.
     pub(super) server: Option<Server>,
-    keeper_id: OnceLock<String>,
+    warden_id: OnceLock<String>,
     concurrency: usize,
     max_answer_bytes: usize,
     pub(super) folder: Folder,
@@ -105,7 +105,7 @@ impl Container {
             custom_image: spec.runtime.is_image(),
             is_outbound: spec.outbound.is_some(),
             server: Server::of(spec),
-            keeper_id: OnceLock::new(),
+            warden_id: OnceLock::new(),
             concurrency: spec.concurrency as usize,
             max_answer_bytes: call::max_answer_bytes(spec),
             folder,
@@ -193,10 +193,10 @@ impl Container {
         let Ok(inspected) = engine.api.inspect(id).await else { return };
         self.image.get_or_init(|| inspected.image.unwrap_or_default());
         if let Some(mut meter) = inspected.state.and_then(|state| Meter::of(&state, id)) {
-            if let Some(keeper) = self.keeper_id.get()
-                && let Ok(inspected) = engine.api.inspect(keeper).await
+            if let Some(warden) = self.warden_id.get()
+                && let Ok(inspected) = engine.api.inspect(warden).await
             {
-                meter.add_keeper(&inspected.state.unwrap_or_default(), keeper);
+                meter.add_warden(&inspected.state.unwrap_or_default(), warden);
             }
             self.meter.get_or_init(|| meter);
         }
@@ -311,9 +311,9 @@ impl Container {
                 }
             }
         }
-        if let Some(keeper) = self.keeper_id.get() {
+        if let Some(warden) = self.warden_id.get() {
             self.server.iter().for_each(Server::close);
-            engine.api.remove(keeper).await?;
+            engine.api.remove(warden).await?;
         }
         if self.has_folder() {
             self.folder.remove().await.map_err(EngineError::Indeterminate)?;

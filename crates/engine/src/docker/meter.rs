@@ -34,9 +34,9 @@ impl Meter {
     }
 
     /// Counts the container that holds the network too. It has one process.
-    pub(super) fn add_keeper(&mut self, state: &ContainerState, docker_id: &str) {
-        if let Some(keeper) = Self::of(state, docker_id) {
-            self.helpers.extend(keeper.helpers);
+    pub(super) fn add_warden(&mut self, state: &ContainerState, docker_id: &str) {
+        if let Some(warden) = Self::of(state, docker_id) {
+            self.helpers.extend(warden.helpers);
             self.helpers.extend(state.pid.and_then(|pid| i32::try_from(pid).ok()));
         }
     }

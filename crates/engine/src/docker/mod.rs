@@ -3,7 +3,7 @@
 //! ```text
 //! agent ── dockerd ── container
 //!   ├ own runtimes: no network, unless allowed the bridge; a folder of the agent's data folder with a Unix socket in it
-//!   ├ services: the network of a keeper's container on the bridge below, which only the agent can enter
+//!   ├ services: the network of a warden's container on the bridge below, which only the agent can enter
 //!   └ custom images (named by actions): TCP 8080 on a bridge whose containers can't reach each other
 //! ```
 //!

@@ -18,7 +18,7 @@ pub(super) const PROGRAM: &str = "/embermesh";
 pub(super) const SOCKET_FOLDER: &str = "/run/embermesh";
 /// Where the proxy relays calls of the API, on the container's own loopback.
 const RELAYED_API_URL: &str = "http://127.0.0.1:3233";
-const KEEPER_MEMORY_BYTES: i64 = 64 << 20;
+const WARDEN_MEMORY_BYTES: i64 = 64 << 20;
 const PYTHON: &str = "/usr/bin/python3";
 const NODEJS: &str = "/usr/bin/node";
 const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -97,8 +97,8 @@ pub(super) fn body(
     }
 }
 
-/// The create request for the keeper of a service's network. It exits with its agent, and the engine then removes it.
-pub(super) fn keeper_body(
+/// The create request for the warden of a service's network. It exits with its agent, and the engine then removes it.
+pub(super) fn warden_body(
     config: &DockerEngineConfig,
     flavour: Flavour,
     image: String,
@@ -118,7 +118,7 @@ pub(super) fn keeper_body(
             network_mode: network,
             userns_mode: Some("host".to_owned()),
             auto_remove: Some(true),
-            memory: Some(KEEPER_MEMORY_BYTES),
+            memory: Some(WARDEN_MEMORY_BYTES),
             readonly_rootfs: Some(true),
             binds,
             mounts,

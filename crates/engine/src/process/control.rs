@@ -65,9 +65,9 @@ pub(super) enum Activity {
 
 impl Control {
     pub(super) fn new(supervisor: i32, network: Option<&Network>, cgroup: Option<Cgroup>, limits: Limits) -> Self {
-        let keeper = network.filter(|network| network.memory.is_none()).and_then(Network::keeper);
-        let pasta = keeper.and_then(members::walk).unwrap_or_default();
-        let helpers = [&[supervisor], keeper.as_slice(), &pasta].concat();
+        let warden = network.filter(|network| network.memory.is_none()).and_then(Network::warden);
+        let pasta = warden.and_then(members::walk).unwrap_or_default();
+        let helpers = [&[supervisor], warden.as_slice(), &pasta].concat();
         let (network, scope) = (network.and_then(|network| network.memory.clone()), Scope::of(supervisor));
         Self { supervisor, helpers, network, scope, cgroup, limits, state: Mutex::new(State::Running) }
     }

@@ -147,8 +147,8 @@ pub(super) fn start(
         .and_then(|()| pass_on_launcher(engine, spec, &folder.work()))
         .map_err(|error| format!("cannot make the folder {}: {error}", folder.path().display()))?;
     let work = folder.work();
-    if let Some(keeper) = network.and_then(Network::keeper) {
-        command.args(["--network", &keeper.to_string()]);
+    if let Some(warden) = network.and_then(Network::warden) {
+        command.args(["--network", &warden.to_string()]);
     }
     command
         .args(engine.batch.then_some("--batch"))

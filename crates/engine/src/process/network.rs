@@ -17,15 +17,15 @@ use super::launch::Binary;
 use super::supervisor::spawn_retrying;
 use crate::cgroup::MemoryController;
 use crate::service::door::Door;
-use crate::service::keeper::{self, Uplink};
 use crate::service::server::Place;
+use crate::service::warden::{self, Uplink};
 use crate::service::{ServiceSpec, USUAL_PORT, resolvers};
 
 pub(super) struct Network {
     pub(super) place: Place,
     /// It is not reaped before this is dropped, so its pid names no other process.
-    keeper: Option<Child>,
-    /// Of the keeper and pasta, if the container has a cgroup too.
+    warden: Option<Child>,
+    /// Of the warden and pasta, if the container has a cgroup too.
     pub(super) memory: Option<MemoryController>,
 }
 
@@ -48,12 +48,12 @@ impl Network {
         });
         let free = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|listener| listener.local_addr());
         let port = free.map_err(|error| format!("the host has no free port: {error}"))?.port();
-        Ok(Self { place: Place { port, door: None }, keeper: None, memory: None })
+        Ok(Self { place: Place { port, door: None }, warden: None, memory: None })
     }
 
-    /// The keeper's pid.
-    pub(super) fn keeper(&self) -> Option<i32> {
-        self.keeper.as_ref()?.id().map(u32::cast_signed)
+    /// The warden's pid.
+    pub(super) fn warden(&self) -> Option<i32> {
+        self.warden.as_ref()?.id().map(u32::cast_signed)
     }
 
     fn own(binary: &Binary, service: &ServiceSpec, container: Option<&Cgroup>) -> io::Result<Self> {
@@ -75,22 +75,22 @@ impl Network {
         });
         let mut command = Command::from(binary.program(cgroup.as_ref()));
         command
-            .args(keeper::arguments(Uplink::Pasta(pasta), &service.reach)?)
+            .args(warden::arguments(Uplink::Pasta(pasta), &service.reach)?)
             .env_clear()
             .current_dir("/")
             .process_group(0);
         command.stdin(OwnedFd::from(theirs)).stdout(Stdio::null()).stderr(Stdio::null());
-        let keeper = Some(spawn_retrying(|| command.spawn())?);
+        let warden = Some(spawn_retrying(|| command.spawn())?);
         drop(command);
         let door = Some(Arc::new(Door::open(ours)?));
         let place = Place { port: service.settings.port.unwrap_or(USUAL_PORT), door };
-        Ok(Self { place, keeper, memory: cgroup.map(|cgroup| cgroup.memory) })
+        Ok(Self { place, warden, memory: cgroup.map(|cgroup| cgroup.memory) })
     }
 }
 
-/// Moves a supervisor into the network of the keeper with this pid.
-pub(super) fn join(keeper: u64) -> io::Result<()> {
-    let [user, network] = ["user", "net"].map(|kind| fs::File::open(format!("/proc/{keeper}/ns/{kind}")));
+/// Moves a supervisor into the network of the warden with this pid.
+pub(super) fn join(warden: u64) -> io::Result<()> {
+    let [user, network] = ["user", "net"].map(|kind| fs::File::open(format!("/proc/{warden}/ns/{kind}")));
     if !geteuid().is_root() {
         setns(user?, CloneFlags::CLONE_NEWUSER)?;
     }

@@ -100,7 +100,7 @@ struct Options {
     isolation: Isolation,
     place: Place,
     batch: bool,
-    /// The pid of the keeper whose network the container joins.
+    /// The pid of the warden whose network the container joins.
     network: Option<u64>,
     files: u64,
     processes: u64,
@@ -153,8 +153,8 @@ impl Task {
 
 fn run(options: &Options) -> Result<u8, Failure> {
     prepare(options)?;
-    if let Some(keeper) = options.network {
-        network::join(keeper).map_err(|error| Failure::of("cannot join the service's network", error))?;
+    if let Some(warden) = options.network {
+        network::join(warden).map_err(|error| Failure::of("cannot join the service's network", error))?;
     }
     isolate(options.isolation, options.place.confinement.is_some())?;
     if options.isolation == Isolation::UserAndPidNamespace {

@@ -1,4 +1,4 @@
-//! The agent's connection to a [`keeper`](super::keeper), and the only way into that one's network. All calls block.
+//! The agent's connection to a [`warden`](super::warden), and the only way into that one's network. All calls block.
 
 use std::io::{self, BufRead, BufReader, IoSliceMut, Read, Write};
 use std::net::{Shutdown, SocketAddr};
@@ -11,7 +11,7 @@ use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
 use parking_lot::Mutex;
 use tokio::net::TcpSocket;
 
-use super::keeper::{IPV4_SOCKET, IPV6_SOCKET, LISTENERS};
+use super::warden::{IPV4_SOCKET, IPV6_SOCKET, LISTENERS};
 
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 const MAX_LINE_BYTES: u64 = 64 << 10;
@@ -23,7 +23,7 @@ pub(crate) struct Door {
 }
 
 impl Door {
-    /// Waits until the keeper has set its network up.
+    /// Waits until the warden has set its network up.
     pub(crate) fn open(stream: UnixStream) -> io::Result<Self> {
         stream.set_nonblocking(false)?;
         stream.set_read_timeout(Some(PATIENCE))?;
@@ -32,7 +32,7 @@ impl Door {
         Ok(door)
     }
 
-    /// A socket of the keeper's network that can connect to `address`.
+    /// A socket of the warden's network that can connect to `address`.
     pub(super) fn socket(&self, address: SocketAddr) -> io::Result<TcpSocket> {
         let socket = self.ask(if address.is_ipv4() { IPV4_SOCKET } else { IPV6_SOCKET }, Self::read_socket)?;
         socket.ok_or_else(|| io::Error::other("no socket can be opened"))
@@ -42,7 +42,7 @@ impl Door {
         self.ask(LISTENERS, Self::read_line)
     }
 
-    /// Makes the keeper exit.
+    /// Makes the warden exit.
     pub(super) fn close(&self) {
         self.stream.shutdown(Shutdown::Both).ok();
     }

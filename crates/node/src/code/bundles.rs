@@ -104,23 +104,27 @@ impl Bundles {
         Parts::new(&self.files, namespace, None).read(hash, MAX_PIECE_BYTES).await
     }
 
-    /// Returns once the bundle is durable here. `keeper` is known to have it.
-    async fn keep(self: &Arc<Self>, id: BundleId, keeper: Option<NodeId>) -> Result<Arc<StoredBundle>, Unavailable> {
+    /// Returns once the bundle is durable here. `known_at` is a peer that has it.
+    async fn keep(self: &Arc<Self>, id: BundleId, known_at: Option<NodeId>) -> Result<Arc<StoredBundle>, Unavailable> {
         let (bundles, key) = (self.clone(), id.clone());
         let keep = async move {
-            let bundle = bundles.fetch(id, keeper).await?;
+            let bundle = bundles.fetch(id, known_at).await?;
             bundles.files.on_disk(move |_| bundle.sync().map(|()| bundle)).await
         };
         self.keeps.join_or_begin(key, self.files.context.lifecycle(), Box::pin(keep)).await
     }
 
-    async fn fetch(self: &Arc<Self>, id: BundleId, keeper: Option<NodeId>) -> Result<Arc<StoredBundle>, Unavailable> {
-        let download = Box::pin(self.clone().download(id.clone(), keeper));
+    async fn fetch(self: &Arc<Self>, id: BundleId, known_at: Option<NodeId>) -> Result<Arc<StoredBundle>, Unavailable> {
+        let download = Box::pin(self.clone().download(id.clone(), known_at));
         self.fetches.join_or_begin(id, self.files.context.lifecycle(), download).await
     }
 
-    async fn download(self: Arc<Self>, id: BundleId, keeper: Option<NodeId>) -> Result<Arc<StoredBundle>, Unavailable> {
-        let parts = Parts::new(&self.files, &id.namespace, keeper);
+    async fn download(
+        self: Arc<Self>,
+        id: BundleId,
+        known_at: Option<NodeId>,
+    ) -> Result<Arc<StoredBundle>, Unavailable> {
+        let parts = Parts::new(&self.files, &id.namespace, known_at);
         let bundle = match self.store().bundle(&id) {
             Some(bundle) if bundle.missing_bytes() == 0 => bundle,
             // Others may have taken its room.

@@ -73,9 +73,9 @@ pub(super) async fn spread(requests: Vec<BoxFuture<'_, Stored>>, copies: usize, 
 }
 
 impl CodeFiles {
-    /// Returns once the code is on this node's disk. `keeper` is known to have it.
-    pub(crate) async fn keep(self: &Arc<Self>, hash: &str, keeper: Option<NodeId>) -> Result<(), Unavailable> {
-        self.download(hash, Place::Disk, keeper).await.map(drop)
+    /// Returns once the code is on this node's disk. `known_at` is a peer that has it.
+    pub(crate) async fn keep(self: &Arc<Self>, hash: &str, known_at: Option<NodeId>) -> Result<(), Unavailable> {
+        self.download(hash, Place::Disk, known_at).await.map(drop)
     }
 
     /// Replicates new code. The local copy counts as one of the copies. A failing peer delays the caller only for a
@@ -95,7 +95,7 @@ impl CodeFiles {
         spread(requests.collect(), copies, Size::Small).await
     }
 
-    /// The peers that may be keepers.
+    /// The peers that may be depots.
     fn able_peers(&self) -> Vec<NodeId> {
         self.membership.peers().staying().into_keys().filter(|peer| !self.is_starved(peer)).collect()
     }

@@ -35,7 +35,7 @@ struct Download {
     /// Only a part of a bundle has one.
     namespace: Option<String>,
     /// A peer that is known to have the code, whether or not gossip calls it live.
-    keeper: Option<NodeId>,
+    known_at: Option<NodeId>,
     /// The peers whose copy does not match the hash.
     damaged_at: Vec<NodeId>,
     tries: usize,
@@ -47,17 +47,17 @@ impl CodeFiles {
         self: &Arc<Self>,
         hash: &str,
         place: Place,
-        keeper: Option<NodeId>,
+        known_at: Option<NodeId>,
     ) -> Result<Arc<Received>, Unavailable> {
-        let download = Box::pin(Download::new(self, None, hash, keeper).run(place));
+        let download = Box::pin(Download::new(self, None, hash, known_at).run(place));
         self.downloads.under_way.join_or_begin((hash.to_owned(), place), self.context.lifecycle(), download).await
     }
 }
 
 impl Download {
-    fn new(files: &Arc<CodeFiles>, namespace: Option<&str>, hash: &str, keeper: Option<NodeId>) -> Self {
+    fn new(files: &Arc<CodeFiles>, namespace: Option<&str>, hash: &str, known_at: Option<NodeId>) -> Self {
         let (files, hash, namespace) = (files.clone(), hash.to_owned(), namespace.map(str::to_owned));
-        Self { files, hash, namespace, keeper, damaged_at: Vec::new(), tries: 0 }
+        Self { files, hash, namespace, known_at, damaged_at: Vec::new(), tries: 0 }
     }
 
     async fn run(mut self, place: Place) -> Result<Arc<Received>, Unavailable> {
@@ -80,7 +80,7 @@ impl Download {
 
     /// A node that has just started may not know any peers yet.
     async fn wait_for_peers(&self) {
-        if self.keeper.is_none() {
+        if self.known_at.is_none() {
             self.files.membership.wait_for_mesh().await;
         }
     }
@@ -122,8 +122,8 @@ impl Senders for Download {
     /// The peers that should have a copy come first.
     fn in_order(&self) -> Vec<NodeId> {
         let live = BTreeMap::from_iter(self.files.membership.peers().live());
-        let others = in_order(&self.hash, live.keys()).into_iter().filter(|peer| Some(*peer) != self.keeper.as_ref());
-        self.keeper.iter().chain(others).filter(|peer| !self.damaged_at.contains(peer)).cloned().collect()
+        let others = in_order(&self.hash, live.keys()).into_iter().filter(|peer| Some(*peer) != self.known_at.as_ref());
+        self.known_at.iter().chain(others).filter(|peer| !self.damaged_at.contains(peer)).cloned().collect()
     }
 
     fn ask(&self, peer: &NodeId, offset: u64) -> Option<Chunks> {

@@ -27,9 +27,9 @@ const HOST_CLOSED: &str = "the host's and link-local addresses are closed, excep
 const MAX_ERROR_BYTES: usize = 64 << 10;
 
 impl Container {
-    /// The rules stay when the keeper is gone, so this container can outlive its agent.
+    /// The rules stay when the warden is gone, so this container can outlive its agent.
     pub(super) async fn install_firewall(&self, engine: &Shared, id: &str, reach: &[IpNet]) -> Result<(), Failure> {
-        self.start_keeper(engine, reach, Some(format!("container:{id}"))).await.map(drop)
+        self.start_warden(engine, reach, Some(format!("container:{id}"))).await.map(drop)
     }
 
     /// Explains an error that may be for want of a network, if it has the form in which a runtime reports an uncaught one.

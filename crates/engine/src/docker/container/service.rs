@@ -1,4 +1,4 @@
-//! A service's container. It joins the network of a second, small container, which runs its [`keeper`].
+//! A service's container. It joins the network of a second, small container, which runs its [`warden`].
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,8 +18,8 @@ use crate::docker::engine::Shared;
 use crate::docker::spec;
 use crate::folder::API_SOCKET;
 use crate::service::door::{self, Door};
-use crate::service::keeper::{self, Uplink};
 use crate::service::server::Place;
+use crate::service::warden::{self, Uplink};
 use crate::service::{Body, GRACE, ServiceSpec, USUAL_ENV, USUAL_PORT};
 use crate::{EngineError, Reply};
 
@@ -28,7 +28,7 @@ const EXIT_POLL: Duration = Duration::from_millis(100);
 const CAPABILITIES: [&str; 7] = ["CHOWN", "DAC_OVERRIDE", "FOWNER", "KILL", "NET_BIND_SERVICE", "SETGID", "SETUID"];
 
 impl Container {
-    /// Starts the keeper, and turns the create request of a custom image into that of a service.
+    /// Starts the warden, and turns the create request of a custom image into that of a service.
     pub(super) async fn set_up_service(
         &self,
         engine: &Shared,
@@ -43,11 +43,11 @@ impl Container {
             service.settings.port.unwrap_or(if let [only] = Vec::from_iter(exposed)[..] { only } else { USUAL_PORT });
 
         let host = body.host_config.get_or_insert_default();
-        if self.keeper_id.get().is_none() {
-            let door = Some(Arc::new(self.start_keeper(engine, &service.reach, host.network_mode.take()).await?));
+        if self.warden_id.get().is_none() {
+            let door = Some(Arc::new(self.start_warden(engine, &service.reach, host.network_mode.take()).await?));
             self.server.iter().for_each(|server| server.set_place(Place { port, door: door.clone() }));
         }
-        host.network_mode = self.keeper_id.get().map(|id| format!("container:{id}"));
+        host.network_mode = self.warden_id.get().map(|id| format!("container:{id}"));
         host.cap_add = Some(CAPABILITIES.map(str::to_owned).into());
         // As PID 1, a program without a handler would ignore SIGTERM.
         host.init = Some(true);
@@ -61,7 +61,7 @@ impl Container {
         Ok(())
     }
 
-    pub(super) async fn start_keeper(
+    pub(super) async fn start_warden(
         &self,
         engine: &Shared,
         reach: &[IpNet],
@@ -73,12 +73,12 @@ impl Container {
         let prepared = spawn_blocking(move || {
             let uplink =
                 Uplink::Docker { socket: [spec::SOCKET_FOLDER, API_SOCKET].iter().collect(), user: spec::owner() };
-            Ok((folder.listen_for_api(spec::owner())?, keeper::arguments(uplink, &reach)?))
+            Ok((folder.listen_for_api(spec::owner())?, warden::arguments(uplink, &reach)?))
         });
         let (listener, command) = prepared.await.unwrap_or_else(|error| Err(error.into())).map_err(failed)?;
-        let body = spec::keeper_body(&engine.config, engine.flavour, image, command.into(), &self.folder, network);
+        let body = spec::warden_body(&engine.config, engine.flavour, image, command.into(), &self.folder, network);
         let id = engine.api.create(&format!("{}-network", engine.owner.name(&self.id)), body).await?;
-        engine.api.start(self.keeper_id.get_or_init(|| id)).await?;
+        engine.api.start(self.warden_id.get_or_init(|| id)).await?;
         let open = async {
             let stream = timeout(door::PATIENCE, listener.accept()).await??.0.into_std()?;
             spawn_blocking(|| Door::open(stream)).await?

@@ -19,7 +19,7 @@ use super::Records;
 use super::local::{Found, Wanted};
 use super::merging::Merging;
 use crate::context::activation_id::Mark;
-use crate::peers::{Client, RecordKeepers};
+use crate::peers::{Client, RecordSources};
 
 /// How long a peer may take to begin its answer.
 const ANSWER: Duration = Duration::from_secs(2);
@@ -143,7 +143,7 @@ impl Records {
             return Ok(Gathered { found, unanswered });
         }
         if scope.all_nodes {
-            let RecordKeepers { to_ask, silent } = self.record_keepers().await;
+            let RecordSources { to_ask, silent } = self.record_sources().await;
             let (mut round, mut others): (Vec<_>, Vec<_>) =
                 to_ask.into_iter().partition(|(peer, ..)| Mark::of(peer).is_on(id));
             let mut turn = None;
@@ -195,7 +195,7 @@ impl Records {
 
     async fn any_peer_has(&self, namespace: &str, wanted: &Wanted, fits: impl Fn(&Found) -> bool) -> bool {
         let _turn = self.turns.abandoned.acquire().await;
-        let peers = stream::iter(self.record_keepers().await.to_ask);
+        let peers = stream::iter(self.record_sources().await.to_ask);
         let answers = peers.map(|peer| self.ask_for_records(peer, namespace, wanted.clone(), ANSWER));
         answers.buffer_unordered(AT_ONCE).any(|found| std::future::ready(found.as_ref().is_some_and(&fits))).await
     }
@@ -348,15 +348,15 @@ impl Records {
             return Ok((None, vec![Place::Here], Vec::new()));
         }
         let turn = self.turns.for_caller().await?;
-        let RecordKeepers { to_ask, silent } = self.record_keepers().await;
+        let RecordSources { to_ask, silent } = self.record_sources().await;
         let peers = to_ask.into_iter().map(|(peer, epoch, client)| Place::Peer(peer, epoch, client));
         Ok((Some(turn), std::iter::once(Place::Here).chain(peers).collect(), silent))
     }
 
     /// Waits for the mesh first, since a node that has just started may not know any peers yet.
-    async fn record_keepers(&self) -> RecordKeepers {
+    async fn record_sources(&self) -> RecordSources {
         self.membership.wait_for_mesh().await;
-        self.membership.peers().record_keepers(self.context.config().store.retention_age)
+        self.membership.peers().record_sources(self.context.config().store.retention_age)
     }
 }
 

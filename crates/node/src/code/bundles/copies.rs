@@ -1,4 +1,4 @@
-//! Keeps each bundle at several nodes, on the same occasions as other code. The keepers follow from the action's name
+//! Keeps each bundle at several nodes, on the same occasions as other code. The depots follow from the action's name
 //! instead of the hash, so a new revision goes to the nodes that have most of its pieces.
 
 use std::collections::BTreeMap;
@@ -71,11 +71,11 @@ impl Bundles {
         Ok(())
     }
 
-    pub(super) fn is_keeper(&self, used: &BundleUse, peers: &[NodeId]) -> bool {
+    pub(super) fn is_depot(&self, used: &BundleUse, peers: &[NodeId]) -> bool {
         used.actions.iter().any(|action| keeps(self.files.context.id(), action, peers))
     }
 
-    /// Whether most of its keepers confirm that they have the bundle.
+    /// Whether most of its depots confirm that they have the bundle.
     pub(super) async fn is_kept_elsewhere(&self, id: &BundleId, used: &BundleUse, peers: &[NodeId]) -> bool {
         let Some(action) = used.actions.first() else { return false };
         let asked =
@@ -83,7 +83,7 @@ impl Bundles {
         join_all(asked).await.iter().flatten().filter(|reply| reply.is_kept).count() > COPIES / 2
     }
 
-    /// The peers that may be keepers.
+    /// The peers that may be depots.
     pub(super) fn able_peers(&self) -> Vec<NodeId> {
         let able = self.files.membership.peers().folders(|peer| peer.stays() && peer.about.has_bundles);
         able.into_keys().filter(|peer| !self.files.is_starved(peer)).collect()
@@ -104,7 +104,7 @@ impl Bundles {
         let Ok(in_use) = self.newest_first().await else { return false };
         let (peers, mut has_all) = (self.able_peers(), true);
         for (id, used) in in_use {
-            if !self.is_keeper(&used, &peers) || self.is_whole(&id) {
+            if !self.is_depot(&used, &peers) || self.is_whole(&id) {
                 continue;
             }
             match self.keep(id, None).await {

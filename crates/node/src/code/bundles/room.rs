@@ -19,14 +19,14 @@ use crate::code::unused::UNUSED_CODE;
 const ABANDONED: Duration = Duration::from_secs(600);
 /// The most bundles of one namespace that no action has.
 const MOST_UPLOADS: usize = 32;
-/// The most copies about which one search for room asks their keepers.
+/// The most copies about which one search for room asks their depots.
 const MOST_SPARES: usize = 64;
 
 /// The order in which bundles give way. One that fits no rank stays.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Rank {
     Abandoned,
-    /// Its keepers have it, and this node is none of them.
+    /// Its depots have it, and this node is none of them.
     Spare,
     /// It gives way only within its namespace.
     Upload,
@@ -136,7 +136,7 @@ impl Bundles {
     async fn spares(&self) -> Result<BTreeSet<BundleId>, Unavailable> {
         let (mut copies, peers) = (Vec::from_iter(self.in_use().await?), self.able_peers());
         copies.retain(|(id, used)| {
-            used.is_published && !self.is_keeper(used, &peers) && self.store().bundle(id).is_some()
+            used.is_published && !self.is_depot(used, &peers) && self.store().bundle(id).is_some()
         });
         copies.sort_by_cached_key(|(id, _)| self.notes.of(id).wanted);
         let asked =

@@ -35,8 +35,8 @@ pub(in crate::code) struct Parts<'a> {
 }
 
 impl<'a> Parts<'a> {
-    pub(in crate::code) fn new(files: &'a Arc<CodeFiles>, namespace: &'a str, keeper: Option<NodeId>) -> Self {
-        Self { files, namespace, sender: Mutex::new(keeper) }
+    pub(in crate::code) fn new(files: &'a Arc<CodeFiles>, namespace: &'a str, known_at: Option<NodeId>) -> Self {
+        Self { files, namespace, sender: Mutex::new(known_at) }
     }
 
     /// Downloads a part without storing it.
@@ -90,7 +90,7 @@ impl<'a> Parts<'a> {
             };
             let Err(why) = outcome else {
                 // Of two senders, the one that was asked first has failed.
-                *self.sender() = senders.into_iter().min_by_key(|peer| Some(peer) == download.keeper.as_ref());
+                *self.sender() = senders.into_iter().min_by_key(|peer| Some(peer) == download.known_at.as_ref());
                 return outcome;
             };
             if why == Unavailable::Damaged {

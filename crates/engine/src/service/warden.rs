@@ -1,9 +1,9 @@
 //! `__network`: the process that holds a service's own network, outside its container.
 //!
-//! The network has its firewall before the program joins it, and takes no connection from outside. The keeper hands the
+//! The network has its firewall before the program joins it, and takes no connection from outside. The warden hands the
 //! agent unconnected sockets of that network, so no byte of a request passes through here.
 //!
-//! The keeper first writes a line of JSON that says whether the network is up. Then it answers questions of one byte,
+//! The warden first writes a line of JSON that says whether the network is up. Then it answers questions of one byte,
 //! and exits when the agent closes the connection or dies.
 
 use std::io::{self, IoSlice, Read, Write};
@@ -24,7 +24,7 @@ use tokio::net::TcpSocket;
 use super::pasta::{self, Pasta};
 use super::{firewall, listeners, resolvers};
 
-/// The subcommand that runs the keeper.
+/// The subcommand that runs the warden.
 pub const COMMAND: &str = "__network";
 
 pub(super) const IPV4_SOCKET: u8 = b'4';
@@ -36,9 +36,9 @@ const DOCKERS_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 /// Who connects the network to the outside.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Uplink {
-    /// The keeper makes the network, and runs this program. Its stdin is the connection to the agent.
+    /// The warden makes the network, and runs this program. Its stdin is the connection to the agent.
     Pasta(PathBuf),
-    /// The keeper runs in a container. It connects to the agent's socket as this user and group.
+    /// The warden runs in a container. It connects to the agent's socket as this user and group.
     Docker { socket: PathBuf, user: (u32, u32) },
 }
 
@@ -50,7 +50,7 @@ struct Plan {
     reach: Vec<IpNet>,
 }
 
-/// The arguments with which this program is a keeper.
+/// The arguments with which this program is a warden.
 pub(crate) fn arguments(uplink: Uplink, reach: &[IpNet]) -> io::Result<[String; 2]> {
     let host = getifaddrs()?.filter_map(|interface| {
         let address = interface.address?;
