@@ -1,7 +1,7 @@
 //! An agent that crashes, on a real engine. Its containers outlive it, but its leases don't.
 
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use embermesh_proto::v1;
 use embermesh_proto::v1::mesh_client::MeshClient;
