@@ -1,6 +1,6 @@
 //! One node's protocol state, and the steps it takes.
 //!
-//! The state is in `parts`. Each file below has the rules of one subject, which span those parts:
+//! The state is in `parts`, and `views` answers questions about it. Each file below has the rules of one subject:
 //!
 //! | file | subject |
 //! | --- | --- |
@@ -14,21 +14,20 @@
 //! | `engine` | own containers coming up, pausing, ending |
 //! | `intents` | the owner's side of intents |
 //! | `vetoes` | the peers' side |
-//! | `prices` | what an action costs to start and to resume |
-//! | `bundles` | what it costs to fetch large code, and the starts that wait for it |
+//! | `prices` | how prices are measured, and passed between nodes |
+//! | `bundles` | starts that wait for large code |
 //! | `demand` | whether another container will have work |
 //! | `ahead` | starts for which no call waits at their node |
 //! | `successors` | containers that serve through a drain until they are replaced |
-//! | `victims` | the order in which paused containers are evicted |
 //! | `claims` | starts and resumes that wait for memory or the engine |
-//! | `memory` | what containers are charged, and how soon it could be had back |
+//! | `memory` | what containers are charged |
 //! | `reclaim` | which containers are paused or removed to make room |
 //! | `sleep` | which paused containers go to swap, and their wakes |
 //! | `turns` | whose claim goes first, and which backlog gives way |
 //! | `starts` | whether an action may be started here, and its start |
 //! | `cells` | containers that are started ahead of their code |
 //! | `permits` | own containers within the limits of the whole mesh |
-//! | `placing` | which nodes may run an action |
+//! | `placing` | actions that may not run here, or nowhere |
 //! | `min_warm` | containers that are started ahead and kept |
 //! | `trials` | containers of revisions that are not published yet |
 //! | `causes` | why a start was needed, or a call refused |
@@ -37,7 +36,7 @@
 //! | `fitness` | the roles that a sick node loses |
 //! | `adverts` | what this node advertises, and in which gossip slot |
 //! | `drain` | ending work on this node |
-//! | `view` | what the node shows of itself |
+//! | `inspect` | what the node shows of itself |
 
 mod acquire;
 mod action;
@@ -56,6 +55,7 @@ mod fitness;
 mod forecast;
 mod holder;
 mod home;
+mod inspect;
 mod intents;
 mod memory;
 mod min_warm;
@@ -76,8 +76,7 @@ mod successors;
 mod trials;
 mod turns;
 mod vetoes;
-mod victims;
-mod view;
+mod views;
 mod waiting;
 
 #[cfg(test)]
@@ -125,10 +124,11 @@ use action::{Action, Actions};
 use drain::Drain;
 use home::HomeStep;
 use successors::Succession;
+use views::{Costs, Hosts, Memory};
 
 pub use forecast::FORECAST_US;
+pub use inspect::{ContainerView, IntentView, LeaseView, UnfinishedView};
 pub use sleep::SleepView;
-pub use view::{ContainerView, IntentView, LeaseView, UnfinishedView};
 
 /// The protocol state of one node.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -623,6 +623,38 @@ impl Node {
 
     fn cfg(&self) -> &Config {
         &self.env.cfg
+    }
+
+    fn costs(&self) -> Costs<'_> {
+        let Self { now, actions, pool, env: Env { cfg, prices, estimates, .. }, .. } = self;
+        Costs { now: *now, cfg, actions, pool, prices, estimates }
+    }
+
+    fn hosts(&self) -> Hosts<'_> {
+        let Self { id, peers, quotas, backlog, env: Env { profile, missing_bytes, .. }, .. } = self;
+        let is_draining = self.drain.is_some();
+        Hosts { id, profile, is_draining, peers, quotas, verdicts: self.fitness.verdicts(), backlog, missing_bytes }
+    }
+
+    fn memory(&self) -> Memory<'_> {
+        let Self { id, now, actions, pool, cells, claims, swap, quotas, peers, env: Env { cfg, keep, .. }, .. } = self;
+        let is_draining = self.drain.is_some();
+        let costs = self.costs();
+        Memory {
+            id,
+            now: *now,
+            cfg,
+            is_draining,
+            costs,
+            actions,
+            pool,
+            cells,
+            claims,
+            swap,
+            quotas,
+            peers,
+            keep: &**keep,
+        }
     }
 
     fn next_arrival(&mut self) -> u64 {

@@ -33,7 +33,7 @@ use std::sync::Arc;
 
 use crate::aside::Aside;
 use crate::config::Config;
-use crate::ids::{ActionId, Epoch, NodeId};
+use crate::ids::{ActionId, ActionSpec, Epoch, NodeId};
 use crate::policy::{Configured, Entitled, Entitlement, TenantView};
 use crate::time::{Micros, Time};
 use account::Account;
@@ -215,6 +215,20 @@ impl Quotas {
             tenant.account.set_limits(limits, shared);
             tenant.serve_table(shared);
         });
+    }
+
+    /// Whether any limit counts the action's containers.
+    pub(crate) fn is_limited(&self, spec: &ActionSpec) -> bool {
+        self.counts_containers(spec) || self.counts_memory(spec)
+    }
+
+    pub(crate) fn counts_containers(&self, spec: &ActionSpec) -> bool {
+        let of_namespace = || self.most(spec.action.namespace(), &Resource::Containers);
+        spec.constraints.instances.or_else(of_namespace).is_some()
+    }
+
+    pub(crate) fn counts_memory(&self, spec: &ActionSpec) -> bool {
+        self.most(spec.action.namespace(), &Resource::Memory).is_some()
     }
 
     pub fn limits(&self, namespace: &str) -> Option<&Limits> {

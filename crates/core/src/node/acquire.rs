@@ -4,7 +4,6 @@
 use super::home::HomeStep;
 use super::reserve::{MOST_PROBES, MOST_STARTERS};
 use super::{Action, Node, Timer};
-use crate::container::{Container, Lifecycle, STUCK_CALL_US};
 use crate::ids::{ActionId, NodeId};
 use crate::output::{Fit, Refusal};
 use crate::parts::claims::Outlook;
@@ -55,17 +54,12 @@ impl Supply {
     }
 }
 
-/// When to stop counting on a start, pause or resume. On a busy machine each may take several times its estimate.
-pub(super) fn overdue_after(start_us: Micros) -> Micros {
-    start_us.saturating_mul(4).max(2 * SECOND)
-}
-
 impl Node {
     /// Serves one action: queues first, then peers that wait, then looks for more slots.
     pub(super) fn serve(&mut self, name: &ActionId) {
         let is_at_rest = |a: &Action| a.queue.is_empty() && a.waiting.is_empty() && a.saturated_since.is_none();
         let Some(action) = self.actions.get(name) else { return };
-        let lacks_warmth = self.lacks_warmth(action);
+        let lacks_warmth = action.lacks_warmth(&self.pool, self.now);
         if is_at_rest(action) && !lacks_warmth {
             return;
         }
@@ -99,7 +93,7 @@ impl Node {
         let (queued, supply) = (action.queue.len() as u32, self.supply(action));
         let needed = queued.saturating_sub(supply.reserving);
 
-        let (ahead, can_resume) = (supply.under_way + supply.planned, self.has_unclaimed_paused(action));
+        let (ahead, can_resume) = (supply.under_way + supply.planned, self.memory().has_unclaimed_paused(action));
         // While one claim depends on the end of a run, a second would gain nothing.
         let may_claim = needed > ahead
             && self.claims.of(&action.spec.action, &action.claims).all(|c| c.outlook.is_coming())
@@ -111,9 +105,9 @@ impl Node {
         let demand_us = self.demand_us(action, &supply, ahead);
         let here = resume.or(start.filter(|cost| *cost < demand_us));
         // A first container is started where a Reserve waits for it.
-        let spreads = self.is_slow(action)
+        let spreads = self.costs().is_slow(action)
             && !can_resume
-            && (self.start_us(action) + 1..Micros::MAX).contains(&demand_us)
+            && (self.costs().start_us(action) + 1..Micros::MAX).contains(&demand_us)
             && needed
                 > ahead + self.starts_asked(action).map(|(_, starts)| starts * action.spec.concurrency).sum::<u32>();
         match (needed > 0).then(|| self.best_candidate(name, &supply)).flatten() {
@@ -190,21 +184,21 @@ impl Node {
 
     pub(super) fn supply(&self, action: &Action) -> Supply {
         let mut supply = Supply::default();
-        for (_, container) in self.current(action) {
+        for (_, container) in action.current(&self.pool) {
             if container.takes_work() {
                 supply.slots += container.slots.saturating_sub(container.streams());
-            } else if self.is_under_way(container) {
+            } else if self.costs().is_under_way(container) {
                 supply.under_way += container.slots;
             }
         }
         let asks_home = matches!(action.home, HomeStep::Asked { .. }) || self.expects_permit(&action.spec.action);
         let is_soon = |outlook: Outlook| {
-            outlook.is_coming() || outlook.wait_us().is_some_and(|wait_us| wait_us <= self.start_us(action))
+            outlook.is_coming() || outlook.wait_us().is_some_and(|wait_us| wait_us <= self.costs().start_us(action))
         };
         let soon =
             self.claims.of(&action.spec.action, &action.claims).filter(|claim| is_soon(claim.outlook)).count() as u32;
         supply.planned = (action.claims.count() + u32::from(asks_home)) * action.spec.concurrency;
-        let starts_soon = asks_home && is_soon(self.outlook_for(action));
+        let starts_soon = asks_home && is_soon(self.memory().outlook_for(action));
         supply.coming = supply.under_way + (soon + u32::from(starts_soon)) * action.spec.concurrency;
         let takes_next = |owner: &NodeId| self.peers.takes(owner, self.backlog.next_bytes(&action.queue));
         let held = self.held.slots(&action.held, &action.spec.revision, self.now, takes_next);
@@ -216,68 +210,42 @@ impl Node {
             self.requests.reserves(&action.asked).filter(expected).map(OutReserve::slots_for_queue).sum();
         let own = action.containers.iter().filter_map(|number| self.pool.get(*number)?.busy_since());
         let leased = self.requests.running_since(&action.asked);
-        let (mean_us, age_us) = (self.run_us(action), own.chain(leased).min().map_or(0, |since| self.now.since(since)));
+        let (mean_us, age_us) =
+            (self.costs().run_us(action), own.chain(leased).min().map_or(0, |since| self.now.since(since)));
         supply.service_us = mean_us.max(age_us);
-        if self.is_slow(action) {
+        if self.costs().is_slow(action) {
             supply.at_peers = self.slots_at_peers(action).values().sum::<u32>().saturating_sub(held + supply.reserving);
             supply.done_us = if age_us < mean_us { age_us } else { 0 };
-            supply.ready_in_us = self.ready_in_us(action);
+            supply.ready_in_us = self.costs().ready_in_us(action);
         }
         if supply.coming > 0 {
-            supply.ready_in_us += self.own_fetch_us(action);
+            supply.ready_in_us += self.hosts().own_fetch_us(action);
         }
         supply
     }
 
-    /// When the next own container will be ready. One that is late may need a quarter of its start more.
-    pub(super) fn ready_in_us(&self, action: &Action) -> Micros {
-        let start_us = self.start_us(action);
-        let left_us = |c: &Container| start_us.checked_sub(self.now.since(c.created_at)).unwrap_or(start_us / 4);
-        let coming = self.current(action).filter(|(_, c)| self.is_under_way(c) || c.state() == Lifecycle::Paused);
-        coming.map(|(_, c)| if c.is_starting() { left_us(c) } else { 0 }).min().unwrap_or(start_us)
-    }
-
-    /// Whether a container will have slots soon. An engine that hangs in a pause or a resume is not waited for.
-    pub(super) fn is_under_way(&self, container: &Container) -> bool {
-        match container.state() {
-            Lifecycle::Starting | Lifecycle::Initializing => true,
-            Lifecycle::Pausing | Lifecycle::Resuming => {
-                let start_us = self.actions.get(&container.action).map_or(0, |action| self.start_us(action));
-                self.now.since(container.since) < overdue_after(start_us).min(STUCK_CALL_US)
-            }
-            _ => false,
-        }
-    }
-
-    pub(super) fn has_unclaimed_paused(&self, action: &Action) -> bool {
-        self.resumable(action).nth(action.claims.count() as usize).is_some()
-    }
-
-    /// How long a new claim of the action would wait for memory.
-    pub(super) fn memory_wait_us(&self, action: &Action) -> Micros {
-        self.outlook_for(action).wait_us().unwrap_or(self.cfg().max_memory_wait_us)
-    }
-
     fn resume_cost(&self, action: &Action) -> Micros {
-        let sleeper = self.resumable(action).nth(action.claims.count() as usize).filter(|(_, c)| c.is_asleep());
-        self.memory_wait_us(action) + sleeper.map_or_else(|| self.resume_us(action), |(_, c)| self.wake_us(c))
+        let sleeper =
+            self.memory().resumable(action).nth(action.claims.count() as usize).filter(|(_, c)| c.is_asleep());
+        self.memory().memory_wait_us(action)
+            + sleeper.map_or_else(|| self.costs().resume_us(action), |(_, c)| self.costs().wake_us(c))
     }
 
     /// A start here, behind those ahead of it. One that displaces containers costs at least the window for that, and
     /// their slow starts. Those may never be needed, so they count for one own start at most.
     fn start_cost(&self, action: &Action) -> Micros {
         let rounds = 1 + (self.pool.starting() + self.claims.queued().len()) / self.cfg().parallel_starts;
-        let (fit, start_us) = (self.own_fit(action), self.start_us(action));
+        let (fit, start_us) = (self.own_fit(action), self.costs().start_us(action));
         let eviction_us = if fit == Fit::Ready { 0 } else { self.cfg().urgent_window_us };
         let displaced_us = fit.loss_us().unwrap_or(0).min(start_us);
-        let waits_us = self.memory_wait_us(action).max(eviction_us) + self.own_fetch_us(action);
+        let waits_us = self.memory().memory_wait_us(action).max(eviction_us) + self.hosts().own_fetch_us(action);
         start_us.saturating_mul(rounds as u64) + waits_us + displaced_us
     }
 
     /// How well another container of the action would fit into this node.
     pub(super) fn own_fit(&self, action: &Action) -> Fit {
         if self.may_start(&action.spec.action) {
-            self.room_for(action.spec.memory_mb).fit(action.spec.memory_mb)
+            self.memory().room_for(action.spec.memory_mb).fit(action.spec.memory_mb)
         } else {
             Fit::TooSmall
         }

@@ -14,6 +14,7 @@ use super::successors::Predecessors;
 use super::trials::Trial;
 use crate::aside::Aside;
 use crate::cause::ColdCause;
+use crate::container::Container;
 use crate::ids::{ActionHash, ActionId, ActionSpec, NodeId};
 use crate::parts::PerAction;
 use crate::parts::backlog::Queue;
@@ -21,7 +22,7 @@ use crate::parts::claims::Claimed;
 use crate::parts::held_leases::Held;
 use crate::parts::lines::Line;
 use crate::parts::own_adverts::Published;
-use crate::parts::pool::Containers;
+use crate::parts::pool::{Containers, Pool};
 use crate::parts::requests::Asked;
 use crate::time::{Micros, Time};
 
@@ -92,6 +93,22 @@ impl Action {
         }
     }
 
+    /// Own containers of the action's newest revision, oldest first, with their numbers.
+    pub(super) fn current<'n>(&'n self, pool: &'n Pool) -> impl Iterator<Item = (u64, &'n Container)> {
+        pool.of(&self.containers).filter(|(_, container)| container.revision == self.spec.revision)
+    }
+
+    /// The own containers of the newest revision that are not ending, oldest first.
+    pub(super) fn staying<'n>(&'n self, pool: &'n Pool) -> impl Iterator<Item = (u64, &'n Container)> {
+        self.current(pool).filter(|(_, container)| !container.is_ending())
+    }
+
+    pub(super) fn lacks_warmth(&self, pool: &Pool, now: Time) -> bool {
+        let share = if self.trial == Some(Trial::Passed) { 0 } else { self.warmth.share };
+        let wanted = share.max(self.forecast.keeps_one.into()).max(self.warmth.asked(now));
+        wanted > 0 && !self.deleted && self.staying(pool).count() < wanted as usize
+    }
+
     pub(super) fn new(spec: Arc<ActionSpec>, hash: ActionHash) -> Self {
         Self {
             price_key: spec.action.price_key(),
@@ -152,6 +169,15 @@ impl Actions {
     /// Those of the chosen actions for which own activations wait.
     pub(super) fn with_queue(&self, which: impl Fn(&Action) -> bool) -> Vec<ActionId> {
         self.by_name.iter().filter(|(_, a)| !a.queue.is_empty() && which(a)).map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Own activations and peers that wait for the action, or the user who waits for its trial.
+    pub(super) fn calls_waiting(&self, name: &ActionId) -> usize {
+        self.get(name).map_or(0, |action| {
+            action.queue.len()
+                + action.waiting.len()
+                + usize::from(action.trial == Some(Trial::Open) && !action.deleted && action.containers.is_empty())
+        })
     }
 
     /// Not for `spec` and `hash`, which [`Self::revise`] changes.

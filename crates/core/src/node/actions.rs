@@ -2,18 +2,12 @@
 
 use std::sync::Arc;
 
-use super::{Action, HomeStep, Node, Timer};
-use crate::container::Container;
+use super::{HomeStep, Node, Timer};
 use crate::ids::{ActionId, ActionSpec, ActivationId, Revision};
 use crate::output::{Denial, Refusal};
 use crate::parts::backlog::Search;
 
 impl Node {
-    /// Own containers of the action's newest revision, oldest first, with their numbers.
-    pub(super) fn current<'n>(&'n self, action: &'n Action) -> impl Iterator<Item = (u64, &'n Container)> {
-        self.pool.of(&action.containers).filter(|(_, container)| container.revision == action.spec.revision)
-    }
-
     pub(super) fn handle_changed(&mut self, spec: Arc<ActionSpec>) {
         self.want_cells(&spec, 0);
         let (name, asks) = (spec.action.clone(), &spec.constraints);

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::Node;
-use super::sleep::LEAST_MB;
+use super::views::LEAST_SLEEPER_MB;
 use crate::container::{Container, Lifecycle};
 use crate::history::Fact;
 use crate::ids::ActionSpec;
@@ -16,11 +16,11 @@ impl Node {
         let in_budget_mb = swap_mb.min(spec.memory_mb).min(self.cfg().swap_mb - self.pool.swap_mb());
         let paused_mb = paused_mb.map(|paused_mb| paused_mb + swap_mb - in_budget_mb);
         let charge_mb = paused_mb.map_or(spec.memory_mb, |paused_mb| paused_mb.min(spec.memory_mb));
-        let fits = charge_mb <= self.vacant_mb(None) && spec.memory_mb <= self.cfg().memory_mb;
+        let fits = charge_mb <= self.memory().vacant_mb(None) && spec.memory_mb <= self.cfg().memory_mb;
         let newest = self.actions.get(&spec.action).is_none_or(|a| !a.deleted && a.spec.revision <= spec.revision);
         // The permits of an earlier epoch may have gone to another node.
-        let belongs = self.belongs_here(&spec) && !self.is_limited(&spec);
-        if !fits || swap_mb - in_budget_mb >= LEAST_MB || !newest || !belongs || self.drain.is_some() {
+        let belongs = self.hosts().belongs_here(&spec) && !self.quotas.is_limited(&spec);
+        if !fits || swap_mb - in_budget_mb >= LEAST_SLEEPER_MB || !newest || !belongs || self.drain.is_some() {
             return self.emit(Output::DiscardFound { found });
         }
         let name = spec.action.clone();

@@ -27,7 +27,7 @@ impl Node {
         let (hash, advert) = (action.hash, self.advert_for(action));
         let refresh = match self.own_adverts.refresh(action.published, advert, self.now, self.cfg()) {
             // A list can't tell peers whether a container is there already, which matters if its start is slow.
-            Refresh::List if advert.containers() > advert.paused && self.is_slow(action) => {
+            Refresh::List if advert.containers() > advert.paused && self.costs().is_slow(action) => {
                 self.vacate_advert_slot().map_or(Refresh::List, |slot| Refresh::Publish { slot })
             }
             refresh => refresh,
@@ -67,9 +67,9 @@ impl Node {
     fn vacate_advert_slot(&mut self) -> Option<usize> {
         let advertised = self.own_adverts.published().filter_map(|(hash, _)| self.actions.with_hash(hash));
         let is_awake =
-            |action: &Action| self.current(action).any(|(_, container)| container.state() != Lifecycle::Paused);
+            |action: &Action| action.current(&self.pool).any(|(_, container)| container.state() != Lifecycle::Paused);
         let action = advertised
-            .filter(|action| !is_awake(action) || !self.is_slow(action))
+            .filter(|action| !is_awake(action) || !self.costs().is_slow(action))
             .min_by_key(|action| is_awake(action))?;
         let (name, hash, slot) = (action.spec.action.clone(), action.hash, action.published?.slot());
         self.actions.change(&name, |action| action.published = None);
@@ -90,7 +90,7 @@ impl Node {
     fn advert_for(&self, action: &Action) -> Advert {
         let mut advert = Advert::default();
         let mut free = 0;
-        for (_, container) in self.current(action) {
+        for (_, container) in action.current(&self.pool) {
             match container.state() {
                 Lifecycle::Warm => advert.warm += 1,
                 Lifecycle::Paused | Lifecycle::Pausing => advert.paused += 1,
@@ -119,7 +119,7 @@ impl Node {
             return;
         }
         let used = |action: &&Action| {
-            self.current(action).map(|(_, c)| if c.unused() { c.idle_since } else { self.now }).max()
+            action.current(&self.pool).map(|(_, c)| if c.unused() { c.idle_since } else { self.now }).max()
         };
         if let Some(next) = self.own_adverts.listed().filter_map(|hash| self.actions.with_hash(hash)).max_by_key(used) {
             self.touch(&next.spec.action.clone());

@@ -8,7 +8,6 @@ use super::{Action, Node};
 use crate::ids::{ActionId, ActionSpec, IntentId, NodeId};
 use crate::message::StartAhead;
 use crate::output::{Fit, Output};
-use crate::parts::peer_view::Peer;
 use crate::time::{Micros, SECOND, Time};
 
 /// The time that calls must lose beyond one start. It stands for the memory of the new copy.
@@ -24,16 +23,6 @@ pub(super) struct AskedAhead {
 }
 
 impl Node {
-    /// The peers that could start a container of the action.
-    pub(super) fn hosts<'n>(&'n self, action: &'n Action) -> impl Iterator<Item = (&'n NodeId, &'n Peer)> {
-        self.peers.serving().filter(|(name, peer)| {
-            peer.starts_ahead()
-                && !self.shuns(name, &action.spec)
-                && self.may_host(peer, action)
-                && peer.profile.as_ref().is_none_or(|profile| profile.has_runtime(&action.spec))
-        })
-    }
-
     /// For each peer, the starts asked of it that are on their way, or too recent for gossip to show.
     pub(super) fn starts_asked<'n>(&'n self, action: &'n Action) -> impl Iterator<Item = (&'n NodeId, u32)> {
         action.asked_ahead.iter().map(|(peer, asked)| {
@@ -45,26 +34,31 @@ impl Node {
 
     /// Has a peer start the next container, if it fits better there, or loads beside fewer others. Returns whether it did.
     pub(super) fn start_at_better_host(&mut self, name: &ActionId, demand_us: Micros) -> bool {
-        let Some(action) = self.actions.get(name).filter(|action| !self.is_limited(&action.spec)) else { return false };
+        let Some(action) = self.actions.get(name).filter(|action| !self.quotas.is_limited(&action.spec)) else {
+            return false;
+        };
         let rounds = |starts: u32| Reverse(starts as usize / self.cfg().parallel_starts);
-        let own_starts = self.current(action).filter(|(_, c)| c.is_starting()).count() as u32 + action.claims.count();
+        let own_starts =
+            action.current(&self.pool).filter(|(_, c)| c.is_starting()).count() as u32 + action.claims.count();
         let (fit, wishes) = (self.own_fit(action), self.wishes(&action.spec));
         let own = (
             (fit > Fit::Busy, self.profile().preference(wishes), fit),
             rounds(own_starts),
-            Reverse(self.own_fetch_us(action)),
+            Reverse(self.hosts().own_fetch_us(action)),
         );
-        let ranked = self.hosts(action).filter_map(|(name, peer)| {
+        let ranked = self.hosts().starters(action).filter_map(|(name, peer)| {
             let advert = self.peers.advert(name, action.hash).unwrap_or_default();
             let starts = self.starts_asked(action).find(|(other, _)| *other == name).map_or(0, |(_, starts)| starts);
-            let asked =
-                action.asked_ahead.get(name).filter(|asked| self.now.since(asked.at) < 4 * self.start_us(action));
+            let asked = action
+                .asked_ahead
+                .get(name)
+                .filter(|asked| self.now.since(asked.at) < 4 * self.costs().start_us(action));
             let unseen = asked.map_or(0, |asked| asked.containers.saturating_sub(advert.containers()));
             let has_declined = unseen > 0 && asked.is_some_and(|a| self.now.since(a.at) >= self.cfg().news_within_us());
-            let fetch_us = self.fetch_us(name, &action.spec);
-            let pays = self.start_us(action) + fetch_us < demand_us;
+            let fetch_us = self.hosts().fetch_us(name, &action.spec);
+            let pays = self.costs().start_us(action) + fetch_us < demand_us;
             let rank = (
-                self.rank(peer, action, u64::from(unseen) * action.spec.memory_mb),
+                self.hosts().rank(peer, action, u64::from(unseen) * action.spec.memory_mb),
                 rounds(advert.starting.saturating_add(unseen)),
                 Reverse(fetch_us),
             );
@@ -75,7 +69,8 @@ impl Node {
             };
             (pays && !has_declined && rank.0.0 && rank > own).then_some((rank, name, next))
         });
-        let best = ranked.max_by_key(|(rank, name, _)| (self.is_in_own_zone(name), *rank, action.hash.weight(name)));
+        let best =
+            ranked.max_by_key(|(rank, name, _)| (self.hosts().is_in_own_zone(name), *rank, action.hash.weight(name)));
         let Some((peer, next)) = best.map(|(_, peer, next)| (peer.clone(), next)) else { return false };
         self.actions.change(name, |action| action.asked_ahead.extend([(peer.clone(), next)]));
         self.send_start_ahead(peer, name, next.containers, None);
@@ -105,16 +100,11 @@ impl Node {
 
     /// Whether calls have lost more time than one more container here costs, with the slow starts that it would displace.
     pub(super) fn copy_pays(&self, action: &Action, lost_us: Micros) -> bool {
-        let gain_us = lost_us.saturating_sub(COPY_US + self.start_us(action) + self.own_fetch_us(action));
+        let gain_us =
+            lost_us.saturating_sub(COPY_US + self.costs().start_us(action) + self.hosts().own_fetch_us(action));
         gain_us > 0
             && self.own_fit(action).loss_us().is_some_and(|loss_us| loss_us < gain_us)
-            && self.suits_best(action)
-    }
-
-    /// Whether the action prefers no peer with room to this node.
-    pub(super) fn suits_best(&self, action: &Action) -> bool {
-        let own = self.profile().preference(self.wishes(&action.spec));
-        self.hosts(action).all(|(_, peer)| self.rank(peer, action, 0).1 <= own)
+            && self.hosts().suits_best(action)
     }
 
     /// Runs on leases have lost that much time on their links.

@@ -13,7 +13,7 @@ use crate::time::SECOND;
 impl Node {
     pub(super) fn cold_cause(&self, action: &Action) -> Arc<ColdCause> {
         let head = self.backlog.first_in(&action.queue);
-        let serves_here = self.current(action).any(|(_, c)| c.state().is_copy() || self.is_under_way(c));
+        let serves_here = action.current(&self.pool).any(|(_, c)| c.state().is_copy() || self.costs().is_under_way(c));
         let evicted = self.env.evictions.cause(action.hash, self.now);
         Arc::new(match head.and_then(|head| head.search.setback.0.clone()) {
             _ if serves_here || !action.held.is_empty() => ColdCause::AllBusy,
@@ -38,7 +38,7 @@ impl Node {
 
     fn lack_of(&self, action: &Action) -> Lack {
         let (name, needed_mb) = (&action.spec.action, action.spec.memory_mb);
-        let is_warm = self.current(action).any(|(_, c)| c.state() == Lifecycle::Warm);
+        let is_warm = action.current(&self.pool).any(|(_, c)| c.state() == Lifecycle::Warm);
         let instances = action.spec.constraints.instances.filter(|_| self.has_all_instances(action));
         if let Some(Refusal::NoCapacity { lack, .. }) = self.hopeless(action) {
             lack
@@ -52,8 +52,8 @@ impl Node {
             Lack::Slot
         } else if self.is_too_large(name) && self.peers.serving().all(|(_, peer)| peer.room.total_mb < needed_mb) {
             Lack::LargeNode
-        } else if self.current(action).any(|(_, c)| self.is_under_way(c))
-            || (self.may_start(name) && self.outlook_for(action).is_coming())
+        } else if action.current(&self.pool).any(|(_, c)| self.costs().is_under_way(c))
+            || (self.may_start(name) && self.memory().outlook_for(action).is_coming())
         {
             Lack::Engine
         } else {

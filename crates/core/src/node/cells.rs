@@ -2,7 +2,7 @@
 
 use super::{Node, Timer};
 use crate::container::Lifecycle;
-use crate::ids::{ActionSpec, CellKind};
+use crate::ids::ActionSpec;
 use crate::output::Output;
 use crate::parts::cells::Refill;
 use crate::time::{Micros, Time};
@@ -13,18 +13,12 @@ impl Node {
         (self.cells.ready(), self.cells.charged_mb())
     }
 
-    /// The memory that neither a container nor a cell holds, except the cell that a start of this kind would take.
-    pub(super) fn vacant_mb(&self, kind: Option<CellKind>) -> u64 {
-        let own_mb = self.cells.next_mb(kind);
-        (self.cfg().memory_mb + own_mb).saturating_sub(self.pool.charged_mb() + self.cells.charged_mb())
-    }
-
     /// Keeps at least one cell for this action's kind from now on, or `more` than so far.
     pub(super) fn want_cells(&mut self, spec: &ActionSpec, more: usize) {
         let Some(kind) = spec.cell_kind().filter(|kind| self.cfg().cell_runtimes.contains(&kind.runtime)) else {
             return;
         };
-        if self.belongs_here(spec) && self.cells.want(kind, more, self.now, &self.env.cfg) {
+        if self.hosts().belongs_here(spec) && self.cells.want(kind, more, self.now, &self.env.cfg) {
             self.arm_cells(self.now);
         }
     }
@@ -103,7 +97,7 @@ impl Node {
     }
 
     fn room_for_cells_mb(&self) -> u64 {
-        self.vacant_mb(None).min(self.cfg().cells_mb.saturating_sub(self.cells.charged_mb()))
+        self.memory().vacant_mb(None).min(self.cfg().cells_mb.saturating_sub(self.cells.charged_mb()))
     }
 
     fn remove_cell(&mut self, number: u64) {

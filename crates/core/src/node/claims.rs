@@ -6,9 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::memory::Survey;
 use super::reclaim::Plan;
-use super::turns::Holdings;
 use super::{Action, Node, Timer};
 use crate::container::{Container, Lifecycle};
 use crate::history::Fact;
@@ -29,7 +27,7 @@ impl Node {
     /// Makes a claim, or asks for its permit. Returns false if an earlier one is held back.
     pub(super) fn claim(&mut self, name: &ActionId) -> bool {
         let Some(action) = self.actions.get(name).filter(|_| !self.is_held_back(name)) else { return false };
-        let is_limited = self.is_limited(&action.spec);
+        let is_limited = self.quotas.is_limited(&action.spec);
         match is_limited.then(|| self.need_of(action)).flatten() {
             Some(need) if !self.may_want(action, need) => return false,
             Some(need) => self.quotas.want(name, Some(need)),
@@ -77,17 +75,17 @@ impl Node {
 
     /// Gives each claim its outlook. Stops at the first that can be met now.
     fn plan(&mut self) -> Next {
-        let (survey, holdings) = (self.survey(), self.holdings());
+        let (survey, holdings) = (self.memory().survey(), self.memory().holdings());
         self.claims.sort(|claim| holdings.place_of(claim));
         let mut starts = self.cfg().parallel_starts.saturating_sub(self.pool.starting());
-        let mut wakes = self.free_wakes();
+        let mut wakes = self.memory().free_wakes();
         let (mut plan, mut earlier, mut pinned_mb) = (Plan::default(), BTreeMap::new(), 0);
         // What the claims so far will get from runs that end. Later claims need not leave it free.
         let mut from_runs_mb = 0;
         for at in 0..self.claims.queued().len() {
             let claim = &self.claims.queued()[at];
             let nth = *earlier.entry(claim.action.clone()).and_modify(|nth| *nth += 1).or_insert(0);
-            let paused = self.actions.get(&claim.action).and_then(|action| self.resumable(action).nth(nth));
+            let paused = self.actions.get(&claim.action).and_then(|action| self.memory().resumable(action).nth(nth));
             let is_wake = paused.is_some_and(|(_, container)| container.is_asleep());
             let (paused, held_mb) = paused.map_or((None, 0), |(number, container)| (Some(number), container.charge_mb));
             let total_mb = plan.pause_for_mb + claim.memory_mb - held_mb;
@@ -97,10 +95,11 @@ impl Node {
             };
             let now_mb = total_mb - from_runs_mb;
             let kind = self.actions.get(&claim.action).and_then(|a| a.spec.cell_kind()).filter(|_| paused.is_none());
-            if may_begin && now_mb <= self.vacant_mb(kind) {
+            if may_begin && now_mb <= self.memory().vacant_mb(kind) {
                 return Next::Meet { at, paused };
             }
-            let outlook_of = |needed_mb| self.outlook(claim, needed_mb, pinned_mb + held_mb, &survey, &holdings);
+            let outlook_of =
+                |needed_mb| self.memory().outlook(claim, needed_mb, pinned_mb + held_mb, &survey, &holdings);
             let outlook = match outlook_of(now_mb) {
                 outlook if outlook.is_coming() || from_runs_mb == 0 => outlook,
                 _ if total_mb + pinned_mb + held_mb > survey.unused_mb => outlook_of(total_mb),
@@ -115,7 +114,7 @@ impl Node {
                     plan.remove_for_mb = now_mb;
                     plan.pinned.extend(paused.or(self.cells.of(kind).find(|cell| !plan.pinned.contains(cell))));
                 } else if let Some(short_mb @ 1..) = (total_mb + pinned_mb).checked_sub(survey.unused_mb)
-                    && let Some((_, freed_mb)) = self.runs_free(claim, short_mb, &holdings)
+                    && let Some((_, freed_mb)) = self.memory().runs_free(claim, short_mb, &holdings)
                 {
                     from_runs_mb = freed_mb.min(total_mb);
                 }
@@ -123,73 +122,6 @@ impl Node {
             self.claims.expect(at, outlook);
         }
         Next::Wait(plan)
-    }
-
-    /// When `total_mb` can be free, without removing paused containers of `pinned_mb`, which are to be resumed.
-    ///
-    /// One running container displaces many paused ones. So a claim first waits a little for a run that is about to end,
-    /// the longer the more containers it would evict.
-    fn outlook(&self, claim: &Claim, total_mb: u64, pinned_mb: u64, survey: &Survey, holdings: &Holdings) -> Outlook {
-        let Some(action) = self.actions.get(&claim.action) else { return Outlook::Unknown };
-        let start_us = self.start_us(action);
-        if total_mb <= survey.free_mb {
-            return Outlook::Coming(0);
-        } else if total_mb <= survey.ready_mb {
-            return Outlook::Coming(self.resume_us(action));
-        } else if total_mb + pinned_mb > survey.unused_mb {
-            let runs = self.runs_free(claim, total_mb + pinned_mb - survey.unused_mb, holdings);
-            return runs.map_or(Outlook::Unknown, |(runs_us, _)| Outlook::AfterRuns(runs_us));
-        }
-        let short_mb = total_mb - survey.ready_mb;
-        let more_victims = (short_mb - 1).checked_div(self.pool.mean_paused_mb()).unwrap_or(0);
-        // A call that will start cold is slow enough already.
-        let least_us = self.resumable(action).next().map_or(0, |_| self.cfg().urgent_window_us);
-        let price_us = least_us + more_victims * start_us / 8;
-        // The little that a sleeper holds is not worth its start, while any run may end.
-        let spares_sleepers =
-            total_mb + pinned_mb + self.sleepers_mb() > survey.unused_mb && survey.unused_mb < self.cfg().memory_mb;
-        let patience_us = match spares_sleepers {
-            true => self.cfg().max_memory_wait_us / 2,
-            false => price_us.min(self.cfg().max_memory_wait_us / 10),
-        };
-        let left_us = (claim.asked_at + patience_us).since(self.now);
-        // The claims ahead will run in the same memory, one after the other.
-        match self.runs_free(claim, short_mb.min(claim.memory_mb), holdings) {
-            _ if left_us == 0 => Outlook::Coming(self.cfg().urgent_window_us),
-            Some((runs_us, _)) if runs_us < left_us => Outlook::AfterRuns(runs_us),
-            _ if spares_sleepers => Outlook::AfterRuns(left_us),
-            // A claim ahead is about to become a run, which may be a short one.
-            _ if total_mb > claim.memory_mb => Outlook::AfterRuns(left_us.min(start_us)),
-            // The action's own runs may still work its backlog off.
-            _ if holdings.of_action(&claim.action) > 0 => Outlook::AfterRuns(left_us),
-            _ => Outlook::Coming(self.cfg().urgent_window_us),
-        }
-    }
-
-    /// The outlook of a claim that the action would make now.
-    pub(super) fn outlook_for(&self, action: &Action) -> Outlook {
-        let paused = self.resumable(action).nth(action.claims.count() as usize);
-        let held_mb = paused.map_or(0, |(_, container)| container.charge_mb);
-        let total_mb = self.claims.coming_mb() + action.spec.memory_mb - held_mb;
-        if total_mb <= self.free_mb() {
-            return Outlook::Coming(0);
-        }
-        self.outlook(&self.claims.draft(&action.spec, self.now), total_mb, held_mb, &self.survey(), &self.holdings())
-    }
-
-    /// The action's paused containers, the sleepers last. A peer can't have one whose removal has the last word.
-    pub(super) fn resumable<'n>(&'n self, action: &'n Action) -> impl Iterator<Item = (u64, &'n Container)> {
-        // A claim without a backlog is for one more container to keep warm.
-        let is_ahead =
-            action.claims.count() > 0 && self.lacks_warmth(action) && self.calls_waiting(&action.spec.action) == 0;
-        let stays = move |c: &Container| {
-            !is_ahead && (!action.queue.is_empty() || !c.intent.as_ref().is_some_and(|i| i.last_word))
-        };
-        let paused = move |is_asleep| {
-            self.current(action)
-                .filter(move |(_, c)| c.state() == Lifecycle::Paused && c.is_asleep() == is_asleep && stays(c))
-        };
-        paused(false).chain(paused(true))
     }
 
     fn meet(&mut self, at: usize, paused: Option<u64>) {
@@ -207,15 +139,15 @@ impl Node {
 
     /// The reason for a claim may have gone: another slot came first, or is on its way.
     pub(super) fn is_short_of_slots(&self, action: &Action) -> bool {
-        let coming = self.current(action).filter(|(_, container)| self.is_under_way(container));
+        let coming = action.current(&self.pool).filter(|(_, container)| self.costs().is_under_way(container));
         action.queue.len() + action.waiting.len() > coming.map(|(_, container)| container.slots as usize).sum()
-            || self.lacks_warmth(action)
+            || action.lacks_warmth(&self.pool, self.now)
     }
 
     /// Whether a claim of the action is of use, and can be met.
     pub(super) fn may_claim(&self, action: &Action) -> bool {
         self.is_short_of_slots(action)
-            && (self.may_start(&action.spec.action) || self.resumable(action).next().is_some())
+            && (self.may_start(&action.spec.action) || self.memory().resumable(action).next().is_some())
     }
 
     pub(super) fn drop_needless_claims(&mut self) {
@@ -255,23 +187,23 @@ impl Node {
         }
         self.serve_claims();
         self.offer_turns_of_streams();
-        let (since, holdings) = (self.now - self.cfg().max_memory_wait_us, self.holdings());
+        let (since, holdings) = (self.now - self.cfg().max_memory_wait_us, self.memory().holdings());
         let may_begin = self.pool.starting() < self.cfg().parallel_starts;
         let is_late = |node: &Node, claim: &Claim| {
             let is_coming = may_begin && claim.outlook.is_coming();
             claim.asked_at <= since
                 && !is_coming
-                && !node.awaits_other_namespace(claim, &holdings)
+                && !node.memory().awaits_other_namespace(claim, &holdings)
                 && !node.awaits_grace(claim.memory_mb)
         };
         let late: Vec<_> = self.claims.all().filter(|claim| is_late(self, claim)).map(|c| c.action.clone()).collect();
         self.drop_claims(is_late);
         for name in late {
             let Some(action) = self.actions.get(&name) else { continue };
-            let serves = |c: &Container| c.state() == Lifecycle::Warm || self.is_under_way(c);
+            let serves = |c: &Container| c.state() == Lifecycle::Warm || self.costs().is_under_way(c);
             let hopeful = self.supply(action).reserving > 0
                 || !action.held.is_empty()
-                || self.current(action).any(|(_, container)| serves(container));
+                || action.current(&self.pool).any(|(_, container)| serves(container));
             if !hopeful {
                 self.refuse_waiting_since(&name, since);
             }

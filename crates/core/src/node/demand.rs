@@ -23,14 +23,14 @@ impl Node {
     /// The calls of this node that a start would be for. A quick start is cheap enough to be made for the next call too.
     pub(super) fn demand(&self, action: &Action) -> u32 {
         let queued = action.queue.len() as u32;
-        if self.is_slow(action) { queued.max(self.lasting_demand(action).unwrap_or(0)) } else { queued + 1 }
+        if self.costs().is_slow(action) { queued.max(self.lasting_demand(action).unwrap_or(0)) } else { queued + 1 }
     }
 
     /// The calls that arrive during one start, a quarter more in reserve, and the old backlog. Demand is lasting if calls have
     /// waited for a while, and have kept coming. The slowest third of the queue gives the rate.
     fn lasting_demand(&self, action: &Action) -> Option<u32> {
         let (start_us, waited_us) =
-            (self.start_us(action), self.now.since(self.backlog.first_in(&action.queue)?.waits_since));
+            (self.costs().start_us(action), self.now.since(self.backlog.first_in(&action.queue)?.waits_since));
         let has_stopped = self.now.since(self.backlog.last_in(&action.queue)?.waits_since) > waited_us / 4;
         if has_stopped || waited_us < (start_us / 8).clamp(SECOND / 2, LASTING_US) {
             return None;
@@ -45,20 +45,23 @@ impl Node {
     /// Samples a slow action's backlog, once in each `decide_interval`. Short waits add up: the time in which calls wait counts
     /// towards another container, and an eighth of all time against it.
     pub(super) fn sample_backlog(&mut self, name: &ActionId) {
-        let Some(action) = self.actions.get(name).filter(|action| self.calls_waiting(name) > 0 && self.is_slow(action))
+        let Some(action) = self
+            .actions
+            .get(name)
+            .filter(|action| self.actions.calls_waiting(name) > 0 && self.costs().is_slow(action))
         else {
             return;
         };
         let (supply, (lost_us, sampled_at), now) = (self.supply(action), action.lost.0, self.now);
         let is_coming = supply.coming > 0
-            || self.has_unclaimed_paused(action)
+            || self.memory().has_unclaimed_paused(action)
             || self.owners(action).any(|(_, advert)| advert.starting > 0);
         let lost_us = lost_us.saturating_sub(now.since(sampled_at) / 8) + self.cfg().decide_interval_us;
         let pays = !is_coming && self.copy_pays(action, lost_us);
-        let containers = self.staying(action).count() as u32;
+        let containers = action.staying(&self.pool).count() as u32;
         let is_short = supply.service_us == 0 && containers < self.first_containers(action);
         // Peers in the line can't tell how long the first run is taking.
-        if self.env.estimates.service(name).is_none() && supply.service_us > self.run_us(action) {
+        if self.env.estimates.service(name).is_none() && supply.service_us > self.costs().run_us(action) {
             self.add_sample(action.price_key, Sample::Run(supply.service_us));
         }
         self.actions.change(name, |action| action.lost.0 = (if is_coming || pays { 0 } else { lost_us }, now));
@@ -70,9 +73,9 @@ impl Node {
     /// What lasting demand starts here before any run has shown its length. That is a guess, so it takes only free memory, and
     /// one round of starts.
     fn first_containers(&self, action: &Action) -> u32 {
-        let belongs_here = |_: &u32| self.own_fit(action) == Fit::Ready && self.suits_best(action);
+        let belongs_here = |_: &u32| self.own_fit(action) == Fit::Ready && self.hosts().suits_best(action);
         let calls = self.lasting_demand(action).filter(belongs_here).unwrap_or(0);
-        let slots = u64::from(calls) * USUAL_RUN_US / self.start_us(action).max(1);
+        let slots = u64::from(calls) * USUAL_RUN_US / self.costs().start_us(action).max(1);
         (slots / u64::from(action.spec.concurrency)).min(self.cfg().parallel_starts as u64) as u32
     }
 
@@ -89,14 +92,14 @@ impl Node {
 
     /// The part of the demand that falls to a peer's slots, at most what they can serve within a start.
     pub(super) fn demand_for(&self, action: &Action, peer: &NodeId) -> u32 {
-        if !self.is_slow(action) {
+        if !self.costs().is_slow(action) {
             return 1;
         }
         let (supply, theirs) =
             (self.supply(action), self.slots_at_peers(action).get(peer).map_or(0, |n| u64::from(*n)));
         let all = supply.slots + supply.reserving + supply.at_peers + supply.coming;
         let share = u64::from(self.demand(action)) * theirs / u64::from(all.max(1));
-        share.min(theirs * self.start_us(action) * 3 / 4 / supply.service_us.max(1)).max(1) as u32
+        share.min(theirs * self.costs().start_us(action) * 3 / 4 / supply.service_us.max(1)).max(1) as u32
     }
 
     /// The calls for which peers stand in this node's line. Each Reserve of a peer tells of the same backlog.

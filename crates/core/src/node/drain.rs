@@ -169,7 +169,7 @@ impl Node {
         let has_time = |drain: &Drain| !drain.ends_process() || drain.finishes_requests(self.now);
         action.spec.constraints.is_service
             && self.drain.as_ref().is_some_and(has_time)
-            && self.hosts(action).next().is_some()
+            && self.hosts().starters(action).next().is_some()
     }
 
     /// Whether a draining node still runs this activation: the journal keeps it, or it is a request to a service.

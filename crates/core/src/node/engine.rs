@@ -59,7 +59,8 @@ impl Node {
         let Some(container) = self.pool.get(number) else { return };
         let (name, revision) = (container.action.clone(), container.revision.clone());
         self.fail_container(number);
-        let has_other_host = self.actions.get(&name).is_some_and(|action| self.hosts(action).next().is_some());
+        let has_other_host =
+            self.actions.get(&name).is_some_and(|action| self.hosts().starters(action).next().is_some());
         let Some(action) = self.actions.get_mut(&name) else { return };
         if action.spec.revision != revision || failure == StartFailure::Busy {
             // The next start has its turn like any other.
@@ -142,7 +143,7 @@ impl Node {
             let (name, is_wake) = (container.action.clone(), container.sleep.resume_us.0.is_some());
             container.sleep.resume_us.0 = is_wake.then_some(took);
             // Cap the sample: an engine outage says nothing about the usual resume time.
-            let start_us = self.actions.get(&name).map_or(took, |a| self.start_us(a));
+            let start_us = self.actions.get(&name).map_or(took, |a| self.costs().start_us(a));
             self.measure(number, (!is_wake).then_some(Sample::Resume(took.min(start_us))));
             self.note(Event::ContainerResumed { container: number, action: name.clone() });
             if self.drains(&name) || self.is_outdated(number) {
@@ -158,7 +159,7 @@ impl Node {
         self.env.memory_moved = true;
         self.env.usage.actions.entry(container.action.published()).or_default().add(*container.meter(self.now));
         self.recount(&container.action);
-        if self.actions.get(&container.action).is_some_and(|action| self.is_slow(action)) {
+        if self.actions.get(&container.action).is_some_and(|action| self.costs().is_slow(action)) {
             let until = self.now + self.cfg().news_within_us();
             self.actions.change(&container.action, |action| action.gone_news_until = Some(until));
         }
@@ -293,19 +294,19 @@ impl Node {
             // The other armed timer will do the check.
             return;
         }
-        let Some(at) = self.idle_due(number).filter(|_| !self.is_kept_warm(number)) else { return };
+        let Some(at) = self.idle_due(number).filter(|_| !self.memory().is_kept_warm(number)) else { return };
         if now < at {
             return self.arm_idle(number);
         }
         let kind = match self.pool.get(number).map(|c| c.state()) {
-            Some(Lifecycle::Paused) if self.sleeps_when_idle(number) => IntentKind::Sleep,
+            Some(Lifecycle::Paused) if self.memory().sleeps_when_idle(number) => IntentKind::Sleep,
             Some(Lifecycle::Paused) => IntentKind::Remove,
             _ if self.never_pauses(number) => IntentKind::Remove,
             _ => IntentKind::Pause,
         };
         let has_to_wait = match kind {
             IntentKind::Pause => false,
-            IntentKind::Sleep => self.pages_out(),
+            IntentKind::Sleep => self.memory().pages_out(),
             // The gossip ring has limited places. Further removals wait for a window to close.
             IntentKind::Remove => self.pool.open_removals() >= MOST_OPEN_REMOVALS,
         };
@@ -332,12 +333,12 @@ impl Node {
         }
         let due = match container.state() {
             Lifecycle::Warm if container.never_pauses => {
-                container.idle_since + self.idle_timeout_us(container, &self.keep_view(number)?)
+                container.idle_since + self.memory().idle_timeout_us(container, &self.memory().keep_view(number)?)
             }
             Lifecycle::Warm => container.idle_since + self.cfg().pause_after_us(container.slots),
             Lifecycle::Paused => {
-                let view = self.keep_view(number)?;
-                container.since + self.env.keep.keep_paused(&view, self.idle_timeout_us(container, &view))
+                let view = self.memory().keep_view(number)?;
+                container.since + self.env.keep.keep_paused(&view, self.memory().idle_timeout_us(container, &view))
             }
             _ => return None,
         };
@@ -368,7 +369,7 @@ impl Node {
 
     /// A paused service can act on its SIGTERM only if it is thawed, and then it may grow to its limit.
     fn charge_for_exit(&mut self, number: u64) {
-        let spare_mb = self.free_mb().saturating_sub(self.cells.charged_mb());
+        let spare_mb = self.memory().free_mb().saturating_sub(self.cells.charged_mb());
         let Some(service) = self.pool.get_mut(number).filter(|c| c.is_service && c.state() == Lifecycle::Paused) else {
             return;
         };
@@ -388,13 +389,13 @@ impl Node {
         if matches!(to, Lifecycle::Retiring | Lifecycle::Removing) {
             self.charge_for_exit(number);
         }
-        let (now, turn_us, was_kept_warm) = (self.now, self.cfg().turn_us, self.is_kept_warm(number));
+        let (now, turn_us, was_kept_warm) = (self.now, self.cfg().turn_us, self.memory().is_kept_warm(number));
         let Some(from) = self.pool.transition(number, to, now, turn_us) else { return false };
         let name = self.pool[number].action.clone();
         self.env.memory_moved = true;
         self.record(|_| Fact::Moved { container: number, to });
         self.reassess(number);
-        if was_kept_warm && !self.is_kept_warm(number) {
+        if was_kept_warm && !self.memory().is_kept_warm(number) {
             self.warmth_lost(&name);
         }
         if from.is_copy() != to.is_copy() {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::Node;
 use crate::fitness::{Fitness, Health, Heard, Probe, Route, Verdicts};
 use crate::history::Fact;
-use crate::ids::{ActionId, ActionSpec, Epoch, NodeId};
+use crate::ids::{ActionId, Epoch, NodeId};
 use crate::output::{Denial, Output};
 use crate::time::Micros;
 
@@ -20,9 +20,7 @@ impl Node {
 
     /// Whether this node is in touch with most members, the dead and stopped ones included.
     pub fn has_majority(&self) -> bool {
-        let members = self.quotas.members();
-        let side = members.live().filter(|member| !self.verdicts().out_of_touch.contains(member));
-        2 * side.count() > members.peers().count() + 1
+        self.hosts().has_majority()
     }
 
     pub(super) fn handle_period(&mut self) {
@@ -66,23 +64,6 @@ impl Node {
         self.follow_fitness();
     }
 
-    /// Whether new containers of the action are left to other nodes. A sick node still gets what no other can run.
-    pub(super) fn shuns(&self, node: &NodeId, spec: &ActionSpec) -> bool {
-        let serves =
-            |other: &NodeId| if *other == self.id { self.drain.is_none() } else { self.peers.is_serving(other) };
-        self.verdicts().ails(node, spec)
-            && self.profiles().any(|(other, profile)| {
-                profile.is_some_and(|profile| profile.fits(self.wishes(spec)) && profile.has_runtime(spec))
-                    && serves(other)
-                    && !self.verdicts().ails(other, spec)
-            })
-    }
-
-    /// Whether the containers that the node has are left alone too. Those of a broken runtime still work.
-    pub(super) fn shuns_containers(&self, node: &NodeId, spec: &ActionSpec) -> bool {
-        self.verdicts().is_starved(node) && self.shuns(node, spec)
-    }
-
     pub(super) fn follow_fitness(&mut self) {
         if self.fitness.is_calm() {
             return;
@@ -117,10 +98,12 @@ impl Node {
     fn follow_verdicts(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name) else { return };
         let spec = action.spec.clone();
-        let held = Vec::from_iter(action.held.iter().filter(|(owner, _)| self.shuns_containers(owner, &spec)).cloned());
+        let held = Vec::from_iter(
+            action.held.iter().filter(|(owner, _)| self.hosts().shuns_containers(owner, &spec)).cloned(),
+        );
         held.iter().for_each(|(owner, fence)| self.release_held(owner, *fence));
         // Its permits go to nodes whose containers the mesh will use.
-        if self.shuns_containers(&self.id, &spec) && self.is_limited(&spec) {
+        if self.hosts().shuns_containers(&self.id, &spec) && self.quotas.is_limited(&spec) {
             self.revoke_all(name, |_| true);
             self.deny_all_waiting(name, Denial::NoCapacity);
         }

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{Action, Node, Timer};
+use super::{Node, Timer};
 use crate::ids::{ActionId, ActionSpec};
-use crate::policy::{VetoReason, holding_pays};
+use crate::policy::VetoReason;
 use crate::time::{MS, Micros, SECOND, Time};
 
 /// Times are rounded to this, which bounds their number.
@@ -60,12 +60,12 @@ impl Node {
         action.forecast.calls.retain(|_, (until, _)| now < *until);
         let action = &self.actions[name];
         let next = action.forecast.calls.first_key_value().map(|(at, (until, _))| (*at, *until));
-        let starts_at = next.map(|(at, _)| at - lead_us(self.start_us(action)));
+        let starts_at = next.map(|(at, _)| at - lead_us(self.costs().start_us(action)));
         let (is_due, containers) = (starts_at.is_some_and(|at| at <= now), action.containers.clone());
-        let is_here = self.staying(action).next().is_some() || action.claims.count() > 0;
+        let is_here = action.staying(&self.pool).next().is_some() || action.claims.count() > 0;
         let is_missing = is_due && !is_here && self.peers.owners(action.hash).next().is_none();
         let is_asked = is_missing
-            && self.is_slow(action)
+            && self.costs().is_slow(action)
             && (self.starts_asked(action).any(|(_, starts)| starts > 0)
                 || action.asked.is_reserving()
                 || self.start_at_better_host(name, Micros::MAX));
@@ -79,14 +79,6 @@ impl Node {
             self.arm(at, Timer::Forecast(name.clone()));
         }
         self.touch(name);
-    }
-
-    /// Whether one of the action's own containers should stay for an expected call.
-    pub(super) fn holds_for_forecast(&self, action: &Action) -> bool {
-        action
-            .forecast
-            .next()
-            .is_some_and(|(at, _)| action.forecast.keeps_one || holding_pays(at.since(self.now), self.start_us(action)))
     }
 }
 

@@ -1,8 +1,8 @@
 //! Prevents herds of cold starts. Gossip is slower than a start, so a node tells an action's *home* before it starts
 //! what may be the first container. The home knows who else is starting one. Its advice is only a hint.
 
-use super::acquire::overdue_after;
 use super::reserve::Lead;
+use super::views::overdue_after;
 use super::{Node, Timer};
 use crate::ids::{ActionHash, ActionId};
 use crate::input::Advice;
@@ -29,8 +29,8 @@ impl Node {
         let Some(action) = self.actions.get(name) else { return false };
         let here = !action.containers.is_empty() || !action.held.is_empty() || action.claims.count() > 0;
         // A slow start is worth the question even if copies are known: they may be retiring, or busy for other nodes too.
-        let known = match self.is_slow(action) {
-            true => self.staying(action).next().is_some() || action.claims.count() > 0,
+        let known = match self.costs().is_slow(action) {
+            true => action.staying(&self.pool).next().is_some() || action.claims.count() > 0,
             false => here || self.owners(action).any(|(_, advert)| advert.has_copy()),
         };
         if known || self.live_peers() == 0 || matches!(action.home, HomeStep::Cleared { .. }) {
@@ -39,7 +39,7 @@ impl Node {
             return false;
         }
         let (hash, queued, slots) = (action.hash, action.queue.len() as u32, action.spec.concurrency);
-        let (start_us, service_us) = (self.start_us(action), self.run_us(action));
+        let (start_us, service_us) = (self.costs().start_us(action), self.costs().run_us(action));
         let (from, from_epoch) = (self.id.clone(), self.epoch);
         let notice = Notice { from, from_epoch, hash, queued, slots, start_us, service_us };
         let nodes = self.peers.serving().map(|(peer, _)| peer).chain([&self.id]);
@@ -50,7 +50,7 @@ impl Node {
             self.follow(name, advice);
         } else {
             // A busy home answers late, and a short wait costs less than a needless start.
-            let half_us = if self.is_priced(action) { start_us / 2 } else { Micros::MAX };
+            let half_us = if self.costs().is_priced(action) { start_us / 2 } else { Micros::MAX };
             let patience_us = half_us.clamp(100 * MS, 500 * MS).max(2 * self.env.estimates.rtt(&home));
             self.set_home(name, HomeStep::Asked { until: self.now + patience_us });
             self.note(Event::HomeAsked { home: home.clone(), action: name.clone() });
@@ -89,7 +89,7 @@ impl Node {
     }
 
     pub(super) fn take_advice(&mut self, name: &ActionId, advice: Advice) {
-        let Some(start_us) = self.actions.get(name).map(|action| self.start_us(action)) else { return };
+        let Some(start_us) = self.actions.get(name).map(|action| self.costs().start_us(action)) else { return };
         // Long enough to wait in vain at the other node, and then to start here without asking again.
         let until = self.now + notice_lasts_us(start_us) + self.cfg().max_wait_us + SECOND;
         self.set_home(name, HomeStep::Cleared { until });

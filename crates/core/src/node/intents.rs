@@ -19,11 +19,11 @@ const MOST_TOLD: usize = 16;
 impl Node {
     /// Opens a round, unless one is open or an earlier veto still holds that counts for this one.
     pub(super) fn open_intent(&mut self, number: u64, kind: IntentKind, cause: Cause) -> Option<IntentId> {
-        let last_copy = self.is_last_copy(number);
+        let last_copy = self.memory().is_last_copy(number);
         let id = self.container_id(number);
         let now = self.now;
         let action = self.actions.get(&self.pool.get(number)?.action)?;
-        let is_costly = kind == IntentKind::Remove && self.is_slow(action);
+        let is_costly = kind == IntentKind::Remove && self.costs().is_slow(action);
         let to = if is_costly { self.all_concerned(action) } else { self.recent_askers(action) };
         let (window_us, forced) = (self.window_us(kind, cause, !to.is_empty()), cause.insists());
         let OpenIntent { round, closes_at, last_word, .. } =
@@ -234,7 +234,7 @@ impl Node {
         if !container.fits(kind) {
             return self.overtake_intent(number);
         }
-        let worth = if kind == IntentKind::Sleep { self.worth_awake(number) } else { container.value };
+        let worth = if kind == IntentKind::Sleep { self.memory().worth_awake(number) } else { container.value };
         if self.pool.note_commit(number, worth) && kind == IntentKind::Remove {
             let container = &self.pool[number];
             let (action, for_action) = (container.action.clone(), self.env.evictions.made_room_for(container));

@@ -1,12 +1,8 @@
 //! Keeps an action's `min_warm` containers. Every node deals them out to the same nodes, so none has to ask another.
 
-use std::cmp::Reverse;
-
-use super::trials::Trial;
 use super::{Action, Node, Timer};
 use crate::config::Config;
-use crate::container::Container;
-use crate::ids::{ActionId, NodeId};
+use crate::ids::ActionId;
 use crate::parts::warming::Place;
 use crate::time::{Micros, SECOND, Time};
 
@@ -16,7 +12,7 @@ const LONGEST_REST_US: Micros = 60 * SECOND;
 /// This node's part in keeping an action warm.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub(super) struct Warmth {
-    share: u32,
+    pub(super) share: u32,
     /// The end of the last pause, and its length.
     rest: Option<(Time, Micros)>,
     is_armed: bool,
@@ -39,23 +35,6 @@ impl Warmth {
 }
 
 impl Node {
-    /// Deals the containers out in turn: to the nodes that the action prefers first, and then in rendezvous order.
-    pub(super) fn warm_shares(&self, action: &Action, with_self: bool) -> Vec<(&NodeId, u32)> {
-        let (wanted, wishes) = (action.spec.constraints.min_warm as usize, self.wishes(&action.spec));
-        if wanted == 0 || self.quotas.is_joining() {
-            return Vec::new();
-        }
-        let serving =
-            self.profiles().filter(|(node, _)| (with_self && **node == self.id) || self.peers.is_serving(node));
-        let fit = serving.filter(|(node, _)| !self.shuns(node, &action.spec));
-        let profiles = fit.filter_map(|(node, profile)| Some((node, profile?)));
-        let mut nodes =
-            Vec::from_iter(profiles.filter(|(_, profile)| profile.fits(wishes) && profile.has_runtime(&action.spec)));
-        nodes.sort_by_key(|(node, profile)| Reverse((profile.preference(wishes), action.hash.weight(node))));
-        let share = |place| (place..wanted).step_by(nodes.len()).count() as u32;
-        nodes.iter().take(wanted).enumerate().map(|(place, (node, _))| (*node, share(place))).collect()
-    }
-
     /// Starts containers until the node has so many. They are not kept any longer than others.
     pub(super) fn want_containers(&mut self, name: &ActionId, containers: u32) {
         let (now, until) = (self.now, self.now + self.cfg().max_memory_wait_us);
@@ -74,7 +53,8 @@ impl Node {
     /// Ends the request for containers once they all exist.
     pub(super) fn note_wanted(&mut self, name: &ActionId) {
         let now = self.now;
-        let is_met = |action: &Action| (1..=self.staying(action).count() as u32).contains(&action.warmth.asked(now));
+        let is_met =
+            |action: &Action| (1..=action.staying(&self.pool).count() as u32).contains(&action.warmth.asked(now));
         if self.actions.get(name).is_some_and(is_met) {
             self.actions.change(name, |action| action.warmth.asked = Some((0, now)));
         }
@@ -82,8 +62,12 @@ impl Node {
 
     pub(super) fn share_out_warmth(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name) else { return };
-        let share =
-            self.warm_shares(action, true).iter().find(|(node, _)| **node == self.id).map_or(0, |(_, share)| *share);
+        let share = self
+            .hosts()
+            .warm_shares(action, true)
+            .iter()
+            .find(|(node, _)| **node == self.id)
+            .map_or(0, |(_, share)| *share);
         let share = if action.trial.is_some() { 1 } else { share };
         if share != action.warmth.share {
             let containers = action.containers.clone();
@@ -92,29 +76,11 @@ impl Node {
         }
     }
 
-    /// The own containers of the newest revision that are not ending, oldest first.
-    pub(super) fn staying<'n>(&'n self, action: &'n Action) -> impl Iterator<Item = (u64, &'n Container)> {
-        self.current(action).filter(|(_, container)| !container.is_ending())
-    }
-
-    /// Such a container never idles out, and is the last to be removed for memory.
-    pub(super) fn is_kept_warm(&self, number: u64) -> bool {
-        let action = self.pool.get(number).and_then(|container| self.actions.get(&container.action));
-        action.is_some_and(|a| {
-            let kept = a.warmth.share.max(self.holds_for_forecast(a).into());
-            kept > 0 && self.staying(a).take(kept as usize).any(|(n, _)| n == number)
-        })
-    }
-
-    pub(super) fn lacks_warmth(&self, action: &Action) -> bool {
-        let share = if action.trial == Some(Trial::Passed) { 0 } else { action.warmth.share };
-        let wanted = share.max(action.forecast.keeps_one.into()).max(action.warmth.asked(self.now));
-        wanted > 0 && !action.deleted && self.staying(action).count() < wanted as usize
-    }
-
     /// Claims one of the containers that this node's share lacks, and looks again later.
     pub(super) fn keep_warm(&mut self, name: &ActionId) {
-        let Some(action) = self.actions.get(name).filter(|action| self.lacks_warmth(action)) else { return };
+        let Some(action) = self.actions.get(name).filter(|action| action.lacks_warmth(&self.pool, self.now)) else {
+            return;
+        };
         let rests_until = action.warmth.rest.map(|(until, _)| until).filter(|until| self.now < *until);
         if rests_until.is_none() && !self.is_claiming(action) && self.may_start(name) && !self.has_all_instances(action)
         {
@@ -135,10 +101,12 @@ impl Node {
             // A claim may wait for its permit for ever.
             let is_overdue =
                 self.now.since(since) >= self.cfg().max_memory_wait_us && self.warming.has_line(name.namespace());
-            if is_overdue && self.calls_waiting(name) == 0 {
+            if is_overdue && self.actions.calls_waiting(name) == 0 {
                 self.drop_claims_of(name);
             }
-            if is_overdue || !self.actions.get(name).is_some_and(|a| self.is_claiming(a) && self.lacks_warmth(a)) {
+            if is_overdue
+                || !self.actions.get(name).is_some_and(|a| self.is_claiming(a) && a.lacks_warmth(&self.pool, self.now))
+            {
                 self.pass_place_on(name);
             }
         }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::bundles::LONGEST_FETCH_US;
+use super::views::LONGEST_FETCH_US;
 use super::{Node, Timer};
 use crate::cause::QueueLimit;
 
@@ -370,11 +370,12 @@ impl Node {
     fn outwaits_start(&mut self, id: ActivationId, name: &ActionId) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
         let is_large = !action.spec.constraints.bundles.is_empty();
-        let loads = self.staying(action).any(|(_, container)| container.is_starting())
+        let loads = action.staying(&self.pool).any(|(_, container)| container.is_starting())
             || self.owners(action).any(|(_, advert)| advert.starting > 0);
         let for_us = action.spec.start_timeout_us;
         let most_us = if is_large { LONGEST_FETCH_US } else { 0 };
-        let waits = loads && (is_large || self.is_slow(action)) && self.backlog.extend_patience(id, for_us, most_us);
+        let waits =
+            loads && (is_large || self.costs().is_slow(action)) && self.backlog.extend_patience(id, for_us, most_us);
         if waits {
             self.record(|_| Fact::AwaitsStart { activation: id, for_us });
         }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Node;
-use crate::container::{Container, Lifecycle};
+use crate::container::Lifecycle;
 use crate::history::Fact;
 use crate::ids::{ActionHash, ActionId, Epoch, NodeId};
 use crate::mutations::{Mutation, on};
@@ -147,21 +147,6 @@ impl Node {
         if has_backlog {
             self.touch(&action);
         }
-    }
-
-    /// Whether a container counts as the mesh's last copy: it is the oldest here, and this node comes first in
-    /// rendezvous order among those that advertise one.
-    pub(super) fn is_last_copy(&self, number: u64) -> bool {
-        let Some(container) = self.pool.get(number) else { return false };
-        let Some(action) = self.actions.get(&container.action) else { return true };
-        let is_copy = |c: &Container| c.revision == container.revision && c.state().is_copy();
-        let oldest = action.containers.iter().find(|n| self.pool.get(**n).is_some_and(is_copy));
-        let hash = ActionHash::of(&container.action, &container.revision);
-        let own = (hash.weight(&self.id), &self.id);
-        let mut others =
-            self.peers.owners(hash).filter(|(peer, advert)| advert.has_copy() && self.peers.is_serving(peer));
-        oldest.is_none_or(|oldest| *oldest == number)
-            && others.all(|(peer, _)| (hash.weight(peer), peer) < own && !on(Mutation::AllAreSpare))
     }
 
     fn forget_containers_of(&mut self, name: &NodeId) {

@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
-use super::memory::Usage;
+use super::views::Usage;
 use super::{Action, Node, Timer};
 use crate::container::{Cause, Container, Lifecycle, STUCK_CALL_US};
 use crate::history::Fact;
-use crate::ids::{ActionId, ActionSpec};
+use crate::ids::ActionId;
 use crate::output::{IntentKind, Output};
 use crate::parts::claims::Claim;
 use crate::quota::{Amount, Body, Decision, Holding, Limit, Limits, Need, Offers, Resource};
@@ -61,30 +61,13 @@ impl Node {
         self.settle_quotas();
     }
 
-    /// Whether any limit counts the action's containers.
-    pub(super) fn is_limited(&self, spec: &ActionSpec) -> bool {
-        self.counts_containers(spec) || self.counts_memory(spec)
-    }
-
-    fn counts_containers(&self, spec: &ActionSpec) -> bool {
-        let of_namespace = || self.quotas.most(spec.action.namespace(), &Resource::Containers);
-        spec.constraints.instances.or_else(of_namespace).is_some()
-    }
-
-    fn counts_memory(&self, spec: &ActionSpec) -> bool {
-        self.quotas.most(spec.action.namespace(), &Resource::Memory).is_some()
-    }
-
     /// The permit that the action's next claim needs, if any.
     pub(super) fn need_of(&self, action: &Action) -> Option<Need> {
-        let starts = self.calls_waiting(&action.spec.action) == 0 || !self.has_unclaimed_paused(action);
+        let starts =
+            self.actions.calls_waiting(&action.spec.action) == 0 || !self.memory().has_unclaimed_paused(action);
         let (memory_mb, instances) = (action.spec.memory_mb, action.spec.constraints.instances);
-        (self.counts_memory(&action.spec) || (starts && self.counts_containers(&action.spec))).then(|| Need {
-            memory_mb,
-            starts,
-            starves: self.starves(action),
-            instances,
-        })
+        (self.quotas.counts_memory(&action.spec) || (starts && self.quotas.counts_containers(&action.spec)))
+            .then(|| Need { memory_mb, starts, starves: self.starves(action), instances })
     }
 
     pub(super) fn may_want(&self, action: &Action, need: Need) -> bool {
@@ -94,9 +77,10 @@ impl Node {
 
     /// Whether calls wait for an action of which no container is known to serve.
     pub(super) fn starves(&self, action: &Action) -> bool {
-        let serves = |c: &Container| c.takes_work() || (self.is_under_way(c) && c.state() != Lifecycle::Pausing);
-        let here = action.claims.count() > 0 || self.current(action).any(|(_, container)| serves(container));
-        self.calls_waiting(&action.spec.action) > 0 && !here && !self.runs_at_peers(action)
+        let serves =
+            |c: &Container| c.takes_work() || (self.costs().is_under_way(c) && c.state() != Lifecycle::Pausing);
+        let here = action.claims.count() > 0 || action.current(&self.pool).any(|(_, container)| serves(container));
+        self.actions.calls_waiting(&action.spec.action) > 0 && !here && !self.runs_at_peers(action)
     }
 
     /// Whether a claim of the action waits for a permit, or for memory outside a dedicated share.
@@ -115,14 +99,14 @@ impl Node {
     pub(super) fn has_all_instances(&self, action: &Action) -> bool {
         action.spec.constraints.instances.is_some_and(|most| {
             let at_peers = self.owners(action).flat_map(|(_, advert)| [advert.warm, advert.paused, advert.starting]);
-            self.staying(action).count() as u64 + at_peers.map(u64::from).sum::<u64>() >= most
+            action.staying(&self.pool).count() as u64 + at_peers.map(u64::from).sum::<u64>() >= most
         })
     }
 
     /// Whether peers have to share this node's containers of the action, because a limit allows no more.
     pub(super) fn is_capped(&self, action: &Action) -> bool {
         (self.has_all_instances(action) || self.quotas.obstacle(&action.spec.action).is_some())
-            && self.staying(action).next().is_some()
+            && action.staying(&self.pool).next().is_some()
     }
 
     /// A limit of the namespace that allows not even one container of the action.
@@ -138,14 +122,14 @@ impl Node {
     /// Tells the quotas what the action's containers and claims take. Has to follow each change of them.
     pub(super) fn recount(&mut self, name: &ActionId) {
         let mut holding = Holding::default();
-        if let Some(action) = self.actions.get(name).filter(|action| self.is_limited(&action.spec)) {
+        if let Some(action) = self.actions.get(name).filter(|action| self.quotas.is_limited(&action.spec)) {
             let own = || self.pool.of(&action.containers).map(|(_, c)| c);
             let claims = || self.claims.all().filter(|claim| claim.action == *name);
-            if self.counts_containers(&action.spec) {
+            if self.quotas.counts_containers(&action.spec) {
                 let claimed = Amount::in_use(claims().filter(|claim| claim.may_start).count() as u64);
                 holding.containers = own().map(|c| self.amount_of(c, IntentKind::Remove)).fold(claimed, Amount::plus);
             }
-            if self.counts_memory(&action.spec) {
+            if self.quotas.counts_memory(&action.spec) {
                 let claimed = Amount::in_use(claims().map(|claim| claim.memory_mb).sum());
                 holding.memory = own().map(|c| self.amount_of(c, IntentKind::Pause)).fold(claimed, Amount::plus);
             }
@@ -157,7 +141,7 @@ impl Node {
     /// One hung engine must not keep a permit from all other nodes.
     pub(super) fn recount_when_stuck(&mut self, number: u64) {
         let name = &self.pool[number].action;
-        if self.actions.get(name).is_some_and(|action| self.is_limited(&action.spec)) {
+        if self.actions.get(name).is_some_and(|action| self.quotas.is_limited(&action.spec)) {
             self.arm(self.now + STUCK_CALL_US, Timer::Recount(name.clone()));
         }
     }
@@ -232,9 +216,9 @@ impl Node {
             if !is_free || !among(container) {
                 return None;
             }
-            let is_wanted =
-                self.calls_waiting(&container.action) > 0 || (kind == IntentKind::Remove && self.is_kept_warm(number));
-            match self.usage(container) {
+            let is_wanted = self.actions.calls_waiting(&container.action) > 0
+                || (kind == IntentKind::Remove && self.memory().is_kept_warm(number));
+            match self.memory().usage(container) {
                 Usage::Idle | Usage::Paused if !is_wanted => Some((self.now.since(container.idle_since) + 1, number)),
                 _ => (self.now >= container.turn_ends).then_some((0, number)),
             }
@@ -276,8 +260,10 @@ impl Node {
 
     fn lapse(&mut self, namespace: &str) {
         for name in self.actions.in_namespace(namespace) {
-            let Some(action) = self.actions.get(&name).filter(|action| self.is_limited(&action.spec)) else { continue };
-            let paused_too = self.counts_containers(&action.spec);
+            let Some(action) = self.actions.get(&name).filter(|action| self.quotas.is_limited(&action.spec)) else {
+                continue;
+            };
+            let paused_too = self.quotas.counts_containers(&action.spec);
             self.revoke_all(&name, |container| paused_too || container.state() != Lifecycle::Paused);
         }
     }

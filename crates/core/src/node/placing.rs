@@ -1,4 +1,4 @@
-//! Which nodes may run an action, and which of them it prefers; see [`crate::placement`].
+//! What becomes of actions that may not run here, or nowhere; see [`crate::placement`].
 
 use std::sync::Arc;
 
@@ -6,7 +6,6 @@ use super::{Action, Node};
 use crate::cause::Lack;
 use crate::container::Container;
 use crate::ids::{ActionId, ActionSpec, Epoch, NodeId};
-use crate::mutations::{Mutation, on};
 use crate::output::{Denial, IntentKind, Refusal};
 use crate::parts::peer_view::Peer;
 use crate::placement::{Profile, Wishes};
@@ -20,11 +19,11 @@ impl Node {
 
     /// The profiles of this node and of the live peers. A peer of an older version has none.
     pub fn profiles(&self) -> impl Iterator<Item = (&NodeId, Option<&Profile>)> {
-        self.peers.live().map(|(name, peer)| (name, peer.profile.as_deref())).chain([(&self.id, Some(self.profile()))])
+        self.hosts().profiles()
     }
 
     pub fn wishes<'a>(&'a self, spec: &'a ActionSpec) -> Wishes<'a> {
-        Wishes { spec, of_namespace: self.quotas.limits(spec.action.namespace()).map_or(&[], |limits| &limits.require) }
+        self.hosts().wishes(spec)
     }
 
     pub(super) fn on_profile(&mut self, name: &NodeId, epoch: Epoch, profile: Arc<Profile>) {
@@ -46,7 +45,7 @@ impl Node {
 
     /// Retires the action's containers if it may no longer run here, and finds out how many this node keeps warm.
     pub(super) fn place_again(&mut self, name: &ActionId) {
-        if self.actions.get(name).is_some_and(|action| !self.belongs_here(&action.spec)) {
+        if self.actions.get(name).is_some_and(|action| !self.hosts().belongs_here(&action.spec)) {
             self.revoke_all(name, |_| true);
             self.deny_all_waiting(name, Denial::NoCapacity);
         }
@@ -54,37 +53,12 @@ impl Node {
         self.touch(name);
     }
 
-    pub(super) fn belongs_here(&self, spec: &ActionSpec) -> bool {
-        self.profile().fits(self.wishes(spec)) && !self.lacks_majority(spec)
-    }
-
-    fn lacks_majority(&self, spec: &ActionSpec) -> bool {
-        spec.constraints.needs_majority && !self.has_majority() && !on(Mutation::MinorityServes)
-    }
-
-    /// A peer of an older version knows no labels, limits or secrets, and gets no action that has any.
-    pub(super) fn may_host(&self, peer: &Peer, action: &Action) -> bool {
-        let wishes = self.wishes(&action.spec);
-        match &peer.profile {
-            Some(profile) => profile.fits(wishes),
-            None => {
-                wishes.required().next().is_none()
-                    && action.spec.constraints.secrets.is_empty()
-                    && !self.is_limited(&action.spec)
-            }
-        }
-    }
-
-    /// Whether the peer may run the first activation in the action's queue.
-    pub(super) fn may_run_next(&self, peer: &Peer, action: &Action) -> bool {
-        self.may_host(peer, action)
-            && peer.most_body_bytes.is_none_or(|most| self.backlog.next_bytes(&action.queue) <= most)
-    }
-
     /// Set if the first activation in the queue can't run here, and is too large for all peers that may host its action.
     pub(super) fn lack_of_newer_peer(&self, action: &Action) -> Option<Lack> {
         let first = self.backlog.first_in(&action.queue).filter(|first| !first.has_small_body)?;
-        if (self.belongs_here(&action.spec) && !self.is_unfit(&first.action)) || self.worth_waiting(&first.action) {
+        if (self.hosts().belongs_here(&action.spec) && !self.is_unfit(&first.action))
+            || self.worth_waiting(&first.action)
+        {
             return None;
         }
         // A call that was promised waits for a newer peer that is away, or that gossip has yet to show.
@@ -93,29 +67,24 @@ impl Node {
             return None;
         }
         let peers = self.peers.iter().filter(|(name, _)| is_promised || self.peers.is_serving(name));
-        let hosts = peers.filter(|(_, peer)| self.may_host(peer, action));
+        let hosts = peers.filter(|(_, peer)| self.hosts().may_host(peer, action));
         let most_bytes = hosts.map(|(_, peer)| peer.most_body_bytes.unwrap_or(u64::MAX)).max()?;
         (most_bytes < first.body_bytes).then_some(Lack::NewerPeer { most_bytes })
-    }
-
-    pub(super) fn is_in_own_zone(&self, name: &NodeId) -> bool {
-        let theirs = || self.peers.get(name)?.profile.as_ref()?.zone();
-        self.profile().zone().is_some_and(|own| Some(own) == theirs())
     }
 
     /// Why no wait would get a call of the action a slot.
     pub(super) fn hopeless(&self, action: &Action) -> Option<Refusal> {
         let lack = match self.forbidding_limit(action) {
             Some((limit, most)) => Lack::Limit { limit, most },
-            None if self.quotas.is_joining() || self.belongs_here(&action.spec) => return None,
-            None if self.lacks_majority(&action.spec) => Lack::Majority,
+            None if self.quotas.is_joining() || self.hosts().belongs_here(&action.spec) => return None,
+            None if self.hosts().lacks_majority(&action.spec) => Lack::Majority,
             None => self.lack_of_nodes(action)?,
         };
         Some(Refusal::NoCapacity { retry_after_us: SECOND, lack })
     }
 
     fn lack_of_nodes(&self, action: &Action) -> Option<Lack> {
-        if self.peers.live().any(|(_, peer)| self.may_host(peer, action)) {
+        if self.peers.live().any(|(_, peer)| self.hosts().may_host(peer, action)) {
             return None;
         }
         if self.wishes(&action.spec).required().next().is_some() || !self.is_too_large(&action.spec.action) {
@@ -123,7 +92,7 @@ impl Node {
         }
         // A node without the memory is a front door, whose calls wait for the nodes behind it to come back.
         let may_come = self.peers.is_empty()
-            || self.peers.iter().any(|(_, peer)| self.may_host(peer, action))
+            || self.peers.iter().any(|(_, peer)| self.hosts().may_host(peer, action))
             || self.quotas.members().peers().any(|member| self.peers.get(member).is_none());
         let is_too_small =
             |peer: &Peer| peer.profile.as_ref().is_some_and(|profile| profile.memory_mb < action.spec.memory_mb);

@@ -1,46 +1,13 @@
-//! The prices that the rules use, and how they pass between nodes; see [`crate::price`].
+//! How prices are measured, and how they pass between nodes; see [`crate::price`].
 
-use super::{Action, Node};
-use crate::container::Lifecycle;
+use super::Node;
 use crate::ids::{ActionHash, ActionId, NodeId};
 use crate::output::Output;
-use crate::price::{FIRST_START_US, MOST_START_US, Prices, Quote, Sample, Source};
-use crate::time::Micros;
+use crate::price::{Prices, Quote, Sample, Source};
 
 impl Node {
     pub fn prices(&self) -> &Prices {
         &self.env.prices
-    }
-
-    /// Until its first start has ended, a revision costs what the last one did, or what that start has taken so far.
-    pub(super) fn start_us(&self, action: &Action) -> Micros {
-        let start_us = self.env.prices.get(action.price_key).map_or(FIRST_START_US, |price| price.start_us);
-        if self.is_priced(action) {
-            return start_us;
-        }
-        let loading = self.current(action).find(|(_, container)| container.state() == Lifecycle::Initializing);
-        let so_far_us = loading.map_or(0, |(_, container)| self.now.since(container.since));
-        start_us.max(so_far_us).max(action.loaded_at_peer_us.0).min(MOST_START_US)
-    }
-
-    pub(super) fn is_priced(&self, action: &Action) -> bool {
-        self.env.prices.is_measured(action.price_key, action.priced_revision())
-    }
-
-    /// Whether a start outlasts gossip and a round of vetoes, so that planning it with the peers pays.
-    pub(super) fn is_slow(&self, action: &Action) -> bool {
-        self.start_us(action) >= self.cfg().slow_start_us
-    }
-
-    pub(super) fn resume_us(&self, action: &Action) -> Micros {
-        self.env.prices.get(action.price_key).unwrap_or_default().resume_within(self.start_us(action))
-    }
-
-    /// The mean run time as seen here, or else by the mesh; 0 before the first run.
-    pub(super) fn run_us(&self, action: &Action) -> Micros {
-        let quoted =
-            || self.env.prices.get(action.price_key).filter(|_| self.is_slow(action)).map(|price| price.run_us);
-        self.env.estimates.service(&action.spec.action).or_else(quoted).unwrap_or(0)
     }
 
     /// Takes a sample from a container of the newest revision, and brings the run time up to date.

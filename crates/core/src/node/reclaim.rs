@@ -5,7 +5,7 @@
 //! none is left, or when they have held it up for long. Once a call has had to wait, room is also made ahead of need, like a kernel's background reclaim.
 
 use super::Node;
-use super::memory::{Survey, Usage};
+use super::views::Usage;
 use crate::container::{Cause, Container, Lifecycle};
 use crate::output::{Event, IntentKind};
 use crate::time::{Micros, Time};
@@ -43,7 +43,7 @@ impl Node {
         for cause in causes {
             self.remove_paused(plan.remove_for_mb, &plan.pinned, cause);
         }
-        self.shrink_cells(self.survey().coming_mb.saturating_sub(plan.remove_for_mb), &plan.pinned);
+        self.shrink_cells(self.memory().survey().coming_mb.saturating_sub(plan.remove_for_mb), &plan.pinned);
     }
 
     /// Keeps the watermark free by pauses, and a little slack by removals.
@@ -53,7 +53,7 @@ impl Node {
         if let Some(idle_since) = self.pause_idle(watermark_mb, rest_us, Cause::Memory) {
             self.arm_claims((idle_since + rest_us).max(self.now + self.short_window_us()));
         }
-        let (survey, slack_mb) = (self.survey(), self.pool.slack_mb(self.cfg().memory_mb));
+        let (survey, slack_mb) = (self.memory().survey(), self.pool.slack_mb(self.cfg().memory_mb));
         if survey.ready_mb < slack_mb && survey.unused_mb < self.cfg().memory_mb {
             self.remove_paused(slack_mb - (survey.ready_mb - survey.coming_mb), &[], Cause::Memory);
         }
@@ -71,15 +71,18 @@ impl Node {
     /// While less than the watermark is free: the watermark, and how long a container must be idle to be paused for it.
     fn watermark(&self) -> Option<(u64, Micros)> {
         let (watermark_mb, rest_us) = self.claims.watermark(self.cfg().memory_mb, self.now)?;
-        (self.drain.is_none() && self.free_mb() < watermark_mb)
+        (self.drain.is_none() && self.memory().free_mb() < watermark_mb)
             .then_some((watermark_mb, rest_us.max(self.short_window_us())))
     }
 
     /// Pauses containers that have been idle for `rest_us`, until `wanted_mb` are free or being freed. If that is not
     /// reached, returns since when the next candidate has been idle.
     fn pause_idle(&mut self, wanted_mb: u64, rest_us: Micros, cause: Cause) -> Option<Time> {
-        let mut short_mb = wanted_mb.checked_sub(self.survey().coming_mb).filter(|short_mb| *short_mb > 0)?;
-        let idle = self.pool.active().filter(|(_, c)| self.usage(c) == Usage::Idle && self.may_take(c, cause));
+        let mut short_mb = wanted_mb.checked_sub(self.memory().survey().coming_mb).filter(|short_mb| *short_mb > 0)?;
+        let idle = self
+            .pool
+            .active()
+            .filter(|(_, c)| self.memory().usage(c) == Usage::Idle && self.memory().may_take(c, cause));
         let mut idle: Vec<_> = idle.map(|(n, c)| (c.idle_since, n, c.frees_mb(IntentKind::Pause))).collect();
         idle.sort_unstable();
         for (idle_since, number, frees_mb) in idle {
@@ -94,9 +97,10 @@ impl Node {
 
     /// Pages out or removes paused containers until `wanted_mb` are free or being freed.
     fn remove_paused(&mut self, wanted_mb: u64, pinned: &[u64], cause: Cause) {
-        let needed_mb = wanted_mb.saturating_sub(self.survey().coming_mb);
+        let needed_mb = wanted_mb.saturating_sub(self.memory().survey().coming_mb);
         // Containers that are being paused will be candidates in a moment, so nobody's veto is overruled yet.
-        let pausing = |c: &Container| matches!(self.usage(c), Usage::Leaving(frees_mb) if frees_mb < c.charge_mb);
+        let pausing =
+            |c: &Container| matches!(self.memory().usage(c), Usage::Leaving(frees_mb) if frees_mb < c.charge_mb);
         if needed_mb == 0 || (cause == Cause::Demand && self.pool.active().any(|(_, container)| pausing(container))) {
             return;
         }
@@ -104,24 +108,29 @@ impl Node {
         let awake = self.pool.active().filter(|(_, c)| c.never_pauses && c.state() == Lifecycle::Warm);
         let awake = Vec::from_iter(awake.filter(|_| cause == Cause::Demand));
         let candidates = self
+            .memory()
             .by_worth(needed_mb)
             .into_iter()
             .chain(awake)
-            .filter(|(_, c)| self.usage(c) == Usage::Paused && self.may_take(c, cause));
+            .filter(|(_, c)| self.memory().usage(c) == Usage::Paused && self.memory().may_take(c, cause));
         // A container that a claim waits to resume goes last, and not at all if room is being made for that claim.
         // So does one that is kept warm. Sleepers go before these, and vetoed ones before the sleepers.
-        let is_sleeper = |c: &Container| c.is_mostly_in_swap() && !self.may_sleep(c);
-        let takes_sleepers = self.needs_sleepers(needed_mb, cause);
-        let mut candidates = Vec::from_iter(candidates.filter(|(n, c)| match self.is_claimed(*n, c) {
+        let is_sleeper = |c: &Container| c.is_mostly_in_swap() && !self.memory().may_sleep(c);
+        let takes_sleepers = self.memory().needs_sleepers(needed_mb, cause);
+        let mut candidates = Vec::from_iter(candidates.filter(|(n, c)| match self.memory().is_claimed(*n, c) {
             true => cause == Cause::Demand && !pinned.contains(n),
             false => !is_sleeper(c) || takes_sleepers,
         }));
-        candidates
-            .sort_by_cached_key(|(n, c)| (self.is_claimed(*n, c), is_sleeper(c), !self.may_take(c, Cause::Memory)));
+        candidates.sort_by_cached_key(|(n, c)| {
+            (self.memory().is_claimed(*n, c), is_sleeper(c), !self.memory().may_take(c, Cause::Memory))
+        });
         let (mut victims, mut freed_mb) = (Vec::new(), 0);
         for (number, container) in candidates {
-            let frees_mb =
-                container.frees_mb(if self.may_sleep(container) { IntentKind::Sleep } else { IntentKind::Remove });
+            let frees_mb = container.frees_mb(if self.memory().may_sleep(container) {
+                IntentKind::Sleep
+            } else {
+                IntentKind::Remove
+            });
             victims.push((number, frees_mb));
             freed_mb += frees_mb;
             if freed_mb >= needed_mb {
@@ -138,37 +147,11 @@ impl Node {
         }
         for (number, _) in victims {
             // It may have made way in the swap for one before it.
-            if self.usage(&self.pool[number]) == Usage::Paused && !self.put_to_sleep(number, cause, pinned) {
+            if self.memory().usage(&self.pool[number]) == Usage::Paused && !self.put_to_sleep(number, cause, pinned) {
                 self.note(Event::Evicting { container: number, needed_mb });
                 self.open_urgent(number, IntentKind::Remove, cause);
             }
         }
-    }
-
-    /// Whether a waiting call needs the little that sleepers hold, even once all others are paused and gone. A demand
-    /// comes only when nothing else is on its way.
-    fn needs_sleepers(&self, needed_mb: u64, cause: Cause) -> bool {
-        let lacks = |survey: Survey| survey.coming_mb + needed_mb + self.sleepers_mb() > survey.unused_mb;
-        cause == Cause::Demand || (self.pool.swap_mb() > 0 && !self.claims.queued().is_empty() && lacks(self.survey()))
-    }
-
-    /// The memory that only the removal of sleepers would free.
-    pub(super) fn sleepers_mb(&self) -> u64 {
-        if self.pool.swap_mb() == 0 {
-            return 0;
-        }
-        let sleepers = self.pool.paused().filter(|(_, c)| c.is_mostly_in_swap() && self.usage(c) == Usage::Paused);
-        sleepers.filter(|(_, c)| !self.may_sleep(c)).map(|(_, c)| c.charge_mb).sum()
-    }
-
-    pub(super) fn is_claimed(&self, number: u64, container: &Container) -> bool {
-        self.actions.get(&container.action).is_some_and(|action| action.claims.count() > 0) || self.is_kept_warm(number)
-    }
-
-    /// Whether a container can be reclaimed for that cause. Only a waiting call overrules a veto.
-    pub(super) fn may_take(&self, container: &Container, cause: Cause) -> bool {
-        let is_vetoed = container.intent.as_ref().is_some_and(|intent| !intent.vetoes.is_empty());
-        cause == Cause::Demand || (!is_vetoed && self.now >= container.rounds.hold_until)
     }
 
     /// Opens an urgent round in place of a slow one, on a container whose idle leases are taken back first.

@@ -3,7 +3,8 @@
 
 use std::cmp::Reverse;
 
-use super::acquire::{Supply, overdue_after};
+use super::acquire::Supply;
+use super::views::overdue_after;
 use super::{Action, Node};
 use crate::cause::ColdCause;
 use crate::history::Fact;
@@ -66,12 +67,15 @@ impl Node {
             Ask::Wait => c.cost < supply.wait_us(queued),
             Ask::Start => c.cost < self.demand_us(action, supply, supply.coming),
         };
-        let is_slow = self.is_slow(action);
+        let is_slow = self.costs().is_slow(action);
         let asker = self.asker(action);
         let rank = |(peer, advert): (&NodeId, Advert)| {
             let candidate = self.candidate(action, asker?, peer, advert).filter(pays)?;
             let promising = if candidate.ask == Ask::Probe { advert.free_bucket > 0 } else { advert.paused > 0 };
-            Some(((candidate.ask, is_slow && !advert.has_copy(), !self.is_in_own_zone(peer), !promising), candidate))
+            Some((
+                (candidate.ask, is_slow && !advert.has_copy(), !self.hosts().is_in_own_zone(peer), !promising),
+                candidate,
+            ))
         };
         let mut ranked: Vec<_> = self.owners(action).filter_map(rank).collect();
         let Some(best) = ranked.iter().map(|(rank, _)| *rank).min() else {
@@ -90,14 +94,14 @@ impl Node {
             self.peers.owners(action.hash).filter(move |(peer, _)| lead.is_none_or(|lead| lead.owner != **peer));
         let all = others.chain(lead.map(|lead| (&lead.owner, lead.advert)));
         all.filter(|(name, _)| {
-            self.peers.get(name).is_some_and(|peer| self.lends(peer, action) && self.may_run_next(peer, action))
-                && !self.shuns_containers(name, &action.spec)
+            self.peers.get(name).is_some_and(|peer| self.lends(peer, action) && self.hosts().may_run_next(peer, action))
+                && !self.hosts().shuns_containers(name, &action.spec)
         })
     }
 
     /// A draining peer still lends the containers that wait for their successors.
     pub(super) fn lends(&self, peer: &Peer, action: &Action) -> bool {
-        peer.live && (!peer.draining || self.gets_successors(action))
+        peer.live && (!peer.draining || self.costs().gets_successors(action))
     }
 
     /// Whether the peer answers, and has not lately denied the queue a place in its line.
@@ -123,7 +127,7 @@ impl Node {
         peer: &NodeId,
         advert: Advert,
     ) -> Option<Candidate> {
-        let (start_us, longest_us) = (self.start_us(action), self.cfg().longest_wait_us());
+        let (start_us, longest_us) = (self.costs().start_us(action), self.cfg().longest_wait_us());
         let probes = || self.unanswered(action, peer).filter(|reserve| reserve.send.wait_us == 0);
         let most_probes =
             if advert.warm > 0 && asker.search.denials < MOST_PROBES { advert.free_at_least().max(1) } else { 0 };
@@ -133,13 +137,13 @@ impl Node {
         } else if !self.may_ask(action, peer, Ask::Wait) {
             return None;
         } else if advert.paused > 0 {
-            (Ask::Wait, self.resume_us(action), 4 * start_us, false)
+            (Ask::Wait, self.costs().resume_us(action), 4 * start_us, false)
         } else if advert.warm > 0 {
-            let service_us = self.run_us(action);
+            let service_us = self.costs().run_us(action);
             // A body can't be called back, so a backlog beyond the peer's slots stays here. So does all of a
             // slow action's, which may wait long.
             let slots = advert.warm.saturating_mul(action.spec.concurrency) as usize;
-            let carries = self.unanswered(action, peer).count() <= slots && !self.is_slow(action);
+            let carries = self.unanswered(action, peer).count() <= slots && !self.costs().is_slow(action);
             (Ask::Wait, (2 * service_us).min(start_us / 2), start_us, carries)
         } else {
             (Ask::Wait, start_us / 2, 4 * start_us, false)
@@ -149,7 +153,7 @@ impl Node {
         let rtt_us = silence_us.fold(self.env.estimates.rtt(peer), Micros::max);
         // The home's advice is followed whatever the estimates say.
         let advised = advert.warm == 0 && action.lead.as_ref().is_some_and(|lead| lead.owner == *peer);
-        let fetch_us = if advert.warm > 0 || advert.paused > 0 { 0 } else { self.fetch_us(peer, &action.spec) };
+        let fetch_us = if advert.warm > 0 || advert.paused > 0 { 0 } else { self.hosts().fetch_us(peer, &action.spec) };
         let cost = fetch_us + if advised { 0 } else { rtt_us + delay_us };
         // A journaled body would end as indeterminate if the owner died while it waited in the line.
         let carries = carries && (ask == Ask::Probe || !self.backlog.is_kept(id));
@@ -169,7 +173,7 @@ impl Node {
     fn peer_with_room(&self, action: &Action, pays: &dyn Fn(&Candidate) -> bool) -> Option<Candidate> {
         let failed = &self.backlog.last_in(&action.queue)?.search.failed_starters;
         let candidate = |peer: &NodeId, delay_us| {
-            let (cost, wait_us) = (delay_us + self.start_us(action), self.cfg().longest_wait_us());
+            let (cost, wait_us) = (delay_us + self.costs().start_us(action), self.cfg().longest_wait_us());
             Some(Candidate { peer: peer.clone(), ask: Ask::Start, cost, lost_us: 0, wait_us, run: None }).filter(pays)
         };
         // Most backlogs are short, and are settled without a look at every peer.
@@ -188,30 +192,22 @@ impl Node {
             if least > Fit::Busy { self.profile().preference(self.wishes(&action.spec)) } else { 0 },
             least,
         );
-        let ranks = self.peers.serving().map(|(name, peer)| (self.rank(peer, action, 0), name, peer));
-        let fetch_us = |node: &NodeId| self.fetch_us(node, &action.spec);
+        let ranks = self.peers.serving().map(|(name, peer)| (self.hosts().rank(peer, action, 0), name, peer));
+        let fetch_us = |node: &NodeId| self.hosts().fetch_us(node, &action.spec);
         let is_better = |rank @ (has_room, preference, _): (bool, usize, Fit), name: &NodeId| {
             rank > least || (has_room && preference == least.1 && fetch_us(name) < fetch_us(&self.id))
         };
         let better = ranks.filter(|(rank, name, peer)| {
-            is_better(*rank, name) && !failed.contains(*name) && self.may_run_next(peer, action)
+            is_better(*rank, name) && !failed.contains(*name) && self.hosts().may_run_next(peer, action)
         });
-        let askable =
-            better.filter(|(_, name, _)| self.may_ask(action, name, Ask::Start) && !self.shuns(name, &action.spec));
+        let askable = better
+            .filter(|(_, name, _)| self.may_ask(action, name, Ask::Start) && !self.hosts().shuns(name, &action.spec));
         let (_, peer, _) = askable.max_by_key(|((has_room, preference, fit), name, peer)| {
             let has_runtime = peer.profile.as_ref().is_none_or(|profile| profile.has_runtime(&action.spec));
-            let nearness = (Reverse(fetch_us(name)), self.is_in_own_zone(name));
+            let nearness = (Reverse(fetch_us(name)), self.hosts().is_in_own_zone(name));
             (has_runtime, *has_room, *preference, nearness, *fit, action.hash.weight(name))
         })?;
         candidate(peer, self.env.estimates.rtt(peer) + fetch_us(peer))
-    }
-
-    /// Whether a new container would have room at the peer, how much the action then prefers it, and how well it would fit.
-    /// `unseen_mb` is what this node has asked of the peer since it gossiped its room.
-    pub(super) fn rank(&self, peer: &Peer, action: &Action, unseen_mb: u64) -> (bool, usize, Fit) {
-        let fit = peer.room.fit(action.spec.memory_mb + unseen_mb);
-        let profile = peer.profile.as_ref().filter(|_| fit > Fit::Busy);
-        (fit > Fit::Busy, profile.map_or(0, |profile| profile.preference(self.wishes(&action.spec))), fit)
     }
 
     /// Whether the next container is left to a peer that suits the action better, and has not turned it down.
@@ -225,11 +221,11 @@ impl Node {
         let own = self.profile().preference(self.wishes(&action.spec));
         let is_willing = |name: &NodeId| {
             !last.failed_starters.contains(name)
-                && !self.shuns(name, &action.spec)
+                && !self.hosts().shuns(name, &action.spec)
                 && action.backoff.get(&(name.clone(), Ask::Start)).is_none_or(|until| *until <= self.now)
                 && !self.unanswered(action, name).any(|reserve| reserve.is_overdue(self.now))
         };
-        let is_better = |peer| self.rank(peer, action, 0).1 > own && self.may_run_next(peer, action);
+        let is_better = |peer| self.hosts().rank(peer, action, 0).1 > own && self.hosts().may_run_next(peer, action);
         last.failed_starters.len() < MOST_STARTERS
             && self.peers.serving().any(|(name, peer)| is_better(peer) && is_willing(name))
     }
@@ -291,10 +287,10 @@ impl Node {
             return;
         }
         // A revision's first start has no estimate, so only the limits of its engine and its code bound the wait.
-        let is_first = denial == Some(Denial::WorthWaiting) && !self.is_priced(action);
+        let is_first = denial == Some(Denial::WorthWaiting) && !self.costs().is_priced(action);
         let limit_us = if is_first { action.spec.start_timeout_us } else { self.cfg().max_memory_wait_us };
-        let start_us = self.start_us(action) + self.fetch_us(&send.to, &action.spec);
-        let patience_us = overdue_after(start_us).max(if self.is_priced(action) { 0 } else { limit_us });
+        let start_us = self.costs().start_us(action) + self.hosts().fetch_us(&send.to, &action.spec);
+        let patience_us = overdue_after(start_us).max(if self.costs().is_priced(action) { 0 } else { limit_us });
         let denial = denial.map(|denial| if denial == Denial::WorthWaiting { Denial::StillComing } else { denial });
         let asker = reserve.run.or_else(|| self.asker(action).map(|(id, _)| id));
         let waited_us = asker.and_then(|id| self.backlog.get(id)).map_or(0, |asker| now.since(asker.waits_since));

@@ -2,27 +2,17 @@
 //!
 //! A sleeper stays `Paused`, so a claim resumes it like any other, also while it is being paged out.
 
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
-
 use super::Node;
-use super::memory::Usage;
+use super::views::{LEAST_SLEEPER_MB, Usage};
 use crate::cause::ColdCause;
 use crate::container::{Cause, Container, Lifecycle, Stage};
 use crate::history::Fact;
-use crate::ids::ActionId;
 use crate::output::{Event, IntentKind, Output};
-use crate::policy::KeepView;
 use crate::price::MOST_START_US;
-use crate::quota::Limit;
 use crate::time::{Micros, SECOND};
 
-/// Paging out a smaller container is not worth a round.
-pub(super) const LEAST_MB: u64 = 16;
-/// A run may touch all that is in swap, which may take half of its timeout. It reads so many MB in the time of a slow start,
-const READ_MB: u64 = 50;
-/// or so many times slower than they were written.
-const READ_SLOWER: u64 = 8;
+/// Reading pages back from swap is assumed to take this many times as long as writing them.
+const SWAP_READ_SLOWDOWN: u64 = 8;
 const LONGEST_TURN_US: Micros = SECOND;
 
 /// What a node shows of its swap.
@@ -40,7 +30,7 @@ pub struct SleepView {
 impl Node {
     pub fn sleep_view(&self) -> SleepView {
         let (cfg, sleepers) = (self.cfg(), self.pool.paused().filter(|(_, c)| c.sleep.stage == Stage::Asleep).count());
-        let usual_mb = (self.pool.swap_mb() / sleepers.max(1) as u64).max(LEAST_MB);
+        let usual_mb = (self.pool.swap_mb() / sleepers.max(1) as u64).max(LEAST_SLEEPER_MB);
         SleepView {
             sleepers: sleepers as u64,
             swap_mb: self.pool.swap_mb(),
@@ -55,55 +45,17 @@ impl Node {
         self.pool.get(number).is_some_and(|container| container.sleep.stage == Stage::PagingOut)
     }
 
-    /// Whether the container may be paged out and that pays, given room in the swap.
-    pub(super) fn may_sleep(&self, container: &Container) -> bool {
-        let cfg = self.cfg();
-        let is_possible = container.footprint_mb() <= cfg.swap_mb
-            && container.state() == Lifecycle::Paused
-            && container.sleep.stage == Stage::Awake
-            && container.sleep.call.is_none()
-            && self.drain.is_none();
-        is_possible
-            && container.charge_mb >= LEAST_MB
-            && !self.swap.is_slow(self.now)
-            && self.swap.may_write(container.charge_mb, cfg.swap_writes_mb, self.now)
-            && self.actions.get(&container.action).is_some_and(|action| {
-                2 * self.wake_us(container) < self.start_us(action)
-                    && 2 * self.read_us(container.footprint_mb()) <= action.spec.timeout_us
-            })
-    }
-
-    pub(super) fn may_sleep_at_once(&self, container: &Container) -> bool {
-        self.may_sleep(container) && self.swap_short_mb(container) == 0
-    }
-
-    /// What a call pays for finding the container asleep.
-    pub(super) fn wake_us(&self, container: &Container) -> Micros {
-        self.wake_of_us(&container.action, container.footprint_mb())
-    }
-
-    /// Until a wake has been measured, it counts as a tenth of a slow start, and as another for each 200 MB.
-    fn wake_of_us(&self, name: &ActionId, mb: u64) -> Micros {
-        self.env.estimates.wake(name).unwrap_or_else(|| self.cfg().slow_start_us * (200 + mb) / 2_000)
-    }
-
-    /// The worth of staying in memory, if the container could sleep instead: it saves wakes, and not starts.
-    pub(super) fn worth_awake(&self, number: u64) -> Option<u64> {
-        let container = self.pool.get(number).filter(|container| self.may_sleep(container))?;
-        self.swap_victims(number, Cause::Demand, &[])?;
-        let (start_us, memory_mb) = (self.wake_us(container), container.frees_mb(IntentKind::Sleep));
-        Some(self.env.keep.value(&KeepView { start_us, memory_mb, ..self.keep_view(number)? }))
-    }
-
     /// Begins to page the container out, or to make room for that in the swap. Returns false if it can't sleep.
     pub(super) fn put_to_sleep(&mut self, number: u64, cause: Cause, pinned: &[u64]) -> bool {
-        let Some(container) = self.pool.get(number).filter(|container| self.may_sleep(container)) else { return false };
-        let short_mb = self.swap_short_mb(container);
+        let Some(container) = self.pool.get(number).filter(|container| self.memory().may_sleep(container)) else {
+            return false;
+        };
+        let short_mb = self.memory().swap_short_mb(container);
         if short_mb == 0 {
             self.open_urgent(number, IntentKind::Sleep, cause);
             return true;
         }
-        let Some(victims) = self.swap_victims(number, cause, pinned) else { return false };
+        let Some(victims) = self.memory().swap_victims(number, cause, pinned) else { return false };
         for victim in victims {
             self.note(Event::Evicting { container: victim, needed_mb: short_mb });
             self.open_urgent(victim, IntentKind::Remove, cause);
@@ -111,34 +63,20 @@ impl Node {
         true
     }
 
-    /// Whether a container that has been paused for its idle timeout would stay longer asleep, and the swap has room.
-    pub(super) fn sleeps_when_idle(&self, number: u64) -> bool {
-        self.pool.get(number).zip(self.keep_view(number)).is_some_and(|(container, view)| {
-            self.may_sleep_at_once(container)
-                && view.last_copy
-                && self.idle_timeout_us(container, &view) < self.cfg().longest_idle_us
-        })
-    }
-
-    /// Sleeps for which no call waits go one at a time.
-    pub(super) fn pages_out(&self) -> bool {
-        self.pool.active().any(|(_, c)| c.sleep.stage == Stage::PagingOut || c.intends(IntentKind::Sleep))
-    }
-
     /// Keeps room for one wake or start, so that a call does not wait for the disk twice.
     pub(super) fn sleep_ahead(&mut self) {
-        if self.cfg().swap_mb == 0 || self.free_mb() >= self.cfg().memory_mb / 2 || self.pages_out() {
+        if self.cfg().swap_mb == 0 || self.memory().free_mb() >= self.cfg().memory_mb / 2 || self.memory().pages_out() {
             return;
         }
         let largest_mb = self.pool.containers().map(|container| container.memory_mb).max().unwrap_or(0);
-        let Some(short_mb @ 1..) = largest_mb.checked_sub(self.survey().ready_mb) else { return };
+        let Some(short_mb @ 1..) = largest_mb.checked_sub(self.memory().survey().ready_mb) else { return };
         let is_free = |(number, c): &(u64, &Container)| {
-            self.may_sleep(c)
-                && self.usage(c) == Usage::Paused
-                && self.may_take(c, Cause::Memory)
-                && !self.is_kept_warm(*number)
+            self.memory().may_sleep(c)
+                && self.memory().usage(c) == Usage::Paused
+                && self.memory().may_take(c, Cause::Memory)
+                && !self.memory().is_kept_warm(*number)
         };
-        if let Some((number, _)) = self.by_worth(short_mb).into_iter().find(is_free) {
+        if let Some((number, _)) = self.memory().by_worth(short_mb).into_iter().find(is_free) {
             self.put_to_sleep(number, Cause::Memory, &[]);
         }
     }
@@ -180,7 +118,7 @@ impl Node {
         if is_same_pause && is_asleep {
             self.note(Event::ContainerAsleep { container: number, action: name.clone() });
             // A small write says little of the disk's speed.
-            let read_us = if 2 * written_mb >= swap_mb { took_us * READ_SLOWER } else { 0 };
+            let read_us = if 2 * written_mb >= swap_mb { took_us * SWAP_READ_SLOWDOWN } else { 0 };
             if self.actions.get(&name).is_some_and(|action| read_us > action.spec.timeout_us) {
                 self.env.estimates.woke(&name, read_us.min(MOST_START_US));
                 self.note(Event::SleepTooSlow { container: number, action: name.clone(), took_us });
@@ -197,8 +135,8 @@ impl Node {
         let (name, read_mb) = (container.action.clone(), container.sleep.swap_mb.saturating_sub(swap_mb));
         if let Some((resume_us, longer_us)) = container.sleep.wake_us.0.take() {
             // The files that it maps are read again too.
-            let most_us = self.cfg().slow_start_us / 2 + self.read_us(read_mb);
-            let start_us = self.actions.get(&name).map_or(0, |action| self.start_us(action));
+            let most_us = self.cfg().slow_start_us / 2 + self.costs().read_us(read_mb);
+            let start_us = self.actions.get(&name).map_or(0, |action| self.costs().start_us(action));
             self.env.estimates.woke(&name, (resume_us + longer_us.min(most_us)).min(start_us));
         }
         self.pool.change_sleep(number, |sleep| sleep.swap_mb -= read_mb);
@@ -207,42 +145,26 @@ impl Node {
     /// A container that is paused with little left to page out sleeps on.
     pub(super) fn sleep_on(&mut self, number: u64) {
         if self.pool.get(number).is_some_and(|c| {
-            c.state() == Lifecycle::Paused && c.is_mostly_in_swap() && c.charge_mb < LEAST_MB + c.sleep.swap_mb / 64
+            c.state() == Lifecycle::Paused
+                && c.is_mostly_in_swap()
+                && c.charge_mb < LEAST_SLEEPER_MB + c.sleep.swap_mb / 64
         }) {
             self.pool.change_sleep(number, |sleep| sleep.stage = Stage::Asleep);
         }
     }
 
-    /// Whether a call may still wait for the container's memory.
-    pub(super) fn pages_out_in_time(&self, container: &Container) -> bool {
-        let wait_us = self.cfg().max_memory_wait_us;
-        let patience_us = || (self.read_us(container.sleep.swap_mb) / 2).clamp(wait_us * 2 / 5, 2 * wait_us);
-        container.sleep.stage == Stage::PagingOut
-            && container.sleep.call.is_some_and(|(began, _)| self.now.since(began) < patience_us())
-    }
-
     /// A call waits for memory. If a page-out is late, no other is tried for a while.
     pub(super) fn note_late_page_outs(&mut self) {
-        if self.pool.active().any(|(_, c)| c.sleep.stage == Stage::PagingOut && !self.pages_out_in_time(c)) {
+        if self.pool.active().any(|(_, c)| c.sleep.stage == Stage::PagingOut && !self.memory().pages_out_in_time(c)) {
             self.swap.note_slow(self.now);
         }
-    }
-
-    /// How long a run may take to read so much from a sound swap.
-    fn read_us(&self, mb: u64) -> Micros {
-        mb * self.cfg().slow_start_us / READ_MB
-    }
-
-    /// How many more sleepers may begin to wake. Together they would all be slow, and so would their neighbours.
-    pub(super) fn free_wakes(&self) -> usize {
-        let waking = self.pool.active().filter(|(_, c)| c.sleep.turn_until.is_some_and(|until| self.now < until));
-        self.cfg().parallel_starts.saturating_sub(waking.count())
     }
 
     /// Has to precede the resume.
     pub(super) fn begin_wake(&mut self, number: u64) {
         let Some(container) = self.pool.get(number).filter(|container| container.is_asleep()) else { return };
-        let (name, until) = (container.action.clone(), self.now + (2 * self.wake_us(container)).min(LONGEST_TURN_US));
+        let (name, until) =
+            (container.action.clone(), self.now + (2 * self.costs().wake_us(container)).min(LONGEST_TURN_US));
         self.pool.change_sleep(number, |sleep| (sleep.turn_until, sleep.resume_us.0) = (Some(until), Some(0)));
         self.note(Event::ContainerWaking { container: number, action: name });
     }
@@ -251,7 +173,7 @@ impl Node {
     pub(super) fn note_failed_resume(&mut self, number: u64) {
         let Some(container) = self.pool.get(number).filter(|c| c.sleep.turn_until.is_some()) else { return };
         let name = container.action.clone();
-        let start_us = self.actions.get(&name).map_or(0, |action| self.start_us(action));
+        let start_us = self.actions.get(&name).map_or(0, |action| self.costs().start_us(action));
         self.env.estimates.woke(&name, start_us);
         self.swap.note_slow(self.now);
     }
@@ -276,59 +198,11 @@ impl Node {
             return;
         }
         let held_mb = self.env.prices.get(container.action.price_key()).map_or(0, |price| price.held_mb);
-        let wake_us = self.wake_of_us(&container.action, held_mb);
-        if held_mb >= LEAST_MB && 2 * wake_us < took_us {
+        let wake_us = self.costs().wake_of_us(&container.action, held_mb);
+        if held_mb >= LEAST_SLEEPER_MB && 2 * wake_us < took_us {
             self.swap.missed_us.0 += took_us - wake_us;
         }
         // Otherwise a few slow wakes would prevent all further ones.
         self.env.estimates.doubt_wake(&container.action);
-    }
-
-    /// What the swap lacks for the container's sleep, beside those of the open rounds.
-    fn swap_short_mb(&self, container: &Container) -> u64 {
-        let more_mb = |c: &Container| c.footprint_mb() - c.sleep.swap_mb;
-        let promised = self.pool.active().filter(|(_, c)| c.intends(IntentKind::Sleep)).map(|(_, c)| more_mb(c));
-        let own_mb = if container.intends(IntentKind::Sleep) { 0 } else { more_mb(container) };
-        (self.pool.swap_mb() + promised.sum::<u64>() + own_mb).saturating_sub(self.cfg().swap_mb)
-    }
-
-    /// The sleepers that make way for this container: those of namespaces with a larger share of the swap, and those of
-    /// its own that are worth less. `None` if they don't suffice.
-    fn swap_victims(&self, number: u64, cause: Cause, pinned: &[u64]) -> Option<Vec<u64>> {
-        let newcomer = self.pool.get(number)?;
-        let goes = |c: &Container| {
-            self.usage(c) == Usage::Leaving(c.charge_mb) || (c.state() == Lifecycle::Removing && !c.is_stuck(self.now))
-        };
-        let leaving_mb = self.pool.active().filter(|(_, c)| goes(c)).map(|(_, c)| c.sleep.swap_mb).sum();
-        let mut short_mb = self.swap_short_mb(newcomer).saturating_sub(leaving_mb);
-        if short_mb == 0 {
-            return Some(Vec::new());
-        }
-        let own = newcomer.action.namespace();
-        let mut held = BTreeMap::from([(own, newcomer.charge_mb)]);
-        self.pool.containers().for_each(|c| *held.entry(c.action.namespace()).or_default() += c.sleep.swap_mb);
-        let share = |namespace: &str| {
-            let weight = self.quotas.limits(namespace).and_then(|limits| limits.get(Limit::Weight));
-            (held.get(namespace).copied().unwrap_or(0) << 20) / weight.unwrap_or(1).max(1)
-        };
-        let makes_way = |(other, c): &(u64, &Container)| {
-            let namespace = c.action.namespace();
-            c.sleep.swap_mb > 0
-                && (*other != number && !pinned.contains(other))
-                && self.usage(c) == Usage::Paused
-                && self.may_take(c, cause)
-                && !self.is_claimed(*other, c)
-                && if namespace == own { c.value <= newcomer.value } else { share(namespace) > share(own) }
-        };
-        let mut sleepers = Vec::from_iter(self.pool.paused().filter(makes_way));
-        sleepers.sort_by_cached_key(|(_, c)| Reverse(share(c.action.namespace())));
-        let mut victims = Vec::new();
-        for (victim, container) in sleepers {
-            if short_mb > 0 {
-                victims.push(victim);
-                short_mb = short_mb.saturating_sub(container.sleep.swap_mb);
-            }
-        }
-        (short_mb == 0).then_some(victims)
     }
 }

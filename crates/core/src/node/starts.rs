@@ -19,7 +19,7 @@ impl Node {
         let lately = |c: &&Container| c.is_stuck(self.now) && self.now.since(c.since) < STUCK_LATELY_US;
         let stuck = self.pool.of(&action.containers).map(|(_, c)| c).filter(lately);
         let rests = rests || stuck.count() >= MOST_STUCK;
-        !rests && self.belongs_here(&action.spec) && !self.drains(name) && !self.is_unfit(name)
+        !rests && self.hosts().belongs_here(&action.spec) && !self.drains(name) && !self.is_unfit(name)
     }
 
     /// Whether the action needs more memory than all containers here may take.
@@ -30,7 +30,7 @@ impl Node {
     /// Whether this host lacks what the action needs, as its last start here has shown, or is too sick for it.
     pub(super) fn is_unfit(&self, name: &ActionId) -> bool {
         self.actions.get(name).is_some_and(|action| {
-            action.unfit_until.is_some_and(|until| self.now < until) || self.shuns(&self.id, &action.spec)
+            action.unfit_until.is_some_and(|until| self.now < until) || self.hosts().shuns(&self.id, &action.spec)
         })
     }
 
@@ -38,7 +38,7 @@ impl Node {
     pub(super) fn begin_start(&mut self, name: &ActionId) -> Option<u64> {
         let action = self.actions.get(name)?;
         let (spec, hash, cause) = (action.spec.clone(), action.hash, self.cold_cause(action));
-        let is_first = self.staying(action).next().is_none();
+        let is_first = action.staying(&self.pool).next().is_none();
         // A peer that asked for the start reports its cause.
         if !action.queue.is_empty() {
             self.note(Event::ColdStart { action: name.clone(), at: self.id.clone(), cause: cause.clone() });

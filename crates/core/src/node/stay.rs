@@ -57,8 +57,8 @@ impl Node {
                 Vec::from_iter(vetoes).join(", ")
             );
         }
-        if self.is_kept_warm(number) {
-            let action = self.actions.get(&container.action).filter(|action| self.holds_for_forecast(action));
+        if self.memory().is_kept_warm(number) {
+            let action = self.actions.get(&container.action).filter(|action| self.costs().holds_for_forecast(action));
             return match action.and_then(|action| action.forecast.next()) {
                 Some((_, VetoReason::Retry)) => "A retry needs it soon.",
                 Some((_, VetoReason::Sequence)) => "A sequence needs it soon.",
@@ -76,7 +76,7 @@ impl Node {
             );
         }
         let next = match container.state() {
-            Lifecycle::Paused if self.sleeps_when_idle(number) => "sleep",
+            Lifecycle::Paused if self.memory().sleeps_when_idle(number) => "sleep",
             Lifecycle::Warm if !container.never_pauses => "pause",
             _ => "removal",
         };

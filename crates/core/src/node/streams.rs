@@ -102,7 +102,7 @@ impl Node {
     pub(super) fn awaits_grace(&self, needed_mb: u64) -> bool {
         let has_grace = |c: &Container| (c.streams() > 0 && sheds_streams(c)) || c.is_exiting(self.now);
         let freed_mb: u64 = self.pool.active().filter(|(_, c)| has_grace(c)).map(|(_, c)| c.charge_mb).sum();
-        freed_mb > 0 && needed_mb <= self.survey().unused_mb + freed_mb
+        freed_mb > 0 && needed_mb <= self.memory().survey().unused_mb + freed_mb
     }
 }
 

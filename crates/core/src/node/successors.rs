@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Action, Node, Timer};
+use super::{Node, Timer};
 use crate::container::{Cause, Container, Lifecycle};
 use crate::ids::{ActionId, ContainerId, IntentId, NodeId};
 use crate::output::{Denial, Fit, IntentEnd, IntentKind};
@@ -65,11 +65,6 @@ impl Node {
         Some(self.successions.get(&number)?.heir.as_ref().map(|(peer, _)| peer))
     }
 
-    /// Whether the action's containers get successors at a drain or a deployment.
-    pub(super) fn gets_successors(&self, action: &Action) -> bool {
-        self.is_slow(action) || action.spec.constraints.min_warm > 0
-    }
-
     pub(super) fn awaits_successors(&self, name: &ActionId) -> bool {
         self.actions.get(name).is_some_and(|action| action.containers.iter().any(|n| self.successions.contains_key(n)))
     }
@@ -79,18 +74,19 @@ impl Node {
         let plan = |(number, container): (u64, &Container)| {
             let action = self.actions.get(&container.action).filter(|action| action.trial.is_none())?;
             let is_needed = container.state() == Lifecycle::Warm && container.runs_started > 0
-                || self.is_last_copy(number) && self.now.since(container.idle_since) < IN_USE_US
-                || self.calls_waiting(&container.action) > 0
-                || self.is_kept_warm(number);
-            let is_expensive = self.start_us(action) >= EXPENSIVE * self.cfg().slow_start_us;
-            let is_worth_it = is_needed || (self.is_last_copy(number) && is_expensive && !self.is_adoptable(container));
-            let runs_us = (self.run_us(action) + 2 * self.cfg().window_us).min(deadline_us / 2);
+                || self.memory().is_last_copy(number) && self.now.since(container.idle_since) < IN_USE_US
+                || self.actions.calls_waiting(&container.action) > 0
+                || self.memory().is_kept_warm(number);
+            let is_expensive = self.costs().start_us(action) >= EXPENSIVE * self.cfg().slow_start_us;
+            let is_worth_it =
+                is_needed || (self.memory().is_last_copy(number) && is_expensive && !self.is_adoptable(container));
+            let runs_us = (self.costs().run_us(action) + 2 * self.cfg().window_us).min(deadline_us / 2);
             let until = self.now + (deadline_us - runs_us);
             let new =
                 Succession { is_needed, heir: None, declined: BTreeSet::new(), misses: 0, next_round: self.now, until };
             match self.successions.get(&number) {
                 Some(begun) => Some((number, Succession { until, ..begun.clone() })),
-                None => (is_worth_it && self.gets_successors(action) && !self.has_all_instances(action))
+                None => (is_worth_it && self.costs().gets_successors(action) && !self.has_all_instances(action))
                     .then_some((number, new)),
             }
         };
@@ -155,18 +151,18 @@ impl Node {
         let containers = action.predecessors.place(&intent.container, asked, now, now + 2 * HOLD_WINDOWS * window_us);
         self.want_containers(name, containers);
         let Some(action) = self.actions.get(name) else { return };
-        let ready = self.staying(action).filter(|(_, container)| !container.is_starting()).count();
-        let is_coming = self.staying(action).count() > ready
+        let ready = action.staying(&self.pool).filter(|(_, container)| !container.is_starting()).count();
+        let is_coming = action.staying(&self.pool).count() > ready
             || self.claims.of(name, &action.claims).any(|claim| claim.outlook.wait_us().is_some())
             || self.expects_permit(name);
         if ready < containers as usize && is_coming {
-            let hold_us = self.ready_in_us(action).saturating_sub(window_us).min(HOLD_WINDOWS * window_us);
+            let hold_us = self.costs().ready_in_us(action).saturating_sub(window_us).min(HOLD_WINDOWS * window_us);
             self.send_veto(&intent.container, intent.round, Veto { hold_us, reason: VetoReason::Successor });
         }
     }
 
     fn in_order_of_need(&self) -> Vec<u64> {
-        let start_us = |number| Some(self.start_us(self.actions.get(&self.pool.get(number)?.action)?));
+        let start_us = |number| Some(self.costs().start_us(self.actions.get(&self.pool.get(number)?.action)?));
         let mut numbers = Vec::from_iter(self.successions.keys().copied());
         numbers.sort_by_cached_key(|number| Reverse((self.successions[number].is_needed, start_us(*number))));
         numbers
@@ -200,9 +196,9 @@ impl Node {
     /// equals it takes the node that started last, which a rolling restart has passed.
     fn choose_heir(&self, number: u64) -> Option<(NodeId, u32)> {
         let (succession, action) = (&self.successions[&number], self.actions.get(&self.pool[number].action)?);
-        let shares: BTreeMap<_, _> = self.warm_shares(action, false).into_iter().collect();
+        let shares: BTreeMap<_, _> = self.hosts().warm_shares(action, false).into_iter().collect();
         let askable = |peer| succession.declined.len() < MOST_HEIRS && !succession.declined.contains(peer);
-        let ranked = self.hosts(action).filter(|(name, _)| askable(*name)).filter_map(|(name, peer)| {
+        let ranked = self.hosts().starters(action).filter(|(name, _)| askable(*name)).filter_map(|(name, peer)| {
             let advert = self.peers.owners(action.hash).find(|(owner, _)| *owner == name).map(|(_, advert)| advert);
             // A paused or starting container there is a successor already, unless `min_warm` counts it.
             let advert = advert.unwrap_or_default();
@@ -215,11 +211,12 @@ impl Node {
                     if shown.is_none_or(|advert| advert.containers() < containers) { other.memory_mb } else { 0 };
                 starts += 1;
             }
-            let (rank, rounds) = (self.rank(peer, action, unseen_mb), starts / (2 * self.cfg().parallel_starts));
+            let (rank, rounds) =
+                (self.hosts().rank(peer, action, unseen_mb), starts / (2 * self.cfg().parallel_starts));
             let is_there = has < advert.containers().max(shares.get(name).copied().unwrap_or(0));
             let fits =
                 if succession.is_needed { rank.2 > Fit::Busy } else { rank.2.loss_us() == Some(0) && rounds == 0 };
-            let rank = (rank.0, rank.1, Reverse(self.fetch_us(name, &action.spec)), rank.2);
+            let rank = (rank.0, rank.1, Reverse(self.hosts().fetch_us(name, &action.spec)), rank.2);
             (is_there || fits).then_some(((is_there, rank, Reverse(rounds), peer.epoch), name, has.saturating_add(1)))
         });
         ranked.max().map(|(_, name, containers)| (name.clone(), containers))

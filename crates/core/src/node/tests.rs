@@ -18,6 +18,7 @@ mod fitness;
 mod forecast;
 mod holder;
 mod home;
+mod inspect;
 mod intents;
 mod ladder;
 mod lists;
@@ -42,7 +43,6 @@ mod tenants;
 mod trials;
 mod turns;
 mod vetoes;
-mod view;
 
 use super::*;
 use crate::container::Lifecycle;

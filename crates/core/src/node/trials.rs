@@ -33,13 +33,15 @@ impl Node {
     /// Whether a trial should give its place back: calls of its action have waited for it for half of their patience, and no
     /// container is in sight for them.
     fn is_held_up(&self, trial: &ActionId) -> bool {
-        let Some((_, tried)) = self.actions.get(trial).and_then(|action| self.staying(action).next()) else {
+        let Some((_, tried)) = self.actions.get(trial).and_then(|action| action.staying(&self.pool).next()) else {
             return false;
         };
         let Some(action) = self.actions.get(&trial.published()) else { return false };
         let queued = self.backlog.first_in(&action.queue).map(|first| first.waits_since);
         let since = self.claims.of(&action.spec.action, &action.claims).map(|claim| claim.asked_at).chain(queued).min();
-        let serves = self.current(action).any(|(_, container)| container.takes_work() || self.is_under_way(container));
+        let serves = action
+            .current(&self.pool)
+            .any(|(_, container)| container.takes_work() || self.costs().is_under_way(container));
         since.is_some_and(|since| {
             self.now.since(since.max(tried.created_at + tried.head_start_us.0)) >= self.cfg().max_memory_wait_us / 2
         }) && !serves
@@ -56,13 +58,15 @@ impl Node {
         let wishes = self.wishes(spec);
         let peers = self.peers.serving().filter_map(|(name, peer)| Some((name, peer.profile.as_deref()?, peer.room)));
         let own = self.drain.is_none().then(|| (&self.id, self.profile(), self.room()));
-        let mut nodes: Vec<_> =
-            peers.chain(own).filter(|(name, profile, _)| profile.fits(wishes) && !self.shuns(name, spec)).collect();
+        let mut nodes: Vec<_> = peers
+            .chain(own)
+            .filter(|(name, profile, _)| profile.fits(wishes) && !self.hosts().shuns(name, spec))
+            .collect();
         nodes.sort_by_key(|(name, profile, room)| {
             let fit = room.fit(spec.memory_mb);
             let is_own = **name == self.id;
             // Peers may get their copies of a bundle only after the trial.
-            let has_code = (Reverse(self.fetch_us(name, spec)), is_own && !spec.constraints.bundles.is_empty());
+            let has_code = (Reverse(self.hosts().fetch_us(name, spec)), is_own && !spec.constraints.bundles.is_empty());
             Reverse((profile.has_runtime(spec), fit > Fit::Busy, profile.preference(wishes), has_code, fit, is_own))
         });
         nodes.into_iter().map(|(name, ..)| name.clone()).collect()
@@ -84,14 +88,14 @@ impl Node {
 
     /// Whether a trial has a container beside this one, which may yet show that its code loads.
     pub fn has_sibling(&self, trial: &ActionId, number: u64) -> bool {
-        self.actions.get(trial).is_some_and(|action| self.staying(action).any(|(other, _)| other != number))
+        self.actions.get(trial).is_some_and(|action| action.staying(&self.pool).any(|(other, _)| other != number))
     }
 
     /// Ends a trial's wait once its code has loaded, and none of its containers is still starting.
     pub(super) fn pass_trial(&mut self, trial: &ActionId) {
         let is_done = |a: &Action| {
             a.trial == Some(Trial::Passed)
-                && !self.staying(a).any(|(_, c)| c.is_starting())
+                && !a.staying(&self.pool).any(|(_, c)| c.is_starting())
                 && !self.claims.of(trial, &a.claims).any(|claim| claim.outlook.is_coming())
         };
         if self.trials.has(trial) && self.actions.get(trial).is_some_and(is_done) {
@@ -110,16 +114,17 @@ impl Node {
     ) -> BTreeMap<NodeId, u32> {
         let mut plan = BTreeMap::from([(tried_on.clone(), 1)]);
         let next = Action::new(new.clone(), new.action_hash());
-        let Some(old) = old.filter(|_| self.gets_successors(&next) && new.constraints.instances.is_none()) else {
+        let Some(old) = old.filter(|_| self.costs().gets_successors(&next) && new.constraints.instances.is_none())
+        else {
             return plan;
         };
         let own = self
             .actions
             .get(&old.action)
-            .map_or(0, |action| self.current(action).filter(|(_, c)| c.takes_work()).count());
+            .map_or(0, |action| action.current(&self.pool).filter(|(_, c)| c.takes_work()).count());
         let in_use = self.peers.owners(old.action_hash()).map(|(_, advert)| advert.warm as usize).sum::<usize>() + own;
         // An older node keeps a trial's container only if the trial was its own.
-        let shares = self.warm_shares(&next, true).into_iter();
+        let shares = self.hosts().warm_shares(&next, true).into_iter();
         for (node, share) in shares.filter(|(node, _)| self.peers.get(node).is_none_or(Peer::starts_ahead)) {
             plan.insert(node.clone(), share);
         }
@@ -159,8 +164,9 @@ impl Node {
     pub(super) fn handle_trial_end(&mut self, trial: &ActionId) {
         self.trials.end(trial);
         self.end_action(trial);
-        let loads = |action| self.current(action).filter(|(_, container)| container.state() == Lifecycle::Initializing);
-        for number in Vec::from_iter(self.actions.get(trial).into_iter().flat_map(loads).map(|(n, _)| n)) {
+        let containers = self.actions.get(trial).into_iter().flat_map(|action| action.current(&self.pool));
+        let loading = containers.filter(|(_, container)| container.state() == Lifecycle::Initializing);
+        for number in Vec::from_iter(loading.map(|(number, _)| number)) {
             self.fail_container(number);
         }
     }
@@ -174,7 +180,8 @@ impl Node {
         let trial = name.on_trial(&spec.revision);
         // The container has no permit as one of the action's `instances`.
         let state = self.actions.get(&trial).filter(|_| spec.constraints.instances.is_none());
-        for number in Vec::from_iter(state.into_iter().flat_map(|state| self.staying(state)).map(|(number, _)| number))
+        for number in
+            Vec::from_iter(state.into_iter().flat_map(|state| state.staying(&self.pool)).map(|(number, _)| number))
         {
             self.pool.promote(number, name, &mut self.actions);
             self.recount(&trial);

@@ -68,9 +68,9 @@ impl Node {
         let Some(action) = self.actions.with_hash(notice.hash).filter(|_| stake.removes) else { return stake };
         let goes = |c: &Container| c.is_ending() || c.intent.as_ref().is_some_and(|i| i.kind == IntentKind::Remove);
         Foresight {
-            is_slow: self.is_slow(action),
-            other_copy_stays: self.current(action).any(|(_, c)| !goes(c)) || self.stays_at_peers(action, notice),
-            own_copy_goes: self.current(action).any(|(_, c)| goes(c))
+            is_slow: self.costs().is_slow(action),
+            other_copy_stays: action.current(&self.pool).any(|(_, c)| !goes(c)) || self.stays_at_peers(action, notice),
+            own_copy_goes: action.current(&self.pool).any(|(_, c)| goes(c))
                 || action.gone_news_until.is_some_and(|until| self.now < until),
             is_journaled: self.backlog.awaits(&action.spec.action),
             expected: action.forecast.next().map(|(at, reason)| (at.since(self.now), reason)),
@@ -111,7 +111,7 @@ impl Node {
             leased,
             own_free,
             gap: observed.filter(is_sooner).or(scheduled),
-            start_us: action.map_or(0, |a| self.start_us(a)),
+            start_us: action.map_or(0, |a| self.costs().start_us(a)),
             last_copy: notice.last_copy,
             max_hold_us: self.cfg().max_hold_us,
         }

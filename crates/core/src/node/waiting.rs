@@ -33,7 +33,9 @@ impl Node {
     /// A peer that can't start a container soon would starve behind the own queue, so the line gets every other slot.
     pub(super) fn give_line_its_turn(&mut self, name: &ActionId) {
         let is_contended = |action: &Action| {
-            !action.queue.is_empty() && !action.waiting.is_empty() && (self.is_capped(action) || self.is_slow(action))
+            !action.queue.is_empty()
+                && !action.waiting.is_empty()
+                && (self.is_capped(action) || self.costs().is_slow(action))
         };
         if self.actions.get(name).is_some_and(is_contended)
             && self.grantable(name).is_some()
@@ -87,11 +89,13 @@ impl Node {
             .claims
             .of(&action.spec.action, &action.claims)
             .next()
-            .map_or_else(|| self.outlook_for(action), |claim| claim.outlook)
+            .map_or_else(|| self.memory().outlook_for(action), |claim| claim.outlook)
         {
             Outlook::Coming(_) => true,
             Outlook::AfterRuns(wait_us) if wait_us <= self.cfg().longest_wait_us() => true,
-            _ => self.awaits_other_namespace(&self.claims.draft(&action.spec, self.now), &self.holdings()),
+            _ => self
+                .memory()
+                .awaits_other_namespace(&self.claims.draft(&action.spec, self.now), &self.memory().holdings()),
         }
     }
 
@@ -99,10 +103,10 @@ impl Node {
     pub(super) fn resume_for_waiting(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name).filter(|a| !a.waiting.is_empty()) else { return };
         let is_leaving = |c: &Container| c.intent.as_ref().is_some_and(|intent| intent.last_word);
-        let serves = |c: &Container| !is_leaving(c) && (c.idle() > 0 || self.is_under_way(c));
+        let serves = |c: &Container| !is_leaving(c) && (c.idle() > 0 || self.costs().is_under_way(c));
         if action.claims.count() == 0
-            && self.has_unclaimed_paused(action)
-            && !self.current(action).any(|(_, c)| serves(c))
+            && self.memory().has_unclaimed_paused(action)
+            && !action.current(&self.pool).any(|(_, c)| serves(c))
         {
             self.claim(name);
         }
@@ -145,8 +149,9 @@ impl Node {
     /// Whether code loads or a slow action's containers work, and the line will be served sooner than by a new container.
     fn beats_start(&self, name: &ActionId) -> bool {
         let Some(action) = self.actions.get(name).filter(|action| !self.is_capped(action)) else { return false };
-        let serves = |c: &Container| c.state() == Lifecycle::Initializing || (c.takes_work() && self.is_slow(action));
-        self.staying(action).any(|(_, container)| serves(container)) && self.serves_soon(name, 0)
+        let serves =
+            |c: &Container| c.state() == Lifecycle::Initializing || (c.takes_work() && self.costs().is_slow(action));
+        action.staying(&self.pool).any(|(_, container)| serves(container)) && self.serves_soon(name, 0)
     }
 
     /// Whether a peer whose wait is over should ask again: containers are on their way or have just come, and all who
@@ -154,26 +159,26 @@ impl Node {
     fn still_comes(&self, name: &ActionId) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
         let is_new = |c: &Container| c.takes_work() && self.now < c.turn_ends;
-        let coming = self.slots_where(action, |c| self.is_under_way(c) || is_new(c));
+        let coming = self.slots_where(action, |c| self.costs().is_under_way(c) || is_new(c));
         let slots = coming + action.claims.count() * action.spec.concurrency;
         let waiting = (action.queue.len() + action.waiting.len()) as u64;
-        let service_us = self.run_us(action);
+        let service_us = self.costs().run_us(action);
         slots > 0
             && waiting.saturating_mul(service_us) / u64::from(slots + self.slots_sent_away(action, service_us))
-                <= self.start_us(action)
+                <= self.costs().start_us(action)
     }
 
     /// The slots of the containers that peers start because they were sent away. They count only for short runs, where the
     /// line moves on meanwhile: whoever stays in it can't use them.
     fn slots_sent_away(&self, action: &Action, service_us: Micros) -> u32 {
         let starting = action.sent_away.iter().filter(|until| self.now < **until).count() as u32;
-        if service_us <= self.start_us(action) / 3 { starting * action.spec.concurrency } else { 0 }
+        if service_us <= self.costs().start_us(action) / 3 { starting * action.spec.concurrency } else { 0 }
     }
 
     /// Counts on a denied peer's container for as long as its start takes. Otherwise all who are one too many would be
     /// denied at once, and each would start a container.
     fn note_sent_away(&mut self, name: &ActionId) {
-        let Some(until) = self.actions.get(name).map(|action| self.now + self.start_us(action)) else { return };
+        let Some(until) = self.actions.get(name).map(|action| self.now + self.costs().start_us(action)) else { return };
         let (now, most) = (self.now, self.cfg().waiting_per_action);
         let Some(action) = self.actions.get_mut(name).filter(|action| !action.waiting.is_empty()) else { return };
         action.sent_away.retain(|until| now < *until);
@@ -183,7 +188,7 @@ impl Node {
     }
 
     fn slots_where(&self, action: &Action, which: impl Fn(&Container) -> bool) -> u32 {
-        self.current(action).filter(|(_, c)| which(c)).map(|(_, c)| c.slots).sum()
+        action.current(&self.pool).filter(|(_, c)| which(c)).map(|(_, c)| c.slots).sum()
     }
 
     /// Whether all who wait here, and `more`, would be served sooner than a new container would be ready.
@@ -193,11 +198,14 @@ impl Node {
         let (waiting, demand) =
             (in_line.saturating_add(action.queue.len() as u32), in_line.saturating_add(self.demand(action)));
         let supply = self.supply(action);
-        let paused = self.resumable(action).skip(action.claims.count() as usize).map(|(_, c)| c.slots).sum::<u32>();
-        let resumes_soon = paused > 0 && self.memory_wait_us(action) <= self.start_us(action);
+        let paused =
+            self.memory().resumable(action).skip(action.claims.count() as usize).map(|(_, c)| c.slots).sum::<u32>();
+        let resumes_soon = paused > 0 && self.memory().memory_wait_us(action) <= self.costs().start_us(action);
         let coming = supply.coming + if resumes_soon { paused } else { 0 };
         let beside = if supply.slots + coming > 0 { self.slots_sent_away(action, supply.service_us) } else { 0 };
-        waiting <= coming || supply.work_us(demand, coming + beside) <= self.start_us(action) || self.is_capped(action)
+        waiting <= coming
+            || supply.work_us(demand, coming + beside) <= self.costs().start_us(action)
+            || self.is_capped(action)
     }
 
     /// Denies the peers for which a container of their own pays, the last in line first.
@@ -221,7 +229,7 @@ impl Node {
         let Some(action) = self.actions.get(name) else { return false };
         let has_line = !action.waiting.is_empty();
         let Some(since) = action.saturated_since.or(has_line.then_some(self.now)) else { return false };
-        let price_us = self.start_us(action) + self.cfg().pause_after_us(action.spec.concurrency);
+        let price_us = self.costs().start_us(action) + self.cfg().pause_after_us(action.spec.concurrency);
         let relieved = self.slot_comes(name);
         let due = has_line && !relieved && self.now.since(since) >= price_us;
         if let Some(action) = self.actions.get_mut(name) {

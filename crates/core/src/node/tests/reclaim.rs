@@ -42,7 +42,11 @@ fn a_gib_keeps_64_small_functions_resumable() {
 fn after_a_shortage_room_is_made_ahead_so_that_the_next_call_finds_it() {
     let (mut pool, all) = (Pool::of(1024), functions::<100>());
     for (n, spec) in all.iter().enumerate() {
-        assert!(n == 4 || pool.rig.node.free_mb() >= 256, "call {n} finds {} MB", pool.rig.node.free_mb());
+        assert!(
+            n == 4 || pool.rig.node.memory().free_mb() >= 256,
+            "call {n} finds {} MB",
+            pool.rig.node.memory().free_mb()
+        );
         pool.run(spec);
         pool.pass(400 * MS);
     }

@@ -193,7 +193,7 @@ fn a_container_that_finds_no_room_in_the_swap_is_worth_its_start_again() {
     pool.pass(2 * HOUR);
     pool.run(&once);
     pool.pass(12 * SECOND);
-    assert_eq!((sleepers(&pool), pool.rig.node.worth_awake(2)), (vec![&often.action], None));
+    assert_eq!((sleepers(&pool), pool.rig.node.memory().worth_awake(2)), (vec![&often.action], None));
 }
 
 #[test]

@@ -105,7 +105,7 @@ impl Node {
                     kind: intent.kind,
                     urgent: intent.urgent(),
                     window_us: intent.window_us,
-                    last_copy: self.is_last_copy(number),
+                    last_copy: self.memory().is_last_copy(number),
                 },
                 action: Some(container.action.clone()),
                 closes_in_us: intent.closes_at.since(self.now),

@@ -1,0 +1,167 @@
+//! Which nodes may run an action, and which suit it best.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use crate::copies;
+use crate::fitness::Verdicts;
+use crate::ids::{ActionSpec, NodeId};
+use crate::mutations::{Mutation, on};
+use crate::node::action::Action;
+use crate::output::Fit;
+use crate::parts::backlog::Backlog;
+use crate::parts::peer_view::{Peer, PeerView};
+use crate::placement::{Profile, Wishes};
+use crate::quota::Quotas;
+use crate::time::{Micros, SECOND};
+
+/// About a gigabit link.
+const BYTES_PER_US: u64 = 100;
+/// How much longer than usual a call waits for starts that fetch code.
+pub(in crate::node) const LONGEST_FETCH_US: Micros = 3_600 * SECOND;
+
+#[derive(Clone, Copy)]
+pub(in crate::node) struct Hosts<'n> {
+    pub(in crate::node) id: &'n NodeId,
+    pub(in crate::node) profile: &'n Profile,
+    pub(in crate::node) is_draining: bool,
+    pub(in crate::node) peers: &'n PeerView,
+    pub(in crate::node) quotas: &'n Quotas,
+    pub(in crate::node) verdicts: &'n Verdicts,
+    pub(in crate::node) backlog: &'n Backlog,
+    pub(in crate::node) missing_bytes: &'n BTreeMap<String, u64>,
+}
+
+impl<'n> Hosts<'n> {
+    /// Whether a new container would have room at the peer, how much the action then prefers it, and how well it would fit.
+    /// `unseen_mb` is what this node has asked of the peer since it gossiped its room.
+    pub(in crate::node) fn rank(&self, peer: &Peer, action: &Action, unseen_mb: u64) -> (bool, usize, Fit) {
+        let fit = peer.room.fit(action.spec.memory_mb + unseen_mb);
+        let profile = peer.profile.as_ref().filter(|_| fit > Fit::Busy);
+        (fit > Fit::Busy, profile.map_or(0, |profile| profile.preference(self.wishes(&action.spec))), fit)
+    }
+
+    /// The peers that could start a container of the action.
+    pub(in crate::node) fn starters(self, action: &'n Action) -> impl Iterator<Item = (&'n NodeId, &'n Peer)> {
+        self.peers.serving().filter(move |(name, peer)| {
+            peer.starts_ahead()
+                && !self.shuns(name, &action.spec)
+                && self.may_host(peer, action)
+                && peer.profile.as_ref().is_none_or(|profile| profile.has_runtime(&action.spec))
+        })
+    }
+
+    /// Whether the action prefers no peer with room to this node.
+    pub(in crate::node) fn suits_best(&self, action: &Action) -> bool {
+        let own = self.profile.preference(self.wishes(&action.spec));
+        self.starters(action).all(|(_, peer)| self.rank(peer, action, 0).1 <= own)
+    }
+
+    /// Deals the containers out in turn: to the nodes that the action prefers first, and then in rendezvous order.
+    pub(in crate::node) fn warm_shares(&self, action: &Action, with_self: bool) -> Vec<(&'n NodeId, u32)> {
+        let (wanted, wishes) = (action.spec.constraints.min_warm as usize, self.wishes(&action.spec));
+        if wanted == 0 || self.quotas.is_joining() {
+            return Vec::new();
+        }
+        let serving =
+            self.profiles().filter(|(node, _)| (with_self && **node == *self.id) || self.peers.is_serving(node));
+        let fit = serving.filter(|(node, _)| !self.shuns(node, &action.spec));
+        let profiles = fit.filter_map(|(node, profile)| Some((node, profile?)));
+        let mut nodes =
+            Vec::from_iter(profiles.filter(|(_, profile)| profile.fits(wishes) && profile.has_runtime(&action.spec)));
+        nodes.sort_by_key(|(node, profile)| Reverse((profile.preference(wishes), action.hash.weight(node))));
+        let share = |place| (place..wanted).step_by(nodes.len()).count() as u32;
+        nodes.iter().take(wanted).enumerate().map(|(place, (node, _))| (*node, share(place))).collect()
+    }
+
+    pub(in crate::node) fn belongs_here(&self, spec: &ActionSpec) -> bool {
+        self.profile.fits(self.wishes(spec)) && !self.lacks_majority(spec)
+    }
+
+    pub(in crate::node) fn lacks_majority(&self, spec: &ActionSpec) -> bool {
+        spec.constraints.needs_majority && !self.has_majority() && !on(Mutation::MinorityServes)
+    }
+
+    /// A peer of an older version knows no labels, limits or secrets, and gets no action that has any.
+    pub(in crate::node) fn may_host(&self, peer: &Peer, action: &Action) -> bool {
+        let wishes = self.wishes(&action.spec);
+        match &peer.profile {
+            Some(profile) => profile.fits(wishes),
+            None => {
+                wishes.required().next().is_none()
+                    && action.spec.constraints.secrets.is_empty()
+                    && !self.quotas.is_limited(&action.spec)
+            }
+        }
+    }
+
+    /// Whether the peer may run the first activation in the action's queue.
+    pub(in crate::node) fn may_run_next(&self, peer: &Peer, action: &Action) -> bool {
+        self.may_host(peer, action)
+            && peer.most_body_bytes.is_none_or(|most| self.backlog.next_bytes(&action.queue) <= most)
+    }
+
+    /// Whether new containers of the action are left to other nodes. A sick node still gets what no other can run.
+    pub(in crate::node) fn shuns(&self, node: &NodeId, spec: &ActionSpec) -> bool {
+        let serves = |other: &NodeId| if *other == *self.id { !self.is_draining } else { self.peers.is_serving(other) };
+        self.verdicts.ails(node, spec)
+            && self.profiles().any(|(other, profile)| {
+                profile.is_some_and(|profile| profile.fits(self.wishes(spec)) && profile.has_runtime(spec))
+                    && serves(other)
+                    && !self.verdicts.ails(other, spec)
+            })
+    }
+
+    /// Whether the containers that the node has are left alone too. Those of a broken runtime still work.
+    pub(in crate::node) fn shuns_containers(&self, node: &NodeId, spec: &ActionSpec) -> bool {
+        self.verdicts.is_starved(node) && self.shuns(node, spec)
+    }
+
+    pub(in crate::node) fn is_in_own_zone(&self, name: &NodeId) -> bool {
+        let theirs = || self.peers.get(name)?.profile.as_ref()?.zone();
+        self.profile.zone().is_some_and(|own| Some(own) == theirs())
+    }
+
+    /// How long a node would take to fetch what it lacks of a revision.
+    pub(in crate::node) fn fetch_us(&self, node: &NodeId, spec: &ActionSpec) -> Micros {
+        let missing = spec.constraints.bundles.iter().map(|bundle| {
+            let measured = self.missing_bytes.get(&bundle_key(spec.action.namespace(), &bundle.hash));
+            let measured = measured.filter(|_| *node == *self.id).copied();
+            measured.unwrap_or_else(|| if self.likely_has(node, spec) { 0 } else { bundle.bytes })
+        });
+        (missing.fold(0, u64::saturating_add) / BYTES_PER_US).min(LONGEST_FETCH_US)
+    }
+
+    pub(in crate::node) fn own_fetch_us(&self, action: &Action) -> Micros {
+        self.fetch_us(self.id, &action.spec)
+    }
+
+    /// Gossip doesn't say who has a bundle. A peer is taken to have it if it has tried or run the revision, or is to keep a
+    /// copy. A wrong guess costs a fetch.
+    fn likely_has(&self, node: &NodeId, spec: &ActionSpec) -> bool {
+        let name = spec.action.published();
+        spec.constraints.tried_on.as_ref() == Some(node)
+            || self.peers.advert(node, spec.action_hash()).is_some_and(|advert| advert.warm > 0 || advert.paused > 0)
+            || copies::keeps(node, &bundle_key(name.namespace(), name.name()), self.profiles().map(|(other, _)| other))
+    }
+
+    /// The profiles of this node and of the live peers. A peer of an older version has none.
+    pub(in crate::node) fn profiles(self) -> impl Iterator<Item = (&'n NodeId, Option<&'n Profile>)> {
+        self.peers.live().map(|(name, peer)| (name, peer.profile.as_deref())).chain([(self.id, Some(self.profile))])
+    }
+
+    pub(in crate::node) fn wishes(&self, spec: &'n ActionSpec) -> Wishes<'n> {
+        Wishes { spec, of_namespace: self.quotas.limits(spec.action.namespace()).map_or(&[], |limits| &limits.require) }
+    }
+
+    /// Whether this node is in touch with most members, the dead and stopped ones included.
+    pub(in crate::node) fn has_majority(&self) -> bool {
+        let members = self.quotas.members();
+        let side = members.live().filter(|member| !self.verdicts.out_of_touch.contains(member));
+        2 * side.count() > members.peers().count() + 1
+    }
+}
+
+pub(in crate::node) fn bundle_key(namespace: &str, name: &str) -> String {
+    format!("{namespace}/{name}")
+}

@@ -1,0 +1,220 @@
+//! How much of this node's memory can be had, and how soon. `victims` says which paused containers go for it, `swap`
+//! which of them sleep instead, and `turns` which busy ones give way.
+
+mod swap;
+mod turns;
+mod victims;
+
+pub(in crate::node) use self::swap::LEAST_SLEEPER_MB;
+pub(in crate::node) use self::turns::Holdings;
+use super::Costs;
+use crate::config::Config;
+use crate::container::{Cause, Container, Lifecycle};
+use crate::ids::{CellKind, NodeId};
+use crate::node::action::{Action, Actions};
+use crate::output::{IntentKind, Room};
+use crate::parts::cells::Cells;
+use crate::parts::claims::{Claim, Claims, Outlook};
+use crate::parts::peer_view::PeerView;
+use crate::parts::pool::Pool;
+use crate::parts::swap::Swap;
+use crate::policy::KeepAlive;
+use crate::quota::Quotas;
+use crate::time::{Micros, SECOND, Time};
+
+#[derive(Clone, Copy)]
+pub(in crate::node) struct Memory<'n> {
+    pub(in crate::node) id: &'n NodeId,
+    pub(in crate::node) now: Time,
+    pub(in crate::node) cfg: &'n Config,
+    pub(in crate::node) is_draining: bool,
+    pub(in crate::node) costs: Costs<'n>,
+    pub(in crate::node) actions: &'n Actions,
+    pub(in crate::node) pool: &'n Pool,
+    pub(in crate::node) cells: &'n Cells,
+    pub(in crate::node) claims: &'n Claims,
+    pub(in crate::node) swap: &'n Swap,
+    pub(in crate::node) quotas: &'n Quotas,
+    pub(in crate::node) peers: &'n PeerView,
+    pub(in crate::node) keep: &'n dyn KeepAlive,
+}
+
+/// What a container does with its charge.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::node) enum Usage {
+    /// It runs calls, has calls waiting, is coming up, or is stuck in the engine.
+    Busy,
+    /// It is warm, and nothing runs in it or waits for it.
+    Idle,
+    /// A pause, a sleep or a removal is under way, which frees this much.
+    Leaving(u64),
+    /// Only a sleep or a removal frees its charge. That holds for an idle one that never pauses too.
+    Paused,
+}
+
+/// The node's memory by how soon it can be had. Each figure includes the one before.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::node) struct Survey {
+    pub(in crate::node) free_mb: u64,
+    /// When the pauses and removals under way have ended.
+    pub(in crate::node) coming_mb: u64,
+    /// When all idle containers are paused too.
+    pub(in crate::node) ready_mb: u64,
+    /// When all containers but the busy ones are removed.
+    pub(in crate::node) unused_mb: u64,
+}
+
+impl<'n> Memory<'n> {
+    /// The room, with the losses only of the evictions that so much memory needs.
+    pub(in crate::node) fn room_for(&self, needed_mb: u64) -> Room {
+        let (survey, claimed_mb) = (self.survey(), self.claims.coming_mb());
+        let idle_s = self.pool.paused().next().map_or(0, |(_, victim)| self.now.since(victim.idle_since) / SECOND);
+        Room {
+            ready_mb: survey.ready_mb.saturating_sub(claimed_mb + self.pool.slack_mb(self.cfg.memory_mb)),
+            unused_mb: survey.unused_mb.saturating_sub(claimed_mb),
+            total_mb: self.cfg.memory_mb,
+            costly_mb: self.costly_mb(&survey, needed_mb.saturating_add(claimed_mb)),
+            // Rounded down to a power of two, so that it seldom changes.
+            idle_s: idle_s.checked_ilog2().map_or(0, |bits| 1 << bits),
+        }
+    }
+
+    /// Includes what stem cells hold.
+    pub(in crate::node) fn free_mb(&self) -> u64 {
+        self.cfg.memory_mb.saturating_sub(self.pool.charged_mb() + self.cells.stuck_mb(self.now))
+    }
+
+    /// The memory that neither a container nor a cell holds, except the cell that a start of this kind would take.
+    pub(in crate::node) fn vacant_mb(&self, kind: Option<CellKind>) -> u64 {
+        let own_mb = self.cells.next_mb(kind);
+        (self.cfg.memory_mb + own_mb).saturating_sub(self.pool.charged_mb() + self.cells.charged_mb())
+    }
+
+    pub(in crate::node) fn survey(&self) -> Survey {
+        let (mut busy_mb, mut idle_mb, mut leaving_mb) = (self.cells.stuck_mb(self.now), 0, 0);
+        for (_, container) in self.pool.active() {
+            match self.usage(container) {
+                Usage::Busy => busy_mb += container.charge_mb,
+                Usage::Idle => idle_mb += container.frees_mb(IntentKind::Pause),
+                Usage::Leaving(frees_mb) => leaving_mb += frees_mb,
+                Usage::Paused => {}
+            }
+        }
+        let (free_mb, unused_mb) = (self.free_mb(), self.cfg.memory_mb.saturating_sub(busy_mb));
+        Survey { free_mb, coming_mb: free_mb + leaving_mb, ready_mb: free_mb + leaving_mb + idle_mb, unused_mb }
+    }
+
+    pub(in crate::node) fn usage(&self, container: &Container) -> Usage {
+        let intent = container.intent.as_ref();
+        let going = intent.filter(|intent| container.unused() && (intent.urgent() || intent.awaits_engine));
+        match (container.state(), going) {
+            // Claims make other room rather than wait for a program that is slow to end.
+            _ if container.is_exiting(self.now) && self.now.since(container.since) >= SECOND => Usage::Busy,
+            (Lifecycle::Removing, _) if !container.is_stuck(self.now) => Usage::Leaving(container.charge_mb),
+            (Lifecycle::Pausing, _) if self.costs.is_under_way(container) => {
+                Usage::Leaving(container.frees_mb(IntentKind::Pause))
+            }
+            (Lifecycle::Warm | Lifecycle::Paused, Some(intent)) => Usage::Leaving(container.frees_mb(intent.kind)),
+            _ if self.pages_out_in_time(container) => Usage::Leaving(container.frees_mb(IntentKind::Sleep)),
+            // An operator's round runs its course.
+            _ if intent.is_some_and(|intent| intent.cause != Cause::Idle) => Usage::Busy,
+            (Lifecycle::Paused, _) => Usage::Paused,
+            _ if container.streams() > 0 => Usage::Busy,
+            (Lifecycle::Warm, _)
+                if container.busy_since().is_none() && self.actions.calls_waiting(&container.action) == 0 =>
+            {
+                if container.never_pauses {
+                    Usage::Paused
+                } else {
+                    Usage::Idle
+                }
+            }
+            _ => Usage::Busy,
+        }
+    }
+
+    /// When `total_mb` can be free, without removing paused containers of `pinned_mb`, which are to be resumed.
+    ///
+    /// One running container displaces many paused ones. So a claim first waits a little for a run that is about to end,
+    /// the longer the more containers it would evict.
+    pub(in crate::node) fn outlook(
+        &self,
+        claim: &Claim,
+        total_mb: u64,
+        pinned_mb: u64,
+        survey: &Survey,
+        holdings: &Holdings,
+    ) -> Outlook {
+        let Some(action) = self.actions.get(&claim.action) else { return Outlook::Unknown };
+        let start_us = self.costs.start_us(action);
+        if total_mb <= survey.free_mb {
+            return Outlook::Coming(0);
+        } else if total_mb <= survey.ready_mb {
+            return Outlook::Coming(self.costs.resume_us(action));
+        } else if total_mb + pinned_mb > survey.unused_mb {
+            let runs = self.runs_free(claim, total_mb + pinned_mb - survey.unused_mb, holdings);
+            return runs.map_or(Outlook::Unknown, |(runs_us, _)| Outlook::AfterRuns(runs_us));
+        }
+        let short_mb = total_mb - survey.ready_mb;
+        let more_victims = (short_mb - 1).checked_div(self.pool.mean_paused_mb()).unwrap_or(0);
+        // A call that will start cold is slow enough already.
+        let least_us = self.resumable(action).next().map_or(0, |_| self.cfg.urgent_window_us);
+        let price_us = least_us + more_victims * start_us / 8;
+        // The little that a sleeper holds is not worth its start, while any run may end.
+        let spares_sleepers =
+            total_mb + pinned_mb + self.sleepers_mb() > survey.unused_mb && survey.unused_mb < self.cfg.memory_mb;
+        let patience_us = match spares_sleepers {
+            true => self.cfg.max_memory_wait_us / 2,
+            false => price_us.min(self.cfg.max_memory_wait_us / 10),
+        };
+        let left_us = (claim.asked_at + patience_us).since(self.now);
+        // The claims ahead will run in the same memory, one after the other.
+        match self.runs_free(claim, short_mb.min(claim.memory_mb), holdings) {
+            _ if left_us == 0 => Outlook::Coming(self.cfg.urgent_window_us),
+            Some((runs_us, _)) if runs_us < left_us => Outlook::AfterRuns(runs_us),
+            _ if spares_sleepers => Outlook::AfterRuns(left_us),
+            // A claim ahead is about to become a run, which may be a short one.
+            _ if total_mb > claim.memory_mb => Outlook::AfterRuns(left_us.min(start_us)),
+            // The action's own runs may still work its backlog off.
+            _ if holdings.of_action(&claim.action) > 0 => Outlook::AfterRuns(left_us),
+            _ => Outlook::Coming(self.cfg.urgent_window_us),
+        }
+    }
+
+    /// The outlook of a claim that the action would make now.
+    pub(in crate::node) fn outlook_for(&self, action: &Action) -> Outlook {
+        let paused = self.resumable(action).nth(action.claims.count() as usize);
+        let held_mb = paused.map_or(0, |(_, container)| container.charge_mb);
+        let total_mb = self.claims.coming_mb() + action.spec.memory_mb - held_mb;
+        if total_mb <= self.free_mb() {
+            return Outlook::Coming(0);
+        }
+        self.outlook(&self.claims.draft(&action.spec, self.now), total_mb, held_mb, &self.survey(), &self.holdings())
+    }
+
+    /// How long a new claim of the action would wait for memory.
+    pub(in crate::node) fn memory_wait_us(&self, action: &Action) -> Micros {
+        self.outlook_for(action).wait_us().unwrap_or(self.cfg.max_memory_wait_us)
+    }
+
+    /// The action's paused containers, the sleepers last. A peer can't have one whose removal has the last word.
+    pub(in crate::node) fn resumable(self, action: &'n Action) -> impl Iterator<Item = (u64, &'n Container)> {
+        // A claim without a backlog is for one more container to keep warm.
+        let is_ahead = action.claims.count() > 0
+            && action.lacks_warmth(self.pool, self.now)
+            && self.actions.calls_waiting(&action.spec.action) == 0;
+        let stays = move |c: &Container| {
+            !is_ahead && (!action.queue.is_empty() || !c.intent.as_ref().is_some_and(|i| i.last_word))
+        };
+        let paused = move |is_asleep| {
+            action
+                .current(self.pool)
+                .filter(move |(_, c)| c.state() == Lifecycle::Paused && c.is_asleep() == is_asleep && stays(c))
+        };
+        paused(false).chain(paused(true))
+    }
+
+    pub(in crate::node) fn has_unclaimed_paused(&self, action: &Action) -> bool {
+        self.resumable(action).nth(action.claims.count() as usize).is_some()
+    }
+}

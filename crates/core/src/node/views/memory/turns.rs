@@ -1,0 +1,142 @@
+//! Which busy containers owe their memory to a claim, and when it comes free.
+
+use std::collections::BTreeMap;
+
+use super::{Memory, Usage};
+use crate::container::{Container, Lifecycle};
+use crate::ids::ActionId;
+use crate::parts::claims::Claim;
+use crate::quota::Limit;
+use crate::time::{Micros, Time};
+
+/// The memory of each action's busy containers.
+#[derive(Debug, Default)]
+pub(in crate::node) struct Holdings {
+    actions: BTreeMap<ActionId, u64>,
+    namespaces: BTreeMap<String, u64>,
+    /// Of the namespaces that have one.
+    weights: BTreeMap<String, u64>,
+}
+
+impl Holdings {
+    pub(in crate::node) fn of_action(&self, name: &ActionId) -> u64 {
+        self.actions.get(name).copied().unwrap_or(0)
+    }
+
+    /// What the action's namespace would hold with `more_mb`, divided by its weight.
+    fn share(&self, name: &ActionId, more_mb: u64) -> u64 {
+        let held_mb = self.namespaces.get(name.namespace()).copied().unwrap_or(0) + more_mb;
+        held_mb.saturating_mul(1 << 20) / self.weights.get(name.namespace()).map_or(1, |weight| *weight.max(&1))
+    }
+
+    pub(in crate::node) fn add(&mut self, container: &Container) {
+        *self.actions.entry(container.action.clone()).or_default() += container.charge_mb;
+        match self.namespaces.get_mut(container.action.namespace()) {
+            Some(held_mb) => *held_mb += container.charge_mb,
+            None => drop(self.namespaces.insert(container.action.namespace().to_owned(), container.charge_mb)),
+        }
+    }
+
+    /// Sorts claims into the order in which they are served.
+    pub(in crate::node) fn place_of(&self, claim: &Claim) -> (u64, u64, u64, Time) {
+        (self.share(&claim.action, 0), claim.turn, self.of_action(&claim.action), claim.asked_at)
+    }
+
+    /// Whether a busy container has to give way to a claim at that time: at once if that evens the shares out, and at the
+    /// end of its turn if they only swap and the claim's action has nothing.
+    fn owes(&self, container: &Container, claim: &Claim, at: Time) -> bool {
+        let between_actions = container.action.namespace() == claim.action.namespace();
+        let held =
+            |name, more_mb| if between_actions { self.of_action(name) + more_mb } else { self.share(name, more_mb) };
+        let holder = held(&container.action, 0);
+        let rotates =
+            held(&claim.action, 0) < holder && self.of_action(&claim.action) == 0 && at >= container.turn_ends;
+        held(&claim.action, claim.memory_mb) < holder || rotates
+    }
+}
+
+impl<'n> Memory<'n> {
+    pub(in crate::node) fn holdings(&self) -> Holdings {
+        let mut holdings = Holdings::default();
+        self.busy().for_each(|(_, container)| holdings.add(container));
+        for name in self
+            .pool
+            .active()
+            .map(|(_, container)| &container.action)
+            .chain(self.claims.queued().iter().map(|c| &c.action))
+        {
+            let weight = self.quotas.limits(name.namespace()).and_then(|limits| limits.get(Limit::Weight));
+            holdings.weights.extend(weight.map(|weight| (name.namespace().to_owned(), weight)));
+        }
+        holdings
+    }
+
+    pub(in crate::node) fn busy(self) -> impl Iterator<Item = (u64, &'n Container)> {
+        self.pool.active().filter(move |(_, container)| self.usage(container) == Usage::Busy)
+    }
+
+    /// The claims that depend on the end of a run, and for which the container has to give way.
+    pub(in crate::node) fn owed_by(
+        self,
+        container: &'n Container,
+        holdings: &'n Holdings,
+    ) -> impl Iterator<Item = &'n Claim> {
+        let unmet = self.claims.queued().iter().filter(|claim| !claim.outlook.is_coming());
+        unmet.filter(move |claim| {
+            holdings.owes(container, claim, self.now) && self.is_worth_waiting_for(container, claim)
+        })
+    }
+
+    /// How long it may take until busy containers have freed so much for the claim, and the MB that they free by then.
+    /// `None` if that is not in sight.
+    pub(in crate::node) fn runs_free(
+        &self,
+        claim: &Claim,
+        short_mb: u64,
+        holdings: &Holdings,
+    ) -> Option<(Micros, u64)> {
+        let coming = self.busy().filter(|(_, container)| self.comes_free(container, claim, holdings));
+        let mut ends: Vec<_> =
+            coming.map(|(_, container)| (self.costs.busy_for_us(container), container.charge_mb)).collect();
+        ends.sort_unstable();
+        let mut freed_mb = 0;
+        ends.into_iter().find_map(|(in_us, charge_mb)| {
+            freed_mb += charge_mb;
+            (freed_mb >= short_mb).then_some((in_us, freed_mb))
+        })
+    }
+
+    /// Whether a busy container's memory can be expected to pass to the claim when its runs end.
+    pub(in crate::node) fn comes_free(&self, container: &Container, claim: &Claim, holdings: &Holdings) -> bool {
+        let first_calls = match container.state() {
+            Lifecycle::Warm | Lifecycle::Retiring => 0,
+            _ if self.costs.is_under_way(container) => container.slots as usize,
+            _ => return false,
+        };
+        let ends =
+            self.actions.calls_waiting(&container.action) <= first_calls || holdings.owes(container, claim, Time::FAR);
+        ends && container.action != claim.action && self.is_worth_waiting_for(container, claim)
+    }
+
+    /// No memory is kept free for the end of a start or run that has already lasted half of a claim's patience, unless
+    /// the claim will outwait it. Streams end only for another namespace.
+    fn is_worth_waiting_for(&self, container: &Container, claim: &Claim) -> bool {
+        let since = match container.state() {
+            Lifecycle::Starting | Lifecycle::Initializing => container.created_at,
+            _ => container.runs().values().next().map_or(self.now, |run| run.started_at),
+        };
+        let ends_soon = container.streams() == 0 && self.now.since(since) < self.cfg.max_memory_wait_us / 2;
+        ends_soon || self.is_foreign_backlog(container, claim)
+    }
+
+    fn is_foreign_backlog(&self, container: &Container, claim: &Claim) -> bool {
+        container.action.namespace() != claim.action.namespace()
+            && container.state() == Lifecycle::Warm
+            && (self.actions.calls_waiting(&container.action) > 0 || container.streams() > 0)
+    }
+
+    /// Whether another namespace's backlog owes the claim a turn. Such a claim outwaits the backlog's runs.
+    pub(in crate::node) fn awaits_other_namespace(&self, claim: &Claim, holdings: &Holdings) -> bool {
+        self.busy().any(|(_, c)| self.is_foreign_backlog(c, claim) && holdings.owes(c, claim, Time::FAR))
+    }
+}

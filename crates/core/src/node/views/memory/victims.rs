@@ -1,0 +1,145 @@
+//! The order in which paused containers are evicted, and what their eviction would cost.
+
+use std::collections::BTreeMap;
+
+use super::{Memory, Survey, Usage};
+use crate::container::{Cause, Container};
+use crate::ids::ActionHash;
+use crate::mutations::{Mutation, on};
+use crate::output::Room;
+use crate::policy::{KeepView, STARTS_HELD};
+use crate::quota::Limit;
+use crate::time::Micros;
+
+impl<'n> Memory<'n> {
+    /// The paused containers, the least valuable first. A slow start counts only within its namespace's share of what
+    /// stays once `needed_mb` are gone, so that no team buys the node with slow imports.
+    pub(in crate::node) fn by_worth(&self, needed_mb: u64) -> Vec<(u64, &'n Container)> {
+        let mut shares_mb = self.paused_shares_mb(needed_mb);
+        if shares_mb.len() < 2 && self.cfg.swap_mb == 0 {
+            return self.pool.paused().collect();
+        }
+        let is_shared = shares_mb.len() > 1;
+        let mut beyond_share = |(number, container): (u64, &Container)| {
+            self.actions.get(&container.action).filter(|action| is_shared && self.costs.is_slow(action))?;
+            let share_mb = shares_mb.get_mut(container.action.namespace())?;
+            let is_beyond = *share_mb < container.charge_mb;
+            *share_mb = share_mb.saturating_sub(container.charge_mb);
+            let view = is_beyond.then(|| self.keep_view(number))??;
+            Some(self.keep.value(&KeepView { start_us: 0, ..view }))
+        };
+        let mut worth =
+            |paused: (u64, &Container)| beyond_share(paused).or(self.worth_awake(paused.0)).or(paused.1.value);
+        let mut all = Vec::from_iter(self.pool.paused().rev().map(|paused| (worth(paused), paused)));
+        all.sort_by_key(|(worth, (number, _))| (*worth, *number));
+        all.into_iter().map(|(_, paused)| paused).collect()
+    }
+
+    /// See [`Room::costly_mb`]. Evictions beyond `most_mb` of free memory are not looked at.
+    pub(super) fn costly_mb(&self, survey: &Survey, most_mb: u64) -> [u64; Room::LOSSES_US.len()] {
+        let (mut costly_mb, mut free_mb, mut loss_us) = ([0; Room::LOSSES_US.len()], survey.ready_mb, 0);
+        let sleepers_last =
+            [false, true].map(|it| self.pool.paused().filter(move |(_, c)| c.is_mostly_in_swap() == it));
+        for (_, container) in sleepers_last.into_iter().flatten() {
+            if free_mb >= most_mb {
+                break;
+            }
+            loss_us += container.loss_us.0;
+            for (mb, _) in
+                costly_mb.iter_mut().zip(Room::LOSSES_US).filter(|(mb, most_us)| **mb == 0 && loss_us > *most_us)
+            {
+                *mb = survey.unused_mb.saturating_sub(free_mb);
+            }
+            free_mb += container.charge_mb;
+        }
+        costly_mb
+    }
+
+    /// Max-min shares by weight: what one namespace leaves of its share goes to the others.
+    fn paused_shares_mb(&self, needed_mb: u64) -> BTreeMap<&str, u64> {
+        let mut held = BTreeMap::<_, u64>::new();
+        self.pool.paused().for_each(|(_, c)| *held.entry(c.action.namespace()).or_default() += c.charge_mb);
+        let weight = |namespace| self.quotas.limits(namespace).and_then(|limits| limits.get(Limit::Weight));
+        let mut held =
+            Vec::from_iter(held.into_iter().map(|(name, mb)| (name, mb, weight(name).unwrap_or(1).clamp(1, 1 << 20))));
+        held.sort_by_key(|(_, mb, weight)| (mb << 20) / weight);
+        let mut left_mb = held.iter().map(|(_, mb, _)| mb).sum::<u64>().saturating_sub(needed_mb);
+        let mut weights: u64 = held.iter().map(|(.., weight)| weight).sum();
+        let share = |(namespace, held_mb, weight): (_, u64, u64)| {
+            let share_mb = held_mb.min(left_mb * weight / weights);
+            (left_mb, weights) = (left_mb - share_mb, weights - weight);
+            (namespace, share_mb)
+        };
+        held.into_iter().map(share).collect()
+    }
+
+    pub(in crate::node) fn keep_view(&self, number: u64) -> Option<KeepView> {
+        let container = self.pool.get(number)?;
+        Some(KeepView {
+            runs: container.runs_started,
+            start_us: self.actions.get(&container.action).map_or(0, |action| self.costs.start_us(action)),
+            memory_mb: container.footprint_mb(),
+            last_copy: self.is_last_copy(number),
+            clock: container.eviction_clock,
+        })
+    }
+
+    /// Whether a container counts as the mesh's last copy: it is the oldest here, and this node comes first in
+    /// rendezvous order among those that advertise one.
+    pub(in crate::node) fn is_last_copy(&self, number: u64) -> bool {
+        let Some(container) = self.pool.get(number) else { return false };
+        let Some(action) = self.actions.get(&container.action) else { return true };
+        let is_copy = |c: &Container| c.revision == container.revision && c.state().is_copy();
+        let oldest = action.containers.iter().find(|n| self.pool.get(**n).is_some_and(is_copy));
+        let hash = ActionHash::of(&container.action, &container.revision);
+        let own = (hash.weight(self.id), self.id);
+        let mut others =
+            self.peers.owners(hash).filter(|(peer, advert)| advert.has_copy() && self.peers.is_serving(peer));
+        oldest.is_none_or(|oldest| *oldest == number)
+            && others.all(|(peer, _)| (hash.weight(peer), peer) < own && !on(Mutation::AllAreSpare))
+    }
+
+    pub(in crate::node) fn idle_timeout_us(&self, container: &Container, view: &KeepView) -> Micros {
+        let earned_us = match view.last_copy {
+            true if container.is_mostly_in_swap() => Micros::MAX,
+            true => view.start_us * STARTS_HELD,
+            false => 0,
+        };
+        earned_us.min(self.cfg.longest_idle_us).max(self.cfg.idle_timeout_us)
+    }
+
+    /// Such a container never idles out, and is the last to be removed for memory.
+    pub(in crate::node) fn is_kept_warm(&self, number: u64) -> bool {
+        let action = self.pool.get(number).and_then(|container| self.actions.get(&container.action));
+        action.is_some_and(|a| {
+            let kept = a.warmth.share.max(self.costs.holds_for_forecast(a).into());
+            kept > 0 && a.staying(self.pool).take(kept as usize).any(|(n, _)| n == number)
+        })
+    }
+
+    pub(in crate::node) fn is_claimed(&self, number: u64, container: &Container) -> bool {
+        self.actions.get(&container.action).is_some_and(|action| action.claims.count() > 0) || self.is_kept_warm(number)
+    }
+
+    /// Whether a container can be reclaimed for that cause. Only a waiting call overrules a veto.
+    pub(in crate::node) fn may_take(&self, container: &Container, cause: Cause) -> bool {
+        let is_vetoed = container.intent.as_ref().is_some_and(|intent| !intent.vetoes.is_empty());
+        cause == Cause::Demand || (!is_vetoed && self.now >= container.rounds.hold_until)
+    }
+
+    /// Whether a waiting call needs the little that sleepers hold, even once all others are paused and gone. A demand
+    /// comes only when nothing else is on its way.
+    pub(in crate::node) fn needs_sleepers(&self, needed_mb: u64, cause: Cause) -> bool {
+        let lacks = |survey: Survey| survey.coming_mb + needed_mb + self.sleepers_mb() > survey.unused_mb;
+        cause == Cause::Demand || (self.pool.swap_mb() > 0 && !self.claims.queued().is_empty() && lacks(self.survey()))
+    }
+
+    /// The memory that only the removal of sleepers would free.
+    pub(super) fn sleepers_mb(&self) -> u64 {
+        if self.pool.swap_mb() == 0 {
+            return 0;
+        }
+        let sleepers = self.pool.paused().filter(|(_, c)| c.is_mostly_in_swap() && self.usage(c) == Usage::Paused);
+        sleepers.filter(|(_, c)| !self.may_sleep(c)).map(|(_, c)| c.charge_mb).sum()
+    }
+}
