@@ -5,7 +5,7 @@
 //! | file | subject |
 //! | --- | --- |
 //! | `origin` | own activations: queue, binding to a slot, refusal |
-//! | `acquire` | the ladder: where the next slot comes from, by one cost rule |
+//! | `acquire`, `choice` | the ladder: what each way to the next slot costs, and which is taken |
 //! | `reserve` | which peer to ask for a slot, and backoff after a denial |
 //! | `waiting` | the line of peers that wait here for a slot |
 //! | `holder` | leases held at peers, answers to our requests |
@@ -47,6 +47,7 @@ mod ahead;
 mod bundles;
 mod causes;
 mod cells;
+mod choice;
 mod claims;
 mod demand;
 mod drain;

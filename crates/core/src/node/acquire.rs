@@ -1,6 +1,7 @@
-//! The ladder: where the next slot for a queue comes from. The cheapest of a lease, a resume and a start is taken, if it
-//! costs less than waiting. docs/internals/protocol.md has the costs, and docs/internals/testing.md what each rule is worth.
+//! The ladder: where the next slot for a queue comes from. This file prices a lease, a resume and a start, and takes
+//! the one that [`choose`] names. docs/internals/testing.md says what each rule is worth.
 
+use super::choice::{Choice, Ways, choose};
 use super::home::HomeStep;
 use super::reserve::{MOST_PROBES, MOST_STARTERS};
 use super::{Action, Node, Timer};
@@ -90,37 +91,58 @@ impl Node {
     /// Takes the cheapest way to more slots; false if waiting is cheaper.
     fn acquire_once(&mut self, name: &ActionId) -> bool {
         let Some(action) = self.actions.get(name).filter(|action| !action.queue.is_empty()) else { return false };
-        let (queued, supply) = (action.queue.len() as u32, self.supply(action));
+        let queued = action.queue.len() as u32;
+        let supply = self.supply(action);
         let needed = queued.saturating_sub(supply.reserving);
-
-        let (ahead, can_resume) = (supply.under_way + supply.planned, self.memory().has_unclaimed_paused(action));
-        // While one claim depends on the end of a run, a second would gain nothing.
-        let may_claim = needed > ahead
-            && self.claims.of(&action.spec.action, &action.claims).all(|c| c.outlook.is_coming())
-            && !self.is_held_back(name);
-        let resume = (may_claim && can_resume).then(|| self.resume_cost(action));
-        let resume = resume.filter(|cost| *cost < supply.wait_us(queued));
-        let may_start = || self.may_start(name) && !self.has_all_instances(action) && !self.prefers_peer(action);
-        let start = (may_claim && !can_resume && may_start()).then(|| self.start_cost(action));
-        let demand_us = self.demand_us(action, &supply, ahead);
-        let here = resume.or(start.filter(|cost| *cost < demand_us));
-        // A first container is started where a Reserve waits for it.
-        let spreads = self.costs().is_slow(action)
-            && !can_resume
-            && (self.costs().start_us(action) + 1..Micros::MAX).contains(&demand_us)
-            && needed
-                > ahead + self.starts_asked(action).map(|(_, starts)| starts * action.spec.concurrency).sum::<u32>();
-        match (needed > 0).then(|| self.best_candidate(name, &supply)).flatten() {
-            // Time already lost counts against the lease, so that slow or busy peers can't put a start off for long.
-            Some(lease) if here.is_none_or(|cost| lease.cost + lease.lost_us <= cost) => {
-                self.send_reserve(name, lease, needed)
-            }
-            _ if resume.is_some() => self.claim(name),
-            _ => {
-                (spreads && self.start_at_better_host(name, demand_us))
-                    || (here.is_some() && self.start_or_ask_home(name))
-            }
+        if needed == 0 {
+            return false;
         }
+        let ahead = supply.under_way + supply.planned;
+        let lacking = needed.saturating_sub(ahead);
+        let can_resume = self.memory().has_unclaimed_paused(action);
+        let may_claim = lacking > 0 && self.may_claim_again(action);
+        let may_start = may_claim && !can_resume && self.starts_here(action);
+        let resume_us = (may_claim && can_resume).then(|| self.resume_cost(action));
+        let start_us = may_start.then(|| self.start_cost(action));
+        let demand_us = self.demand_us(action, &supply, ahead);
+        let spreads = !can_resume && self.spreads_starts(action, lacking, demand_us);
+        let host = if spreads { self.better_host(action, demand_us) } else { None };
+        let lease = self.best_candidate(name, &supply);
+        let ways = Ways {
+            wait_us: supply.wait_us(queued),
+            demand_us,
+            lease_us: lease.as_ref().map(|lease| lease.cost + lease.lost_us),
+            resume_us,
+            start_us,
+            start_at_peer_us: host.as_ref().map(|host| host.start_us),
+        };
+        match choose(ways) {
+            Choice::Wait => false,
+            Choice::Lease => lease.is_some_and(|lease| self.send_reserve(name, lease, needed)),
+            Choice::Resume => self.claim(name),
+            Choice::Start => self.start_or_ask_home(name),
+            Choice::StartAtPeer => self.start_at(host, name),
+        }
+    }
+
+    /// While one claim depends on the end of a run, a second would gain nothing.
+    pub(super) fn may_claim_again(&self, action: &Action) -> bool {
+        let name = &action.spec.action;
+        self.claims.of(name, &action.claims).all(|claim| claim.outlook.is_coming()) && !self.is_held_back(name)
+    }
+
+    fn starts_here(&self, action: &Action) -> bool {
+        self.may_start(&action.spec.action) && !self.has_all_instances(action) && !self.prefers_peer(action)
+    }
+
+    /// Whether peers are asked to load some of a slow action's further containers. Its first container, without which the
+    /// demand takes for ever, is started where a Reserve waits for it.
+    fn spreads_starts(&self, action: &Action, lacking_slots: u32, demand_us: Micros) -> bool {
+        let asked_slots = || self.starts_asked(action).map(|(_, starts)| starts * action.spec.concurrency).sum();
+        self.costs().is_slow(action)
+            && self.costs().start_us(action) < demand_us
+            && demand_us < Micros::MAX
+            && lacking_slots > asked_slots()
     }
 
     /// Refuses activations that this node can't start a container for, once no peer can be expected to serve them.

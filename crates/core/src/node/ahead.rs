@@ -4,10 +4,11 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+use super::views::HostRank;
 use super::{Action, Node};
 use crate::ids::{ActionId, ActionSpec, IntentId, NodeId};
 use crate::message::StartAhead;
-use crate::output::{Fit, Output};
+use crate::output::Output;
 use crate::time::{Micros, SECOND, Time};
 
 /// The time that calls must lose beyond one start. It stands for the memory of the new copy.
@@ -22,6 +23,14 @@ pub(super) struct AskedAhead {
     at: Time,
 }
 
+/// A peer that could be asked to start the next container.
+pub(super) struct BetterHost {
+    peer: NodeId,
+    rank: HostRank,
+    pub(super) start_us: Micros,
+    asked: AskedAhead,
+}
+
 impl Node {
     /// For each peer, the starts asked of it that are on their way, or too recent for gossip to show.
     pub(super) fn starts_asked<'n>(&'n self, action: &'n Action) -> impl Iterator<Item = (&'n NodeId, u32)> {
@@ -32,48 +41,43 @@ impl Node {
         })
     }
 
-    /// Has a peer start the next container, if it fits better there, or loads beside fewer others. Returns whether it did.
-    pub(super) fn start_at_better_host(&mut self, name: &ActionId, demand_us: Micros) -> bool {
-        let Some(action) = self.actions.get(name).filter(|action| !self.quotas.is_limited(&action.spec)) else {
-            return false;
+    /// The best peer at which the next container fits better than here, or loads beside fewer others, within that time.
+    pub(super) fn better_host(&self, action: &Action, within_us: Micros) -> Option<BetterHost> {
+        let spec = &*action.spec;
+        if self.quotas.is_limited(spec) {
+            return None;
+        }
+        let rank_of = |node, fit, starts: u32| HostRank {
+            rounds: Reverse(starts as usize / self.cfg().parallel_starts),
+            ..self.hosts().rank(node, spec, fit)
         };
-        let rounds = |starts: u32| Reverse(starts as usize / self.cfg().parallel_starts);
-        let own_starts =
-            action.current(&self.pool).filter(|(_, c)| c.is_starting()).count() as u32 + action.claims.count();
-        let (fit, wishes) = (self.own_fit(action), self.wishes(&action.spec));
-        let own = (
-            (fit > Fit::Busy, self.profile().preference(wishes), fit),
-            rounds(own_starts),
-            Reverse(self.hosts().own_fetch_us(action)),
-        );
-        let ranked = self.hosts().starters(action).filter_map(|(name, peer)| {
+        let starting = action.current(&self.pool).filter(|(_, container)| container.is_starting()).count() as u32;
+        let own = rank_of(&self.id, self.own_fit(action), starting + action.claims.count());
+        let price_us = self.costs().start_us(action);
+        let better = self.hosts().starters(action).filter_map(|(name, peer)| {
             let advert = self.peers.advert(name, action.hash).unwrap_or_default();
-            let starts = self.starts_asked(action).find(|(other, _)| *other == name).map_or(0, |(_, starts)| starts);
-            let asked = action
-                .asked_ahead
-                .get(name)
-                .filter(|asked| self.now.since(asked.at) < 4 * self.costs().start_us(action));
+            let asked = action.asked_ahead.get(name).filter(|asked| self.now.since(asked.at) < 4 * price_us);
             let unseen = asked.map_or(0, |asked| asked.containers.saturating_sub(advert.containers()));
             let has_declined = unseen > 0 && asked.is_some_and(|a| self.now.since(a.at) >= self.cfg().news_within_us());
-            let fetch_us = self.hosts().fetch_us(name, &action.spec);
-            let pays = self.costs().start_us(action) + fetch_us < demand_us;
-            let rank = (
-                self.hosts().rank(peer, action, u64::from(unseen) * action.spec.memory_mb),
-                rounds(advert.starting.saturating_add(unseen)),
-                Reverse(fetch_us),
-            );
-            let next = AskedAhead {
-                containers: advert.containers().saturating_add(unseen + 1),
-                starts: starts + 1,
-                at: self.now,
-            };
-            (pays && !has_declined && rank.0.0 && rank > own).then_some((rank, name, next))
+            let fit = peer.room.fit((u64::from(unseen) + 1) * spec.memory_mb);
+            let rank = rank_of(name, fit, advert.starting.saturating_add(unseen));
+            let start_us = price_us + rank.fetch_us.0;
+            if has_declined || start_us >= within_us || !rank.has_room || !rank.relieves(own) {
+                return None;
+            }
+            let containers = advert.containers().saturating_add(unseen + 1);
+            let starts = self.starts_asked(action).find(|(other, _)| *other == name).map_or(0, |(_, starts)| starts);
+            let asked = AskedAhead { containers, starts: starts + 1, at: self.now };
+            Some(BetterHost { peer: name.clone(), rank, start_us, asked })
         });
-        let best =
-            ranked.max_by_key(|(rank, name, _)| (self.hosts().is_in_own_zone(name), *rank, action.hash.weight(name)));
-        let Some((peer, next)) = best.map(|(_, peer, next)| (peer.clone(), next)) else { return false };
-        self.actions.change(name, |action| action.asked_ahead.extend([(peer.clone(), next)]));
-        self.send_start_ahead(peer, name, next.containers, None);
+        better.max_by_key(|host| (host.rank, action.hash.weight(&host.peer)))
+    }
+
+    /// Has that peer start the next container. Returns whether there is one.
+    pub(super) fn start_at(&mut self, host: Option<BetterHost>, name: &ActionId) -> bool {
+        let Some(BetterHost { peer, asked, .. }) = host else { return false };
+        self.actions.change(name, |action| action.asked_ahead.extend([(peer.clone(), asked)]));
+        self.send_start_ahead(peer, name, asked.containers, None);
         true
     }
 

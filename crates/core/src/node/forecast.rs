@@ -68,7 +68,7 @@ impl Node {
             && self.costs().is_slow(action)
             && (self.starts_asked(action).any(|(_, starts)| starts > 0)
                 || action.asked.is_reserving()
-                || self.start_at_better_host(name, Micros::MAX));
+                || self.start_at(self.better_host(action, Micros::MAX), name));
         self.actions
             .change(name, |action| action.forecast.keeps_one = (is_due && is_here) || (is_missing && !is_asked));
         containers.iter().for_each(|number| self.arm_idle(*number));

@@ -1,8 +1,6 @@
 //! Which peer to ask for a slot, and how. Slots change hands faster than gossip travels, so adverts only say who has
 //! containers and whom to try first. The owner's answer settles the rest.
 
-use std::cmp::Reverse;
-
 use super::acquire::Supply;
 use super::views::overdue_after;
 use super::{Action, Node};
@@ -182,32 +180,25 @@ impl Node {
         if self.has_all_instances(action) || self.quotas.wanted_since(&action.spec.action).is_some() {
             return None;
         }
-        let waits = self.claims.of(&action.spec.action, &action.claims).any(|claim| !claim.outlook.is_coming())
-            || self.is_held_back(&action.spec.action);
-        let own = if waits { Fit::Busy } else { self.own_fit(action) };
+        let hosts = self.hosts();
+        let spec = &*action.spec;
+        let mut own_fit = if self.may_claim_again(action) { self.own_fit(action) } else { Fit::Busy };
         // A busy peer can only offer a turn, which is for actions that run nowhere.
-        let least = if self.runs_at_peers(action) { own.max(Fit::Busy) } else { own };
-        let least = (
-            least > Fit::Busy,
-            if least > Fit::Busy { self.profile().preference(self.wishes(&action.spec)) } else { 0 },
-            least,
-        );
-        let ranks = self.peers.serving().map(|(name, peer)| (self.hosts().rank(peer, action, 0), name, peer));
-        let fetch_us = |node: &NodeId| self.hosts().fetch_us(node, &action.spec);
-        let is_better = |rank @ (has_room, preference, _): (bool, usize, Fit), name: &NodeId| {
-            rank > least || (has_room && preference == least.1 && fetch_us(name) < fetch_us(&self.id))
-        };
-        let better = ranks.filter(|(rank, name, peer)| {
-            is_better(*rank, name) && !failed.contains(*name) && self.hosts().may_run_next(peer, action)
+        if self.runs_at_peers(action) {
+            own_fit = own_fit.max(Fit::Busy);
+        }
+        let own = hosts.rank(&self.id, spec, own_fit);
+        let better = self.peers.serving().filter_map(|(name, peer)| {
+            let rank = hosts.rank(name, spec, peer.room.fit(spec.memory_mb));
+            let is_wanted = (rank.relieves(own) || rank.spares_fetch(own))
+                && !failed.contains(name)
+                && hosts.may_run_next(peer, action)
+                && self.may_ask(action, name, Ask::Start)
+                && !hosts.shuns(name, spec);
+            is_wanted.then_some((rank, name))
         });
-        let askable = better
-            .filter(|(_, name, _)| self.may_ask(action, name, Ask::Start) && !self.hosts().shuns(name, &action.spec));
-        let (_, peer, _) = askable.max_by_key(|((has_room, preference, fit), name, peer)| {
-            let has_runtime = peer.profile.as_ref().is_none_or(|profile| profile.has_runtime(&action.spec));
-            let nearness = (Reverse(fetch_us(name)), self.hosts().is_in_own_zone(name));
-            (has_runtime, *has_room, *preference, nearness, *fit, action.hash.weight(name))
-        })?;
-        candidate(peer, self.env.estimates.rtt(peer) + fetch_us(peer))
+        let (rank, peer) = better.max_by_key(|(rank, name)| (*rank, action.hash.weight(name)))?;
+        candidate(peer, self.env.estimates.rtt(peer) + rank.fetch_us.0)
     }
 
     /// Whether the next container is left to a peer that suits the action better, and has not turned it down.
@@ -218,16 +209,18 @@ impl Node {
         let Some(last) = self.backlog.last_in(&action.queue).map(|last| &last.search) else {
             return false;
         };
-        let own = self.profile().preference(self.wishes(&action.spec));
         let is_willing = |name: &NodeId| {
             !last.failed_starters.contains(name)
                 && !self.hosts().shuns(name, &action.spec)
                 && action.backoff.get(&(name.clone(), Ask::Start)).is_none_or(|until| *until <= self.now)
                 && !self.unanswered(action, name).any(|reserve| reserve.is_overdue(self.now))
         };
-        let is_better = |peer| self.hosts().rank(peer, action, 0).1 > own && self.hosts().may_run_next(peer, action);
+        let is_better = |name, peer: &Peer| {
+            self.hosts().prefers(name, &action.spec, peer.room.fit(action.spec.memory_mb))
+                && self.hosts().may_run_next(peer, action)
+        };
         last.failed_starters.len() < MOST_STARTERS
-            && self.peers.serving().any(|(name, peer)| is_better(peer) && is_willing(name))
+            && self.peers.serving().any(|(name, peer)| is_better(name, peer) && is_willing(name))
     }
 
     /// A peer is left alone during its backoff, while an answer is overdue, and while the queue has a place in its line.

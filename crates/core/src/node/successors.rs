@@ -6,10 +6,11 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::views::HostRank;
 use super::{Node, Timer};
 use crate::container::{Cause, Container, Lifecycle};
-use crate::ids::{ActionId, ContainerId, IntentId, NodeId};
-use crate::output::{Denial, Fit, IntentEnd, IntentKind};
+use crate::ids::{ActionId, ContainerId, Epoch, IntentId, NodeId};
+use crate::output::{Denial, IntentEnd, IntentKind};
 use crate::policy::{Veto, VetoReason};
 use crate::time::{Micros, SECOND, Time};
 
@@ -38,6 +39,18 @@ pub(super) struct Succession {
     next_round: Time,
     /// The container retires then at the latest, which leaves its runs time before the drain's deadline.
     until: Time,
+}
+
+/// A peer that could take a container over. The greatest is asked.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Heir<'n> {
+    /// It has a spare container, or gets one by `min_warm` anyway, so nothing has to start.
+    has_one: bool,
+    rank: HostRank,
+    /// A rolling restart has passed the node that started last.
+    epoch: Epoch,
+    name: &'n NodeId,
+    containers: u32,
 }
 
 /// The peers' containers that get their successor at this node.
@@ -192,8 +205,7 @@ impl Node {
         self.send_start_ahead(heir, &name, containers, intent);
     }
 
-    /// Prefers a peer that gets a container by `min_warm` anyway, then one that has the code, and then the best fit. Among
-    /// equals it takes the node that started last, which a rolling restart has passed.
+    /// The best heir, and the containers that it has with the successor.
     fn choose_heir(&self, number: u64) -> Option<(NodeId, u32)> {
         let (succession, action) = (&self.successions[&number], self.actions.get(&self.pool[number].action)?);
         let shares: BTreeMap<_, _> = self.hosts().warm_shares(action, false).into_iter().collect();
@@ -211,15 +223,22 @@ impl Node {
                     if shown.is_none_or(|advert| advert.containers() < containers) { other.memory_mb } else { 0 };
                 starts += 1;
             }
-            let (rank, rounds) =
-                (self.hosts().rank(peer, action, unseen_mb), starts / (2 * self.cfg().parallel_starts));
-            let is_there = has < advert.containers().max(shares.get(name).copied().unwrap_or(0));
-            let fits =
-                if succession.is_needed { rank.2 > Fit::Busy } else { rank.2.loss_us() == Some(0) && rounds == 0 };
-            let rank = (rank.0, rank.1, Reverse(self.hosts().fetch_us(name, &action.spec)), rank.2);
-            (is_there || fits).then_some(((is_there, rank, Reverse(rounds), peer.epoch), name, has.saturating_add(1)))
+            let rounds = starts / (2 * self.cfg().parallel_starts);
+            let fit = peer.room.fit(action.spec.memory_mb + unseen_mb);
+            // A successor serves the whole mesh, so the zone of the node that goes does not count.
+            let rank =
+                HostRank { is_near: false, rounds: Reverse(rounds), ..self.hosts().rank(name, &action.spec, fit) };
+            let has_one = has < advert.containers().max(shares.get(name).copied().unwrap_or(0));
+            let fits = if succession.is_needed { rank.has_room } else { fit.loss_us() == Some(0) && rounds == 0 };
+            (has_one || fits).then_some(Heir {
+                has_one,
+                rank,
+                epoch: peer.epoch,
+                name,
+                containers: has.saturating_add(1),
+            })
         });
-        ranked.max().map(|(_, name, containers)| (name.clone(), containers))
+        ranked.max().map(|heir| (heir.name.clone(), heir.containers))
     }
 
     fn inherited_by<'n>(&'n self, peer: &'n NodeId) -> impl Iterator<Item = (&'n Container, u32)> {

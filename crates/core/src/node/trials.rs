@@ -7,11 +7,12 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::views::HostRank;
 use super::{Action, Node, Timer};
 use crate::container::Lifecycle;
 use crate::ids::{ActionId, ActionSpec, NodeId};
 use crate::input::Advice;
-use crate::output::{Fit, Output, TrialLapse};
+use crate::output::{Output, TrialLapse};
 use crate::parts::peer_view::Peer;
 use crate::time::{MS, Micros, SECOND};
 
@@ -62,12 +63,12 @@ impl Node {
             .chain(own)
             .filter(|(name, profile, _)| profile.fits(wishes) && !self.hosts().shuns(name, spec))
             .collect();
-        nodes.sort_by_key(|(name, profile, room)| {
-            let fit = room.fit(spec.memory_mb);
+        nodes.sort_by_cached_key(|(name, _, room)| {
             let is_own = **name == self.id;
-            // Peers may get their copies of a bundle only after the trial.
-            let has_code = (Reverse(self.hosts().fetch_us(name, spec)), is_own && !spec.constraints.bundles.is_empty());
-            Reverse((profile.has_runtime(spec), fit > Fit::Busy, profile.preference(wishes), has_code, fit, is_own))
+            // No call waits for a trial. Its code is here, and peers may get their copies of a bundle only afterwards.
+            let is_near = is_own && !spec.constraints.bundles.is_empty();
+            let rank = HostRank { is_near, ..self.hosts().rank(name, spec, room.fit(spec.memory_mb)) };
+            Reverse((rank, is_own))
         });
         nodes.into_iter().map(|(name, ..)| name.clone()).collect()
     }

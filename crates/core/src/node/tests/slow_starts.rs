@@ -79,6 +79,23 @@ fn a_rush_at_one_node_is_spread_over_its_peers() {
 }
 
 #[test]
+fn a_start_ahead_goes_to_a_preferred_peer_before_one_in_the_own_zone() {
+    let mut rig = Rig::with(Config { memory_mb: 64, labels: ["zone=a".to_owned()].into(), ..Config::default() });
+    let mut spec = spec(1);
+    Arc::make_mut(&mut spec).constraints.prefer = vec!["ssd".to_owned()];
+    rig.hear_price(&spec);
+    for (peer, label) in [("n2", "zone=a"), ("n3", "ssd")] {
+        let profile =
+            Profile { memory_mb: 4096, labels: [label.to_owned()].into(), dedication: None, starts_ahead: true };
+        rig.peer(peer);
+        rig.step(Input::PeerProfile { peer: NodeId::new(peer), epoch: Epoch(1), profile: Arc::new(profile) });
+        rig.step(facts(peer, Room::free(4_096)));
+    }
+    let out = rig.step(Input::CallExpected { spec, in_us: SECOND, reason: VetoReason::Tick });
+    assert_eq!(Vec::from_iter(pick!(out, Output::SendStartAhead { to, .. } => to.as_str())), ["n3"]);
+}
+
+#[test]
 fn an_owner_tells_a_peer_to_wait_on_while_that_is_quicker_than_a_start() {
     let (mut rig, spec) = (Rig::new(), spec(1));
     rig.warm_slowly(&spec);

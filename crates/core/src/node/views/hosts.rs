@@ -1,14 +1,16 @@
 //! Which nodes may run an action, and which suit it best.
 
+mod rank;
+
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+pub(in crate::node) use self::rank::HostRank;
 use crate::copies;
 use crate::fitness::Verdicts;
 use crate::ids::{ActionSpec, NodeId};
 use crate::mutations::{Mutation, on};
 use crate::node::action::Action;
-use crate::output::Fit;
 use crate::parts::backlog::Backlog;
 use crate::parts::peer_view::{Peer, PeerView};
 use crate::placement::{Profile, Wishes};
@@ -33,14 +35,6 @@ pub(in crate::node) struct Hosts<'n> {
 }
 
 impl<'n> Hosts<'n> {
-    /// Whether a new container would have room at the peer, how much the action then prefers it, and how well it would fit.
-    /// `unseen_mb` is what this node has asked of the peer since it gossiped its room.
-    pub(in crate::node) fn rank(&self, peer: &Peer, action: &Action, unseen_mb: u64) -> (bool, usize, Fit) {
-        let fit = peer.room.fit(action.spec.memory_mb + unseen_mb);
-        let profile = peer.profile.as_ref().filter(|_| fit > Fit::Busy);
-        (fit > Fit::Busy, profile.map_or(0, |profile| profile.preference(self.wishes(&action.spec))), fit)
-    }
-
     /// The peers that could start a container of the action.
     pub(in crate::node) fn starters(self, action: &'n Action) -> impl Iterator<Item = (&'n NodeId, &'n Peer)> {
         self.peers.serving().filter(move |(name, peer)| {
@@ -53,8 +47,8 @@ impl<'n> Hosts<'n> {
 
     /// Whether the action prefers no peer with room to this node.
     pub(in crate::node) fn suits_best(&self, action: &Action) -> bool {
-        let own = self.profile.preference(self.wishes(&action.spec));
-        self.starters(action).all(|(_, peer)| self.rank(peer, action, 0).1 <= own)
+        let spec = &action.spec;
+        !self.starters(action).any(|(name, peer)| self.prefers(name, spec, peer.room.fit(spec.memory_mb)))
     }
 
     /// Deals the containers out in turn: to the nodes that the action prefers first, and then in rendezvous order.

@@ -1,0 +1,70 @@
+//! Where does a container start? At the host with the greatest [`HostRank`]. A caller only says which hosts it
+//! considers, and breaks ties.
+
+use std::cmp::{Ordering, Reverse};
+
+use super::Hosts;
+use crate::ids::{ActionSpec, NodeId};
+use crate::output::Fit;
+use crate::placement::Profile;
+use crate::time::Micros;
+
+/// How well a node suits a new container. The order of the fields is the rule.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::node) struct HostRank {
+    pub(in crate::node) has_runtime: bool,
+    /// No run has to end before the container can start.
+    pub(in crate::node) has_room: bool,
+    /// How many of the action's `--prefer` labels the node has. They count only with room.
+    pub(in crate::node) preference: usize,
+    /// How long the node takes to fetch large code.
+    pub(in crate::node) fetch_us: Reverse<Micros>,
+    /// The node is close to whoever waits for the container. For calls, that is their zone.
+    pub(in crate::node) is_near: bool,
+    pub(in crate::node) fit: Fit,
+    /// The rounds of other starts that go first.
+    pub(in crate::node) rounds: Reverse<usize>,
+}
+
+impl Hosts<'_> {
+    /// Ranks this node or a peer for a container that this node's calls will use.
+    pub(in crate::node) fn rank(&self, node: &NodeId, spec: &ActionSpec, fit: Fit) -> HostRank {
+        let profile = self.profile_of(node);
+        let has_room = fit > Fit::Busy;
+        HostRank {
+            has_runtime: profile.is_none_or(|profile| profile.has_runtime(spec)),
+            has_room,
+            preference: if has_room { profile.map_or(0, |profile| profile.preference(self.wishes(spec))) } else { 0 },
+            fetch_us: Reverse(self.fetch_us(node, spec)),
+            is_near: node == self.id || self.is_in_own_zone(node),
+            fit,
+            rounds: Reverse(0),
+        }
+    }
+
+    /// Whether the action prefers a peer into which it fits so to this node.
+    pub(in crate::node) fn prefers(&self, peer: &NodeId, spec: &ActionSpec, fit: Fit) -> bool {
+        self.rank(peer, spec, fit).preference > self.profile.preference(self.wishes(spec))
+    }
+
+    fn profile_of(&self, node: &NodeId) -> Option<&Profile> {
+        if node == self.id { Some(self.profile) } else { self.peers.get(node)?.profile.as_deref() }
+    }
+}
+
+impl HostRank {
+    /// Whether a node should leave its start to this peer. The own node is always the nearest and often has the code, so
+    /// neither counts here: the caller weighs them as costs.
+    pub(in crate::node) fn relieves(self, own: Self) -> bool {
+        let without_distance = |rank| Self { has_runtime: true, fetch_us: Reverse(0), is_near: true, ..rank };
+        match without_distance(self).cmp(&without_distance(own)) {
+            Ordering::Equal => self.spares_fetch(own),
+            order => order.is_gt(),
+        }
+    }
+
+    /// Whether this peer has room, is as much preferred as the own node, and has more of the code.
+    pub(in crate::node) fn spares_fetch(self, own: Self) -> bool {
+        self.has_room && self.preference == own.preference && self.fetch_us.0 < own.fetch_us.0
+    }
+}
