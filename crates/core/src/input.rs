@@ -140,13 +140,14 @@ pub enum Input {
         after: ActionId,
         next: Arc<ActionSpec>,
     },
-    /// Starts and keeps containers of a revision that is not published yet.
+    /// Starts and keeps containers of a revision that is not published yet, until `Output::TrialEnded`.
     TrialBegan {
         spec: Arc<ActionSpec>,
+        /// 0 stands for one, if no other node starts any. Otherwise the containers also wait for those nodes.
         containers: u32,
     },
     /// Removes those containers, unless their revision has been published. `trial` is from [`ActionId::on_trial`].
-    TrialEnded {
+    TrialCancelled {
         trial: ActionId,
     },
     SecretChanged {
@@ -348,8 +349,8 @@ pub enum Input {
         container: u64,
         /// What it still holds in memory. `None` if the engine failed.
         charge_mb: Option<u64>,
-        /// What it has in swap, from earlier sleeps too. The maximum if that is not known.
-        swap_mb: u64,
+        /// What it has in swap, from earlier sleeps too. `None` if the engine can't tell.
+        swap_mb: Option<u64>,
     },
     /// What a container that has slept before still has in swap.
     SwapMeasured {

@@ -198,6 +198,8 @@ enum Timer {
     Cells,
     Trial(ActionId),
     Stream(StreamId),
+    /// A trial that has passed waits no longer for its revision to be published.
+    TrialHold(ActionId),
 }
 
 /// What is not protocol state: numbers fixed at start, policies, measured figures, randomness, the outbox.
@@ -418,7 +420,7 @@ impl Node {
             Input::CallExpected { spec, in_us, reason } => self.handle_expected(spec, in_us, reason),
             Input::StepExpected { after, next } => self.handle_step(&after, next),
             Input::TrialBegan { spec, containers } => self.handle_trial(&spec, containers),
-            Input::TrialEnded { trial } => self.handle_trial_end(&trial),
+            Input::TrialCancelled { trial } => self.end_trial(&trial),
             Input::SecretChanged { namespace, secret } => self.handle_secret(&namespace, &secret),
             Input::ActionDeleted { action, revision } => self.handle_deleted(&action, &revision),
             Input::LimitsChanged { namespace, limits } => self.handle_limits(&namespace, limits),
@@ -515,6 +517,7 @@ impl Node {
                 Timer::Recount(action) => self.recount(&action),
                 Timer::Joined => self.members_changed(),
                 Timer::Trial(trial) => self.trial_due(&trial),
+                Timer::TrialHold(trial) => self.end_trial(&trial),
                 Timer::Cells => self.cells_due(),
                 Timer::Stream(stream) => self.stream_due(stream),
             }

@@ -155,8 +155,15 @@ pub enum Output {
     },
     ResumeContainer {
         container: u64,
+        /// It has been asleep.
+        is_wake: bool,
     },
     RemoveContainer {
+        container: u64,
+        removal: Removal,
+    },
+    /// Answers `CodeAwaited`: the container has been given up, so its start need not wait for the code.
+    AbandonStart {
         container: u64,
     },
 
@@ -190,6 +197,15 @@ pub enum Output {
         trial: ActionId,
         lapse: TrialLapse,
     },
+    /// The failed start of this container decides the trial.
+    TrialFailed {
+        trial: ActionId,
+        container: u64,
+    },
+    /// No further container starts for the trial. Its verdict has come before, unless it was cancelled.
+    TrialEnded {
+        trial: ActionId,
+    },
     /// Answers `SequenceRequested`, with the number for `SequenceEnded`.
     SequenceAnswer(Result<u64, Refusal>),
     /// Answers `AbortRequested`.
@@ -209,6 +225,15 @@ pub enum Output {
     History(Box<Record>),
     /// The drain ended. It succeeded if no work remains.
     Drained(DrainEnd),
+}
+
+/// How a container is removed.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub struct Removal {
+    /// A stop or a forced drain has passed its deadline, so the end of the container's runs is no crash of their action.
+    pub kills_runs: bool,
+    /// Its whole limit is charged, so a paused service may run until it has exited.
+    pub may_thaw: bool,
 }
 
 /// Why a stream is cut.

@@ -25,7 +25,7 @@ use crate::ids::ActivationId;
 pub use cursor::{Birth, Cursor, MOST_TICKS, Plan};
 pub use custody::{ALONE, Batch, Changes, Custody};
 pub use record_search::{Finding, LONGEST_PAUSE_US, Search};
-pub use stray::Stray;
+pub use stray::{Firing, Resumption, Stray};
 pub use tally::{Fate, Miss, Tally};
 
 /// Votes list cursors as they list activations.

@@ -23,6 +23,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use embermesh_core::history::Fact;
 use embermesh_core::input::RunEnd;
+use embermesh_core::output::Removal;
 use embermesh_core::service::Timeouts;
 use embermesh_core::{ActionId, ContainerId, Input, NodeId, RunId};
 use embermesh_engine::archives::{Archives, CodeFolder};
@@ -354,7 +355,10 @@ impl Containers {
         });
     }
 
-    pub(crate) fn spawn_resume(self: &Arc<Self>, container: u64) {
+    pub(crate) fn spawn_resume(self: &Arc<Self>, container: u64, is_wake: bool) {
+        if is_wake {
+            self.note_wake(container);
+        }
         let containers = self.clone();
         tokio::spawn(async move {
             let ok = match containers.get(container).filter(|local| local.may_read_swap()) {
@@ -366,15 +370,17 @@ impl Containers {
     }
 
     /// Removes a container. Failures are retried with exponential backoff, since giving up would leave an orphan.
-    pub(crate) fn spawn_remove(self: &Arc<Self>, container: u64, ended: Input) {
+    pub(crate) fn spawn_remove(self: &Arc<Self>, container: u64, removal: Removal, ended: Input) {
         // Before the engine acts, so that no run takes the removal for a crash of its action.
-        if let Some(local) = self.get(container).filter(|_| self.context.driver().look(|core| core.kills_runs())) {
+        if removal.kills_runs
+            && let Some(local) = self.get(container)
+        {
             local.interrupt(Interruption::Removed);
         }
         let containers = self.clone();
         tokio::spawn(async move {
             containers.interrupt_cell(container).await;
-            containers.stop_service(container).await;
+            containers.stop_service(container, removal.may_thaw).await;
             let mut pause = Duration::from_millis(100);
             while containers.engine_call(container, EngineCall::Remove).await.is_none() {
                 tokio::time::sleep(pause).await;
@@ -404,9 +410,8 @@ impl Containers {
         self.engine.preparation()?.code_folder(id)
     }
 
-    async fn stop_service(&self, container: u64) {
+    async fn stop_service(&self, container: u64, may_thaw: bool) {
         if let Some(local) = self.get(container).filter(|local| local.entry.kind == Kind::Service) {
-            let may_thaw = self.context.driver().look(|core| core.may_thaw(container));
             if let Some(services) = self.engine.services() {
                 services.stop(&local.id, may_thaw).await;
             }

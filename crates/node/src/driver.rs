@@ -453,9 +453,9 @@ mod tests {
 
     #[test]
     fn what_a_step_wants_of_others_keeps_its_order_once_the_callers_part_is_taken_out() {
-        let removal = |container| Output::RemoveContainer { container };
-        let mut outputs: Vec<Output> = (1..=4).map(removal).collect();
-        let taken = take_out(&mut outputs, |output| matches!(output, Output::RemoveContainer { container: 2 }));
-        assert_eq!((taken, outputs), (Some(removal(2)), vec![removal(1), removal(3), removal(4)]));
+        let pause = |container| Output::PauseContainer { container };
+        let mut outputs: Vec<Output> = (1..=4).map(pause).collect();
+        let taken = take_out(&mut outputs, |output| matches!(output, Output::PauseContainer { container: 2 }));
+        assert_eq!((taken, outputs), (Some(pause(2)), vec![pause(1), pause(3), pause(4)]));
     }
 }

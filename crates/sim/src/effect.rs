@@ -134,8 +134,8 @@ impl Effect {
             Output::StartContainer { container, .. } => Self::Engine { container, call: EngineCall::Start },
             Output::PauseContainer { container } => Self::Engine { container, call: EngineCall::Pause },
             Output::PageOut { container } => Self::Engine { container, call: EngineCall::PageOut },
-            Output::ResumeContainer { container } => Self::Engine { container, call: EngineCall::Resume },
-            Output::RemoveContainer { container } => Self::Engine { container, call: EngineCall::Remove },
+            Output::ResumeContainer { container, .. } => Self::Engine { container, call: EngineCall::Resume },
+            Output::RemoveContainer { container, .. } => Self::Engine { container, call: EngineCall::Remove },
             Output::StartCell { cell, .. } => Self::Engine { container: cell, call: EngineCall::StartCell },
             Output::RemoveCell { cell } => Self::Engine { container: cell, call: EngineCall::RemoveCell },
             Output::CutStream { stream, .. } => Self::Cut(stream),
@@ -145,7 +145,12 @@ impl Effect {
             Output::AdoptContainer { .. } | Output::DiscardFound { .. } => return None,
             // Reports to clients, the journal and observers.
             Output::Refuse { .. } | Output::Indeterminate { .. } | Output::CameBack { .. } => return None,
-            Output::SequenceAnswer(_) | Output::TrialLapsed { .. } | Output::TrialPassed { .. } => return None,
+            Output::SequenceAnswer(_)
+            | Output::TrialLapsed { .. }
+            | Output::TrialPassed { .. }
+            | Output::TrialFailed { .. }
+            | Output::TrialEnded { .. }
+            | Output::AbandonStart { .. } => return None,
             Output::Admission { .. } | Output::Usage(_) | Output::Aborted { .. } => return None,
             Output::IntentAnswer { .. } | Output::Event(_) | Output::History(_) | Output::Drained(_) => return None,
         })
@@ -169,7 +174,7 @@ impl EngineCall {
             Self::Start if ok => Input::ContainerCreated { container },
             Self::Start => Input::ContainerFailed { container, failure: StartFailure::Engine },
             Self::Pause => Input::PauseEnded { container, charge_mb: ok.then_some(PAUSED_MB) },
-            Self::PageOut => Input::PagedOut { container, charge_mb: ok.then_some(ASLEEP_MB), swap_mb: LARGE_MB },
+            Self::PageOut => Input::PagedOut { container, charge_mb: ok.then_some(ASLEEP_MB), swap_mb: Some(LARGE_MB) },
             Self::Resume => Input::ResumeEnded { container, ok },
             Self::Remove => Input::RemoveEnded { container },
             Self::StartCell if ok => Input::CellReady { cell: container, held_mb: Some(PAUSED_MB) },

@@ -3,16 +3,12 @@
 use super::Node;
 use super::views::bundle_key;
 use crate::container::Lifecycle;
+use crate::output::Output;
 
 /// Beyond so many bundles, this node guesses for itself as for a peer.
 const MOST_MEASURED: usize = 4096;
 
 impl Node {
-    /// Whether the driver should go on fetching for this container.
-    pub fn awaits_code(&self, number: u64) -> bool {
-        self.pool.get(number).is_some_and(|container| container.awaits_code && container.is_starting())
-    }
-
     pub(super) fn handle_bundle_measured(&mut self, namespace: &str, hash: &str, missing_bytes: u64) {
         self.env.missing_bytes.insert(bundle_key(namespace, hash), missing_bytes);
         if self.env.missing_bytes.len() > MOST_MEASURED {
@@ -21,13 +17,16 @@ impl Node {
     }
 
     pub(super) fn handle_code_awaited(&mut self, number: u64) {
-        let Some(container) = self.pool.get_mut(number).filter(|c| c.state() == Lifecycle::Starting) else { return };
+        let Some(container) = self.pool.get_mut(number).filter(|c| c.state() == Lifecycle::Starting) else {
+            return self.emit(Output::AbandonStart { container: number });
+        };
         // The next claim may start in its place.
         self.env.memory_moved |= !std::mem::replace(&mut container.awaits_code, true);
         let name = container.action.clone();
         self.trials.renew(&name, self.now);
         if self.is_outdated(number) || self.drains(&name) {
             self.fail_container(number);
+            self.emit(Output::AbandonStart { container: number });
         }
     }
 

@@ -218,8 +218,10 @@ impl Node {
     }
 
     /// Whether a stop or a forced drain has passed its deadline, and so ends the runs in the containers that it removes.
-    pub fn kills_runs(&self) -> bool {
-        self.drain.as_ref().is_some_and(|drain| drain.forced.is_some() || drain.way == Way::Stop && drain.ended)
+    pub(super) fn kills_runs(&self) -> bool {
+        let Some(drain) = &self.drain else { return false };
+        let is_over = drain.ended || drain.deadline <= self.now;
+        drain.forced.is_some() || (drain.way == Way::Stop && is_over)
     }
 
     /// Ends all containers with what runs in them, and refuses what waits.

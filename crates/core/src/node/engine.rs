@@ -6,7 +6,7 @@ use crate::container::{Lifecycle, OpenIntent, Stage};
 use crate::history::Fact;
 use crate::ids::{ActionId, IntentId};
 use crate::input::StartFailure;
-use crate::output::{Denial, Event, IntentEnd, IntentKind, Output, Refusal, Served};
+use crate::output::{Denial, Event, IntentEnd, IntentKind, Output, Refusal, Removal, Served};
 use crate::price::Sample;
 use crate::time::{Micros, SECOND};
 
@@ -59,6 +59,7 @@ impl Node {
         let Some(container) = self.pool.get(number) else { return };
         let (name, revision) = (container.action.clone(), container.revision.clone());
         self.fail_container(number);
+        self.fail_trial(&name, number, failure);
         let has_other_host =
             self.actions.get(&name).is_some_and(|action| self.hosts().starters(action).next().is_some());
         let Some(action) = self.actions.get_mut(&name) else { return };
@@ -186,10 +187,13 @@ impl Node {
     pub(super) fn resume(&mut self, number: u64) {
         let Some(memory_mb) = self.pool.get(number).map(|container| container.memory_mb) else { return };
         self.note_use(number);
-        self.begin_wake(number);
+        let is_wake = self.pool[number].is_asleep();
+        if is_wake {
+            self.begin_wake(number);
+        }
         self.charge(number, memory_mb);
         if self.moved(number, Lifecycle::Resuming) {
-            self.emit(Output::ResumeContainer { container: number });
+            self.emit(Output::ResumeContainer { container: number, is_wake });
         }
     }
 
@@ -270,7 +274,10 @@ impl Node {
 
     pub(super) fn begin_removal(&mut self, number: u64) {
         if self.moved(number, Lifecycle::Removing) {
-            self.emit(Output::RemoveContainer { container: number });
+            let container = &self.pool[number];
+            let removal =
+                Removal { kills_runs: self.kills_runs(), may_thaw: container.charge_mb >= container.memory_mb };
+            self.emit(Output::RemoveContainer { container: number, removal });
             self.recount_when_stuck(number);
         }
     }
@@ -378,11 +385,6 @@ impl Node {
             service.exit_mb = exit_mb;
             self.charge(number, memory_mb);
         }
-    }
-
-    /// Whether a container that is being removed may run until it has exited.
-    pub fn may_thaw(&self, number: u64) -> bool {
-        self.pool.get(number).is_some_and(|container| container.charge_mb >= container.memory_mb)
     }
 
     pub(super) fn moved(&mut self, number: u64, to: Lifecycle) -> bool {

@@ -94,7 +94,7 @@ impl Node {
     }
 
     /// `charge_mb` is `None` if nothing was paged out.
-    pub(super) fn handle_paged_out(&mut self, number: u64, charge_mb: Option<u64>, swap_mb: u64) {
+    pub(super) fn handle_paged_out(&mut self, number: u64, charge_mb: Option<u64>, swap_mb: Option<u64>) {
         let Some(container) = self.pool.get(number) else { return };
         let Some((began, before_mb)) = container.sleep.call else { return };
         let (name, is_same_pause) = (container.action.clone(), container.sleep.stage == Stage::PagingOut);
@@ -102,9 +102,10 @@ impl Node {
         let (took_us, written_mb) = (self.now.since(began), before_mb - charge_mb);
         let is_asleep = 2 * charge_mb <= before_mb;
         // An engine that can't tell what is in swap may have written all of it.
-        self.swap.refund(if swap_mb == u64::MAX { 0 } else { charge_mb }, self.cfg().swap_writes_mb);
+        self.swap.refund(if swap_mb.is_none() { 0 } else { charge_mb }, self.cfg().swap_writes_mb);
         self.pool.change_sleep(number, |sleep| {
-            (sleep.call, sleep.swap_mb) = (None, sleep.swap_mb.min(swap_mb));
+            sleep.call = None;
+            sleep.swap_mb = swap_mb.map_or(sleep.swap_mb, |mb| mb.min(sleep.swap_mb));
             if is_same_pause {
                 sleep.stage = if is_asleep { Stage::Asleep } else { Stage::Sleepless };
             }
@@ -118,7 +119,7 @@ impl Node {
         if is_same_pause && is_asleep {
             self.note(Event::ContainerAsleep { container: number, action: name.clone() });
             // A small write says little of the disk's speed.
-            let read_us = if 2 * written_mb >= swap_mb { took_us * SWAP_READ_SLOWDOWN } else { 0 };
+            let read_us = if swap_mb.is_some_and(|mb| 2 * written_mb >= mb) { took_us * SWAP_READ_SLOWDOWN } else { 0 };
             if self.actions.get(&name).is_some_and(|action| read_us > action.spec.timeout_us) {
                 self.env.estimates.woke(&name, read_us.min(MOST_START_US));
                 self.note(Event::SleepTooSlow { container: number, action: name.clone(), took_us });
@@ -162,7 +163,7 @@ impl Node {
 
     /// Has to precede the resume.
     pub(super) fn begin_wake(&mut self, number: u64) {
-        let Some(container) = self.pool.get(number).filter(|container| container.is_asleep()) else { return };
+        let Some(container) = self.pool.get(number) else { return };
         let (name, until) =
             (container.action.clone(), self.now + (2 * self.costs().wake_us(container)).min(LONGEST_TURN_US));
         self.pool.change_sleep(number, |sleep| (sleep.turn_until, sleep.resume_us.0) = (Some(until), Some(0)));

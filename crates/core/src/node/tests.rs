@@ -49,7 +49,7 @@ use crate::container::Lifecycle;
 use crate::ids::{ActionSpec, ContainerId, Revision, RunId};
 use crate::input::RunEnd;
 use crate::message::{Granted, Notice, Recall, Release, Reserve, Run};
-use crate::output::{Advert, Attempt, Denial, ReserveAnswer, Room, RunAnswer, SendReserve, SendRun};
+use crate::output::{Advert, Attempt, Denial, Removal, ReserveAnswer, Room, RunAnswer, SendReserve, SendRun};
 use crate::policy::VetoReason;
 use crate::price::{Price, Quote};
 use crate::time::{MS, Micros, SECOND};
@@ -429,6 +429,19 @@ fn paused(container: u64) -> Input {
 fn granted_with_run(answer: Option<ReserveAnswer>) -> (Fence, RunId) {
     let Some(ReserveAnswer::Granted { granted, run: Some(run), .. }) = answer else { panic!("{answer:?}") };
     (granted.fence, run)
+}
+
+fn removal_of(out: &[Output], number: u64) -> Option<Removal> {
+    let mut removals = pick!(out, Output::RemoveContainer { container, removal } => (*container, *removal));
+    removals.find(|(container, _)| *container == number).map(|(_, removal)| removal)
+}
+
+fn removes(out: &[Output], number: u64) -> bool {
+    removal_of(out, number).is_some()
+}
+
+fn resumes(out: &[Output], number: u64) -> bool {
+    pick!(out, Output::ResumeContainer { container, .. } => *container).any(|container| container == number)
 }
 
 fn recalled(out: &[Output]) -> Vec<Fence> {

@@ -11,7 +11,7 @@ use super::views::HostRank;
 use super::{Action, Node, Timer};
 use crate::container::Lifecycle;
 use crate::ids::{ActionId, ActionSpec, NodeId};
-use crate::input::Advice;
+use crate::input::{Advice, StartFailure};
 use crate::output::{Output, TrialLapse};
 use crate::parts::peer_view::Peer;
 use crate::time::{MS, Micros, SECOND};
@@ -20,6 +20,10 @@ use crate::time::{MS, Micros, SECOND};
 const START_US: Micros = 60 * SECOND;
 /// Whether a trial holds calls up depends on queues, claims and adverts, so it is looked at again and again.
 const LOOK_EVERY_US: Micros = 100 * MS;
+/// How long a container waits for its revision to be published. The code's copies are made meanwhile.
+const HOLD_US: Micros = 40 * SECOND;
+/// The container waits longer for the copy of a bundle, as if that went at this rate.
+const COPY_BYTES_PER_US: u64 = 10;
 /// Of one deployment.
 const MOST_SUCCESSORS: usize = 256;
 
@@ -77,7 +81,10 @@ impl Node {
         let trial = spec.action.on_trial(&spec.revision);
         let mut spec = ActionSpec { action: trial.clone(), ..spec.clone() };
         (spec.constraints.min_warm, spec.constraints.instances, spec.constraints.tried_on) = (1, None, None);
-        self.trials.begin(trial.clone(), self.trial_patience_us(spec.start_timeout_us), self.now);
+        let copy_us = spec.constraints.bundles.iter().map(|bundle| bundle.bytes / COPY_BYTES_PER_US).sum::<u64>();
+        let peers_us = if containers > 0 { spec.start_timeout_us } else { 0 };
+        let hold_us = (HOLD_US + copy_us).saturating_add(peers_us);
+        self.trials.begin(trial.clone(), self.trial_patience_us(spec.start_timeout_us), hold_us, self.now);
         self.arm(self.now + LOOK_EVERY_US, Timer::Trial(trial.clone()));
         self.learn_spec(Arc::new(spec));
         self.actions.change(&trial, |action| action.trial = Some(Trial::Open));
@@ -87,9 +94,18 @@ impl Node {
         }
     }
 
-    /// Whether a trial has a container beside this one, which may yet show that its code loads.
-    pub fn has_sibling(&self, trial: &ActionId, number: u64) -> bool {
-        self.actions.get(trial).is_some_and(|action| action.staying(&self.pool).any(|(other, _)| other != number))
+    /// Ends a trial whose container has failed to start, unless another start may yet show that its code loads.
+    pub(super) fn fail_trial(&mut self, trial: &ActionId, container: u64, failure: StartFailure) {
+        let has_sibling = self.actions.get(trial).is_some_and(|action| action.staying(&self.pool).next().is_some());
+        let is_decisive = match failure {
+            StartFailure::Init => true,
+            StartFailure::Busy => false,
+            StartFailure::Engine | StartFailure::Away | StartFailure::Unfit => !has_sibling,
+        };
+        if is_decisive && self.trials.has(trial) {
+            self.emit(Output::TrialFailed { trial: trial.clone(), container });
+            self.end_trial(trial);
+        }
     }
 
     /// Ends a trial's wait once its code has loaded, and none of its containers is still starting.
@@ -99,8 +115,11 @@ impl Node {
                 && !a.staying(&self.pool).any(|(_, c)| c.is_starting())
                 && !self.claims.of(trial, &a.claims).any(|claim| claim.outlook.is_coming())
         };
-        if self.trials.has(trial) && self.actions.get(trial).is_some_and(is_done) {
+        if let Some(hold_us) = self.trials.hold_us(trial)
+            && self.actions.get(trial).is_some_and(is_done)
+        {
             self.trials.end(trial);
+            self.arm(self.now + hold_us, Timer::TrialHold(trial.clone()));
             self.emit(Output::TrialPassed { trial: trial.clone() });
         }
     }
@@ -155,14 +174,14 @@ impl Node {
         match held_up.or_else(|| self.trials.missed(trial, self.now, self.cfg())) {
             Some(lapse) => {
                 self.emit(Output::TrialLapsed { trial: trial.clone(), lapse });
-                self.handle_trial_end(trial);
+                self.end_trial(trial);
             }
             None => self.arm(self.now + LOOK_EVERY_US, Timer::Trial(trial.clone())),
         }
     }
 
     /// Code that still loads is not waited for.
-    pub(super) fn handle_trial_end(&mut self, trial: &ActionId) {
+    pub(super) fn end_trial(&mut self, trial: &ActionId) {
         self.trials.end(trial);
         self.end_action(trial);
         let containers = self.actions.get(trial).into_iter().flat_map(|action| action.current(&self.pool));
@@ -170,6 +189,7 @@ impl Node {
         for number in Vec::from_iter(loading.map(|(number, _)| number)) {
             self.fail_container(number);
         }
+        self.emit(Output::TrialEnded { trial: trial.clone() });
     }
 
     /// Gives an action the containers in which this node has tried its newest revision.

@@ -14,6 +14,7 @@ pub(crate) struct TrialDeadlines(BTreeMap<ActionId, Deadline>);
 struct Deadline {
     began: Time,
     patience_us: Micros,
+    hold_us: Micros,
     /// A start has begun, so there was room.
     has_started: bool,
 }
@@ -23,9 +24,14 @@ impl TrialDeadlines {
         self.0.contains_key(trial)
     }
 
+    /// How long the trial's containers stay once it has passed.
+    pub(crate) fn hold_us(&self, trial: &ActionId) -> Option<Micros> {
+        Some(self.0.get(trial)?.hold_us)
+    }
+
     /// The deadline that the trial has missed, if any.
     pub(crate) fn missed(&self, trial: &ActionId, now: Time, cfg: &Config) -> Option<TrialLapse> {
-        let Deadline { began, patience_us, has_started } = *self.0.get(trial)?;
+        let Deadline { began, patience_us, has_started, .. } = *self.0.get(trial)?;
         if !has_started && now.since(began) >= cfg.max_memory_wait_us {
             Some(TrialLapse::NoRoom { within_us: cfg.max_memory_wait_us })
         } else {
@@ -33,8 +39,8 @@ impl TrialDeadlines {
         }
     }
 
-    pub(crate) fn begin(&mut self, trial: ActionId, patience_us: Micros, now: Time) {
-        self.0.insert(trial, Deadline { began: now, patience_us, has_started: false });
+    pub(crate) fn begin(&mut self, trial: ActionId, patience_us: Micros, hold_us: Micros, now: Time) {
+        self.0.insert(trial, Deadline { began: now, patience_us, hold_us, has_started: false });
     }
 
     pub(crate) fn note_start(&mut self, name: &ActionId) {

@@ -231,3 +231,12 @@ fn a_recovered_tick_runs_if_its_cursor_waits_for_it_or_no_other_is_in_its_way() 
     assert_eq!(resumes(Some(&rig.cursor)), [false, false]);
     assert!(Stray { overlap: Overlap::Run, ..stray }.may_resume(Some(&rig.cursor), at(21)));
 }
+
+#[test]
+fn a_recovered_tick_waits_for_a_firing_node_and_its_handler_waits_longer() {
+    use Resumption::{Drop, Run, Wait};
+    let stray = Stray { at_ms: 0, next_ms: Some(50), overlap: Overlap::Skip, retried_after_ms: None };
+    let ticks = [(9, 49), (10, 49), (10, 50)].map(|(waited, until)| stray.resume(&Firing::Unknown, waited, 5, until));
+    assert_eq!(ticks, [Wait, Run, Drop]);
+    assert_eq!([59, 60].map(|waited| stray.resume_handler(&Firing::Unknown, waited, 5)), [Wait, Run]);
+}

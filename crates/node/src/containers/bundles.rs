@@ -7,8 +7,8 @@ use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use embermesh_core::Input;
 use embermesh_core::input::StartFailure;
+use embermesh_core::{Input, Output};
 use embermesh_engine::archives::{Archive, ArchiveError, Packed, Unpacked};
 use embermesh_engine::bundle::Bundle;
 use embermesh_engine::{ContainerSpec, EngineError, UploadedImage};
@@ -51,8 +51,8 @@ impl Containers {
                 self.context.step(Input::CodeArrived { container });
                 return archive;
             }
-            self.context.step(Input::CodeAwaited { container });
-            if !self.context.driver().look(|core| core.awaits_code(container)) {
+            let abandons = |output: &Output| (*output == Output::AbandonStart { container }).then_some(());
+            if self.context.driver().step_and_pick(Input::CodeAwaited { container }, abandons).is_some() {
                 return Err((StartFailure::Busy, "the container was given up while its code arrived".to_owned()));
             }
         }

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use embermesh_core::output::Removal;
 use embermesh_core::{CellKind, Input};
 use embermesh_engine::{ContainerSpec, MemoryUse, Runtime};
 use embermesh_types::action::Kind;
@@ -71,7 +72,7 @@ impl Containers {
 
     pub(crate) fn spawn_remove_cell(self: &Arc<Self>, number: u64) {
         self.cell(number);
-        self.spawn_remove(number, Input::CellRemoved { cell: number });
+        self.spawn_remove(number, Removal::default(), Input::CellRemoved { cell: number });
     }
 
     /// Ends the start of this number's cell, if it has one that is starting.

@@ -42,7 +42,7 @@ impl Containers {
     }
 
     /// Before a resume, so that the next run's record and the overview tell of the wake.
-    pub(crate) fn note_wake(&self, container: u64) {
+    pub(super) fn note_wake(&self, container: u64) {
         if let Some(local) = self.get(container) {
             local.is_waking.store(true, Ordering::Relaxed);
             self.context.telemetry().calls().count(&local.entry.namespace, &local.entry.name, |calls| calls.wakes += 1);
@@ -97,15 +97,15 @@ impl Containers {
         Sleep { budget_mb, swap_mb: view.swap_mb, sleepers: view.sleepers, sleeps, wakes, problems }
     }
 
-    /// Returns the new charge, and what may be in swap.
-    async fn page_out(&self, container: u64) -> (Option<u64>, u64) {
-        let Some(local) = self.get(container) else { return (None, 0) };
+    /// Returns the new charge, and what is in swap, as far as the engine tells them.
+    async fn page_out(&self, container: u64) -> (Option<u64>, Option<u64>) {
+        let Some(local) = self.get(container) else { return (None, Some(0)) };
         let paged = async { self.engine_sleep()?.page_out(&local.id).await };
         let paged = timeout(PAGE_OUT, paged).await.unwrap_or(Err(EngineError::Timeout(PAGE_OUT)));
         let (result, failure) = match paged {
-            Ok(PagedOut { charge_mb, swap_mb, shortfall }) => ((Some(charge_mb), swap_mb), shortfall),
-            Err(EngineError::Refused(why)) => ((None, local.memory_use.swap_mb().into()), Some(why)),
-            Err(error) => ((None, u64::MAX), Some(error.to_string())),
+            Ok(PagedOut { charge_mb, swap_mb, shortfall }) => ((Some(charge_mb), Some(swap_mb)), shortfall),
+            Err(EngineError::Refused(why)) => ((None, Some(local.memory_use.swap_mb().into())), Some(why)),
+            Err(error) => ((None, None), Some(error.to_string())),
         };
         // A resume or a removal that cuts it short is no failure.
         if self.context.driver().look(|core| core.is_paging_out(container)) {

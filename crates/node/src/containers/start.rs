@@ -44,16 +44,15 @@ impl Containers {
                 StartFailure::Init => containers.start_logs(container).await,
                 _ => Vec::new(),
             };
-            match failure {
-                _ if !containers.trials.has(&action) => {
-                    containers.note_start_error(action.namespace(), action.name(), error, logs)
-                }
-                StartFailure::Busy => {}
-                StartFailure::Init => containers.trials.answer(&action, Ok(TrialReply { error, logs })),
-                _ if containers.context.driver().look(|core| core.has_sibling(&action, container)) => {}
-                _ => containers.trials.answer(&action, Err(error)),
+            if !containers.trials.has(&action) {
+                containers.note_start_error(action.namespace(), action.name(), error, logs);
+            } else if failure == StartFailure::Init {
+                containers.trials.note_failure(&action, container, Ok(TrialReply { error, logs }));
+            } else {
+                containers.trials.note_failure(&action, container, Err(error));
             }
             containers.context.step(Input::ContainerFailed { container, failure });
+            containers.trials.take_failure(&action, container);
         });
     }
 

@@ -6,21 +6,15 @@ use std::time::Duration;
 
 use embermesh_core::output::TrialLapse;
 use embermesh_core::{ActionId, Input};
-use embermesh_host::detached::Detached;
 use embermesh_proto::v1::TrialReply;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
-use tokio::time::sleep;
 
 use super::Containers;
 use crate::actions::registry::entity::Action;
 
 /// How many trials of one namespace may wait for their start.
 const MOST_WAITING: usize = 64;
-/// How long a container waits for its revision to be published. The code's copies are made meanwhile.
-const HOLD: Duration = Duration::from_secs(40);
-/// It waits longer for the copy of a bundle, as if that went at this rate.
-const COPY_BYTES_PER_SECOND: u64 = 10_000_000;
 /// A node ends its own fetch if that stalls. Its peer waits for the trial down to this rate.
 const LEAST_BYTES_PER_SECOND: u64 = 100_000;
 
@@ -33,6 +27,8 @@ pub(super) struct Trials(Mutex<HashMap<ActionId, Trial>>);
 struct Trial {
     entry: Arc<Action>,
     verdict: Option<oneshot::Sender<Verdict>>,
+    /// What each failed start would mean for the trial, while the core decides on it.
+    failures: HashMap<u64, Verdict>,
 }
 
 impl Containers {
@@ -45,37 +41,36 @@ impl Containers {
 
     /// `containers` is 0 for one, if no other node starts any. Otherwise the revision waits for those nodes too.
     pub(crate) async fn try_revision(self: Arc<Self>, entry: &Action, containers: u32) -> Verdict {
-        let hold = HOLD
-            + Duration::from_secs(entry.bundle_bytes() / COPY_BYTES_PER_SECOND)
-            + Duration::from_millis(if containers > 0 { entry.start_timeout_ms() } else { 0 });
         let entry = Arc::new(entry.clone());
         let spec = self.actions.catalog().spec(&entry);
         let trial = spec.action.on_trial(&spec.revision);
         let verdict = self.trials.add(&trial, entry)?;
-        Detached::new(async move {
-            self.context.step(Input::TrialBegan { spec, containers });
-            let verdict = tokio::select! {
-                Ok(verdict) = verdict => verdict,
-                () = self.context.lifecycle().stopped() => Err("the node is going down".to_owned()),
-            };
-            let has_passed = verdict.as_ref().is_ok_and(|reply| reply.error.is_empty());
-            self.context.clone().lifecycle().for_one_call(async move {
-                if has_passed {
-                    sleep(hold).await;
-                }
-                self.context.step(Input::TrialEnded { trial: trial.clone() });
-                let ended = self.trials.lock().remove(&trial);
-                if let Some(hash) = ended.and_then(|trial| Some(trial.entry.code()?.hash.clone())) {
-                    self.actions.registry().release_code(hash);
-                }
-            });
-            verdict
-        })
-        .await
+        self.context.step(Input::TrialBegan { spec, containers });
+        tokio::select! {
+            Ok(verdict) = verdict => verdict,
+            () = self.context.lifecycle().stopped() => {
+                self.context.step(Input::TrialCancelled { trial });
+                Err("the node is going down".to_owned())
+            }
+        }
     }
 
     pub(crate) fn trial_passed(&self, trial: &ActionId) {
         self.trials.answer(trial, Ok(TrialReply::default()));
+    }
+
+    pub(crate) fn trial_failed(&self, trial: &ActionId, container: u64) {
+        let failure = self.trials.take_failure(trial, container);
+        self.trials.answer(trial, failure.unwrap_or_else(|| Err("its container did not start".to_owned())));
+    }
+
+    pub(crate) fn trial_ended(&self, trial: &ActionId) {
+        let ended = self.trials.lock().remove(trial);
+        if let Some(hash) = ended.and_then(|trial| Some(trial.entry.code()?.hash.clone())) {
+            // Any step may end a trial, so its task takes no lock of the registry.
+            let actions = self.actions.clone();
+            tokio::spawn(async move { actions.registry().release_code(hash) });
+        }
     }
 
     pub(crate) fn trial_lapsed(&self, trial: &ActionId, lapse: TrialLapse) {
@@ -103,8 +98,18 @@ impl Trials {
         hashes
     }
 
+    pub(super) fn note_failure(&self, trial: &ActionId, container: u64, verdict: Verdict) {
+        if let Some(trial) = self.lock().get_mut(trial) {
+            trial.failures.insert(container, verdict);
+        }
+    }
+
+    pub(super) fn take_failure(&self, trial: &ActionId, container: u64) -> Option<Verdict> {
+        self.lock().get_mut(trial)?.failures.remove(&container)
+    }
+
     /// Only the first verdict counts.
-    pub(super) fn answer(&self, trial: &ActionId, verdict: Verdict) {
+    fn answer(&self, trial: &ActionId, verdict: Verdict) {
         if let Some(waiting) = self.lock().get_mut(trial).and_then(|trial| trial.verdict.take()) {
             waiting.send(verdict).ok();
         }
@@ -118,7 +123,7 @@ impl Trials {
             return Err("the node is busy with other trials of the namespace".to_owned());
         }
         let (sender, receiver) = oneshot::channel();
-        trials.insert(trial.clone(), Trial { entry, verdict: Some(sender) });
+        trials.insert(trial.clone(), Trial { entry, verdict: Some(sender), failures: HashMap::new() });
         Ok(receiver)
     }
 

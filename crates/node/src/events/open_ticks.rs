@@ -3,7 +3,7 @@
 //! | the node | does | by the core's |
 //! | --- | --- | --- |
 //! | that fired the tick | ends its run if no firing node waits for it, and the next tick or a retry is due | `Stray::has_to_yield` |
-//! | that recovers it from a journal | runs it only if no other tick is in its way | `Stray::may_resume` |
+//! | that recovers it from a journal | runs it only if no other tick is in its way | `Stray::resume` |
 //! | that has the cursor | seeks its record, and follows it up if it is lost | `Search` |
 
 use std::future::pending;
@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use embermesh_core::ActivationId;
 use embermesh_core::schedule::{
-    Birth, Cursor, CursorId, Fate, Finding, LONGEST_PAUSE_US, Search, Stray, Timetable as _, tick_id,
+    Birth, Cursor, CursorId, Fate, Finding, Firing, LONGEST_PAUSE_US, Resumption, Search, Stray, Timetable as _,
+    tick_id,
 };
 use embermesh_store::ActivationRecord;
 use embermesh_types::json::Json;
@@ -32,32 +33,13 @@ use crate::invoke::tick::{REFUSED, Submitted, YIELDED, lost_at, lost_id};
 
 /// By then an heir has looked for a record once more.
 const HEIR_LOOKS_WITHIN: Duration = Duration::from_micros(LONGEST_PAUSE_US * 3 / 2);
-/// For so many `takeover_after` a handler waits for an heir, which may call it too. A tick waits for two.
-const HANDLER_PATIENCE: u32 = 12;
 /// The silent nodes whose follow-ups of a lost tick are looked for.
 const MOST_HEIRS: usize = 8;
 /// How long the follow-up of a lost tick waits for a vote on its cursor.
 const LONGEST_DISPUTE: Duration = Duration::from_secs(86_400);
 
-/// Who fires a schedule.
-enum Firing {
-    Node(Box<Cursor>),
-    /// All nodes that have not left say that they don't.
-    Nobody,
-    Unknown,
-}
-
 /// A tick's fate, with the error behind it.
 type End = (Fate, String);
-
-impl Firing {
-    fn cursor(&self) -> Option<&Cursor> {
-        match self {
-            Self::Node(cursor) => Some(cursor),
-            Self::Nobody | Self::Unknown => None,
-        }
-    }
-}
 
 impl Events {
     /// Waits for the last attempt of a tick that runs here. Returns `None` if its fate has to be sought.
@@ -124,18 +106,22 @@ impl Events {
         let Some(schedule) = schedules.find(|schedule| tick_id(schedule.cursor_id(), at_ms) == tick) else {
             return true;
         };
-        let patience = self.takeover_after() * if is_handler { HANDLER_PATIENCE } else { 2 };
-        // Until it closes the tick, an heir may yet call the handler.
-        let decides = |cursor: &Cursor| !(is_handler && cursor.is_open(at_ms));
-        let firing = loop {
+        let after_ms = self.takeover_after().as_millis() as u64;
+        loop {
             let firing = self.firing(schedule.cursor_id()).await;
-            if firing.cursor().is_some_and(decides) || began.elapsed() >= patience {
-                break firing;
+            let stray = self.stray(&schedule, at_ms);
+            let waited_ms = began.elapsed().as_millis() as u64;
+            let resumption = if is_handler {
+                stray.resume_handler(&firing, waited_ms, after_ms)
+            } else {
+                stray.resume(&firing, waited_ms, after_ms, self.context.wall_ms() + self.timeout_ms(&schedule))
+            };
+            match resumption {
+                Resumption::Run => return true,
+                Resumption::Drop => return false,
+                Resumption::Wait => sleep(self.heartbeat() / 2).await,
             }
-            sleep(self.heartbeat() / 2).await;
-        };
-        let until_ms = self.context.wall_ms() + self.timeout_ms(&schedule);
-        is_handler || self.stray(&schedule, at_ms).may_resume(firing.cursor(), until_ms)
+        }
     }
 
     /// Returns once the tick's run has to end.
@@ -144,12 +130,8 @@ impl Events {
         loop {
             sleep(self.heartbeat()).await;
             let patience = self.takeover_after().saturating_sub(confirmed.elapsed()).max(self.heartbeat());
-            let is_in_no_way = match timeout(patience, self.firing(id)).await {
-                Ok(Firing::Node(cursor)) => cursor.is_open(at_ms),
-                Ok(Firing::Nobody) => true,
-                Ok(Firing::Unknown) | Err(_) => false,
-            };
-            if is_in_no_way {
+            let firing = timeout(patience, self.firing(id)).await.unwrap_or(Firing::Unknown);
+            if firing.confirms(at_ms) {
                 confirmed = Instant::now();
                 continue;
             }

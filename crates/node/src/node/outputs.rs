@@ -1,7 +1,6 @@
 //! Passes each output of the core to the part that executes it.
 
 use embermesh_core::Input;
-use embermesh_core::output::Event;
 use embermesh_core::output::Output;
 
 use super::Parts;
@@ -29,23 +28,20 @@ impl Executor for Parts {
             }
             Output::TrialPassed { trial } => containers.trial_passed(&trial),
             Output::TrialLapsed { trial, lapse } => containers.trial_lapsed(&trial, lapse),
+            Output::TrialFailed { trial, container } => containers.trial_failed(&trial, container),
+            Output::TrialEnded { trial } => containers.trial_ended(&trial),
             Output::StartCell { cell, kind } => containers.spawn_cell(cell, kind),
             Output::RemoveCell { cell } => containers.spawn_remove_cell(cell),
             Output::PauseContainer { container } => containers.spawn_pause(container),
             Output::PageOut { container } => containers.spawn_page_out(container),
-            Output::ResumeContainer { container } => containers.spawn_resume(container),
-            Output::RemoveContainer { container } => {
-                containers.spawn_remove(container, Input::RemoveEnded { container })
+            Output::ResumeContainer { container, is_wake } => containers.spawn_resume(container, is_wake),
+            Output::RemoveContainer { container, removal } => {
+                containers.spawn_remove(container, removal, Input::RemoveEnded { container })
             }
             Output::PublishAdvert { slot, .. } => membership.publish_advert(slot),
             Output::PublishList { page } => membership.publish_page(page),
             Output::PublishPrices { page } => membership.publish_prices(page),
-            Output::Event(event) => {
-                if let Event::ContainerWaking { container, .. } = event {
-                    containers.note_wake(container);
-                }
-                context.telemetry().publish_event(event);
-            }
+            Output::Event(event) => context.telemetry().publish_event(event),
             Output::History(record) => context.telemetry().write_history(&record),
             Output::Drained(end) => context.lifecycle().drain_ended(end),
             // The driver hands these to the tasks that wait for them.
@@ -61,6 +57,7 @@ impl Executor for Parts {
             | Output::AnswerNotice { .. }
             | Output::IntentAnswer { .. }
             | Output::SequenceAnswer(_)
+            | Output::AbandonStart { .. }
             | Output::CameBack { .. }
             | Output::Usage(_)
             | Output::Aborted { .. }

@@ -436,7 +436,7 @@ impl<'a> World<'a> {
             ) => self.hosts[host]
                 .containers
                 .extend(self.workload.action(action).map(|a| (*container, (a.paused_mb, a.start_us)))),
-            Output::RemoveContainer { container } => {
+            Output::RemoveContainer { container, .. } => {
                 self.hosts[host].containers.remove(container);
             }
             Output::StartContainer { container, .. } if self.counting => {

@@ -52,14 +52,14 @@ fn a_paused_one_is_taken_over_as_paused_and_resumed_when_it_is_needed() {
     let (mut rig, spec, container) = adopting(1);
     rig.step(adopted(container, true));
     assert_eq!(rig.state(container), Some(Lifecycle::Paused));
-    assert!(rig.invoke(1, &spec).contains(&Output::ResumeContainer { container }));
+    assert!(resumes(&rig.invoke(1, &spec), container));
 }
 
 #[test]
 fn one_that_dies_before_it_is_taken_over_goes() {
     let (mut rig, _, container) = adopting(1);
     let out = rig.step(Input::ContainerDied { container });
-    assert!(out.contains(&Output::RemoveContainer { container }));
+    assert!(removes(&out, container));
     assert!(rig.step(adopted(container, false)).is_empty(), "what the engine says later changes nothing");
 }
 
@@ -80,7 +80,7 @@ fn one_whose_action_changes_while_it_is_taken_over_retires() {
     let (mut rig, _, container) = adopting(1);
     let newer = Arc::new(ActionSpec { revision: revision(9), ..spec(1).as_ref().clone() });
     rig.step(Input::ActionChanged { spec: newer });
-    assert!(rig.step(adopted(container, false)).contains(&Output::RemoveContainer { container }));
+    assert!(removes(&rig.step(adopted(container, false)), container));
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn a_node_that_hands_over_keeps_its_idle_containers_and_takes_nothing_new() {
     let (mut rig, spec, container) = Rig::new().with_warm(spec(1));
     let out = rig.step(HAND_OVER);
     assert_eq!(drained(&out), Some(Vec::new()));
-    assert!(!out.contains(&Output::RemoveContainer { container }));
+    assert!(!removes(&out, container));
     assert_eq!(rig.node.handed_over(), [container]);
     assert!(ran(&rig.invoke(1, &spec)).is_none());
     assert!(
@@ -112,7 +112,7 @@ fn a_container_with_a_run_over_its_time_out_is_not_handed_over() {
     let (mut rig, _, container, run) = Rig::new().with_run(spec(2));
     rig.step(HAND_OVER);
     let out = rig.finish(container, run, RunEnd::TimedOut);
-    assert!(out.contains(&Output::RemoveContainer { container }));
+    assert!(removes(&out, container));
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn a_container_that_takes_no_runs_any_more_is_not_handed_over() {
     for end in [RunEnd::Spoiled, RunEnd::NeverStarted] {
         let (mut rig, _, container, run) = Rig::new().with_run(spec(1));
         rig.step(HAND_OVER);
-        assert!(rig.finish(container, run, end).contains(&Output::RemoveContainer { container }), "{end:?}");
+        assert!(removes(&rig.finish(container, run, end), container), "{end:?}");
     }
 }
 
@@ -139,7 +139,7 @@ fn a_container_that_retires_for_another_reason_is_not_handed_over() {
     let (mut rig, _, container, run) = Rig::new().with_run(spec(1));
     rig.step(Input::IntentRequested { container, kind: IntentKind::Remove, force: true });
     rig.step(HAND_OVER);
-    assert!(rig.finish(container, run, RunEnd::Answered).contains(&Output::RemoveContainer { container }));
+    assert!(removes(&rig.finish(container, run, RunEnd::Answered), container));
 }
 
 #[test]
@@ -149,5 +149,5 @@ fn a_paused_container_can_be_removed_by_force_while_its_node_hands_over() {
     rig.step(paused(container));
     rig.step(HAND_OVER);
     let out = rig.step(Input::IntentRequested { container, kind: IntentKind::Remove, force: true });
-    assert!(out.contains(&Output::RemoveContainer { container }));
+    assert!(removes(&out, container));
 }

@@ -83,7 +83,7 @@ fn a_trial_lasts_while_its_code_arrives_and_its_end_ends_the_wait() {
     let (mut rig, spec) = (Rig::new(), large());
     let container = started(&rig.step(Input::TrialBegan { spec: spec.clone(), containers: 1 })).unwrap();
     assert_eq!(pick!(fetching(&mut rig, container, 900), Output::TrialLapsed { .. } => ()).count(), 0);
-    rig.step(Input::TrialEnded { trial: spec.action.on_trial(&spec.revision) });
-    assert!(fetching(&mut rig, container, 1).contains(&Output::RemoveContainer { container }));
-    assert!(!rig.node.awaits_code(container));
+    rig.step(Input::TrialCancelled { trial: spec.action.on_trial(&spec.revision) });
+    assert!(removes(&fetching(&mut rig, container, 1), container));
+    assert!(rig.step(Input::CodeAwaited { container }).contains(&Output::AbandonStart { container }));
 }

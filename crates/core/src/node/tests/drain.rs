@@ -15,7 +15,7 @@ fn end(out: &[Output]) -> Option<DrainEnd> {
 fn a_draining_node_retires_its_containers_and_says_when_they_are_gone() {
     let (mut rig, _, container) = Rig::new().with_warm(spec(1));
     let out = rig.step(drain(10 * SECOND, false));
-    assert!(out.contains(&Output::RemoveContainer { container }));
+    assert!(removes(&out, container));
     assert_eq!(drained(&out), None, "it blocks until it is empty");
     assert!(rig.node.draining());
     assert_eq!(drained(&rig.step(Input::RemoveEnded { container })), Some(Vec::new()));
@@ -48,7 +48,7 @@ fn a_draining_node_lets_runs_finish() {
     rig.step(drain(10 * SECOND, false));
     assert_eq!(rig.state(container), Some(Lifecycle::Retiring));
     let out = rig.finish(container, run, RunEnd::Answered);
-    assert!(out.contains(&Output::RemoveContainer { container }));
+    assert!(removes(&out, container));
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn at_its_deadline_a_drain_reports_what_is_left_and_kills_nothing() {
     assert_eq!(drained(&rig.pass(2 * SECOND - 1)), None);
     let out = rig.pass(1);
     assert_eq!(drained(&out), Some(vec![container]));
-    assert!(!out.contains(&Output::RemoveContainer { container }));
+    assert!(!removes(&out, container));
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn with_force_a_drain_kills_what_is_left_at_its_deadline() {
     let (mut rig, _, container, _) = Rig::new().with_run(spec(1));
     rig.step(drain(2 * SECOND, true));
     let out = rig.pass(2 * SECOND);
-    assert!(out.contains(&Output::RemoveContainer { container }));
+    assert!(removes(&out, container));
     assert_eq!(end(&out), None, "it is not gone yet");
     let out = rig.step(Input::RemoveEnded { container });
     assert_eq!(end(&out), Some(DrainEnd { killed: 1, ..DrainEnd::default() }));
@@ -96,7 +96,7 @@ fn a_container_that_comes_up_while_its_node_drains_goes_at_once() {
     let mut rig = Rig::new();
     let container = started(&rig.invoke(1, &spec(1))).unwrap();
     rig.step(drain(10 * SECOND, false));
-    assert!(rig.comes_up(container).contains(&Output::RemoveContainer { container }));
+    assert!(removes(&rig.comes_up(container), container));
     assert_eq!(drained(&rig.step(Input::RemoveEnded { container })), Some(Vec::new()));
 }
 
@@ -129,7 +129,7 @@ fn what_was_promised_is_finished_before_a_drain_ends_its_container() {
     let (id, run) = ran(&out).unwrap();
     assert_eq!((id, rig.state(container)), (ActivationId(2), Some(Lifecycle::Retiring)), "with its last run");
     rig.step(dropped(1));
-    assert!(rig.finish(container, run, RunEnd::Answered).contains(&Output::RemoveContainer { container }));
+    assert!(removes(&rig.finish(container, run, RunEnd::Answered), container));
     assert_eq!(drained(&rig.step(Input::RemoveEnded { container })), None, "its record is not on disk yet");
     assert_eq!(drained(&rig.step(dropped(2))), Some(Vec::new()));
 }
@@ -257,7 +257,7 @@ fn undrain_ends_a_drain_and_its_deadline_kills_nothing() {
     let (mut rig, spec, container, _) = Rig::new().with_run(spec(1));
     rig.step(drain(SECOND, true));
     assert_eq!(drained(&rig.step(Input::UndrainRequested)), Some(vec![container]));
-    assert!(!rig.pass(2 * SECOND).contains(&Output::RemoveContainer { container }));
+    assert!(!removes(&rig.pass(2 * SECOND), container));
     assert_eq!(refused(&rig.invoke(2, &spec)), []);
 }
 
@@ -280,7 +280,7 @@ fn only_a_stop_and_a_forced_drain_kill_runs_and_only_from_their_deadline_on() {
         let (mut rig, _, container, _) = Rig::new().with_run(spec(1));
         rig.step(input);
         assert!(!rig.node.kills_runs());
-        let removes = rig.pass(SECOND).contains(&Output::RemoveContainer { container });
-        assert_eq!((removes, rig.node.kills_runs()), (kills, kills));
+        let removal = removal_of(&rig.pass(SECOND), container);
+        assert_eq!(removal.map(|removal| removal.kills_runs), kills.then_some(true));
     }
 }

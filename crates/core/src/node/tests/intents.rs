@@ -70,7 +70,7 @@ fn a_container_paused_for_long_is_removed() {
     rig.step(paused(container));
     let out = rig.pass(600 * SECOND);
     assert_eq!(opened(&out), Some((2, IntentKind::Remove)));
-    assert!(rig.pass(SECOND).contains(&Output::RemoveContainer { container }));
+    assert!(removes(&rig.pass(SECOND), container));
     rig.step(Input::RemoveEnded { container });
     assert_eq!(rig.node.memory_used_mb(), 0);
 }
@@ -86,10 +86,10 @@ fn of_two_copies_of_one_node_the_elder_is_kept_longer_whichever_is_paused_first(
             rig.step(paused(container));
         }
         let spare_goes = rig.pass(301 * SECOND);
-        assert!(spare_goes.contains(&Output::RemoveContainer { container: other }), "{elder_first}: {spare_goes:?}");
+        assert!(removes(&spare_goes, other), "{elder_first}: {spare_goes:?}");
         rig.step(Input::RemoveEnded { container: other });
         assert_eq!(opened(&rig.pass(299 * SECOND - 1)), None);
-        assert!(rig.pass(SECOND + 1).contains(&Output::RemoveContainer { container: elder }));
+        assert!(removes(&rig.pass(SECOND + 1), elder));
     }
 }
 
@@ -232,8 +232,8 @@ fn peers_that_only_ask_do_not_keep_a_paused_container_from_its_last_word() {
     rig.step(paused(container));
     rig.step(ask(container, IntentKind::Remove));
     let out = rig.reserve_out("n2", &spec, Ask { wait_us: SECOND, ..ASK });
-    assert!(!out.contains(&Output::ResumeContainer { container }));
-    assert!(rig.pass(SECOND).contains(&Output::RemoveContainer { container }));
+    assert!(!resumes(&out, container));
+    assert!(removes(&rig.pass(SECOND), container));
 }
 
 #[test]
@@ -295,7 +295,7 @@ fn a_pause_of_unknown_outcome_ends_the_container() {
     let (mut rig, _, container) = idle();
     rig.pass(SECOND);
     let out = rig.step(Input::PauseEnded { container, charge_mb: None });
-    assert!(out.contains(&Output::RemoveContainer { container }));
+    assert!(removes(&out, container));
     assert_eq!(rig.state(container), Some(Lifecycle::Removing));
 }
 
@@ -314,7 +314,7 @@ fn an_operator_opens_an_intent_and_hears_of_its_round() {
     let (mut rig, _, container) = Rig::new().with_warm(spec(1));
     let out = rig.step(ask(container, IntentKind::Remove));
     assert!(out.iter().any(|o| matches!(o, Output::IntentAnswer { answer: Ok(id), .. } if id.round == 1)));
-    assert!(rig.pass(SECOND).contains(&Output::RemoveContainer { container }));
+    assert!(removes(&rig.pass(SECOND), container));
 }
 
 #[test]
@@ -337,7 +337,7 @@ fn an_operators_intent_that_cannot_be_says_why() {
 fn with_force_an_operator_asks_nobody() {
     let (mut rig, _, container) = Rig::new().with_warm(spec(1));
     let out = rig.step(Input::IntentRequested { container, kind: IntentKind::Remove, force: true });
-    assert!(out.contains(&Output::RemoveContainer { container }));
+    assert!(removes(&out, container));
     assert_eq!(notice(&out), None);
 }
 

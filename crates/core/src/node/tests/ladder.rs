@@ -90,7 +90,7 @@ fn a_paused_container_is_resumed_before_another_is_started() {
     rig.pass(12 * SECOND);
     rig.step(paused(container));
     let out = rig.invoke(1, &spec);
-    assert!(out.contains(&Output::ResumeContainer { container }));
+    assert!(resumes(&out, container));
     assert_eq!(starts(&out), 0);
     let out = rig.step(Input::ResumeEnded { container, ok: true });
     assert!(out.iter().any(|o| matches!(o, Output::RunLocal { served: crate::output::Served::Resumed, .. })));
@@ -387,7 +387,7 @@ fn a_call_that_comes_as_its_container_is_being_paused_has_it_resumed_and_starts_
     assert_eq!(rig.state(container), Some(Lifecycle::Pausing));
     assert!(!begins(&rig.invoke(1, &spec)));
     let out = rig.step(paused(container));
-    assert_eq!((out.contains(&Output::ResumeContainer { container }), begins(&out)), (true, false));
+    assert_eq!((resumes(&out, container), begins(&out)), (true, false));
 }
 
 #[test]
@@ -403,7 +403,7 @@ fn an_engine_that_hangs_over_a_resume_is_not_waited_for() {
     let (mut rig, spec, container) = Rig::new().with_warm(spec(1));
     rig.pass(12 * SECOND);
     rig.step(paused(container));
-    assert!(rig.invoke(1, &spec).contains(&Output::ResumeContainer { container }));
+    assert!(resumes(&rig.invoke(1, &spec), container));
     assert_eq!(starts(&rig.pass(SECOND)), 0);
     assert_eq!(starts(&rig.pass(3 * SECOND)), 1);
 }
@@ -418,7 +418,7 @@ fn a_paused_container_is_resumed_for_a_queue_that_has_planned_starts_already() {
     let mut out = rig.invoke(1, &spec);
     (2..=3).for_each(|id| out.extend(rig.invoke(id, &spec)));
     assert_eq!(starts(&out), 1);
-    assert!(rig.step(paused(container)).contains(&Output::ResumeContainer { container }));
+    assert!(resumes(&rig.step(paused(container)), container));
 }
 
 #[test]
@@ -427,7 +427,7 @@ fn a_slow_resume_is_not_the_last_one() {
     for id in 1..=3 {
         rig.pass(12 * SECOND);
         rig.step(paused(container));
-        assert!(rig.invoke(id, &spec).contains(&Output::ResumeContainer { container }), "{id}");
+        assert!(resumes(&rig.invoke(id, &spec), container), "{id}");
         rig.now = rig.now + 2 * SECOND;
         let (_, run) = ran(&rig.step(Input::ResumeEnded { container, ok: true })).unwrap();
         rig.finish(container, run, RunEnd::Answered);

@@ -142,10 +142,10 @@ fn a_container_that_an_answer_spoiled_ends_its_other_runs_and_takes_no_more() {
     let (mut rig, spec, container, first) = Rig::new().with_run(spec(2));
     let (_, second) = ran(&rig.invoke(2, &spec)).unwrap();
     let out = rig.finish(container, first, RunEnd::Spoiled);
-    assert!(refused(&out).is_empty() && !out.contains(&Output::RemoveContainer { container }));
+    assert!(refused(&out).is_empty() && !removes(&out, container));
     assert!(!rig.node.knows_activation(ActivationId(1)), "it has its answer");
     let next = started(&rig.invoke(3, &spec)).unwrap();
-    assert!(rig.finish(container, second, RunEnd::Answered).contains(&Output::RemoveContainer { container }));
+    assert!(removes(&rig.finish(container, second, RunEnd::Answered), container));
     assert_eq!(ran(&rig.comes_up(next)).map(|(id, _)| id), Some(ActivationId(3)));
 }
 
@@ -432,7 +432,7 @@ fn a_run_over_its_time_out_takes_its_slot_and_its_container_with_it() {
     rig.finish(container, late, RunEnd::TimedOut);
     assert_eq!(rig.state(container), Some(Lifecycle::Retiring), "the other run may finish");
     let out = rig.finish(container, other, RunEnd::Answered);
-    assert!(out.contains(&Output::RemoveContainer { container }), "timed-out runs don't count");
+    assert!(removes(&out, container), "timed-out runs don't count");
 }
 
 #[test]

@@ -215,7 +215,7 @@ fn a_reserve_resumes_a_paused_container_and_waits_for_it() {
     rig.pass(11 * SECOND);
     rig.step(paused(container));
     let out = rig.reserve_out("n2", &spec, Ask { wait_us: SECOND, ..ASK });
-    assert!(out.contains(&Output::ResumeContainer { container }), "{out:?}");
+    assert!(resumes(&out, container), "{out:?}");
     let out = rig.step(Input::ResumeEnded { container, ok: true });
     assert!(matches!(answered(&out), Some(ReserveAnswer::Granted { .. })));
 }
@@ -231,7 +231,7 @@ fn each_peer_that_waits_has_a_paused_container_resumed() {
         assert_eq!(rig.state(container), Some(Lifecycle::Paused));
     }
     let waits = || Ask { wait_us: SECOND, ..ASK };
-    let resumed = |out: &[Output]| pick!(out, Output::ResumeContainer { container } => *container).next();
+    let resumed = |out: &[Output]| pick!(out, Output::ResumeContainer { container, .. } => *container).next();
     let first = resumed(&rig.reserve_out("n2", &spec, waits())).unwrap();
     assert_eq!(resumed(&rig.reserve_out("n3", &spec, waits())), None, "one may do for both");
     let out = rig.step(Input::ResumeEnded { container: first, ok: true });

@@ -49,11 +49,11 @@ impl Pool {
                     Vec::from_iter(self.paged.map(|(charge_mb, swap_mb)| Input::PagedOut {
                         container,
                         charge_mb,
-                        swap_mb,
+                        swap_mb: Some(swap_mb),
                     }))
                 }
-                Output::ResumeContainer { container } => vec![Input::ResumeEnded { container, ok: true }],
-                Output::RemoveContainer { container } => vec![Input::RemoveEnded { container }],
+                Output::ResumeContainer { container, .. } => vec![Input::ResumeEnded { container, ok: true }],
+                Output::RemoveContainer { container, .. } => vec![Input::RemoveEnded { container }],
                 Output::SendNotice { notice, .. } => {
                     vec![Input::NoticeAnswered { hash: notice.hash, advice: Advice::Start }]
                 }

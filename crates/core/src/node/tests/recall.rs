@@ -82,14 +82,14 @@ fn a_retiring_container_calls_its_leases_back_and_goes_with_the_last() {
     assert_eq!(recalled(&out), [fence]);
     assert_eq!(rig.state(container), Some(Lifecycle::Retiring));
     let out = rig.release(container, fence, 0);
-    assert!(out.contains(&Output::RemoveContainer { container }));
+    assert!(removes(&out, container));
 }
 
 #[test]
 fn a_retiring_container_whose_holder_is_silent_goes_when_the_lease_expires() {
     let (mut rig, _, container, _) = Rig::new().with_grant(spec(1), ASK);
     rig.step(Input::IntentRequested { container, kind: IntentKind::Remove, force: true });
-    assert!(rig.pass(5_200 * MS).contains(&Output::RemoveContainer { container }));
+    assert!(removes(&rig.pass(5_200 * MS), container));
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn leases_on_a_dead_container_are_void_at_once() {
     let (mut rig, _, container, _) = Rig::new().with_grant(spec(2), ASK);
     let out = rig.step(Input::ContainerDied { container });
     assert!(noted(&out, |e| matches!(e, Event::LeaseExpired { .. })));
-    assert!(out.contains(&Output::RemoveContainer { container }));
+    assert!(removes(&out, container));
     assert_eq!(rig.node.granted_leases().count(), 0);
 }
 

@@ -16,7 +16,7 @@ fn a_paused_container_is_charged_what_it_holds_and_takes_its_limit_back_before_i
     pool.pass(12 * SECOND);
     assert_eq!((pool.states_of(&f), pool.rig.node.memory_used_mb()), (vec![Paused], HELD_MB));
     let out = pool.rig.invoke(9, &f);
-    assert_eq!((out.contains(&Output::ResumeContainer { container: 1 }), pool.rig.node.memory_used_mb()), (true, 256));
+    assert_eq!((resumes(&out, 1), pool.rig.node.memory_used_mb()), (true, 256));
 }
 
 #[test]
@@ -219,7 +219,7 @@ fn a_call_for_which_a_container_is_resumed_here_starts_none_at_a_peer_that_has_m
     rig.peer("n2");
     rig.step(facts("n2", Room::free(1024)));
     let out = rig.invoke(2, &slow);
-    assert_eq!((out.contains(&Output::ResumeContainer { container }), reserved(&out)), (true, None));
+    assert_eq!((resumes(&out, container), reserved(&out)), (true, None));
 }
 
 #[test]

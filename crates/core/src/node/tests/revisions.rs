@@ -7,7 +7,7 @@ use crate::output::Refusal;
 fn a_newer_revision_retires_the_containers_of_the_older() {
     let (mut rig, spec, container) = Rig::new().with_warm(spec(1));
     let out = rig.step(Input::ActionChanged { spec: newer(&spec) });
-    assert!(out.contains(&Output::RemoveContainer { container }));
+    assert!(removes(&out, container));
 }
 
 #[test]
@@ -15,7 +15,7 @@ fn a_run_of_the_older_revision_finishes_in_its_container() {
     let (mut rig, spec, container, run) = Rig::new().with_run(spec(1));
     rig.step(Input::ActionChanged { spec: newer(&spec) });
     assert_eq!(rig.state(container), Some(Lifecycle::Retiring));
-    assert!(rig.finish(container, run, RunEnd::Answered).contains(&Output::RemoveContainer { container }));
+    assert!(removes(&rig.finish(container, run, RunEnd::Answered), container));
 }
 
 #[test]
@@ -34,7 +34,7 @@ fn what_waits_runs_in_the_newer_revision_which_does_not_wait_for_a_start_of_the_
     let [(new, 2)] = starts_of(&out)[..] else { panic!("{out:?}") };
     assert_eq!(ran(&rig.comes_up(new)).map(|(id, _)| id), Some(ActivationId(1)));
     let out = rig.ready(old);
-    assert!(out.contains(&Output::RemoveContainer { container: old }), "{out:?}");
+    assert!(removes(&out, old), "{out:?}");
 }
 
 /// Whoever makes the containers finds a newer one known, and tells of it before the start fails.
@@ -107,7 +107,7 @@ fn a_deletion_refuses_what_waits_and_retires_the_containers() {
     rig.invoke(2, &spec);
     let out = rig.step(Input::ActionDeleted { action: spec.action.clone(), revision: revision(2) });
     assert_eq!(refused(&out), [(2, Refusal::Deleted)]);
-    assert!(rig.finish(container, run, RunEnd::Answered).contains(&Output::RemoveContainer { container }));
+    assert!(removes(&rig.finish(container, run, RunEnd::Answered), container));
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn a_deletion_older_than_the_action_changes_nothing() {
 fn a_container_that_comes_up_after_its_action_was_deleted_goes_at_once() {
     let (mut rig, spec, container) = Rig::new().with_start(spec(1));
     rig.step(Input::ActionDeleted { action: spec.action.clone(), revision: revision(2) });
-    assert!(rig.comes_up(container).contains(&Output::RemoveContainer { container }));
+    assert!(removes(&rig.comes_up(container), container));
 }
 
 #[test]

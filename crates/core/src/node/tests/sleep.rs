@@ -153,7 +153,7 @@ fn a_call_resumes_a_container_that_is_being_paged_out_and_the_late_report_lowers
     assert_eq!(page_outs(&pool.pass(2 * HOUR)), 1);
     pool.run(&f);
     pool.pass(12 * SECOND);
-    pool.step(Input::PagedOut { container: 1, charge_mb: Some(100), swap_mb: 100 });
+    pool.step(Input::PagedOut { container: 1, charge_mb: Some(100), swap_mb: Some(100) });
     assert_eq!((pool.rig.node.memory_used_mb(), pool.rig.node.sleep_view().swap_mb), (200, 100));
 }
 

@@ -144,7 +144,7 @@ fn when_memory_is_short_the_container_worth_least_is_asked_for_by_an_urgent_inte
     let (notice, gossip) = urgent.unwrap();
     assert!(notice.urgent && gossip);
     assert_eq!((notice.window_us, notice.kind), (100 * MS, IntentKind::Remove));
-    assert!(rig.pass(100 * MS).contains(&Output::RemoveContainer { container: unused }));
+    assert!(removes(&rig.pass(100 * MS), unused));
     assert_eq!(starts(&rig.step(Input::RemoveEnded { container: unused })), 1);
 }
 
@@ -197,7 +197,7 @@ fn an_urgent_eviction_that_is_vetoed_takes_its_next_victim() {
     });
     let out = rig.pass(300 * MS);
     assert_eq!(evicted(&out), [second]);
-    assert!(out.contains(&Output::RemoveContainer { container: second }));
+    assert!(removes(&out, second));
     assert_eq!(rig.state(first), Some(Lifecycle::Paused));
 }
 
@@ -221,7 +221,7 @@ fn a_failed_start_gives_its_memory_back_when_the_engine_has_removed_it() {
     rig.step(Input::InvokeCancelled { activation: ActivationId(1) });
     let failure = crate::input::StartFailure::Engine;
     let out = rig.step(Input::ContainerFailed { container, failure });
-    assert!(out.contains(&Output::RemoveContainer { container }));
+    assert!(removes(&out, container));
     assert_eq!(rig.node.memory_used_mb(), 256);
     rig.step(Input::RemoveEnded { container });
     assert_eq!(rig.node.memory_used_mb(), 0);

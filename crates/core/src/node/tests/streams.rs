@@ -137,7 +137,7 @@ fn without_a_peer_a_drain_or_a_stop_serves_the_requests_that_wait_and_refuses_ne
         assert_eq!(refused(&rig.step(ending)), []);
         assert_eq!(refused(&rig.invoke(2, &spec)), [(2, Refusal::Draining)]);
         let (_, run) = ran(&rig.comes_up(container)).unwrap();
-        assert!(rig.finish(container, run, RunEnd::Answered).contains(&Output::RemoveContainer { container }));
+        assert!(removes(&rig.finish(container, run, RunEnd::Answered), container));
         assert_eq!(drained(&rig.step(Input::RemoveEnded { container })), Some(vec![]));
     }
 }
@@ -166,8 +166,8 @@ fn a_paused_service_is_thawed_for_its_exit_only_with_memory_that_is_charged_to_i
         rig.pause_idle(container, 20);
         container
     });
-    rig.step(Input::DrainRequested { deadline_us: MINUTE, force: false });
-    assert_eq!(both.into_iter().filter(|container| rig.node.may_thaw(*container)).count(), 1);
+    let out = rig.step(Input::DrainRequested { deadline_us: MINUTE, force: false });
+    assert_eq!(both.into_iter().filter(|container| removal_of(&out, *container).unwrap().may_thaw).count(), 1);
     assert_eq!(rig.node.pool.charged_mb(), 276);
     let counted_for_namespace = both.map(|number| rig.node.amount_of(&rig.node.pool[number], IntentKind::Pause).held);
     assert_eq!(counted_for_namespace, [20, 20]);

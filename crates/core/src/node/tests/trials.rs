@@ -1,6 +1,7 @@
 //! Revisions that are started before they are published, and changed secrets.
 
 use super::*;
+use crate::input::StartFailure;
 use crate::output::{Served, TrialLapse};
 
 fn tried_on(node: &NodeId, old: &ActionSpec) -> Arc<ActionSpec> {
@@ -17,7 +18,7 @@ fn trial(rig: &mut Rig, old: &ActionSpec) -> (Arc<ActionSpec>, u64) {
 }
 
 fn ended(spec: &ActionSpec) -> Input {
-    Input::TrialEnded { trial: spec.action.on_trial(&spec.revision) }
+    Input::TrialCancelled { trial: spec.action.on_trial(&spec.revision) }
 }
 
 fn runs_warm_in(out: &[Output], number: u64) -> bool {
@@ -40,7 +41,7 @@ fn a_trial_takes_no_call_until_its_revision_is_published_and_then_the_first() {
 fn a_trial_that_is_never_published_leaves_nothing() {
     let mut rig = Rig::new();
     let (new, container) = trial(&mut rig, &spec(1));
-    assert!(rig.step(ended(&new)).contains(&Output::RemoveContainer { container }));
+    assert!(removes(&rig.step(ended(&new)), container));
     rig.step(Input::RemoveEnded { container });
     assert_eq!((starts(&rig.pass(60 * SECOND)), rig.node.actions.len()), (0, 0));
 }
@@ -50,7 +51,7 @@ fn a_trials_container_does_not_become_an_instance_without_a_permit() {
     let mut rig = Rig::new();
     let (mut new, container) = trial(&mut rig, &spec(1));
     Arc::make_mut(&mut new).constraints.instances = Some(1);
-    assert!(rig.step(Input::ActionChanged { spec: new }).contains(&Output::RemoveContainer { container }));
+    assert!(removes(&rig.step(Input::ActionChanged { spec: new }), container));
 }
 
 #[test]
@@ -73,7 +74,7 @@ fn a_changed_secret_retires_a_container_that_is_still_starting_and_its_call_gets
         secret: secret.to_owned(),
     };
     let out = [rig.step(changed(spec.action.namespace(), "A")), rig.comes_up(container), rig.pass(SECOND)].concat();
-    assert!(out.contains(&Output::RemoveContainer { container }) && ran(&out).is_none(), "{out:?}");
+    assert!(removes(&out, container) && ran(&out).is_none(), "{out:?}");
     rig.step(changed("other", "A"));
     rig.step(changed(spec.action.namespace(), "B"));
     assert!(ran(&rig.comes_up(started(&out).unwrap())).is_some());
@@ -84,7 +85,7 @@ fn a_trial_that_ends_during_its_start_loads_no_code() {
     let mut rig = Rig::new();
     let container = started(&rig.step(Input::TrialBegan { spec: spec(1), containers: 1 })).unwrap();
     rig.step(ended(&spec(1)));
-    assert!(rig.step(Input::ContainerCreated { container }).contains(&Output::RemoveContainer { container }));
+    assert!(removes(&rig.step(Input::ContainerCreated { container }), container));
 }
 
 fn lapses(out: &[Output]) -> Vec<TrialLapse> {
@@ -108,7 +109,7 @@ fn a_trial_whose_code_never_loads_lapses_and_loses_its_container() {
     assert_eq!(lapses(&rig.pass(190 * SECOND - 1)), []);
     let out = rig.pass(1);
     assert_eq!(lapses(&out)[0].to_string(), "the container did not start within 190s");
-    assert!(out.contains(&Output::RemoveContainer { container }));
+    assert!(removes(&out, container));
 }
 
 #[test]
@@ -137,5 +138,35 @@ fn a_trial_whose_code_is_on_its_way_starts_again_within_seconds_each_time() {
         out = rig.step(Input::ContainerFailed { container, failure: crate::input::StartFailure::Busy });
         out.extend(rig.step(Input::RemoveEnded { container }));
         out.extend(rig.pass(2 * SECOND));
+    }
+}
+
+fn has_ended(out: &[Output]) -> bool {
+    pick!(out, Output::TrialEnded { .. } => ()).count() > 0
+}
+
+#[test]
+fn a_trial_that_has_passed_ends_by_itself_if_its_revision_does_not_come() {
+    let mut rig = Rig::new();
+    let container = started(&rig.step(Input::TrialBegan { spec: spec(1), containers: 0 })).unwrap();
+    rig.comes_up(container);
+    assert!(!has_ended(&rig.pass(39 * SECOND)));
+    let out = rig.pass(SECOND);
+    assert!(has_ended(&out) && removes(&out, container), "{out:?}");
+}
+
+#[test]
+fn a_failed_start_ends_its_trial_unless_another_may_show_that_the_code_loads() {
+    for (containers, failure, ends) in [
+        (1, StartFailure::Engine, true),
+        (1, StartFailure::Busy, false),
+        (2, StartFailure::Engine, false),
+        (2, StartFailure::Init, true),
+    ] {
+        let mut rig = Rig::new();
+        let container = started(&rig.step(Input::TrialBegan { spec: spec(1), containers })).unwrap();
+        let out = rig.step(Input::ContainerFailed { container, failure });
+        let blamed = pick!(out, Output::TrialFailed { container, .. } => *container).next();
+        assert_eq!((blamed, has_ended(&out)), (ends.then_some(container), ends), "{failure:?} of {containers}");
     }
 }
