@@ -1,4 +1,4 @@
-//! The protocol's numbers. Defaults are for production; tests shrink them.
+//! The protocol's numbers. The defaults are the agent's, except for what describes its host; tests shrink them.
 
 use std::collections::BTreeSet;
 
@@ -112,7 +112,7 @@ impl Default for Config {
             slow_start_us: SECOND,
             gossip_interval_us: 250 * MS,
             queue_per_action: 1_000,
-            queue_bytes: 100 << 20,
+            queue_bytes: 256 << 20,
             max_wait_us: SECOND,
             max_memory_wait_us: 10 * SECOND,
             turn_us: 100 * MS,
@@ -120,7 +120,7 @@ impl Default for Config {
             stream_max_age_us: 3_600 * SECOND,
             stream_grace_us: 20 * SECOND,
             max_queue_wait_us: 65 * SECOND,
-            max_promise_wait_us: 600 * SECOND,
+            max_promise_wait_us: 2 * 3_600 * SECOND,
             memory_mb: 4096,
             swap_mb: 0,
             swap_writes_mb: 0,

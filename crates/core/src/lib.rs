@@ -6,6 +6,35 @@
 //! a model checker) carries the outputs out and reports each result as a further input, so that nothing is
 //! ever decided on what was true before a wait.
 //!
+//! # A driver's duties
+//!
+//! `examples/two_nodes.rs` is a small driver. A whole one does this:
+//!
+//! 1. It validates the [`Config`], and gives each start of a node a higher [`Epoch`] than any before.
+//! 2. It makes one step at a time, with a monotonic clock that keeps running while the process is stopped, and whose
+//!    rate is within [`Config::clock_rate_ppm`]. At the next deadline it steps with [`Input::Tick`].
+//! 3. It reports the end of each command in this table, also after a failure or a timeout. Until then the core holds the
+//!    slot or the memory.
+//! 4. It says that a request was never sent, or a run never started, only if that is certain. The core then runs the
+//!    call elsewhere.
+//! 5. It reports peers with `PeerUp`, `PeerDown` and `PeerFacts`, and delivers each other `Send…`, `Answer…` and
+//!    `Publish…` as the peer's input of that name. Messages may be lost, late or repeated.
+//! 6. It keeps each call's body until the call's run has ended, or `Refuse` or `Indeterminate` names it. It keeps the
+//!    result of a peer's run for a repeated request, which the core joins to the first.
+//!
+//! | [`Output`] | ends with the [`Input`] |
+//! | --- | --- |
+//! | `StartContainer` | `ContainerCreated` and then `ContainerReady`, or `ContainerFailed` |
+//! | `PauseContainer`, `ResumeContainer`, `RemoveContainer` | `PauseEnded`, `ResumeEnded`, `RemoveEnded` |
+//! | `RunLocal`, or an `AnswerReserve` or `AnswerRun` that accepts a run | `RunFinished` |
+//! | `SendReserve` | `ReserveDenied`, `ReserveFailed`, or `ReserveGranted` and, if a call went along, `RunAnswered` |
+//! | `SendRun` | `RunAnswered` |
+//!
+//! Calls come in as `InvokeRequested`, and a container's crash as `ContainerDied`. The other inputs belong to features
+//! that a driver may leave out, such as limits, trials, drains, sleep and stem cells. An `Event` is only for people.
+//!
+//! # Modules
+//!
 //! | room | what lives there |
 //! | --- | --- |
 //! | [`ids`], [`time`] | names, fences, request identity; microseconds |
