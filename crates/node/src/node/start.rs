@@ -62,6 +62,8 @@ const STATUS_EVERY: Duration = Duration::from_millis(500);
 /// The retry interval for storing registry entries received from peers.
 const STORE_AGAIN: Duration = Duration::from_secs(5);
 const DAY: Duration = Duration::from_secs(86_400);
+/// A 202 may wait so long even where all runs are short.
+const LEAST_PROMISE_WAIT: Duration = Duration::from_secs(600);
 
 /// The dependencies of a node, real or simulated.
 pub struct Dependencies {
@@ -471,9 +473,7 @@ impl Parts {
 
 /// The configuration of the protocol core.
 fn core_config(config: &NodeConfig, engine: &dyn Engine) -> embermesh_core::Config {
-    let us = |d: Duration| u64::try_from(d.as_micros()).unwrap_or(u64::MAX);
-    let (node, protocol) = (&config.node, &config.protocol);
-    let usual = embermesh_core::Config::default();
+    let node = &config.node;
     let dedication = labels::dedication(&node.dedicated).ok();
     let found = [("arch", std::env::consts::ARCH), ("engine", engine.name()), ("node", &node.id), ("zone", &node.zone)];
     let found = found.into_iter().filter(|(_, value)| !value.is_empty()).map(|(key, value)| format!("{key}={value}"));
@@ -486,6 +486,26 @@ fn core_config(config: &NodeConfig, engine: &dyn Engine) -> embermesh_core::Conf
     let cells_mb = config.engine.cell_memory.map_or(memory_mb / 8, |size| size.as_mb());
     let keeps_cells = engine.preparation().is_some_and(|preparation| preparation.keeps_cells());
     let has_cells = |kind: &Kind| cells_mb > 0 && keeps_cells && offers(*kind);
+    embermesh_core::Config {
+        memory_mb,
+        cells_mb,
+        cell_runtimes: [Kind::Python, Kind::NodeJs]
+            .into_iter()
+            .filter(has_cells)
+            .filter_map(Kind::runtime_label)
+            .collect(),
+        alone: is_alone(config),
+        labels: found.chain(runtimes.chain([bundle::LABEL]).map(str::to_owned)).chain(given).collect(),
+        dedication,
+        ..protocol_config(config)
+    }
+}
+
+/// The part of it that follows from the settings alone.
+fn protocol_config(config: &NodeConfig) -> embermesh_core::Config {
+    let us = |d: Duration| u64::try_from(d.as_micros()).unwrap_or(u64::MAX);
+    let usual = embermesh_core::Config::default();
+    let protocol = &config.protocol;
     embermesh_core::Config {
         ttl_us: us(protocol.ttl),
         margin_us: us(protocol.margin),
@@ -504,26 +524,26 @@ fn core_config(config: &NodeConfig, engine: &dyn Engine) -> embermesh_core::Conf
         queue_bytes: protocol.queue_bytes.bytes(),
         max_wait_us: us(protocol.wait),
         // A 202 has to outwait the run that holds its slot or its memory.
-        max_promise_wait_us: usual.max_promise_wait_us.max(us(config.limits.longest_run().min(DAY) * 2)),
+        max_promise_wait_us: us(LEAST_PROMISE_WAIT.max(config.limits.longest_run().min(DAY) * 2)),
         max_memory_wait_us: us(protocol.max_memory_wait),
         stream_idle_us: us(protocol.stream_idle),
         stream_max_age_us: us(protocol.stream_max_age),
         stream_grace_us: us(protocol.stream_grace),
-        memory_mb,
-        swap_mb: config.engine.swap.as_mb(),
-        swap_writes_mb: config.engine.swap_writes.map_or(24 * config.engine.swap.as_mb(), |size| size.as_mb()),
-        cells_mb,
-        cell_runtimes: [Kind::Python, Kind::NodeJs]
-            .into_iter()
-            .filter(has_cells)
-            .filter_map(Kind::runtime_label)
-            .collect(),
-        alone: is_alone(config),
         // Permits have to outlast the dozen rounds in which gossip finds a home dead.
         permit_ttl_us: us(protocol.permit_ttl.max(20 * config.gossip.interval)),
-        labels: found.chain(runtimes.chain([bundle::LABEL]).map(str::to_owned)).chain(given).collect(),
-        dedication,
         parallel_starts: config.engine.parallel_starts as usize,
+        swap_mb: config.engine.swap.as_mb(),
+        swap_writes_mb: config.engine.swap_writes.map_or(24 * config.engine.swap.as_mb(), |size| size.as_mb()),
         ..usual
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cores_defaults_are_the_agents() {
+        assert_eq!(protocol_config(&NodeConfig::default()), embermesh_core::Config::default());
     }
 }
