@@ -28,7 +28,7 @@ pub(crate) fn config(setting: &Setting) -> Config {
         gossip_interval_us: 50 * MS,
         queue_per_action: 6,
         queue_bytes: 10_000,
-        max_promise_wait_us: 600_000 * MS,
+        max_promise_wait_us: 600 * SECOND,
         max_wait_us: setting.wait_ms * MS,
         max_memory_wait_us: 800 * MS,
         turn_us: 20 * MS,
