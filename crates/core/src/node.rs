@@ -528,7 +528,8 @@ impl Node {
     fn settle(&mut self) {
         // Serving an action may mark it dirty again, e.g. when a start is abandoned. The loop terminates because each
         // repeat ends something that can't recur in this step. If the limit is hit anyway, the rest is deferred.
-        let (mut rounds, most_rounds) = (0, MOST_ROUNDS + 4 * self.actions.len());
+        let mut rounds = 0;
+        let most_rounds = MOST_ROUNDS + 4 * self.actions.len();
         while let Some(action) = self.next_dirty() {
             rounds += 1;
             if rounds > most_rounds {
@@ -620,8 +621,7 @@ impl Node {
     /// Emits a history record, if history is enabled.
     fn record(&mut self, what: impl FnOnce(&Node) -> Fact) {
         let Some(step) = self.env.step else { return };
-        let (at, node, epoch) = (self.now, self.id.clone(), self.epoch);
-        let record = Record { at, node, epoch, step, what: what(self) };
+        let record = Record { at: self.now, node: self.id.clone(), epoch: self.epoch, step, what: what(self) };
         self.env.out.push(Output::History(Box::new(record)));
     }
 

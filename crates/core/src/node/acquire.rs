@@ -232,8 +232,8 @@ impl Node {
             self.requests.reserves(&action.asked).filter(expected).map(OutReserve::slots_for_queue).sum();
         let own = action.containers.iter().filter_map(|number| self.pool.get(*number)?.busy_since());
         let leased = self.requests.running_since(&action.asked);
-        let (mean_us, age_us) =
-            (self.costs().run_us(action), own.chain(leased).min().map_or(0, |since| self.now.since(since)));
+        let mean_us = self.costs().run_us(action);
+        let age_us = own.chain(leased).min().map_or(0, |since| self.now.since(since));
         supply.service_us = mean_us.max(age_us);
         if self.costs().is_slow(action) {
             supply.at_peers = self.slots_at_peers(action).values().sum::<u32>().saturating_sub(held + supply.reserving);
@@ -257,7 +257,8 @@ impl Node {
     /// their slow starts. Those may never be needed, so they count for one own start at most.
     fn start_cost(&self, action: &Action) -> Micros {
         let rounds = 1 + (self.pool.starting() + self.claims.queued().len()) / self.cfg().parallel_starts;
-        let (fit, start_us) = (self.own_fit(action), self.costs().start_us(action));
+        let fit = self.own_fit(action);
+        let start_us = self.costs().start_us(action);
         let eviction_us = if fit == Fit::Ready { 0 } else { self.cfg().urgent_window_us };
         let displaced_us = fit.loss_us().unwrap_or(0).min(start_us);
         let waits_us = self.memory().memory_wait_us(action).max(eviction_us) + self.hosts().own_fetch_us(action);

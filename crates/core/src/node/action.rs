@@ -200,13 +200,17 @@ impl Actions {
     /// Brings an action to a newer revision, and forgets what was learnt of the old one. Returns the old one's hash and
     /// advert.
     pub(super) fn revise(&mut self, spec: Arc<ActionSpec>) -> Option<(ActionHash, Option<Published>)> {
-        let (name, new) = (spec.action.clone(), spec.action_hash());
+        let name = spec.action.clone();
+        let new = spec.action_hash();
         let action = self.by_name.get_mut(&name)?;
         let old = std::mem::replace(&mut action.hash, new);
         action.spec = spec;
         action.deleted = false;
-        (action.starts_failed, action.unfit_until, action.starts_rest_until) = (0, None, None);
-        (action.home, action.lead) = (HomeStep::Unasked, None);
+        action.starts_failed = 0;
+        action.unfit_until = None;
+        action.starts_rest_until = None;
+        action.home = HomeStep::Unasked;
+        action.lead = None;
         action.backoff.clear();
         action.asked_ahead.clear();
         action.predecessors = Predecessors::default();

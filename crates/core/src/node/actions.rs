@@ -10,7 +10,8 @@ use crate::parts::backlog::Search;
 impl Node {
     pub(super) fn handle_changed(&mut self, spec: Arc<ActionSpec>) {
         self.want_cells(&spec, 0);
-        let (name, asks) = (spec.action.clone(), &spec.constraints);
+        let name = spec.action.clone();
+        let asks = &spec.constraints;
         // An action that is not in use on this node needs no state beyond the registry.
         if self.actions.contains_key(&name) || asks.min_warm > 0 || asks.tried_on.is_some() {
             self.learn_spec(spec);

@@ -28,7 +28,8 @@ impl Node {
         let number = self.pool.next_number();
         let mut container =
             Container::found(name.clone(), spec.revision.clone(), spec.concurrency, spec.memory_mb, self.now);
-        (container.charge_mb, container.sleep.swap_mb) = (charge_mb, in_budget_mb);
+        container.charge_mb = charge_mb;
+        container.sleep.swap_mb = in_budget_mb;
         self.add_container(number, container);
         self.record(|_| Fact::Moved { container: number, to: Lifecycle::Adopting });
         self.emit(Output::AdoptContainer { found, container: number });

@@ -24,7 +24,8 @@ impl Node {
 
     pub(super) fn refresh_advert(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name) else { return };
-        let (hash, advert) = (action.hash, self.advert_for(action));
+        let hash = action.hash;
+        let advert = self.advert_for(action);
         let refresh = match self.own_adverts.refresh(action.published, advert, self.now, self.cfg()) {
             // A list can't tell peers whether a container is there already, which matters if its start is slow.
             Refresh::List if advert.containers() > advert.paused && self.costs().is_slow(action) => {
@@ -71,7 +72,9 @@ impl Node {
         let action = advertised
             .filter(|action| !is_awake(action) || !self.costs().is_slow(action))
             .min_by_key(|action| is_awake(action))?;
-        let (name, hash, slot) = (action.spec.action.clone(), action.hash, action.published?.slot());
+        let name = action.spec.action.clone();
+        let hash = action.hash;
+        let slot = action.published?.slot();
         self.actions.change(&name, |action| action.published = None);
         self.set_listed(hash, true);
         self.touch(&name);

@@ -34,6 +34,7 @@ impl Node {
     pub(super) fn handle_code_arrived(&mut self, number: u64) {
         let Some(container) = self.pool.get_mut(number).filter(|c| c.state() == Lifecycle::Starting) else { return };
         container.awaits_code = false;
-        (container.since, container.created_at) = (self.now, self.now - container.head_start_us.0);
+        container.since = self.now;
+        container.created_at = self.now - container.head_start_us.0;
     }
 }

@@ -37,7 +37,8 @@ impl Node {
     }
 
     fn lack_of(&self, action: &Action) -> Lack {
-        let (name, needed_mb) = (&action.spec.action, action.spec.memory_mb);
+        let name = &action.spec.action;
+        let needed_mb = action.spec.memory_mb;
         let is_warm = action.current(&self.pool).any(|(_, c)| c.state() == Lifecycle::Warm);
         let instances = action.spec.constraints.instances.filter(|_| self.has_all_instances(action));
         if let Some(Refusal::NoCapacity { lack, .. }) = self.hopeless(action) {

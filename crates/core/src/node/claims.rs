@@ -75,11 +75,14 @@ impl Node {
 
     /// Gives each claim its outlook. Stops at the first that can be met now.
     fn plan(&mut self) -> Next {
-        let (survey, holdings) = (self.memory().survey(), self.memory().holdings());
+        let survey = self.memory().survey();
+        let holdings = self.memory().holdings();
         self.claims.sort(|claim| holdings.place_of(claim));
         let mut starts = self.cfg().parallel_starts.saturating_sub(self.pool.starting());
         let mut wakes = self.memory().free_wakes();
-        let (mut plan, mut earlier, mut pinned_mb) = (Plan::default(), BTreeMap::new(), 0);
+        let mut plan = Plan::default();
+        let mut earlier = BTreeMap::new();
+        let mut pinned_mb = 0;
         // What the claims so far will get from runs that end. Later claims need not leave it free.
         let mut from_runs_mb = 0;
         for at in 0..self.claims.queued().len() {
@@ -108,7 +111,8 @@ impl Node {
             if may_begin && outlook != Outlook::Unknown {
                 starts -= usize::from(paused.is_none());
                 wakes -= usize::from(is_wake);
-                (plan.pause_for_mb, pinned_mb) = (total_mb, pinned_mb + held_mb);
+                plan.pause_for_mb = total_mb;
+                pinned_mb += held_mb;
                 plan.first.get_or_insert(at);
                 if outlook.is_coming() {
                     plan.remove_for_mb = now_mb;
@@ -187,7 +191,8 @@ impl Node {
         }
         self.serve_claims();
         self.offer_turns_of_streams();
-        let (since, holdings) = (self.now - self.cfg().max_memory_wait_us, self.memory().holdings());
+        let since = self.now - self.cfg().max_memory_wait_us;
+        let holdings = self.memory().holdings();
         let may_begin = self.pool.starting() < self.cfg().parallel_starts;
         let is_late = |node: &Node, claim: &Claim| {
             let is_coming = may_begin && claim.outlook.is_coming();

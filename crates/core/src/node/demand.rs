@@ -29,15 +29,16 @@ impl Node {
     /// The calls that arrive during one start, a quarter more in reserve, and the old backlog. Demand is lasting if calls have
     /// waited for a while, and have kept coming. The slowest third of the queue gives the rate.
     fn lasting_demand(&self, action: &Action) -> Option<u32> {
-        let (start_us, waited_us) =
-            (self.costs().start_us(action), self.now.since(self.backlog.first_in(&action.queue)?.waits_since));
+        let start_us = self.costs().start_us(action);
+        let waited_us = self.now.since(self.backlog.first_in(&action.queue)?.waits_since);
         let has_stopped = self.now.since(self.backlog.last_in(&action.queue)?.waits_since) > waited_us / 4;
         if has_stopped || waited_us < (start_us / 8).clamp(SECOND / 2, LASTING_US) {
             return None;
         }
         let third = action.queue.len() / 3;
         let age_us = |nth| Some(self.now.since(self.backlog.get(*action.queue.values().nth(nth)?)?.waits_since));
-        let (second_us, last_us) = (age_us(third)?, age_us(2 * third)?);
+        let second_us = age_us(third)?;
+        let last_us = age_us(2 * third)?;
         let slowest_us = waited_us.abs_diff(second_us).max(second_us.abs_diff(last_us)).max(last_us);
         Some((third as u64 * (start_us * 5 / 4 + waited_us.saturating_sub(LASTING_US)) / slowest_us) as u32)
     }
@@ -52,7 +53,9 @@ impl Node {
         else {
             return;
         };
-        let (supply, (lost_us, sampled_at), now) = (self.supply(action), action.lost.0, self.now);
+        let supply = self.supply(action);
+        let (lost_us, sampled_at) = action.lost.0;
+        let now = self.now;
         let is_coming = supply.coming > 0
             || self.memory().has_unclaimed_paused(action)
             || self.owners(action).any(|(_, advert)| advert.starting > 0);
@@ -95,8 +98,8 @@ impl Node {
         if !self.costs().is_slow(action) {
             return 1;
         }
-        let (supply, theirs) =
-            (self.supply(action), self.slots_at_peers(action).get(peer).map_or(0, |n| u64::from(*n)));
+        let supply = self.supply(action);
+        let theirs = self.slots_at_peers(action).get(peer).map_or(0, |n| u64::from(*n));
         let all = supply.slots + supply.reserving + supply.at_peers + supply.coming;
         let share = u64::from(self.demand(action)) * theirs / u64::from(all.max(1));
         share.min(theirs * self.costs().start_us(action) * 3 / 4 / supply.service_us.max(1)).max(1) as u32

@@ -141,10 +141,9 @@ impl Node {
         let needs_leases = self.forwards(action) && (more_may_come || !action.queue.is_empty());
         let held =
             action.held.iter().filter(|key| !needs_leases && self.held.get(key).is_some_and(|lease| !lease.recalled));
-        let (held, containers): (Vec<_>, Vec<_>) = (
-            held.cloned().collect(),
-            action.containers.iter().copied().filter(|n| !self.successions.contains_key(n)).collect(),
-        );
+        let held: Vec<_> = held.cloned().collect();
+        let containers: Vec<_> =
+            action.containers.iter().copied().filter(|n| !self.successions.contains_key(n)).collect();
         for number in containers {
             self.retire_or_keep(number);
         }
@@ -262,7 +261,8 @@ impl Node {
     }
 
     fn left(&self) -> DrainEnd {
-        let (at_peers, owed) = (self.at_peers(), self.backlog.kept() as u32);
+        let at_peers = self.at_peers();
+        let owed = self.backlog.kept() as u32;
         DrainEnd { containers: self.not_done(), at_peers, owed, ..DrainEnd::default() }
     }
 
@@ -318,7 +318,8 @@ impl Node {
         if let Some(drain) = &mut self.drain {
             drain.ended = true;
             let Forced { killed, given_up } = drain.forced.unwrap_or_default();
-            (end.killed, end.given_up) = (killed, given_up);
+            end.killed = killed;
+            end.given_up = given_up;
         }
         if end.is_empty() {
             self.note(Event::Drained);

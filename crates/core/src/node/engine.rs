@@ -40,7 +40,8 @@ impl Node {
         let price_us = now.since(container.created_at);
         let cold_us = price_us.saturating_sub(container.head_start_us.0);
         let Some(action) = self.actions.get_mut(&name) else { return };
-        (action.starts_failed, action.starts_away) = (0, 0);
+        action.starts_failed = 0;
+        action.starts_away = 0;
         action.trial = action.trial.and(Some(Trial::Passed));
         let sample = Sample::Start { took_us: price_us, revision: action.priced_revision() };
         self.measure(number, Some(sample));
@@ -57,7 +58,8 @@ impl Node {
 
     pub(super) fn handle_failed(&mut self, number: u64, failure: StartFailure) {
         let Some(container) = self.pool.get(number) else { return };
-        let (name, revision) = (container.action.clone(), container.revision.clone());
+        let name = container.action.clone();
+        let revision = container.revision.clone();
         self.fail_container(number);
         self.fail_trial(&name, number, failure);
         let has_other_host =
@@ -141,7 +143,8 @@ impl Node {
             let took = self.now.since(asked_at);
             let Some(container) = self.pool.get_mut(number) else { return };
             container.fresh = Some(Served::Resumed);
-            let (name, is_wake) = (container.action.clone(), container.sleep.resume_us.0.is_some());
+            let name = container.action.clone();
+            let is_wake = container.sleep.resume_us.0.is_some();
             container.sleep.resume_us.0 = is_wake.then_some(took);
             // Cap the sample: an engine outage says nothing about the usual resume time.
             let start_us = self.actions.get(&name).map_or(took, |a| self.costs().start_us(a));
@@ -200,7 +203,9 @@ impl Node {
     /// A run or a lease has ended: the container may be due for a pause, or for its end.
     pub(super) fn slot_freed(&mut self, number: u64) {
         let Some(container) = self.pool.get(number) else { return };
-        let (name, gives_way, is_idle) = (container.action.clone(), container.gives_way(), container.runs().is_empty());
+        let name = container.action.clone();
+        let gives_way = container.gives_way();
+        let is_idle = container.runs().is_empty();
         if gives_way {
             self.take_back_idle(number);
             self.close_window(number);
@@ -246,7 +251,8 @@ impl Node {
         if !self.moved(number, Lifecycle::Failed) {
             return;
         }
-        let (id, name) = (self.container_id(number), self.pool[number].action.clone());
+        let id = self.container_id(number);
+        let name = self.pool[number].action.clone();
         let intent = self.pool.end_round(number);
         for (fence, lease) in self.pool.void(number, self.now) {
             self.note(Event::LeaseExpired { holder: lease.holder, container: number, fence });
@@ -380,7 +386,8 @@ impl Node {
         let Some(service) = self.pool.get_mut(number).filter(|c| c.is_service && c.state() == Lifecycle::Paused) else {
             return;
         };
-        let (memory_mb, exit_mb) = (service.memory_mb, service.memory_mb.saturating_sub(service.charge_mb));
+        let memory_mb = service.memory_mb;
+        let exit_mb = service.memory_mb.saturating_sub(service.charge_mb);
         if exit_mb <= spare_mb && self.claims.queued().is_empty() {
             service.exit_mb = exit_mb;
             self.charge(number, memory_mb);
@@ -391,7 +398,9 @@ impl Node {
         if matches!(to, Lifecycle::Retiring | Lifecycle::Removing) {
             self.charge_for_exit(number);
         }
-        let (now, turn_us, was_kept_warm) = (self.now, self.cfg().turn_us, self.memory().is_kept_warm(number));
+        let now = self.now;
+        let turn_us = self.cfg().turn_us;
+        let was_kept_warm = self.memory().is_kept_warm(number);
         let Some(from) = self.pool.transition(number, to, now, turn_us) else { return false };
         let name = self.pool[number].action.clone();
         self.env.memory_moved = true;

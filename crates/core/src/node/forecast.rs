@@ -38,7 +38,8 @@ impl Node {
         {
             return;
         }
-        let (name, at) = (spec.action.clone(), Time((self.now + in_us).0 / GRAIN_US * GRAIN_US));
+        let name = spec.action.clone();
+        let at = Time((self.now + in_us).0 / GRAIN_US * GRAIN_US);
         // A step's time is only an estimate.
         let until = at + LINGER_US + if reason == VetoReason::Sequence { in_us } else { 0 };
         self.learn_spec(spec);
@@ -61,7 +62,8 @@ impl Node {
         let action = &self.actions[name];
         let next = action.forecast.calls.first_key_value().map(|(at, (until, _))| (*at, *until));
         let starts_at = next.map(|(at, _)| at - lead_us(self.costs().start_us(action)));
-        let (is_due, containers) = (starts_at.is_some_and(|at| at <= now), action.containers.clone());
+        let is_due = starts_at.is_some_and(|at| at <= now);
+        let containers = action.containers.clone();
         let is_here = action.staying(&self.pool).next().is_some() || action.claims.count() > 0;
         let is_missing = is_due && !is_here && self.peers.owners(action.hash).next().is_none();
         let is_asked = is_missing

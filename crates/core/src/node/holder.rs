@@ -36,7 +36,8 @@ impl Node {
         if self.env.step.is_some()
             && let Some(lease) = self.held.get(key)
         {
-            let (container, slots) = (lease.container.clone(), lease.believed_slots());
+            let container = lease.container.clone();
+            let slots = lease.believed_slots();
             let belief = Fact::Believes { container, fence: key.1, slots, until: lease.expires_at };
             self.record(|_| belief);
         }
@@ -48,7 +49,8 @@ impl Node {
         let attempt = activation.attempt;
         let name = activation.action.clone();
         let Some(action) = self.actions.get(&name) else { return };
-        let (timeout_us, waiting) = (action.spec.timeout_us, action.queue.len() as u32);
+        let timeout_us = action.spec.timeout_us;
+        let waiting = action.queue.len() as u32;
         let is_service = action.spec.constraints.is_service;
         let (request, open_from) = self.next_request(&key.0);
         let number = request.number;
@@ -90,7 +92,9 @@ impl Node {
         let key = (reserve.send.to.clone(), fence);
         let name = reserve.send.action.clone();
         let reserve = reserve.clone();
-        let (slots, with_run, sent_at) = (slots.min(reserve.send.slots), reserve.run.is_some(), reserve.sent_at);
+        let slots = slots.min(reserve.send.slots);
+        let with_run = reserve.run.is_some();
+        let sent_at = reserve.sent_at;
         let recalled = reserve.early_recalls.contains(&fence);
         let expires_at = (sent_at + ttl_us.min(self.cfg().ttl_us)) - self.cfg().margin_us;
         let current = self.peers.get(&key.0).is_some_and(|p| p.epoch == fence.epoch);
@@ -209,14 +213,19 @@ impl Node {
         }
         match self.requests.get(request.number) {
             Some(OutRequest::Reserve(reserve)) if reserve.granted => {
-                let (Some(key), Some(id)) = (reserve.lease.clone(), reserve.run) else { return };
-                let (sent_at, action, unsure) = (reserve.sent_at, reserve.send.action.clone(), reserve.unsure);
+                let Some(key) = reserve.lease.clone() else { return };
+                let Some(id) = reserve.run else { return };
+                let sent_at = reserve.sent_at;
+                let action = reserve.send.action.clone();
+                let unsure = reserve.unsure;
                 self.close_request(request.number);
                 self.run_ended(id, &key, &action, Sent { at: sent_at, unsure, is_stream: false }, end);
             }
             Some(OutRequest::Run(run)) => {
                 let OutRun { sent_at, unsure, is_stream, send: SendRun { served, .. }, .. } = **run;
-                let (id, key, action) = (run.send.attempt.activation, run.lease.clone(), run.send.action.clone());
+                let id = run.send.attempt.activation;
+                let key = run.lease.clone();
+                let action = run.send.action.clone();
                 if end == RemoteEnd::Withdrawn {
                     self.drop_request(request.number);
                     self.held.note_unsent(&key, served);
@@ -331,7 +340,8 @@ impl Node {
     /// Gives the slots back that no run uses; with none in use the lease is over.
     pub(super) fn give_back(&mut self, key: &LeaseKey) {
         if let Some(lease) = self.held.shrink(key, &mut self.actions) {
-            let (container, keep) = (lease.container.clone(), lease.running);
+            let container = lease.container.clone();
+            let keep = lease.running;
             let release = Release { holder: self.id.clone(), holder_epoch: self.epoch, container, fence: key.1, keep };
             self.record_belief(key);
             self.emit(Output::SendRelease { to: key.0.clone(), release });
@@ -367,7 +377,8 @@ impl Node {
     fn drop_held(&mut self, key: &LeaseKey) {
         let Some(lease) = self.held.remove(key, &mut self.actions) else { return };
         if lease.believed_slots() > 0 {
-            let (container, until) = (lease.container, lease.expires_at);
+            let container = lease.container;
+            let until = lease.expires_at;
             self.record(|_| Fact::Believes { container, fence: key.1, slots: 0, until });
         }
         self.touch(&lease.action);

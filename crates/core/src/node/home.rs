@@ -38,10 +38,17 @@ impl Node {
         } else if action.home != HomeStep::Unasked {
             return false;
         }
-        let (hash, queued, slots) = (action.hash, action.queue.len() as u32, action.spec.concurrency);
-        let (start_us, service_us) = (self.costs().start_us(action), self.costs().run_us(action));
-        let (from, from_epoch) = (self.id.clone(), self.epoch);
-        let notice = Notice { from, from_epoch, hash, queued, slots, start_us, service_us };
+        let hash = action.hash;
+        let start_us = self.costs().start_us(action);
+        let notice = Notice {
+            from: self.id.clone(),
+            from_epoch: self.epoch,
+            hash,
+            queued: action.queue.len() as u32,
+            slots: action.spec.concurrency,
+            start_us,
+            service_us: self.costs().run_us(action),
+        };
         let nodes = self.peers.serving().map(|(peer, _)| peer).chain([&self.id]);
         let nodes = nodes.filter(|node| !self.verdicts().is_starved(node));
         let home = nodes.max_by_key(|node| (hash.weight(node), *node)).unwrap_or(&self.id).clone();
@@ -60,7 +67,9 @@ impl Node {
     }
 
     pub(super) fn on_notice(&mut self, notice: Notice) {
-        let (to, hash, start_us) = (notice.from.clone(), notice.hash, notice.start_us);
+        let to = notice.from.clone();
+        let hash = notice.hash;
+        let start_us = notice.start_us;
         let advice = self.notices.advise(notice, notice_lasts_us(start_us), self.now);
         self.emit(Output::AnswerNotice { to, hash, advice });
     }

@@ -25,7 +25,8 @@ impl Node {
         let action = self.actions.get(&self.pool.get(number)?.action)?;
         let is_costly = kind == IntentKind::Remove && self.costs().is_slow(action);
         let to = if is_costly { self.all_concerned(action) } else { self.recent_askers(action) };
-        let (window_us, forced) = (self.window_us(kind, cause, !to.is_empty()), cause.insists());
+        let window_us = self.window_us(kind, cause, !to.is_empty());
+        let forced = cause.insists();
         let OpenIntent { round, closes_at, last_word, .. } =
             *self.pool.open_round(number, kind, cause, window_us, now)?;
         let container = &self.pool[number];
@@ -155,7 +156,8 @@ impl Node {
         hold_us: Micros,
         reason: VetoReason,
     ) {
-        let (now, max_hold) = (self.now, self.cfg().max_hold_us);
+        let now = self.now;
+        let max_hold = self.cfg().max_hold_us;
         let own = container.owner == self.id && container.epoch == self.epoch;
         let open = self.pool.get_mut(container.number).filter(|_| own).and_then(|c| c.intent.as_mut());
         let counted = open
@@ -186,7 +188,8 @@ impl Node {
         if now < intent.closes_at {
             return;
         }
-        let (kind, cause) = (intent.kind, intent.cause);
+        let kind = intent.kind;
+        let cause = intent.cause;
         let closing = intent.close(now, late_after);
         let by: Vec<_> = intent.vetoes.iter().map(|(n, h)| (n.clone(), *h)).collect();
         let hold = intent.longest_hold();
@@ -237,7 +240,8 @@ impl Node {
         let worth = if kind == IntentKind::Sleep { self.memory().worth_awake(number) } else { container.value };
         if self.pool.note_commit(number, worth) && kind == IntentKind::Remove {
             let container = &self.pool[number];
-            let (action, for_action) = (container.action.clone(), self.env.evictions.made_room_for(container));
+            let action = container.action.clone();
+            let for_action = self.env.evictions.made_room_for(container);
             self.note(Event::Evicted { container: number, action, for_action });
         }
         self.end_round(number, IntentEnd::Committed, |_, _| {});

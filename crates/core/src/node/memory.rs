@@ -17,7 +17,8 @@ impl Node {
     pub(super) fn add_container(&mut self, number: u64, mut container: Container) {
         let name = container.action.clone();
         if let Some(constraints) = self.actions.get(&name).map(|action| &action.spec.constraints) {
-            (container.is_service, container.never_pauses) = (constraints.is_service, constraints.never_pauses);
+            container.is_service = constraints.is_service;
+            container.never_pauses = constraints.never_pauses;
         }
         self.record(|_| Fact::Made {
             container: number,

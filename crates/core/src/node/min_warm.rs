@@ -37,7 +37,8 @@ impl Warmth {
 impl Node {
     /// Starts containers until the node has so many. They are not kept any longer than others.
     pub(super) fn want_containers(&mut self, name: &ActionId, containers: u32) {
-        let (now, until) = (self.now, self.now + self.cfg().max_memory_wait_us);
+        let now = self.now;
+        let until = self.now + self.cfg().max_memory_wait_us;
         let fitting = self.actions.get(name).map_or(0, |action| self.cfg().memory_mb / action.spec.memory_mb.max(1));
         let containers = u64::from(containers).min(fitting) as u32;
         self.actions.change(name, |Action { warmth, deleted, .. }| {
@@ -133,7 +134,8 @@ impl Node {
 
     /// One of the containers that are kept warm begins to end.
     pub(super) fn warmth_lost(&mut self, name: &ActionId) {
-        let (now, first_us) = (self.now, self.cfg().decide_interval_us);
+        let now = self.now;
+        let first_us = self.cfg().decide_interval_us;
         let Some(Action { warmth, trial, .. }) = self.actions.get_mut(name) else { return };
         // A trial has a deadline, and may need many starts while its code arrives.
         let longest_us = if trial.is_some() { SECOND } else { LONGEST_REST_US };

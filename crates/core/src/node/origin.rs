@@ -194,7 +194,8 @@ impl Node {
         let cold = if served == Served::Cold { container.cold_cause.clone() } else { None };
         container.start_own(run, id, fresh, now);
         let attempt = self.backlog.get(id).map_or(0, |a| a.attempt);
-        let (action, revision) = (container.action.clone(), container.revision.clone());
+        let action = container.action.clone();
+        let revision = container.revision.clone();
         self.record(|_| {
             let attempt = Attempt { activation: id, attempt };
             Fact::RunBegan { run, container: number, attempt, action, revision, lease: None }
@@ -222,7 +223,8 @@ impl Node {
         match end {
             RunEnd::Answered | RunEnd::Spoiled => {
                 let Some(ended) = container.end_run(run, now) else { return };
-                let (is_first, vetoes) = (container.runs_ended == 1, std::mem::take(&mut container.vetoed_by.0));
+                let is_first = container.runs_ended == 1;
+                let vetoes = std::mem::take(&mut container.vetoed_by.0);
                 if !ended.is_stream {
                     self.env.estimates.served(&name, now.since(ended.started_at));
                 }
@@ -252,7 +254,8 @@ impl Node {
             // The run may still be executing in the container, so its slot is never freed.
             RunEnd::TimedOut | RunEnd::Lost => {
                 let Some(ended) = container.overdue(run) else { return };
-                let (activation, took) = (ended.activation, now.since(ended.started_at));
+                let activation = ended.activation;
+                let took = now.since(ended.started_at);
                 self.env.estimates.served(&name, took);
                 self.answered(activation);
                 if !on(Mutation::BusyLeaked) {

@@ -68,7 +68,8 @@ impl Node {
         }
         // If no memory is in sight, the peer should ask another node at once.
         let starts = reserve.start && self.may_start(&name);
-        let (has_room, has_container) = (starts && self.has_room_soon(&name), self.worth_waiting(&name));
+        let has_room = starts && self.has_room_soon(&name);
+        let has_container = self.worth_waiting(&name);
         if reserve.wait_us > 0 && (has_room || (has_container && self.serves_soon(&name, 1))) {
             return self.wait_for_slot(reserve);
         }
@@ -83,7 +84,8 @@ impl Node {
 
     /// What to do with a request that is meant for this epoch.
     fn admit(&mut self, request: &RequestId, open_from: u64) -> Admission {
-        let (most_answers, most_holders) = (self.cfg().answers_per_holder, self.cfg().holders);
+        let most_answers = self.cfg().answers_per_holder;
+        let most_holders = self.cfg().holders;
         if self.answers.is_full_for(&request.holder, most_holders) {
             let holding: BTreeSet<_> =
                 self.pool.containers().flat_map(|c| c.leases().values()).map(|lease| &lease.holder).collect();
@@ -126,7 +128,8 @@ impl Node {
             }
             Err(refusal) => {
                 self.answers.keep(&request, Answer::RunRefused(refusal));
-                let (container, fence) = (run.container.number, run.fence);
+                let container = run.container.number;
+                let fence = run.fence;
                 self.record(|_| Fact::RunRefused { holder: request.holder.clone(), container, fence, refusal });
                 self.note(Event::RunRefused { holder: request.holder.clone(), refusal });
                 self.answer_run(&request, RunAnswer::Refused(refusal));
@@ -259,9 +262,12 @@ impl Node {
     }
 
     pub(super) fn grant(&mut self, number: u64, reserve: &Reserve) {
-        let (request, slots, run) = (&reserve.request, reserve.slots, reserve.run);
+        let request = &reserve.request;
+        let slots = reserve.slots;
+        let run = reserve.run;
         self.note_use(number);
-        let (now, ttl_us) = (self.now, self.cfg().ttl_us);
+        let now = self.now;
+        let ttl_us = self.cfg().ttl_us;
         let expires_at = now + self.accepts_us();
         let fence = self.pool.next_fence(self.epoch);
         let started = run.map(|_| self.pool.next_run());
@@ -269,7 +275,8 @@ impl Node {
         self.free_slots(number, slots);
         let Some(container) = self.pool.get_mut(number) else { return };
         let slots = slots.clamp(1, container.free());
-        let (action, revision) = (container.action.clone(), container.revision.clone());
+        let action = container.action.clone();
+        let revision = container.revision.clone();
         let reused = container.fresh.take() != Some(Served::Cold);
         container.grant(
             fence,

@@ -65,7 +65,8 @@ impl Node {
     pub(super) fn need_of(&self, action: &Action) -> Option<Need> {
         let starts =
             self.actions.calls_waiting(&action.spec.action) == 0 || !self.memory().has_unclaimed_paused(action);
-        let (memory_mb, instances) = (action.spec.memory_mb, action.spec.constraints.instances);
+        let memory_mb = action.spec.memory_mb;
+        let instances = action.spec.constraints.instances;
         (self.quotas.counts_memory(&action.spec) || (starts && self.quotas.counts_containers(&action.spec)))
             .then(|| Need { memory_mb, starts, starves: self.starves(action), instances })
     }

@@ -53,7 +53,8 @@ impl Node {
         if let Some(idle_since) = self.pause_idle(watermark_mb, rest_us, Cause::Memory) {
             self.arm_claims((idle_since + rest_us).max(self.now + self.short_window_us()));
         }
-        let (survey, slack_mb) = (self.memory().survey(), self.pool.slack_mb(self.cfg().memory_mb));
+        let survey = self.memory().survey();
+        let slack_mb = self.pool.slack_mb(self.cfg().memory_mb);
         if survey.ready_mb < slack_mb && survey.unused_mb < self.cfg().memory_mb {
             self.remove_paused(slack_mb - (survey.ready_mb - survey.coming_mb), &[], Cause::Memory);
         }
@@ -124,7 +125,8 @@ impl Node {
         candidates.sort_by_cached_key(|(n, c)| {
             (self.memory().is_claimed(*n, c), is_sleeper(c), !self.memory().may_take(c, Cause::Memory))
         });
-        let (mut victims, mut freed_mb) = (Vec::new(), 0);
+        let mut victims = Vec::new();
+        let mut freed_mb = 0;
         for (number, container) in candidates {
             let frees_mb = container.frees_mb(if self.memory().may_sleep(container) {
                 IntentKind::Sleep

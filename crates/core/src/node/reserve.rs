@@ -125,7 +125,8 @@ impl Node {
         peer: &NodeId,
         advert: Advert,
     ) -> Option<Candidate> {
-        let (start_us, longest_us) = (self.costs().start_us(action), self.cfg().longest_wait_us());
+        let start_us = self.costs().start_us(action);
+        let longest_us = self.cfg().longest_wait_us();
         let probes = || self.unanswered(action, peer).filter(|reserve| reserve.send.wait_us == 0);
         let most_probes =
             if advert.warm > 0 && asker.search.denials < MOST_PROBES { advert.free_at_least().max(1) } else { 0 };
@@ -171,7 +172,8 @@ impl Node {
     fn peer_with_room(&self, action: &Action, pays: &dyn Fn(&Candidate) -> bool) -> Option<Candidate> {
         let failed = &self.backlog.last_in(&action.queue)?.search.failed_starters;
         let candidate = |peer: &NodeId, delay_us| {
-            let (cost, wait_us) = (delay_us + self.costs().start_us(action), self.cfg().longest_wait_us());
+            let cost = delay_us + self.costs().start_us(action);
+            let wait_us = self.cfg().longest_wait_us();
             Some(Candidate { peer: peer.clone(), ask: Ask::Start, cost, lost_us: 0, wait_us, run: None }).filter(pays)
         };
         // Most backlogs are short, and are settled without a look at every peer.
@@ -249,7 +251,9 @@ impl Node {
         // A lease is on one container.
         let slots = needed.min(state.spec.concurrency).min(MOST_SLOTS);
         let timeout_us = wait_us + if run.is_some() { state.spec.timeout_us } else { SECOND };
-        let (action, revision, start) = (name.clone(), state.spec.revision.clone(), ask == Ask::Start);
+        let action = name.clone();
+        let revision = state.spec.revision.clone();
+        let start = ask == Ask::Start;
         let message = Reserve { request, owner_epoch, open_from, action, revision, slots, wait_us, start, demand, run };
         if let Some(run) = run {
             self.dequeue(run.activation);
@@ -274,7 +278,9 @@ impl Node {
 
     /// Backs off from a peer that denied a Reserve, or (`None`) gave no usable answer.
     pub(super) fn back_off(&mut self, reserve: &OutReserve, denial: Option<Denial>) {
-        let (send, now, news_us) = (&reserve.send, self.now, self.cfg().news_within_us());
+        let send = &reserve.send;
+        let now = self.now;
+        let news_us = self.cfg().news_within_us();
         let Some(action) = self.actions.get(&send.action).filter(|_| self.is_current(send)) else { return };
         if denial == Some(Denial::AtLimit) && send.wait_us > 0 {
             return;

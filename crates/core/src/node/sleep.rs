@@ -29,7 +29,8 @@ pub struct SleepView {
 
 impl Node {
     pub fn sleep_view(&self) -> SleepView {
-        let (cfg, sleepers) = (self.cfg(), self.pool.paused().filter(|(_, c)| c.sleep.stage == Stage::Asleep).count());
+        let cfg = self.cfg();
+        let sleepers = self.pool.paused().filter(|(_, c)| c.sleep.stage == Stage::Asleep).count();
         let usual_mb = (self.pool.swap_mb() / sleepers.max(1) as u64).max(LEAST_SLEEPER_MB);
         SleepView {
             sleepers: sleepers as u64,
@@ -83,11 +84,15 @@ impl Node {
 
     /// Carries a committed intent out.
     pub(super) fn page_out(&mut self, number: u64) {
-        let (now, daily_mb) = (self.now, self.cfg().swap_writes_mb);
-        let (charge_mb, most_mb) = (self.pool[number].charge_mb, self.pool[number].footprint_mb());
+        let now = self.now;
+        let daily_mb = self.cfg().swap_writes_mb;
+        let charge_mb = self.pool[number].charge_mb;
+        let most_mb = self.pool[number].footprint_mb();
         self.swap.write(charge_mb, daily_mb, now);
         self.pool.change_sleep(number, |sleep| {
-            (sleep.stage, sleep.swap_mb, sleep.call) = (Stage::PagingOut, most_mb, Some((now, charge_mb)));
+            sleep.stage = Stage::PagingOut;
+            sleep.swap_mb = most_mb;
+            sleep.call = Some((now, charge_mb));
         });
         self.record(|_| Fact::PagesOut { container: number });
         self.emit(Output::PageOut { container: number });
@@ -97,9 +102,11 @@ impl Node {
     pub(super) fn handle_paged_out(&mut self, number: u64, charge_mb: Option<u64>, swap_mb: Option<u64>) {
         let Some(container) = self.pool.get(number) else { return };
         let Some((began, before_mb)) = container.sleep.call else { return };
-        let (name, is_same_pause) = (container.action.clone(), container.sleep.stage == Stage::PagingOut);
+        let name = container.action.clone();
+        let is_same_pause = container.sleep.stage == Stage::PagingOut;
         let charge_mb = charge_mb.unwrap_or(before_mb).min(before_mb);
-        let (took_us, written_mb) = (self.now.since(began), before_mb - charge_mb);
+        let took_us = self.now.since(began);
+        let written_mb = before_mb - charge_mb;
         let is_asleep = 2 * charge_mb <= before_mb;
         // An engine that can't tell what is in swap may have written all of it.
         self.swap.refund(if swap_mb.is_none() { 0 } else { charge_mb }, self.cfg().swap_writes_mb);
@@ -133,7 +140,8 @@ impl Node {
     /// A woken container has read some of its pages back. Its run was slow for another reason if they are few.
     pub(super) fn handle_swap_measured(&mut self, number: u64, swap_mb: u64) {
         let Some(container) = self.pool.get_mut(number).filter(|c| c.sleep.call.is_none()) else { return };
-        let (name, read_mb) = (container.action.clone(), container.sleep.swap_mb.saturating_sub(swap_mb));
+        let name = container.action.clone();
+        let read_mb = container.sleep.swap_mb.saturating_sub(swap_mb);
         if let Some((resume_us, longer_us)) = container.sleep.wake_us.0.take() {
             // The files that it maps are read again too.
             let most_us = self.cfg().slow_start_us / 2 + self.costs().read_us(read_mb);
@@ -164,9 +172,12 @@ impl Node {
     /// Has to precede the resume.
     pub(super) fn begin_wake(&mut self, number: u64) {
         let Some(container) = self.pool.get(number) else { return };
-        let (name, until) =
-            (container.action.clone(), self.now + (2 * self.costs().wake_us(container)).min(LONGEST_TURN_US));
-        self.pool.change_sleep(number, |sleep| (sleep.turn_until, sleep.resume_us.0) = (Some(until), Some(0)));
+        let name = container.action.clone();
+        let until = self.now + (2 * self.costs().wake_us(container)).min(LONGEST_TURN_US);
+        self.pool.change_sleep(number, |sleep| {
+            sleep.turn_until = Some(until);
+            sleep.resume_us.0 = Some(0);
+        });
         self.note(Event::ContainerWaking { container: number, action: name });
     }
 

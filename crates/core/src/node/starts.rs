@@ -37,7 +37,9 @@ impl Node {
     /// The caller has checked that the action's memory is free. Returns the container's number.
     pub(super) fn begin_start(&mut self, name: &ActionId) -> Option<u64> {
         let action = self.actions.get(name)?;
-        let (spec, hash, cause) = (action.spec.clone(), action.hash, self.cold_cause(action));
+        let spec = action.spec.clone();
+        let hash = action.hash;
+        let cause = self.cold_cause(action);
         let is_first = action.staying(&self.pool).next().is_none();
         // A peer that asked for the start reports its cause.
         if !action.queue.is_empty() {
@@ -49,11 +51,13 @@ impl Node {
         let mut container =
             Container::new(name.clone(), spec.revision.clone(), spec.concurrency, spec.memory_mb, self.now);
         container.cold_cause = Some(cause);
-        (container.created_at, container.head_start_us.0) = (self.now - head_start_us, head_start_us);
+        container.created_at = self.now - head_start_us;
+        container.head_start_us.0 = head_start_us;
         self.add_container(number, container);
         self.trials.note_start(name);
         self.note(Event::ContainerStarting { container: number, action: name.clone() });
-        let (action, revision) = (name.clone(), spec.revision.clone());
+        let action = name.clone();
+        let revision = spec.revision.clone();
         self.emit(Output::StartContainer { container: number, action, revision, from_cell: cell.is_some() });
         Some(number)
     }

@@ -68,7 +68,8 @@ impl Node {
             .to_owned();
         }
         let Some(due) = self.idle_due(number) else { return "It is kept for its node's next start.".to_owned() };
-        let (idle, left) = (time(self.now.since(container.idle_since)), time(due.since(self.now)));
+        let idle = time(self.now.since(container.idle_since));
+        let left = time(due.since(self.now));
         if container.state() == Lifecycle::Paused && container.is_asleep() {
             let swap_mb = container.sleep.swap_mb;
             return format!(

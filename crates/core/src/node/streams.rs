@@ -39,7 +39,8 @@ impl Node {
             StreamId::Leased { request } => {
                 let run = self.requests.begin_stream(request)?;
                 self.held.begin_stream(&run.lease);
-                let (name, activation) = (run.send.action.clone(), run.send.attempt.activation);
+                let name = run.send.action.clone();
+                let activation = run.send.attempt.activation;
                 self.touch(&name);
                 Some(activation)
             }

@@ -117,7 +117,8 @@ impl Node {
     /// Opens the rounds that are due.
     pub(super) fn successors_due(&mut self) {
         for number in self.in_order_of_need() {
-            let (succession, container) = (&self.successions[&number], self.pool.get(number));
+            let succession = &self.successions[&number];
+            let container = self.pool.get(number);
             if self.now >= succession.until || container.is_none_or(Container::is_ending) || self.is_outdated(number) {
                 self.end_succession(number);
             } else if self.now >= succession.next_round
@@ -138,7 +139,8 @@ impl Node {
             return self.overtake_intent(number);
         };
         if let Some(hold_us) = by.iter().map(|(_, hold_us)| *hold_us).max() {
-            (succession.next_round, succession.misses) = (self.now + hold_us, 0);
+            succession.next_round = self.now + hold_us;
+            succession.misses = 0;
             return self.end_round(number, IntentEnd::Vetoed { by }, |_, _| {});
         }
         let Some((heir, containers)) = succession.heir.clone() else { return self.overtake_intent(number) };
@@ -151,7 +153,8 @@ impl Node {
         // If the successor is starting, only the veto was lost.
         succession.misses += u32::from(advert.containers() < containers);
         if succession.misses >= MOST_MISSES {
-            (succession.heir, succession.misses) = (None, 0);
+            succession.heir = None;
+            succession.misses = 0;
             succession.declined.insert(heir);
         }
         self.overtake_intent(number);
@@ -159,7 +162,8 @@ impl Node {
 
     /// The heir's side: it starts the successor, and vetoes the round unless that is ready or has failed.
     pub(super) fn start_successor(&mut self, name: &ActionId, asked: u32, intent: &IntentId) {
-        let (now, window_us) = (self.now, self.cfg().window_us);
+        let now = self.now;
+        let window_us = self.cfg().window_us;
         let Some(action) = self.actions.get_mut(name) else { return };
         let containers = action.predecessors.place(&intent.container, asked, now, now + 2 * HOLD_WINDOWS * window_us);
         self.want_containers(name, containers);
@@ -184,14 +188,16 @@ impl Node {
     fn ask_heir(&mut self, number: u64) {
         let chosen = self.successions[&number].heir.clone().filter(|(heir, _)| self.peers.is_serving(heir));
         let heir = chosen.or_else(|| self.choose_heir(number));
-        let (next_round, peers) = (self.now + self.cfg().window_us, self.peers.serving().count());
+        let next_round = self.now + self.cfg().window_us;
+        let peers = self.peers.serving().count();
         // Successors that are starting will be paused, which makes room for this one.
         let room_comes = self.successions.values().any(|other| other.heir.is_some());
         let Some(succession) = self.successions.get_mut(&number) else { return };
         if succession.heir != heir {
             succession.misses = 0;
         }
-        (succession.heir, succession.next_round) = (heir.clone(), next_round);
+        succession.heir = heir.clone();
+        succession.next_round = next_round;
         let Some((heir, containers)) = heir else {
             succession.misses += u32::from(!room_comes);
             if succession.declined.len() >= peers.min(MOST_HEIRS) || succession.misses > MOST_MISSES {
@@ -200,14 +206,15 @@ impl Node {
             return;
         };
         self.overtake_intent(number);
-        let (intent, name) =
-            (self.open_intent(number, IntentKind::Remove, Cause::Drain), self.pool[number].action.clone());
+        let intent = self.open_intent(number, IntentKind::Remove, Cause::Drain);
+        let name = self.pool[number].action.clone();
         self.send_start_ahead(heir, &name, containers, intent);
     }
 
     /// The best heir, and the containers that it has with the successor.
     fn choose_heir(&self, number: u64) -> Option<(NodeId, u32)> {
-        let (succession, action) = (&self.successions[&number], self.actions.get(&self.pool[number].action)?);
+        let succession = &self.successions[&number];
+        let action = self.actions.get(&self.pool[number].action)?;
         let shares: BTreeMap<_, _> = self.hosts().warm_shares(action, false).into_iter().collect();
         let askable = |peer| succession.declined.len() < MOST_HEIRS && !succession.declined.contains(peer);
         let ranked = self.hosts().starters(action).filter(|(name, _)| askable(*name)).filter_map(|(name, peer)| {
@@ -215,7 +222,8 @@ impl Node {
             // A paused or starting container there is a successor already, unless `min_warm` counts it.
             let advert = advert.unwrap_or_default();
             let mut has = advert.warm.saturating_add(if shares.is_empty() { 0 } else { advert.paused });
-            let (mut starts, mut unseen_mb) = (0, 0);
+            let mut starts = 0;
+            let mut unseen_mb = 0;
             for (other, containers) in self.inherited_by(name) {
                 has = has.max(if other.action == action.spec.action { containers } else { 0 });
                 let shown = self.actions.get(&other.action).and_then(|action| self.peers.advert(name, action.hash));

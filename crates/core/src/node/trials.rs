@@ -80,7 +80,9 @@ impl Node {
     pub(super) fn handle_trial(&mut self, spec: &ActionSpec, containers: u32) {
         let trial = spec.action.on_trial(&spec.revision);
         let mut spec = ActionSpec { action: trial.clone(), ..spec.clone() };
-        (spec.constraints.min_warm, spec.constraints.instances, spec.constraints.tried_on) = (1, None, None);
+        spec.constraints.min_warm = 1;
+        spec.constraints.instances = None;
+        spec.constraints.tried_on = None;
         let copy_us = spec.constraints.bundles.iter().map(|bundle| bundle.bytes / COPY_BYTES_PER_US).sum::<u64>();
         let peers_us = if containers > 0 { spec.start_timeout_us } else { 0 };
         let hold_us = (HOLD_US + copy_us).saturating_add(peers_us);

@@ -22,7 +22,8 @@ impl Node {
         if container.state() != Lifecycle::Warm || container.intent.is_some() {
             return;
         }
-        let (mut holdings, mut unused_mb) = (self.memory().holdings(), self.memory().survey().unused_mb);
+        let mut holdings = self.memory().holdings();
+        let mut unused_mb = self.memory().survey().unused_mb;
         if matches!(self.memory().usage(container), Usage::Idle | Usage::Paused) {
             // Its caller may be back at once.
             holdings.add(container);

@@ -179,7 +179,8 @@ impl Node {
     /// denied at once, and each would start a container.
     fn note_sent_away(&mut self, name: &ActionId) {
         let Some(until) = self.actions.get(name).map(|action| self.now + self.costs().start_us(action)) else { return };
-        let (now, most) = (self.now, self.cfg().waiting_per_action);
+        let now = self.now;
+        let most = self.cfg().waiting_per_action;
         let Some(action) = self.actions.get_mut(name).filter(|action| !action.waiting.is_empty()) else { return };
         action.sent_away.retain(|until| now < *until);
         if action.sent_away.len() < most {
@@ -195,8 +196,8 @@ impl Node {
     pub(super) fn serves_soon(&self, name: &ActionId, more: u32) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
         let in_line = self.demand_in_line(action).saturating_add(more);
-        let (waiting, demand) =
-            (in_line.saturating_add(action.queue.len() as u32), in_line.saturating_add(self.demand(action)));
+        let waiting = in_line.saturating_add(action.queue.len() as u32);
+        let demand = in_line.saturating_add(self.demand(action));
         let supply = self.supply(action);
         let paused =
             self.memory().resumable(action).skip(action.claims.count() as usize).map(|(_, c)| c.slots).sum::<u32>();

@@ -53,7 +53,8 @@ impl<'n> Hosts<'n> {
 
     /// Deals the containers out in turn: to the nodes that the action prefers first, and then in rendezvous order.
     pub(in crate::node) fn warm_shares(&self, action: &Action, with_self: bool) -> Vec<(&'n NodeId, u32)> {
-        let (wanted, wishes) = (action.spec.constraints.min_warm as usize, self.wishes(&action.spec));
+        let wanted = action.spec.constraints.min_warm as usize;
+        let wishes = self.wishes(&action.spec);
         if wanted == 0 || self.quotas.is_joining() {
             return Vec::new();
         }

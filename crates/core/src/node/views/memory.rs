@@ -67,7 +67,8 @@ pub(in crate::node) struct Survey {
 impl<'n> Memory<'n> {
     /// The room, with the losses only of the evictions that so much memory needs.
     pub(in crate::node) fn room_for(&self, needed_mb: u64) -> Room {
-        let (survey, claimed_mb) = (self.survey(), self.claims.coming_mb());
+        let survey = self.survey();
+        let claimed_mb = self.claims.coming_mb();
         let idle_s = self.pool.paused().next().map_or(0, |(_, victim)| self.now.since(victim.idle_since) / SECOND);
         Room {
             ready_mb: survey.ready_mb.saturating_sub(claimed_mb + self.pool.slack_mb(self.cfg.memory_mb)),
@@ -91,7 +92,9 @@ impl<'n> Memory<'n> {
     }
 
     pub(in crate::node) fn survey(&self) -> Survey {
-        let (mut busy_mb, mut idle_mb, mut leaving_mb) = (self.cells.stuck_mb(self.now), 0, 0);
+        let mut busy_mb = self.cells.stuck_mb(self.now);
+        let mut idle_mb = 0;
+        let mut leaving_mb = 0;
         for (_, container) in self.pool.active() {
             match self.usage(container) {
                 Usage::Busy => busy_mb += container.charge_mb,
@@ -100,7 +103,8 @@ impl<'n> Memory<'n> {
                 Usage::Paused => {}
             }
         }
-        let (free_mb, unused_mb) = (self.free_mb(), self.cfg.memory_mb.saturating_sub(busy_mb));
+        let free_mb = self.free_mb();
+        let unused_mb = self.cfg.memory_mb.saturating_sub(busy_mb);
         Survey { free_mb, coming_mb: free_mb + leaving_mb, ready_mb: free_mb + leaving_mb + idle_mb, unused_mb }
     }
 

@@ -40,7 +40,8 @@ impl Memory<'_> {
     pub(in crate::node) fn worth_awake(&self, number: u64) -> Option<u64> {
         let container = self.pool.get(number).filter(|container| self.may_sleep(container))?;
         self.swap_victims(number, Cause::Demand, &[])?;
-        let (start_us, memory_mb) = (self.costs.wake_us(container), container.frees_mb(IntentKind::Sleep));
+        let start_us = self.costs.wake_us(container);
+        let memory_mb = container.frees_mb(IntentKind::Sleep);
         Some(self.keep.value(&KeepView { start_us, memory_mb, ..self.keep_view(number)? }))
     }
 

@@ -37,7 +37,9 @@ impl<'n> Memory<'n> {
 
     /// See [`Room::costly_mb`]. Evictions beyond `most_mb` of free memory are not looked at.
     pub(super) fn costly_mb(&self, survey: &Survey, most_mb: u64) -> [u64; Room::LOSSES_US.len()] {
-        let (mut costly_mb, mut free_mb, mut loss_us) = ([0; Room::LOSSES_US.len()], survey.ready_mb, 0);
+        let mut costly_mb = [0; Room::LOSSES_US.len()];
+        let mut free_mb = survey.ready_mb;
+        let mut loss_us = 0;
         let sleepers_last =
             [false, true].map(|it| self.pool.paused().filter(move |(_, c)| c.is_mostly_in_swap() == it));
         for (_, container) in sleepers_last.into_iter().flatten() {
@@ -67,7 +69,8 @@ impl<'n> Memory<'n> {
         let mut weights: u64 = held.iter().map(|(.., weight)| weight).sum();
         let share = |(namespace, held_mb, weight): (_, u64, u64)| {
             let share_mb = held_mb.min(left_mb * weight / weights);
-            (left_mb, weights) = (left_mb - share_mb, weights - weight);
+            left_mb -= share_mb;
+            weights -= weight;
             (namespace, share_mb)
         };
         held.into_iter().map(share).collect()
