@@ -104,7 +104,8 @@ impl Node {
             && state.held.is_empty()
             && !state.asked.is_reserving()
             && state.waiting.is_empty()
-            && state.claims.count() == 0 && (state.spec.constraints.min_warm == 0 || state.deleted)
+            && state.claims.count() == 0
+            && (state.spec.constraints.min_warm == 0 || state.deleted)
             && state.published.is_none()
             && state.warmth.asked(now) == 0
             && state.forecast.next().is_none()

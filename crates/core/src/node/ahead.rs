@@ -94,7 +94,10 @@ impl Node {
     }
 
     pub(super) fn on_start_ahead(&mut self, message: StartAhead, spec: Option<Arc<ActionSpec>>) {
-        let Some(spec) = spec.filter(|spec| spec.revision == message.revision && self.drain.is_none()) else { return };
+        if self.drain.is_some() {
+            return;
+        }
+        let Some(spec) = spec.filter(|spec| spec.revision == message.revision) else { return };
         self.learn_spec(spec);
         match message.succeeds {
             Some(intent) => self.start_successor(&message.action, message.containers, &intent),

@@ -15,8 +15,10 @@ impl Node {
         let head = self.backlog.first_in(&action.queue);
         let serves_here = action.current(&self.pool).any(|(_, c)| c.state().is_copy() || self.costs().is_under_way(c));
         let evicted = self.env.evictions.cause(action.hash, self.now);
+        if serves_here || !action.held.is_empty() {
+            return Arc::new(ColdCause::AllBusy);
+        }
         Arc::new(match head.and_then(|head| head.search.setback.0.clone()) {
-            _ if serves_here || !action.held.is_empty() => ColdCause::AllBusy,
             Some(ColdCause::StaleAdvert) => evicted.unwrap_or(ColdCause::StaleAdvert),
             Some(setback) => setback,
             None if self.owners(action).next().is_some() => ColdCause::AllBusy,
@@ -26,7 +28,7 @@ impl Node {
 
     /// Remembers whether the last removal of one of the action's containers was for memory.
     pub(super) fn note_removal(&mut self, notice: &IntentNotice) {
-        let for_action = self.claims.room_for().filter(|_| notice.container.owner == self.id);
+        let for_action = if notice.container.owner == self.id { self.claims.room_for() } else { None };
         self.env.evictions.note(notice, for_action, self.now);
     }
 
@@ -40,7 +42,7 @@ impl Node {
         let name = &action.spec.action;
         let needed_mb = action.spec.memory_mb;
         let is_warm = action.current(&self.pool).any(|(_, c)| c.state() == Lifecycle::Warm);
-        let instances = action.spec.constraints.instances.filter(|_| self.has_all_instances(action));
+        let instances = if self.has_all_instances(action) { action.spec.constraints.instances } else { None };
         if let Some(Refusal::NoCapacity { lack, .. }) = self.hopeless(action) {
             lack
         } else if let Some((limit, most)) =

@@ -26,9 +26,13 @@ enum Next {
 impl Node {
     /// Makes a claim, or asks for its permit. Returns false if an earlier one is held back.
     pub(super) fn claim(&mut self, name: &ActionId) -> bool {
-        let Some(action) = self.actions.get(name).filter(|_| !self.is_held_back(name)) else { return false };
+        let Some(action) = self.actions.get(name) else { return false };
+        if self.is_held_back(name) {
+            return false;
+        }
         let is_limited = self.quotas.is_limited(&action.spec);
-        match is_limited.then(|| self.need_of(action)).flatten() {
+        let need = if is_limited { self.need_of(action) } else { None };
+        match need {
             Some(need) if !self.may_want(action, need) => return false,
             Some(need) => self.quotas.want(name, Some(need)),
             None => self.add_claim(Claim { may_start: !is_limited, ..self.claims.draft(&action.spec, self.now) }),
@@ -90,24 +94,25 @@ impl Node {
             let nth = *earlier.entry(claim.action.clone()).and_modify(|nth| *nth += 1).or_insert(0);
             let paused = self.actions.get(&claim.action).and_then(|action| self.memory().resumable(action).nth(nth));
             let is_wake = paused.is_some_and(|(_, container)| container.is_asleep());
-            let (paused, held_mb) = paused.map_or((None, 0), |(number, container)| (Some(number), container.charge_mb));
+            let held_mb = paused.map_or(0, |(_, container)| container.charge_mb);
+            let paused = paused.map(|(number, _)| number);
             let total_mb = plan.pause_for_mb + claim.memory_mb - held_mb;
             let may_begin = match paused {
                 Some(_) => !is_wake || wakes > 0,
                 None => starts > 0 && self.may_start(&claim.action),
             };
             let now_mb = total_mb - from_runs_mb;
-            let kind = self.actions.get(&claim.action).and_then(|a| a.spec.cell_kind()).filter(|_| paused.is_none());
+            let kind =
+                if paused.is_none() { self.actions.get(&claim.action).and_then(|a| a.spec.cell_kind()) } else { None };
             if may_begin && now_mb <= self.memory().vacant_mb(kind) {
                 return Next::Meet { at, paused };
             }
             let outlook_of =
                 |needed_mb| self.memory().outlook(claim, needed_mb, pinned_mb + held_mb, &survey, &holdings);
-            let outlook = match outlook_of(now_mb) {
-                outlook if outlook.is_coming() || from_runs_mb == 0 => outlook,
-                _ if total_mb + pinned_mb + held_mb > survey.unused_mb => outlook_of(total_mb),
-                outlook => outlook,
-            };
+            let mut outlook = outlook_of(now_mb);
+            if !outlook.is_coming() && from_runs_mb > 0 && total_mb + pinned_mb + held_mb > survey.unused_mb {
+                outlook = outlook_of(total_mb);
+            }
             if may_begin && outlook != Outlook::Unknown {
                 starts -= usize::from(paused.is_none());
                 wakes -= usize::from(is_wake);
@@ -131,8 +136,9 @@ impl Node {
     fn meet(&mut self, at: usize, paused: Option<u64>) {
         let claim = self.take_claim(at);
         self.claims.had_turn(claim.action.namespace());
-        // Without either, its paused container has gone. The action asks for another permit.
-        let Some(number) = paused.or_else(|| claim.may_start.then(|| self.begin_start(&claim.action))?) else { return };
+        let number = if paused.is_none() && claim.may_start { self.begin_start(&claim.action) } else { paused };
+        // A claim that may only resume can find its paused container gone. The action then asks for another permit.
+        let Some(number) = number else { return };
         if paused.is_some() {
             self.resume(number);
         }

@@ -46,13 +46,10 @@ impl Node {
     /// Samples a slow action's backlog, once in each `decide_interval`. Short waits add up: the time in which calls wait counts
     /// towards another container, and an eighth of all time against it.
     pub(super) fn sample_backlog(&mut self, name: &ActionId) {
-        let Some(action) = self
-            .actions
-            .get(name)
-            .filter(|action| self.actions.calls_waiting(name) > 0 && self.costs().is_slow(action))
-        else {
+        let Some(action) = self.actions.get(name) else { return };
+        if self.actions.calls_waiting(name) == 0 || !self.costs().is_slow(action) {
             return;
-        };
+        }
         let supply = self.supply(action);
         let (lost_us, sampled_at) = action.lost.0;
         let now = self.now;
@@ -76,8 +73,10 @@ impl Node {
     /// What lasting demand starts here before any run has shown its length. That is a guess, so it takes only free memory, and
     /// one round of starts.
     fn first_containers(&self, action: &Action) -> u32 {
-        let belongs_here = |_: &u32| self.own_fit(action) == Fit::Ready && self.hosts().suits_best(action);
-        let calls = self.lasting_demand(action).filter(belongs_here).unwrap_or(0);
+        let Some(calls) = self.lasting_demand(action) else { return 0 };
+        if self.own_fit(action) != Fit::Ready || !self.hosts().suits_best(action) {
+            return 0;
+        }
         let slots = u64::from(calls) * USUAL_RUN_US / self.costs().start_us(action).max(1);
         (slots / u64::from(action.spec.concurrency)).min(self.cfg().parallel_starts as u64) as u32
     }

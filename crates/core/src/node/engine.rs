@@ -42,7 +42,9 @@ impl Node {
         let Some(action) = self.actions.get_mut(&name) else { return };
         action.starts_failed = 0;
         action.starts_away = 0;
-        action.trial = action.trial.and(Some(Trial::Passed));
+        if action.trial.is_some() {
+            action.trial = Some(Trial::Passed);
+        }
         let sample = Sample::Start { took_us: price_us, revision: action.priced_revision() };
         self.measure(number, Some(sample));
         self.note_start_after_eviction(number, cold_us);
@@ -115,7 +117,7 @@ impl Node {
         let Some(charge_mb) = charge_mb else { return self.fail_container(number) };
         let paused = self.moved(number, Lifecycle::Paused);
         self.resume_commits();
-        if let Some(container) = self.pool.get_mut(number).filter(|_| paused) {
+        if paused && let Some(container) = self.pool.get_mut(number) {
             let charge_mb = charge_mb.min(container.memory_mb);
             container.paused_mb = charge_mb;
             self.charge(number, charge_mb);
@@ -307,7 +309,10 @@ impl Node {
             // The other armed timer will do the check.
             return;
         }
-        let Some(at) = self.idle_due(number).filter(|_| !self.memory().is_kept_warm(number)) else { return };
+        let Some(at) = self.idle_due(number) else { return };
+        if self.memory().is_kept_warm(number) {
+            return;
+        }
         if now < at {
             return self.arm_idle(number);
         }

@@ -110,7 +110,8 @@ impl Node {
             return self.touch(&name);
         }
         let Some(action) = self.actions.get_mut(&name) else { return };
-        let cold = action.start_asked.0.take_if(|(peer, _)| *peer == key.0).map(|(_, cause)| cause).filter(|_| !reused);
+        let asked = action.start_asked.0.take_if(|(peer, _)| *peer == key.0);
+        let cold = if reused { None } else { asked.map(|(_, cause)| cause) };
         let lease = HeldLease::new(&reserve.send, container.clone(), slots, expires_at, cold.clone());
         self.held.add(key.clone(), lease, &mut action.held);
         if let Some(cause) = cold {

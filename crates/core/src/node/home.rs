@@ -29,9 +29,10 @@ impl Node {
         let Some(action) = self.actions.get(name) else { return false };
         let here = !action.containers.is_empty() || !action.held.is_empty() || action.claims.count() > 0;
         // A slow start is worth the question even if copies are known: they may be retiring, or busy for other nodes too.
-        let known = match self.costs().is_slow(action) {
-            true => action.staying(&self.pool).next().is_some() || action.claims.count() > 0,
-            false => here || self.owners(action).any(|(_, advert)| advert.has_copy()),
+        let known = if self.costs().is_slow(action) {
+            action.staying(&self.pool).next().is_some() || action.claims.count() > 0
+        } else {
+            here || self.owners(action).any(|(_, advert)| advert.has_copy())
         };
         if known || self.live_peers() == 0 || matches!(action.home, HomeStep::Cleared { .. }) {
             return self.claim(name);

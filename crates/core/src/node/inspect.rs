@@ -139,7 +139,7 @@ impl Node {
                 Some(request) => request.runs_body().then(|| request.to()),
                 None => Some(&self.id),
             };
-            UnfinishedView { id, action: action.clone(), runs_at: runs_at.filter(|_| is_bound).cloned() }
+            UnfinishedView { id, action: action.clone(), runs_at: if is_bound { runs_at.cloned() } else { None } }
         };
         chosen.into_iter().map(view).collect()
     }

@@ -159,7 +159,7 @@ impl Node {
         let now = self.now;
         let max_hold = self.cfg().max_hold_us;
         let own = container.owner == self.id && container.epoch == self.epoch;
-        let open = self.pool.get_mut(container.number).filter(|_| own).and_then(|c| c.intent.as_mut());
+        let open = if own { self.pool.get_mut(container.number).and_then(|c| c.intent.as_mut()) } else { None };
         let counted = open
             .filter(|i| i.round == round || on(Mutation::OldRoundVeto))
             .is_some_and(|i| i.veto(&from, hold_us, max_hold, now));

@@ -26,7 +26,7 @@ impl Node {
             revision: container.revision.clone(),
             slots: container.slots,
             memory_mb: container.memory_mb,
-            paused_mb: Some(container.charge_mb).filter(|charge_mb| *charge_mb < container.memory_mb),
+            paused_mb: (container.charge_mb < container.memory_mb).then_some(container.charge_mb),
         });
         self.pool.add(number, container, &mut self.actions);
         self.note_wanted(&name);

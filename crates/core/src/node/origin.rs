@@ -54,7 +54,10 @@ impl Node {
             return self.turn_away(id, Refusal::QueueFull { retry_after_us, limit }, attempt);
         }
         // A blocking call is refused from its queue, which spares warm calls this look.
-        if journaled && let Some(refusal) = self.hopeless(action).filter(|_| !self.backlog.is_kept(id)) {
+        if journaled
+            && let Some(refusal) = self.hopeless(action)
+            && !self.backlog.is_kept(id)
+        {
             self.touch(&name);
             return self.turn_away(id, refusal, attempt);
         }
@@ -66,9 +69,13 @@ impl Node {
             self.touch(&complete);
         }
         // A warm call needs neither a place in the queue nor a timer.
-        if let Some(number) = self.idle_container(&name, |_| queued == 0) {
+        if queued == 0
+            && let Some(number) = self.idle_container(&name, |_| true)
+        {
             self.bind_local(id, number);
-        } else if let Some(lease) = self.usable_lease(&name, body_bytes).filter(|_| queued == 0) {
+        } else if queued == 0
+            && let Some(lease) = self.usable_lease(&name, body_bytes)
+        {
             self.bind_leased(id, lease);
         } else {
             self.enqueue(id);

@@ -73,11 +73,14 @@ impl Node {
         if reserve.wait_us > 0 && (has_room || (has_container && self.serves_soon(&name, 1))) {
             return self.wait_for_slot(reserve);
         }
-        let denial = match starts && !has_room {
-            true => Denial::NoRoom,
-            false if own_waits => Denial::Busy,
-            false if has_container || reserve.start => Denial::NoCapacity,
-            false => Denial::NoContainer,
+        let denial = if starts && !has_room {
+            Denial::NoRoom
+        } else if own_waits {
+            Denial::Busy
+        } else if has_container || reserve.start {
+            Denial::NoCapacity
+        } else {
+            Denial::NoContainer
         };
         self.deny(&reserve, denial);
     }
@@ -352,7 +355,9 @@ impl Node {
         let Some(action) = self.actions.get_mut(name) else { return };
         if action.askers.len() >= MOST_ASKERS && !action.askers.contains_key(peer) {
             let oldest = action.askers.iter().min_by_key(|(_, at)| **at).map(|(n, _)| n.clone());
-            oldest.and_then(|n| action.askers.remove(&n));
+            if let Some(oldest) = oldest {
+                action.askers.remove(&oldest);
+            }
         }
         action.askers.insert(peer.clone(), now);
     }

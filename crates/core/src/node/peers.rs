@@ -77,7 +77,9 @@ impl Node {
         let known = self.peers.get(name).filter(|peer| peer.is_heard).map(|peer| peer.epoch);
         if known.is_none() || known == epoch {
             self.quotas.on_left(name, for_good);
-            known.into_iter().for_each(|epoch| self.on_peer_down(name, epoch));
+            if let Some(epoch) = known {
+                self.on_peer_down(name, epoch);
+            }
             self.members_changed();
         }
     }

@@ -67,8 +67,9 @@ impl Node {
             self.actions.calls_waiting(&action.spec.action) == 0 || !self.memory().has_unclaimed_paused(action);
         let memory_mb = action.spec.memory_mb;
         let instances = action.spec.constraints.instances;
-        (self.quotas.counts_memory(&action.spec) || (starts && self.quotas.counts_containers(&action.spec)))
-            .then(|| Need { memory_mb, starts, starves: self.starves(action), instances })
+        let is_counted =
+            self.quotas.counts_memory(&action.spec) || (starts && self.quotas.counts_containers(&action.spec));
+        is_counted.then(|| Need { memory_mb, starts, starves: self.starves(action), instances })
     }
 
     pub(super) fn may_want(&self, action: &Action, need: Need) -> bool {
@@ -150,11 +151,14 @@ impl Node {
     /// What a pause or a removal of the container would free: its running memory, or its place.
     pub(super) fn amount_of(&self, container: &Container, freed_by: IntentKind) -> Amount {
         let is_memory = freed_by == IntentKind::Pause;
-        let held = match container.state() {
-            _ if container.is_stuck(self.now) => 0,
-            _ if !is_memory => 1,
-            Lifecycle::Paused => 0,
-            _ => container.charge_mb - container.exit_mb,
+        let held = if container.is_stuck(self.now) {
+            0
+        } else if !is_memory {
+            1
+        } else if container.state() == Lifecycle::Paused {
+            0
+        } else {
+            container.charge_mb - container.exit_mb
         };
         let gives_way =
             container.gives_way() && container.intent.as_ref().is_some_and(|intent| intent.kind >= freed_by);

@@ -96,9 +96,13 @@ impl Node {
             || self.quotas.members().peers().any(|member| self.peers.get(member).is_none());
         let is_too_small =
             |peer: &Peer| peer.profile.as_ref().is_some_and(|profile| profile.memory_mb < action.spec.memory_mb);
-        (!may_come).then(|| {
-            if self.peers.iter().all(|(_, peer)| is_too_small(peer)) { Lack::LargeNode } else { Lack::Placement }
-        })
+        if may_come {
+            None
+        } else if self.peers.iter().all(|(_, peer)| is_too_small(peer)) {
+            Some(Lack::LargeNode)
+        } else {
+            Some(Lack::Placement)
+        }
     }
 
     /// Lets the claims go on that fit into the memory outside this node's dedicated share, and makes room there for the next.

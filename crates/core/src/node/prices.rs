@@ -12,7 +12,10 @@ impl Node {
 
     /// Takes a sample from a container of the newest revision, and brings the run time up to date.
     pub(super) fn measure(&mut self, number: u64, sample: Option<Sample>) {
-        let Some(container) = self.pool.get(number).filter(|_| !self.is_outdated(number)) else { return };
+        let Some(container) = self.pool.get(number) else { return };
+        if self.is_outdated(number) {
+            return;
+        }
         let key = container.action.price_key();
         let run = self.env.estimates.service(&container.action);
         sample.into_iter().chain(run.map(Sample::Run)).for_each(|sample| self.add_sample(key, sample));

@@ -29,7 +29,7 @@ impl Node {
         self.note_late_page_outs();
         // Holds may lapse faster than the containers are tried.
         let is_overdue = waited_us >= self.cfg().max_memory_wait_us / 5;
-        let causes = [Cause::Memory, Cause::Demand].into_iter().skip(is_overdue.into());
+        let causes: &[Cause] = if is_overdue { &[Cause::Demand] } else { &[Cause::Memory, Cause::Demand] };
         for number in &plan.pinned {
             // A container that is about to be resumed counts as used.
             if self.pool.get(*number).and_then(|c| c.intent.as_ref()).is_some_and(|intent| !intent.last_word) {
@@ -37,10 +37,10 @@ impl Node {
                 self.touch_container(*number);
             }
         }
-        for cause in causes.clone() {
+        for &cause in causes {
             self.pause_idle(plan.pause_for_mb, 0, cause);
         }
-        for cause in causes {
+        for &cause in causes {
             self.remove_paused(plan.remove_for_mb, &plan.pinned, cause);
         }
         self.shrink_cells(self.memory().survey().coming_mb.saturating_sub(plan.remove_for_mb), &plan.pinned);
@@ -72,8 +72,10 @@ impl Node {
     /// While less than the watermark is free: the watermark, and how long a container must be idle to be paused for it.
     fn watermark(&self) -> Option<(u64, Micros)> {
         let (watermark_mb, rest_us) = self.claims.watermark(self.cfg().memory_mb, self.now)?;
-        (self.drain.is_none() && self.memory().free_mb() < watermark_mb)
-            .then_some((watermark_mb, rest_us.max(self.short_window_us())))
+        if self.drain.is_some() || self.memory().free_mb() >= watermark_mb {
+            return None;
+        }
+        Some((watermark_mb, rest_us.max(self.short_window_us())))
     }
 
     /// Pauses containers that have been idle for `rest_us`, until `wanted_mb` are free or being freed. If that is not
@@ -106,8 +108,8 @@ impl Node {
             return;
         }
         // A container that never pauses goes after the paused ones, and only for a call that waits.
-        let awake = self.pool.active().filter(|(_, c)| c.never_pauses && c.state() == Lifecycle::Warm);
-        let awake = Vec::from_iter(awake.filter(|_| cause == Cause::Demand));
+        let awake = || self.pool.active().filter(|(_, c)| c.never_pauses && c.state() == Lifecycle::Warm);
+        let awake = if cause == Cause::Demand { Vec::from_iter(awake()) } else { Vec::new() };
         let candidates = self
             .memory()
             .by_worth(needed_mb)
@@ -118,21 +120,22 @@ impl Node {
         // So does one that is kept warm. Sleepers go before these, and vetoed ones before the sleepers.
         let is_sleeper = |c: &Container| c.is_mostly_in_swap() && !self.memory().may_sleep(c);
         let takes_sleepers = self.memory().needs_sleepers(needed_mb, cause);
-        let mut candidates = Vec::from_iter(candidates.filter(|(n, c)| match self.memory().is_claimed(*n, c) {
-            true => cause == Cause::Demand && !pinned.contains(n),
-            false => !is_sleeper(c) || takes_sleepers,
-        }));
+        let may_go = |(number, c): &(u64, &Container)| {
+            if self.memory().is_claimed(*number, c) {
+                cause == Cause::Demand && !pinned.contains(number)
+            } else {
+                !is_sleeper(c) || takes_sleepers
+            }
+        };
+        let mut candidates = Vec::from_iter(candidates.filter(may_go));
         candidates.sort_by_cached_key(|(n, c)| {
             (self.memory().is_claimed(*n, c), is_sleeper(c), !self.memory().may_take(c, Cause::Memory))
         });
         let mut victims = Vec::new();
         let mut freed_mb = 0;
         for (number, container) in candidates {
-            let frees_mb = container.frees_mb(if self.memory().may_sleep(container) {
-                IntentKind::Sleep
-            } else {
-                IntentKind::Remove
-            });
+            let kind = if self.memory().may_sleep(container) { IntentKind::Sleep } else { IntentKind::Remove };
+            let frees_mb = container.frees_mb(kind);
             victims.push((number, frees_mb));
             freed_mb += frees_mb;
             if freed_mb >= needed_mb {

@@ -78,7 +78,7 @@ impl Node {
         let mut ranked: Vec<_> = self.owners(action).filter_map(rank).collect();
         let Some(best) = ranked.iter().map(|(rank, _)| *rank).min() else {
             let is_short = action.queue.len() as u32 > supply.reserving + supply.coming;
-            return is_short.then(|| self.peer_with_room(action, &pays))?;
+            return if is_short { self.peer_with_room(action, &pays) } else { None };
         };
         // A random one of the best, so that origins spread over the owners.
         ranked.retain(|(rank, _)| *rank == best);
@@ -177,7 +177,9 @@ impl Node {
             Some(Candidate { peer: peer.clone(), ask: Ask::Start, cost, lost_us: 0, wait_us, run: None }).filter(pays)
         };
         // Most backlogs are short, and are settled without a look at every peer.
-        candidate(&self.id, 0).filter(|_| failed.len() < MOST_STARTERS)?;
+        if candidate(&self.id, 0).is_none() || failed.len() >= MOST_STARTERS {
+            return None;
+        }
         // The peer would wait for the same permit.
         if self.has_all_instances(action) || self.quotas.wanted_since(&action.spec.action).is_some() {
             return None;
@@ -241,11 +243,13 @@ impl Node {
         let Candidate { peer: to, ask, wait_us, run, .. } = candidate;
         let Some(owner_epoch) = self.peers.get(&to).map(|peer| peer.epoch) else { return false };
         let (request, open_from) = self.next_request(&to);
-        let cause = self.actions.get(name).filter(|_| ask == Ask::Start).map(|action| self.cold_cause(action));
-        let demand =
-            self.actions.get(name).filter(|_| ask == Ask::Wait).map_or(1, |action| self.demand_for(action, &to));
+        let Some(state) = self.actions.get(name) else { return false };
+        let cause = (ask == Ask::Start).then(|| self.cold_cause(state));
+        let demand = if ask == Ask::Wait { self.demand_for(state, &to) } else { 1 };
         let Some(state) = self.actions.get_mut(name) else { return false };
-        if let Some(cause) = cause.filter(|_| state.start_asked.0.as_ref().is_none_or(|(peer, _)| *peer != to)) {
+        if let Some(cause) = cause
+            && state.start_asked.0.as_ref().is_none_or(|(peer, _)| *peer != to)
+        {
             state.start_asked.0 = Some((to.clone(), cause));
         }
         // A lease is on one container.
@@ -267,8 +271,10 @@ impl Node {
 
     /// A grant shows that its owner has a warm container, which gossip may not have told yet.
     pub(super) fn learn_from_grant(&mut self, send: &SendReserve, slots: u32) {
-        let current = self.is_current(send);
-        let Some(action) = self.actions.get_mut(&send.action).filter(|_| current) else { return };
+        if !self.is_current(send) {
+            return;
+        }
+        let Some(action) = self.actions.get_mut(&send.action) else { return };
         if self.peers.advert(&send.to, action.hash).is_none_or(|a| a.warm == 0) {
             let free_bucket = Advert::bucket(action.spec.concurrency.saturating_sub(slots));
             let advert = Advert { warm: 1, free_bucket, ..Advert::default() };
@@ -281,7 +287,10 @@ impl Node {
         let send = &reserve.send;
         let now = self.now;
         let news_us = self.cfg().news_within_us();
-        let Some(action) = self.actions.get(&send.action).filter(|_| self.is_current(send)) else { return };
+        let Some(action) = self.actions.get(&send.action) else { return };
+        if !self.is_current(send) {
+            return;
+        }
         if denial == Some(Denial::AtLimit) && send.wait_us > 0 {
             return;
         }

@@ -39,10 +39,12 @@ impl Node {
                 IntentKind::Sleep => "let it sleep",
                 IntentKind::Remove => "remove it",
             };
-            let rest = match intent.vetoes.len() {
-                _ if intent.awaits_engine => "waits for the engine".to_owned(),
-                0 => format!("waits {} more for vetoes", time(intent.closes_at.since(self.now))),
-                _ => format!("{} vetoed", names(intent.vetoes.keys())),
+            let rest = if intent.awaits_engine {
+                "waits for the engine".to_owned()
+            } else if intent.vetoes.is_empty() {
+                format!("waits {} more for vetoes", time(intent.closes_at.since(self.now)))
+            } else {
+                format!("{} vetoed", names(intent.vetoes.keys()))
             };
             return format!("Its owner intends to {verb}, and {rest}.");
         }

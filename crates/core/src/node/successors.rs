@@ -225,10 +225,13 @@ impl Node {
             let mut starts = 0;
             let mut unseen_mb = 0;
             for (other, containers) in self.inherited_by(name) {
-                has = has.max(if other.action == action.spec.action { containers } else { 0 });
+                if other.action == action.spec.action {
+                    has = has.max(containers);
+                }
                 let shown = self.actions.get(&other.action).and_then(|action| self.peers.advert(name, action.hash));
-                unseen_mb +=
-                    if shown.is_none_or(|advert| advert.containers() < containers) { other.memory_mb } else { 0 };
+                if shown.is_none_or(|advert| advert.containers() < containers) {
+                    unseen_mb += other.memory_mb;
+                }
                 starts += 1;
             }
             let rounds = starts / (2 * self.cfg().parallel_starts);

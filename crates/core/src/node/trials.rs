@@ -136,10 +136,10 @@ impl Node {
     ) -> BTreeMap<NodeId, u32> {
         let mut plan = BTreeMap::from([(tried_on.clone(), 1)]);
         let next = Action::new(new.clone(), new.action_hash());
-        let Some(old) = old.filter(|_| self.costs().gets_successors(&next) && new.constraints.instances.is_none())
-        else {
+        let Some(old) = old else { return plan };
+        if !self.costs().gets_successors(&next) || new.constraints.instances.is_some() {
             return plan;
-        };
+        }
         let own = self
             .actions
             .get(&old.action)
@@ -172,8 +172,12 @@ impl Node {
         if !self.trials.has(trial) {
             return;
         }
-        let held_up = self.is_held_up(trial).then_some(TrialLapse::RoomNeeded);
-        match held_up.or_else(|| self.trials.missed(trial, self.now, self.cfg())) {
+        let lapse = if self.is_held_up(trial) {
+            Some(TrialLapse::RoomNeeded)
+        } else {
+            self.trials.missed(trial, self.now, self.cfg())
+        };
+        match lapse {
             Some(lapse) => {
                 self.emit(Output::TrialLapsed { trial: trial.clone(), lapse });
                 self.end_trial(trial);
@@ -202,7 +206,7 @@ impl Node {
         }
         let trial = name.on_trial(&spec.revision);
         // The container has no permit as one of the action's `instances`.
-        let state = self.actions.get(&trial).filter(|_| spec.constraints.instances.is_none());
+        let state = if spec.constraints.instances.is_none() { self.actions.get(&trial) } else { None };
         for number in
             Vec::from_iter(state.into_iter().flat_map(|state| state.staying(&self.pool)).map(|(number, _)| number))
         {
@@ -219,9 +223,13 @@ impl Node {
         let Some(action) = self.actions.get(name) else { return };
         let Some(node) = action.spec.constraints.tried_on.clone() else { return };
         let is_news = self.peers.owners(action.hash).next().is_none();
-        match self.peers.get(&node).filter(|_| is_news && action.spec.constraints.instances.is_none()) {
-            Some(peer) => self.take_advice(name, Advice::ReserveAt { epoch: peer.epoch, peer: node }),
-            None => self.touch(name),
+        if is_news
+            && action.spec.constraints.instances.is_none()
+            && let Some(peer) = self.peers.get(&node)
+        {
+            self.take_advice(name, Advice::ReserveAt { epoch: peer.epoch, peer: node });
+        } else {
+            self.touch(name);
         }
     }
 }

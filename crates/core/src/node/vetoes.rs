@@ -50,7 +50,9 @@ impl Node {
 
     fn consider(&mut self, notice: &IntentNotice) {
         let veto = self.env.veto.judge(&self.veto_view(notice), &self.foresight(notice));
-        if let Some(veto) = veto.filter(|_| notice.window_us > 0) {
+        if notice.window_us > 0
+            && let Some(veto) = veto
+        {
             self.send_veto(&notice.container, notice.round, veto);
         }
     }
@@ -65,7 +67,10 @@ impl Node {
     fn foresight(&self, notice: &IntentNotice) -> Foresight {
         let stake =
             Foresight { removes: notice.kind == IntentKind::Remove, is_urgent: notice.urgent, ..Foresight::default() };
-        let Some(action) = self.actions.with_hash(notice.hash).filter(|_| stake.removes) else { return stake };
+        if !stake.removes {
+            return stake;
+        }
+        let Some(action) = self.actions.with_hash(notice.hash) else { return stake };
         let goes = |c: &Container| c.is_ending() || c.intent.as_ref().is_some_and(|i| i.kind == IntentKind::Remove);
         Foresight {
             is_slow: self.costs().is_slow(action),
@@ -87,22 +92,23 @@ impl Node {
 
     fn veto_view(&self, notice: &IntentNotice) -> VetoView {
         let action = self.actions.with_hash(notice.hash);
-        let name = action.map(|a| &a.spec.action);
         // An owner takes idle slots back before it opens an urgent round. Its recall may still be on the way.
-        let leased = action.filter(|_| !notice.urgent).map_or(0, |a| {
-            let held = a.held.iter().filter_map(|k| self.held.get(k));
+        let leased = if !notice.urgent
+            && let Some(action) = action
+        {
+            let held = action.held.iter().filter_map(|k| self.held.get(k));
             held.filter(|l| l.container == notice.container).map(|l| l.slots).sum()
-        });
+        } else {
+            0
+        };
         let own_free =
             action.map_or(0, |a| a.containers.iter().filter_map(|n| self.pool.get(*n)).map(|c| c.idle()).sum());
         let estimates = &self.env.estimates;
         // A forecast does not outweigh a need for memory when only a resume is at stake.
-        let forecast = name.filter(|_| !notice.urgent || notice.kind == IntentKind::Remove);
-        let scheduled = action
-            .filter(|_| forecast.is_some())
-            .and_then(|a| a.forecast.next())
-            .map(|(at, _)| (at.since(self.now), 0));
-        let observed = forecast.and_then(|n| estimates.gap(n)).map(|(gap, last)| (gap, self.now.since(last)));
+        let foreseen = if !notice.urgent || notice.kind == IntentKind::Remove { action } else { None };
+        let scheduled = foreseen.and_then(|a| a.forecast.next()).map(|(at, _)| (at.since(self.now), 0));
+        let observed =
+            foreseen.and_then(|a| estimates.gap(&a.spec.action)).map(|(gap, last)| (gap, self.now.since(last)));
         // Other callers may come before the schedule does.
         let is_sooner =
             |(gap, since): &(Micros, Micros)| scheduled.is_none_or(|(left, _)| *gap < left && *since <= 4 * gap);

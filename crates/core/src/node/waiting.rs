@@ -85,12 +85,8 @@ impl Node {
         if is_at_limit || self.has_all_instances(action) {
             return false;
         }
-        match self
-            .claims
-            .of(&action.spec.action, &action.claims)
-            .next()
-            .map_or_else(|| self.memory().outlook_for(action), |claim| claim.outlook)
-        {
+        let first = self.claims.of(&action.spec.action, &action.claims).next();
+        match first.map_or_else(|| self.memory().outlook_for(action), |claim| claim.outlook) {
             Outlook::Coming(_) => true,
             Outlook::AfterRuns(wait_us) if wait_us <= self.cfg().longest_wait_us() => true,
             _ => self
@@ -118,28 +114,21 @@ impl Node {
         // A peer that asks again keeps the permit wanted.
         let awaits_permit = self.quotas.wanted_since(&name).is_some()
             && self.actions.get(&name).is_some_and(|action| self.starves(action));
-        let denial = match self.still_comes(&name) {
-            false if awaits_permit => Denial::AtLimit,
+        let still_comes = self.still_comes(&name);
+        let awaits_room = |action: &Action| action.claims.count() > 0 || self.is_held_back(&name);
+        let denial = if awaits_permit && !still_comes {
+            Denial::AtLimit
+        } else if self.beats_start(&name) {
             // An older holder would take the newer denial for a final one.
-            _ if self.beats_start(&name) => {
-                if reserve.demand > 0 {
-                    Denial::WorthWaiting
-                } else {
-                    Denial::StillComing
-                }
-            }
-            true => Denial::StillComing,
-            false
-                if reserve.start
-                    && self
-                        .actions
-                        .get(&name)
-                        .is_some_and(|action| action.claims.count() > 0 || self.is_held_back(&name)) =>
-            {
-                Denial::NoRoom
-            }
-            false if self.actions.get(&name).is_some_and(|action| self.is_capped(action)) => Denial::AtLimit,
-            false => Denial::NoCapacity,
+            if reserve.demand > 0 { Denial::WorthWaiting } else { Denial::StillComing }
+        } else if still_comes {
+            Denial::StillComing
+        } else if reserve.start && self.actions.get(&name).is_some_and(awaits_room) {
+            Denial::NoRoom
+        } else if self.actions.get(&name).is_some_and(|action| self.is_capped(action)) {
+            Denial::AtLimit
+        } else {
+            Denial::NoCapacity
         };
         self.deny_waiting(request, denial);
         // The action may now be unused on this node.

@@ -124,15 +124,24 @@ pub struct DemandVeto;
 impl VetoPolicy for DemandVeto {
     fn judge(&self, view: &VetoView, knows: &Foresight) -> Option<Veto> {
         let is_cheap_to_undo = !knows.removes || knows.other_copy_stays || (knows.is_urgent && !knows.is_slow);
-        let (hold_us, reason) = match knows.expected {
-            _ if view.queued > 0 => (WORK_HOLD_US, VetoReason::Queue),
-            _ if view.leased > 0 => (WORK_HOLD_US, VetoReason::Lease),
-            _ if is_cheap_to_undo => return None,
-            Some((in_us, reason)) if holding_pays(in_us, view.start_us) => (in_us + WORK_HOLD_US, reason),
-            _ if knows.is_journaled => (WORK_HOLD_US, VetoReason::Journal),
-            _ if knows.own_copy_goes && knows.is_slow && !view.last_copy => (WORK_HOLD_US, VetoReason::LastCopy),
-            _ if knows.is_urgent => return None,
-            _ => (self.hold(view)?, VetoReason::RecentCalls),
+        let (hold_us, reason) = if view.queued > 0 {
+            (WORK_HOLD_US, VetoReason::Queue)
+        } else if view.leased > 0 {
+            (WORK_HOLD_US, VetoReason::Lease)
+        } else if is_cheap_to_undo {
+            return None;
+        } else if let Some((in_us, reason)) = knows.expected
+            && holding_pays(in_us, view.start_us)
+        {
+            (in_us + WORK_HOLD_US, reason)
+        } else if knows.is_journaled {
+            (WORK_HOLD_US, VetoReason::Journal)
+        } else if knows.own_copy_goes && knows.is_slow && !view.last_copy {
+            (WORK_HOLD_US, VetoReason::LastCopy)
+        } else if knows.is_urgent {
+            return None;
+        } else {
+            (self.hold(view)?, VetoReason::RecentCalls)
         };
         Some(Veto { hold_us: hold_us.min(view.max_hold_us), reason })
     }

@@ -50,7 +50,10 @@ impl Costs<'_> {
 
     /// The mean run time as seen here, or else by the mesh; 0 before the first run.
     pub(in crate::node) fn run_us(&self, action: &Action) -> Micros {
-        let quoted = || self.prices.get(action.price_key).filter(|_| self.is_slow(action)).map(|price| price.run_us);
+        let quoted = || {
+            let price = self.prices.get(action.price_key)?;
+            self.is_slow(action).then_some(price.run_us)
+        };
         self.estimates.service(&action.spec.action).or_else(quoted).unwrap_or(0)
     }
 

@@ -120,9 +120,15 @@ impl<'n> Hosts<'n> {
     /// How long a node would take to fetch what it lacks of a revision.
     pub(in crate::node) fn fetch_us(&self, node: &NodeId, spec: &ActionSpec) -> Micros {
         let missing = spec.constraints.bundles.iter().map(|bundle| {
-            let measured = self.missing_bytes.get(&bundle_key(spec.action.namespace(), &bundle.hash));
-            let measured = measured.filter(|_| *node == *self.id).copied();
-            measured.unwrap_or_else(|| if self.likely_has(node, spec) { 0 } else { bundle.bytes })
+            if node == self.id
+                && let Some(measured) = self.missing_bytes.get(&bundle_key(spec.action.namespace(), &bundle.hash))
+            {
+                *measured
+            } else if self.likely_has(node, spec) {
+                0
+            } else {
+                bundle.bytes
+            }
         });
         (missing.fold(0, u64::saturating_add) / BYTES_PER_US).min(LONGEST_FETCH_US)
     }

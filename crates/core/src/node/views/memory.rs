@@ -162,7 +162,7 @@ impl<'n> Memory<'n> {
         let short_mb = total_mb - survey.ready_mb;
         let more_victims = (short_mb - 1).checked_div(self.pool.mean_paused_mb()).unwrap_or(0);
         // A call that will start cold is slow enough already.
-        let least_us = self.resumable(action).next().map_or(0, |_| self.cfg.urgent_window_us);
+        let least_us = if self.resumable(action).next().is_some() { self.cfg.urgent_window_us } else { 0 };
         let price_us = least_us + more_victims * start_us / 8;
         // The little that a sleeper holds is not worth its start, while any run may end.
         let spares_sleepers =

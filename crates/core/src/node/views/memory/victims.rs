@@ -21,11 +21,17 @@ impl<'n> Memory<'n> {
         }
         let is_shared = shares_mb.len() > 1;
         let mut beyond_share = |(number, container): (u64, &Container)| {
-            self.actions.get(&container.action).filter(|action| is_shared && self.costs.is_slow(action))?;
+            let action = self.actions.get(&container.action)?;
+            if !is_shared || !self.costs.is_slow(action) {
+                return None;
+            }
             let share_mb = shares_mb.get_mut(container.action.namespace())?;
             let is_beyond = *share_mb < container.charge_mb;
             *share_mb = share_mb.saturating_sub(container.charge_mb);
-            let view = is_beyond.then(|| self.keep_view(number))??;
+            if !is_beyond {
+                return None;
+            }
+            let view = self.keep_view(number)?;
             Some(self.keep.value(&KeepView { start_us: 0, ..view }))
         };
         let mut worth =
@@ -103,10 +109,12 @@ impl<'n> Memory<'n> {
     }
 
     pub(in crate::node) fn idle_timeout_us(&self, container: &Container, view: &KeepView) -> Micros {
-        let earned_us = match view.last_copy {
-            true if container.is_mostly_in_swap() => Micros::MAX,
-            true => view.start_us * STARTS_HELD,
-            false => 0,
+        let earned_us = if !view.last_copy {
+            0
+        } else if container.is_mostly_in_swap() {
+            Micros::MAX
+        } else {
+            view.start_us * STARTS_HELD
         };
         earned_us.min(self.cfg.longest_idle_us).max(self.cfg.idle_timeout_us)
     }
