@@ -30,6 +30,7 @@ use crate::usage::Used;
 
 pub use intent::{Cause, Closing, OpenIntent, Rounds};
 pub use lifecycle::{IllegalMove, Lifecycle};
+pub(crate) use sleep::{PageOutCall, WakeSample};
 pub use sleep::{Sleep, Stage};
 
 /// An engine call that takes longer is stuck.

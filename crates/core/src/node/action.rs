@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use super::HomeStep;
 use super::ahead::AskedAhead;
+use super::demand::LostTime;
 use super::forecast::Forecast;
 use super::min_warm::Warmth;
-use super::reserve::{Ask, Lead};
+use super::reserve::{Ask, Lead, StartAsked};
 use super::successors::Predecessors;
 use super::trials::Trial;
 use crate::aside::Aside;
-use crate::cause::ColdCause;
 use crate::container::Container;
 use crate::ids::{ActionHash, ActionId, ActionSpec, NodeId};
 use crate::parts::PerAction;
@@ -34,8 +34,7 @@ pub(super) struct Action {
     pub(super) price_key: ActionHash,
     /// How long a call has waited for a peer's first container, whose price is not known yet.
     pub(super) loaded_at_peer_us: Aside<Micros>,
-    /// How long calls have lately waited for busy slots, and when that was last counted.
-    pub(super) lost: Aside<(Micros, Time)>,
+    pub(super) lost: Aside<LostTime>,
     pub(super) asked_ahead: BTreeMap<NodeId, AskedAhead>,
     pub(super) predecessors: Predecessors,
     /// Until then, peers may not know that a copy here has gone. Only for slow actions.
@@ -57,8 +56,7 @@ pub(super) struct Action {
     pub(super) sent_away: Vec<Time>,
     /// Its claims that wait for memory or the engine.
     pub(super) claims: Claimed,
-    /// The peer that was last asked to start a container, and why.
-    pub(super) start_asked: Aside<Option<(NodeId, Arc<ColdCause>)>>,
+    pub(super) start_asked: Aside<Option<StartAsked>>,
     /// Starts of its containers that failed in a row.
     pub(super) starts_failed: u32,
     /// Consecutive starts for which the engine or the source of the code did not respond.

@@ -7,12 +7,19 @@ use super::{Action, Node};
 use crate::ids::{ActionId, NodeId};
 use crate::output::Fit;
 use crate::price::Sample;
-use crate::time::{Micros, SECOND};
+use crate::time::{Micros, SECOND, Time};
 
 /// Calls that keep coming for this long are no burst, however slow the start.
 const LASTING_US: Micros = 3 * SECOND;
 /// Assumed for an action that has never run. It is about the median of Azure's functions (Shahrad et al., 2020).
 const USUAL_RUN_US: Micros = 2 * SECOND / 3;
+
+/// How long an action's calls have lately waited for busy slots.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct LostTime {
+    lost_us: Micros,
+    sampled_at: Time,
+}
 
 impl Node {
     /// How long the demand takes with `more` slots beside those that it can count on. A start pays if it takes less.
@@ -51,7 +58,7 @@ impl Node {
             return;
         }
         let supply = self.supply(action);
-        let (lost_us, sampled_at) = action.lost.0;
+        let LostTime { lost_us, sampled_at } = action.lost.0;
         let now = self.now;
         let is_coming = supply.coming > 0
             || self.memory().has_unclaimed_paused(action)
@@ -64,7 +71,8 @@ impl Node {
         if self.env.estimates.service(name).is_none() && supply.service_us > self.costs().run_us(action) {
             self.add_sample(action.price_key, Sample::Run(supply.service_us));
         }
-        self.actions.change(name, |action| action.lost.0 = (if is_coming || pays { 0 } else { lost_us }, now));
+        let lost = LostTime { lost_us: if is_coming || pays { 0 } else { lost_us }, sampled_at: now };
+        self.actions.change(name, |action| action.lost.0 = lost);
         if pays || is_short {
             self.want_containers(name, containers + 1);
         }

@@ -148,7 +148,7 @@ impl Node {
             self.retire_or_keep(number);
         }
         for key in held {
-            self.release_held(&key.0, key.1);
+            self.release_held(&key.owner, key.fence);
         }
     }
 

@@ -98,10 +98,9 @@ impl Node {
     fn follow_verdicts(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name) else { return };
         let spec = action.spec.clone();
-        let held = Vec::from_iter(
-            action.held.iter().filter(|(owner, _)| self.hosts().shuns_containers(owner, &spec)).cloned(),
-        );
-        held.iter().for_each(|(owner, fence)| self.release_held(owner, *fence));
+        let held =
+            Vec::from_iter(action.held.iter().filter(|key| self.hosts().shuns_containers(&key.owner, &spec)).cloned());
+        held.iter().for_each(|key| self.release_held(&key.owner, key.fence));
         // Its permits go to nodes whose containers the mesh will use.
         if self.hosts().shuns_containers(&self.id, &spec) && self.quotas.is_limited(&spec) {
             self.revoke_all(name, |_| true);

@@ -17,15 +17,22 @@ pub const FORECAST_US: Micros = 30 * SECOND;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(super) struct Forecast {
-    /// With when each stops being expected.
-    calls: BTreeMap<Time, (Time, VetoReason)>,
+    /// The expected calls, by their time.
+    calls: BTreeMap<Time, ExpectedCall>,
     /// One own container is kept for the next call, or started for it.
     pub(super) keeps_one: bool,
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+struct ExpectedCall {
+    /// When the call stops being expected.
+    until: Time,
+    reason: VetoReason,
+}
+
 impl Forecast {
     pub(super) fn next(&self) -> Option<(Time, VetoReason)> {
-        self.calls.first_key_value().map(|(at, (_, reason))| (*at, *reason))
+        self.calls.first_key_value().map(|(at, call)| (*at, call.reason))
     }
 }
 
@@ -43,8 +50,8 @@ impl Node {
         // A step's time is only an estimate.
         let until = at + LINGER_US + if reason == VetoReason::Sequence { in_us } else { 0 };
         self.learn_spec(spec);
-        if self.actions.get_mut(&name).is_some_and(|action| action.forecast.calls.insert(at, (until, reason)).is_none())
-        {
+        let call = ExpectedCall { until, reason };
+        if self.actions.get_mut(&name).is_some_and(|action| action.forecast.calls.insert(at, call).is_none()) {
             self.follow_forecast(&name);
         }
     }
@@ -58,9 +65,9 @@ impl Node {
     pub(super) fn follow_forecast(&mut self, name: &ActionId) {
         let now = self.now;
         let Some(action) = self.actions.get_mut(name) else { return };
-        action.forecast.calls.retain(|_, (until, _)| now < *until);
+        action.forecast.calls.retain(|_, call| now < call.until);
         let action = &self.actions[name];
-        let next = action.forecast.calls.first_key_value().map(|(at, (until, _))| (*at, *until));
+        let next = action.forecast.calls.first_key_value().map(|(at, call)| (*at, call.until));
         let starts_at = next.map(|(at, _)| at - lead_us(self.costs().start_us(action)));
         let is_due = starts_at.is_some_and(|at| at <= now);
         let containers = action.containers.clone();

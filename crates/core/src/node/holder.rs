@@ -28,7 +28,7 @@ impl Node {
         let usable = self
             .held
             .usable(&action.held, &action.spec.revision, self.now, |owner| self.peers.takes(owner, body_bytes));
-        usable.min_by_key(|key| self.env.estimates.rtt(&key.0)).cloned()
+        usable.min_by_key(|key| self.env.estimates.rtt(&key.owner)).cloned()
     }
 
     /// Tells the history of a change of the lease's slots or end.
@@ -38,7 +38,7 @@ impl Node {
         {
             let container = lease.container.clone();
             let slots = lease.believed_slots();
-            let belief = Fact::Believes { container, fence: key.1, slots, until: lease.expires_at };
+            let belief = Fact::Believes { container, fence: key.fence, slots, until: lease.expires_at };
             self.record(|_| belief);
         }
     }
@@ -52,21 +52,21 @@ impl Node {
         let timeout_us = action.spec.timeout_us;
         let waiting = action.queue.len() as u32;
         let is_service = action.spec.constraints.is_service;
-        let (request, open_from) = self.next_request(&key.0);
+        let (request, open_from) = self.next_request(&key.owner);
         let number = request.number;
         let Some((lease, served, cold)) = self.held.begin_run(&key, waiting, &mut self.actions) else { return };
         let message = Run {
             request,
-            owner_epoch: key.1.epoch,
+            owner_epoch: key.fence.epoch,
             open_from,
             container: lease.container.clone(),
-            fence: key.1,
+            fence: key.fence,
             action: name,
             revision: lease.revision.clone(),
             keep: lease.slots,
             attempt: Attempt { activation: id, attempt },
         };
-        let send = SendRun { to: key.0.clone(), message, timeout_us, served, cold };
+        let send = SendRun { to: key.owner.clone(), message, timeout_us, served, cold };
         self.record(|_| Fact::Asked { to: send.to.clone(), owner_epoch: send.owner_epoch });
         self.emit(Output::SendRun(send.clone()));
         self.requests.add_run(send, key, self.now, &mut self.actions);
@@ -89,7 +89,7 @@ impl Node {
             self.requests.forbid_retry(request.number);
             return self.on_reserve_failed(request, false);
         }
-        let key = (reserve.send.to.clone(), fence);
+        let key = LeaseKey { owner: reserve.send.to.clone(), fence };
         let name = reserve.send.action.clone();
         let reserve = reserve.clone();
         let slots = slots.min(reserve.send.slots);
@@ -97,7 +97,7 @@ impl Node {
         let sent_at = reserve.sent_at;
         let recalled = reserve.early_recalls.contains(&fence);
         let expires_at = (sent_at + ttl_us.min(self.cfg().ttl_us)) - self.cfg().margin_us;
-        let current = self.peers.get(&key.0).is_some_and(|p| p.epoch == fence.epoch);
+        let current = self.peers.get(&key.owner).is_some_and(|p| p.epoch == fence.epoch);
         self.learn_from_grant(&reserve.send, slots);
         self.measure_round_trip(&reserve);
         if with_run {
@@ -110,19 +110,19 @@ impl Node {
             return self.touch(&name);
         }
         let Some(action) = self.actions.get_mut(&name) else { return };
-        let asked = action.start_asked.0.take_if(|(peer, _)| *peer == key.0);
-        let cold = if reused { None } else { asked.map(|(_, cause)| cause) };
+        let asked = action.start_asked.0.take_if(|asked| asked.peer == key.owner);
+        let cold = if reused { None } else { asked.map(|asked| asked.cause) };
         let lease = HeldLease::new(&reserve.send, container.clone(), slots, expires_at, cold.clone());
         self.held.add(key.clone(), lease, &mut action.held);
         if let Some(cause) = cold {
-            self.note(Event::ColdStart { action: name.clone(), at: key.0.clone(), cause });
+            self.note(Event::ColdStart { action: name.clone(), at: key.owner.clone(), cause });
         }
-        self.note(Event::LeaseHeld { owner: key.0.clone(), container, fence, slots });
-        self.arm(expires_at, Timer::HeldEnd(key.0.clone(), fence));
+        self.note(Event::LeaseHeld { owner: key.owner.clone(), container, fence, slots });
+        self.arm(expires_at, Timer::HeldEnd(key.owner.clone(), fence));
         self.record_belief(&key);
         self.serve_queue(&name);
         if recalled {
-            self.release_held(&key.0, fence);
+            self.release_held(&key.owner, fence);
         }
         // What the queue no longer needs goes back at once.
         self.give_back(&key);
@@ -257,7 +257,7 @@ impl Node {
         {
             if before <= now {
                 // The expiry timer fired while the run was in flight.
-                self.arm(at, Timer::HeldEnd(key.0.clone(), key.1));
+                self.arm(at, Timer::HeldEnd(key.owner.clone(), key.fence));
             }
             self.record_belief(key);
         }
@@ -266,7 +266,7 @@ impl Node {
             && (matches!(end, RemoteEnd::Answered { .. }) || end == RemoteEnd::Unknown && spec.constraints.is_service)
         {
             let used = Used::of_run(spec.memory_mb, spec.concurrency, now.since(sent_at));
-            self.env.usage.borrowed.entry(key.0.clone()).or_default().add(used);
+            self.env.usage.borrowed.entry(key.owner.clone()).or_default().add(used);
         }
         match end {
             RemoteEnd::Answered { transit_us, .. } => {
@@ -321,17 +321,17 @@ impl Node {
         if fence.epoch != owner_epoch {
             return;
         }
-        let key = (owner, fence);
+        let key = LeaseKey { owner, fence };
         if self.held.get(&key).is_some() {
-            return self.release_held(&key.0, fence);
+            return self.release_held(&key.owner, fence);
         }
         // It may be faster than the grant that it is for.
-        self.requests.note_early_recall(&key.0, fence);
+        self.requests.note_early_recall(&key.owner, fence);
     }
 
     /// Sends no more runs on a held lease, and gives its slots back as their runs end.
     pub(super) fn release_held(&mut self, owner: &NodeId, fence: Fence) {
-        let key = (owner.clone(), fence);
+        let key = LeaseKey { owner: owner.clone(), fence };
         if let Some(name) = self.held.recall(&key) {
             self.give_back(&key);
             self.touch(&name);
@@ -343,9 +343,10 @@ impl Node {
         if let Some(lease) = self.held.shrink(key, &mut self.actions) {
             let container = lease.container.clone();
             let keep = lease.running;
-            let release = Release { holder: self.id.clone(), holder_epoch: self.epoch, container, fence: key.1, keep };
+            let release =
+                Release { holder: self.id.clone(), holder_epoch: self.epoch, container, fence: key.fence, keep };
             self.record_belief(key);
-            self.emit(Output::SendRelease { to: key.0.clone(), release });
+            self.emit(Output::SendRelease { to: key.owner.clone(), release });
         }
         if self.held.get(key).is_some_and(|l| l.running == 0) {
             self.drop_held(key);
@@ -353,12 +354,12 @@ impl Node {
     }
 
     pub(super) fn held_end(&mut self, owner: NodeId, fence: Fence) {
-        let key = (owner, fence);
+        let key = LeaseKey { owner, fence };
         let Some(lease) = self.held.get(&key) else { return };
         if self.now < lease.expires_at {
             // Renewed since: runs move no timer.
             let at = lease.expires_at;
-            return self.arm(at, Timer::HeldEnd(key.0, key.1));
+            return self.arm(at, Timer::HeldEnd(key.owner, key.fence));
         }
         let name = lease.action.clone();
         if lease.running == 0 {
@@ -371,7 +372,7 @@ impl Node {
     fn lose_lease(&mut self, key: &LeaseKey) {
         if self.held.lose(key, self.now) {
             self.record_belief(key);
-            self.note(Event::LeaseLost { owner: key.0.clone(), fence: key.1 });
+            self.note(Event::LeaseLost { owner: key.owner.clone(), fence: key.fence });
         }
     }
 
@@ -380,7 +381,7 @@ impl Node {
         if lease.believed_slots() > 0 {
             let container = lease.container;
             let until = lease.expires_at;
-            self.record(|_| Fact::Believes { container, fence: key.1, slots: 0, until });
+            self.record(|_| Fact::Believes { container, fence: key.fence, slots: 0, until });
         }
         self.touch(&lease.action);
     }

@@ -8,6 +8,7 @@ use super::Node;
 use crate::container::Container;
 use crate::ids::{ActionId, ActivationId, ContainerId, Fence, NodeId, RunId};
 use crate::output::IntentNotice;
+use crate::parts::held_leases::LeaseKey;
 use crate::time::Micros;
 
 #[derive(Debug, Clone)]
@@ -67,7 +68,7 @@ impl Node {
     }
 
     pub fn held_leases(&self) -> impl Iterator<Item = LeaseView> {
-        self.held.iter().map(|((owner, fence), lease)| LeaseView {
+        self.held.iter().map(|(LeaseKey { owner, fence }, lease)| LeaseView {
             owner: owner.clone(),
             holder: self.id.clone(),
             container: lease.container.clone(),

@@ -13,22 +13,34 @@ const LONGEST_REST_US: Micros = 60 * SECOND;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub(super) struct Warmth {
     pub(super) share: u32,
-    /// The end of the last pause, and its length.
-    rest: Option<(Time, Micros)>,
+    rest: Option<Rest>,
     is_armed: bool,
-    /// So many containers are wanted once, if they can begin to start by then.
-    asked: Option<(u32, Time)>,
+    asked: Option<Wanted>,
     /// A start on request has failed, so no other is made before then.
     pub(super) declines_until: Option<Time>,
 }
 
+/// The latest pause before a lost container is replaced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+struct Rest {
+    until: Time,
+    length_us: Micros,
+}
+
+/// Containers that are wanted once, if they can begin to start before `until`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+struct Wanted {
+    containers: u32,
+    until: Time,
+}
+
 impl Warmth {
     pub(super) fn asked(&self, now: Time) -> u32 {
-        self.asked.filter(|(_, until)| now < *until).map_or(0, |(containers, _)| containers)
+        self.asked.filter(|wanted| now < wanted.until).map_or(0, |wanted| wanted.containers)
     }
 
     pub(super) fn start_failed(&mut self, now: Time, cfg: &Config) {
-        if self.asked.take().is_some_and(|(_, at)| now.since(at) < cfg.max_hold_us) {
+        if self.asked.take().is_some_and(|wanted| now.since(wanted.until) < cfg.max_hold_us) {
             self.declines_until = Some(now + cfg.max_hold_us);
         }
     }
@@ -43,7 +55,7 @@ impl Node {
         let containers = u64::from(containers).min(fitting) as u32;
         self.actions.change(name, |Action { warmth, deleted, .. }| {
             if !*deleted && warmth.declines_until.is_none_or(|until| until <= now) {
-                warmth.asked = Some((containers.max(warmth.asked(now)), until));
+                warmth.asked = Some(Wanted { containers: containers.max(warmth.asked(now)), until });
             }
         });
         self.note_wanted(name);
@@ -57,7 +69,7 @@ impl Node {
         let is_met =
             |action: &Action| (1..=action.staying(&self.pool).count() as u32).contains(&action.warmth.asked(now));
         if self.actions.get(name).is_some_and(is_met) {
-            self.actions.change(name, |action| action.warmth.asked = Some((0, now)));
+            self.actions.change(name, |action| action.warmth.asked = Some(Wanted { containers: 0, until: now }));
         }
     }
 
@@ -82,7 +94,7 @@ impl Node {
         let Some(action) = self.actions.get(name).filter(|action| action.lacks_warmth(&self.pool, self.now)) else {
             return;
         };
-        let rests_until = action.warmth.rest.map(|(until, _)| until).filter(|until| self.now < *until);
+        let rests_until = action.warmth.rest.map(|rest| rest.until).filter(|until| self.now < *until);
         if rests_until.is_none() && !self.is_claiming(action) && self.may_start(name) && !self.has_all_instances(action)
         {
             // A user waits for a trial, and the driver bounds their number.
@@ -139,10 +151,10 @@ impl Node {
         let Some(Action { warmth, trial, .. }) = self.actions.get_mut(name) else { return };
         // A trial has a deadline, and may need many starts while its code arrives.
         let longest_us = if trial.is_some() { SECOND } else { LONGEST_REST_US };
-        let recent = warmth.rest.filter(|(until, _)| now.since(*until) < LONGEST_REST_US);
-        if recent.is_none_or(|(until, _)| until <= now) {
-            let rest_us = recent.map_or(first_us, |(_, rest_us)| (2 * rest_us).min(longest_us));
-            warmth.rest = Some((now + rest_us, rest_us));
+        let recent = warmth.rest.filter(|rest| now.since(rest.until) < LONGEST_REST_US);
+        if recent.is_none_or(|rest| rest.until <= now) {
+            let length_us = recent.map_or(first_us, |rest| (2 * rest.length_us).min(longest_us));
+            warmth.rest = Some(Rest { until: now + length_us, length_us });
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Keeps own containers within the limits of their actions and namespaces. A claim that a limit counts needs a permit of the
 //! namespace's home first; see [`crate::quota`].
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use super::views::Usage;
@@ -11,7 +12,32 @@ use crate::ids::ActionId;
 use crate::output::{IntentKind, Output};
 use crate::parts::claims::Claim;
 use crate::quota::{Amount, Body, Decision, Holding, Limit, Limits, Need, Offers, Resource};
-use crate::time::Micros;
+use crate::time::{Micros, Time};
+
+/// A container that could give way to a limit.
+#[derive(Clone, Copy)]
+pub(super) struct Victim {
+    number: u64,
+    /// How long the container has been idle: 0 if it is busy or wanted.
+    idle_us: Micros,
+}
+
+/// The victim with the greatest rank gives way. The order of the fields is the rule.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct VictimRank {
+    idle_us: Micros,
+    has_no_streams: bool,
+    turn_ends: Reverse<Time>,
+}
+
+/// A container that may be given up to get below a cap. The least goes first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Sheddable {
+    is_used: bool,
+    idle_since: Time,
+    number: u64,
+    kept: u64,
+}
 
 impl Node {
     pub(super) fn handle_limits(&mut self, namespace: &str, limits: Arc<Limits>) {
@@ -182,7 +208,7 @@ impl Node {
         }
         let offer = |resource, kind| {
             self.quotas.most(namespace, &resource)?;
-            self.victim(kind, |container| container.action.namespace() == namespace).map(|(idle_us, _)| idle_us)
+            self.victim(kind, |container| container.action.namespace() == namespace).map(|victim| victim.idle_us)
         };
         let offers = Offers {
             remove: offer(Resource::Containers, IntentKind::Remove),
@@ -214,8 +240,8 @@ impl Node {
         }
     }
 
-    /// The container that should give way next, and how long it has been idle: 0 if it is busy or wanted. Streams go last.
-    pub(super) fn victim(&self, kind: IntentKind, among: impl Fn(&Container) -> bool) -> Option<(Micros, u64)> {
+    /// The container that should give way next. Those with streams go last.
+    pub(super) fn victim(&self, kind: IntentKind, among: impl Fn(&Container) -> bool) -> Option<Victim> {
         let offer = |(number, container): (u64, &Container)| {
             let is_free = container.intent.as_ref().is_none_or(|intent| intent.cause == Cause::Idle);
             if !is_free || !among(container) {
@@ -224,19 +250,32 @@ impl Node {
             let is_wanted = self.actions.calls_waiting(&container.action) > 0
                 || (kind == IntentKind::Remove && self.memory().is_kept_warm(number));
             match self.memory().usage(container) {
-                Usage::Idle | Usage::Paused if !is_wanted => Some((self.now.since(container.idle_since) + 1, number)),
-                _ => (self.now >= container.turn_ends).then_some((0, number)),
+                Usage::Idle | Usage::Paused if !is_wanted => {
+                    Some(Victim { number, idle_us: self.now.since(container.idle_since) + 1 })
+                }
+                _ => (self.now >= container.turn_ends).then_some(Victim { number, idle_us: 0 }),
             }
         };
-        let paused = self.pool.paused().take_while(|_| kind == IntentKind::Remove).filter_map(offer);
         let warm = self.pool.active().filter(|(_, container)| container.state() == Lifecycle::Warm).filter_map(offer);
-        let oldest_turn = |n: &u64| std::cmp::Reverse((self.pool[*n].streams() > 0, self.pool[*n].turn_ends));
-        (paused.clone().find(|(idle_us, _)| *idle_us > 0))
-            .or_else(|| warm.chain(paused).max_by_key(|(idle_us, number)| (*idle_us, oldest_turn(number))))
+        let rank = |victim: &Victim| {
+            let container = &self.pool[victim.number];
+            VictimRank {
+                idle_us: victim.idle_us,
+                has_no_streams: container.streams() == 0,
+                turn_ends: Reverse(container.turn_ends),
+            }
+        };
+        if kind != IntentKind::Remove {
+            return warm.max_by_key(rank);
+        }
+        let paused = self.pool.paused().filter_map(offer);
+        paused.clone().find(|victim| victim.idle_us > 0).or_else(|| warm.chain(paused).max_by_key(rank))
     }
 
-    pub(super) fn give_way(&mut self, victim: Option<(Micros, u64)>, kind: IntentKind, least_idle_us: Micros) {
-        if let Some((_, number)) = victim.filter(|(idle_us, _)| *idle_us >= least_idle_us) {
+    pub(super) fn give_way(&mut self, victim: Option<Victim>, kind: IntentKind, least_idle_us: Micros) {
+        if let Some(Victim { number, idle_us }) = victim
+            && idle_us >= least_idle_us
+        {
             self.claims.gave_way_to_limit(&self.pool[number].action, self.now);
             self.open_urgent(number, kind, Cause::Limit);
         }
@@ -252,10 +291,15 @@ impl Node {
         let kind = if *resource == Resource::Memory { IntentKind::Pause } else { IntentKind::Remove };
         let own = names.iter().filter_map(|name| self.actions.get(name)).flat_map(|action| action.containers.iter());
         let own = own.filter_map(|number| Some((self.pool.get(*number)?, *number)));
-        let mut own: Vec<_> = own.map(|(c, n)| (!c.unused(), c.idle_since, n, self.amount_of(c, kind).kept)).collect();
+        let mut own = Vec::from_iter(own.map(|(c, number)| Sheddable {
+            is_used: !c.unused(),
+            idle_since: c.idle_since,
+            number,
+            kept: self.amount_of(c, kind).kept,
+        }));
         own.sort_unstable();
         let mut excess = self.quotas.kept(namespace, resource).saturating_sub(cap);
-        for (.., number, kept) in own {
+        for Sheddable { number, kept, .. } in own {
             if excess > 0 && kept > 0 {
                 excess = excess.saturating_sub(kept);
                 self.revoke(number);

@@ -23,6 +23,22 @@ pub(super) struct Plan {
     pub(super) first: Option<usize>,
 }
 
+/// An idle container that could be paused. The least goes first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Pausable {
+    idle_since: Time,
+    number: u64,
+    frees_mb: u64,
+}
+
+/// What puts a container's eviction off, whatever its worth. The weightiest reason comes first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Reprieve {
+    is_claimed: bool,
+    is_sleeper: bool,
+    is_vetoed: bool,
+}
+
 impl Node {
     pub(super) fn make_room(&mut self, plan: &Plan) {
         let Some(waited_us) = plan.first.and_then(|at| self.claims.note_shortage(at, self.now)) else { return };
@@ -86,9 +102,13 @@ impl Node {
             .pool
             .active()
             .filter(|(_, c)| self.memory().usage(c) == Usage::Idle && self.memory().may_take(c, cause));
-        let mut idle: Vec<_> = idle.map(|(n, c)| (c.idle_since, n, c.frees_mb(IntentKind::Pause))).collect();
+        let mut idle = Vec::from_iter(idle.map(|(number, c)| Pausable {
+            idle_since: c.idle_since,
+            number,
+            frees_mb: c.frees_mb(IntentKind::Pause),
+        }));
         idle.sort_unstable();
-        for (idle_since, number, frees_mb) in idle {
+        for Pausable { idle_since, number, frees_mb } in idle {
             if self.now.since(idle_since) < rest_us {
                 return Some(idle_since);
             }
@@ -128,8 +148,10 @@ impl Node {
             }
         };
         let mut candidates = Vec::from_iter(candidates.filter(may_go));
-        candidates.sort_by_cached_key(|(n, c)| {
-            (self.memory().is_claimed(*n, c), is_sleeper(c), !self.memory().may_take(c, Cause::Memory))
+        candidates.sort_by_cached_key(|(n, c)| Reprieve {
+            is_claimed: self.memory().is_claimed(*n, c),
+            is_sleeper: is_sleeper(c),
+            is_vetoed: !self.memory().may_take(c, Cause::Memory),
         });
         let mut victims = Vec::new();
         let mut freed_mb = 0;
@@ -144,7 +166,8 @@ impl Node {
         }
         // A large victim may free so much that smaller ones before it can stay.
         for at in (0..victims.len()).rev() {
-            let without_mb = freed_mb - victims[at].1;
+            let (_, frees_mb) = victims[at];
+            let without_mb = freed_mb - frees_mb;
             if without_mb >= needed_mb {
                 victims.remove(at);
                 freed_mb = without_mb;

@@ -1,6 +1,8 @@
 //! Which peer to ask for a slot, and how. Slots change hands faster than gossip travels, so adverts only say who has
 //! containers and whom to try first. The owner's answer settles the rest.
 
+use std::sync::Arc;
+
 use super::acquire::Supply;
 use super::views::overdue_after;
 use super::{Action, Node};
@@ -20,7 +22,10 @@ pub(super) const MOST_PROBES: u32 = 8;
 const MOST_DENIALS: u32 = MOST_PROBES + 2;
 /// Peers that may fail to start a container for one activation.
 pub(super) const MOST_STARTERS: usize = 3;
+/// The most slots that one Reserve asks for.
 const MOST_SLOTS: u32 = 64;
+/// A Reserve may wait for a paused or starting container for this many times the action's start time.
+const STARTS_IN_LINE: u64 = 4;
 
 /// What a Reserve asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -41,6 +46,13 @@ pub(super) struct Lead {
     pub(super) advert: Advert,
 }
 
+/// The peer that was last asked to start a container, and why.
+#[derive(Debug, Clone)]
+pub(super) struct StartAsked {
+    pub(super) peer: NodeId,
+    pub(super) cause: Arc<ColdCause>,
+}
+
 /// A Reserve that could be sent.
 pub(super) struct Candidate {
     peer: NodeId,
@@ -51,6 +63,28 @@ pub(super) struct Candidate {
     wait_us: Micros,
     /// The activation whose body goes along.
     run: Option<Attempt>,
+}
+
+/// The candidate with the least rank is sent. The order of the fields is the rule.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct CandidateRank {
+    ask: Ask,
+    /// The action is slow to start, and the owner has no copy of it yet.
+    awaits_slow_start: bool,
+    is_outside_zone: bool,
+    /// The owner advertises no free slot or, if asked for a place in its line, no paused container.
+    is_long_shot: bool,
+}
+
+/// How an owner is asked for a slot.
+struct Terms {
+    ask: Ask,
+    /// How long the slot is expected to take, beyond the round trip.
+    delay_us: Micros,
+    /// How long the owner may keep the Reserve in its line.
+    wait_us: Micros,
+    /// Whether a body may go along with the Reserve.
+    carries: bool,
 }
 
 impl Node {
@@ -70,10 +104,13 @@ impl Node {
         let rank = |(peer, advert): (&NodeId, Advert)| {
             let candidate = self.candidate(action, asker?, peer, advert).filter(pays)?;
             let promising = if candidate.ask == Ask::Probe { advert.free_bucket > 0 } else { advert.paused > 0 };
-            Some((
-                (candidate.ask, is_slow && !advert.has_copy(), !self.hosts().is_in_own_zone(peer), !promising),
-                candidate,
-            ))
+            let rank = CandidateRank {
+                ask: candidate.ask,
+                awaits_slow_start: is_slow && !advert.has_copy(),
+                is_outside_zone: !self.hosts().is_in_own_zone(peer),
+                is_long_shot: !promising,
+            };
+            Some((rank, candidate))
         };
         let mut ranked: Vec<_> = self.owners(action).filter_map(rank).collect();
         let Some(best) = ranked.iter().map(|(rank, _)| *rank).min() else {
@@ -82,7 +119,8 @@ impl Node {
         };
         // A random one of the best, so that origins spread over the owners.
         ranked.retain(|(rank, _)| *rank == best);
-        Some(ranked.swap_remove(draw % ranked.len()).1)
+        let (_, candidate) = ranked.swap_remove(draw % ranked.len());
+        Some(candidate)
     }
 
     /// The peers that are believed to have containers of the action.
@@ -131,21 +169,26 @@ impl Node {
         let most_probes =
             if advert.warm > 0 && asker.search.denials < MOST_PROBES { advert.free_at_least().max(1) } else { 0 };
         let may_probe = probes().count() < most_probes as usize && self.may_ask(action, peer, Ask::Probe);
-        let (ask, delay_us, wait_us, carries) = if may_probe {
-            (Ask::Probe, 0, 0, true)
+        let Terms { ask, delay_us, wait_us, carries } = if may_probe {
+            Terms { ask: Ask::Probe, delay_us: 0, wait_us: 0, carries: true }
         } else if !self.may_ask(action, peer, Ask::Wait) {
             return None;
         } else if advert.paused > 0 {
-            (Ask::Wait, self.costs().resume_us(action), 4 * start_us, false)
+            Terms {
+                ask: Ask::Wait,
+                delay_us: self.costs().resume_us(action),
+                wait_us: STARTS_IN_LINE * start_us,
+                carries: false,
+            }
         } else if advert.warm > 0 {
             let service_us = self.costs().run_us(action);
             // A body can't be called back, so a backlog beyond the peer's slots stays here. So does all of a
             // slow action's, which may wait long.
             let slots = advert.warm.saturating_mul(action.spec.concurrency) as usize;
             let carries = self.unanswered(action, peer).count() <= slots && !self.costs().is_slow(action);
-            (Ask::Wait, (2 * service_us).min(start_us / 2), start_us, carries)
+            Terms { ask: Ask::Wait, delay_us: (2 * service_us).min(start_us / 2), wait_us: start_us, carries }
         } else {
-            (Ask::Wait, start_us / 2, 4 * start_us, false)
+            Terms { ask: Ask::Wait, delay_us: start_us / 2, wait_us: STARTS_IN_LINE * start_us, carries: false }
         };
         // An unanswered probe is a floor for the round trip, so that a peer that hangs soon gets no more bodies.
         let silence_us = probes().filter(|probe| self.left_at_once(probe)).map(|probe| self.now.since(probe.sent_at));
@@ -248,9 +291,9 @@ impl Node {
         let demand = if ask == Ask::Wait { self.demand_for(state, &to) } else { 1 };
         let Some(state) = self.actions.get_mut(name) else { return false };
         if let Some(cause) = cause
-            && state.start_asked.0.as_ref().is_none_or(|(peer, _)| *peer != to)
+            && state.start_asked.0.as_ref().is_none_or(|asked| asked.peer != to)
         {
-            state.start_asked.0 = Some((to.clone(), cause));
+            state.start_asked.0 = Some(StartAsked { peer: to.clone(), cause });
         }
         // A lease is on one container.
         let slots = needed.min(state.spec.concurrency).min(MOST_SLOTS);
@@ -335,7 +378,7 @@ impl Node {
             self.backlog.change_searches(&action.queue, |search| search.failed_starters.extend([send.to.clone()]));
         }
         let Some(action) = self.actions.get_mut(&send.action) else { return };
-        action.start_asked.0.take_if(|(peer, _)| *peer == send.to);
+        action.start_asked.0.take_if(|asked| asked.peer == send.to);
         action.lead.take_if(|lead| lead.owner == send.to && asks.contains(&Ask::Wait));
         action.backoff.retain(|_, until| *until > now);
         action.backoff.extend(asks.iter().map(|ask| ((send.to.clone(), *ask), now + pause_us)));

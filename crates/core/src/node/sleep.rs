@@ -5,7 +5,7 @@
 use super::Node;
 use super::views::{LEAST_SLEEPER_MB, Usage};
 use crate::cause::ColdCause;
-use crate::container::{Cause, Container, Lifecycle, Stage};
+use crate::container::{Cause, Container, Lifecycle, PageOutCall, Stage, WakeSample};
 use crate::history::Fact;
 use crate::output::{Event, IntentKind, Output};
 use crate::price::MOST_START_US;
@@ -92,7 +92,7 @@ impl Node {
         self.pool.change_sleep(number, |sleep| {
             sleep.stage = Stage::PagingOut;
             sleep.swap_mb = most_mb;
-            sleep.call = Some((now, charge_mb));
+            sleep.call = Some(PageOutCall { began: now, before_mb: charge_mb });
         });
         self.record(|_| Fact::PagesOut { container: number });
         self.emit(Output::PageOut { container: number });
@@ -101,7 +101,7 @@ impl Node {
     /// `charge_mb` is `None` if nothing was paged out.
     pub(super) fn handle_paged_out(&mut self, number: u64, charge_mb: Option<u64>, swap_mb: Option<u64>) {
         let Some(container) = self.pool.get(number) else { return };
-        let Some((began, before_mb)) = container.sleep.call else { return };
+        let Some(PageOutCall { began, before_mb }) = container.sleep.call else { return };
         let name = container.action.clone();
         let is_same_pause = container.sleep.stage == Stage::PagingOut;
         let charge_mb = charge_mb.unwrap_or(before_mb).min(before_mb);
@@ -142,7 +142,7 @@ impl Node {
         let Some(container) = self.pool.get_mut(number).filter(|c| c.sleep.call.is_none()) else { return };
         let name = container.action.clone();
         let read_mb = container.sleep.swap_mb.saturating_sub(swap_mb);
-        if let Some((resume_us, longer_us)) = container.sleep.wake_us.0.take() {
+        if let Some(WakeSample { resume_us, longer_us }) = container.sleep.wake.0.take() {
             // The files that it maps are read again too.
             let most_us = self.cfg().slow_start_us / 2 + self.costs().read_us(read_mb);
             let start_us = self.actions.get(&name).map_or(0, |action| self.costs().start_us(action));
@@ -197,7 +197,8 @@ impl Node {
         match (container.sleep.resume_us.0.take(), took_us) {
             (None, Some(took_us)) => container.sleep.usual_run_us.0 = took_us,
             (Some(resume_us), Some(took_us)) => {
-                container.sleep.wake_us.0 = Some((resume_us, took_us.saturating_sub(container.sleep.usual_run_us.0)));
+                let longer_us = took_us.saturating_sub(container.sleep.usual_run_us.0);
+                container.sleep.wake.0 = Some(WakeSample { resume_us, longer_us });
             }
             (_, None) => {}
         }

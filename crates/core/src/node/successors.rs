@@ -31,8 +31,7 @@ const MOST_SUCCESSIONS: usize = 256;
 pub(super) struct Succession {
     /// It is in use or under `min_warm`. Otherwise it is an idle last copy.
     is_needed: bool,
-    /// With the number of containers that it has once the successor is there.
-    heir: Option<(NodeId, u32)>,
+    heir: Option<Heir>,
     declined: BTreeSet<NodeId>,
     /// The rounds in a row in which the heir was silent, or none was found.
     misses: u32,
@@ -41,10 +40,18 @@ pub(super) struct Succession {
     until: Time,
 }
 
+/// The peer that starts a container's successor.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+struct Heir {
+    peer: NodeId,
+    /// How many containers of the action the peer has once the successor is there.
+    containers: u32,
+}
+
 /// A peer that could take a container over. The greatest is asked.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Heir<'n> {
-    /// It has a spare container, or gets one by `min_warm` anyway, so nothing has to start.
+struct HeirRank<'n> {
+    /// The peer has a spare container, or gets one by `min_warm` anyway, so nothing has to start.
     has_one: bool,
     rank: HostRank,
     /// A rolling restart has passed the node that started last.
@@ -55,18 +62,27 @@ struct Heir<'n> {
 
 /// The peers' containers that get their successor at this node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(super) struct Predecessors(BTreeMap<ContainerId, (u32, Time)>);
+pub(super) struct Predecessors {
+    by_container: BTreeMap<ContainerId, Predecessor>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+struct Predecessor {
+    /// How many containers this node has once the successor is there.
+    place: u32,
+    until: Time,
+}
 
 impl Predecessors {
     /// How many containers this node has with that one's successor. Owners that drain together ask for the same number, so
     /// each gets the next that is free.
     fn place(&mut self, container: &ContainerId, asked: u32, now: Time, until: Time) -> u32 {
-        self.0.retain(|_, (_, until)| now < *until);
-        let least = self.0.remove(container).map_or(asked, |(place, _)| place.max(asked));
-        let taken = BTreeSet::from_iter(self.0.values().map(|(place, _)| *place));
+        self.by_container.retain(|_, known| now < known.until);
+        let least = self.by_container.remove(container).map_or(asked, |known| known.place.max(asked));
+        let taken = BTreeSet::from_iter(self.by_container.values().map(|other| other.place));
         let place = (least..u32::MAX).find(|place| !taken.contains(place)).unwrap_or(least);
-        if self.0.len() < MOST_SUCCESSIONS {
-            self.0.insert(container.clone(), (place, until));
+        if self.by_container.len() < MOST_SUCCESSIONS {
+            self.by_container.insert(container.clone(), Predecessor { place, until });
         }
         place
     }
@@ -75,7 +91,7 @@ impl Predecessors {
 impl Node {
     /// Whether a container serves until its successor is warm, and the peer that starts it, once one is chosen.
     pub fn awaited_successor(&self, number: u64) -> Option<Option<&NodeId>> {
-        Some(self.successions.get(&number)?.heir.as_ref().map(|(peer, _)| peer))
+        Some(self.successions.get(&number)?.heir.as_ref().map(|heir| &heir.peer))
     }
 
     pub(super) fn awaits_successors(&self, name: &ActionId) -> bool {
@@ -143,7 +159,9 @@ impl Node {
             succession.misses = 0;
             return self.end_round(number, IntentEnd::Vetoed { by }, |_, _| {});
         }
-        let Some((heir, containers)) = succession.heir.clone() else { return self.overtake_intent(number) };
+        let Some(Heir { peer: heir, containers }) = succession.heir.clone() else {
+            return self.overtake_intent(number);
+        };
         let advert = self.peers.owners(hash).find(|(peer, _)| **peer == heir && self.peers.is_serving(peer));
         let advert = advert.map(|(_, advert)| advert).unwrap_or_default();
         if advert.containers() - advert.starting >= containers {
@@ -186,7 +204,7 @@ impl Node {
     }
 
     fn ask_heir(&mut self, number: u64) {
-        let chosen = self.successions[&number].heir.clone().filter(|(heir, _)| self.peers.is_serving(heir));
+        let chosen = self.successions[&number].heir.clone().filter(|heir| self.peers.is_serving(&heir.peer));
         let heir = chosen.or_else(|| self.choose_heir(number));
         let next_round = self.now + self.cfg().window_us;
         let peers = self.peers.serving().count();
@@ -198,7 +216,7 @@ impl Node {
         }
         succession.heir = heir.clone();
         succession.next_round = next_round;
-        let Some((heir, containers)) = heir else {
+        let Some(heir) = heir else {
             succession.misses += u32::from(!room_comes);
             if succession.declined.len() >= peers.min(MOST_HEIRS) || succession.misses > MOST_MISSES {
                 self.end_succession(number);
@@ -208,11 +226,10 @@ impl Node {
         self.overtake_intent(number);
         let intent = self.open_intent(number, IntentKind::Remove, Cause::Drain);
         let name = self.pool[number].action.clone();
-        self.send_start_ahead(heir, &name, containers, intent);
+        self.send_start_ahead(heir.peer, &name, heir.containers, intent);
     }
 
-    /// The best heir, and the containers that it has with the successor.
-    fn choose_heir(&self, number: u64) -> Option<(NodeId, u32)> {
+    fn choose_heir(&self, number: u64) -> Option<Heir> {
         let succession = &self.successions[&number];
         let action = self.actions.get(&self.pool[number].action)?;
         let shares: BTreeMap<_, _> = self.hosts().warm_shares(action, false).into_iter().collect();
@@ -241,7 +258,7 @@ impl Node {
                 HostRank { is_near: false, rounds: Reverse(rounds), ..self.hosts().rank(name, &action.spec, fit) };
             let has_one = has < advert.containers().max(shares.get(name).copied().unwrap_or(0));
             let fits = if succession.is_needed { rank.has_room } else { fit.loss_us() == Some(0) && rounds == 0 };
-            (has_one || fits).then_some(Heir {
+            (has_one || fits).then_some(HeirRank {
                 has_one,
                 rank,
                 epoch: peer.epoch,
@@ -249,13 +266,13 @@ impl Node {
                 containers: has.saturating_add(1),
             })
         });
-        ranked.max().map(|heir| (heir.name.clone(), heir.containers))
+        ranked.max().map(|best| Heir { peer: best.name.clone(), containers: best.containers })
     }
 
     fn inherited_by<'n>(&'n self, peer: &'n NodeId) -> impl Iterator<Item = (&'n Container, u32)> {
         self.successions.iter().filter_map(move |(number, succession)| {
-            let (_, containers) = succession.heir.as_ref().filter(|(heir, _)| heir == peer)?;
-            Some((self.pool.get(*number)?, *containers))
+            let heir = succession.heir.as_ref().filter(|heir| heir.peer == *peer)?;
+            Some((self.pool.get(*number)?, heir.containers))
         })
     }
 

@@ -20,8 +20,12 @@ use crate::time::Time;
 
 const LAST_FENCE: Fence = Fence { epoch: Epoch(u64::MAX), counter: u64::MAX };
 
-/// A lease's owner and fence.
-pub(crate) type LeaseKey = (NodeId, Fence);
+/// Names a held lease. The leases at one owner sort next to each other.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct LeaseKey {
+    pub(crate) owner: NodeId,
+    pub(crate) fence: Fence,
+}
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct HeldLeases {
@@ -70,7 +74,7 @@ impl HeldLeases {
 
     /// The leases that the peer granted before that epoch.
     pub(crate) fn granted_before(&self, peer: &NodeId, epoch: Epoch) -> Vec<LeaseKey> {
-        self.leases.keys().filter(|key| key.0 == *peer && key.1.epoch < epoch).cloned().collect()
+        self.leases.keys().filter(|key| key.owner == *peer && key.fence.epoch < epoch).cloned().collect()
     }
 
     /// At each owner that `suits`, the first lease that serves and has a free slot.
@@ -81,9 +85,12 @@ impl HeldLeases {
         now: Time,
         suits: impl Fn(&NodeId) -> bool,
     ) -> impl Iterator<Item = &'h LeaseKey> {
-        let serves = move |key: &&LeaseKey| self.get(key).is_some_and(|l| l.is_valid(now, revision)) && suits(&key.0);
+        let serves =
+            move |key: &&LeaseKey| self.get(key).is_some_and(|l| l.is_valid(now, revision)) && suits(&key.owner);
         let first_from = move |start| held.with_room.range((start, Unbounded)).find(&serves);
-        successors(first_from(Unbounded), move |key| first_from(Excluded((key.0.clone(), LAST_FENCE))))
+        successors(first_from(Unbounded), move |key| {
+            first_from(Excluded(LeaseKey { owner: key.owner.clone(), fence: LAST_FENCE }))
+        })
     }
 
     /// The slots of the leases that serve. A busy holder counts hundreds of leases for each call that has to wait. Most
@@ -93,8 +100,8 @@ impl HeldLeases {
         for key in &held.all {
             let mut found = neighbours.next().filter(|(next, _)| *next == key);
             if found.is_none() {
-                neighbours = self.leases.range(key..=&(key.0.clone(), LAST_FENCE));
-                (found, owner_suits) = (neighbours.next(), suits(&key.0));
+                neighbours = self.leases.range(key..=&LeaseKey { owner: key.owner.clone(), fence: LAST_FENCE });
+                (found, owner_suits) = (neighbours.next(), suits(&key.owner));
             }
             slots += found
                 .filter(|(_, lease)| owner_suits && lease.is_valid(now, revision))
@@ -202,7 +209,7 @@ impl HeldLeases {
             if !held.iter().filter(|key| self.get(key).is_some_and(HeldLease::has_room)).eq(&held.with_room) {
                 return Err(format!("the index of {action}'s leases with room is out of date"));
             }
-            let leases = held.iter().filter(|key| suits(&key.0)).filter_map(|key| self.get(key));
+            let leases = held.iter().filter(|key| suits(&key.owner)).filter_map(|key| self.get(key));
             let slots = leases.filter(|lease| lease.is_valid(now, revision)).map(|lease| lease.slots - lease.streams);
             if !held.is_empty() && slots.sum::<u32>() != self.slots(held, revision, now, &suits) {
                 return Err(format!("the slots of {action}'s leases are miscounted"));

@@ -64,7 +64,7 @@ impl Memory<'_> {
         let wait_us = self.cfg.max_memory_wait_us;
         let patience_us = || (self.costs.read_us(container.sleep.swap_mb) / 2).clamp(wait_us * 2 / 5, 2 * wait_us);
         container.sleep.stage == Stage::PagingOut
-            && container.sleep.call.is_some_and(|(began, _)| self.now.since(began) < patience_us())
+            && container.sleep.call.is_some_and(|call| self.now.since(call.began) < patience_us())
     }
 
     /// How many more sleepers may begin to wake. Together they would all be slow, and so would their neighbours.

@@ -18,6 +18,15 @@ pub(in crate::node) struct Holdings {
     weights: BTreeMap<String, u64>,
 }
 
+/// The claim with the least rank is served first. The order of the fields is the rule.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::node) struct ClaimRank {
+    namespace_share: u64,
+    turn: u64,
+    action_mb: u64,
+    asked_at: Time,
+}
+
 impl Holdings {
     pub(in crate::node) fn of_action(&self, name: &ActionId) -> u64 {
         self.actions.get(name).copied().unwrap_or(0)
@@ -38,8 +47,13 @@ impl Holdings {
     }
 
     /// Sorts claims into the order in which they are served.
-    pub(in crate::node) fn place_of(&self, claim: &Claim) -> (u64, u64, u64, Time) {
-        (self.share(&claim.action, 0), claim.turn, self.of_action(&claim.action), claim.asked_at)
+    pub(in crate::node) fn place_of(&self, claim: &Claim) -> ClaimRank {
+        ClaimRank {
+            namespace_share: self.share(&claim.action, 0),
+            turn: claim.turn,
+            action_mb: self.of_action(&claim.action),
+            asked_at: claim.asked_at,
+        }
     }
 
     /// Whether a busy container has to give way to a claim at that time: at once if that evens the shares out, and at the

@@ -11,6 +11,13 @@ use crate::policy::{KeepView, STARTS_HELD};
 use crate::quota::Limit;
 use crate::time::Micros;
 
+/// The memory of one namespace's paused containers.
+struct PausedMemory<'n> {
+    namespace: &'n str,
+    held_mb: u64,
+    weight: u64,
+}
+
 impl<'n> Memory<'n> {
     /// The paused containers, the least valuable first. A slow start counts only within its namespace's share of what
     /// stays once `needed_mb` are gone, so that no team buys the node with slow imports.
@@ -34,8 +41,9 @@ impl<'n> Memory<'n> {
             let view = self.keep_view(number)?;
             Some(self.keep.value(&KeepView { start_us: 0, ..view }))
         };
-        let mut worth =
-            |paused: (u64, &Container)| beyond_share(paused).or(self.worth_awake(paused.0)).or(paused.1.value);
+        let mut worth = |(number, container): (u64, &Container)| {
+            beyond_share((number, container)).or(self.worth_awake(number)).or(container.value)
+        };
         let mut all = Vec::from_iter(self.pool.paused().rev().map(|paused| (worth(paused), paused)));
         all.sort_by_key(|(worth, (number, _))| (*worth, *number));
         all.into_iter().map(|(_, paused)| paused).collect()
@@ -68,12 +76,15 @@ impl<'n> Memory<'n> {
         let mut held = BTreeMap::<_, u64>::new();
         self.pool.paused().for_each(|(_, c)| *held.entry(c.action.namespace()).or_default() += c.charge_mb);
         let weight = |namespace| self.quotas.limits(namespace).and_then(|limits| limits.get(Limit::Weight));
-        let mut held =
-            Vec::from_iter(held.into_iter().map(|(name, mb)| (name, mb, weight(name).unwrap_or(1).clamp(1, 1 << 20))));
-        held.sort_by_key(|(_, mb, weight)| (mb << 20) / weight);
-        let mut left_mb = held.iter().map(|(_, mb, _)| mb).sum::<u64>().saturating_sub(needed_mb);
-        let mut weights: u64 = held.iter().map(|(.., weight)| weight).sum();
-        let share = |(namespace, held_mb, weight): (_, u64, u64)| {
+        let mut held = Vec::from_iter(held.into_iter().map(|(namespace, held_mb)| PausedMemory {
+            namespace,
+            held_mb,
+            weight: weight(namespace).unwrap_or(1).clamp(1, 1 << 20),
+        }));
+        held.sort_by_key(|paused| (paused.held_mb << 20) / paused.weight);
+        let mut left_mb = held.iter().map(|paused| paused.held_mb).sum::<u64>().saturating_sub(needed_mb);
+        let mut weights: u64 = held.iter().map(|paused| paused.weight).sum();
+        let share = |PausedMemory { namespace, held_mb, weight }| {
             let share_mb = held_mb.min(left_mb * weight / weights);
             left_mb -= share_mb;
             weights -= weight;
