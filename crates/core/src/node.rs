@@ -4,26 +4,30 @@
 //!
 //! | file | subject |
 //! | --- | --- |
+//! | `action`, `actions` | what is kept for an action, and how it is learnt, revised and forgotten |
 //! | `origin` | own activations: queue, binding to a slot, refusal |
 //! | `acquire`, `choice` | the ladder: what each way to the next slot costs, and which is taken |
 //! | `reserve` | which peer to ask for a slot, and backoff after a denial |
 //! | `waiting` | the line of peers that wait here for a slot |
 //! | `holder` | leases held at peers, answers to our requests |
+//! | `requests` | how requests to peers are opened and closed |
 //! | `owner` | Reserve, Run and Release of peers on own containers |
 //! | `streams` | runs of services that last, and when they are cut |
 //! | `engine` | own containers coming up, pausing, ending |
+//! | `adopt` | containers that survived from an earlier epoch |
 //! | `intents` | the owner's side of intents |
 //! | `vetoes` | the peers' side |
 //! | `prices` | how prices are measured, and passed between nodes |
 //! | `bundles` | starts that wait for large code |
 //! | `demand` | whether another container will have work |
 //! | `ahead` | starts for which no call waits at their node |
+//! | `forecast` | calls whose time is known |
 //! | `successors` | containers that serve through a drain until they are replaced |
 //! | `claims` | starts and resumes that wait for memory or the engine |
 //! | `memory` | what containers are charged |
 //! | `reclaim` | which containers are paused or removed to make room |
-//! | `sleep` | which paused containers go to swap, and their wakes |
-//! | `turns` | whose claim goes first, and which backlog gives way |
+//! | `sleep` | page-outs of paused containers, and their wakes |
+//! | `turns` | busy containers that give way to a claim |
 //! | `starts` | whether an action may be started here, and its start |
 //! | `cells` | containers that are started ahead of their code |
 //! | `permits` | own containers within the limits of the whole mesh |
@@ -37,6 +41,7 @@
 //! | `adverts` | what this node advertises, and in which gossip slot |
 //! | `drain` | ending work on this node |
 //! | `inspect` | what the node shows of itself |
+//! | `stay` | why a container is still here, in words |
 
 mod acquire;
 mod action;

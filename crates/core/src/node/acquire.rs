@@ -17,22 +17,23 @@ const MOST_STEPS: usize = 64;
 /// The slots that a queue can count on.
 #[derive(Debug, Default)]
 pub(super) struct Supply {
-    /// Of own warm containers and held leases, busy or not, without those of streams.
+    /// The slots of own warm containers and held leases, busy or not, without those of streams.
     pub(super) slots: u32,
-    /// Asked for at peers that can still be expected to answer.
+    /// The slots asked for at peers that can still be expected to answer.
     pub(super) reserving: u32,
     /// The other slots of peers, which only a slow action counts on.
     pub(super) at_peers: u32,
-    /// Of own containers that are starting, resuming or pausing.
+    /// The slots of own containers that are starting, resuming or pausing.
     under_way: u32,
-    /// Of claims that have yet to be met.
+    /// The slots of claims that have yet to be met.
     planned: u32,
-    /// Those under way, and those planned whose memory comes sooner than a start elsewhere would.
+    /// The slots under way, and those planned whose memory comes sooner than a start elsewhere would.
     pub(super) coming: u32,
     /// The mean run time, or the age of the oldest run in progress if that is more.
     pub(super) service_us: Micros,
-    /// Of a slow action: what its oldest run has done, and the time until its own coming slots are there.
+    /// How long the oldest run has lasted, while that is below the mean. Only a slow action counts it.
     done_us: Micros,
+    /// The time until the coming slots are there: the rest of a slow start, and the fetch of large code.
     ready_in_us: Micros,
 }
 
@@ -48,7 +49,7 @@ impl Supply {
         self.work_us(queued + 1, self.reserving)
     }
 
-    /// The same, with the slots that are coming.
+    /// How long a queue and one more call take if the coming slots count too.
     pub(super) fn wait_us(&self, queued: u32) -> Micros {
         let later_us = self.work_us(queued + 1, self.reserving + self.coming).saturating_add(self.ready_in_us);
         later_us.min(self.wait_now_us(queued))
@@ -253,8 +254,8 @@ impl Node {
             + sleeper.map_or_else(|| self.costs().resume_us(action), |(_, c)| self.costs().wake_us(c))
     }
 
-    /// A start here, behind those ahead of it. One that displaces containers costs at least the window for that, and
-    /// their slow starts. Those may never be needed, so they count for one own start at most.
+    /// The cost of a start here, behind those ahead of it. A start that displaces containers costs at least the window
+    /// for that, and their slow starts. Those may never be needed, so they count for one own start at most.
     fn start_cost(&self, action: &Action) -> Micros {
         let rounds = 1 + (self.pool.starting() + self.claims.queued().len()) / self.cfg().parallel_starts;
         let fit = self.own_fit(action);

@@ -37,11 +37,11 @@ pub(super) struct Action {
     pub(super) lost: Aside<LostTime>,
     pub(super) asked_ahead: BTreeMap<NodeId, AskedAhead>,
     pub(super) predecessors: Predecessors,
-    /// Until then, peers may not know that a copy here has gone. Only for slow actions.
+    /// Until when peers may not know that a copy here has gone. Only for slow actions.
     pub(super) gone_news_until: Option<Time>,
     /// A newer revision deleted the action.
     pub(super) deleted: bool,
-    /// Set if it stands for a revision that is not published yet.
+    /// Set if the action stands for a revision that is not published yet.
     pub(super) trial: Option<Trial>,
     /// Own activations that wait, in order of arrival.
     pub(super) queue: Queue,
@@ -54,16 +54,16 @@ pub(super) struct Action {
     pub(super) saturated_since: Option<Time>,
     /// Peers that were lately denied a place in the line, so that they start containers of their own.
     pub(super) sent_away: Vec<Time>,
-    /// Its claims that wait for memory or the engine.
+    /// The action's claims that wait for memory or the engine.
     pub(super) claims: Claimed,
     pub(super) start_asked: Aside<Option<StartAsked>>,
-    /// Starts of its containers that failed in a row.
+    /// Starts of the action's containers that failed in a row.
     pub(super) starts_failed: u32,
     /// Consecutive starts for which the engine or the source of the code did not respond.
     pub(super) starts_away: u32,
-    /// This host lacks what it needs; after that moment a start is tried again.
+    /// This host lacks what the action needs, and tries no start before this time.
     pub(super) unfit_until: Option<Time>,
-    /// Its starts failed again and again, and rest while a warm container serves.
+    /// The action's starts have failed again and again, and rest until this time.
     pub(super) starts_rest_until: Option<Time>,
     pub(super) warmth: Warmth,
     pub(super) forecast: Forecast,
@@ -146,7 +146,7 @@ impl Action {
     }
 }
 
-/// Reads like a map by name.
+/// The actions in use at this node. The table reads like a map by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(super) struct Actions {
     by_name: BTreeMap<ActionId, Action>,
@@ -178,7 +178,7 @@ impl Actions {
         })
     }
 
-    /// Not for `spec` and `hash`, which [`Self::revise`] changes.
+    /// The caller must leave `spec` and `hash` alone: only [`Self::revise`] changes them.
     pub(super) fn get_mut(&mut self, name: &ActionId) -> Option<&mut Action> {
         self.by_name.get_mut(name)
     }

@@ -81,7 +81,7 @@ impl Node {
         Some(slot)
     }
 
-    /// Returns whether that changed the list.
+    /// Puts a revision on the list or takes it off. Returns whether that changed the list.
     fn set_listed(&mut self, hash: ActionHash, is_listed: bool) -> bool {
         let changed = self.own_adverts.set_listed(hash, is_listed);
         if changed {

@@ -13,11 +13,13 @@ use crate::time::{Micros, SECOND, Time};
 
 /// The time that calls must lose beyond one start. It stands for the memory of the new copy.
 const COPY_US: Micros = 2 * SECOND;
+/// A start that a peer was asked for is remembered for this many times the action's start time.
+const STARTS_REMEMBERED: u64 = 4;
 
 /// The starts that this node has asked one peer for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct AskedAhead {
-    /// What the peer has with them.
+    /// How many containers the peer has once these starts have begun.
     containers: u32,
     starts: u32,
     at: Time,
@@ -56,7 +58,8 @@ impl Node {
         let price_us = self.costs().start_us(action);
         let better = self.hosts().starters(action).filter_map(|(name, peer)| {
             let advert = self.peers.advert(name, action.hash).unwrap_or_default();
-            let asked = action.asked_ahead.get(name).filter(|asked| self.now.since(asked.at) < 4 * price_us);
+            let asked =
+                action.asked_ahead.get(name).filter(|asked| self.now.since(asked.at) < STARTS_REMEMBERED * price_us);
             let unseen = asked.map_or(0, |asked| asked.containers.saturating_sub(advert.containers()));
             let has_declined = unseen > 0 && asked.is_some_and(|a| self.now.since(a.at) >= self.cfg().news_within_us());
             let fit = peer.room.fit((u64::from(unseen) + 1) * spec.memory_mb);

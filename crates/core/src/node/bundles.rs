@@ -1,4 +1,5 @@
-//! Large code takes a while to reach a node. That counts in the cost of a start there, and not in the action's price.
+//! Starts that wait for large code, and how much of it this node lacks. The fetch is kept out of the action's price;
+//! `views::hosts` estimates it for each node.
 
 use super::Node;
 use super::views::bundle_key;

@@ -7,6 +7,9 @@ use crate::output::Output;
 use crate::parts::cells::Refill;
 use crate::time::{Micros, Time};
 
+/// A start, or a cell's removal, counts as stalled after `max_memory_wait` divided by this.
+const STALLED_DIVISOR: u64 = 5;
+
 impl Node {
     /// How many stem cells are ready, and what all are charged.
     pub fn cells(&self) -> (usize, u64) {
@@ -90,7 +93,7 @@ impl Node {
 
     /// A start that has lasted for long more likely waits than computes.
     fn starts_containers(&self) -> bool {
-        let is_recent = |since| self.now.since(since) < self.cfg().max_memory_wait_us / 5;
+        let is_recent = |since| self.now.since(since) < self.cfg().max_memory_wait_us / STALLED_DIVISOR;
         let starts = |state| matches!(state, Lifecycle::Starting | Lifecycle::Initializing);
         !self.claims.queued().is_empty()
             || self.pool.active().any(|(_, container)| starts(container.state()) && is_recent(container.since))
@@ -101,7 +104,7 @@ impl Node {
     }
 
     fn remove_cell(&mut self, number: u64) {
-        let stuck_at = self.now + self.cfg().max_memory_wait_us / 5;
+        let stuck_at = self.now + self.cfg().max_memory_wait_us / STALLED_DIVISOR;
         self.cells.begin_removal(number, stuck_at);
         self.emit(Output::RemoveCell { cell: number });
     }

@@ -1,8 +1,8 @@
 //! Claims: an action's request for one more running container. A claim is met by resuming a paused container, or else by
 //! starting one. Both need memory, and only so many starts and wakes go on at once.
 //!
-//! Claims are served in the order of `turns`. Memory that is on its way to a claim is reserved for it, and a claim that
-//! has no prospect holds up no other.
+//! Claims are served in the order of `ClaimRank`, and `views::memory` gives each its outlook. Memory that is on its way
+//! to a claim is reserved for it, and a claim that has no prospect holds up no other.
 
 use std::collections::BTreeMap;
 

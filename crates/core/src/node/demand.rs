@@ -11,7 +11,15 @@ use crate::time::{Micros, SECOND, Time};
 
 /// Calls that keep coming for this long are no burst, however slow the start.
 const LASTING_US: Micros = 3 * SECOND;
-/// Assumed for an action that has never run. It is about the median of Azure's functions (Shahrad et al., 2020).
+/// Calls that have waited for less than this are a burst, however quick the start.
+const BURST_US: Micros = SECOND / 2;
+/// Between `BURST_US` and `LASTING_US`, demand is lasting after the start time divided by this.
+const LASTING_DIVISOR: u64 = 8;
+/// Calls have stopped coming if none came for the oldest one's wait divided by this.
+const STOPPED_DIVISOR: u64 = 4;
+/// The time that calls have lost fades by the time that passes, divided by this.
+const FADE_DIVISOR: u64 = 8;
+/// The run time assumed for an action that has never run: about the median of Azure's functions (Shahrad et al., 2020).
 const USUAL_RUN_US: Micros = 2 * SECOND / 3;
 
 /// How long an action's calls have lately waited for busy slots.
@@ -38,8 +46,9 @@ impl Node {
     fn lasting_demand(&self, action: &Action) -> Option<u32> {
         let start_us = self.costs().start_us(action);
         let waited_us = self.now.since(self.backlog.first_in(&action.queue)?.waits_since);
-        let has_stopped = self.now.since(self.backlog.last_in(&action.queue)?.waits_since) > waited_us / 4;
-        if has_stopped || waited_us < (start_us / 8).clamp(SECOND / 2, LASTING_US) {
+        let has_stopped =
+            self.now.since(self.backlog.last_in(&action.queue)?.waits_since) > waited_us / STOPPED_DIVISOR;
+        if has_stopped || waited_us < (start_us / LASTING_DIVISOR).clamp(BURST_US, LASTING_US) {
             return None;
         }
         let third = action.queue.len() / 3;
@@ -63,7 +72,7 @@ impl Node {
         let is_coming = supply.coming > 0
             || self.memory().has_unclaimed_paused(action)
             || self.owners(action).any(|(_, advert)| advert.starting > 0);
-        let lost_us = lost_us.saturating_sub(now.since(sampled_at) / 8) + self.cfg().decide_interval_us;
+        let lost_us = lost_us.saturating_sub(now.since(sampled_at) / FADE_DIVISOR) + self.cfg().decide_interval_us;
         let pays = !is_coming && self.copy_pays(action, lost_us);
         let containers = action.staying(&self.pool).count() as u32;
         let is_short = supply.service_us == 0 && containers < self.first_containers(action);
@@ -100,7 +109,7 @@ impl Node {
         containers.into_iter().map(|(peer, count)| (peer, slots(count))).collect()
     }
 
-    /// The part of the demand that falls to a peer's slots, at most what they can serve within a start.
+    /// The part of the demand that falls to a peer's slots, at most what they can serve within three quarters of a start.
     pub(super) fn demand_for(&self, action: &Action, peer: &NodeId) -> u32 {
         if !self.costs().is_slow(action) {
             return 1;
@@ -109,7 +118,8 @@ impl Node {
         let theirs = self.slots_at_peers(action).get(peer).map_or(0, |n| u64::from(*n));
         let all = supply.slots + supply.reserving + supply.at_peers + supply.coming;
         let share = u64::from(self.demand(action)) * theirs / u64::from(all.max(1));
-        share.min(theirs * self.costs().start_us(action) * 3 / 4 / supply.service_us.max(1)).max(1) as u32
+        let most_calls = theirs * self.costs().start_us(action) * 3 / 4 / supply.service_us.max(1);
+        share.min(most_calls).max(1) as u32
     }
 
     /// The calls for which peers stand in this node's line. Each Reserve of a peer tells of the same backlog.

@@ -12,7 +12,7 @@ use crate::ids::{ActionId, ActivationId};
 use crate::output::{Denial, DrainEnd, Event, Output, Refusal};
 use crate::time::{Micros, SECOND, Time};
 
-/// How long the engine and the disk may take after a kill before it is told what is left.
+/// How long the engine and the disk may take after a kill before the drain reports what is left.
 const SETTLES_IN: Micros = 5 * SECOND;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -202,7 +202,7 @@ impl Node {
         let Some(drain) = self.drain.as_ref().filter(|drain| !drain.ended && drain.deadline <= now) else { return };
         match drain.way {
             Way::Drain { force: true } if drain.forced.is_none() => {
-                // Told when the engine and the disk are done with it.
+                // The drain's end is reported when the engine and the disk are done with the kill.
                 let deadline = now + SETTLES_IN;
                 self.drain = Some(Drain { deadline, forced: Some(Forced::default()), ..drain.clone() });
                 self.arm(deadline, Timer::Drain);
@@ -240,7 +240,7 @@ impl Node {
         }
     }
 
-    /// Reports the end as soon as nothing is left; by force, of what is here.
+    /// Reports the drain's end as soon as nothing is left. A forced drain does not wait for runs at peers.
     pub(super) fn drain_progress(&mut self) {
         let Some(drain) = self.drain.as_ref().filter(|drain| !drain.ended) else { return };
         if !self.successions.is_empty() || !self.not_done().is_empty() {
@@ -294,7 +294,7 @@ impl Node {
         self.drain.as_ref().is_some_and(|d| d.way == Way::HandOver)
     }
 
-    /// A service's network ends with this process.
+    /// Whether the next epoch can adopt the container. It can't adopt a service, whose network ends with this process.
     pub(super) fn is_adoptable(&self, container: &Container) -> bool {
         self.hands_over() && !container.is_service
     }

@@ -338,7 +338,7 @@ impl Node {
         self.open_intent(number, kind, crate::container::Cause::Idle);
     }
 
-    /// When an intent for its idleness is due; none while it is used or one is open.
+    /// When an intent for the container's idleness is due; none while it is used or one is open.
     pub(super) fn idle_due(&self, number: u64) -> Option<crate::time::Time> {
         let container = self.pool.get(number)?;
         if container.intent.is_some()

@@ -8,7 +8,7 @@ use crate::ids::{ActionId, ActionSpec};
 use crate::policy::VetoReason;
 use crate::time::{MS, Micros, SECOND, Time};
 
-/// Times are rounded to this, which bounds their number.
+/// The times of expected calls are rounded to this, which bounds their number.
 const GRAIN_US: Micros = 100 * MS;
 /// How long a call is still expected after its time.
 const LINGER_US: Micros = 500 * MS;

@@ -325,7 +325,7 @@ impl Node {
         if self.held.get(&key).is_some() {
             return self.release_held(&key.owner, fence);
         }
-        // It may be faster than the grant that it is for.
+        // A recall may be faster than the grant that it is for.
         self.requests.note_early_recall(&key.owner, fence);
     }
 

@@ -10,6 +10,13 @@ use crate::message::Notice;
 use crate::output::{Advert, Event, Output};
 use crate::time::{MS, Micros, SECOND, Time};
 
+/// The shortest wait for a home's advice.
+const LEAST_PATIENCE_US: Micros = 100 * MS;
+/// The longest wait for a home's advice, unless two round trips take longer.
+const MOST_PATIENCE_US: Micros = 500 * MS;
+/// A home remembers a notice for at most this long. Gossip shows a longer start by itself.
+const LONGEST_NOTICE_US: Micros = 10 * SECOND;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum HomeStep {
     Unasked,
@@ -59,7 +66,7 @@ impl Node {
         } else {
             // A busy home answers late, and a short wait costs less than a needless start.
             let half_us = if self.costs().is_priced(action) { start_us / 2 } else { Micros::MAX };
-            let patience_us = half_us.clamp(100 * MS, 500 * MS).max(2 * self.env.estimates.rtt(&home));
+            let patience_us = half_us.clamp(LEAST_PATIENCE_US, MOST_PATIENCE_US).max(2 * self.env.estimates.rtt(&home));
             self.set_home(name, HomeStep::Asked { until: self.now + patience_us });
             self.note(Event::HomeAsked { home: home.clone(), action: name.clone() });
             self.emit(Output::SendNotice { to: home, notice });
@@ -119,7 +126,6 @@ impl Node {
     }
 }
 
-/// Gossip shows a longer start by itself.
 fn notice_lasts_us(start_us: Micros) -> Micros {
-    overdue_after(start_us).min(10 * SECOND)
+    overdue_after(start_us).min(LONGEST_NOTICE_US)
 }

@@ -184,12 +184,12 @@ impl Node {
         self.backlog.get(id).is_some()
     }
 
-    /// Whether it waits or runs, or the journal still owes its record.
+    /// Whether the activation waits or runs, or the journal still owes its record.
     pub fn owes_record(&self, id: ActivationId) -> bool {
         self.knows_activation(id) || self.backlog.is_kept(id)
     }
 
-    /// Whether it has an activation or a request of its own to see to.
+    /// Whether this node has an activation or a request of its own to see to.
     pub fn has_own_requests(&self) -> bool {
         !self.backlog.is_idle() || self.backlog.kept() > 0 || !self.requests.is_empty()
     }

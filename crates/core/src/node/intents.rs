@@ -15,6 +15,10 @@ use crate::time::{MS, Micros, SECOND, Time};
 
 /// The peers that are told of a slow action's removal directly.
 const MOST_TOLD: usize = 16;
+/// A peer is told of an action's intents directly for this long after its last Reserve.
+const RECENT_ASKER_US: Micros = 60 * SECOND;
+/// The window of an urgent pause or sleep is `urgent_window` divided by this.
+const SHORT_WINDOW_DIVISOR: u64 = 10;
 
 impl Node {
     /// Opens a round, unless one is open or an earlier veto still holds that counts for this one.
@@ -63,8 +67,10 @@ impl Node {
 
     /// The live peers that are told of the action's intents directly.
     fn recent_askers(&self, action: &Action) -> Vec<NodeId> {
-        let recent =
-            action.askers.iter().filter(|(peer, at)| self.now.since(**at) < 60 * SECOND && self.peers.is_live(peer));
+        let recent = action
+            .askers
+            .iter()
+            .filter(|(peer, at)| self.now.since(**at) < RECENT_ASKER_US && self.peers.is_live(peer));
         recent.map(|(peer, _)| peer.clone()).collect()
     }
 
@@ -89,7 +95,7 @@ impl Node {
 
     /// The window of a pause or a sleep that makes room. A veto that misses it costs only a resume.
     pub(super) fn short_window_us(&self) -> Micros {
-        self.cfg().urgent_window_us.div_ceil(10)
+        self.cfg().urgent_window_us.div_ceil(SHORT_WINDOW_DIVISOR)
     }
 
     pub(super) fn handle_intent_request(&mut self, number: u64, kind: IntentKind, force: bool) {
@@ -196,7 +202,7 @@ impl Node {
         match closing {
             _ if cause == Cause::Drain => self.close_drain_round(number, by),
             Closing::Commit => {
-                // Whether it is unused is looked at in the step that commits.
+                // Whether the container is unused is looked at in the step that commits.
                 intent.awaits_engine = true;
                 let intent = IntentId { container: id, round: intent.round };
                 self.record(|_| Fact::AwaitsEngine { intent });

@@ -1,4 +1,4 @@
-//! What own containers are charged.
+//! Keeps the charges and values of own containers up to date. `views::memory` says how much can be freed.
 //!
 //! A container is charged its action's limit, except while it is paused: then the engine keeps it within what it holds.
 

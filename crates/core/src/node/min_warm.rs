@@ -1,4 +1,5 @@
-//! Keeps an action's `min_warm` containers. Every node deals them out to the same nodes, so none has to ask another.
+//! Keeps an action's `min_warm` containers. Every node deals them out to the same nodes (`Hosts::warm_shares`), so none
+//! has to ask another.
 
 use super::{Action, Node, Timer};
 use crate::config::Config;

@@ -12,8 +12,11 @@ use crate::input::{Calls, RunEnd};
 use crate::mutations::{Mutation, on};
 use crate::output::{Attempt, Event, Output, Refusal, Served};
 use crate::parts::backlog::{Activation, Search};
-use crate::time::{MS, SECOND, Time};
+use crate::time::{MS, Micros, SECOND, Time};
 use crate::usage::Used;
+
+/// A caller who finds the queue full is told to wait for at least this long.
+const LEAST_RETRY_AFTER_US: Micros = 100 * MS;
 
 impl Node {
     pub(super) fn handle_invoke(
@@ -47,7 +50,7 @@ impl Node {
         let queued = action.queue.len();
         let more_bytes = if self.backlog.is_kept(id) { 0 } else { body_bytes };
         if let Some(limit) = self.backlog.passed_limit(&action.queue, more_bytes, journaled, self.cfg()) {
-            let retry_after_us = self.env.estimates.service(&name).unwrap_or(SECOND).max(100 * MS);
+            let retry_after_us = self.env.estimates.service(&name).unwrap_or(SECOND).max(LEAST_RETRY_AFTER_US);
             if queued == 0 {
                 self.touch(&name);
             }

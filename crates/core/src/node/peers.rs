@@ -161,7 +161,7 @@ impl Node {
         }
     }
 
-    /// A bug on purpose.
+    /// The planted bug `RevivedByGossip`: an advert brings back containers that are being removed.
     fn revive(&mut self, hash: ActionHash) {
         let own = self.actions.with_hash(hash).into_iter().flat_map(|a| a.containers.iter().copied());
         let leaving = own.filter(|n| self.pool.get(*n).is_some_and(|c| c.state() == Lifecycle::Removing));

@@ -2,7 +2,8 @@
 //! first.
 //!
 //! All go through urgent intents. A veto moves the choice to another container. A waiting call overrules vetoes when
-//! none is left, or when they have held it up for long. Once a call has had to wait, room is also made ahead of need, like a kernel's background reclaim.
+//! none is left, or when they have held it up for long. Once a call has had to wait, room is also made ahead of need,
+//! like a kernel's background reclaim. `views::memory` orders the paused containers by their worth.
 
 use super::Node;
 use super::views::Usage;
@@ -10,12 +11,15 @@ use crate::container::{Cause, Container, Lifecycle};
 use crate::output::{Event, IntentKind};
 use crate::time::{Micros, Time};
 
+/// A claim overrules vetoes at once when it has waited for `max_memory_wait` divided by this.
+const OVERRULE_DIVISOR: u64 = 5;
+
 /// The room that the waiting claims need, all together.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
-    /// To be made by pausing idle containers, as far as they suffice.
+    /// The room to be made by pausing idle containers, as far as they suffice.
     pub(super) pause_for_mb: u64,
-    /// To be made by removing paused ones too.
+    /// The room to be made by removing paused containers too.
     pub(super) remove_for_mb: u64,
     /// The paused containers that these claims will resume, and the cells that they will bind.
     pub(super) pinned: Vec<u64>,
@@ -44,7 +48,7 @@ impl Node {
         let Some(waited_us) = plan.first.and_then(|at| self.claims.note_shortage(at, self.now)) else { return };
         self.note_late_page_outs();
         // Holds may lapse faster than the containers are tried.
-        let is_overdue = waited_us >= self.cfg().max_memory_wait_us / 5;
+        let is_overdue = waited_us >= self.cfg().max_memory_wait_us / OVERRULE_DIVISOR;
         let causes: &[Cause] = if is_overdue { &[Cause::Demand] } else { &[Cause::Memory, Cause::Demand] };
         for number in &plan.pinned {
             // A container that is about to be resumed counts as used.
@@ -174,7 +178,7 @@ impl Node {
             }
         }
         for (number, _) in victims {
-            // It may have made way in the swap for one before it.
+            // This victim may have made way in the swap for one before it.
             if self.memory().usage(&self.pool[number]) == Usage::Paused && !self.put_to_sleep(number, cause, pinned) {
                 self.note(Event::Evicting { container: number, needed_mb });
                 self.open_urgent(number, IntentKind::Remove, cause);

@@ -5,7 +5,7 @@ use crate::ids::{NodeId, RequestId};
 use crate::parts::requests::OutReserve;
 
 impl Node {
-    /// Also returns the lowest number that may still be retried at that peer.
+    /// Opens a request. Also returns the lowest number that may still be retried at that peer.
     pub(super) fn next_request(&mut self, to: &NodeId) -> (RequestId, u64) {
         let (number, open_from) = self.requests.open(to, &self.env.cfg);
         (RequestId { holder: self.id.clone(), epoch: self.epoch, number }, open_from)

@@ -18,7 +18,7 @@ use crate::time::{Micros, SECOND};
 
 /// Denials after which an activation stops probing.
 pub(super) const MOST_PROBES: u32 = 8;
-/// Denials after which it also stops asking for a place in a line.
+/// Denials after which an activation also stops asking for a place in a line.
 const MOST_DENIALS: u32 = MOST_PROBES + 2;
 /// Peers that may fail to start a container for one activation.
 pub(super) const MOST_STARTERS: usize = 3;
@@ -26,6 +26,8 @@ pub(super) const MOST_STARTERS: usize = 3;
 const MOST_SLOTS: u32 = 64;
 /// A Reserve may wait for a paused or starting container for this many times the action's start time.
 const STARTS_IN_LINE: u64 = 4;
+/// The first backoff from a busy owner is `decide_interval` divided by this.
+const FIRST_BACKOFF_DIVISOR: u64 = 10;
 
 /// What a Reserve asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -366,7 +368,7 @@ impl Node {
             asker.lost_us += now.since(reserve.sent_at);
         }
         // A busy owner is left alone for as long as the activation has waited, so the pauses double.
-        let busy_us = waited_us.max(self.cfg().decide_interval_us / 10).min(news_us);
+        let busy_us = waited_us.max(self.cfg().decide_interval_us / FIRST_BACKOFF_DIVISOR).min(news_us);
         let (asks, pause_us): (&[Ask], _) = match denial {
             Some(Denial::NoRoom) => (&[Ask::Start], news_us),
             Some(Denial::NoContainer) => (&[Ask::Probe, Ask::Wait], busy_us),

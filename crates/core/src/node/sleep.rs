@@ -1,4 +1,5 @@
 //! The step between a pause and a removal: a paused container's memory goes to swap, if a wake is far cheaper than a start.
+//! `views::memory` says which containers may sleep. This file pages them out, and measures their wakes.
 //!
 //! A sleeper stays `Paused`, so a claim resumes it like any other, also while it is being paged out.
 
@@ -13,7 +14,10 @@ use crate::time::{Micros, SECOND};
 
 /// Reading pages back from swap is assumed to take this many times as long as writing them.
 const SWAP_READ_SLOWDOWN: u64 = 8;
+/// A wake counts against `parallel_starts` for at most this long.
 const LONGEST_TURN_US: Micros = SECOND;
+/// A container sleeps on while its charge is below `LEAST_SLEEPER_MB` plus one MB for each so many MB in swap.
+const SWAP_MB_PER_RESIDENT_MB: u64 = 64;
 
 /// What a node shows of its swap.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -82,7 +86,7 @@ impl Node {
         }
     }
 
-    /// Carries a committed intent out.
+    /// Carries out a committed intent to sleep.
     pub(super) fn page_out(&mut self, number: u64) {
         let now = self.now;
         let daily_mb = self.cfg().swap_writes_mb;
@@ -156,7 +160,7 @@ impl Node {
         if self.pool.get(number).is_some_and(|c| {
             c.state() == Lifecycle::Paused
                 && c.is_mostly_in_swap()
-                && c.charge_mb < LEAST_SLEEPER_MB + c.sleep.swap_mb / 64
+                && c.charge_mb < LEAST_SLEEPER_MB + c.sleep.swap_mb / SWAP_MB_PER_RESIDENT_MB
         }) {
             self.pool.change_sleep(number, |sleep| sleep.stage = Stage::Asleep);
         }
@@ -169,7 +173,7 @@ impl Node {
         }
     }
 
-    /// Has to precede the resume.
+    /// Gives a sleeper its turn to wake. This has to precede its resume.
     pub(super) fn begin_wake(&mut self, number: u64) {
         let Some(container) = self.pool.get(number) else { return };
         let name = container.action.clone();

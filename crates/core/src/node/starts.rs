@@ -34,7 +34,7 @@ impl Node {
         })
     }
 
-    /// The caller has checked that the action's memory is free. Returns the container's number.
+    /// Starts a container, and returns its number. The caller has checked that the action's memory is free.
     pub(super) fn begin_start(&mut self, name: &ActionId) -> Option<u64> {
         let action = self.actions.get(name)?;
         let spec = action.spec.clone();

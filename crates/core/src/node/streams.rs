@@ -11,6 +11,9 @@ use crate::mutations::{Mutation, on};
 use crate::output::Output;
 use crate::time::Time;
 
+/// A grace is shortened at random by up to half, in this many steps.
+const SCATTER_STEPS: u64 = 1_000;
+
 impl Node {
     pub(super) fn handle_streamed(&mut self, id: StreamId) {
         if self.streams.note_move(id, self.now) {
@@ -75,11 +78,13 @@ impl Node {
         self.stream_due(id);
     }
 
-    /// Scattered, so that the callers do not all come back at once. A drain keeps a third of its time for the removals.
+    /// When a grace that begins now ends. The ends are scattered, so that the callers do not all come back at once.
+    /// A drain keeps a third of its time for the removals.
     fn end_of_grace(&mut self) -> Time {
         let left_us = self.drain_deadline().filter(|at| *at > self.now).map(|at| at.since(self.now) / 3 * 2);
         let grace_us = self.cfg().stream_grace_us.min(left_us.unwrap_or(u64::MAX));
-        self.now + (grace_us - grace_us / 2000 * self.random(1000) as u64)
+        let step_us = grace_us / (2 * SCATTER_STEPS);
+        self.now + (grace_us - step_us * self.random(SCATTER_STEPS as usize) as u64)
     }
 
     pub(super) fn stream_due(&mut self, id: StreamId) {

@@ -18,7 +18,7 @@ use crate::time::{Micros, SECOND, Time};
 const MOST_HEIRS: usize = 3;
 /// One miss may be a lost message, or gossip that is late.
 const MOST_MISSES: u32 = 2;
-/// An heir's veto is this short, so that the owner soon learns if the start has failed.
+/// An heir's veto holds for at most this many windows, so that the owner soon learns if the start has failed.
 const HOLD_WINDOWS: u64 = 4;
 /// A last copy that has run, or come up, this lately counts as in use.
 const IN_USE_US: Micros = 60 * SECOND;
@@ -29,7 +29,7 @@ const MOST_SUCCESSIONS: usize = 256;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Succession {
-    /// It is in use or under `min_warm`. Otherwise it is an idle last copy.
+    /// The container is in use or under `min_warm`. Otherwise it is an idle last copy.
     is_needed: bool,
     heir: Option<Heir>,
     declined: BTreeSet<NodeId>,
@@ -98,7 +98,7 @@ impl Node {
         self.actions.get(name).is_some_and(|action| action.containers.iter().any(|n| self.successions.contains_key(n)))
     }
 
-    /// Idle containers that the node's next epoch adopts need no successor.
+    /// Chooses the containers that get a successor. Idle ones that the node's next epoch adopts need none.
     pub(super) fn plan_successors(&mut self, deadline_us: Micros) {
         let plan = |(number, container): (u64, &Container)| {
             let action = self.actions.get(&container.action).filter(|action| action.trial.is_none())?;

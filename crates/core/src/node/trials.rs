@@ -24,13 +24,13 @@ const LOOK_EVERY_US: Micros = 100 * MS;
 const HOLD_US: Micros = 40 * SECOND;
 /// The container waits longer for the copy of a bundle, as if that went at this rate.
 const COPY_BYTES_PER_US: u64 = 10;
-/// Of one deployment.
+/// The most containers in use that get a successor in one deployment.
 const MOST_SUCCESSORS: usize = 256;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Trial {
     Open,
-    /// Its container has started, and is not replaced.
+    /// The trial's container has started, and is not replaced.
     Passed,
 }
 
@@ -186,7 +186,7 @@ impl Node {
         }
     }
 
-    /// Code that still loads is not waited for.
+    /// Ends a trial and its containers. Code that still loads is not waited for.
     pub(super) fn end_trial(&mut self, trial: &ActionId) {
         self.trials.end(trial);
         self.end_action(trial);

@@ -3,6 +3,8 @@
 //! Shares are max-min fair in the memory of busy containers. The claim of whoever holds least goes first. A container
 //! whose holder has more *gives way* to it at the end of a run, even with a backlog. Where there are fewer containers
 //! than actions that want one, they rotate, and each keeps its container for a *turn*.
+//!
+//! `views::memory` computes who owes a turn to whom. This file opens and withdraws the rounds for it.
 
 use super::Node;
 use super::views::Usage;

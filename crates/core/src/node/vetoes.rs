@@ -5,7 +5,7 @@ use crate::container::Container;
 use crate::history::Fact;
 use crate::ids::{ActionHash, ContainerId, IntentId};
 use crate::output::{Event, IntentKind, IntentNotice, Output};
-use crate::policy::{Foresight, Veto, VetoReason, VetoView};
+use crate::policy::{Foresight, MOST_SILENT_GAPS, Veto, VetoReason, VetoView};
 use crate::time::Micros;
 
 impl Node {
@@ -110,8 +110,9 @@ impl Node {
         let observed =
             foreseen.and_then(|a| estimates.gap(&a.spec.action)).map(|(gap, last)| (gap, self.now.since(last)));
         // Other callers may come before the schedule does.
-        let is_sooner =
-            |(gap, since): &(Micros, Micros)| scheduled.is_none_or(|(left, _)| *gap < left && *since <= 4 * gap);
+        let is_sooner = |(gap, since): &(Micros, Micros)| {
+            scheduled.is_none_or(|(left, _)| *gap < left && *since <= MOST_SILENT_GAPS * gap)
+        };
         VetoView {
             queued: action.map_or(0, |a| a.queue.len() as u32),
             leased,

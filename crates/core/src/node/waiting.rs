@@ -10,6 +10,9 @@ use crate::parts::claims::Outlook;
 use crate::parts::request_dedup::Answer;
 use crate::time::Micros;
 
+/// An action's runs count as short if this many of them fit into its start time.
+const SHORT_RUNS_PER_START: u64 = 3;
+
 impl Node {
     pub(super) fn wait_for_slot(&mut self, reserve: Reserve) {
         let name = reserve.action.clone();
@@ -161,7 +164,11 @@ impl Node {
     /// line moves on meanwhile: whoever stays in it can't use them.
     fn slots_sent_away(&self, action: &Action, service_us: Micros) -> u32 {
         let starting = action.sent_away.iter().filter(|until| self.now < **until).count() as u32;
-        if service_us <= self.costs().start_us(action) / 3 { starting * action.spec.concurrency } else { 0 }
+        if service_us <= self.costs().start_us(action) / SHORT_RUNS_PER_START {
+            starting * action.spec.concurrency
+        } else {
+            0
+        }
     }
 
     /// Counts on a denied peer's container for as long as its start takes. Otherwise all who are one too many would be

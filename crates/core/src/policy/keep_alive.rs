@@ -4,6 +4,11 @@ use std::fmt::Debug;
 
 use crate::time::Micros;
 
+/// A spare copy's start counts as that of the last copy divided by this.
+const SPARE_COST_DIVISOR: u64 = 4;
+/// A spare copy stays paused for the idle timeout divided by this.
+const SPARE_TIMEOUT_DIVISOR: u64 = 2;
+
 /// Decides how much a warm container is worth, and how long a paused one is kept while memory suffices. When memory is
 /// short, the lowest value is evicted first.
 pub trait KeepAlive: Debug + Send + Sync {
@@ -16,7 +21,7 @@ pub trait KeepAlive: Debug + Send + Sync {
 
 #[derive(Debug, Clone, Copy)]
 pub struct KeepView {
-    /// Runs since it began.
+    /// Runs since the container started.
     pub runs: u64,
     /// What a start would cost beyond a warm run.
     pub start_us: Micros,
@@ -34,12 +39,12 @@ pub struct GreedyDual;
 
 impl KeepAlive for GreedyDual {
     fn value(&self, view: &KeepView) -> u64 {
-        let cost = if view.last_copy { view.start_us } else { view.start_us / 4 };
+        let cost = if view.last_copy { view.start_us } else { view.start_us / SPARE_COST_DIVISOR };
         view.clock.saturating_add(view.runs.max(1).saturating_mul(cost) / view.memory_mb.max(1))
     }
 
     fn keep_paused(&self, view: &KeepView, idle_timeout_us: Micros) -> Micros {
-        if view.last_copy { idle_timeout_us } else { idle_timeout_us / 2 }
+        if view.last_copy { idle_timeout_us } else { idle_timeout_us / SPARE_TIMEOUT_DIVISOR }
     }
 }
 

@@ -4,15 +4,24 @@ use std::fmt::Debug;
 
 use crate::time::{MS, Micros};
 
+/// How long a veto for work on the way holds.
 const WORK_HOLD_US: Micros = 10_000 * MS;
 /// Memory that nobody needs is held for so many times as long as the start that this saves.
 pub(crate) const STARTS_HELD: u64 = 1_000;
+/// Another call is expected until none has come for this many mean gaps between calls.
+pub(crate) const MOST_SILENT_GAPS: u64 = 4;
+/// Another call is expected for at least this long after the last one.
+const LEAST_SILENCE_US: Micros = 100 * MS;
+/// A veto for recent calls holds for this many mean gaps between them.
+const GAPS_HELD: u64 = 2;
+/// The shortest hold of a veto for recent calls.
+const LEAST_HOLD_US: Micros = 500 * MS;
 
 /// Whether this node objects to an owner's intent, and for how long it needs the container.
 pub trait VetoPolicy: Debug + Send + Sync {
     fn hold(&self, view: &VetoView) -> Option<Micros>;
 
-    /// What the node asks. A policy implements it to see more than the view, or to name its reasons.
+    /// The method that the node calls. A policy implements it to see more than the view, or to name its reasons.
     fn judge(&self, view: &VetoView, _: &Foresight) -> Option<Veto> {
         self.hold(view).map(|hold_us| Veto { hold_us, reason: VetoReason::Policy })
     }
@@ -34,7 +43,7 @@ pub enum VetoReason {
     Tick,
     Retry,
     Sequence,
-    /// Its own copy is about to go as well.
+    /// The peer's own copy is about to go as well.
     LastCopy,
     Successor,
     RecentCalls,
@@ -155,9 +164,10 @@ impl VetoPolicy for DemandVeto {
             return None;
         }
         let (gap, since_last) = view.gap?;
-        let expected_soon = gap <= view.max_hold_us && since_last <= gap.saturating_mul(4).max(100 * MS);
+        let expected_soon =
+            gap <= view.max_hold_us && since_last <= gap.saturating_mul(MOST_SILENT_GAPS).max(LEAST_SILENCE_US);
         let pays = holding_pays(gap, view.start_us);
-        (expected_soon && pays).then(|| gap.saturating_mul(2).max(500 * MS).min(view.max_hold_us))
+        (expected_soon && pays).then(|| gap.saturating_mul(GAPS_HELD).max(LEAST_HOLD_US).min(view.max_hold_us))
     }
 }
 

@@ -12,6 +12,10 @@ use crate::time::{Micros, SECOND, Time};
 
 /// A run is assumed to read so much from a sound swap in the time of a slow start.
 const READ_MB: u64 = 50;
+/// A start, pause or resume is overdue after this many times the action's start time.
+const OVERDUE_STARTS: u64 = 4;
+/// No start is overdue sooner than this.
+const LEAST_OVERDUE_US: Micros = 2 * SECOND;
 
 #[derive(Clone, Copy)]
 pub(in crate::node) struct Costs<'n> {
@@ -125,5 +129,5 @@ impl Costs<'_> {
 
 /// When to stop counting on a start, pause or resume. On a busy machine each may take several times its estimate.
 pub(in crate::node) fn overdue_after(start_us: Micros) -> Micros {
-    start_us.saturating_mul(4).max(2 * SECOND)
+    start_us.saturating_mul(OVERDUE_STARTS).max(LEAST_OVERDUE_US)
 }

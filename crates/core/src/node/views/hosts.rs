@@ -17,7 +17,7 @@ use crate::placement::{Profile, Wishes};
 use crate::quota::Quotas;
 use crate::time::{Micros, SECOND};
 
-/// About a gigabit link.
+/// The assumed speed of a fetch: about a gigabit link.
 const BYTES_PER_US: u64 = 100;
 /// How much longer than usual a call waits for starts that fetch code.
 pub(in crate::node) const LONGEST_FETCH_US: Micros = 3_600 * SECOND;

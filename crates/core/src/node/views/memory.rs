@@ -22,6 +22,16 @@ use crate::policy::KeepAlive;
 use crate::quota::Quotas;
 use crate::time::{Micros, SECOND, Time};
 
+/// To spare this many paused containers beyond the first, a claim waits for as long as its own start takes.
+/// Without such a wait, each burst would empty the pool (decision 0021).
+const VICTIMS_PER_START: u64 = 8;
+/// To spare paused containers, a claim waits for at most `max_memory_wait` divided by this.
+const SPARE_PAUSED_DIVISOR: u64 = 10;
+/// To spare sleepers, a claim waits for `max_memory_wait` divided by this.
+const SPARE_SLEEPERS_DIVISOR: u64 = 2;
+/// A program that takes this long to exit counts as busy.
+const SLOW_EXIT_US: Micros = SECOND;
+
 #[derive(Clone, Copy)]
 pub(in crate::node) struct Memory<'n> {
     pub(in crate::node) id: &'n NodeId,
@@ -56,11 +66,11 @@ pub(in crate::node) enum Usage {
 #[derive(Debug, Clone, Copy)]
 pub(in crate::node) struct Survey {
     pub(in crate::node) free_mb: u64,
-    /// When the pauses and removals under way have ended.
+    /// Free when the pauses and removals under way have ended.
     pub(in crate::node) coming_mb: u64,
-    /// When all idle containers are paused too.
+    /// Free when all idle containers are paused too.
     pub(in crate::node) ready_mb: u64,
-    /// When all containers but the busy ones are removed.
+    /// Free when all containers but the busy ones are removed.
     pub(in crate::node) unused_mb: u64,
 }
 
@@ -80,7 +90,7 @@ impl<'n> Memory<'n> {
         }
     }
 
-    /// Includes what stem cells hold.
+    /// The memory that no container is charged. What stem cells hold counts as free, unless they are stuck.
     pub(in crate::node) fn free_mb(&self) -> u64 {
         self.cfg.memory_mb.saturating_sub(self.pool.charged_mb() + self.cells.stuck_mb(self.now))
     }
@@ -113,7 +123,7 @@ impl<'n> Memory<'n> {
         let going = intent.filter(|intent| container.unused() && (intent.urgent() || intent.awaits_engine));
         match (container.state(), going) {
             // Claims make other room rather than wait for a program that is slow to end.
-            _ if container.is_exiting(self.now) && self.now.since(container.since) >= SECOND => Usage::Busy,
+            _ if container.is_exiting(self.now) && self.now.since(container.since) >= SLOW_EXIT_US => Usage::Busy,
             (Lifecycle::Removing, _) if !container.is_stuck(self.now) => Usage::Leaving(container.charge_mb),
             (Lifecycle::Pausing, _) if self.costs.is_under_way(container) => {
                 Usage::Leaving(container.frees_mb(IntentKind::Pause))
@@ -163,13 +173,14 @@ impl<'n> Memory<'n> {
         let more_victims = (short_mb - 1).checked_div(self.pool.mean_paused_mb()).unwrap_or(0);
         // A call that will start cold is slow enough already.
         let least_us = if self.resumable(action).next().is_some() { self.cfg.urgent_window_us } else { 0 };
-        let price_us = least_us + more_victims * start_us / 8;
+        let price_us = least_us + more_victims * start_us / VICTIMS_PER_START;
         // The little that a sleeper holds is not worth its start, while any run may end.
         let spares_sleepers =
             total_mb + pinned_mb + self.sleepers_mb() > survey.unused_mb && survey.unused_mb < self.cfg.memory_mb;
-        let patience_us = match spares_sleepers {
-            true => self.cfg.max_memory_wait_us / 2,
-            false => price_us.min(self.cfg.max_memory_wait_us / 10),
+        let patience_us = if spares_sleepers {
+            self.cfg.max_memory_wait_us / SPARE_SLEEPERS_DIVISOR
+        } else {
+            price_us.min(self.cfg.max_memory_wait_us / SPARE_PAUSED_DIVISOR)
         };
         let left_us = (claim.asked_at + patience_us).since(self.now);
         // The claims ahead will run in the same memory, one after the other.

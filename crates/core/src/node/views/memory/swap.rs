@@ -54,15 +54,18 @@ impl Memory<'_> {
         })
     }
 
-    /// Sleeps for which no call waits go one at a time.
+    /// Whether a page-out is under way or proposed. Sleeps for which no call waits go one at a time.
     pub(in crate::node) fn pages_out(&self) -> bool {
         self.pool.active().any(|(_, c)| c.sleep.stage == Stage::PagingOut || c.intends(IntentKind::Sleep))
     }
 
     /// Whether a call may still wait for the container's memory.
     pub(in crate::node) fn pages_out_in_time(&self, container: &Container) -> bool {
-        let wait_us = self.cfg.max_memory_wait_us;
-        let patience_us = || (self.costs.read_us(container.sleep.swap_mb) / 2).clamp(wait_us * 2 / 5, 2 * wait_us);
+        let patience_us = || {
+            let least_us = self.cfg.max_memory_wait_us * 2 / 5;
+            let most_us = 2 * self.cfg.max_memory_wait_us;
+            (self.costs.read_us(container.sleep.swap_mb) / 2).clamp(least_us, most_us)
+        };
         container.sleep.stage == Stage::PagingOut
             && container.sleep.call.is_some_and(|call| self.now.since(call.began) < patience_us())
     }

@@ -14,7 +14,7 @@ use crate::time::{Micros, Time};
 pub(in crate::node) struct Holdings {
     actions: BTreeMap<ActionId, u64>,
     namespaces: BTreeMap<String, u64>,
-    /// Of the namespaces that have one.
+    /// The weights of the namespaces that have one.
     weights: BTreeMap<String, u64>,
 }
 

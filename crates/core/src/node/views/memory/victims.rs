@@ -130,7 +130,8 @@ impl<'n> Memory<'n> {
         earned_us.min(self.cfg.longest_idle_us).max(self.cfg.idle_timeout_us)
     }
 
-    /// Such a container never idles out, and is the last to be removed for memory.
+    /// Whether `min_warm` or an expected call keeps the container. It then never idles out, and is
+    /// the last to be removed for memory.
     pub(in crate::node) fn is_kept_warm(&self, number: u64) -> bool {
         let action = self.pool.get(number).and_then(|container| self.actions.get(&container.action));
         action.is_some_and(|a| {
