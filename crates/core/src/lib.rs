@@ -46,7 +46,7 @@
 //! | [`gossiped`] | adverts and intents as gossip carries them |
 //! | [`estimates`], [`price`], [`policy`] | measured figures, and the decisions that users may replace |
 //! | [`history`] | what happened, as nodes tell it, and the invariants that judge it |
-//! | [`service`] | the bound on streams, and when a server is probed again |
+//! | [`service`] | the bound on streams, and when a server's readiness is checked again |
 //! | [`cause`] | why a call was cold or refused |
 //! | [`quota`], [`placement`], [`usage`] | limits in the whole mesh; labels of nodes; who used what |
 //! | [`api_keys`] | API keys and their rights |

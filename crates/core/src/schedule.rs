@@ -7,7 +7,7 @@
 //! | `tally` | what became of the ticks |
 //! | `record_search` | how long the outcome of an inherited tick is sought |
 //! | `stray` | whether a tick may run at a node that has lost its cursor |
-//! | `custody` | which node has a cursor, and when a claimed tick may run |
+//! | `custody` | which node has a cursor, and when a booked tick may run |
 //!
 //! Times are Unix milliseconds by the clock of the node that has the cursor. No clock takes part in "at most once".
 

@@ -14,7 +14,7 @@ pub struct Seats {
     held: BTreeMap<String, usize>,
 }
 
-/// The requests to one container that have timed out since its last response or probe.
+/// The requests to one container that have timed out since its last response or readiness check.
 #[derive(Debug, Default)]
 pub struct Timeouts(u32);
 
@@ -42,7 +42,7 @@ impl Seats {
 }
 
 impl Timeouts {
-    /// Counts one, and returns whether the readiness probe is to be repeated now.
+    /// Counts one, and returns whether the readiness check is to be repeated now.
     pub fn add(&mut self) -> bool {
         self.0 = self.0.saturating_add(1);
         self.0 == MOST_TIMEOUTS

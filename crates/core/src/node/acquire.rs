@@ -3,7 +3,7 @@
 
 use super::choice::{Choice, Ways, choose};
 use super::home::HomeStep;
-use super::reserve::{MOST_PROBES, MOST_STARTERS};
+use super::reserve::{MOST_FREE_SLOT_ASKS, MOST_STARTERS};
 use super::{Action, Node, Timer};
 use crate::ids::{ActionId, NodeId};
 use crate::output::{Fit, Refusal};
@@ -198,7 +198,7 @@ impl Node {
         action.decide_armed = false;
         // The head of the queue may ask again. Its last denial gave a start here the chance to win.
         let head = action.queue.values().next().and_then(|id| self.backlog.search_mut(*id));
-        if let Some(head) = head.filter(|head| head.denials >= MOST_PROBES) {
+        if let Some(head) = head.filter(|head| head.denials >= MOST_FREE_SLOT_ASKS) {
             head.denials = 0;
         }
         self.sample_backlog(name);

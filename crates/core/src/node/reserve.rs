@@ -16,10 +16,10 @@ use crate::parts::peer_view::Peer;
 use crate::parts::requests::OutReserve;
 use crate::time::{Micros, SECOND};
 
-/// Denials after which an activation stops probing.
-pub(super) const MOST_PROBES: u32 = 8;
+/// Denials after which an activation stops asking for a free slot.
+pub(super) const MOST_FREE_SLOT_ASKS: u32 = 8;
 /// Denials after which an activation also stops asking for a place in a line.
-const MOST_DENIALS: u32 = MOST_PROBES + 2;
+const MOST_DENIALS: u32 = MOST_FREE_SLOT_ASKS + 2;
 /// Peers that may fail to start a container for one activation.
 pub(super) const MOST_STARTERS: usize = 3;
 /// The most slots that one Reserve asks for.
@@ -33,7 +33,7 @@ const FIRST_BACKOFF_DIVISOR: u64 = 10;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Ask {
     /// A slot that is free now.
-    Probe,
+    FreeSlot,
     /// A place in the owner's line.
     Wait,
     /// A new container.
@@ -90,14 +90,14 @@ struct Terms {
 }
 
 impl Node {
-    /// The best Reserve that costs less than waiting: a probe, else a place in a line, else a start at a peer.
+    /// The best Reserve that costs less than waiting: a free slot, else a place in a line, else a start at a peer.
     pub(super) fn best_candidate(&mut self, name: &ActionId, supply: &Supply) -> Option<Candidate> {
         let draw = self.random(usize::MAX);
         let action = self.actions.get(name)?;
         let queued = action.queue.len() as u32;
         let pays = |c: &Candidate| match c.ask {
             // A slot that is free now is worth taking even while others are on their way.
-            Ask::Probe => c.cost < supply.wait_now_us(queued),
+            Ask::FreeSlot => c.cost < supply.wait_now_us(queued),
             Ask::Wait => c.cost < supply.wait_us(queued),
             Ask::Start => c.cost < self.demand_us(action, supply, supply.coming),
         };
@@ -105,7 +105,7 @@ impl Node {
         let asker = self.asker(action);
         let rank = |(peer, advert): (&NodeId, Advert)| {
             let candidate = self.candidate(action, asker?, peer, advert).filter(pays)?;
-            let promising = if candidate.ask == Ask::Probe { advert.free_bucket > 0 } else { advert.paused > 0 };
+            let promising = if candidate.ask == Ask::FreeSlot { advert.free_bucket > 0 } else { advert.paused > 0 };
             let rank = CandidateRank {
                 ask: candidate.ask,
                 awaits_slow_start: is_slow && !advert.has_copy(),
@@ -167,12 +167,15 @@ impl Node {
     ) -> Option<Candidate> {
         let start_us = self.costs().start_us(action);
         let longest_us = self.cfg().longest_wait_us();
-        let probes = || self.unanswered(action, peer).filter(|reserve| reserve.send.wait_us == 0);
-        let most_probes =
-            if advert.warm > 0 && asker.search.denials < MOST_PROBES { advert.free_at_least().max(1) } else { 0 };
-        let may_probe = probes().count() < most_probes as usize && self.may_ask(action, peer, Ask::Probe);
-        let Terms { ask, delay_us, wait_us, carries } = if may_probe {
-            Terms { ask: Ask::Probe, delay_us: 0, wait_us: 0, carries: true }
+        let free_slot_asks = || self.unanswered(action, peer).filter(|reserve| reserve.send.wait_us == 0);
+        let most_asks = if advert.warm > 0 && asker.search.denials < MOST_FREE_SLOT_ASKS {
+            advert.free_at_least().max(1)
+        } else {
+            0
+        };
+        let asks_free_slot = free_slot_asks().count() < most_asks as usize && self.may_ask(action, peer, Ask::FreeSlot);
+        let Terms { ask, delay_us, wait_us, carries } = if asks_free_slot {
+            Terms { ask: Ask::FreeSlot, delay_us: 0, wait_us: 0, carries: true }
         } else if !self.may_ask(action, peer, Ask::Wait) {
             return None;
         } else if advert.paused > 0 {
@@ -192,15 +195,18 @@ impl Node {
         } else {
             Terms { ask: Ask::Wait, delay_us: start_us / 2, wait_us: STARTS_IN_LINE * start_us, carries: false }
         };
-        // An unanswered probe is a floor for the round trip, so that a peer that hangs soon gets no more bodies.
-        let silence_us = probes().filter(|probe| self.left_at_once(probe)).map(|probe| self.now.since(probe.sent_at));
+        // An unanswered Reserve for a free slot is a floor for the round trip, so that a peer that hangs soon
+        // gets no more bodies.
+        let silence_us = free_slot_asks()
+            .filter(|reserve| self.left_at_once(reserve))
+            .map(|reserve| self.now.since(reserve.sent_at));
         let rtt_us = silence_us.fold(self.env.estimates.rtt(peer), Micros::max);
         // The home's advice is followed whatever the estimates say.
         let advised = advert.warm == 0 && action.lead.as_ref().is_some_and(|lead| lead.owner == *peer);
         let fetch_us = if advert.warm > 0 || advert.paused > 0 { 0 } else { self.hosts().fetch_us(peer, &action.spec) };
         let cost = fetch_us + if advised { 0 } else { rtt_us + delay_us };
         // A journaled body would end as indeterminate if the owner died while it waited in the line.
-        let carries = carries && (ask == Ask::Probe || !self.backlog.is_kept(id));
+        let carries = carries && (ask == Ask::FreeSlot || !self.backlog.is_kept(id));
         let run = (carries && asker.has_small_body).then_some(Attempt { activation: id, attempt: asker.attempt });
         Some(Candidate {
             peer: peer.clone(),
@@ -275,7 +281,7 @@ impl Node {
     /// A peer is left alone during its backoff, while an answer is overdue, and while the queue has a place in its line.
     fn may_ask(&self, action: &Action, peer: &NodeId, ask: Ask) -> bool {
         let blocks =
-            |reserve: &OutReserve| reserve.is_overdue(self.now) || (ask != Ask::Probe && reserve.run.is_none());
+            |reserve: &OutReserve| reserve.is_overdue(self.now) || (ask != Ask::FreeSlot && reserve.run.is_none());
         action.backoff.get(&(peer.clone(), ask)).is_none_or(|until| *until <= self.now)
             && !self.unanswered(action, peer).any(blocks)
     }
@@ -371,10 +377,10 @@ impl Node {
         let busy_us = waited_us.max(self.cfg().decide_interval_us / FIRST_BACKOFF_DIVISOR).min(news_us);
         let (asks, pause_us): (&[Ask], _) = match denial {
             Some(Denial::NoRoom) => (&[Ask::Start], news_us),
-            Some(Denial::NoContainer) => (&[Ask::Probe, Ask::Wait], busy_us),
-            Some(Denial::NoCapacity | Denial::Busy) if send.wait_us == 0 => (&[Ask::Probe], busy_us),
-            Some(Denial::NoCapacity | Denial::Busy) => (&[Ask::Probe, Ask::Wait], busy_us),
-            _ => (&[Ask::Probe, Ask::Wait, Ask::Start], news_us),
+            Some(Denial::NoContainer) => (&[Ask::FreeSlot, Ask::Wait], busy_us),
+            Some(Denial::NoCapacity | Denial::Busy) if send.wait_us == 0 => (&[Ask::FreeSlot], busy_us),
+            Some(Denial::NoCapacity | Denial::Busy) => (&[Ask::FreeSlot, Ask::Wait], busy_us),
+            _ => (&[Ask::FreeSlot, Ask::Wait, Ask::Start], news_us),
         };
         if send.start && !matches!(denial, None | Some(Denial::NoRoom | Denial::StillComing)) {
             self.backlog.change_searches(&action.queue, |search| search.failed_starters.extend([send.to.clone()]));

@@ -1,7 +1,7 @@
 //! How far a schedule has got.
 //!
 //! ```text
-//! due ─► queued ─► claimed ──(on both disks)──► running ──► success, failed, refused
+//! due ─► queued ─► booked ───(on both disks)──► running ──► success, failed, refused
 //!  │                  └─────(restart, takeover)────┴─► inherited ─► sought ─► as its record says, or indeterminate
 //!  └─► late, clock, overlap, changed
 //! ```
@@ -59,9 +59,11 @@ pub struct Cursor {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
 enum Stage {
-    Claimed,
+    /// The tick runs once this stage is on all its disks. Stored cursors spell it `claimed`.
+    #[cfg_attr(feature = "serde", serde(rename = "claimed"))]
+    Booked,
     Running,
-    /// Another incarnation claimed it, and may have run it.
+    /// Another incarnation booked it, and may have run it.
     Inherited,
     Sought,
 }
@@ -87,7 +89,7 @@ impl Cursor {
         self.due_ms
     }
 
-    /// The ticks that are claimed and have not ended.
+    /// The ticks that are booked and have not ended.
     pub fn open(&self) -> impl Iterator<Item = u64> {
         self.open.keys().copied()
     }
@@ -100,7 +102,7 @@ impl Cursor {
         self.queued.iter().copied()
     }
 
-    /// Claims, queues or skips the ticks up to now. `has_jumped` says that the clock has just been set ahead.
+    /// Books, queues or skips the ticks up to now. `has_jumped` says that the clock has just been set ahead.
     pub fn advance(&mut self, plan: &Plan<impl Timetable>, now_ms: u64, has_jumped: bool) {
         if std::mem::replace(&mut self.since_ms, plan.since_ms) != plan.since_ms {
             self.leave_timetable(plan.since_ms.min(now_ms));
@@ -121,7 +123,7 @@ impl Cursor {
         if let Some(&next) = self.queued.front()
             && self.open().all(|open| open > next && plan.policy.overlap == Overlap::Run)
         {
-            self.open.extend(self.queued.pop_front().map(|next| (next, Stage::Claimed)));
+            self.open.extend(self.queued.pop_front().map(|next| (next, Stage::Booked)));
         }
     }
 
@@ -144,13 +146,13 @@ impl Cursor {
         }
     }
 
-    /// The claimed ticks that may run, now that `durable` is on all its disks.
-    pub(super) fn take_claimed(&mut self, durable: &Self) -> Vec<u64> {
-        self.promote(Stage::Claimed, Stage::Running, |at_ms| durable.open.contains_key(&at_ms))
+    /// The booked ticks that may run, now that `durable` is on all its disks.
+    pub(super) fn take_booked(&mut self, durable: &Self) -> Vec<u64> {
+        self.promote(Stage::Booked, Stage::Running, |at_ms| durable.open.contains_key(&at_ms))
     }
 
     pub(super) fn inherited(mut self) -> Self {
-        let stage = if on(Mutation::InheritedTickFires) { Stage::Claimed } else { Stage::Inherited };
+        let stage = if on(Mutation::InheritedTickFires) { Stage::Booked } else { Stage::Inherited };
         self.open.values_mut().for_each(|own| *own = stage);
         self
     }
@@ -224,7 +226,7 @@ impl Cursor {
         // An inherited predecessor has most likely ended, so one tick may wait for that news.
         let is_busy = !self.queued.is_empty() || self.open.values().any(|stage| *stage == Stage::Running);
         match overlap {
-            Overlap::Run if self.open.len() < MOST_TICKS => drop(self.open.insert(at_ms, Stage::Claimed)),
+            Overlap::Run if self.open.len() < MOST_TICKS => drop(self.open.insert(at_ms, Stage::Booked)),
             Overlap::Queue if self.queued.len() < MOST_TICKS => self.queued.push_back(at_ms),
             Overlap::Skip if !is_busy => self.queued.push_back(at_ms),
             _ => self.tally.skip(Fate::Overlap, at_ms, at_ms, 1),

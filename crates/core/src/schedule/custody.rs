@@ -132,7 +132,7 @@ impl Custody {
         let mut ticks = Vec::new();
         for (id, stored) in batch.changes.iter().filter(|_| is_durable && batch.pair == self.pair) {
             if let Some((cursor, stored)) = self.own.get_mut(id).zip(stored.as_ref()) {
-                ticks.extend(cursor.take_claimed(stored).into_iter().map(|at_ms| (*id, at_ms)));
+                ticks.extend(cursor.take_booked(stored).into_iter().map(|at_ms| (*id, at_ms)));
             }
         }
         ticks

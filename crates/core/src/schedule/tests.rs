@@ -24,7 +24,7 @@ impl Rig {
 
     fn begin(&mut self, now: u64) -> Vec<u64> {
         self.cursor.advance(&self.plan, START + now * MINUTE, std::mem::take(&mut self.has_jumped));
-        self.cursor.take_claimed(&self.cursor.clone()).into_iter().map(minutes).collect()
+        self.cursor.take_booked(&self.cursor.clone()).into_iter().map(minutes).collect()
     }
 
     fn end(&mut self, tick: u64) {

@@ -173,7 +173,7 @@ fn no_member_can_exhaust_the_counter_of_renewals() {
 }
 
 #[test]
-fn a_rotation_replaces_a_gossip_key_that_claimed_the_highest_generation() {
+fn a_rotation_replaces_a_gossip_key_that_stated_the_highest_generation() {
     let gossip_key = GossipKey { ejections: 0, generation: u64::MAX, secret: [255; 32] };
     let misled = merged(mesh(), "c", TrustState { gossip_key, ..mesh() });
     let mut rotated = misled.clone();

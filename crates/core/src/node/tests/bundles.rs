@@ -31,10 +31,10 @@ fn fetching(rig: &mut Rig, container: u64, seconds: u64) -> Vec<Output> {
 
 #[test]
 fn a_node_that_lacks_a_bundle_leaves_the_first_start_and_the_trial_to_a_peer_that_has_it() {
-    let (mut rig, keepers) = lacking(Rig::new(), GIGABYTE);
-    assert!(keepers.contains(&rig.node.trial_nodes(&large())[0]));
+    let (mut rig, sources) = lacking(Rig::new(), GIGABYTE);
+    assert!(sources.contains(&rig.node.trial_nodes(&large())[0]));
     let out = rig.invoke(1, &large());
-    assert!(reserved(&out).is_some_and(|reserve| reserve.start && keepers.contains(&reserve.to)), "{out:?}");
+    assert!(reserved(&out).is_some_and(|reserve| reserve.start && sources.contains(&reserve.to)), "{out:?}");
     assert_eq!(starts(&out), 0);
 }
 
@@ -48,9 +48,9 @@ fn a_node_that_has_a_bundle_starts_and_tries_it_itself() {
 
 #[test]
 fn a_node_fetches_the_bundle_if_those_that_have_it_are_full() {
-    let (mut rig, keepers) = lacking(Rig::new(), GIGABYTE);
-    for keeper in keepers {
-        rig.step(facts(keeper.as_str(), Room::free(0)));
+    let (mut rig, sources) = lacking(Rig::new(), GIGABYTE);
+    for source in sources {
+        rig.step(facts(source.as_str(), Room::free(0)));
     }
     assert_eq!(starts(&[rig.invoke(1, &large()), rig.pass(SECOND)].concat()), 1);
 }
@@ -59,9 +59,9 @@ fn a_node_fetches_the_bundle_if_those_that_have_it_are_full() {
 fn a_successor_starts_where_the_bundle_is() {
     let mut rig = Rig::new();
     rig.warm_slowly(&large());
-    let (mut rig, keepers) = lacking(rig, 0);
+    let (mut rig, sources) = lacking(rig, 0);
     let out = rig.step(Input::DrainRequested { deadline_us: 30 * SECOND, force: false });
-    assert!(keepers.contains(pick!(out, Output::SendStartAhead { to, .. } => to).next().unwrap()));
+    assert!(sources.contains(pick!(out, Output::SendStartAhead { to, .. } => to).next().unwrap()));
 }
 
 #[test]

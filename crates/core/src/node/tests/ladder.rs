@@ -52,8 +52,8 @@ fn a_large_body_follows_its_grant() {
     assert_eq!((run.attempt.activation, run.fence), (ActivationId(1), fence));
 }
 
-/// The Reserves of one call until it starts a container, where twenty owners deny each: a probe after `rtt_us`, any
-/// other when its wait is over as well. Only `n7` advertises a free slot.
+/// The Reserves of one call until it starts a container, where twenty owners deny each: one for a free slot
+/// after `rtt_us`, any other when its wait is over as well. Only `n7` advertises a free slot.
 fn denied_everywhere(rtt_us: Micros) -> Vec<SendReserve> {
     let (mut rig, spec) = (Rig::new(), spec(1));
     for peer in (2..22).map(|n| format!("n{n}")) {
@@ -72,11 +72,11 @@ fn denied_everywhere(rtt_us: Micros) -> Vec<SendReserve> {
 }
 
 #[test]
-fn an_activation_probes_eight_owners_then_waits_in_one_line_then_starts_a_container() {
+fn an_activation_asks_eight_owners_for_a_free_slot_then_waits_in_one_line_then_starts_a_container() {
     let asked = denied_everywhere(MS);
     assert_eq!(asked[0].to.as_str(), "n7");
-    let probed: BTreeSet<_> = asked.iter().take_while(|reserve| reserve.wait_us == 0).map(|r| &r.to).collect();
-    assert_eq!((probed.len(), asked.len()), (8, 9));
+    let owners: BTreeSet<_> = asked.iter().take_while(|reserve| reserve.wait_us == 0).map(|r| &r.to).collect();
+    assert_eq!((owners.len(), asked.len()), (8, 9));
 }
 
 #[test]
@@ -154,7 +154,7 @@ fn a_node_short_of_memory_asks_a_peer_with_room_to_start_one() {
 }
 
 #[test]
-fn no_more_probes_are_under_way_than_a_peer_advertises_free_slots() {
+fn no_more_free_slots_are_asked_for_at_once_than_a_peer_advertises() {
     let (mut rig, spec) = Rig::new().beside(spec(1), Advert { free_bucket: 2, ..FREE });
     assert!(reserved(&rig.invoke(1, &spec)).is_some());
     assert!(reserved(&rig.invoke(2, &spec)).is_some());
