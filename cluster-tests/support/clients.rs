@@ -3,9 +3,9 @@
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::thread;
 
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::api::{Answer, Api, action_path, blocking, lacked_docker, text};
@@ -49,13 +49,13 @@ impl Clients {
             for number in 1..=mesh.agents.len() {
                 stop(mesh.agent(number));
                 mesh.rejoin(number);
-                clients.nodes.lock().unwrap()[number - 1] = *mesh[number];
+                clients.nodes.lock()[number - 1] = *mesh[number];
                 until("the node is ready", || mesh[number].get("/readyz").status == 200);
                 mesh.await_all_live();
                 clients.go_on();
             }
         });
-        clients.answered.into_inner().unwrap()
+        clients.answered.into_inner()
     }
 
     /// Drains the first node and expects a complete drain. One client keeps up to `backlog` non-blocking calls waiting
@@ -74,7 +74,7 @@ impl Clients {
         };
         under_load(CLIENTS, call, || {
             until("calls are served and accepted", || {
-                let answered = clients.answered.lock().unwrap();
+                let answered = clients.answered.lock();
                 answered.ran.len() > 20 && answered.accepted.len() > backlog + 20
             });
             let drained = mesh[1].cli(&["drain", "--deadline", "60s", "-o", "json"]);
@@ -83,12 +83,12 @@ impl Clients {
             clients.go_on();
         });
         assert!(mesh[1].containers().is_empty() && mesh[1].status()["owed"] == 0);
-        clients.answered.into_inner().unwrap()
+        clients.answered.into_inner()
     }
 
     #[track_caller]
     fn go_on(&self) {
-        let served = || self.answered.lock().unwrap().ran.len();
+        let served = || self.answered.lock().ran.len();
         let from = served();
         until("calls are served", || served() > from + 10);
     }
@@ -96,18 +96,18 @@ impl Clients {
     fn run(&self, action: &str, params: &Value) {
         let (_, answer) = self.taken(&blocking(action), params);
         answer.expect(200);
-        self.answered.lock().unwrap().ran.push(answer.into_ran());
+        self.answered.lock().ran.push(answer.into_ran());
     }
 
     fn note_accepted(&self, node: usize, answer: &Answer) {
         let id = text(&answer.expect(202), "activationId");
-        self.answered.lock().unwrap().accepted.push((node, id));
+        self.answered.lock().accepted.push((node, id));
     }
 
     /// Tries nodes until one takes the call. Returns that node's number and response.
     fn taken(&self, path: &str, params: &Value) -> (usize, Answer) {
         soon("some node takes it", || {
-            let nodes = self.nodes.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let nodes = self.nodes.lock().clone();
             let at = self.turn.fetch_add(1, Ordering::Relaxed) % nodes.len();
             match nodes[at].try_call("POST", path, params.to_string().as_bytes()) {
                 Ok(answer) if asks_for_retry(&answer) => None,

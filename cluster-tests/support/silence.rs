@@ -2,9 +2,10 @@
 
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use parking_lot::{Mutex, MutexGuard};
 
 pub(crate) const SOCKET: &str = "/var/run/docker.sock";
 const ASK_EVERY: Duration = Duration::from_millis(100);
@@ -71,5 +72,5 @@ fn now_ms() -> u64 {
 }
 
 fn heard() -> MutexGuard<'static, Option<Heard>> {
-    HEARD.lock().unwrap_or_else(PoisonError::into_inner)
+    HEARD.lock()
 }

@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -18,6 +17,7 @@ use embermesh_node::config::{DockerSection, EngineKind};
 use embermesh_types::mesh_api::{Members, Status};
 use futures::future::join_all;
 use nix::sys::signal::Signal;
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -189,7 +189,7 @@ async fn observe<T: Testbed>(
         }
         Err(_) => {
             run.not_healed = unhealthy_nodes(mesh).await;
-            let unserved = unserved.into_inner().unwrap_or_else(PoisonError::into_inner).into_iter();
+            let unserved = unserved.into_inner().into_iter();
             let node = |at: usize| mesh.nodes[at].id.as_str();
             run.not_healed.extend(unserved.map(|(at, action)| {
                 format!("no call of {} succeeds at {}", scenario.workload.actions[action].name, node(at))
@@ -269,7 +269,7 @@ fn note_failure(run: &mut Run, what: &str, error: &ClientError) {
 
 /// Waits until every node has served every action. `unserved` holds the pairs of them that have not succeeded yet.
 async fn serve_all(scenario: &Scenario, caller: &TrafficHandle, unserved: &Mutex<BTreeSet<(usize, usize)>>) {
-    let unserved = || unserved.lock().unwrap_or_else(PoisonError::into_inner);
+    let unserved = || unserved.lock();
     unserved().extend(load::probes(scenario));
     let probes: Vec<(usize, usize)> = unserved().iter().copied().collect();
     let served = probes.into_iter().map(async |(at, action)| {

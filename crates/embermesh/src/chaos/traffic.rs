@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
@@ -14,6 +14,7 @@ use embermesh_chaos::scenario::{Action, Scenario};
 use embermesh_chaos::stream::Script;
 use embermesh_types::mesh_api::Containers;
 use hyper::{Method, StatusCode};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
@@ -212,7 +213,7 @@ impl TrafficHandle {
             .send(Call { ms, blocking: false, ..Call::probe(node, action) }, json!({"pad": "x".repeat(bytes)}))
             .await;
         let refusal = (request.outcome == Outcome::Refused).then(|| request.said.clone());
-        self.shared.done.lock().unwrap_or_else(PoisonError::into_inner).push(request);
+        self.shared.done.lock().push(request);
         refusal
     }
 
@@ -251,13 +252,13 @@ impl TrafficHandle {
 
     /// The activations that were accepted with a 202, and whose callers saw no record.
     pub(super) fn unrecorded(&self) -> BTreeSet<String> {
-        let done = self.shared.done.lock().unwrap_or_else(PoisonError::into_inner);
+        let done = self.shared.done.lock();
         let unseen = done.iter().filter(|request| request.outcome == Outcome::Accepted && request.seen.is_none());
         unseen.filter_map(|request| request.activation_id.clone()).collect()
     }
 
     pub(super) fn take_done(&self) -> Vec<Request> {
-        let mut done = std::mem::take(&mut *self.shared.done.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut done = std::mem::take(&mut *self.shared.done.lock());
         done.sort_by_key(|request| request.n);
         done
     }
@@ -271,7 +272,7 @@ impl Shared {
         if let (Outcome::Accepted, Some(activation)) = (request.outcome, &request.activation_id) {
             request.seen = self.first_record(call, activation).await;
         }
-        self.done.lock().unwrap_or_else(PoisonError::into_inner).push(request);
+        self.done.lock().push(request);
         is_served
     }
 
