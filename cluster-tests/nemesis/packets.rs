@@ -8,13 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::process::Stdio;
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use embermesh_host::rng::Rng;
 use nfq::{Message, Queue, Verdict};
 use nix::sched::{CloneFlags, setns};
+use parking_lot::{Condvar, Mutex};
 
 use crate::NODES;
 use crate::support::Network;
@@ -82,10 +83,10 @@ impl Packets {
         let watched = shared.clone();
         let thread = thread::spawn(move || {
             loop {
-                let mut state = watched.state.lock().unwrap();
+                let mut state = watched.state.lock();
                 // The queues are polled, and more often while a fault is active.
                 let idle = state.faults.is_empty() && nodes.iter().all(|at| at.held.is_empty());
-                state = watched.changed.wait_timeout(state, if idle { IDLE } else { TICK }).unwrap().0;
+                watched.changed.wait_for(&mut state, if idle { IDLE } else { TICK });
                 if state.stopped {
                     return Ok(());
                 }
@@ -100,7 +101,7 @@ impl Packets {
     /// Sends the packets of these links through the queues.
     pub(crate) fn impair(&self, network: &Network, fault: usize, impairment: Impairment, links: &[(usize, usize)]) {
         let new = Fault { impairment, links: links.to_vec(), counts: PacketCounts::default() };
-        self.shared.state.lock().unwrap().faults.insert(fault, new);
+        self.shared.state.lock().faults.insert(fault, new);
         self.shared.changed.notify_all();
         network.add_chains(fault, links, &format!("NFQUEUE --queue-num {QUEUE} --queue-bypass"));
     }
@@ -108,7 +109,7 @@ impl Packets {
     /// Ends the fault. Packets that are still held back pass when they are due.
     pub(crate) fn restore(&self, network: &Network, fault: usize) -> PacketCounts {
         network.remove_chains(fault);
-        let fault = self.shared.state.lock().unwrap().faults.remove(&fault);
+        let fault = self.shared.state.lock().faults.remove(&fault);
         fault.map_or_else(PacketCounts::default, |fault| fault.counts)
     }
 
@@ -123,7 +124,7 @@ impl Packets {
 
 impl Drop for Packets {
     fn drop(&mut self) {
-        self.shared.state.lock().unwrap_or_else(PoisonError::into_inner).stopped = true;
+        self.shared.state.lock().stopped = true;
         self.shared.changed.notify_all();
         if let Some(thread) = self.thread.take() {
             let ended = thread.join();

@@ -4,7 +4,7 @@
 //! the pair's *witness*. Each change of a journal entry is durable at the primary, then at the backup, and only then takes
 //! effect: the 202, the dispatch, the record ([`Replica`]).
 //!
-//! A pair ends with its first failure. Neither side can tell a dead partner from a broken link, so each *claims* the pair's
+//! A pair ends with its first failure. Neither side can tell a dead partner from a broken link, so each *bids* for the pair's
 //! entries, and write-once votes decide ([`Votes`]). The primary needs the vote of the witness or of the backup. The backup
 //! needs the witness's vote and its own. Both can't win, and no clock takes part in the decision.
 
@@ -78,19 +78,19 @@ impl Votes {
         self.may_vote(pair) || on(Mutation::CopyAfterVote)
     }
 
-    /// Answers a claim. The witness votes for the first claimant, and the backup yields unless it has won already.
-    pub fn on_claim(&mut self, pair: PairId, own: Role, claimant: Role) -> Option<&Vote> {
+    /// Answers a bid. The witness votes for the first bidder, and the backup yields unless it has won already.
+    pub fn on_bid(&mut self, pair: PairId, own: Role, bidder: Role) -> Option<&Vote> {
         if own == Role::Witness && on(Mutation::WitnessVotesTwice) {
             self.weight -= self.cast.remove(&pair).as_ref().map_or(0, Vote::weight);
         }
-        match (own, claimant) {
+        match (own, bidder) {
             (Role::Witness | Role::Backup, Role::Primary) => self.cast(pair, Vote::Primary),
             (Role::Witness, Role::Backup) => self.cast(pair, Vote::Backup(Arc::default())),
             _ => self.get(pair),
         }
     }
 
-    /// Takes another member's answer to this node's claim, and returns the verdict once there is one. `copies` are the
+    /// Takes another member's answer to this node's bid, and returns the verdict once there is one. `copies` are the
     /// entries of the pair that this node holds as its backup.
     pub fn on_vote(
         &mut self,
@@ -107,7 +107,7 @@ impl Votes {
         }
     }
 
-    /// The answer that a claimant assumes in a pair without a witness: there the backup's vote alone decides.
+    /// The answer that a bidder assumes in a pair without a witness: there the backup's vote alone decides.
     pub fn without_witness() -> (Role, Vote) {
         (Role::Witness, Vote::Backup(Arc::default()))
     }
@@ -142,7 +142,7 @@ impl Votes {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum PairState {
     Open,
-    /// The pair has ended, and this side claims its entries.
+    /// The pair has ended, and this side bids for its entries.
     Disputed,
     /// With this side's own durable vote.
     Decided(Vote),
@@ -207,11 +207,11 @@ mod tests {
     #[test]
     fn a_node_abstains_where_it_may_have_forgotten_its_vote() {
         let mut votes = Votes::default();
-        votes.on_claim(PairId(5), Role::Witness, Role::Primary);
+        votes.on_bid(PairId(5), Role::Witness, Role::Primary);
         let copies = (1..MOST_VOTE_WEIGHT as u128).map(ActivationId);
         votes.on_vote(PairId(7), Role::Backup, Votes::without_witness(), copies);
         assert_eq!(votes.trim(), [PairId(5)]);
-        assert_eq!(votes.on_claim(PairId(5), Role::Witness, Role::Backup), None);
+        assert_eq!(votes.on_bid(PairId(5), Role::Witness, Role::Backup), None);
         assert!(!votes.takes_copies(PairId(5)) && !votes.takes_copies(PairId(7)));
         assert!(votes.takes_copies(PairId(6)));
     }

@@ -199,9 +199,9 @@ impl State {
                 self.run(node, host.custody.on_stored(&batch, Role::Backup));
             }
             Move::Bids { pair, voter, is_answered } => {
-                let (side, held) = host.custody.claim(pair)?;
+                let (side, held) = host.custody.bid(pair)?;
                 let answer = match (0..self.hosts.len()).find(|other| self.role(pair, *other) == voter) {
-                    Some(other) => (voter, self.hosts[other].as_mut()?.votes.on_claim(pair, voter, side)?.clone()),
+                    Some(other) => (voter, self.hosts[other].as_mut()?.votes.on_bid(pair, voter, side)?.clone()),
                     None => Votes::without_witness(),
                 };
                 if is_answered && let Some(verdict) = host.votes.on_vote(pair, side, answer, held.into_iter()) {

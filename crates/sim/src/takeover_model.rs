@@ -233,7 +233,7 @@ impl State {
                 self.pairs[pair].bids[side as usize] = true;
             }
             Move::BidArrives { pair, side, voter } => {
-                self.member(pair, voter)?.votes.on_claim(id_of(pair), voter, side);
+                self.member(pair, voter)?.votes.on_bid(id_of(pair), voter, side);
             }
             Move::VoteArrives { pair, side, voter } => {
                 let vote = self.hosts[self.pairs[pair].members[voter as usize]].votes.get(id_of(pair))?.clone();

@@ -39,7 +39,7 @@ pub struct Custody {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Held {
     side: Role,
-    is_claimed: bool,
+    is_bid_for: bool,
     cursors: BTreeMap<CursorId, Cursor>,
 }
 
@@ -158,7 +158,7 @@ impl Custody {
     /// Whether this node takes a batch as the backup. It acknowledges it once the rows are on disk.
     pub fn on_batch(&mut self, Batch { pair, changes }: Batch, votes: &Votes) -> bool {
         let is_full = self.held.values().map(|held| held.cursors.len()).sum::<usize>() >= MOST_HELD;
-        if is_full || pair == self.pair || self.is_claimed(pair) || !votes.takes_copies(pair) {
+        if is_full || pair == self.pair || self.is_bid_for(pair) || !votes.takes_copies(pair) {
             return false;
         }
         for (id, cursor) in changes {
@@ -172,14 +172,14 @@ impl Custody {
         true
     }
 
-    pub fn is_claimed(&self, pair: PairId) -> bool {
-        self.held.get(&pair).is_some_and(|held| held.is_claimed)
+    pub fn is_bid_for(&self, pair: PairId) -> bool {
+        self.held.get(&pair).is_some_and(|held| held.is_bid_for)
     }
 
     /// Takes no further batch of the pair. Returns this node's side, and the cursors that its vote lists.
-    pub fn claim(&mut self, pair: PairId) -> Option<(Role, Vec<CursorId>)> {
+    pub fn bid(&mut self, pair: PairId) -> Option<(Role, Vec<CursorId>)> {
         let held = self.held.get_mut(&pair)?;
-        held.is_claimed = true;
+        held.is_bid_for = true;
         Some((held.side, held.cursors.keys().copied().collect()))
     }
 
@@ -197,7 +197,7 @@ impl Custody {
         &mut self
             .held
             .entry(pair)
-            .or_insert(Held { side, is_claimed: side == Role::Primary, cursors: BTreeMap::new() })
+            .or_insert(Held { side, is_bid_for: side == Role::Primary, cursors: BTreeMap::new() })
             .cursors
     }
 

@@ -12,8 +12,7 @@ use std::time::Duration;
 
 use embermesh_core::ActivationId;
 use embermesh_core::schedule::{
-    Birth, CursorId, Fate, Finding, Firing, LONGEST_PAUSE_US, Resumption, Search, Stray, Timetable as _,
-    tick_id,
+    Birth, CursorId, Fate, Finding, Firing, LONGEST_PAUSE_US, Resumption, Search, Stray, Timetable as _, tick_id,
 };
 use embermesh_store::ActivationRecord;
 use embermesh_types::json::Json;

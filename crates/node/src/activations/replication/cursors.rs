@@ -295,7 +295,7 @@ impl Cursors {
                     .get(&pair.id)
                     .is_some_and(|(_, heard)| heard.elapsed() >= self.settings().takeover_after);
                 is_silent && !self.replication.context.lifecycle().is_stopping()
-                    || state.custody.is_claimed(pair.id)
+                    || state.custody.is_bid_for(pair.id)
                     || self.replication.lock().votes.get(pair.id).is_some()
             };
             if has_ended {
@@ -307,7 +307,7 @@ impl Cursors {
     }
 
     async fn bid(&self, pair: &Pair) {
-        let Some((side, held)) = self.lock().custody.claim(pair.id) else { return };
+        let Some((side, held)) = self.lock().custody.bid(pair.id) else { return };
         let Some(vote) = self.replication.bid_once(pair, side, &held).await else { return };
         let won = self.change(|custody| custody.on_verdict(pair.id, &vote));
         if side == Role::Backup && !won.is_empty() {

@@ -68,7 +68,7 @@ impl Replication {
         let pair = wire::pair(bid.pair)?;
         let (own, bidder) = (pair.role_of(self.context.identity().folder())?, pair.role_of(FolderId(bid.claimant))?);
         check_journal(&self.journal)?;
-        let vote = self.vote(pair.id, |state| state.votes.on_claim(pair.id, own, bidder).cloned()).await;
+        let vote = self.vote(pair.id, |state| state.votes.on_bid(pair.id, own, bidder).cloned()).await;
         Ok(vote.as_ref().map(wire::vote_message).unwrap_or_default())
     }
 
