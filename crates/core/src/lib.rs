@@ -17,10 +17,12 @@
 //!    slot or the memory.
 //! 4. It says that a request was never sent, or a run never started, only if that is certain. The core then runs the
 //!    call elsewhere.
-//! 5. It reports peers with `PeerUp`, `PeerDown` and `PeerFacts`, and delivers each other `Send…`, `Answer…` and
-//!    `Publish…` as the peer's input of that name. Messages may be lost, late or repeated.
-//! 6. It keeps each call's body until the call's run has ended, or `Refuse` or `Indeterminate` names it. It keeps the
-//!    result of a peer's run for a repeated request, which the core joins to the first.
+//! 5. It reports peers with `PeerUp` and `PeerDown`, and regularly tells them [`Node::room`] and [`Node::draining`] as
+//!    `PeerFacts`. It carries the messages of the second table, which may be lost, late or repeated.
+//! 6. It keeps each call's body until the call has its result, or `Refuse` or `Indeterminate` names it: the core may
+//!    assign a call again. It keeps the result of a peer's run for a repeated request, which the core joins to the first.
+//! 7. It reports calls as `InvokeRequested`, a container's crash as `ContainerDied`, and new code as `ActionChanged` or
+//!    `ActionDeleted`.
 //!
 //! | [`Output`] | ends with the [`Input`] |
 //! | --- | --- |
@@ -30,8 +32,17 @@
 //! | `SendReserve` | `ReserveDenied`, `ReserveFailed`, or `ReserveGranted` and, if a call went along, `RunAnswered` |
 //! | `SendRun` | `RunAnswered` |
 //!
-//! Calls come in as `InvokeRequested`, and a container's crash as `ContainerDied`. The other inputs belong to features
-//! that a driver may leave out, such as limits, trials, drains, sleep and stem cells. An `Event` is only for people.
+//! | [`Output`] | reaches the peer as the [`Input`] |
+//! | --- | --- |
+//! | `SendReserve`, `SendRun`, `SendRelease`, `SendRecall`, `SendIntent`, `SendVeto`, `SendNotice`, `SendStartAhead` | `ReserveReceived`, `RunReceived`, and so on |
+//! | `AnswerReserve` | `ReserveGranted` or `ReserveDenied` |
+//! | `AnswerRun` | `RunAnswered`, once the run has ended or is refused |
+//! | `AnswerNotice` | `NoticeAnswered` |
+//! | `PublishAdvert` | `AdvertReceived` |
+//! | `PublishList`, `PublishPrices` | `ListReceived`, `PricesReceived`, with the page that the driver reads from the node |
+//!
+//! The rest belongs to features that a driver may leave out, such as limits, probes, trials, drains, sleep and stem
+//! cells. An `Event` is only for people.
 //!
 //! # Modules
 //!

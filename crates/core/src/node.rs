@@ -177,6 +177,7 @@ pub struct Node {
 const MOST_ROUNDS: usize = 10_000;
 
 /// The node's timers. An early or spurious timer is harmless, because each handler checks the state.
+/// Only `TrialHold` has to be disarmed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Timer {
     GiveUp(ActivationId),
@@ -586,6 +587,10 @@ impl Node {
         if let Some(at) = at {
             self.timers.remove(&(at, timer));
         }
+    }
+
+    fn disarm_all(&mut self, timer: &Timer) {
+        self.timers.retain(|(_, other)| other != timer);
     }
 
     fn emit(&mut self, output: Output) {

@@ -252,6 +252,8 @@ pub enum Cut {
 pub enum TrialLapse {
     #[error("the old revision's calls needed the room before the code had loaded")]
     RoomNeeded,
+    #[error("the node was drained or stopped before the code had loaded")]
+    NodeGoes,
     #[error("memory or the namespace's limits left no room for {:?}", Duration::from_micros(*within_us))]
     NoRoom { within_us: Micros },
     #[error("the container did not start within {:?}", Duration::from_micros(*within_us))]

@@ -73,7 +73,10 @@ impl Node {
             let asked = AskedAhead { containers, starts: starts + 1, at: self.now };
             Some(BetterHost { peer: name.clone(), rank, start_us, asked })
         });
-        better.max_by_key(|host| (host.rank, action.hash.weight(&host.peer)))
+        // Each of these peers has the code in time, so its fetch only breaks ties.
+        better.max_by_key(|host| {
+            (HostRank { fetch_us: Reverse(0), ..host.rank }, host.rank.fetch_us, action.hash.weight(&host.peer))
+        })
     }
 
     /// Has that peer start the next container. Returns whether there is one.

@@ -9,7 +9,7 @@ use super::{Action, Node, Timer};
 use crate::container::{Container, Lifecycle};
 use crate::history::Fact;
 use crate::ids::{ActionId, ActivationId};
-use crate::output::{Denial, DrainEnd, Event, Output, Refusal};
+use crate::output::{Denial, DrainEnd, Event, Output, Refusal, TrialLapse};
 use crate::time::{Micros, SECOND, Time};
 
 /// How long the engine and the disk may take after a kill before the drain reports what is left.
@@ -232,6 +232,7 @@ impl Node {
             forced.killed = killed;
         }
         for name in self.actions.keys().cloned().collect::<Vec<_>>() {
+            self.lapse_trial(&name, TrialLapse::NodeGoes);
             self.refuse_unpromised(&name);
             self.touch(&name);
         }

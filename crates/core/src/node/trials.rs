@@ -67,11 +67,13 @@ impl Node {
             .chain(own)
             .filter(|(name, profile, _)| profile.fits(wishes) && !self.hosts().shuns(name, spec))
             .collect();
-        nodes.sort_by_cached_key(|(name, _, room)| {
+        nodes.sort_by_cached_key(|(name, profile, room)| {
             let is_own = **name == self.id;
             // No call waits for a trial. Its code is here, and peers may get their copies of a bundle only afterwards.
             let is_near = is_own && !spec.constraints.bundles.is_empty();
-            let rank = HostRank { is_near, ..self.hosts().rank(name, spec, room.fit(spec.memory_mb)) };
+            // A trial waits for room, so its labels count in a full mesh too.
+            let preference = profile.preference(wishes);
+            let rank = HostRank { preference, is_near, ..self.hosts().rank(name, spec, room.fit(spec.memory_mb)) };
             Reverse((rank, is_own))
         });
         nodes.into_iter().map(|(name, ..)| name.clone()).collect()
@@ -178,17 +180,23 @@ impl Node {
             self.trials.missed(trial, self.now, self.cfg())
         };
         match lapse {
-            Some(lapse) => {
-                self.emit(Output::TrialLapsed { trial: trial.clone(), lapse });
-                self.end_trial(trial);
-            }
+            Some(lapse) => self.lapse_trial(trial, lapse),
             None => self.arm(self.now + LOOK_EVERY_US, Timer::Trial(trial.clone())),
+        }
+    }
+
+    /// Ends a trial that has not shown whether its code loads.
+    pub(super) fn lapse_trial(&mut self, trial: &ActionId, lapse: TrialLapse) {
+        if self.trials.has(trial) {
+            self.emit(Output::TrialLapsed { trial: trial.clone(), lapse });
+            self.end_trial(trial);
         }
     }
 
     /// Ends a trial and its containers. Code that still loads is not waited for.
     pub(super) fn end_trial(&mut self, trial: &ActionId) {
         self.trials.end(trial);
+        self.disarm_all(&Timer::TrialHold(trial.clone()));
         self.end_action(trial);
         let containers = self.actions.get(trial).into_iter().flat_map(|action| action.current(&self.pool));
         let loading = containers.filter(|(_, container)| container.state() == Lifecycle::Initializing);

@@ -47,7 +47,7 @@ impl Containers {
         let verdict = self.trials.add(&trial, entry)?;
         self.context.step(Input::TrialBegan { spec, containers });
         tokio::select! {
-            Ok(verdict) = verdict => verdict,
+            verdict = verdict => verdict.unwrap_or_else(|_| Err("the trial ended without a verdict".to_owned())),
             () = self.context.lifecycle().stopped() => {
                 self.context.step(Input::TrialCancelled { trial });
                 Err("the node is going down".to_owned())

@@ -115,7 +115,7 @@ fn after_a_wake_that_fails_the_call_gets_a_new_container_which_does_not_sleep() 
     let (mut pool, [f]) = (with_swap(4096), functions());
     pool.run(&f);
     pool.pass(2 * HOUR);
-    pool.rig.invoke(2, &f);
+    assert!(pool.rig.invoke(2, &f).contains(&Output::ResumeContainer { container: 1, is_wake: true }));
     let out = pool.step(Input::ResumeEnded { container: 1, ok: false });
     assert!(pool.rig.node.sleep_view().is_slow);
     assert_eq!((starts(&[out, pool.pass(SECOND)].concat()), pool.runs_of(&f)), (1, 1));

@@ -170,3 +170,34 @@ fn a_failed_start_ends_its_trial_unless_another_may_show_that_the_code_loads() {
         assert_eq!((blamed, has_ended(&out)), (ends.then_some(container), ends), "{failure:?} of {containers}");
     }
 }
+
+#[test]
+fn a_forced_drain_gives_a_loading_trial_its_verdict_at_once() {
+    let mut rig = Rig::new();
+    let container = started(&rig.step(Input::TrialBegan { spec: spec(1), containers: 1 })).unwrap();
+    rig.created(container);
+    rig.step(Input::DrainRequested { deadline_us: SECOND, force: true });
+    let out = rig.pass(SECOND);
+    assert_eq!(Vec::from_iter(pick!(out, Output::TrialLapsed { lapse, .. } => *lapse)), [TrialLapse::NodeGoes]);
+    assert!(has_ended(&out) && removes(&out, container), "{out:?}");
+}
+
+#[test]
+fn a_cancelled_trial_ends_only_once() {
+    let mut rig = Rig::new();
+    let (new, _) = trial(&mut rig, &spec(1));
+    assert!(has_ended(&rig.step(ended(&new))));
+    assert!(!has_ended(&rig.pass(600 * SECOND)));
+}
+
+#[test]
+fn in_a_full_mesh_a_trial_goes_to_the_preferred_node() {
+    let (mut rig, ..) = Rig::with(Config { memory_mb: 256, ..Config::default() }).with_run(spec(1));
+    let profile = Profile { memory_mb: 256, labels: ["ssd".to_owned()].into(), dedication: None, starts_ahead: true };
+    rig.peer("n2");
+    rig.step(Input::PeerProfile { peer: NodeId::new("n2"), epoch: Epoch(1), profile: Arc::new(profile) });
+    rig.step(facts("n2", Room { total_mb: 256, ..Room::default() }));
+    let mut new = newer(&spec(1));
+    Arc::make_mut(&mut new).constraints.prefer = vec!["ssd".to_owned()];
+    assert_eq!(rig.node.trial_nodes(&new), ["n2", "n1"].map(NodeId::new));
+}

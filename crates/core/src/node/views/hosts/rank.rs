@@ -1,5 +1,5 @@
-//! Where does a container start? At the host with the greatest [`HostRank`]. A caller only says which hosts it
-//! considers, and breaks ties.
+//! Where does a container start? At the host with the greatest [`HostRank`]. A caller says which hosts it
+//! considers, sets the fields that mean something else for its kind of start, and breaks ties.
 
 use std::cmp::{Ordering, Reverse};
 
@@ -44,7 +44,9 @@ impl Hosts<'_> {
 
     /// Whether the action prefers a peer into which it fits so to this node.
     pub(in crate::node) fn prefers(&self, peer: &NodeId, spec: &ActionSpec, fit: Fit) -> bool {
-        self.rank(peer, spec, fit).preference > self.profile.preference(self.wishes(spec))
+        let wishes = self.wishes(spec);
+        fit > Fit::Busy
+            && self.profile_of(peer).is_some_and(|it| it.preference(wishes) > self.profile.preference(wishes))
     }
 
     fn profile_of(&self, node: &NodeId) -> Option<&Profile> {
