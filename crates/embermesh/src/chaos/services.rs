@@ -7,6 +7,7 @@ use embermesh_chaos::evidence::Outcome;
 use embermesh_chaos::scenario::Action;
 use embermesh_chaos::stream::{Ending, Reader, Script, unserved};
 use embermesh_engine::service::Body;
+use embermesh_types::mesh_api::ServiceLog;
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
@@ -22,6 +23,7 @@ pub(crate) const COMMAND: &str = "__streams";
 /// A longer error page is not quoted.
 const MOST_ERROR_BYTES: usize = 64 << 10;
 const QUOTED_CHARS: usize = 500;
+const QUOTED_LINES: usize = 10;
 
 /// `embermesh __streams`. A path that is no script is a readiness probe.
 pub(crate) fn serve() -> ExitCode {
@@ -52,11 +54,19 @@ pub(super) async fn try_paths(client: &Client, action: &Action) -> anyhow::Resul
         let (outcome, said) = call(client, action, Script { n, ms: 0, reader: Reader::Reads }).await;
         ensure!(
             outcome == Outcome::Answered,
-            "the server `{}` fails before any fault, so check its `run`, `paths` and `memory_mb`: {said}",
-            action.name
+            "the server `{}` fails before any fault, so check its `run`, `paths` and `memory_mb`: {said}{}",
+            action.name,
+            last_lines(client, action).await
         );
     }
     Ok(())
+}
+
+/// What a server has printed last. The ingress shows none of it.
+async fn last_lines(client: &Client, action: &Action) -> String {
+    let answer = client.get(&format!("/mesh/v1/namespaces/{}/logs?service={}", action.namespace(), action.name)).await;
+    let ServiceLog { lines, .. } = answer.and_then(|answer| answer.parse()).unwrap_or_default();
+    lines[lines.len().saturating_sub(QUOTED_LINES)..].iter().map(|line| format!("\n  {}", line.text)).collect()
 }
 
 /// The ingress has another port after each start.
