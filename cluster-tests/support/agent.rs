@@ -196,7 +196,8 @@ impl Agent {
     #[track_caller]
     pub(crate) fn expect_clean_end(&mut self) {
         self.expect_end();
-        assert_eq!(self.container_folders(), Vec::<String>::new(), "{} left containers behind", self.id());
+        let left = self.container_folders();
+        assert!(left.is_empty(), "{} left {left:?} behind:\n{}", self.id(), self.log());
     }
 
     #[track_caller]
