@@ -133,7 +133,13 @@ fn a_backlog_that_outlasts_the_run_is_inconclusive_and_not_lost() {
 
 #[test]
 fn a_backlog_of_blocking_calls_after_a_fault_is_no_violation() {
-    let changes = [("workload.actions.1.ms", "[4000, 4000]"), ("workload.rate", "4"), ("workload.blocking", "1")];
+    let changes = [
+        ("workload.actions.1.ms", "[4000, 4000]"),
+        ("workload.rate", "4"),
+        ("workload.blocking", "1"),
+        ("faults.1.at", "8s"),
+        ("duration", "10s"),
+    ];
     let (_, Findings { checks, .. }) = play("lease-time", &changes);
     assert!(checks[0].is_inconclusive() && !checks.iter().any(Check::is_violated), "{:?}", checks[0]);
 }
@@ -179,7 +185,8 @@ fn the_figures_of_a_trace_of_three_calls_are_those_that_the_settings_give() {
         ("protocol.vetoes", "false"),
         ("protocol.pause_grace", "1200ms"),
         ("protocol.idle_timeout", "4s"),
-        ("faults.1.for", "4100ms"),
+        // A harmless fault, whose end times the probe.
+        ("faults", "[{kind = 'clock', at = '1s', for = '4100ms', nodes = ['n2'], ppm = 1}]"),
         ("duration", "6s"),
     ];
     let (_, Findings { figures, .. }) = play("late-veto", &changes);
