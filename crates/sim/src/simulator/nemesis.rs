@@ -179,9 +179,6 @@ impl Nemesis {
                     world.begin(node, async move |node| node.pause(&container).await.is_ok());
                 }
             }
-            (Kind::Update, _) if self.active.iter().any(|it| it.fault.kind == Kind::Disk && it.hit.contains(&node)) => {
-                return false;
-            }
             (Kind::Update, _) => {
                 for namespace in self.namespaces.clone() {
                     let name = fault.action.clone().unwrap_or_default();
@@ -189,6 +186,8 @@ impl Nemesis {
                         node.put_action(&namespace, &name, ActionChange::default(), None, true).await.is_ok()
                     });
                 }
+                // A node with a full disk refuses the update.
+                return !self.active.iter().any(|other| other.fault.kind == Kind::Disk && other.hit.contains(&node));
             }
             _ => {}
         }
