@@ -165,6 +165,9 @@ pub enum StoreError {
     Open { path: PathBuf, reason: String },
     #[error("the store failed to {what} ({reason}): check the disk, its free space and its permissions")]
     Failed { what: &'static str, reason: String },
+    /// The system's `EIO`.
+    #[error("the store failed to {what} ({reason}): check the disk")]
+    Disk { what: &'static str, reason: String },
     #[error("{what} in the store can't be read ({reason}): it was written by another version or is damaged")]
     Entry { what: String, reason: String },
 }

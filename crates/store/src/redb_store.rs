@@ -326,8 +326,13 @@ fn figure(meta: &impl ReadableTable<&'static str, u64>, key: &str) -> Result<u64
 fn failed<E: Into<redb::Error>>(what: &'static str) -> impl Fn(E) -> StoreError {
     move |error| match error.into() {
         redb::Error::Corrupted(reason) => StoreError::Damaged { reason },
+        redb::Error::Io(error) if is_eio(&error) => StoreError::Disk { what, reason: error.to_string() },
         error => StoreError::Failed { what, reason: error.to_string() },
     }
+}
+
+fn is_eio(error: &std::io::Error) -> bool {
+    error.raw_os_error() == Some(nix::errno::Errno::EIO as i32)
 }
 
 fn open_error(path: &Path, error: DatabaseError) -> StoreError {
@@ -340,6 +345,9 @@ fn open_error(path: &Path, error: DatabaseError) -> StoreError {
             if matches!(error.kind(), std::io::ErrorKind::InvalidData | std::io::ErrorKind::UnexpectedEof) =>
         {
             StoreError::Corrupt { path, reason: "it is cut short, or not a store".to_owned() }
+        }
+        DatabaseError::Storage(StorageError::Io(error)) if is_eio(&error) => {
+            StoreError::Disk { what: "open its file", reason: format!("{}: {error}", path.display()) }
         }
         DatabaseError::UpgradeRequired(found) => {
             StoreError::Open { path, reason: format!("its file format {found} is of another database version") }

@@ -150,7 +150,7 @@ impl<'a> Unpacker<'a> {
         match format {
             ArchiveFormat::Zip => self.zip(archive)?,
             ArchiveFormat::Tar => self.tar(&mut archive, MAX_HEADER_BYTES)?,
-            ArchiveFormat::TarGz => self.tar(&mut MultiGzDecoder::new(archive), MAX_HEADER_BYTES)?,
+            ArchiveFormat::TarGz => self.tar_gz(archive)?,
         }
         Ok(self.contents)
     }
@@ -203,9 +203,19 @@ impl<'a> Unpacker<'a> {
             }
             ration.set(header_bytes);
         }
-        // The checksum of gzip follows the last entry. Padding may follow that, and is no damage.
-        match io::copy(&mut archive.into_inner(), &mut io::sink()) {
-            Err(error) if self.root.is_none() && error.to_string().contains("checksum") => Err(error.into()),
+        Ok(())
+    }
+
+    fn tar_gz(&mut self, archive: impl Read) -> Result<(), UnpackError> {
+        let mut gzip = MultiGzDecoder::new(archive);
+        self.tar(&mut gzip, MAX_HEADER_BYTES)?;
+        // The checksum follows the last entry. Padding may follow that, which fails as a further header and is no damage.
+        match io::copy(&mut gzip.by_ref().take(MAX_HEADER_BYTES), &mut io::sink()) {
+            Err(error)
+                if self.root.is_none() && error.kind() == io::ErrorKind::InvalidInput && gzip.header().is_some() =>
+            {
+                Err(error.into())
+            }
             _ => Ok(()),
         }
     }

@@ -1,14 +1,12 @@
 //! Notices damage while the store is in use, and has the file rebuilt (`salvage`).
 
 use std::fs::File;
-use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use embermesh_host::pace;
 use embermesh_host::supervision::contain;
-use nix::errno::Errno;
 use parking_lot::Mutex;
 
 use super::{META, RedbStore, failed, figure, salvage};
@@ -63,7 +61,9 @@ impl RedbStore {
     /// Returns whether the error comes from damage, which may be gone now.
     fn rebuild_after(&self, error: &StoreError) -> bool {
         let is_damage = matches!(error, StoreError::Damaged { .. });
-        let Some(path) = self.opened.path().filter(|_| is_damage || is_eio(error)) else { return false };
+        let Some(path) = self.opened.path().filter(|_| is_damage || matches!(error, StoreError::Disk { .. })) else {
+            return false;
+        };
         let mut last = self.mending.last.lock();
         if last.is_some_and(|last| last.elapsed() < REBUILD_PAUSE) {
             return is_damage;
@@ -90,13 +90,9 @@ pub(super) fn damage_behind(error: &StoreError, path: &Path) -> Option<String> {
     match error {
         StoreError::Damaged { reason } => Some(reason.clone()),
         // A failed write gives the same error, and a copy does not help against that.
-        _ if is_eio(error) => first_bad_block(path).map(|at| format!("the disk can't read it after byte {at}")),
+        StoreError::Disk { .. } => first_bad_block(path).map(|at| format!("the disk can't read it after byte {at}")),
         _ => None,
     }
-}
-
-fn is_eio(error: &StoreError) -> bool {
-    error.to_string().contains(&io::Error::from(Errno::EIO).to_string())
 }
 
 /// `None` also if even the file's beginning can't be read, as when the whole disk is away.
