@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
+use std::str::Chars;
 
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 
@@ -24,7 +25,7 @@ struct Alphabet(Vec<char>);
 impl Rule {
     /// A comment or an empty line matches nothing.
     pub(super) fn parse(line: &str) -> Result<Self, String> {
-        let line = with_literal_braces(&trimmed(line));
+        let line = as_git_reads(&trimmed(line));
         let alphabet = Alphabet::of(&line);
         let mut builder = GitignoreBuilder::new(".");
         let added = builder.allow_unclosed_class(false).add_line(None, &narrowed(&line, alphabet.as_ref()));
@@ -80,15 +81,69 @@ fn trimmed(line: &str) -> String {
 }
 
 /// The crate reads `{a,b}` as a choice, which git does not. A backslash that escapes nothing is dropped.
-fn with_literal_braces(line: &str) -> String {
+fn as_git_reads(line: &str) -> String {
     let mut escaped = String::new();
     let mut letters = line.chars();
     while let Some(letter) = letters.next() {
         match letter {
             '\\' => escaped.extend(letters.next().into_iter().flat_map(|next| ['\\', next])),
             '{' | '}' => escaped.extend(['\\', letter]),
+            '[' => escaped.push_str(&class(&mut letters)),
             _ => escaped.push(letter),
         }
     }
     escaped
+}
+
+/// Takes the class whose `[` has just been read. For git, a `-` after a range stands for itself, and a reversed range for its
+/// first letter. The crate would extend the one and refuse the other.
+fn class(letters: &mut Chars<'_>) -> String {
+    let mut class = String::from("[");
+    if letters.as_str().starts_with(['!', '^']) {
+        class.extend(letters.next());
+    }
+    let opening = class.len();
+    let mut dash = "";
+    while let Some(letter) = letters.next() {
+        let rest = letters.as_str();
+        let last = rest.strip_prefix('-').and_then(|rest| rest.chars().next()).filter(|last| *last != ']');
+        match (letter, last) {
+            (']', _) if class.len() > opening => return format!("{class}{dash}]"),
+            ('-', _) if class.len() > opening => dash = "-",
+            ('[', _) if rest.starts_with(':') && rest.contains(":]") => {
+                class.push('[');
+                class.extend(letters.take_while(|letter| *letter != ']').chain([']']));
+            }
+            (_, Some(last)) => {
+                letters.nth(1);
+                class.push(letter);
+                if letter <= last {
+                    class.extend(['-', last]);
+                }
+            }
+            _ => class.push(letter),
+        }
+    }
+    class
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dashes_and_reversed_ranges_in_a_class_mean_what_they_do_for_git() {
+        for (pattern, excluded, kept) in [
+            ("k[a-z0-9-_]", "k-", "kA"),
+            ("k[a-z-_]", "k_", "kA"),
+            ("k[!a-z-_]", "kA", "k-"),
+            ("k[-a]", "k-", "kb"),
+            ("k[]a-]", "k]", "kb"),
+            ("k[[:digit:]-_]", "k-", "kA"),
+            ("k[a-Z0-9]", "k5", "kb"),
+        ] {
+            let rule = Rule::parse(pattern).unwrap();
+            assert_eq!([excluded, kept].map(|name| rule.verdict(name, false)), [Some(true), None], "{pattern}");
+        }
+    }
 }
