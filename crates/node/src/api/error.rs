@@ -296,7 +296,9 @@ impl ApiError {
         let Self::Action(error) = self else { return None };
         match error {
             ActionError::Registry(RegistryError::OverLimit { limit, .. }) => Some(*limit),
+            ActionError::Registry(RegistryError::InstancesOverConcurrency { .. }) => Some(Limit::ConcurrentInvocations),
             ActionError::Bundle(BundleError::Store(CodeError::NoRoom(NoRoom::Namespace { .. }))) => Some(Limit::Code),
+            ActionError::Bundle(BundleError::TooLarge { is_of_namespace: true, .. }) => Some(Limit::Code),
             _ => None,
         }
     }

@@ -27,7 +27,7 @@ pub enum BundleError {
     #[error(
         "the code or image has {bytes} bytes, and {setting} allows {most}: make it smaller, or ask an operator to raise that"
     )]
-    TooLarge { bytes: u64, most: u64, setting: &'static str },
+    TooLarge { bytes: u64, most: u64, setting: &'static str, is_of_namespace: bool },
     #[error("no manifest of this namespace at this node names that piece: POST the manifest to …/bundles first")]
     Unannounced,
     #[error(
@@ -101,7 +101,11 @@ impl Bundles {
         };
         let (most, setting) =
             (of_node, "`limits.bundle_max`").min((allowed.unwrap_or(u64::MAX), "the namespace's limit `code_bytes`"));
-        if bytes > most { Err(BundleError::TooLarge { bytes, most, setting }) } else { Ok(()) }
+        if bytes > most {
+            Err(BundleError::TooLarge { bytes, most, setting, is_of_namespace: most < of_node })
+        } else {
+            Ok(())
+        }
     }
 
     async fn at_no_peer(&self, namespace: &str, mut hashes: Vec<String>) -> Vec<String> {
