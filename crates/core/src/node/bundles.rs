@@ -4,7 +4,7 @@
 use super::Node;
 use super::views::bundle_key;
 use crate::container::Lifecycle;
-use crate::output::Output;
+use crate::output::{Output, TrialLapse};
 
 /// Beyond so many bundles, this node guesses for itself as for a peer.
 const MOST_MEASURED: usize = 4096;
@@ -28,6 +28,9 @@ impl Node {
         if self.is_outdated(number) || self.drains(&name) {
             self.fail_container(number);
             self.emit(Output::AbandonStart { container: number });
+        }
+        if self.drains(&name) {
+            self.lapse_trial(&name, TrialLapse::NodeGoes);
         }
     }
 

@@ -201,3 +201,12 @@ fn in_a_full_mesh_a_trial_goes_to_the_preferred_node() {
     Arc::make_mut(&mut new).constraints.prefer = vec!["ssd".to_owned()];
     assert_eq!(rig.node.trial_nodes(&new), ["n2", "n1"].map(NodeId::new));
 }
+
+#[test]
+fn a_drain_gives_a_trial_that_waits_for_its_code_its_verdict() {
+    let mut rig = Rig::new();
+    let container = started(&rig.step(Input::TrialBegan { spec: spec(1), containers: 1 })).unwrap();
+    rig.step(Input::DrainRequested { deadline_us: 30 * SECOND, force: false });
+    let out = rig.step(Input::CodeAwaited { container });
+    assert_eq!(Vec::from_iter(pick!(out, Output::TrialLapsed { lapse, .. } => *lapse)), [TrialLapse::NodeGoes]);
+}
