@@ -17,8 +17,10 @@
 //!    slot or the memory.
 //! 4. It says that a request was never sent, or a run never started, only if that is certain. The core then runs the
 //!    call elsewhere.
-//! 5. It reports peers with `PeerUp` and `PeerDown`, and regularly tells them [`Node::room`] and [`Node::draining`] as
-//!    `PeerFacts`. It carries the messages of the second table, which may be lost, late or repeated.
+//! 5. It reports peers with `PeerUp`, `PeerProfile` and `PeerDown`, and regularly tells them [`Node::room`] and
+//!    [`Node::draining`] as `PeerFacts`. It carries the messages of the second table, which may be lost, late or repeated.
+//!    But the newest value that was published in a slot or page has to reach every peer, also one that joins later, and
+//!    no older value may follow it.
 //! 6. It keeps each call's body until the call has its result, or `Refuse` or `Indeterminate` names it: the core may
 //!    assign a call again. It keeps the result of a peer's run for a repeated request, which the core joins to the first.
 //! 7. It reports calls as `InvokeRequested`, a container's crash as `ContainerDied`, and new code as `ActionChanged` or

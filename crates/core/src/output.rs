@@ -188,6 +188,8 @@ pub enum Output {
         container: u64,
         answer: Result<IntentId, IntentProblem>,
     },
+    /// Answers a `VetoRequested` for an own container, if the veto does not count.
+    VetoRefused,
     /// A trial's code has loaded, and none of its containers is still starting.
     TrialPassed {
         trial: ActionId,
@@ -223,6 +225,8 @@ pub enum Output {
     Event(Event),
     /// For the invariant checker. Emitted only after [`Node::with_history`](crate::Node::with_history).
     History(Box<Record>),
+    /// [`Node::draining`](crate::Node::draining) has changed.
+    DrainChanged,
     /// The drain ended. It succeeded if no work remains.
     Drained(DrainEnd),
 }

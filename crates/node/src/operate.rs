@@ -181,16 +181,16 @@ impl Operations {
             )));
         }
         let hold_us = hold.map(|h| u64::try_from(h.as_micros()).unwrap_or(u64::MAX));
-        let mut events = self.context.telemetry().core_events();
-        self.context.step(Input::VetoRequested { container: id.container.clone(), round: id.round, hold_us });
-        // For a local container, the step above has already counted or ignored the veto.
-        while let Ok(event) = events.try_recv() {
-            if matches!(&event, Event::VetoIgnored { container, round, .. } if (container, *round) == (&id.container, id.round))
-            {
-                return Err(OperatorError::Conflict(format!(
-                    "intent {intent} takes no veto: it was forced, follows too many cancelled rounds, or its window has closed"
-                )));
-            }
+        let veto = Input::VetoRequested { container: id.container, round: id.round, hold_us };
+        if self
+            .context
+            .driver()
+            .step_and_pick(veto, |output| matches!(output, Output::VetoRefused).then_some(()))
+            .is_some()
+        {
+            return Err(OperatorError::Conflict(format!(
+                "intent {intent} takes no veto: it was forced, follows too many cancelled rounds, or its window has closed"
+            )));
         }
         Ok(())
     }

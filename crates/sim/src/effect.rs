@@ -146,12 +146,13 @@ impl Effect {
             // Reports to clients, the journal and observers.
             Output::Refuse { .. } | Output::Indeterminate { .. } | Output::CameBack { .. } => return None,
             Output::SequenceAnswer(_)
+            | Output::VetoRefused
             | Output::TrialLapsed { .. }
             | Output::TrialPassed { .. }
             | Output::TrialFailed { .. }
             | Output::TrialEnded { .. }
             | Output::AbandonStart { .. } => return None,
-            Output::Admission { .. } | Output::Usage(_) | Output::Aborted { .. } => return None,
+            Output::Admission { .. } | Output::Usage(_) | Output::Aborted { .. } | Output::DrainChanged => return None,
             Output::IntentAnswer { .. } | Output::Event(_) | Output::History(_) | Output::Drained(_) => return None,
         })
     }

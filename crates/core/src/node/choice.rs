@@ -22,9 +22,11 @@ pub(super) struct Ways {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Choice {
     Wait,
+    /// Send the best Reserve, which may ask its peer for a start.
     Lease,
     Resume,
     Start,
+    /// Have a peer start a further container, for which no Reserve waits.
     StartAtPeer,
 }
 

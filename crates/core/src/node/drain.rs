@@ -80,6 +80,7 @@ impl Node {
         self.review_streams();
         self.end_successions();
         self.note(Event::Undrained);
+        self.emit(Output::DrainChanged);
     }
 
     pub(super) fn handle_stop(&mut self, deadline_us: Micros, force: bool) {
@@ -94,6 +95,7 @@ impl Node {
         let deadline = self.now + deadline_us;
         if self.drain.is_none() {
             self.note(Event::Draining);
+            self.emit(Output::DrainChanged);
         }
         if matches!(way, Way::HandOver) {
             self.record(|_| Fact::HandsOver);

@@ -18,11 +18,6 @@ impl Node {
         self.cfg().probe_period_us()
     }
 
-    /// Whether this node is in touch with most members, the dead and stopped ones included.
-    pub fn has_majority(&self) -> bool {
-        self.hosts().has_majority()
-    }
-
     pub(super) fn handle_period(&mut self) {
         let (probes, checks) = self.with_heard(Fitness::begin_period);
         for probe in probes {

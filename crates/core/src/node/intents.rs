@@ -177,6 +177,9 @@ impl Node {
             }
             self.note(Event::VetoCounted { intent: IntentId { container, round }, peer: from, hold_us, reason });
         } else {
+            if from == self.id {
+                self.emit(Output::VetoRefused);
+            }
             self.note(Event::VetoIgnored { peer: from, container, round });
         }
     }

@@ -135,7 +135,7 @@ impl CodeFiles {
                 (digest, done, rest, pause) = (actions, false, Duration::ZERO, LOOK_EVERY);
             }
             rest = rest.saturating_sub(LOOK_EVERY);
-            if !settled || done || !rest.is_zero() || self.context.driver().look(|core| core.draining()) {
+            if !settled || done || !rest.is_zero() || self.context.lifecycle().is_draining() {
                 continue;
             }
             done = fetch_missing().await;

@@ -29,6 +29,7 @@ pub(crate) struct Lifecycle {
     started: Instant,
     tasks: TaskTracker,
     blocking: Blocking,
+    is_draining: watch::Sender<bool>,
     drained: watch::Sender<Option<DrainEnd>>,
     /// Set to the reason once the node has to leave.
     leaving: watch::Sender<Option<Leaving>>,
@@ -43,6 +44,7 @@ impl Lifecycle {
             started: Instant::now(),
             tasks: TaskTracker::new(),
             blocking,
+            is_draining: watch::channel(false).0,
             drained: watch::channel(None).0,
             leaving: watch::channel(None).0,
             stopping: CancellationToken::new(),
@@ -87,6 +89,19 @@ impl Lifecycle {
     /// Waits until shutdown cancels the node's tasks.
     pub(crate) async fn stopped(&self) {
         self.stop.cancelled().await;
+    }
+
+    /// Two steps may report out of order, so the state is read while no other is stored.
+    pub(crate) fn drain_changed(&self, read: impl FnOnce() -> bool) {
+        self.is_draining.send_modify(|is_draining| *is_draining = read());
+    }
+
+    pub(crate) fn is_draining(&self) -> bool {
+        *self.is_draining.borrow()
+    }
+
+    pub(crate) async fn drain_begun(&self) {
+        let _ = self.is_draining.subscribe().wait_for(|is_draining| *is_draining).await;
     }
 
     pub(crate) fn drain_ended(&self, end: DrainEnd) {

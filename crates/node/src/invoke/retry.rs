@@ -158,7 +158,7 @@ impl Invoker {
         let until = Instant::now() + Duration::from_millis(left_ms);
         let mut told = None;
         while Instant::now() < until && accepted.transaction_id.contains(RETRY) {
-            if self.journal.promises_no_more() || self.context.driver().look(|core| core.draining()) {
+            if self.journal.promises_no_more() || self.context.lifecycle().is_draining() {
                 return !self.context.lifecycle().is_stopping();
             }
             let in_us = until.saturating_duration_since(Instant::now()).as_micros() as u64;
@@ -171,7 +171,11 @@ impl Invoker {
                     reason: VetoReason::Retry,
                 });
             }
-            sleep_until(until.min(Instant::now() + LOOK_EVERY)).await;
+            tokio::select! {
+                biased;
+                () = self.context.lifecycle().drain_begun() => {}
+                () = sleep_until(until.min(Instant::now() + LOOK_EVERY)) => {}
+            }
         }
         true
     }

@@ -43,6 +43,7 @@ impl Executor for Parts {
             Output::PublishPrices { page } => membership.publish_prices(page),
             Output::Event(event) => context.telemetry().publish_event(event),
             Output::History(record) => context.telemetry().write_history(&record),
+            Output::DrainChanged => context.lifecycle().drain_changed(|| context.driver().look(|core| core.draining())),
             Output::Drained(end) => context.lifecycle().drain_ended(end),
             // The driver hands these to the tasks that wait for them.
             Output::RunLocal { .. }
@@ -56,6 +57,7 @@ impl Executor for Parts {
             Output::AnswerRun { .. }
             | Output::AnswerNotice { .. }
             | Output::IntentAnswer { .. }
+            | Output::VetoRefused
             | Output::SequenceAnswer(_)
             | Output::AbandonStart { .. }
             | Output::CameBack { .. }

@@ -133,7 +133,7 @@ fn a_node_that_hears_all_and_is_reached_by_none_has_no_majority() {
     let mut rig = mesh(&["n2", "n3"]);
     let majorities = ["n2", "n3"].map(|peer| {
         rig.hear_health(peer, Health { unreached: [NodeId::new("n1")].into(), ..Health::default() });
-        rig.node.has_majority()
+        rig.node.hosts().has_majority()
     });
     assert_eq!(majorities, [true, false]);
 }

@@ -143,7 +143,7 @@ fn a_member_that_has_only_stopped_still_counts_against_a_majority() {
     labelled(&mut rig, "n2", Some("any"));
     let majorities = [false, true, false].map(|for_good| {
         rig.step(Input::PeerLeft { peer: NodeId::new("n2"), epoch: Some(Epoch(1)), for_good });
-        rig.node.has_majority()
+        rig.node.hosts().has_majority()
     });
     assert_eq!(majorities, [false, true, true]);
 }
