@@ -63,6 +63,8 @@ pub struct Config {
     pub max_promise_wait_us: Micros,
     /// Memory for containers on this node.
     pub memory_mb: u64,
+    /// The engine can stall a container at its allowance, so a running container is charged that and not its limit.
+    pub charges_use: bool,
     /// What containers may have in swap, and how much may be written there in a day. 0 means no sleep.
     pub swap_mb: u64,
     pub swap_writes_mb: u64,
@@ -122,6 +124,7 @@ impl Default for Config {
             max_queue_wait_us: 65 * SECOND,
             max_promise_wait_us: 2 * 3_600 * SECOND,
             memory_mb: 4096,
+            charges_use: false,
             swap_mb: 0,
             swap_writes_mb: 0,
             cells_mb: 0,

@@ -11,6 +11,7 @@
 //! The container is the only authority over its slots: every grant, run and removal goes through the checks
 //! here, in one step each. An open intent is no state: the container stays usable while it is open.
 
+mod allowance;
 mod intent;
 mod lifecycle;
 mod sleep;
@@ -28,6 +29,7 @@ use crate::policy::VetoReason;
 use crate::time::{Micros, SECOND, Time};
 use crate::usage::Used;
 
+pub use allowance::Allowance;
 pub use intent::{Cause, Closing, OpenIntent, Rounds};
 pub use lifecycle::{IllegalMove, Lifecycle};
 pub(crate) use sleep::{PageOutCall, WakeSample};
@@ -43,8 +45,11 @@ pub struct Container {
     pub slots: u32,
     /// The action's limit.
     pub memory_mb: u64,
-    /// What counts against the node's memory: the limit, or what the container holds from its pause to its resume.
+    /// What counts against the node's memory: its allowance, or what it holds while it `is_frozen`.
     pub charge_mb: u64,
+    pub allowance: Allowance,
+    /// From the end of a pause until a resume, whatever its state.
+    pub(crate) is_frozen: bool,
     /// The charge that its next pause is expected to leave.
     pub paused_mb: u64,
     pub sleep: Sleep,
@@ -169,7 +174,7 @@ impl Hash for Container {
         (runs_started, runs_ended, intent, rounds, fresh, idle_timer, stays, self.charge_mb, self.is_revoked)
             .hash(hasher);
         (*runs_ended == 0).then_some(created_at).hash(hasher);
-        (self.eviction_clock, self.value, self.paused_mb, self.turn_ends, &self.sleep).hash(hasher);
+        (self.eviction_clock, self.value, self.paused_mb, self.turn_ends, &self.sleep, &self.allowance).hash(hasher);
         let warm = *state == Lifecycle::Warm;
         ((!warm).then_some(since), (warm && self.unused()).then_some(idle_since)).hash(hasher);
     }
@@ -183,6 +188,8 @@ impl Container {
             slots,
             memory_mb,
             charge_mb: memory_mb,
+            allowance: Allowance { mb: memory_mb, ..Allowance::default() },
+            is_frozen: false,
             paused_mb: 0,
             sleep: Sleep::default(),
             state: Lifecycle::Starting,
@@ -286,11 +293,51 @@ impl Container {
         self.state == Lifecycle::Removing && now.since(self.since) >= STUCK_CALL_US && !self.is_exiting(now)
     }
 
+    /// What counts for its namespace's limits, usage and fair share: the limit, unless it is frozen.
+    pub fn booked_mb(&self) -> u64 {
+        if self.is_frozen { self.charge_mb } else { self.memory_mb }
+    }
+
+    /// Whether it waits for memory to grow into.
+    pub fn is_stalled(&self) -> bool {
+        self.allowance.stalled_since.is_some()
+    }
+
+    pub(crate) fn may_grow(&self) -> bool {
+        !self.is_frozen && !matches!(self.state, Lifecycle::Failed | Lifecycle::Removing)
+    }
+
+    pub(crate) fn lacks_headroom(&self) -> bool {
+        let runs_on = self.may_grow() && self.state != Lifecycle::Pausing;
+        runs_on && self.allowance.mb < self.memory_mb && self.allowance.is_nearly_used_up()
+    }
+
+    /// By how much it may still outgrow its charge.
+    pub(crate) fn gap_mb(&self) -> u64 {
+        if self.may_grow() { self.memory_mb - self.charge_mb } else { 0 }
+    }
+
+    /// By how much its charge has to rise to restore its headroom.
+    pub(crate) fn growth_mb(&self) -> u64 {
+        self.allowance.wanted_mb(self.memory_mb).saturating_sub(self.charge_mb)
+    }
+
+    /// Its charge once the engine has confirmed a lower allowance.
+    pub(crate) fn lowered_mb(&self) -> u64 {
+        self.allowance.asked_mb.filter(|_| self.may_grow()).map_or(self.charge_mb, |mb| mb.min(self.charge_mb))
+    }
+
+    /// The charge that a resume gives it.
+    pub(crate) fn resumed_mb(&self) -> u64 {
+        self.allowance.mb.max(self.charge_mb)
+    }
+
     /// Brings its use up to date. Has to precede each change of its runs or its charge.
     pub fn meter(&mut self, now: Time) -> &mut Used {
+        let booked_mb = self.booked_mb();
         let (at, used) = &mut self.meter.0;
         let sum = if self.runs.is_empty() { &mut used.warm_mb_us } else { &mut used.running_mb_us };
-        *sum = sum.saturating_add(self.charge_mb.saturating_mul(now.since(std::mem::replace(at, now))));
+        *sum = sum.saturating_add(booked_mb.saturating_mul(now.since(std::mem::replace(at, now))));
         used
     }
 
@@ -354,6 +401,10 @@ impl Container {
     pub fn transition(&mut self, to: Lifecycle, now: Time) -> Result<(), IllegalMove> {
         self.state = self.state.moved(to)?;
         self.since = now;
+        if matches!(to, Lifecycle::Paused | Lifecycle::Resuming | Lifecycle::Warm) {
+            self.meter(now);
+            self.is_frozen = to == Lifecycle::Paused;
+        }
         self.sleep.stage = Stage::Awake;
         if to == Lifecycle::Warm {
             self.idle_since = now;
@@ -573,7 +624,7 @@ impl Container {
             return Err("a lease has more runs than slots, or no slot".to_owned());
         }
         let runs_code = matches!(self.state, Lifecycle::Resuming | Lifecycle::Warm | Lifecycle::Pausing);
-        if runs_code && self.charge_mb != self.memory_mb {
+        if runs_code && self.charge_mb < self.allowance.mb {
             return Err(format!("M1_memory_within_limit: it is {} and charged {} MB", self.state, self.charge_mb));
         }
         let used = !self.may_end();

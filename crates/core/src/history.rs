@@ -196,6 +196,14 @@ pub enum Fact {
         container: u64,
         charge_mb: u64,
     },
+    /// The engine is asked to lower a container's allowance.
+    Lowers {
+        container: u64,
+    },
+    /// That call has ended, in whatever way.
+    Lowered {
+        container: u64,
+    },
     /// The engine is asked to move a paused container's memory to swap.
     PagesOut {
         container: u64,

@@ -345,6 +345,16 @@ pub enum Input {
         /// What the container holds, and can't exceed until it is resumed. `None` if the pause failed.
         charge_mb: Option<u64>,
     },
+    /// What a container holds in memory and in swap. A container that the engine has stalled holds at least its allowance.
+    MemoryHeld {
+        container: u64,
+        held_mb: u64,
+    },
+    AllowEnded {
+        container: u64,
+        /// The allowance that is in force. `None` if the engine failed.
+        allowance_mb: Option<u64>,
+    },
     PagedOut {
         container: u64,
         /// What it still holds in memory. `None` if the engine failed.

@@ -43,8 +43,8 @@
 //! | `PublishAdvert` | `AdvertReceived` |
 //! | `PublishList`, `PublishPrices` | `ListReceived`, `PricesReceived`, with the page that the driver reads from the node |
 //!
-//! The rest belongs to features that a driver may leave out, such as limits, probes, trials, drains, sleep and stem
-//! cells. An `Event` is only for people.
+//! The rest belongs to features that a driver may leave out, such as limits, probes, trials, drains, growth, sleep and
+//! stem cells. An `Event` is only for people.
 //!
 //! # Modules
 //!

@@ -42,6 +42,8 @@ pub enum Mutation {
     StageStarves,
     /// Of nodes with a copy each counts those of the others as the last: all of them may go.
     AllAreSpare,
+    /// A container grows whenever its next step fits, so that all may be stalled below their limits.
+    GrowsWithoutReserve,
     /// An activation is acknowledged while its journal has still to write it.
     PromisedBeforeDisk,
     /// A copy of a request does not wait for the run of the first one: the driver makes it once more.

@@ -25,6 +25,7 @@
 //! | `successors` | containers that serve through a drain until they are replaced |
 //! | `claims` | starts and resumes that wait for memory or the engine |
 //! | `memory` | what containers are charged |
+//! | `growth` | allowances of running containers, and their stalls |
 //! | `reclaim` | which containers are paused or removed to make room |
 //! | `sleep` | page-outs of paused containers, and their wakes |
 //! | `turns` | busy containers that give way to a claim |
@@ -59,6 +60,7 @@ mod drain;
 mod engine;
 mod fitness;
 mod forecast;
+mod growth;
 mod holder;
 mod home;
 mod inspect;
@@ -190,6 +192,7 @@ enum Timer {
     HomeSilent(ActionId),
     Decide(ActionId),
     Claims,
+    Allowance(u64),
     Advert(ActionHash),
     Forget(ActionId),
     Successors,
@@ -484,6 +487,8 @@ impl Node {
             Input::ContainerReady { container } => self.handle_ready(container),
             Input::ContainerFailed { container, failure } => self.handle_failed(container, failure),
             Input::PauseEnded { container, charge_mb } => self.handle_pause_ended(container, charge_mb),
+            Input::MemoryHeld { container, held_mb } => self.handle_memory_held(container, held_mb),
+            Input::AllowEnded { container, allowance_mb } => self.handle_allow_ended(container, allowance_mb),
             Input::PagedOut { container, charge_mb, swap_mb } => self.handle_paged_out(container, charge_mb, swap_mb),
             Input::SwapMeasured { container, swap_mb } => self.handle_swap_measured(container, swap_mb),
             Input::ResumeEnded { container, ok } => self.handle_resume_ended(container, ok),
@@ -514,6 +519,7 @@ impl Node {
                 Timer::Decide(action) => self.decide_due(&action),
                 Timer::Forget(action) => self.forget_due(&action),
                 Timer::Claims => self.claims_due(),
+                Timer::Allowance(container) => self.review_allowance(container),
                 Timer::Advert(hash) => self.advert_due(hash),
                 Timer::Successors => self.successors_due(),
                 Timer::Drain => self.drain_due(),

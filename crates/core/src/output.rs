@@ -129,6 +129,13 @@ pub enum Output {
         revision: Revision,
         /// The cell of this number becomes the container. It may still be starting.
         from_cell: bool,
+        /// The engine stalls the container when it holds this much, unless that is its limit.
+        allowance_mb: u64,
+    },
+    /// Change the allowance, unless the container has outgrown a lower one; ends with `AllowEnded`.
+    Allow {
+        container: u64,
+        allowance_mb: u64,
     },
     StartCell {
         cell: u64,
@@ -623,6 +630,17 @@ pub enum Event {
     ContainerPaused {
         container: u64,
         action: ActionId,
+    },
+    /// It has used its allowance up, and waits for memory.
+    ContainerStalled {
+        container: u64,
+        action: ActionId,
+    },
+    ContainerGrew {
+        container: u64,
+        action: ActionId,
+        allowance_mb: u64,
+        stalled_us: Micros,
     },
     ContainerAsleep {
         container: u64,

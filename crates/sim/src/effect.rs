@@ -79,6 +79,8 @@ pub(crate) enum Execution {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum EngineCall {
     Start,
+    /// The new allowance in MB.
+    Allow(u64),
     Pause,
     PageOut,
     Resume,
@@ -132,6 +134,9 @@ impl Effect {
             Output::PublishAdvert { slot, hash, advert } => Self::Advert { slot, hash, advert },
             Output::PublishList { page } => Self::List { page },
             Output::StartContainer { container, .. } => Self::Engine { container, call: EngineCall::Start },
+            Output::Allow { container, allowance_mb } => {
+                Self::Engine { container, call: EngineCall::Allow(allowance_mb) }
+            }
             Output::PauseContainer { container } => Self::Engine { container, call: EngineCall::Pause },
             Output::PageOut { container } => Self::Engine { container, call: EngineCall::PageOut },
             Output::ResumeContainer { container, .. } => Self::Engine { container, call: EngineCall::Resume },
@@ -174,6 +179,7 @@ impl EngineCall {
         match self {
             Self::Start if ok => Input::ContainerCreated { container },
             Self::Start => Input::ContainerFailed { container, failure: StartFailure::Engine },
+            Self::Allow(mb) => Input::AllowEnded { container, allowance_mb: ok.then_some(mb) },
             Self::Pause => Input::PauseEnded { container, charge_mb: ok.then_some(PAUSED_MB) },
             Self::PageOut => Input::PagedOut { container, charge_mb: ok.then_some(ASLEEP_MB), swap_mb: Some(LARGE_MB) },
             Self::Resume => Input::ResumeEnded { container, ok },

@@ -10,10 +10,12 @@
 //! | `gossip` | membership, facts and adverts, late and sometimes stale |
 //! | `limits` | cases whose namespaces and actions have limits |
 //! | `engine` | containers and the runs in them |
+//! | `growth` | runs that outgrow their allowance |
 //! | `streams` | runs of services that last: their heads, cuts and hang-ups |
 
 mod engine;
 mod gossip;
+mod growth;
 mod limits;
 mod network;
 pub mod plan;

@@ -57,6 +57,7 @@ fn broken_by(mutation: Mutation) -> &'static [&'static str] {
         Mutation::BusyLeaked => &["L7_no_slot_leak"],
         Mutation::BusyTakenBack => &["L8_only_idle_slots_are_taken_back"],
         Mutation::StageStarves => &["Q1_fair_share"],
+        Mutation::GrowsWithoutReserve => &["M1_memory_within_limit"],
         Mutation::AllAreSpare => &["one keeper"],
         Mutation::NewHomeLendsAtOnce
         | Mutation::PermitsNeverLapse

@@ -20,6 +20,8 @@ pub(super) struct Container {
     pub(super) charge_mb: u64,
     pub(super) state: Lifecycle,
     pub(super) pages_out: bool,
+    /// The engine is lowering its allowance.
+    pub(super) lowers: bool,
     /// When its last start or resume began, and when that ended.
     pub(super) woke: Aside<(Time, Time)>,
     pub(super) leases: BTreeMap<Fence, Lease>,
@@ -91,6 +93,8 @@ impl Life {
             }
             Fact::Moved { container, .. }
             | Fact::Charged { container, .. }
+            | Fact::Lowers { container }
+            | Fact::Lowered { container }
             | Fact::PagesOut { container }
             | Fact::PagedOut { container }
             | Fact::Granted { container, .. }
@@ -111,6 +115,8 @@ impl Life {
         match &record.what {
             Fact::Moved { to, .. } => container.moved(*to, at),
             Fact::Charged { charge_mb, .. } => container.charge_mb = *charge_mb,
+            Fact::Lowers { .. } => container.lowers = true,
+            Fact::Lowered { .. } => container.lowers = false,
             Fact::PagesOut { .. } => {
                 container.explain(|end| *end == IntentEnd::Committed, false);
                 container.pages_out = true;
@@ -218,6 +224,7 @@ impl Container {
             charge_mb: memory_mb,
             state: Lifecycle::Starting,
             pages_out: false,
+            lowers: false,
             woke: Aside::default(),
             leases: BTreeMap::new(),
             runs: BTreeMap::new(),

@@ -38,7 +38,9 @@ impl Life {
                     container.closing = None;
                 }
             }
-            Fact::Opened { .. } | Fact::Moved { .. } | Fact::Gone { .. } => self.turns.owed.clear(),
+            Fact::Opened { .. } | Fact::Moved { .. } | Fact::Gone { .. } | Fact::Lowers { .. } => {
+                self.turns.owed.clear()
+            }
             Fact::RunEnded { container, end: RunEnd::Answered, .. } if !self.turns.claims.is_empty() => {
                 let holder = self.containers.get(container).filter(|holder| self.has_had_turn(holder, record));
                 let starved = holder.and_then(|holder| self.starved_beside(holder)).cloned();
@@ -64,8 +66,9 @@ impl Life {
     /// An action that would fit in the holder's place, and has nothing running, nor memory on its way.
     fn starved_beside(&self, holder: &Container) -> Option<&ActionId> {
         let all = || self.containers.values();
-        let is_settled =
-            |c: &Container| c.round.is_none() && !c.pages_out && matches!(c.state, Lifecycle::Warm | Lifecycle::Paused);
+        let is_settled = |c: &Container| {
+            c.round.is_none() && !c.pages_out && !c.lowers && matches!(c.state, Lifecycle::Warm | Lifecycle::Paused)
+        };
         let free_mb = self.premises.memory_mb.saturating_sub(all().map(|c| c.charge_mb).sum());
         let is_starved = |action: &ActionId| {
             let between_actions = action.namespace() == holder.action.namespace();
@@ -75,7 +78,9 @@ impl Life {
             };
             !all().any(|c| c.state == Lifecycle::Warm && is_its(c))
         };
-        let mut claims = self.turns.claims.iter().filter(|(_, (_, mb))| (free_mb + 1..=holder.memory_mb).contains(mb));
+        // A holder that is charged by its use has the rest of its limit in the free memory, as far as that goes.
+        let place_mb = holder.memory_mb.min(holder.charge_mb + free_mb);
+        let mut claims = self.turns.claims.iter().filter(|(_, (_, mb))| (free_mb + 1..=place_mb).contains(mb));
         claims.find(|(action, _)| is_starved(action)).map(|(action, _)| action).filter(|_| all().all(is_settled))
     }
 }

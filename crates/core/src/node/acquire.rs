@@ -269,7 +269,7 @@ impl Node {
     /// How well another container of the action would fit into this node.
     pub(super) fn own_fit(&self, action: &Action) -> Fit {
         if self.may_start(&action.spec.action) {
-            self.memory().room_for(action.spec.memory_mb).fit(action.spec.memory_mb)
+            self.memory().room_for(Some(action.spec.memory_mb)).fit(action.spec.memory_mb)
         } else {
             Fit::TooSmall
         }

@@ -29,6 +29,7 @@ impl Node {
         let mut container =
             Container::found(name.clone(), spec.revision.clone(), spec.concurrency, spec.memory_mb, self.now);
         container.charge_mb = charge_mb;
+        container.is_frozen = paused_mb.is_some();
         container.sleep.swap_mb = in_budget_mb;
         self.add_container(number, container);
         self.record(|_| Fact::Moved { container: number, to: Lifecycle::Adopting });

@@ -100,7 +100,8 @@ impl Node {
     }
 
     fn room_for_cells_mb(&self) -> u64 {
-        self.memory().vacant_mb(None).min(self.cfg().cells_mb.saturating_sub(self.cells.charged_mb()))
+        let spare_mb = self.memory().vacant_mb(None).saturating_sub(self.memory().survey().reserve.now_mb);
+        spare_mb.min(self.cfg().cells_mb.saturating_sub(self.cells.charged_mb()))
     }
 
     fn remove_cell(&mut self, number: u64) {

@@ -1,5 +1,5 @@
-//! Claims: an action's request for one more running container. A claim is met by resuming a paused container, or else by
-//! starting one. Both need memory, and only so many starts and wakes go on at once.
+//! Claims: an action's request for one more running container, or a stalled container's request to grow. The former is met
+//! by resuming a paused container, or else by starting one. Only so many starts and wakes go on at once.
 //!
 //! Claims are served in the order of `ClaimRank`, and `views::memory` gives each its outlook. Memory that is on its way
 //! to a claim is reserved for it, and a claim that has no prospect holds up no other.
@@ -65,6 +65,9 @@ impl Node {
             match self.plan() {
                 Next::Meet { at, paused } => self.meet(at, paused),
                 Next::Wait(plan) => {
+                    if self.lower_allowances() {
+                        continue;
+                    }
                     self.make_room(&plan);
                     self.arm_claims(self.claims.next_look(self.now, self.cfg()));
                     break;
@@ -87,53 +90,60 @@ impl Node {
         let mut plan = Plan::default();
         let mut earlier = BTreeMap::new();
         let mut pinned_mb = 0;
+        // What the claims so far will be charged, and the most that one of their containers may then grow.
+        let mut charged_mb = 0;
+        let mut gap_mb = 0;
         // What the claims so far will get from runs that end. Later claims need not leave it free.
         let mut from_runs_mb = 0;
         for at in 0..self.claims.queued().len() {
             let claim = &self.claims.queued()[at];
-            let nth = *earlier.entry(claim.action.clone()).and_modify(|nth| *nth += 1).or_insert(0);
-            let paused = self.actions.get(&claim.action).and_then(|action| self.memory().resumable(action).nth(nth));
-            let is_wake = paused.is_some_and(|(_, container)| container.is_asleep());
-            let held_mb = paused.map_or(0, |(_, container)| container.charge_mb);
-            let paused = paused.map(|(number, _)| number);
-            let total_mb = plan.pause_for_mb + claim.memory_mb - held_mb;
-            let may_begin = match paused {
-                Some(_) => !is_wake || wakes > 0,
-                None => starts > 0 && self.may_start(&claim.action),
-            };
-            let now_mb = total_mb - from_runs_mb;
-            let kind =
-                if paused.is_none() { self.actions.get(&claim.action).and_then(|a| a.spec.cell_kind()) } else { None };
-            if may_begin && now_mb <= self.memory().vacant_mb(kind) {
-                return Next::Meet { at, paused };
+            let nth = earlier.entry(claim.action.clone()).or_insert(0);
+            let need = self.memory().need_of(claim, *nth, &survey);
+            *nth += usize::from(claim.grows.is_none());
+            let is_start = claim.grows.is_none() && need.paused.is_none();
+            let is_wake = need.paused.is_some_and(|number| self.pool[number].is_asleep());
+            let may_begin = if is_start { starts > 0 && self.may_start(&claim.action) } else { !is_wake || wakes > 0 };
+            let total_with = |reserve_mb: u64| charged_mb + need.free_mb(reserve_mb.max(gap_mb));
+            let kind = if is_start { self.actions.get(&claim.action).and_then(|a| a.spec.cell_kind()) } else { None };
+            if may_begin && total_with(need.reserve.now_mb) - from_runs_mb <= self.memory().vacant_mb(kind) {
+                return Next::Meet { at, paused: need.paused };
             }
+            let total_mb = total_with(need.reserve.unused_mb);
             let outlook_of =
-                |needed_mb| self.memory().outlook(claim, needed_mb, pinned_mb + held_mb, &survey, &holdings);
-            let mut outlook = outlook_of(now_mb);
-            if !outlook.is_coming() && from_runs_mb > 0 && total_mb + pinned_mb + held_mb > survey.unused_mb {
+                |needed_mb| self.memory().outlook(claim, needed_mb, pinned_mb + need.held_mb, &survey, &holdings);
+            let mut outlook = outlook_of(total_mb - from_runs_mb);
+            if !outlook.is_coming() && from_runs_mb > 0 && total_mb + pinned_mb + need.held_mb > survey.unused_mb {
                 outlook = outlook_of(total_mb);
             }
             if may_begin && outlook != Outlook::Unknown {
-                starts -= usize::from(paused.is_none());
+                starts -= usize::from(is_start);
                 wakes -= usize::from(is_wake);
-                plan.pause_for_mb = total_mb;
-                pinned_mb += held_mb;
+                plan.pause_for_mb = total_with(need.reserve.now_mb);
+                let remove_for_mb = total_with(need.reserve.ready_mb) - from_runs_mb;
+                charged_mb += need.charge_mb - need.held_mb;
+                gap_mb = gap_mb.max(need.gap_mb);
+                pinned_mb += need.held_mb;
                 plan.first.get_or_insert(at);
                 if outlook.is_coming() {
-                    plan.remove_for_mb = now_mb;
-                    plan.pinned.extend(paused.or(self.cells.of(kind).find(|cell| !plan.pinned.contains(cell))));
+                    plan.remove_for_mb = remove_for_mb;
+                    plan.pinned.extend(need.paused.or(self.cells.of(kind).find(|cell| !plan.pinned.contains(cell))));
                 } else if let Some(short_mb @ 1..) = (total_mb + pinned_mb).checked_sub(survey.unused_mb)
                     && let Some((_, freed_mb)) = self.memory().runs_free(claim, short_mb, &holdings)
                 {
-                    from_runs_mb = freed_mb.min(total_mb);
+                    from_runs_mb = freed_mb.min(charged_mb);
                 }
             }
-            self.claims.expect(at, outlook);
+            self.claims.expect(at, outlook, need.charge_mb);
         }
         Next::Wait(plan)
     }
 
     fn meet(&mut self, at: usize, paused: Option<u64>) {
+        if let Some(number) = self.claims.queued()[at].grows {
+            self.grow(number);
+            let claim = self.take_claim(at);
+            return self.claims.note_met(claim);
+        }
         let claim = self.take_claim(at);
         self.claims.had_turn(claim.action.namespace());
         let number = if paused.is_none() && claim.may_start { self.begin_start(&claim.action) } else { paused };
@@ -161,12 +171,15 @@ impl Node {
     }
 
     pub(super) fn drop_needless_claims(&mut self) {
-        self.drop_claims(|node, claim| !node.actions.get(&claim.action).is_some_and(|action| node.may_claim(action)));
+        self.drop_claims(|node, claim| match claim.grows {
+            Some(number) => !node.pool.get(number).is_some_and(|c| c.lacks_headroom() && c.allowance.is_used_up()),
+            None => !node.actions.get(&claim.action).is_some_and(|action| node.may_claim(action)),
+        });
     }
 
     pub(super) fn drop_claims_of(&mut self, name: &ActionId) {
         self.quotas.want(name, None);
-        self.drop_claims(|_, claim| claim.action == *name);
+        self.drop_claims(|_, claim| claim.adds_to(name));
     }
 
     fn drop_claims(&mut self, which: impl Fn(&Node, &Claim) -> bool) {
@@ -184,7 +197,10 @@ impl Node {
 
     fn take_claim(&mut self, at: usize) -> Claim {
         let claim = self.claims.take(at, &mut self.actions);
-        self.record(|_| Fact::StartLeft { action: claim.action.clone() });
+        match claim.grows {
+            Some(number) => self.pool.get_mut(number).into_iter().for_each(|c| c.allowance.stalled_since = None),
+            None => self.record(|_| Fact::StartLeft { action: claim.action.clone() }),
+        }
         self.touch(&claim.action);
         self.recount(&claim.action);
         claim
@@ -207,9 +223,13 @@ impl Node {
                 && !node.memory().awaits_other_namespace(claim, &holdings)
                 && !node.awaits_grace(claim.memory_mb)
         };
-        let late: Vec<_> = self.claims.all().filter(|claim| is_late(self, claim)).map(|c| c.action.clone()).collect();
-        self.drop_claims(is_late);
-        for name in late {
+        let late: Vec<_> = self.claims.all().filter(|claim| is_late(self, claim)).cloned().collect();
+        self.drop_claims(|node, claim| claim.grows.is_none() && is_late(node, claim));
+        for Claim { action: name, grows, .. } in late {
+            if let Some(number) = grows {
+                self.give_up_growth(number);
+                continue;
+            }
             let Some(action) = self.actions.get(&name) else { continue };
             let serves = |c: &Container| c.state() == Lifecycle::Warm || self.costs().is_under_way(c);
             let hopeful = self.supply(action).reserving > 0

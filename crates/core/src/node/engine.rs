@@ -2,7 +2,7 @@
 
 use super::trials::Trial;
 use super::{Node, Timer};
-use crate::container::{Lifecycle, OpenIntent, Stage};
+use crate::container::{Container, Lifecycle, OpenIntent, Stage};
 use crate::history::Fact;
 use crate::ids::{ActionId, IntentId};
 use crate::input::StartFailure;
@@ -35,6 +35,8 @@ impl Node {
         let now = self.now;
         let Some(container) = self.pool.get_mut(number) else { return };
         container.fresh = Some(Served::Cold);
+        container.allowance.kept_until = None;
+        let held_mb = container.allowance.held_mb;
         let name = container.action.clone();
         // A cell has to be replaced, so the ladder keeps the price of a whole start.
         let price_us = now.since(container.created_at);
@@ -47,6 +49,8 @@ impl Node {
         }
         let sample = Sample::Start { took_us: price_us, revision: action.priced_revision() };
         self.measure(number, Some(sample));
+        self.measure(number, held_mb.map(Sample::Held));
+        self.review_allowance(number);
         self.note_start_after_eviction(number, cold_us);
         self.pool.note_use(number);
         self.pass_trial(&name);
@@ -114,11 +118,15 @@ impl Node {
     }
 
     pub(super) fn handle_pause_ended(&mut self, number: u64, charge_mb: Option<u64>) {
-        let Some(charge_mb) = charge_mb else { return self.fail_container(number) };
+        let Some(container) = self.pool.get(number) else { return };
+        // One system call can take a container beyond its allowance.
+        let most_mb = container.charge_mb + self.memory().vacant_mb(None);
+        let Some(charge_mb) = charge_mb.map(|mb| mb.min(container.memory_mb)).filter(|mb| *mb <= most_mb) else {
+            return self.fail_container(number);
+        };
         let paused = self.moved(number, Lifecycle::Paused);
         self.resume_commits();
         if paused && let Some(container) = self.pool.get_mut(number) {
-            let charge_mb = charge_mb.min(container.memory_mb);
             container.paused_mb = charge_mb;
             self.charge(number, charge_mb);
             self.sleep_on(number);
@@ -190,15 +198,16 @@ impl Node {
 
     /// Resumes a paused container, which cancels an intent to remove it. The caller has checked that its limit fits.
     pub(super) fn resume(&mut self, number: u64) {
-        let Some(memory_mb) = self.pool.get(number).map(|container| container.memory_mb) else { return };
+        let Some(charge_mb) = self.pool.get(number).map(Container::resumed_mb) else { return };
         self.note_use(number);
         let is_wake = self.pool[number].is_asleep();
         if is_wake {
             self.begin_wake(number);
         }
-        self.charge(number, memory_mb);
+        self.charge(number, charge_mb);
         if self.moved(number, Lifecycle::Resuming) {
             self.emit(Output::ResumeContainer { container: number, is_wake });
+            self.review_allowance(number);
         }
     }
 
@@ -385,23 +394,24 @@ impl Node {
         }
     }
 
-    /// A paused service can act on its SIGTERM only if it is thawed, and then it may grow to its limit.
-    fn charge_for_exit(&mut self, number: u64) {
+    /// A paused or stalled service can act on its SIGTERM only if it is thawed, and then it may grow to its limit.
+    fn charge_for_exit(&mut self, number: u64, to: Lifecycle) {
+        let exits = |c: &Container| c.state() == Lifecycle::Paused || (to == Lifecycle::Removing && c.may_grow());
         let spare_mb = self.memory().free_mb().saturating_sub(self.cells.charged_mb());
-        let Some(service) = self.pool.get_mut(number).filter(|c| c.is_service && c.state() == Lifecycle::Paused) else {
+        let Some(service) = self.pool.get_mut(number).filter(|c| c.is_service && exits(c)) else {
             return;
         };
         let memory_mb = service.memory_mb;
         let exit_mb = service.memory_mb.saturating_sub(service.charge_mb);
         if exit_mb <= spare_mb && self.claims.queued().is_empty() {
-            service.exit_mb = exit_mb;
+            service.exit_mb = memory_mb - service.booked_mb();
             self.charge(number, memory_mb);
         }
     }
 
     pub(super) fn moved(&mut self, number: u64, to: Lifecycle) -> bool {
         if matches!(to, Lifecycle::Retiring | Lifecycle::Removing) {
-            self.charge_for_exit(number);
+            self.charge_for_exit(number, to);
         }
         let now = self.now;
         let turn_us = self.cfg().turn_us;

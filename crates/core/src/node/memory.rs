@@ -1,6 +1,6 @@
 //! Keeps the charges and values of own containers up to date. `views::memory` says how much can be freed.
 //!
-//! A container is charged its action's limit, except while it is paused: then the engine keeps it within what it holds.
+//! A container is charged its allowance (see `growth`), except while it is paused: then the engine keeps it within what it holds.
 
 use super::{Node, Timer};
 use crate::container::{Container, Lifecycle};
@@ -11,7 +11,7 @@ use crate::output::{Output, Room};
 impl Node {
     /// What peers are told of this node's memory.
     pub fn room(&self) -> Room {
-        self.memory().room_for(u64::MAX)
+        self.memory().room_for(None)
     }
 
     pub(super) fn add_container(&mut self, number: u64, mut container: Container) {

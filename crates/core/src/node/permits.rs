@@ -113,8 +113,7 @@ impl Node {
 
     /// Whether a claim of the action waits for a permit, or for memory outside a dedicated share.
     pub(super) fn is_held_back(&self, name: &ActionId) -> bool {
-        self.quotas.wanted_since(name).is_some()
-            || self.claims.outside_share().iter().any(|claim| claim.action == *name)
+        self.quotas.wanted_since(name).is_some() || self.claims.outside_share().iter().any(|claim| claim.adds_to(name))
     }
 
     /// Whether a permit was asked for so lately that it can be expected.
@@ -184,7 +183,7 @@ impl Node {
         } else if container.state() == Lifecycle::Paused {
             0
         } else {
-            container.charge_mb - container.exit_mb
+            container.booked_mb() - container.exit_mb
         };
         let gives_way =
             container.gives_way() && container.intent.as_ref().is_some_and(|intent| intent.kind >= freed_by);

@@ -114,8 +114,13 @@ impl Node {
             let Some((at, claim)) = line.min_by_key(|(_, claim)| (!starves(&claim.action), claim.asked_at)) else {
                 return;
             };
-            let claimed_mb =
-                self.claims.queued().iter().filter(|c| is_outside(self, &c.action)).map(|c| c.memory_mb).sum();
+            let claimed_mb = self
+                .claims
+                .queued()
+                .iter()
+                .filter(|c| c.grows.is_none() && is_outside(self, &c.action))
+                .map(|c| c.memory_mb)
+                .sum();
             let running = self.pool.active().filter(|(_, container)| is_outside(self, &container.action));
             let used = running
                 .map(|(_, c)| self.amount_of(c, IntentKind::Pause))

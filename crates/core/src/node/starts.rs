@@ -40,6 +40,7 @@ impl Node {
         let spec = action.spec.clone();
         let hash = action.hash;
         let cause = self.cold_cause(action);
+        let allowance_mb = self.memory().first_allowance_mb(action);
         let is_first = action.staying(&self.pool).next().is_none();
         // A peer that asked for the start reports its cause.
         if !action.queue.is_empty() {
@@ -53,12 +54,20 @@ impl Node {
         container.cold_cause = Some(cause);
         container.created_at = self.now - head_start_us;
         container.head_start_us.0 = head_start_us;
+        container.allowance.mb = allowance_mb;
         self.add_container(number, container);
+        self.charge(number, allowance_mb);
         self.trials.note_start(name);
         self.note(Event::ContainerStarting { container: number, action: name.clone() });
         let action = name.clone();
         let revision = spec.revision.clone();
-        self.emit(Output::StartContainer { container: number, action, revision, from_cell: cell.is_some() });
+        self.emit(Output::StartContainer {
+            container: number,
+            action,
+            revision,
+            from_cell: cell.is_some(),
+            allowance_mb,
+        });
         Some(number)
     }
 }

@@ -16,6 +16,7 @@ mod cells;
 mod drain;
 mod fitness;
 mod forecast;
+mod growth;
 mod holder;
 mod home;
 mod inspect;

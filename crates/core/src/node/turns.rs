@@ -29,19 +29,24 @@ impl Node {
         if matches!(self.memory().usage(container), Usage::Idle | Usage::Paused) {
             // Its caller may be back at once.
             holdings.add(container);
-            unused_mb -= container.charge_mb;
+            unused_mb -= container.charge_mb.min(unused_mb);
         }
         let can_be_met = |claim: &Claim| {
             let owing =
                 self.memory().busy().filter(|(n, c)| *n != number && self.memory().comes_free(c, claim, &holdings));
             claim.memory_mb <= unused_mb + container.charge_mb + owing.map(|(_, c)| c.charge_mb).sum::<u64>()
         };
-        let owed = self.memory().owed_by(container, &holdings).filter(|claim| can_be_met(claim));
+        let owed = Vec::from_iter(self.memory().owed_by(container, &holdings).filter(|claim| can_be_met(claim)));
+        let charges_mb: u64 = owed.iter().map(|claim| claim.charge_mb).sum();
+        let short_mb = owed.first().map_or(0, |claim| claim.memory_mb.saturating_sub(unused_mb));
         // A container that gives way but is held up by a long run does not excuse this one.
         let soon_us = self.costs().busy_for_us(container) + self.cfg().urgent_window_us;
-        let giving = self.memory().busy().filter(|(_, c)| c.gives_way() && self.costs().busy_for_us(c) <= soon_us);
+        let giving = self
+            .memory()
+            .busy()
+            .filter(|(_, c)| c.gives_way() && !c.is_stalled() && self.costs().busy_for_us(c) <= soon_us);
         let giving_mb = giving.map(|(_, c)| c.charge_mb).sum();
-        if owed.map(|claim| claim.memory_mb).sum::<u64>() > giving_mb {
+        if charges_mb.max(short_mb) > giving_mb {
             self.claims.gave_way(&container.action, self.now);
             self.open_urgent(number, IntentKind::Pause, Cause::Demand);
         }
@@ -50,7 +55,10 @@ impl Node {
     /// Lets containers with several slots take calls again, if they began to give way in vain.
     pub(super) fn withdraw_turns(&mut self) {
         let is_for_claim = |c: &Container| c.intent.as_ref().is_some_and(|intent| intent.cause == Cause::Demand);
-        let giving = self.pool.active().filter(|(_, container)| is_for_claim(container) && !container.unused());
+        let giving = self
+            .pool
+            .active()
+            .filter(|(_, container)| is_for_claim(container) && !container.unused() && !container.is_stalled());
         let in_vain = giving
             .filter(|(_, container)| self.memory().owed_by(container, &self.memory().holdings()).next().is_none());
         for number in in_vain.map(|(number, _)| number).collect::<Vec<_>>() {

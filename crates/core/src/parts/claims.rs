@@ -2,6 +2,7 @@
 
 use crate::aside::Aside;
 use crate::config::Config;
+use crate::container::Container;
 use crate::ids::{ActionId, ActionSpec};
 use crate::parts::PerAction;
 use crate::quota::Limit;
@@ -19,15 +20,19 @@ pub(crate) struct Claims {
     room_for: Aside<Option<ActionId>>,
 }
 
-/// How many claims of one action are queued.
+/// How many starts and resumes of one action are queued.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Claimed(u32);
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Claim {
     pub(crate) action: ActionId,
-    /// The action's limit.
+    /// The stalled container that the claim is for. Otherwise it is for a start or a resume.
+    pub(crate) grows: Option<u64>,
+    /// What has to fit: the action's limit, or the rest of it for a growth.
     pub(crate) memory_mb: u64,
+    /// The part of that which will be charged.
+    pub(crate) charge_mb: u64,
     pub(crate) asked_at: Time,
     /// Orders namespaces that hold the same memory: the one served longest ago has the lowest.
     pub(crate) turn: u64,
@@ -47,6 +52,27 @@ pub(crate) enum Outlook {
     AfterRuns(Micros),
     /// Not soon: long runs hold it, or backlogs that owe the claim no turn.
     Unknown,
+}
+
+impl Claim {
+    pub(crate) fn for_growth(number: u64, container: &Container, now: Time) -> Self {
+        Self {
+            action: container.action.clone(),
+            grows: Some(number),
+            memory_mb: container.gap_mb(),
+            charge_mb: container.growth_mb(),
+            asked_at: now,
+            turn: 0,
+            outlook: Outlook::Unknown,
+            may_start: false,
+            limits: Vec::new(),
+        }
+    }
+
+    /// Whether it is for one more running container of that action.
+    pub(crate) fn adds_to(&self, name: &ActionId) -> bool {
+        self.action == *name && self.grows.is_none()
+    }
 }
 
 impl Outlook {
@@ -88,14 +114,18 @@ impl Claims {
         self.queued.iter().chain(&self.outside_share)
     }
 
-    /// An action's queued claims.
+    /// An action's queued starts and resumes.
     pub(crate) fn of<'c>(&'c self, name: &'c ActionId, claimed: &Claimed) -> impl Iterator<Item = &'c Claim> {
-        self.queued.iter().filter(move |claim| claim.action == *name).take(claimed.0 as usize)
+        self.queued.iter().filter(move |claim| claim.adds_to(name)).take(claimed.0 as usize)
     }
 
     /// The memory that is spoken for by claims which will soon be met.
     pub(crate) fn coming_mb(&self) -> u64 {
-        self.queued.iter().filter(|claim| claim.outlook.is_coming()).map(|claim| claim.memory_mb).sum()
+        self.queued.iter().filter(|claim| claim.outlook.is_coming()).map(|claim| claim.charge_mb).sum()
+    }
+
+    pub(crate) fn has_growth(&self) -> bool {
+        self.queued.iter().any(|claim| claim.grows.is_some())
     }
 
     pub(crate) fn room_for(&self) -> Option<&ActionId> {
@@ -107,7 +137,9 @@ impl Claims {
         let sibling = self.queued.iter().find(|claim| claim.action.namespace() == spec.action.namespace());
         Claim {
             action: spec.action.clone(),
+            grows: None,
             memory_mb: spec.memory_mb,
+            charge_mb: spec.memory_mb,
             asked_at: now,
             turn: sibling.map_or_else(|| self.next_turn(), |sibling| sibling.turn),
             outlook: Outlook::Unknown,
@@ -131,7 +163,9 @@ impl Claims {
     }
 
     pub(crate) fn queue(&mut self, claim: Claim, now: Time, actions: &mut impl PerAction<Claimed>) {
-        if let Some(claimed) = actions.of(&claim.action) {
+        if let Some(claimed) = actions.of(&claim.action)
+            && claim.grows.is_none()
+        {
             claimed.0 += 1;
         }
         self.queued.push(Claim { asked_at: now, ..claim });
@@ -140,7 +174,9 @@ impl Claims {
     /// Takes the claim at that place out of the queue.
     pub(crate) fn take(&mut self, at: usize, actions: &mut impl PerAction<Claimed>) -> Claim {
         let claim = self.queued.remove(at);
-        if let Some(claimed) = actions.of(&claim.action) {
+        if let Some(claimed) = actions.of(&claim.action)
+            && claim.grows.is_none()
+        {
             claimed.0 -= 1;
         }
         claim
@@ -158,7 +194,8 @@ impl Claims {
         self.queued.sort_by_cached_key(place_of);
     }
 
-    pub(crate) fn expect(&mut self, at: usize, outlook: Outlook) {
+    pub(crate) fn expect(&mut self, at: usize, outlook: Outlook, charge_mb: u64) {
+        self.queued[at].charge_mb = charge_mb;
         self.queued[at].outlook = outlook;
     }
 
@@ -183,7 +220,7 @@ impl Claims {
     /// The action gives a container up for a claim. Its own go to the back, or they would take the memory again.
     pub(crate) fn gave_way(&mut self, name: &ActionId, now: Time) {
         self.had_turn(name.namespace());
-        self.queued.iter_mut().filter(|claim| claim.action == *name).for_each(|claim| claim.asked_at = now);
+        self.queued.iter_mut().filter(|claim| claim.adds_to(name)).for_each(|claim| claim.asked_at = now);
     }
 
     /// Like [`Self::gave_way`], for a limit or a dedicated share.
@@ -208,8 +245,9 @@ impl Claims {
 
     pub(crate) fn check<'a>(&self, actions: impl Iterator<Item = &'a Claimed>) -> Result<(), String> {
         let counted: usize = actions.map(|claimed| claimed.0 as usize).sum();
-        if counted != self.queued.len() {
-            return Err(format!("{} claims are queued, counted {counted}", self.queued.len()));
+        let queued = self.queued.iter().filter(|claim| claim.grows.is_none()).count();
+        if counted != queued {
+            return Err(format!("{queued} claims are queued, counted {counted}"));
         }
         Ok(())
     }

@@ -45,7 +45,7 @@ impl Operations {
     pub(crate) fn own_use(&self, namespace: &str) -> BTreeMap<String, u64> {
         let (mut used, calls) = self.context.driver().look_now(|core| {
             let own = || core.containers().map(|view| view.container).filter(|c| c.action.namespace() == namespace);
-            let running_mb = own().filter(|c| c.state() != Lifecycle::Paused).map(|c| c.charge_mb).sum();
+            let running_mb = own().filter(|c| c.state() != Lifecycle::Paused).map(|c| c.booked_mb()).sum();
             (
                 vec![(Limit::Containers, own().count() as u64), (Limit::Memory, running_mb)],
                 core.quotas().calls_in_use(namespace),

@@ -7,6 +7,7 @@ use embermesh_core::input::{RunEnd, StartFailure};
 use embermesh_core::time::MS;
 use embermesh_core::{ActivationId, Input, RunId};
 
+use super::growth::Memory;
 use super::plan::Fate;
 use super::world::{Event, World};
 use crate::effect::EngineCall;
@@ -17,6 +18,8 @@ pub(crate) struct Container {
     dead: bool,
     /// Runs in progress, each with whether its node has given it up.
     pub(crate) runs: BTreeMap<RunId, bool>,
+    /// `None` if the container is charged its limit.
+    pub(crate) memory: Option<Memory>,
 }
 
 pub(crate) enum EngineEvent {
@@ -26,6 +29,12 @@ pub(crate) enum EngineEvent {
     Answers {
         container: u64,
         run: RunId,
+    },
+    /// A stalled container would have responded. The run times out when it has no tries left.
+    Stalls {
+        container: u64,
+        run: RunId,
+        tries: u32,
     },
     /// The container sends the head or a piece of a stream.
     Streams {
@@ -57,9 +66,11 @@ impl World {
     pub(crate) fn call_engine(&mut self, host: usize, container: u64, call: EngineCall) {
         let (delay, fails) = match call {
             EngineCall::Start => {
-                self.hosts[host].driver.containers.insert(container, Container::default());
+                let memory = self.first_memory(host, container);
+                self.hosts[host].driver.containers.insert(container, Container { memory, ..Container::default() });
                 (5 * MS + self.random.below(40 * MS), self.chance(40))
             }
+            EngineCall::Allow(_) => (self.random.below(20 * MS), self.chance(10)),
             EngineCall::Pause => (MS + self.random.below(40 * MS), self.chance(30)),
             // Some outlast the patience of a claim.
             EngineCall::PageOut => {
@@ -92,6 +103,7 @@ impl World {
         };
         entry.runs.insert(run, false);
         self.record(host, Fact::Entered { container, run });
+        self.change_memory(host, container);
         if fate == Fate::Streams {
             let delay = self.random.below(100 * MS);
             self.engine_after(host, delay, EngineEvent::Streams { container, run });
@@ -146,7 +158,22 @@ impl World {
                 self.hosts[host].driver.containers.remove(&container);
                 self.deliver(host, input);
             }
+            EngineEvent::Lifecycle(Input::AllowEnded { container, allowance_mb: Some(mb) }) => {
+                self.allow(host, container, mb)
+            }
             EngineEvent::Lifecycle(input) => self.deliver(host, input),
+            EngineEvent::Answers { container, run } if self.is_stalled(host, container) => {
+                self.engine_event(host, EngineEvent::Stalls { container, run, tries: 10 });
+            }
+            EngineEvent::Stalls { container, run, tries } => {
+                let next = match tries {
+                    _ if !self.is_stalled(host, container) => EngineEvent::Answers { container, run },
+                    0 => EngineEvent::TimesOut { container, run },
+                    _ => EngineEvent::Stalls { container, run, tries: tries - 1 },
+                };
+                self.report_memory(host, container);
+                self.engine_after(host, 30 * MS, next);
+            }
             EngineEvent::Answers { container, run } => {
                 let entry = self.hosts[host].driver.containers.get_mut(&container);
                 if entry.and_then(|c| c.runs.remove(&run)).is_none() {

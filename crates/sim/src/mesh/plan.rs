@@ -24,6 +24,8 @@ pub struct Setting {
     pub has_services: bool,
     /// Paused containers may sleep.
     pub has_swap: bool,
+    /// Running containers are charged their use, which each run changes.
+    pub has_growth: bool,
 }
 
 impl Setting {
@@ -38,6 +40,7 @@ impl Setting {
             limited: false,
             has_services: false,
             has_swap: false,
+            has_growth: false,
         }
     }
 }
@@ -174,6 +177,7 @@ pub fn plans() -> impl Strategy<Value = Plan> {
             limited: false,
             has_services: false,
             has_swap: false,
+            has_growth: false,
         },
     );
     (setting, prop::collection::vec(op(), 10..120)).prop_map(|(setting, ops)| Plan { setting, ops })
@@ -201,6 +205,11 @@ pub fn limited_plans() -> impl Strategy<Value = Plan> {
 pub fn swap_plans() -> impl Strategy<Value = Plan> {
     prop_oneof![2 => plans(), 1 => stream_plans()]
         .prop_map(|Plan { setting, ops }| Plan { setting: Setting { has_swap: true, ..setting }, ops })
+}
+
+pub fn growth_plans() -> impl Strategy<Value = Plan> {
+    prop_oneof![2 => plans(), 2 => stream_plans(), 1 => swap_plans()]
+        .prop_map(|Plan { setting, ops }| Plan { setting: Setting { has_growth: true, ..setting }, ops })
 }
 
 /// Most requests to services are streams, of up to a dozen leases' length. A third of the cases have limits.

@@ -34,6 +34,7 @@ pub(crate) fn config(setting: &Setting) -> Config {
         turn_us: 20 * MS,
         max_queue_wait_us: 2 * SECOND,
         memory_mb: 640,
+        charges_use: setting.has_growth,
         swap_mb: if setting.has_swap { 300 } else { 0 },
         // In every other case the writes run out.
         swap_writes_mb: 4_000 << (setting.seed % 2 * 10),

@@ -402,6 +402,7 @@ impl World {
                 }
                 Output::Event(CoreEvent::ContainerAsleep { .. }) => "asleep",
                 Output::Event(CoreEvent::ContainerWaking { .. }) => "woken",
+                Output::Event(CoreEvent::ContainerGrew { stalled_us: 1.., .. }) => "grew after a stall",
                 Output::CutStream { why: Cut::Idle, .. } => "idle stream cut",
                 Output::CutStream { why: Cut::Age, .. } => "old stream cut",
                 Output::PublishList { .. } => "listed",

@@ -8,10 +8,12 @@ use embermesh_core::output::IntentKind;
 use embermesh_core::{ActivationId, Epoch, Input, RunId};
 
 use super::network::Message;
-use super::state::{Op, State};
+use super::state::{Growth, Op, State};
 use crate::effect::{EngineCall, LARGE_MB};
 
 const DRAIN_US: u64 = 6_000;
+/// A container that grows is first reported with this much. It reaches its limit in a second step.
+const GROWN_MB: u64 = 100;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Move {
@@ -40,6 +42,11 @@ pub enum Move {
         host: usize,
         nth: usize,
         end: RunEnd,
+    },
+    /// A run begins to take all the memory that its container may have.
+    Grow {
+        host: usize,
+        container: u64,
     },
     /// A run becomes a stream.
     Stream {
@@ -111,6 +118,11 @@ impl State {
         for host in hosts.clone() {
             let here = &self.hosts[host];
             for (nth, &(container, op)) in here.driver.ops.keys().enumerate() {
+                match (op, here.driver.grown.get(&container)) {
+                    (Op::Run(_), Some(Growth::Stalled)) => continue,
+                    (Op::Run(_), None) if here.config.charges_use => moves.push(Move::Grow { host, container }),
+                    _ => {}
+                }
                 moves.push(Move::Engine { host, nth });
                 if let Op::Run(run) = op
                     && self.specs[0].constraints.is_service
@@ -191,6 +203,10 @@ impl State {
                 self.end_op(host, nth, end);
             }
             Move::Stream { host, container, run } => self.begin_stream(host, container, run),
+            Move::Grow { host, container } => {
+                self.hosts[host].driver.grown.insert(container, Growth::Stalled);
+                self.step(host, Input::MemoryHeld { container, held_mb: GROWN_MB });
+            }
             Move::Update => {
                 self.faults.retire -= 1;
                 Arc::make_mut(&mut Arc::make_mut(&mut self.specs)[0]).revision.counter += 1;
@@ -227,7 +243,13 @@ impl State {
 
     /// Whether everything in flight may be delayed past the next deadline.
     fn may_wait(&self) -> bool {
-        let mut ops = self.hosts.iter().flat_map(|host| &host.driver.ops);
+        let mut ops = self.hosts.iter().flat_map(|host| {
+            let is_stalled = |container| host.driver.grown.get(container) == Some(&Growth::Stalled);
+            host.driver
+                .ops
+                .iter()
+                .filter(move |((container, op), _)| matches!(op, Op::Call(_)) || !is_stalled(container))
+        });
         self.in_flight.iter().all(|f| f.lag < self.delays.message)
             && ops.all(|((_, op), lag)| match op {
                 Op::Call(_) => *lag < self.delays.engine,
@@ -250,7 +272,7 @@ impl State {
             *lag += 1;
         }
         for ((_, op), lag) in self.hosts.iter_mut().flat_map(|h| &mut h.driver.ops) {
-            *lag += u8::from(!matches!(op, Op::Stream(_)));
+            *lag = lag.saturating_add(u8::from(!matches!(op, Op::Stream(_))));
         }
         for host in (0..self.hosts.len()).filter(|host| Some(*host) != stalled) {
             self.step(host, Input::Tick);
@@ -299,7 +321,19 @@ impl State {
                         self.end_run(host, container, run, RunEnd::Lost);
                     }
                 }
+                self.hosts[host].driver.grown.remove(&container);
                 self.step(host, Input::RemoveEnded { container });
+            }
+            Op::Call(call @ EngineCall::Allow(allowance_mb)) => {
+                let held_mb = self.specs[0].memory_mb;
+                if allowance_mb == held_mb {
+                    self.hosts[host].driver.grown.insert(container, Growth::AtLimit);
+                }
+                self.step(host, call.result(container, true));
+                self.step(host, Input::MemoryHeld { container, held_mb });
+            }
+            Op::Call(EngineCall::Pause) if self.hosts[host].driver.grown.contains_key(&container) => {
+                self.step(host, Input::PauseEnded { container, charge_mb: Some(self.specs[0].memory_mb) });
             }
             Op::Call(EngineCall::Pause) if self.sleeps => {
                 self.step(host, Input::PauseEnded { container, charge_mb: Some(LARGE_MB) });

@@ -19,6 +19,8 @@ pub struct Setting {
     pub full: bool,
     /// A paused container is large, so that it has to sleep for another to run.
     pub sleeps: bool,
+    /// Containers are charged their use, and all fit while they are small. Any run may take its container to the limit.
+    pub grows: bool,
     pub slots: u32,
     /// How many activations each node accepts, at moments of its choice.
     pub invokes: [u8; 3],
@@ -100,6 +102,7 @@ pub enum Goal {
     /// A pause made room, and a paused container took its limit back.
     Reclaimed,
     GaveWay,
+    Stalled,
     /// A stream was cut at the end of its grace.
     CutByOwner,
     CutByOrigin,
@@ -123,6 +126,7 @@ const BASE: Setting = Setting {
     containers: 1,
     full: false,
     sleeps: false,
+    grows: false,
     slots: 1,
     invokes: [0, 1, 1],
     large: false,
@@ -375,6 +379,22 @@ impl Setting {
         ]
     }
 
+    /// A stalled run has no timeout here, so containers that wait for each other would never come to rest.
+    pub fn with_growth() -> Vec<Setting> {
+        let two = Setting {
+            nodes: 2,
+            containers: 2,
+            grows: true,
+            delays: Delays { message: 0, engine: 0, run: 1 },
+            expects: &[Goal::Stalled, Goal::Removed],
+            ..BASE
+        };
+        vec![
+            Setting { name: "the owner, two containers that grow", invokes: [2, 0, 0], ..two.clone() },
+            Setting { name: "a prompt peer and the owner, two containers that grow", invokes: [1, 1, 0], ..two },
+        ]
+    }
+
     /// A stream may outlast any number of deadlines, and its owner need never notice that its origin has gone.
     pub fn with_streams() -> Vec<Setting> {
         use Goal::*;
@@ -513,11 +533,13 @@ impl Setting {
             turn_us: 0,
             max_queue_wait_us: 15_000,
             memory_mb: match host {
+                0 if self.grows => 256 + 64,
                 0 if self.full => 256 + PAUSED_MB * (self.containers as u64 - 1),
                 0 => 256 * self.containers as u64,
                 _ => 0,
             },
             swap_mb: if self.sleeps { 2 * LARGE_MB } else { 0 },
+            charges_use: self.grows,
             swap_writes_mb: u64::MAX,
             slow_start_us: if self.sleeps { 1_000 } else { Config::default().slow_start_us },
             small_body_bytes: 1_000,

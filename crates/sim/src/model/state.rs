@@ -53,6 +53,8 @@ pub(super) struct Driver {
     /// Calls from peers that await a response.
     pub(super) parked: BTreeSet<RequestId>,
     pub(super) runs: BTreeMap<RunId, PeerRun>,
+    /// The containers that are on their way to their limit, or have reached it.
+    pub(super) grown: BTreeMap<u64, Growth>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -60,6 +62,12 @@ pub(super) enum Op {
     Call(EngineCall),
     Run(RunId),
     Stream(RunId),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Growth {
+    Stalled,
+    AtLimit,
 }
 
 impl State {
@@ -319,6 +327,7 @@ impl State {
             Output::CutStream { stream: StreamId::Leased { .. }, why: Cut::Grace } => Goal::CutByOrigin,
             Output::Event(embermesh_core::output::Event::ContainerAsleep { .. }) => Goal::Slept,
             Output::Event(embermesh_core::output::Event::ContainerWaking { .. }) => Goal::Woken,
+            Output::Event(embermesh_core::output::Event::ContainerStalled { .. }) => Goal::Stalled,
             Output::Indeterminate { .. } => Goal::Indeterminate,
             _ => return,
         };

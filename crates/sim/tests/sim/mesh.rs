@@ -21,6 +21,12 @@ proptest! {
     }
 
     #[test]
+    fn every_invariant_holds_with_growth(plan in plan::growth_plans()) {
+        let violation = run(&plan).violation;
+        prop_assert!(violation.is_none(), "{}", violation.unwrap());
+    }
+
+    #[test]
     fn every_invariant_holds_with_streams(plan in plan::stream_plans()) {
         let violation = run(&plan).violation;
         prop_assert!(violation.is_none(), "{}", violation.unwrap());
@@ -84,6 +90,11 @@ fn the_cases_with_streams_reach_each_of_their_ends() {
 #[test]
 fn the_cases_with_swap_have_sleepers_and_wakes() {
     expect_to_reach(plan::swap_plans(), &["asleep", "woken"]);
+}
+
+#[test]
+fn the_cases_with_growth_have_stalls_that_end_and_lowerings_that_come_too_late() {
+    expect_to_reach(plan::growth_plans(), &["grew after a stall", "lower allowance outgrown"]);
 }
 
 fn expect_to_reach(plans: impl Strategy<Value = Plan>, expected: &[&str]) {

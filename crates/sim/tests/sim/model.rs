@@ -29,6 +29,11 @@ fn every_path_with_streams_does_so_too() {
     walk_all_paths(Setting::with_streams());
 }
 
+#[test]
+fn every_path_with_growth_does_so_too() {
+    walk_all_paths(Setting::with_growth());
+}
+
 /// Each kind of fault with one peer. Two peers get none.
 fn quick() -> Vec<Setting> {
     let is_quick = |setting: &Setting| {
@@ -95,6 +100,7 @@ mod long {
                 .into_iter()
                 .chain(Setting::prompt())
                 .chain(Setting::with_streams())
+                .chain(Setting::with_growth())
                 .chain(Setting::large()),
         );
     }

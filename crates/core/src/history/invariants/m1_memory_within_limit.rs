@@ -9,8 +9,8 @@ pub(super) const INVARIANT: Invariant = Invariant {
     observe,
     ..Invariant::named(
         "M1_memory_within_limit",
-        "the charges of a node's containers never exceed the node's limit; a container is charged its own limit, except \
-         from its pause until it is resumed",
+        "the charges of a node's containers never exceed the node's limit, and a container starts, resumes or grows only \
+         while its own limit would fit",
     )
 };
 
@@ -19,7 +19,9 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
         Fact::Made { memory_mb, paused_mb, .. } => paused_mb.unwrap_or(*memory_mb),
         Fact::Charged { container, charge_mb } => match before.container(record, *container) {
             Some(c) if c.state == Lifecycle::Paused => charge_mb.saturating_sub(c.charge_mb),
-            other => return Err(format!("container {container} is charged anew while {:?}", other.map(|c| c.state))),
+            Some(c) if *charge_mb <= c.charge_mb => 0,
+            Some(c) => c.memory_mb.saturating_sub(c.charge_mb),
+            None => return Err(format!("container {container} is charged, but does not exist")),
         },
         Fact::PagesOut { container } => {
             return match before.container(record, *container).map(|c| c.state) {
@@ -27,11 +29,8 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
                 other => Err(format!("container {container} is paged out while {other:?}")),
             };
         }
-        Fact::Moved { container, to: Lifecycle::Resuming | Lifecycle::Warm } => {
-            return match before.container(record, *container).filter(|c| c.charge_mb < c.memory_mb) {
-                Some(c) => Err(format!("container {container} wakes with {} of its {} MB", c.charge_mb, c.memory_mb)),
-                None => Ok(()),
-            };
+        Fact::Moved { container, to: Lifecycle::Resuming } => {
+            before.container(record, *container).map_or(0, |c| c.memory_mb.saturating_sub(c.charge_mb))
         }
         _ => return Ok(()),
     };

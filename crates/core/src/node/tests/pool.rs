@@ -37,7 +37,14 @@ impl Pool {
             at += 1;
             let inputs = match output {
                 Output::StartContainer { container, .. } => {
-                    vec![Input::ContainerCreated { container }, Input::ContainerReady { container }]
+                    vec![
+                        Input::ContainerCreated { container },
+                        Input::MemoryHeld { container, held_mb: self.held_mb },
+                        Input::ContainerReady { container },
+                    ]
+                }
+                Output::Allow { container, allowance_mb } => {
+                    vec![Input::AllowEnded { container, allowance_mb: Some(allowance_mb) }]
                 }
                 Output::StartCell { cell, .. } => vec![Input::CellReady { cell, held_mb: Some(HELD_MB) }],
                 Output::RemoveCell { cell } => vec![Input::CellRemoved { cell }],

@@ -1,10 +1,12 @@
-//! How much of this node's memory can be had, and how soon. `victims` says which paused containers go for it, `swap`
-//! which of them sleep instead, and `turns` which busy ones give way.
+//! How much of this node's memory can be had, and how soon. `needs` says how much a claim takes, `victims` which paused
+//! containers go for it, `swap` which of them sleep instead, and `turns` which busy ones give way.
 
+mod needs;
 mod swap;
 mod turns;
 mod victims;
 
+use self::needs::GrowthReserve;
 pub(in crate::node) use self::swap::LEAST_SLEEPER_MB;
 pub(in crate::node) use self::turns::Holdings;
 use super::Costs;
@@ -29,6 +31,8 @@ const VICTIMS_PER_START: u64 = 8;
 const SPARE_PAUSED_DIVISOR: u64 = 10;
 /// To spare sleepers, a claim waits for `max_memory_wait` divided by this.
 const SPARE_SLEEPERS_DIVISOR: u64 = 2;
+/// Peers are told the room for a container of the default limit.
+const USUAL_LIMIT_MB: u64 = 256;
 /// A program that takes this long to exit counts as busy.
 const SLOW_EXIT_US: Micros = SECOND;
 
@@ -52,7 +56,7 @@ pub(in crate::node) struct Memory<'n> {
 /// What a container does with its charge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::node) enum Usage {
-    /// It runs calls, has calls waiting, is coming up, or is stuck in the engine.
+    /// It runs calls, has calls waiting, is coming up, is stalled, or is stuck in the engine.
     Busy,
     /// It is warm, and nothing runs in it or waits for it.
     Idle,
@@ -66,25 +70,29 @@ pub(in crate::node) enum Usage {
 #[derive(Debug, Clone, Copy)]
 pub(in crate::node) struct Survey {
     pub(in crate::node) free_mb: u64,
-    /// Free when the pauses and removals under way have ended.
+    /// Free when the pauses, removals and lowerings of allowances under way have ended.
     pub(in crate::node) coming_mb: u64,
     /// Free when all idle containers are paused too.
     pub(in crate::node) ready_mb: u64,
     /// Free when all containers but the busy ones are removed.
     pub(in crate::node) unused_mb: u64,
+    /// The figures above include it.
+    pub(in crate::node) reserve: GrowthReserve,
 }
 
 impl<'n> Memory<'n> {
-    /// The room, with the losses only of the evictions that so much memory needs.
-    pub(in crate::node) fn room_for(&self, needed_mb: u64) -> Room {
+    /// The room for any container, or for one of that limit: then only with the losses of the evictions that it needs.
+    pub(in crate::node) fn room_for(&self, limit_mb: Option<u64>) -> Room {
         let survey = self.survey();
-        let claimed_mb = self.claims.coming_mb();
+        // A new container's limit has to fit anyway, and serves as the reserve as far as it goes.
+        let reserve_mb = survey.reserve.unused_mb.saturating_sub(limit_mb.unwrap_or(USUAL_LIMIT_MB));
+        let claimed_mb = self.claims.coming_mb() + reserve_mb;
         let idle_s = self.pool.paused().next().map_or(0, |(_, victim)| self.now.since(victim.idle_since) / SECOND);
         Room {
             ready_mb: survey.ready_mb.saturating_sub(claimed_mb + self.pool.slack_mb(self.cfg.memory_mb)),
             unused_mb: survey.unused_mb.saturating_sub(claimed_mb),
             total_mb: self.cfg.memory_mb,
-            costly_mb: self.costly_mb(&survey, needed_mb.saturating_add(claimed_mb)),
+            costly_mb: self.costly_mb(&survey, limit_mb.map_or(u64::MAX, |mb| mb + claimed_mb)),
             // Rounded down to a power of two, so that it seldom changes.
             idle_s: idle_s.checked_ilog2().map_or(0, |bits| 1 << bits),
         }
@@ -105,17 +113,28 @@ impl<'n> Memory<'n> {
         let mut busy_mb = self.cells.stuck_mb(self.now);
         let mut idle_mb = 0;
         let mut leaving_mb = 0;
+        let mut reserve = GrowthReserve::default();
         for (_, container) in self.pool.active() {
-            match self.usage(container) {
-                Usage::Busy => busy_mb += container.charge_mb,
-                Usage::Idle => idle_mb += container.frees_mb(IntentKind::Pause),
-                Usage::Leaving(frees_mb) => leaving_mb += frees_mb,
+            let usage = self.usage(container);
+            reserve.add(container, usage);
+            let lowering_mb = container.charge_mb - container.lowered_mb();
+            leaving_mb += lowering_mb;
+            match usage {
+                Usage::Busy => busy_mb += container.lowered_mb(),
+                Usage::Idle => idle_mb += container.frees_mb(IntentKind::Pause).saturating_sub(lowering_mb),
+                Usage::Leaving(frees_mb) => leaving_mb += frees_mb.saturating_sub(lowering_mb),
                 Usage::Paused => {}
             }
         }
         let free_mb = self.free_mb();
         let unused_mb = self.cfg.memory_mb.saturating_sub(busy_mb);
-        Survey { free_mb, coming_mb: free_mb + leaving_mb, ready_mb: free_mb + leaving_mb + idle_mb, unused_mb }
+        Survey {
+            free_mb,
+            coming_mb: free_mb + leaving_mb,
+            ready_mb: free_mb + leaving_mb + idle_mb,
+            unused_mb,
+            reserve,
+        }
     }
 
     pub(in crate::node) fn usage(&self, container: &Container) -> Usage {
@@ -133,7 +152,7 @@ impl<'n> Memory<'n> {
             // An operator's round runs its course.
             _ if intent.is_some_and(|intent| intent.cause != Cause::Idle) => Usage::Busy,
             (Lifecycle::Paused, _) => Usage::Paused,
-            _ if container.streams() > 0 => Usage::Busy,
+            _ if container.streams() > 0 || container.is_stalled() => Usage::Busy,
             (Lifecycle::Warm, _)
                 if container.busy_since().is_none() && self.actions.calls_waiting(&container.action) == 0 =>
             {
@@ -191,20 +210,21 @@ impl<'n> Memory<'n> {
             // A claim ahead is about to become a run, which may be a short one.
             _ if total_mb > claim.memory_mb => Outlook::AfterRuns(left_us.min(start_us)),
             // The action's own runs may still work its backlog off.
-            _ if holdings.of_action(&claim.action) > 0 => Outlook::AfterRuns(left_us),
+            _ if holdings.of_action(&claim.action) > 0 && claim.grows.is_none() => Outlook::AfterRuns(left_us),
             _ => Outlook::Coming(self.cfg.urgent_window_us),
         }
     }
 
     /// The outlook of a claim that the action would make now.
     pub(in crate::node) fn outlook_for(&self, action: &Action) -> Outlook {
-        let paused = self.resumable(action).nth(action.claims.count() as usize);
-        let held_mb = paused.map_or(0, |(_, container)| container.charge_mb);
-        let total_mb = self.claims.coming_mb() + action.spec.memory_mb - held_mb;
-        if total_mb <= self.free_mb() {
+        let claim = self.claims.draft(&action.spec, self.now);
+        let survey = self.survey();
+        let need = self.need_of(&claim, action.claims.count() as usize, &survey);
+        let total_mb = self.claims.coming_mb() + need.free_mb(need.reserve.unused_mb);
+        if total_mb <= survey.free_mb {
             return Outlook::Coming(0);
         }
-        self.outlook(&self.claims.draft(&action.spec, self.now), total_mb, held_mb, &self.survey(), &self.holdings())
+        self.outlook(&claim, total_mb, need.held_mb, &survey, &self.holdings())
     }
 
     /// How long a new claim of the action would wait for memory.

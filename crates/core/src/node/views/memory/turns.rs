@@ -9,7 +9,7 @@ use crate::parts::claims::Claim;
 use crate::quota::Limit;
 use crate::time::{Micros, Time};
 
-/// The memory of each action's busy containers.
+/// The limits of each action's busy containers.
 #[derive(Debug, Default)]
 pub(in crate::node) struct Holdings {
     actions: BTreeMap<ActionId, u64>,
@@ -21,6 +21,10 @@ pub(in crate::node) struct Holdings {
 /// The claim with the least rank is served first. The order of the fields is the rule.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::node) struct ClaimRank {
+    /// Stalled containers go first, since their runs have begun.
+    is_for_new_runs: bool,
+    /// Of these, the one that is nearest to its limit goes first.
+    gap_mb: u64,
     namespace_share: u64,
     turn: u64,
     action_mb: u64,
@@ -39,16 +43,18 @@ impl Holdings {
     }
 
     pub(in crate::node) fn add(&mut self, container: &Container) {
-        *self.actions.entry(container.action.clone()).or_default() += container.charge_mb;
+        *self.actions.entry(container.action.clone()).or_default() += container.booked_mb();
         match self.namespaces.get_mut(container.action.namespace()) {
-            Some(held_mb) => *held_mb += container.charge_mb,
-            None => drop(self.namespaces.insert(container.action.namespace().to_owned(), container.charge_mb)),
+            Some(held_mb) => *held_mb += container.booked_mb(),
+            None => drop(self.namespaces.insert(container.action.namespace().to_owned(), container.booked_mb())),
         }
     }
 
     /// Sorts claims into the order in which they are served.
     pub(in crate::node) fn place_of(&self, claim: &Claim) -> ClaimRank {
         ClaimRank {
+            is_for_new_runs: claim.grows.is_none(),
+            gap_mb: claim.grows.map_or(0, |_| claim.memory_mb),
             namespace_share: self.share(&claim.action, 0),
             turn: claim.turn,
             action_mb: self.of_action(&claim.action),
@@ -57,8 +63,11 @@ impl Holdings {
     }
 
     /// Whether a busy container has to give way to a claim at that time: at once if that evens the shares out, and at the
-    /// end of its turn if they only swap and the claim's action has nothing.
+    /// end of its turn if they only swap and the claim's action has nothing. All that can end their runs give way to a growth.
     fn owes(&self, container: &Container, claim: &Claim, at: Time) -> bool {
+        if claim.grows.is_some() {
+            return !container.is_stalled();
+        }
         let between_actions = container.action.namespace() == claim.action.namespace();
         let held =
             |name, more_mb| if between_actions { self.of_action(name) + more_mb } else { self.share(name, more_mb) };
@@ -110,8 +119,12 @@ impl<'n> Memory<'n> {
         holdings: &Holdings,
     ) -> Option<(Micros, u64)> {
         let coming = self.busy().filter(|(_, container)| self.comes_free(container, claim, holdings));
+        // A container that ends needs no reserve any more.
+        let frees_mb = |c: &Container| {
+            c.charge_mb + c.gap_mb().saturating_sub(claim.memory_mb - claim.charge_mb.min(claim.memory_mb))
+        };
         let mut ends: Vec<_> =
-            coming.map(|(_, container)| (self.costs.busy_for_us(container), container.charge_mb)).collect();
+            coming.map(|(_, container)| (self.costs.busy_for_us(container), frees_mb(container))).collect();
         ends.sort_unstable();
         let mut freed_mb = 0;
         ends.into_iter().find_map(|(in_us, charge_mb)| {
@@ -123,23 +136,28 @@ impl<'n> Memory<'n> {
     /// Whether a busy container's memory can be expected to pass to the claim when its runs end.
     pub(in crate::node) fn comes_free(&self, container: &Container, claim: &Claim, holdings: &Holdings) -> bool {
         let first_calls = match container.state() {
+            _ if container.is_stalled() && claim.grows.is_some() => return false,
             Lifecycle::Warm | Lifecycle::Retiring => 0,
             _ if self.costs.is_under_way(container) => container.slots as usize,
             _ => return false,
         };
         let ends =
             self.actions.calls_waiting(&container.action) <= first_calls || holdings.owes(container, claim, Time::FAR);
-        ends && container.action != claim.action && self.is_worth_waiting_for(container, claim)
+        ends && !claim.adds_to(&container.action) && self.is_worth_waiting_for(container, claim)
     }
 
     /// No memory is kept free for the end of a start or run that has already lasted half of a claim's patience, unless
-    /// the claim will outwait it. Streams end only for another namespace.
+    /// the claim will outwait it. Streams end only for another namespace, or for a growth that has waited as long.
     fn is_worth_waiting_for(&self, container: &Container, claim: &Claim) -> bool {
+        let half_us = self.cfg.max_memory_wait_us / 2;
+        if claim.grows.is_some() {
+            return container.streams() == 0 || self.now.since(claim.asked_at) >= half_us;
+        }
         let since = match container.state() {
             Lifecycle::Starting | Lifecycle::Initializing => container.created_at,
             _ => container.runs().values().next().map_or(self.now, |run| run.started_at),
         };
-        let ends_soon = container.streams() == 0 && self.now.since(since) < self.cfg.max_memory_wait_us / 2;
+        let ends_soon = container.streams() == 0 && self.now.since(since) < half_us;
         ends_soon || self.is_foreign_backlog(container, claim)
     }
 
