@@ -40,8 +40,8 @@ pub trait Services: Send + Sync {
     /// Repeats a service's readiness check, once. The caller sets the deadline. `Refused` says that it is not ready.
     async fn check_ready(&self, id: &str) -> Result<(), EngineError>;
 
-    /// Sends a service SIGTERM, and waits some seconds for its end. A paused one is left alone unless `may_thaw`.
-    /// Only `remove` may follow.
+    /// Sends a service SIGTERM, and waits some seconds for its end. A paused or stalled one is left alone unless
+    /// `may_thaw`, which gives it its whole limit. Only `remove` may follow.
     async fn stop(&self, id: &str, may_thaw: bool);
 }
 
@@ -56,6 +56,23 @@ pub trait Sleep: Send + Sync {
 
     /// Fails if a resumed container could not read so much back from the swap in that time.
     async fn check_swap(&self, id: &str, swap_mb: u64, within: Duration) -> Result<(), EngineError>;
+}
+
+/// Holds a running container to an *allowance* below its limit.
+///
+/// A container that reaches its allowance is *stalled*: frozen until the allowance is raised. It can still be paused,
+/// resumed and removed. A container whose allowance is its limit is never stalled.
+#[async_trait]
+pub trait Growth: Send + Sync {
+    /// Fails with what this host lacks to enforce allowances.
+    fn check_host(&self) -> Result<(), EngineError>;
+
+    /// Returns the allowance that is now in force. That is the old one if the container has outgrown a lower one.
+    async fn allow(&self, id: &str, allowance_mb: u64) -> Result<u64, EngineError>;
+
+    /// What it holds now, as for a [pause](crate::Engine::pause), plus what it has in swap. At most its limit.
+    /// `None` if no allowance can be enforced on it, so that it has to be charged its limit.
+    fn held_mb(&self, id: &str) -> Option<u64>;
 }
 
 /// Runs images that came as bundles.

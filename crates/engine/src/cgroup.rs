@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 
 /// A limit in bytes that both versions take, and that no host reaches.
 pub(super) const NO_LIMIT: u64 = 1 << 60;
+/// By so much `memory.stat` may lag behind what a cgroup holds.
+const UNLISTED_BYTES: u64 = 1 << 20;
 
 /// A container's share of a busy processor, in v1's unit. OpenWhisk's default memory gets that of one ordinary process.
 pub(super) fn cpu_shares(memory_mb: u64) -> u64 {
@@ -97,8 +99,29 @@ pub(super) struct Usage {
 impl MemoryController {
     pub(super) fn usage(&self) -> io::Result<Usage> {
         // The total includes what each processor has charged in advance, so it errs upwards.
-        let (total, stat) = (self.total()?, self.read("memory.stat")?);
+        Ok(self.usage_of(self.total()?, &self.read("memory.stat")?))
+    }
+
+    /// The same for a cgroup that may be reading or deleting files. Pages on their way into the cache or out of it are
+    /// only in the total, and would seem to be held.
+    pub(super) fn usage_while_running(&self) -> io::Result<Usage> {
+        let total = self.total()?;
+        let stat = self.read("memory.stat")?;
+        let usage = self.usage_of(total, &stat);
         let bytes = |key| value_of(&stat, key).unwrap_or(0);
+        let kernel = match self.version {
+            Version::V1 => self.number("memory.kmem.usage_in_bytes").ok(),
+            // Since Linux 5.18.
+            Version::V2 => value_of(&stat, "kernel").map(|kernel| kernel + bytes("sock") + bytes("hugetlb")),
+        };
+        let Some(kernel) = kernel else { return Ok(usage) };
+        let known = usage.in_use.max(usage.pageable + bytes("unevictable")) + kernel;
+        let held = usage.held.min(known + UNLISTED_BYTES);
+        Ok(Usage { held, cache: total - held, ..usage })
+    }
+
+    fn usage_of(&self, total: u64, stat: &str) -> Usage {
+        let bytes = |key| value_of(stat, key).unwrap_or(0);
         let (files, mapped, swapped) = match self.version {
             Version::V1 => (bytes("cache"), bytes("rss"), bytes("swap")),
             Version::V2 => {
@@ -109,7 +132,7 @@ impl MemoryController {
         let pageable = (bytes("active_anon") + bytes("inactive_anon")).min(total);
         // Pages that have a copy in swap may be counted as files too.
         let cache = files.saturating_sub(bytes("shmem") + bytes("unevictable")).min(total - pageable);
-        Ok(Usage { held: total - cache, pageable, in_use: mapped + bytes("shmem"), swapped, cache })
+        Usage { held: total - cache, pageable, in_use: mapped + bytes("shmem"), swapped, cache }
     }
 
     /// All that it has in memory, cached files too. One read.
@@ -170,6 +193,19 @@ impl MemoryController {
     /// Whether `reclaim` has left it with less than its limit.
     pub(super) fn is_held_below(&self, limit_bytes: u64) -> bool {
         ["memory.limit_in_bytes", "memory.high"].iter().any(|file| self.number(file).is_ok_and(|it| it < limit_bytes))
+    }
+
+    /// Has v2 drop cached files, and then slow the cgroup down, above that total. V1 has nothing like it.
+    pub(super) fn throttle_above(&self, bytes: Option<u64>) -> io::Result<()> {
+        match (self.version, bytes) {
+            (Version::V1, _) => Ok(()),
+            (Version::V2, Some(bytes)) => write(&self.folder.join("memory.high"), bytes),
+            (Version::V2, None) => write(&self.folder.join("memory.high"), "max"),
+        }
+    }
+
+    pub(super) fn is_throttled(&self) -> bool {
+        self.number("memory.high").is_ok()
     }
 
     fn lowest_limit(&self) -> Option<u64> {
@@ -290,6 +326,13 @@ mod tests {
         let files = [("memory.current", "1000\n"), ("memory.stat", stat), ("memory.swap.current", "350\n")];
         let (_folder, woken) = controller(Version::V2, &files);
         assert_eq!(woken.usage().unwrap(), Usage { held: 700, pageable: 700, in_use: 450, swapped: 50, cache: 300 });
+    }
+
+    #[test]
+    fn pages_of_a_file_that_is_being_deleted_are_not_held() {
+        let stat = "anon 2097152\nfile 0\nkernel 1048576\n";
+        let (_folder, v2) = controller(Version::V2, &[("memory.current", "67108864"), ("memory.stat", stat)]);
+        assert_eq!(v2.usage_while_running().unwrap().held, (3 << 20) + UNLISTED_BYTES);
     }
 
     #[test]

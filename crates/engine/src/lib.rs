@@ -3,6 +3,7 @@
 //! The driver makes every decision. An engine only executes commands and reports events.
 
 mod abilities;
+mod allowance;
 pub mod archives;
 pub mod bundle;
 mod call;
@@ -13,6 +14,7 @@ pub mod http;
 mod last_lines;
 pub mod logs;
 mod memory;
+mod memory_use;
 pub mod process;
 mod resident;
 pub mod service;
@@ -21,7 +23,7 @@ mod swap_check;
 mod table;
 mod waking;
 
-pub use abilities::{Adoption, Images, Preparation, Services, Sleep};
+pub use abilities::{Adoption, Growth, Images, Preparation, Services, Sleep};
 pub use cgroup::own_memory_limit;
 
 use std::net::IpAddr;
@@ -34,7 +36,7 @@ use embermesh_types::action::Kind;
 use futures::future::BoxFuture;
 
 use logs::LogSink;
-pub use memory::MemoryUse;
+pub use memory_use::{MOST_EXTENSION, MemoryUse};
 use service::ServiceSpec;
 pub use sleep::PagedOut;
 
@@ -63,6 +65,8 @@ pub struct ContainerSpec {
     /// Its code is a bundle, so its folder has to be on the disk of the [`Archives`](archives::Archives).
     pub has_bundle: bool,
     pub memory_mb: u64,
+    /// Its first [allowance](Growth). With `None`, only its limit applies, and what it holds is not reported.
+    pub allowance_mb: Option<u64>,
     /// Receives samples of what the container holds.
     pub memory_use: Arc<MemoryUse>,
     /// Maximum number of concurrent activations in the container.
@@ -217,6 +221,7 @@ pub trait Engine: Send + Sync + 'static {
     async fn start(&self, spec: ContainerSpec) -> Result<(), EngineError>;
 
     /// `POST /init`, sent once (connecting is retried until `timeout`). For a service it returns when the program is ready.
+    /// The timeout does not run while the container is stalled.
     async fn init(&self, id: &str, body: Bytes, timeout: Duration) -> Result<Reply, EngineError>;
 
     /// `POST /run`, sent once. Dropping the future does not cancel the run: it continues until it finishes or the
@@ -227,7 +232,7 @@ pub trait Engine: Send + Sync + 'static {
     /// The charge is at least 1 and at most the container's limit. Where nothing can be measured, it is the limit.
     async fn pause(&self, id: &str) -> Result<u64, EngineError>;
 
-    /// Gives the container its full limit back, and then lets it run.
+    /// Gives the container its full limit back, and then lets it run, unless it is [stalled](Growth).
     async fn resume(&self, id: &str) -> Result<(), EngineError>;
 
     /// Kills and removes the container. A missing container counts as success.
@@ -268,6 +273,11 @@ pub trait Engine: Send + Sync + 'static {
         None
     }
 
+    /// `None` if the engine can't hold a running container below its limit on any host.
+    fn growth(&self) -> Option<&dyn Growth> {
+        None
+    }
+
     /// `None` if the engine runs no images.
     fn images(&self) -> Option<&dyn Images> {
         None
@@ -299,6 +309,9 @@ pub struct Found {
 pub enum EngineEvent {
     /// The container ended unexpectedly.
     Died { id: String, reason: String },
+    /// What a running container [holds](Growth::held_mb). Sent at once when it passes 7/8 of its allowance or is
+    /// stalled, and each second while that lasts. Other changes are sent once a second at most.
+    Held { id: Arc<str>, held_mb: u64 },
 }
 
 /// Why an engine call failed.

@@ -1,6 +1,6 @@
 //! What a container holds and what it is charged while paused, for any engine.
 
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -8,8 +8,8 @@ use embermesh_host::pace;
 use nix::time::ClockId;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::ContainerSpec;
 use crate::cgroup::{MemoryController, Usage};
+use crate::{ContainerSpec, MemoryUse};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 /// Sampling uses at most `1 / MAX_SHARE` of a core, so samples are rarer on a host with many processes.
@@ -20,31 +20,6 @@ const MAX_SHARE_WITH_SLEEPERS: u32 = 20;
 const LAGGING_BYTES: u64 = 2 << 20;
 /// A network that is in swap is charged so much more, for the pages that its timers and arriving data bring back.
 const NETWORK_ROOM_BYTES: u64 = 2 << 20;
-
-/// The latest sample of what a container holds. Its engine writes it.
-#[derive(Debug, Default)]
-pub struct MemoryUse {
-    held_mb: AtomicU32,
-    swap_mb: AtomicU32,
-}
-
-impl MemoryUse {
-    /// In whole MB. `None` if the engine can't measure the container.
-    pub fn mb(&self) -> Option<u32> {
-        Some(self.held_mb.load(Ordering::Relaxed)).filter(|mb| *mb > 0)
-    }
-
-    /// What it has in swap, beside that.
-    pub fn swap_mb(&self) -> u32 {
-        self.swap_mb.load(Ordering::Relaxed)
-    }
-
-    pub fn set(&self, held_mb: u64, swap_mb: u64) {
-        for (figure, mb) in [(&self.held_mb, held_mb), (&self.swap_mb, swap_mb)] {
-            figure.store(u32::try_from(mb).unwrap_or(u32::MAX), Ordering::Relaxed);
-        }
-    }
-}
 
 /// One measurement, in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -125,7 +100,7 @@ impl Charge {
 #[derive(Debug)]
 pub(super) struct Account {
     pub(super) limit_mb: u64,
-    used: Arc<MemoryUse>,
+    pub(super) used: Arc<MemoryUse>,
     charge: Mutex<Option<Charge>>,
     /// Held while the container is paged out.
     paging: Mutex<()>,
@@ -243,6 +218,7 @@ impl Account {
     pub(super) fn note(&self, held: Held) -> Held {
         let held = if self.has_slept.load(Ordering::Relaxed) { held } else { held.without_sleep() };
         self.used.set(held.mb(), held.swap_mb());
+        self.used.set_outside_bytes(held.without_sleep().outside());
         held
     }
 

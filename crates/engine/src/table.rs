@@ -1,4 +1,4 @@
-//! An engine's containers by id, and the channel on which it reports their exits.
+//! An engine's containers by id, and the channel on which it reports on them.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 
 use crate::{EngineError, EngineEvent};
 
-/// Capacity of the event channel. Senders wait when it is full, so no exit is lost.
+/// Capacity of the event channel. An exit waits when it is full, so none is lost.
 const MAX_EVENTS: usize = 64;
 
 /// A container is in the table from before its start until its removal has succeeded.
@@ -71,6 +71,10 @@ impl<C> ContainerTable<C> {
     pub(super) async fn report_exit(&self, id: &str, reason: String) {
         // Fails only if the node has stopped listening.
         self.events.send(EngineEvent::Died { id: id.to_owned(), reason }).await.ok();
+    }
+
+    pub(super) fn sender(&self) -> mpsc::Sender<EngineEvent> {
+        self.events.clone()
     }
 
     /// Later calls return `None`.

@@ -20,7 +20,7 @@ use super::channel::{Channel, Reply};
 use super::child::Child;
 use super::environment::{self, Variables};
 use super::output::Output;
-use super::{Host, api_relay, code, init_patience};
+use super::{Host, api_relay, code, init_patience, timeout_unless_frozen};
 use crate::contract::{API_SOCKET_VARIABLE, InitRequest, MEMORY_VARIABLE, Places, Preparation, max_result_bytes};
 use crate::gate;
 use crate::server::{Answer, Call, Initialised, Target, Task};
@@ -160,7 +160,7 @@ impl Launched {
         });
         let message = message.to_string();
         let asked = process.channel.call(process.channel.number(), "init", message.as_bytes());
-        let outcome = match tokio::time::timeout(patience, asked).await {
+        let outcome = match timeout_unless_frozen(patience, asked).await {
             Ok(Some(reply)) if reply.status == 200 => {
                 process.output.ready();
                 process.serving.store(true, Ordering::Release);

@@ -57,6 +57,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use nix::sys::prctl;
 use nix::sys::signal::Signal;
 use tokio::sync::mpsc;
+use tokio::time::error::Elapsed;
+use tokio::time::{Instant, timeout};
 
 use crate::contract::CONTAINER_VARIABLE;
 use crate::examples::Examples;
@@ -92,6 +94,7 @@ const SOCKET_NAME_BYTES: usize = 40;
 const DEFAULT_INIT_PATIENCE: Duration = Duration::from_secs(60);
 const MIN_INIT_PATIENCE: Duration = Duration::from_secs(1);
 const MAX_INIT_PATIENCE: Duration = Duration::from_secs(600);
+const INIT_TICK: Duration = Duration::from_millis(100);
 /// Stack of this process's helper threads; none of them calls deep.
 const THREAD_STACK_BYTES: usize = 256 * 1024;
 /// Threads for blocking work, of which only the `cpu` example has any.
@@ -232,4 +235,17 @@ fn init_patience(env: &BTreeMap<String, String>) -> Duration {
     let Some(deadline) = deadline.map(Duration::from_millis) else { return DEFAULT_INIT_PATIENCE };
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     deadline.saturating_sub(now).clamp(MIN_INIT_PATIENCE, MAX_INIT_PATIENCE)
+}
+
+/// A timeout for which a freeze counts only as two ticks. A node freezes a container that waits for its memory.
+async fn timeout_unless_frozen<T>(mut patience: Duration, work: impl Future<Output = T>) -> Result<T, Elapsed> {
+    let mut work = std::pin::pin!(work);
+    loop {
+        let began = Instant::now();
+        let outcome = timeout(patience.min(INIT_TICK), &mut work).await;
+        patience = patience.saturating_sub(began.elapsed().min(2 * INIT_TICK));
+        if outcome.is_ok() || patience.is_zero() {
+            return outcome;
+        }
+    }
 }

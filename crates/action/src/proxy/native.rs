@@ -16,7 +16,7 @@ use tokio::net::UnixStream;
 
 use super::child::Child;
 use super::environment::{self, Variables};
-use super::{Host, code, diagnose, init_patience};
+use super::{Host, code, diagnose, init_patience, timeout_unless_frozen};
 use crate::contract::{
     CONCURRENCY_VARIABLE, EPOCH_HEADER, InitRequest, LOG_LINES_HEADER, NOT_BEGUN_HEADER, SOCKET_VARIABLE,
     WATCH_STDIN_VARIABLE, max_result_bytes,
@@ -66,7 +66,7 @@ impl Native {
         };
         let outcome = tokio::select! {
             biased;
-            outcome = tokio::time::timeout(patience, started) => outcome.unwrap_or_else(|_| Err(format!(
+            outcome = timeout_unless_frozen(patience, started) => outcome.unwrap_or_else(|_| Err(format!(
                 "it did not serve on the socket that {SOCKET_VARIABLE} names within {patience:?}: is it made with the SDK?"
             ))),
             how = process.child.ended() => Err(match diagnose::why_not_started(&path) {

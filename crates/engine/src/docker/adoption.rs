@@ -110,7 +110,9 @@ impl Shared {
         if leftover.outbound != labels::outbound(spec) {
             return Err(EngineError::Refused("docker.outbound or services.reach has changed since its start".into()));
         }
-        container.adopt(self, leftover.idle).await
+        let runs = container.adopt(self, leftover.idle).await?;
+        container.enforce_allowance(self, spec);
+        Ok(runs)
     }
 
     pub(super) async fn discard(&self, found: &Found) -> Result<(), EngineError> {
@@ -135,6 +137,7 @@ impl Shared {
         let all = self.table.close();
         for container in &all {
             container.disconnect();
+            container.lift_allowance();
         }
         let idle: Vec<&str> =
             all.iter().filter(|c| idle.iter().any(|id| **id == *c.id)).map(|c| c.label.as_ref()).collect();

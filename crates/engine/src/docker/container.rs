@@ -11,6 +11,7 @@
 mod adopted;
 mod cell;
 mod freezer_state;
+mod growth;
 mod lines;
 mod outbound;
 mod pausing;
@@ -33,6 +34,7 @@ use super::api::Failure;
 use super::engine::Shared;
 use super::meter::Meter;
 use super::spec;
+use crate::allowance::Allowance;
 use crate::folder::Folder;
 use crate::http::{Address, Answer, Client, Connecting};
 use crate::last_lines::{AFTER_EXIT, AFTER_FAILED_START, LastLines};
@@ -58,6 +60,8 @@ pub(super) struct Container {
     /// The id given by the incarnation that created the container. The labels and the folder use this id.
     pub(super) label: Arc<str>,
     account: Account,
+    pub(super) allowance: Allowance,
+    allowance_lack: OnceLock<String>,
     /// Set once the container has started, if its cgroup is readable.
     meter: OnceLock<Meter>,
     /// An image that serves TCP.
@@ -101,6 +105,8 @@ impl Container {
             id: spec.id.clone(),
             label: spec.id.clone(),
             account: Account::new(spec),
+            allowance: Allowance::default(),
+            allowance_lack: OnceLock::new(),
             meter: OnceLock::new(),
             custom_image: spec.runtime.is_image(),
             is_outbound: spec.outbound.is_some(),
@@ -159,6 +165,11 @@ impl Container {
         member.let_others_catch_up().await;
         let answer = call::post(client, &self.ended, path, body, deadline, connecting).await?;
         Ok(self.with_network_advice(self.follow_redirect(client, answer)))
+    }
+
+    pub(super) async fn init(&self, body: Bytes, patience: Duration) -> Result<Reply, EngineError> {
+        let init = |longest| self.post("/init", body, longest, Connecting::UntilTimeout);
+        call::without_stalls(&self.account.used, patience, init).await
     }
 
     /// Follows a redirect to another socket only inside the container's folder, because action code is untrusted.

@@ -35,8 +35,8 @@ use crate::http::Connecting;
 use crate::service::Body;
 use crate::table::ContainerTable;
 use crate::{
-    Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Found, Images, NeededImages, PagedOut, Preparation,
-    Reply, Runtime, Services, Sleep, UploadedImage, sleep,
+    Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Found, Growth, Images, NeededImages, PagedOut,
+    Preparation, Reply, Runtime, Services, Sleep, UploadedImage, sleep,
 };
 
 /// How long a start waits for an unavailable engine to recover.
@@ -50,6 +50,7 @@ const SHUTDOWN: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub struct DockerEngine {
     shared: Arc<Shared>,
+    growth_check: Result<(), String>,
 }
 
 /// State shared by the engine, the monitor and the container tasks.
@@ -130,7 +131,8 @@ impl DockerEngine {
         tokio::spawn(vital(meter::watch(shared.clone())));
         let engine = shared.clone();
         tokio::spawn(async move { engine.check_isolation_at_startup().await });
-        Ok(Self { shared })
+        let growth_check = meter::check_access(&shared.config.socket).await;
+        Ok(Self { shared, growth_check })
     }
 }
 
@@ -183,7 +185,7 @@ impl Engine for DockerEngine {
         let container = self.shared.table.get(id)?;
         let reply = match container.await_service(timeout).await {
             Some(ready) => ready,
-            None => container.post("/init", body, timeout, Connecting::UntilTimeout).await,
+            None => container.init(body, timeout).await,
         };
         // For the first run's record.
         container.sample_memory();
@@ -260,6 +262,10 @@ impl Engine for DockerEngine {
         Some(self)
     }
 
+    fn growth(&self) -> Option<&dyn Growth> {
+        Some(self)
+    }
+
     fn sleep(&self) -> Option<&dyn Sleep> {
         Some(self)
     }
@@ -328,6 +334,23 @@ impl Sleep for DockerEngine {
         let checked =
             tokio::task::spawn_blocking(move || crate::swap_check::check(&container.processes(), swap_mb, within));
         checked.await.unwrap_or_else(|error| Err(EngineError::Indeterminate(error.to_string())))
+    }
+}
+
+#[async_trait]
+impl Growth for DockerEngine {
+    /// Some of what a host lacks shows only in a container.
+    fn check_host(&self) -> Result<(), EngineError> {
+        let lack = self.shared.table.all().iter().find_map(|container| container.allowance_lack());
+        lack.map_or_else(|| self.growth_check.clone(), Err).map_err(EngineError::Refused)
+    }
+
+    async fn allow(&self, id: &str, allowance_mb: u64) -> Result<u64, EngineError> {
+        self.shared.table.get(id)?.allow(allowance_mb).await
+    }
+
+    fn held_mb(&self, id: &str) -> Option<u64> {
+        self.shared.table.get(id).ok()?.allowance.held_mb()
     }
 }
 

@@ -3,14 +3,18 @@
 //! A paused container is frozen, so it can't grow. It gets no cap: `docker update` would take as long as the pause or
 //! resume itself.
 
-use std::fs;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fs, io};
 
 use bollard::models::ContainerState;
 use embermesh_host::pace;
+use nix::unistd::{AccessFlags, access, geteuid};
+use tokio::net::UnixStream;
 
 use super::container::Container;
 use super::engine::Shared;
+use crate::allowance::Brake;
 use crate::cgroup::{MemoryController, Placement, value_of};
 use crate::memory::{Held, sample_repeatedly};
 use crate::resident::Resident;
@@ -18,6 +22,8 @@ use crate::resident::Resident;
 #[derive(Debug, Clone)]
 pub(super) struct Meter {
     pub(super) memory: MemoryController,
+    /// Its folder in the v2 hierarchy. Beside v1, runc makes one since version 1.1.
+    unified: Option<PathBuf>,
     /// containerd's shim, or Podman's conmon, and the processes that hold the container's own network.
     helpers: Vec<i32>,
 }
@@ -26,11 +32,13 @@ impl Meter {
     /// `None` if the agent can't see the container's first process and cgroup, as from inside another container.
     pub(super) fn of(state: &ContainerState, docker_id: &str) -> Option<Self> {
         let pid = state.pid?;
-        let memory = Placement::of(pid).memory().filter(|it| it.folder.to_string_lossy().contains(docker_id))?;
+        let placement = Placement::of(pid);
+        let is_own = |folder: &PathBuf| folder.to_string_lossy().contains(docker_id);
+        let memory = placement.memory().filter(|it| is_own(&it.folder))?;
         let parent = value_of(&fs::read_to_string(format!("/proc/{pid}/status")).ok()?, "PPid:")?;
         let command = fs::read_to_string(format!("/proc/{parent}/cmdline")).unwrap_or_default();
         let shim = i32::try_from(parent).ok().filter(|_| command.contains(docker_id));
-        Some(Self { memory, helpers: Vec::from_iter(shim) })
+        Some(Self { memory, unified: placement.unified.filter(is_own), helpers: Vec::from_iter(shim) })
     }
 
     /// Counts the container that holds the network too. It has one process.
@@ -46,9 +54,32 @@ impl Meter {
         listed.lines().filter_map(|pid| pid.parse().ok()).collect()
     }
 
+    pub(super) fn brake(&self) -> io::Result<Brake> {
+        Brake::new(&self.memory, self.unified.as_deref())
+    }
+
     pub(super) fn held(&self) -> Option<Held> {
         Some(Held::of(self.memory.usage().ok()?, Resident::of(&self.helpers).private))
     }
+}
+
+/// Fails if the agent can't write to the cgroups of the engine at `socket`, as far as that shows without a container.
+pub(super) async fn check_access(socket: &Path) -> Result<(), String> {
+    if !geteuid().is_root() {
+        return Err("only root can write to the cgroups of Docker's containers".to_owned());
+    }
+    // A connection to a Unix socket is made or refused at once. A process that the agent can't see has the id 0.
+    let daemon = UnixStream::connect(socket).await.and_then(|stream| stream.peer_cred());
+    if daemon.is_ok_and(|daemon| daemon.pid() == Some(0)) {
+        return Err("the agent can't see the processes of Docker's containers".to_owned());
+    }
+    let own = Placement::of("self");
+    for (folder, what) in [(own.memory().map(|it| it.folder), "memory controller"), (own.unified, "cgroup2")] {
+        if folder.is_none_or(|folder| access(&folder, AccessFlags::W_OK).is_err()) {
+            return Err(format!("no {what} is mounted that the agent may write to"));
+        }
+    }
+    Ok(())
 }
 
 /// Samples the containers that run or sleep, until the engine is stopped or dropped.

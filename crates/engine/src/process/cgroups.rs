@@ -18,6 +18,7 @@ use nix::sys::signal::Signal;
 use nix::unistd::{AccessFlags, access};
 
 use super::freeze::signal_all;
+use crate::allowance::Brake;
 use crate::cgroup::{MemoryController, NO_LIMIT, Placement, Version, cpu_shares, value_of, write};
 
 /// In v2, a cgroup whose children have a memory controller can't hold processes. The agent moves into this child.
@@ -71,6 +72,12 @@ impl Cgroups {
         Ok(Self { own, prefix, _folder: folder })
     }
 
+    /// Fails with what this host lacks to enforce allowances.
+    pub(super) fn check_brake(&self) -> io::Result<()> {
+        let cgroup = self.create("brake", 1)?;
+        cgroup.brake().and_then(|brake| brake.check()).and(cgroup.remove())
+    }
+
     pub(super) fn create(&self, id: &str, limit_mb: u64) -> io::Result<Cgroup> {
         let name = format!("{}{id}", self.prefix);
         let cgroup = Cgroup {
@@ -120,6 +127,10 @@ impl Cgroup {
         }
         let freezer = (memory.version == Version::V2).then(|| memory.folder.clone());
         Ok(Self { memory, freezer, cpu_v1: None })
+    }
+
+    pub(super) fn brake(&self) -> io::Result<Brake> {
+        Brake::new(&self.memory, self.freezer.as_deref())
     }
 
     pub(super) fn processes(&self) -> io::Result<Vec<i32>> {

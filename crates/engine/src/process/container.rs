@@ -38,7 +38,7 @@ use crate::last_lines::{AFTER_EXIT, AFTER_FAILED_START, LastLines};
 use crate::logs::Stream;
 use crate::service::server::Server;
 use crate::service::{Body, GRACE};
-use crate::{ContainerSpec, EngineError, Reply};
+use crate::{ContainerSpec, EngineError, MemoryUse, Reply};
 
 /// How long a launched container may take to accept connections.
 const START_DEADLINE: Duration = Duration::from_secs(10);
@@ -54,6 +54,7 @@ pub(super) struct Container {
     id: Arc<str>,
     pub(super) folder: Folder,
     client: Client,
+    used: Arc<MemoryUse>,
     /// Only a service has these two.
     server: Option<Server>,
     network: OnceLock<Network>,
@@ -84,6 +85,7 @@ impl Container {
             id: spec.id.clone(),
             client: Client::new(Address::Unix(folder.socket()), spec.concurrency as usize + 1, max_answer_bytes(spec)),
             folder,
+            used: spec.memory_use.clone(),
             server: Server::of(spec),
             network: OnceLock::new(),
             stdin: Mutex::default(),
@@ -129,12 +131,15 @@ impl Container {
 
     pub(super) async fn init(self: &Arc<Self>, body: Bytes, patience: Duration) -> Result<Reply, EngineError> {
         let began = Instant::now();
-        let reply = self.post("/init", body, patience, Connecting::UntilTimeout).await?;
+        let stalled_before = self.used.stalled();
+        let init = |longest| self.post("/init", body, longest, Connecting::UntilTimeout);
+        let reply = call::without_stalls(&self.used, patience, init).await?;
         if let Some(server) = self.server.as_ref().filter(|_| reply.status == 200) {
             let container = self.clone();
             let processes =
                 move || container.control().and_then(|control| control.processes().ok()).unwrap_or_default();
-            server.await_readiness(&self.ended, patience.saturating_sub(began.elapsed()), processes).await?;
+            let spent = began.elapsed().saturating_sub(self.used.stalled() - stalled_before);
+            server.await_readiness(&self.ended, patience.saturating_sub(spent), processes).await?;
         }
         Ok(reply)
     }
@@ -155,9 +160,11 @@ impl Container {
     pub(super) async fn stop(self: &Arc<Self>, may_thaw: bool) {
         let Some(server) = self.server.as_ref().filter(|server| server.was_ready()) else { return };
         server.close_idle();
-        if (may_thaw || self.activity() == Some(Activity::Running))
-            && self.clone().with_control(|control| Ok(control.resume()?)).await.is_ok()
-        {
+        let runs = match may_thaw {
+            true => self.clone().with_control(|control| Ok(control.release()?)).await.is_ok(),
+            false => self.activity() == Some(Activity::Running) && !self.used.is_stalled(),
+        };
+        if runs {
             self.post("/stop", Bytes::new(), GRACE, Connecting::Once).await.ok();
         }
     }
@@ -165,6 +172,13 @@ impl Container {
     pub(super) async fn prepare(&self, spec: &ContainerSpec) -> Result<(), EngineError> {
         let env = (spec.concurrency > 1).then(|| "__OW_ALLOW_CONCURRENT=true".to_owned());
         call::prepare(&self.client, &self.ended, spec, env.as_slice()).await
+    }
+
+    /// No code of the action runs before this.
+    pub(super) fn enforce_allowance(&self, engine: &Shared, spec: &ContainerSpec) {
+        if let Some(control) = self.control() {
+            control.enforce_allowance(spec, engine.table.sender());
+        }
     }
 
     /// The watcher acts on an excess.
@@ -263,7 +277,7 @@ pub(super) async fn run_lifecycle(
     mut caller: oneshot::Sender<Result<(), EngineError>>,
 ) {
     let limits = Limits::new(&spec, engine.config.max_processes, container.folder.path(), engine.confines);
-    let (outcome, mut process) = match launch(&engine, &container, spec).await {
+    let (outcome, mut process) = match launch(&engine, &container, spec.clone()).await {
         Ok(mut process) => (ready(&container, &mut process, limits, &mut caller).await, Some(process)),
         Err(message) => (Err(message), None),
     };
@@ -271,6 +285,8 @@ pub(super) async fn run_lifecycle(
         // The caller gets the error after the cleanup.
         Err(message) => Some((caller, EngineError::Refused(message))),
         Ok(()) => {
+            container.enforce_allowance(&engine, &spec);
+            drop(spec);
             if caller.send(Ok(())).is_ok()
                 && let Some(process) = &mut process
             {

@@ -6,16 +6,18 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::signal::Signal;
 use parking_lot::Mutex;
+use tokio::sync::mpsc::Sender;
 
 use super::cgroups::Cgroup;
 use super::freeze::{self, FreezeError};
 use super::members::{self, Scope};
 use super::network::Network;
+use crate::allowance::Allowance;
 use crate::cgroup::{MemoryController, Usage};
 use crate::memory::{Account, Excess, Held};
 use crate::resident::{self, Resident};
 use crate::waking::let_catch_up;
-use crate::{ContainerSpec, EngineError, PagedOut, sleep};
+use crate::{ContainerSpec, EngineError, EngineEvent, PagedOut, sleep};
 
 #[derive(Debug)]
 pub(super) struct Control {
@@ -26,6 +28,7 @@ pub(super) struct Control {
     pub(super) scope: Scope,
     pub(super) cgroup: Option<Cgroup>,
     limits: Limits,
+    pub(super) allowance: Allowance,
     /// Locked during a pause or a resume.
     state: Mutex<State>,
 }
@@ -69,7 +72,29 @@ impl Control {
         let pasta = warden.and_then(members::walk).unwrap_or_default();
         let helpers = [&[supervisor], warden.as_slice(), &pasta].concat();
         let (network, scope) = (network.and_then(|network| network.memory.clone()), Scope::of(supervisor));
-        Self { supervisor, helpers, network, scope, cgroup, limits, state: Mutex::new(State::Running) }
+        Self {
+            supervisor,
+            helpers,
+            network,
+            scope,
+            cgroup,
+            limits,
+            allowance: Allowance::default(),
+            state: Mutex::new(State::Running),
+        }
+    }
+
+    pub(super) fn enforce_allowance(&self, spec: &ContainerSpec, events: Sender<EngineEvent>) {
+        let brake = || {
+            let cgroup = self.cgroup.as_ref().ok_or_else(|| io::Error::other("it has no cgroup"))?;
+            if let Some(held) = self.held_in(cgroup) {
+                self.limits.account.note(held);
+            }
+            cgroup.brake()
+        };
+        if let Err(error) = self.allowance.enforce(spec, false, events, brake) {
+            tracing::warn!(container = %spec.id, %error, "a container is charged its limit");
+        }
     }
 
     /// Returns the charge in MB.
@@ -78,16 +103,21 @@ impl Control {
         if let State::Frozen { charge_mb } | State::Stopped { charge_mb, .. } = *state {
             return Ok(charge_mb);
         }
-        let (charge_mb, paused) = if self.cgroup.as_ref().map_or(Ok(false), Cgroup::freeze)? {
+        self.allowance.pause();
+        let (charge_mb, paused) = self.halt().inspect_err(|_| _ = self.allowance.resume(|| Ok(())))?;
+        *state = paused;
+        Ok(charge_mb)
+    }
+
+    fn halt(&self) -> Result<(u64, State), FreezeError> {
+        Ok(if self.cgroup.as_ref().map_or(Ok(false), Cgroup::freeze)? {
             let charge_mb = self.charge(&[]);
             (charge_mb, State::Frozen { charge_mb })
         } else {
             let pids = freeze::stop(|| self.processes())?;
             let charge_mb = self.charge(&pids);
             (charge_mb, State::Stopped { charge_mb, pids })
-        };
-        *state = paused;
-        Ok(charge_mb)
+        })
     }
 
     /// Charges the container with what it holds, and caps its cgroup there.
@@ -139,10 +169,11 @@ impl Control {
         let pids = match &*state {
             State::Running => return Ok(()),
             State::Frozen { .. } => {
-                self.cgroup.iter().try_for_each(Cgroup::thaw)?;
+                self.allowance.resume(|| self.cgroup.iter().try_for_each(Cgroup::thaw))?;
                 self.processes().unwrap_or_default()
             }
             State::Stopped { pids, .. } => {
+                self.allowance.resume(|| Ok(()))?;
                 freeze::signal_all(pids, Signal::SIGCONT);
                 pids.clone()
             }
@@ -151,6 +182,12 @@ impl Control {
         drop(state);
         let_catch_up(&pids);
         Ok(())
+    }
+
+    /// Lets the container run with its whole limit, whether it is paused or stalled.
+    pub(super) fn release(&self) -> io::Result<()> {
+        self.resume()?;
+        self.allowance.lift()
     }
 
     /// `None` while the container is frozen, or changes its state.

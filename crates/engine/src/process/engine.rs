@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -27,8 +27,8 @@ use crate::http::Connecting;
 use crate::service::Body;
 use crate::table::ContainerTable;
 use crate::{
-    ContainerSpec, Engine, EngineError, EngineEvent, PagedOut, Preparation, Reply, Runtime, Services, Sleep, sleep,
-    swap_check,
+    ContainerSpec, Engine, EngineError, EngineEvent, Growth, PagedOut, Preparation, Reply, Runtime, Services, Sleep,
+    sleep, swap_check,
 };
 
 /// Runs containers as processes of this host.
@@ -37,6 +37,7 @@ pub struct ProcessEngine {
     shared: Arc<Shared>,
     confinement_refused: Option<String>,
     cgroups_refused: Option<String>,
+    growth_check: OnceLock<Result<(), String>>,
 }
 
 /// State shared by the engine and the container tasks.
@@ -100,7 +101,7 @@ impl ProcessEngine {
             table,
             watching: Mutex::default(),
         };
-        Ok(Self { shared: Arc::new(shared), confinement_refused, cgroups_refused })
+        Ok(Self { shared: Arc::new(shared), confinement_refused, cgroups_refused, growth_check: OnceLock::new() })
     }
 
     /// Whether actions are confined.
@@ -221,6 +222,10 @@ impl Engine for ProcessEngine {
         Some(self)
     }
 
+    fn growth(&self) -> Option<&dyn Growth> {
+        Some(self)
+    }
+
     fn sleep(&self) -> Option<&dyn Sleep> {
         Some(self)
     }
@@ -238,6 +243,7 @@ impl Preparation for ProcessEngine {
         if !spec.is_cell() && !self.shared.roots.still_has_room(&spec.id, &container.folder, needs(spec)).await {
             return Err(EngineError::Refused("the container's folder has no room for the code".to_owned()));
         }
+        container.enforce_allowance(&self.shared, spec);
         container.prepare(spec).await?;
         if spec.is_cell() {
             if let Ok(compiled) = tokio::fs::read(container.folder.work().join(COMPILED_LAUNCHER)).await {
@@ -291,6 +297,26 @@ impl Sleep for ProcessEngine {
     async fn check_swap(&self, id: &str, swap_mb: u64, within: Duration) -> Result<(), EngineError> {
         let container = self.shared.table.get(id)?;
         container.with_control(move |control| Ok(swap_check::check(&control.processes()?, swap_mb, within))).await?
+    }
+}
+
+#[async_trait]
+impl Growth for ProcessEngine {
+    fn check_host(&self) -> Result<(), EngineError> {
+        let check = || match (&self.shared.cgroups, &self.cgroups_refused) {
+            (Some(cgroups), _) => cgroups.check_brake().map_err(|error| error.to_string()),
+            (None, Some(why)) => Err(format!("containers have no cgroups, since {why}")),
+            (None, None) => Err("containers have no cgroups".to_owned()),
+        };
+        self.growth_check.get_or_init(check).clone().map_err(EngineError::Refused)
+    }
+
+    async fn allow(&self, id: &str, allowance_mb: u64) -> Result<u64, EngineError> {
+        self.shared.table.get(id)?.with_control(move |control| Ok(control.allowance.set(allowance_mb))).await
+    }
+
+    fn held_mb(&self, id: &str) -> Option<u64> {
+        self.shared.table.get(id).ok()?.control()?.allowance.held_mb()
     }
 }
 

@@ -19,7 +19,7 @@ use super::door::Door;
 use super::pool::{Connection, Pool};
 use super::{Body, NOT_READY, listeners};
 use crate::logs::{LogSink, Stream};
-use crate::{ContainerSpec, EngineError};
+use crate::{ContainerSpec, EngineError, MemoryUse};
 
 /// Only a full backlog makes connecting slow.
 const CONNECT: Duration = Duration::from_secs(30);
@@ -37,6 +37,7 @@ pub(crate) struct Server {
     address: SetOnce<SocketAddr>,
     pool: Arc<Pool>,
     logs: Arc<dyn LogSink>,
+    used: Arc<MemoryUse>,
 }
 
 /// Where a program is told to listen.
@@ -50,11 +51,19 @@ pub(crate) struct Place {
 impl Server {
     /// `None` for a function.
     pub(crate) fn of(spec: &ContainerSpec) -> Option<Self> {
-        Some(Self::new(spec.service.as_ref()?.settings.clone(), spec.concurrency as usize, spec.logs.clone()))
+        let server = Self::new(spec.service.as_ref()?.settings.clone(), spec.concurrency as usize, spec.logs.clone());
+        Some(Self { used: spec.memory_use.clone(), ..server })
     }
 
     pub(super) fn new(settings: Arc<Service>, slots: usize, logs: Arc<dyn LogSink>) -> Self {
-        Self { settings, place: OnceLock::new(), address: SetOnce::new(), pool: Pool::new(slots), logs }
+        Self {
+            settings,
+            place: OnceLock::new(),
+            address: SetOnce::new(),
+            pool: Pool::new(slots),
+            logs,
+            used: Arc::default(),
+        }
     }
 
     pub(crate) fn set_place(&self, place: Place) {
@@ -95,11 +104,10 @@ impl Server {
         let address = tokio::select! {
             biased;
             reason = ended.wait() => return Err(EngineError::Died(reason.clone())),
-            address = timeout(patience, Box::pin(checks)) => address,
+            address = self.used.timeout_without_stalls(patience, Box::pin(checks)) => address,
         };
-        let late =
-            |_| EngineError::Refused(format!("the program was not ready within its --start-timeout: {obstacle}"));
-        self.address.set(address.map_err(late)?).ok();
+        let late = || EngineError::Refused(format!("the program was not ready within its --start-timeout: {obstacle}"));
+        self.address.set(address.ok_or_else(late)?).ok();
         Ok(())
     }
 

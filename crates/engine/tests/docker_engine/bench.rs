@@ -192,7 +192,7 @@ pub(crate) async fn start(engine: &DockerEngine, spec: ContainerSpec) -> Result<
 /// Waits for the report of a death.
 pub(crate) async fn death(events: &mut mpsc::Receiver<EngineEvent>, limit: Duration) -> String {
     let event = tokio::time::timeout(limit, events.recv()).await.expect("no report").unwrap();
-    let EngineEvent::Died { reason, .. } = event;
+    let EngineEvent::Died { reason, .. } = event else { panic!("{event:?}") };
     reason
 }
 

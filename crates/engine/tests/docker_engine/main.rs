@@ -7,6 +7,8 @@ mod cases;
 #[path = "../process_engine/fixture.rs"]
 mod fixture;
 mod full_engine;
+#[path = "../process_engine/growth.rs"]
+mod growth;
 mod images;
 mod registry;
 #[allow(dead_code, unreachable_pub, reason = "it belongs to a library that depends on this crate")]
@@ -45,7 +47,7 @@ fn run_tests() -> ExitCode {
     let images = Arc::new(OnceLock::new());
     let tests = cases::all().map(|(name, case)| {
         let (runtime, images) = (runtime.clone(), images.clone());
-        let test = Trial::test(*name, move || {
+        let test = Trial::test(name, move || {
             let images = images.get_or_init(|| runtime.block_on(images::TestImages::make()).unwrap());
             let bench = runtime.block_on(bench::Bench::new(images));
             let outcome = catch_unwind(AssertUnwindSafe(|| runtime.block_on(case(&bench))));

@@ -57,7 +57,7 @@ pub(crate) struct Bench {
     folder: tempfile::TempDir,
     mode: &'static str,
     isolation: Isolation,
-    engine: ProcessEngine,
+    pub(crate) engine: ProcessEngine,
     lines: Arc<Lines>,
     id: String,
 }
@@ -93,7 +93,7 @@ impl Bench {
         assert_eq!(processes::cgroups_of(&self.id), [""; 0].map(PathBuf::from), "a case left a cgroup behind");
     }
 
-    fn spec(&self) -> ContainerSpec {
+    pub(crate) fn spec(&self) -> ContainerSpec {
         spec(&self.id, self.lines.clone())
     }
 
@@ -119,7 +119,7 @@ impl Bench {
     async fn only_death(&self) -> String {
         let mut events = self.engine.events().unwrap();
         let event = tokio::time::timeout(LONG, events.recv()).await.expect("no report").unwrap();
-        let EngineEvent::Died { id, reason } = event;
+        let EngineEvent::Died { id, reason } = event else { panic!("{event:?}") };
         assert_eq!(id, self.id);
         // A request after the container's death is refused, so it certainly did not run.
         let later = self.ask(json!({"do": "echo"}), LONG).await;

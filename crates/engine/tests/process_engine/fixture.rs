@@ -47,6 +47,7 @@ pub(crate) fn spec(id: &str, logs: Arc<dyn LogSink>) -> ContainerSpec {
         code_bytes: 0,
         has_bundle: false,
         memory_mb: 128,
+        allowance_mb: None,
         memory_use: Arc::default(),
         concurrency: 4,
         max_result_bytes: 1 << 20,

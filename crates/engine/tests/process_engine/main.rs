@@ -4,6 +4,7 @@
 
 mod cases;
 mod fixture;
+mod growth;
 mod processes;
 mod stand_in;
 
@@ -44,6 +45,21 @@ fn run_tests() -> ExitCode {
             if name.contains("_with_python_") { test.with_kind("needs Python").with_ignored_flag(true) } else { test }
         }));
     }
+    tests.extend(growth::ALL.iter().map(|(name, case)| {
+        let test = Trial::test(format!("growth::{name}"), move || {
+            let runtime = runtime();
+            let bench =
+                cases::Bench::new(Isolation::PidNamespace.as_str()).ok_or("this host refuses PID namespaces")?;
+            let on_disk = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
+            let in_memory = tempfile::tempdir_in("/dev/shm")?;
+            let grower = growth::Grower::new(&bench.engine, bench.spec(), on_disk.path(), in_memory.path());
+            let outcome = catch_unwind(AssertUnwindSafe(|| runtime.block_on(case(grower))));
+            runtime.block_on(bench.end());
+            outcome.unwrap_or_else(|panic| resume_unwind(panic));
+            Ok(())
+        });
+        test.with_kind("needs root").with_ignored_flag(true)
+    }));
     let has_namespaces = Trial::test("some_cases_run_in_a_pid_namespace", move || {
         let runtime = runtime();
         let bench = modes().filter(|mode| *mode != Isolation::ProcessGroup.as_str()).find_map(cases::Bench::new);

@@ -70,7 +70,7 @@ pub(crate) async fn answer(request: Request<Incoming>) -> Result<Response<Full<B
         }
         response = response.header("x-embermesh-socket", path.to_str().unwrap());
     }
-    let answer = if init { json!({"ok": true}).to_string() } else { act(&asked).await };
+    let answer = if init && asked["do"].is_null() { json!({"ok": true}).to_string() } else { act(&asked).await };
     Ok(response.header("x-embermesh-log-lines", "2").body(Full::new(answer.into())).unwrap())
 }
 
@@ -86,6 +86,13 @@ async fn act(asked: &Value) -> String {
         "keep" => std::mem::forget(black_box(vec![1_u8; bytes()])),
         "reserve" => std::mem::forget(black_box(Vec::<u8>::with_capacity(bytes()))),
         "fill" => std::fs::write(asked["path"].as_str().unwrap(), vec![1_u8; bytes()]).unwrap(),
+        "copy" => {
+            let path = asked["path"].as_str().unwrap();
+            std::io::copy(&mut std::io::repeat(1).take(number("mb") << 20), &mut File::create(path).unwrap()).unwrap();
+            File::open(path).unwrap().sync_all().unwrap();
+            std::io::copy(&mut File::open(path).unwrap(), &mut std::io::sink()).unwrap();
+        }
+        "delete" => std::fs::remove_file(asked["path"].as_str().unwrap()).unwrap(),
         "connect" => {
             let to = asked["to"].as_str().unwrap();
             let connected = tokio::time::timeout(Duration::from_secs(2), tokio::net::TcpStream::connect(to)).await;

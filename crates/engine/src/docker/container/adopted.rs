@@ -16,6 +16,7 @@ use super::start::{PORT, own_address};
 use super::{Container, Pausing};
 use crate::docker::adoption::Leftover;
 use crate::docker::engine::Shared;
+use crate::docker::meter::Meter;
 use crate::docker::spec;
 use crate::folder::Folder;
 use crate::http::{Address, Client, Connecting};
@@ -70,6 +71,10 @@ impl Container {
             {
                 return Err(EngineError::Refused(format!("its limit could not be restored: {error}")));
             }
+        }
+        if let Some(Ok(brake)) = self.meter.get().map(Meter::brake) {
+            let released = brake.release(paused);
+            released.map_err(|error| EngineError::Refused(format!("its allowance could not be lifted: {error}")))?;
         }
         if self.custom_image && !paused && !was_idle {
             return Err(EngineError::Refused("a custom image can't report whether it is idle".into()));

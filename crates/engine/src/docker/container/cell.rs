@@ -12,6 +12,7 @@ impl Container {
         let client = self.client.get().ok_or_else(|| EngineError::Unknown(self.id.to_string()))?;
         if !spec.is_cell() && self.is_cell.swap(false, Ordering::Relaxed) {
             self.bind(engine, spec).await?;
+            self.enforce_allowance(engine, spec);
         }
         call::prepare(client, &self.ended, spec, &contract_env(&engine.config, spec)).await?;
         self.sample_memory();

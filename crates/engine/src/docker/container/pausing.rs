@@ -191,6 +191,10 @@ impl Container {
     }
 
     async fn change(&self, api: &Api, id: &str, pause: bool) -> Result<(), Failure> {
+        self.beside_stalls(pause, Box::pin(self.ask_engine(api, id, pause))).await
+    }
+
+    async fn ask_engine(&self, api: &Api, id: &str, pause: bool) -> Result<(), Failure> {
         match if pause { api.pause(id).await } else { api.unpause(id).await } {
             // Usually the container is already in the requested state.
             Err(Failure::Conflict(text)) | Err(Failure::Refused(text)) => {

@@ -102,7 +102,7 @@ impl Container {
 
     pub(in crate::docker) async fn stop(self: &Arc<Self>, engine: &Arc<Shared>, may_thaw: bool) {
         let Some(server) = self.server.as_ref().filter(|server| server.was_ready()) else { return };
-        if self.wants_pause() && !may_thaw {
+        if (self.wants_pause() || self.account.used.is_stalled()) && !may_thaw {
             return;
         }
         server.close_idle();
@@ -111,6 +111,9 @@ impl Container {
             let is_first = !self.removal.is_cancelled();
             self.removal.cancel();
             if is_first {
+                if may_thaw {
+                    self.lift_allowance();
+                }
                 self.resume(engine).await?;
                 let _resumed = self.pausing.lock().await;
                 let signal = KillContainerOptionsBuilder::new().signal("SIGTERM").build();

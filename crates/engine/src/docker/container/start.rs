@@ -1,5 +1,6 @@
 //! Starts a container, and cleans up after a failed start.
 
+use std::future::pending;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -109,6 +110,7 @@ async fn create_and_start(
         Box::pin(container.install_firewall(engine, &id, reach)).await?;
     }
     container.find_meter(engine, &id).await;
+    container.enforce_allowance(engine, spec);
     container.connect(engine, &id).await
 }
 
@@ -207,7 +209,7 @@ async fn ready(engine: &Shared, container: &Container) -> Result<(), EngineError
         reason = container.ended.wait() => {
             Err(EngineError::Refused(format!("the container ended while it started: {reason}")))
         }
-        () = sleep(limit) => {
+        _ = container.account.used.timeout_without_stalls(limit, pending::<()>()) => {
             let at = if container.custom_image { format!("port {PORT}") } else { "its socket".to_owned() };
             let said = container.last_lines.error_suffix();
             Err(EngineError::Refused(format!(

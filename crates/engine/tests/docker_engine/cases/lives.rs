@@ -6,7 +6,7 @@ use embermesh_engine::docker::DockerEngine;
 use embermesh_engine::{Adoption, ContainerSpec, Engine, EngineError, Found};
 use serde_json::json;
 
-use super::Case;
+use super::{Case, grower};
 use crate::bench::{Bench, start, until};
 use crate::fixture::{ask, cases};
 use crate::relay_at;
@@ -18,6 +18,7 @@ cases![
     what_an_earlier_life_left_goes_with_its_folder_though_the_engine_was_gone_at_first,
     what_an_earlier_life_left_serves_on_under_a_new_id_once_it_is_adopted,
     a_paused_container_is_charged_what_it_holds_in_the_next_life_too_and_gets_its_limit_back,
+    a_stalled_container_goes_on_when_it_is_handed_over,
 ];
 
 /// Starts a foreign container with this name and these labels.
@@ -140,6 +141,16 @@ async fn what_an_earlier_life_left_serves_on_under_a_new_id_once_it_is_adopted(b
     assert_eq!(echo().await.unwrap().status, 200);
     next.remove(&spec.id).await.unwrap();
     assert!(bench.listed().await.is_empty() && !bench.container_folder().exists());
+    next.shutdown().await;
+}
+
+async fn a_stalled_container_goes_on_when_it_is_handed_over(bench: &Bench) {
+    let mut grower = grower(bench);
+    grower.start().await;
+    let run = grower.stall().await;
+    let (next, found) = next_life(bench).await;
+    run.await;
+    next.discard(&found).await.unwrap();
     next.shutdown().await;
 }
 

@@ -1,0 +1,326 @@
+//! Keeps a running container within its allowance, and reports what it holds, for any engine.
+//!
+//! ```text
+//!           7/8 of the allowance          the allowance
+//! calm ────────────────────────► near ──────────────────► stalled: frozen until a raise
+//! reported when it changes       reported at once, and then each second
+//! ```
+//!
+//! A program takes a MB in less than a millisecond. So each container has a thread, which sleeps until the kernel
+//! rings its [`Bell`], and which no other container and no busy runtime can hold up.
+
+mod bell;
+mod thresholds;
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+use std::{io, thread};
+
+use embermesh_host::supervision::Vital;
+use nix::sys::eventfd::EventFd;
+use parking_lot::Mutex;
+use tokio::sync::mpsc::Sender;
+
+use crate::cgroup::{MemoryController, write};
+use crate::{ContainerSpec, EngineEvent, MemoryUse};
+use bell::{Bell, Lines};
+
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// After a failed look, or a report that found the channel full.
+const RETRY: Duration = Duration::from_millis(20);
+const STACK_BYTES: usize = 256 << 10;
+
+/// One container's allowance. Until [`Allowance::enforce`] has succeeded, only the container's limit applies.
+#[derive(Debug, Default)]
+pub(crate) struct Allowance(OnceLock<Arc<Guard>>);
+
+/// The parts of a container's cgroup that enforce an allowance.
+#[derive(Debug)]
+pub(crate) struct Brake {
+    memory: MemoryController,
+    /// `cgroup.freeze` of v2. Processes that v1 has frozen can't be killed.
+    freezer: PathBuf,
+}
+
+impl Allowance {
+    /// Does nothing if `spec` has no allowance, or if one is in force. The container must be running unless `is_paused`.
+    pub(crate) fn enforce(
+        &self,
+        spec: &ContainerSpec,
+        is_paused: bool,
+        events: Sender<EngineEvent>,
+        brake: impl FnOnce() -> io::Result<Brake>,
+    ) -> io::Result<()> {
+        let Some(allowance_mb) = spec.allowance_mb.filter(|_| self.0.get().is_none()) else { return Ok(()) };
+        let brake = brake()?;
+        let bell = Bell::new(&brake.memory)?;
+        let guard = Arc::new(Guard {
+            id: spec.id.clone(),
+            limit_mb: spec.memory_mb,
+            used: spec.memory_use.clone(),
+            brake,
+            rope: bell.rope(),
+            events,
+            state: Mutex::new(State { allowance_mb, is_paused, ..State::default() }),
+        });
+        // The answer to its first report has to find the guard.
+        let _no_look_yet = guard.state.lock();
+        let watching = guard.clone();
+        thread::Builder::new().name("allowance".into()).stack_size(STACK_BYTES).spawn(move || watching.watch(bell))?;
+        self.0.get_or_init(|| guard.clone());
+        Ok(())
+    }
+
+    /// See [`Growth::allow`](crate::Growth::allow). Blocks.
+    pub(crate) fn set(&self, allowance_mb: u64) -> u64 {
+        let Some(guard) = self.0.get() else { return allowance_mb };
+        guard.change(|state| {
+            let held_mb = guard.measure().ok().map(|reading| reading.held_mb);
+            state.held_mb = held_mb.unwrap_or(state.held_mb);
+            if allowance_mb > state.allowance_mb || held_mb.is_some_and(|held_mb| held_mb < allowance_mb) {
+                state.allowance_mb = allowance_mb.min(guard.limit_mb);
+                // If this fails, the thread tries again.
+                guard.apply(state).ok();
+            } else {
+                // The caller's figure is out of date.
+                state.reported_mb = 0;
+            }
+            state.allowance_mb
+        })
+    }
+
+    pub(crate) fn held_mb(&self) -> Option<u64> {
+        Some(self.0.get()?.measure().ok()?.held_mb)
+    }
+
+    /// Leaves the freezer to the engine's pause, until [`Allowance::resume`].
+    pub(crate) fn pause(&self) {
+        if let Some(guard) = self.0.get() {
+            guard.state.lock().is_paused = true;
+            guard.used.note_stall(false);
+        }
+    }
+
+    /// The same for Docker with cgroup v2, which refuses to pause a container that is frozen. `memory.high` still slows it.
+    pub(crate) fn pause_thawed(&self) -> io::Result<()> {
+        self.pause();
+        self.0.get().map_or(Ok(()), |guard| guard.freeze(&mut guard.state.lock(), false))
+    }
+
+    /// Takes the freezer back. Calls `thaw` unless the container has to stay stalled.
+    pub(crate) fn resume(&self, thaw: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let Some(guard) = self.0.get() else { return thaw() };
+        guard.change(|state| {
+            state.is_paused = false;
+            guard.apply(state)?;
+            if state.has_frozen { Ok(()) } else { thaw() }
+        })
+    }
+
+    /// Ends the enforcement for good, and lets a stalled container go on.
+    pub(crate) fn lift(&self) -> io::Result<()> {
+        let Some(guard) = self.0.get() else { return Ok(()) };
+        guard.change(|state| {
+            state.has_ended = true;
+            guard.used.note_stall(false);
+            guard.freeze(state, false).and(guard.brake.memory.throttle_above(None))
+        })
+    }
+}
+
+impl Drop for Allowance {
+    fn drop(&mut self) {
+        if let Some(guard) = self.0.get() {
+            guard.change(|state| state.has_ended = true);
+        }
+    }
+}
+
+impl Brake {
+    /// `unified` is the container's folder in the v2 hierarchy.
+    pub(crate) fn new(memory: &MemoryController, unified: Option<&Path>) -> io::Result<Self> {
+        let freezer = unified.map(|folder| folder.join("cgroup.freeze")).filter(|file| file.exists());
+        let lack = "containers lack the freezer of cgroup v2, which needs Linux 5.2 and a mounted cgroup2";
+        Ok(Self { memory: memory.clone(), freezer: freezer.ok_or_else(|| io::Error::other(lack))? })
+    }
+
+    /// Fails if the kernel would not tell of this cgroup's growth.
+    pub(crate) fn check(&self) -> io::Result<()> {
+        Bell::new(&self.memory).map(drop)
+    }
+
+    /// Undoes what an agent that was killed has left. With cgroup v2, the freezer of a paused container is Docker's.
+    pub(crate) fn release(&self, is_paused: bool) -> io::Result<()> {
+        let is_dockers = is_paused && self.freezer.starts_with(&self.memory.folder);
+        if !is_dockers && std::fs::read_to_string(&self.freezer)?.trim() == "1" {
+            write(&self.freezer, 0)?;
+        }
+        if self.memory.is_throttled() { self.memory.throttle_above(None) } else { Ok(()) }
+    }
+}
+
+/// What a container's thread shares with the engine.
+#[derive(Debug)]
+struct Guard {
+    id: Arc<str>,
+    limit_mb: u64,
+    used: Arc<MemoryUse>,
+    brake: Brake,
+    rope: Arc<EventFd>,
+    events: Sender<EngineEvent>,
+    /// Locked while the cgroup is written to.
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    allowance_mb: u64,
+    held_mb: u64,
+    is_paused: bool,
+    has_frozen: bool,
+    has_ended: bool,
+    reported_mb: u64,
+    reported_at: Option<Instant>,
+    /// Since the last change of the allowance, or resume.
+    reported_level: Level,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Level {
+    #[default]
+    Calm,
+    Near,
+    Stalled,
+}
+
+struct Reading {
+    held_mb: u64,
+    /// What the kernel counts for the cgroup, with cached files.
+    total_bytes: u64,
+    cache_bytes: u64,
+}
+
+impl Guard {
+    fn watch(&self, mut bell: Bell) {
+        let _vital = Vital;
+        loop {
+            let mut state = self.state.lock();
+            if state.has_ended {
+                return;
+            }
+            let rest = match (!state.is_paused).then(|| self.look(&mut state, &mut bell)).transpose() {
+                Ok(rest) => rest,
+                Err(_) if !self.brake.memory.folder.exists() => return,
+                Err(error) => {
+                    tracing::debug!(container = %self.id, %error, "cannot check a container's allowance");
+                    Some(RETRY)
+                }
+            };
+            drop(state);
+            bell.wait(rest);
+        }
+    }
+
+    /// Returns when to look again, unless the bell rings.
+    fn look(&self, state: &mut State, bell: &mut Bell) -> io::Result<Duration> {
+        let reading = self.measure()?;
+        state.held_mb = reading.held_mb;
+        self.apply(state)?;
+        let next_report = self.report(state);
+        if state.has_frozen {
+            return Ok(next_report);
+        }
+        let next_look = bell.set(self.lines(state, &reading))?;
+        Ok(next_look.map_or(next_report, |next_look| next_look.min(next_report)))
+    }
+
+    /// The thread then looks at once, and reports a container that is near its allowance again.
+    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let mut state = self.state.lock();
+        state.reported_level = Level::Calm;
+        let outcome = change(&mut state);
+        drop(state);
+        self.rope.write(1).ok();
+        outcome
+    }
+
+    fn measure(&self) -> io::Result<Reading> {
+        let usage = self.brake.memory.usage_while_running()?;
+        let held_mb = (usage.held + usage.swapped + self.used.outside_bytes()).div_ceil(1 << 20);
+        Ok(Reading {
+            held_mb: held_mb.min(self.limit_mb),
+            total_bytes: usage.held + usage.cache,
+            cache_bytes: usage.cache,
+        })
+    }
+
+    fn level(&self, state: &State) -> Level {
+        if state.held_mb >= state.allowance_mb && state.allowance_mb < self.limit_mb {
+            Level::Stalled
+        } else if state.held_mb > calm_mb(state.allowance_mb) {
+            Level::Near
+        } else {
+            Level::Calm
+        }
+    }
+
+    fn apply(&self, state: &mut State) -> io::Result<()> {
+        if state.is_paused || state.has_ended {
+            return Ok(());
+        }
+        let is_stalled = self.level(state) == Level::Stalled;
+        self.freeze(state, is_stalled)?;
+        self.used.note_stall(is_stalled);
+        Ok(())
+    }
+
+    /// A freeze is repeated, since others may thaw. Only its own freeze is undone, since others may pause.
+    fn freeze(&self, state: &mut State, frozen: bool) -> io::Result<()> {
+        if frozen || state.has_frozen {
+            write(&self.brake.freezer, u8::from(frozen))?;
+        }
+        state.has_frozen = frozen;
+        Ok(())
+    }
+
+    /// Returns when the next report may be due.
+    fn report(&self, state: &mut State) -> Duration {
+        let level = self.level(state);
+        let due_in = state.reported_at.map_or(Duration::ZERO, |at| REPORT_INTERVAL.saturating_sub(at.elapsed()));
+        if level == Level::Calm && state.held_mb == state.reported_mb {
+            return REPORT_INTERVAL;
+        }
+        if level <= state.reported_level && !due_in.is_zero() {
+            return due_in;
+        }
+        // An exit that waits for room in the channel gets it first.
+        if self.events.try_send(EngineEvent::Held { id: self.id.clone(), held_mb: state.held_mb }).is_err() {
+            return RETRY;
+        }
+        state.reported_mb = state.held_mb;
+        state.reported_at = Some(Instant::now());
+        state.reported_level = level;
+        REPORT_INTERVAL
+    }
+
+    /// `None` at the limit. Pages that come back from swap are allowed already, so the lines leave room for them.
+    fn lines(&self, state: &State, reading: &Reading) -> Option<Lines> {
+        let total_at = |held_mb: u64| (reading.cache_bytes + (held_mb << 20)).saturating_sub(self.used.outside_bytes());
+        let next_mb = match self.level(state) {
+            Level::Calm => calm_mb(state.allowance_mb),
+            Level::Near | Level::Stalled => state.allowance_mb.saturating_sub(1),
+        };
+        (state.allowance_mb < self.limit_mb).then(|| Lines {
+            total: reading.total_bytes,
+            cache: reading.cache_bytes,
+            next_level: total_at(next_mb),
+            allowance: total_at(state.allowance_mb),
+        })
+    }
+}
+
+/// The most that a container holds without being near its allowance.
+fn calm_mb(allowance_mb: u64) -> u64 {
+    allowance_mb * 7 / 8
+}
