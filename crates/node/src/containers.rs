@@ -4,6 +4,7 @@ mod adoption;
 mod bundles;
 mod cells;
 mod checks;
+pub(crate) mod growth;
 mod images;
 pub(crate) mod logbook;
 pub(crate) mod outcome;
@@ -155,6 +156,7 @@ enum EngineCall {
 /// This node's containers, with the engine that runs them and their log lines.
 pub(crate) struct Containers {
     engine: Arc<dyn Engine>,
+    charges_use: bool,
     logbook: Arc<LogBook>,
     service_logs: ServiceLogs,
     /// Invocations only read this table, so they don't block each other.
@@ -184,6 +186,7 @@ impl Containers {
     ) -> Self {
         let logbook = Arc::new(LogBook::new(context.limits().longest_run()));
         Self {
+            charges_use: growth::charges_use(context.config(), engine.as_ref()),
             engine,
             logbook,
             service_logs: ServiceLogs::default(),
@@ -286,7 +289,13 @@ impl Containers {
     }
 
     /// Adds a local container to the table and returns its specification for the engine.
-    pub(crate) fn register_container(&self, container: u64, entry: &Arc<Action>, program: &Program) -> ContainerSpec {
+    pub(crate) fn register_container(
+        &self,
+        container: u64,
+        entry: &Arc<Action>,
+        program: &Program,
+        allowance_mb: u64,
+    ) -> ContainerSpec {
         let id = self.id_of(container);
         let limit_bytes = usize::try_from(entry.limits.logs << 20).unwrap_or(usize::MAX);
         let runtime = program.runtime;
@@ -328,6 +337,7 @@ impl Containers {
             code_bytes: entry.code_bytes(),
             has_bundle: program.bundle.is_some(),
             memory_mb: entry.limits.memory,
+            allowance_mb: self.charges_use.then_some(allowance_mb),
             memory_use,
             concurrency: entry.limits.concurrency,
             max_result_bytes: self.context.limits().json_bytes(),
@@ -439,6 +449,7 @@ impl Containers {
             )
         });
         self.context.record_history(Fact::Entered { container: job.container, run: job.run });
+        let stalled_before = local.memory_use.stalled();
         let mut aborted = local.aborted.subscribe();
         let answer = tokio::select! {
             biased;
@@ -474,7 +485,8 @@ impl Containers {
                     EngineError::TooLarge { .. } => RunEnd::Answered,
                     _ => RunEnd::Lost,
                 };
-                let outcome = Outcome::of_error(&error, &local.entry.limits, limit, took);
+                let stalled = local.memory_use.stalled() - stalled_before;
+                let outcome = Outcome::of_error(&error, &local.entry.limits, limit, took, stalled);
                 (Some(Outcome { has_woken: local.take_wake(), ..outcome }), end)
             }
         };
@@ -494,17 +506,28 @@ impl Containers {
         (outcome, end)
     }
 
-    /// Reports containers that exit unexpectedly to the core.
+    /// Tells the core what containers hold, and which have exited unexpectedly.
     pub(crate) async fn watch_engine(self: Arc<Self>) {
         let Some(mut events) = self.engine().events() else { return };
-        while let Some(EngineEvent::Died { id, reason }) = events.recv().await {
-            let number = id.parse::<ContainerId>().ok().map(|id| id.number);
-            let reason =
-                number.and_then(|number| self.get(number)).map(|local| local.log.masked(&reason)).unwrap_or(reason);
-            tracing::warn!(container = %id, %reason, "a container ended by itself");
-            if let Some(container) = number {
-                self.context.step(Input::ContainerDied { container });
+        while let Some(event) = events.recv().await {
+            match event {
+                EngineEvent::Died { id, reason } => self.on_death(&id, reason),
+                EngineEvent::Held { id, held_mb } => {
+                    if let Ok(id) = id.parse::<ContainerId>() {
+                        self.context.step(Input::MemoryHeld { container: id.number, held_mb });
+                    }
+                }
             }
+        }
+    }
+
+    fn on_death(&self, id: &str, reason: String) {
+        let number = id.parse::<ContainerId>().ok().map(|id| id.number);
+        let reason =
+            number.and_then(|number| self.get(number)).map(|local| local.log.masked(&reason)).unwrap_or(reason);
+        tracing::warn!(container = %id, %reason, "a container ended by itself");
+        if let Some(container) = number {
+            self.context.step(Input::ContainerDied { container });
         }
     }
 }

@@ -249,6 +249,9 @@ pub struct Status {
     pub containers: u32,
     pub memory_mb: u64,
     pub memory_used_mb: u64,
+    /// What the host lacks for `engine.charge = "use"`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub why_limits_are_charged: Option<String>,
     /// The stem cells that are ready, and what all cells hold of the free memory.
     #[serde(default)]
     pub cells: u64,

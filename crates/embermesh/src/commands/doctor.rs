@@ -184,6 +184,10 @@ async fn ask_node(client: &Client, findings: &mut Vec<Finding>) -> Result<Status
     });
     findings.extend(status.incidents.iter().map(|incident| Finding::warning("node", &incident.found, &incident.mend)));
     findings.extend(status.leave_failed.iter().map(|why| Finding::warning("node", why, "`undrain` clears this")));
+    findings.extend(status.why_limits_are_charged.iter().map(|why| {
+        let mend = "see docs/limits.md#what-charging-by-use-needs, or set engine.charge to `limit`";
+        Finding::warning("memory", format!("running containers are charged their whole limits: {why}"), mend)
+    }));
     let Sleep { budget_mb, swap_mb, sleepers, problems, .. } = &status.sleep;
     findings.extend(problems.iter().map(|problem| Finding::warning("sleep", &problem.found, &problem.mend)));
     if *budget_mb > 0 && problems.is_empty() {

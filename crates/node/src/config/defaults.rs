@@ -8,7 +8,7 @@ use embermesh_core::Config;
 
 use super::address::{API_PORT, MESH_PORT};
 use super::{
-    ByteSize, ConfinementPolicy, DockerSection, EngineKind, EngineSection, GossipSection, ImagesSection,
+    ByteSize, ChargePolicy, ConfinementPolicy, DockerSection, EngineKind, EngineSection, GossipSection, ImagesSection,
     JournalSection, LimitsSection, ListenSection, NodeSection, ProtocolSection, PullPolicy, StoreSection, host,
 };
 
@@ -50,6 +50,7 @@ impl Default for EngineSection {
             memory: None,
             swap: ByteSize(0),
             swap_writes: None,
+            charge: ChargePolicy::Use,
             cell_memory: None,
             parallel_starts: 4,
             confinement: ConfinementPolicy::Auto,

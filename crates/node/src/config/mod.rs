@@ -152,6 +152,9 @@ pub struct EngineSection {
     /// Total memory for containers. Default: three quarters of the host's memory ([`EngineSection::memory_or_share`]).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory: Option<ByteSize>,
+    /// What a running container counts for in `memory`. Default `use`.
+    #[serde(deserialize_with = "values::word")]
+    pub charge: ChargePolicy,
     /// How much of the host's swap sleeping containers may fill. Default 0: no container's memory reaches the disk.
     pub swap: ByteSize,
     /// How much may be written to the swap in a day. Default: 24 times `swap`.
@@ -165,6 +168,15 @@ pub struct EngineSection {
     /// Whether the `process` engine keeps actions from the host's files, sockets and processes. Default `auto`.
     #[serde(deserialize_with = "values::word")]
     pub confinement: ConfinementPolicy,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ChargePolicy {
+    /// What it holds plus headroom, if the host can enforce that.
+    Use,
+    /// Its whole limit, so that it never waits to grow.
+    Limit,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

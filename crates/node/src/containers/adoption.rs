@@ -96,7 +96,7 @@ impl Containers {
                 &EngineError::Refused("its action has no containers".to_owned()),
             );
         };
-        let spec = self.register_container(container, &entry, program);
+        let spec = self.register_container(container, &entry, program, entry.limits.memory);
         if let Some(local) = self.get(container) {
             local.log.had_runs();
             local.log.mask(self.actions.secrets_of(&entry).await.unwrap_or_default().values());
@@ -138,6 +138,7 @@ impl Containers {
     fn adopted(&self, container: u64, found: &Found) {
         tracing::info!(was = found.id, container = %self.context.identity().container_id(container), "a container is taken over");
         self.context.step(Input::ContainerAdopted { container, paused: found.paused });
+        self.report_held(container);
     }
 
     fn not_adopted(&self, container: u64, found: &Found, error: &EngineError) {

@@ -44,6 +44,7 @@ impl Containers {
             code_bytes: 0,
             has_bundle: false,
             memory_mb,
+            allowance_mb: None,
             memory_use: cell.memory_use.clone(),
             concurrency: 1,
             max_result_bytes: self.context.limits().json_bytes(),

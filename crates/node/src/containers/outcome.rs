@@ -16,6 +16,8 @@ use serde_json::value::RawValue;
 
 use crate::config::LimitsSection;
 
+use super::growth::stall_note;
+
 /// Our runtimes respond with this status instead of a result that is far over the limit.
 const RESULT_TOO_LARGE: u16 = 507;
 const PARAMETERS_TOO_LARGE: u16 = 413;
@@ -118,12 +120,19 @@ impl Outcome {
     }
 
     /// From an engine call that brought no answer.
-    pub(crate) fn of_error(error: &EngineError, limits: &Limits, limit: ResultLimit, took: Duration) -> Self {
+    pub(crate) fn of_error(
+        error: &EngineError,
+        limits: &Limits,
+        limit: ResultLimit,
+        took: Duration,
+        stalled: Duration,
+    ) -> Self {
         let failed = match error {
             EngineError::Timeout(_) => {
                 let text = format!(
-                    "The action exceeded its time limits of {} milliseconds: raise them with --timeout if it needs longer.",
-                    limits.timeout
+                    "The action exceeded its time limits of {} milliseconds{}: raise them with --timeout if it needs longer.",
+                    limits.timeout,
+                    stall_note(stalled)
                 );
                 Self { timed_out: true, ..Self::failed(ActivationStatus::DeveloperError, &text) }
             }
@@ -335,7 +344,8 @@ mod tests {
     fn an_end_that_may_be_for_want_of_memory_names_the_limit_and_how_to_raise_it() {
         let limits = Limits { memory: 192, ..Limits::default() };
         let reported = |how: &str| {
-            let outcome = Outcome::of_error(&EngineError::Died(how.to_owned()), &limits, LIMIT, Duration::ZERO);
+            let outcome =
+                Outcome::of_error(&EngineError::Died(how.to_owned()), &limits, LIMIT, Duration::ZERO, Duration::ZERO);
             outcome.result.map(|r| r.get().to_owned()).unwrap_or_default()
         };
         for how in ["killed by SIGABRT; it said: memory allocation failed", "out of memory: 200 MB over the limit"] {

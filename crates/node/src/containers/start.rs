@@ -32,10 +32,19 @@ const MOST_START_LOG_BYTES: usize = 64 << 10;
 pub(super) type Failure = (StartFailure, String);
 
 impl Containers {
-    pub(crate) fn spawn_start(self: &Arc<Self>, container: u64, action: ActionId, revision: Revision, from_cell: bool) {
+    pub(crate) fn spawn_start(
+        self: &Arc<Self>,
+        container: u64,
+        action: ActionId,
+        revision: Revision,
+        from_cell: bool,
+        allowance_mb: u64,
+    ) {
         let (containers, cell) = (self.clone(), from_cell.then(|| self.cell(container)));
         tokio::spawn(async move {
-            let Err(failure) = containers.start_container(container, &action, &revision, cell).await else {
+            let Err(failure) = containers.start_container(container, &action, &revision, cell, allowance_mb).await
+            else {
+                containers.report_held(container);
                 return containers.context.step(Input::ContainerReady { container });
             };
             let (failure, error) = containers.blame(container, failure).await;
@@ -80,6 +89,7 @@ impl Containers {
         action: &ActionId,
         revision: &Revision,
         cell: Option<Arc<Cell>>,
+        allowance_mb: u64,
     ) -> Result<(), Failure> {
         let newest = self.actions.registry().get_any(action.namespace(), action.name());
         let current = newest.as_ref().and_then(Action::of).filter(|entry| Revision::from(&entry.revision) == *revision);
@@ -97,7 +107,8 @@ impl Containers {
         let Some(program) = entry.program().filter(|_| has_code) else {
             return Err((StartFailure::Init, "Missing main/no code to execute.".to_owned()));
         };
-        let (asked, mut spec) = (Instant::now(), self.register_container(container, &entry, program));
+        let asked = Instant::now();
+        let mut spec = self.register_container(container, &entry, program, allowance_mb);
         let id = spec.id.clone();
         let bundle = if entry.has_bundle() { self.bring_bundles(container, &entry, &mut spec).await? } else { None };
         if let Some(service) = spec.service.as_mut().filter(|_| program.image.is_some()) {
@@ -112,6 +123,7 @@ impl Containers {
             return Err(given_up());
         }
         self.context.step(Input::ContainerCreated { container });
+        self.report_held(container);
         let began = Instant::now();
         let unpacked = match (bundle, &archive) {
             (Some(bundle), _) => Some((self.fill_from_bundle(&entry, &bundle, &spec).await?, bundle)),

@@ -23,8 +23,8 @@ impl Executor for Parts {
             Output::SendProbe { probe, epoch } => membership.spawn_probe(probe, epoch),
             Output::RoutesChanged => membership.follow_routes(),
             Output::Check(check) => containers.spawn_check(check),
-            Output::StartContainer { container, action, revision, from_cell } => {
-                containers.spawn_start(container, action, revision, from_cell)
+            Output::StartContainer { container, action, revision, from_cell, allowance_mb } => {
+                containers.spawn_start(container, action, revision, from_cell, allowance_mb)
             }
             Output::TrialPassed { trial } => containers.trial_passed(&trial),
             Output::TrialLapsed { trial, lapse } => containers.trial_lapsed(&trial, lapse),
@@ -33,6 +33,7 @@ impl Executor for Parts {
             Output::StartCell { cell, kind } => containers.spawn_cell(cell, kind),
             Output::RemoveCell { cell } => containers.spawn_remove_cell(cell),
             Output::PauseContainer { container } => containers.spawn_pause(container),
+            Output::Allow { container, allowance_mb } => containers.spawn_allow(container, allowance_mb),
             Output::PageOut { container } => containers.spawn_page_out(container),
             Output::ResumeContainer { container, is_wake } => containers.spawn_resume(container, is_wake),
             Output::RemoveContainer { container, removal } => {

@@ -31,6 +31,7 @@ use crate::activations::replication::{self, Replication};
 use crate::api::{ApiCertificate, CertificateError};
 use crate::code::CodeFiles;
 use crate::config::NodeConfig;
+use crate::containers::growth::charges_use;
 use crate::containers::{Containers, prices};
 use crate::context::{Context, Lifecycle, NodeIdentity};
 use crate::driver::Driver;
@@ -488,6 +489,7 @@ fn core_config(config: &NodeConfig, engine: &dyn Engine) -> embermesh_core::Conf
     let has_cells = |kind: &Kind| cells_mb > 0 && keeps_cells && offers(*kind);
     embermesh_core::Config {
         memory_mb,
+        charges_use: charges_use(config, engine),
         cells_mb,
         cell_runtimes: [Kind::Python, Kind::NodeJs]
             .into_iter()

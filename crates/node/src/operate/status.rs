@@ -201,6 +201,7 @@ impl Operations {
             containers: u32::try_from(containers).unwrap_or(u32::MAX),
             memory_mb: self.context.identity().memory_mb(),
             memory_used_mb,
+            why_limits_are_charged: self.containers.why_limits_are_charged(),
             cells: cells as u64,
             cells_mb,
             sleep: self.containers.sleep_status(),

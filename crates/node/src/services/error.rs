@@ -6,6 +6,7 @@ use embermesh_core::cause::Lack;
 use embermesh_core::output::Refusal;
 use http::StatusCode;
 
+use crate::containers::growth::stall_note;
 use crate::invoke::invocation::InvokeError;
 
 #[derive(Debug, thiserror::Error)]
@@ -18,8 +19,8 @@ pub(crate) enum Error {
     BrokenBody(String),
     #[error("the request's body did not arrive within {0:?}")]
     SlowBody(Duration),
-    #[error("the service began no response within {0:?}; if it needs longer, deploy it with a higher --timeout")]
-    Timeout(Duration),
+    #[error("the service began no response within {after:?}{}; if it needs longer, deploy it with a higher --timeout", stall_note(*stalled))]
+    Timeout { after: Duration, stalled: Duration },
     #[error("the service gave no response, and the request may have run: {0}")]
     Failed(String),
     #[error("the service gave no response, and the request may have run: the node that ran it was stopped or lost")]
@@ -38,7 +39,7 @@ impl Error {
             Self::Refused(_) | Self::NotRun(_) => StatusCode::SERVICE_UNAVAILABLE,
             Self::BrokenBody(_) => StatusCode::BAD_REQUEST,
             Self::SlowBody(_) => StatusCode::REQUEST_TIMEOUT,
-            Self::Timeout(_) => StatusCode::GATEWAY_TIMEOUT,
+            Self::Timeout { .. } => StatusCode::GATEWAY_TIMEOUT,
             Self::Failed(_) | Self::NodeGone => StatusCode::BAD_GATEWAY,
         }
     }

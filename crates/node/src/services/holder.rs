@@ -115,7 +115,9 @@ async fn read_reply(
     let sent = match reply.reply {
         Some(Reply::Head(head)) => Ok(Some(response_of(head, receiver, sink)?)),
         Some(Reply::Failure(why)) => Err(Error::Failed(why)),
-        Some(Reply::TimeoutMs(ms)) => Err(Error::Timeout(Duration::from_millis(ms))),
+        Some(Reply::TimeoutMs(ms)) => {
+            Err(Error::Timeout { after: Duration::from_millis(ms), stalled: Duration::from_millis(reply.stalled_ms) })
+        }
         Some(Reply::Refusal(reason)) if !is_accepted => {
             return Ok((convert::refusal(v1::RunRefusal::try_from(reason).unwrap_or_default()), Ok(None)));
         }

@@ -50,11 +50,16 @@ impl Services {
                 hyper::upgrade::on(&mut response).await.map_err(|error| Error::Failed(error.to_string()))?;
             Ok(Some(response.map(|_| Rest::Tunnel(Tunnel::of(connection)))))
         };
-        let sent = slot.until_head(Duration::from_millis(local.entry.limits.timeout), head).await;
+        let stalled_before = local.memory_use.stalled();
+        let mut sent = slot.until_head(Duration::from_millis(local.entry.limits.timeout), head).await;
+        if let Err(Error::Timeout { stalled, .. }) = &mut sent {
+            *stalled = local.memory_use.stalled() - stalled_before;
+        }
         match sent {
             Ok(Some(_)) => local.timeouts().reset(),
             Err(Error::Failed(_)) if local.is_interrupted() => return Err(Error::NodeGone),
-            Err(Error::Timeout(_)) if local.timeouts().add() => {
+            // A program that has mostly waited for memory does not hang.
+            Err(Error::Timeout { after, stalled }) if stalled < after / 2 && local.timeouts().add() => {
                 self.spawn_check(local.clone(), slot.hand_over());
             }
             _ => {}

@@ -105,7 +105,11 @@ impl Services {
         self.context.metrics().served_for_peers.add();
         let (sent, replies) = self.send_for_holder(container, &offer, &mut slot, replies).await?;
         let (took_us, moved) = (slot.age().as_micros() as u64, slot.moved());
-        let reply = |reply| v1::ProxyReply { reply: Some(reply), renewed_us, took_us };
+        let stalled_ms = match &sent {
+            Err(Error::Timeout { stalled, .. }) => stalled.as_millis() as u64,
+            _ => 0,
+        };
+        let reply = |reply| v1::ProxyReply { reply: Some(reply), renewed_us, took_us, stalled_ms };
         let (head, rest) = match sent {
             Ok(Some(response)) => response.into_parts(),
             Ok(None) => {
@@ -176,7 +180,7 @@ fn bare(reply: Reply) -> v1::ProxyReply {
 
 fn failure(error: Error) -> Reply {
     match error {
-        Error::Timeout(after) => Reply::TimeoutMs(after.as_millis() as u64),
+        Error::Timeout { after, .. } => Reply::TimeoutMs(after.as_millis() as u64),
         Error::Failed(why) | Error::NotRun(why) => Reply::Failure(why),
         other => Reply::Failure(other.to_string()),
     }

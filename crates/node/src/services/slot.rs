@@ -139,7 +139,7 @@ impl Slot {
                         self.report_stream();
                     }
                 }
-                () = &mut deadline => return Err(Error::Timeout(timeout)),
+                () = &mut deadline => return Err(Error::Timeout { after: timeout, stalled: Duration::ZERO }),
             }
         };
         if response.as_ref().is_some_and(opens_stream) {

@@ -43,7 +43,7 @@ impl Services {
             Err(Error::Refused(error)) => return Outcome::failed(ActivationStatus::InternalError, &error.to_string()),
             Err(error @ Error::NodeGone) => Outcome::interrupted(&error.to_string()),
             Err(error) => Outcome {
-                timed_out: matches!(error, Error::Timeout(_)),
+                timed_out: matches!(error, Error::Timeout { .. }),
                 ..Outcome::failed(ActivationStatus::DeveloperError, &error.to_string())
             },
         };

@@ -45,6 +45,11 @@ pub(super) fn of(source: &Source, event: Event) -> mesh_api::EventView {
         Event::ContainerDied { container: n, action } => container("container_died", *n, action),
         Event::ContainerPaused { container: n, action } => container("container_paused", *n, action),
         Event::ContainerAsleep { container: n, action } => container("container_asleep", *n, action),
+        Event::ContainerStalled { container: n, action } => container("container_stalled", *n, action),
+        Event::ContainerGrew { container: n, action, allowance_mb, stalled_us } => {
+            container("container_grew", *n, action);
+            view.detail = Some(format!("it may hold {allowance_mb} MB, and waited {} ms for that", stalled_us / 1000));
+        }
         Event::SleepTooSlow { container: n, action, took_us } => {
             container("sleep_too_slow", *n, action);
             view.detail = Some(format!("its memory took {} ms to be written", took_us / 1000));

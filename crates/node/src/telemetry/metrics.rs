@@ -56,6 +56,7 @@ pub(crate) struct Metrics {
     refusals: ByReason,
     ingress_refusals: ByReason,
     evictions: Counter,
+    stalls: Counter,
     sleeps: Both,
     wakes: Both,
     /// By [`Fate`].
@@ -79,6 +80,7 @@ pub(crate) struct Metrics {
     pub(crate) invoke_seconds: Histogram,
     pub(crate) wait_seconds: Histogram,
     cold_start_seconds: Histogram,
+    stall_seconds: Histogram,
     pub(crate) gauges: Gauges,
     pub(crate) trust: TrustMetrics,
     pub(crate) api_refusals: ApiRefusals,
@@ -169,6 +171,7 @@ impl Metrics {
             ingress_refusals: ByReason::new(r, "embermesh_ingress_refusals_total", &INGRESS_REFUSALS),
             ticks: Fate::NAMES.map(|fate| r.register_counter(&key("embermesh_ticks_total", "fate", fate), &META)),
             evictions: r.register_counter(&key("embermesh_evictions_total", "", ""), &META),
+            stalls: r.register_counter(&key("embermesh_memory_stalls_total", "", ""), &META),
             sleeps: counter(r, "embermesh_sleeps_total", "", ""),
             wakes: counter(r, "embermesh_wakes_total", "", ""),
             traces_dropped: r.register_counter(&key("embermesh_traces_dropped_total", "", ""), &META),
@@ -194,6 +197,10 @@ impl Metrics {
             wait_seconds: Histogram::new(
                 "embermesh_queue_wait_seconds",
                 "From an activation's arrival to its hand-over to a container.",
+            ),
+            stall_seconds: Histogram::new(
+                "embermesh_memory_stall_seconds",
+                "How long a stalled container waited until it could grow.",
             ),
             cold_start_seconds: Histogram::new(
                 "embermesh_cold_start_seconds",
@@ -271,6 +278,8 @@ impl Metrics {
             }
             Event::ColdStart { cause, .. } => self.cold_causes.add(cause.name()),
             Event::Evicted { .. } => self.evictions.increment(1),
+            Event::ContainerStalled { .. } => self.stalls.increment(1),
+            Event::ContainerGrew { stalled_us: us @ 1.., .. } => self.stall_seconds.record(Duration::from_micros(*us)),
             Event::ContainerAsleep { .. } => self.sleeps.add(),
             Event::ContainerWaking { .. } => self.wakes.add(),
             Event::LeaseGranted { .. } => self.leases_granted.add(),
@@ -316,7 +325,8 @@ impl Metrics {
 
     /// Prometheus text.
     pub(crate) fn render(&self) -> String {
-        format!("{}{}{}{}", self.handle.render(), self.invoke_seconds, self.wait_seconds, self.cold_start_seconds)
+        let Self { invoke_seconds, wait_seconds, cold_start_seconds, stall_seconds, .. } = self;
+        format!("{}{invoke_seconds}{wait_seconds}{cold_start_seconds}{stall_seconds}", self.handle.render())
     }
 }
 
@@ -328,7 +338,7 @@ fn counter(recorder: &PrometheusRecorder, name: &'static str, label: &'static st
     Both { exported: recorder.register_counter(&key(name, label, value), &META), value: AtomicU64::new(0) }
 }
 
-const COUNTERS: [(&str, &str); 27] = [
+const COUNTERS: [(&str, &str); 28] = [
     ("embermesh_traces_dropped_total", "Traced calls whose spans did not reach the collector."),
     ("embermesh_api_refusals_total", "Requests and connections that a secured API refused."),
     ("embermesh_ingress_refusals_total", "Requests that the ingress refused before they became calls of a service."),
@@ -338,6 +348,7 @@ const COUNTERS: [(&str, &str); 27] = [
     ("embermesh_refusals_total", "Calls that were refused, by what they lacked or the limit that they met."),
     ("embermesh_ticks_total", "Ticks of this node's schedules, by what became of them."),
     ("embermesh_evictions_total", "Paused containers that were removed to make room."),
+    ("embermesh_memory_stalls_total", "Times that a running container had to wait for memory to grow into."),
     ("embermesh_sleeps_total", "Paused containers whose memory went to swap."),
     ("embermesh_wakes_total", "Sleeping containers that were resumed."),
     ("embermesh_leases_total", "Leases asked of this node, by outcome."),

@@ -319,6 +319,7 @@ async fn status_as_table_and_json() {
         problems: Vec::new(),
         incidents: Vec::new(),
         leave_failed: None,
+        why_limits_are_charged: None,
         joining: vec!["127.0.0.1:7499".to_owned()],
         containers: 3,
         memory_mb: 4_096,

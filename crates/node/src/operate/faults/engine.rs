@@ -9,8 +9,8 @@ use bytes::Bytes;
 use embermesh_engine::archives::{Archives, CodeFolder};
 use embermesh_engine::service::Body;
 use embermesh_engine::{
-    Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Found, Images, NeededImages, PagedOut, Preparation,
-    Reply, Runtime, Services, Sleep, UploadedImage,
+    Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Found, Growth, Images, NeededImages, PagedOut,
+    Preparation, Reply, Runtime, Services, Sleep, UploadedImage,
 };
 use futures::future::BoxFuture;
 use tokio::time::sleep;
@@ -120,6 +120,11 @@ impl Engine for FaultyEngine {
 
     fn sleep(&self) -> Option<&dyn Sleep> {
         self.inner.sleep().and(Some(self))
+    }
+
+    /// Passed through, since runs depend on it.
+    fn growth(&self) -> Option<&dyn Growth> {
+        self.inner.growth()
     }
 
     fn images(&self) -> Option<&dyn Images> {
