@@ -13,8 +13,8 @@ use embermesh_chaos::stream::Script;
 use embermesh_engine::archives::{Archives, CodeFolder};
 use embermesh_engine::service::Body;
 use embermesh_engine::{
-    Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Found, PagedOut, Preparation, Reply, Runtime, Services,
-    Sleep,
+    Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Found, Growth, PagedOut, Preparation, Reply, Runtime,
+    Services, Sleep,
 };
 use futures::future::BoxFuture;
 use futures::stream;
@@ -32,6 +32,9 @@ use crate::rng::Rng;
 
 /// How often a call polls a stalled engine.
 const POLL_EVERY: Duration = Duration::from_millis(5);
+/// Every so many calls, one takes half of its container's limit while it runs.
+const GROWING_CALLS: u64 = 4;
+const REPORT_EVERY: Duration = Duration::from_secs(1);
 const EVENT_BACKLOG: usize = 256;
 /// The slowdown factor of a slow engine.
 const SLOW: u64 = 8;
@@ -101,6 +104,9 @@ struct Container {
     paused_mb: u64,
     /// All of that is in swap.
     is_asleep: bool,
+    allowance_mb: Option<u64>,
+    /// What it was last reported to hold, and when.
+    reported: (u64, Duration),
     ready: bool,
     paused: bool,
     runs: Vec<Run>,
@@ -208,9 +214,17 @@ impl SimulatedEngine {
     /// Advances the containers to `now`, completing the runs that are due.
     pub(super) fn advance(&self, now: Duration) {
         let mut table = self.table();
-        table.now = now;
+        let passed = now.saturating_sub(std::mem::replace(&mut table.now, now));
+        let events = table.events.clone();
         for (id, container) in &mut table.containers {
             if container.paused {
+                continue;
+            }
+            if let Some(events) = &events {
+                container.report(id, now, events);
+            }
+            if container.is_stalled() {
+                container.runs.iter_mut().for_each(|run| run.ends_at += passed);
                 continue;
             }
             let running = container.runs.len();
@@ -293,6 +307,7 @@ impl SimulatedEngine {
             self.observer.fail(format!("S1_container_never_rebound: {id} is no stem cell for {action}: {cell:?}"));
         }
         self.observer.note("stem cell bound");
+        cell.allowance_mb = spec.allowance_mb;
         (cell.namespace, cell.action, cell.revision, cell.slots) = (namespace, action, revision, concurrency);
     }
 
@@ -323,6 +338,27 @@ impl SimulatedEngine {
 }
 
 impl Container {
+    fn held_mb(&self) -> u64 {
+        let grows = self.runs.iter().any(|run| run.body.value.call % GROWING_CALLS == 1);
+        let wanted_mb = self.paused_mb + if grows { self.kind.1 / 2 } else { 0 };
+        wanted_mb.min(self.allowance_mb.unwrap_or(u64::MAX))
+    }
+
+    fn is_stalled(&self) -> bool {
+        self.allowance_mb.is_some_and(|mb| mb < self.kind.1 && self.held_mb() >= mb)
+    }
+
+    fn report(&mut self, id: &str, now: Duration, events: &mpsc::Sender<EngineEvent>) {
+        let held_mb = self.held_mb();
+        let (reported_mb, at) = self.reported;
+        let is_due = held_mb != reported_mb || (self.is_stalled() && now >= at + REPORT_EVERY);
+        // The other half of the channel is kept for deaths.
+        if self.allowance_mb.is_some() && is_due && events.capacity() > EVENT_BACKLOG / 2 {
+            events.try_send(EngineEvent::Held { id: id.into(), held_mb }).ok();
+            self.reported = (held_mb, now);
+        }
+    }
+
     /// What is wrong with the run that has just come. `action` is the one that it is meant for, or empty.
     fn judge_arrival(&self, id: &str, activation: &str, action: &str) -> Option<String> {
         let running = self.runs.len() + self.requests.receiver_count();
@@ -384,6 +420,8 @@ impl Engine for SimulatedEngine {
                 slots: spec.concurrency,
                 paused_mb: spec.memory_mb / 16,
                 is_asleep: false,
+                allowance_mb: spec.allowance_mb,
+                reported: (0, Duration::ZERO),
                 ready: false,
                 paused: false,
                 runs: Vec::new(),
@@ -440,7 +478,11 @@ impl Engine for SimulatedEngine {
             })?;
         }
         taken.told()?;
-        self.table().containers.get(id).map(|c| c.paused_mb).ok_or_else(|| EngineError::Unknown(id.to_owned()))
+        self.table()
+            .containers
+            .get(id)
+            .map(|c| c.paused_mb.min(c.held_mb()))
+            .ok_or_else(|| EngineError::Unknown(id.to_owned()))
     }
 
     async fn resume(&self, id: &str) -> Result<(), EngineError> {
@@ -485,6 +527,10 @@ impl Engine for SimulatedEngine {
     }
 
     fn sleep(&self) -> Option<&dyn Sleep> {
+        Some(self)
+    }
+
+    fn growth(&self) -> Option<&dyn Growth> {
         Some(self)
     }
 
@@ -563,6 +609,34 @@ impl Sleep for SimulatedEngine {
 }
 
 #[async_trait]
+impl Growth for SimulatedEngine {
+    fn check_host(&self) -> Result<(), EngineError> {
+        Ok(())
+    }
+
+    /// Real engines write to a cgroup for this, so the engine's mode does not apply.
+    async fn allow(&self, id: &str, allowance_mb: u64) -> Result<u64, EngineError> {
+        sleep(POLL_EVERY).await;
+        let mut in_force_mb = None;
+        self.change(id, |c| {
+            if c.held_mb() < allowance_mb {
+                if c.is_stalled() {
+                    self.observer.note("stalled container raised");
+                }
+                c.allowance_mb = Some(allowance_mb);
+            }
+            c.reported.0 = 0;
+            in_force_mb = c.allowance_mb;
+        })?;
+        in_force_mb.ok_or_else(|| EngineError::Refused("the container has no allowance".to_owned()))
+    }
+
+    fn held_mb(&self, id: &str) -> Option<u64> {
+        self.table().containers.get(id).map(Container::held_mb)
+    }
+}
+
+#[async_trait]
 impl Adoption for SimulatedEngine {
     async fn hand_over(&self, _idle: &[String]) {
         self.agent_died();
@@ -591,7 +665,7 @@ impl Adoption for SimulatedEngine {
         let mut table = self.table();
         let container = table.containers.remove(&found.id).ok_or_else(|| EngineError::Unknown(found.id.clone()))?;
         let runs = container.runs.len();
-        table.containers.insert(spec.id.to_string(), container);
+        table.containers.insert(spec.id.to_string(), Container { allowance_mb: spec.allowance_mb, ..container });
         self.observer.note(if runs > 0 { "adopted with runs in it" } else { "adopted" });
         Ok(u32::try_from(runs).unwrap_or(u32::MAX))
     }

@@ -12,7 +12,9 @@ use embermesh_core::policy::Policies;
 use embermesh_host::blocking::Blocking;
 use embermesh_host::clock::Clock;
 use embermesh_host::data_dir::DataDir;
-use embermesh_node::config::{ByteSize, EngineSection, GossipSection, ListenSection, NodeConfig, NodeSection};
+use embermesh_node::config::{
+    ByteSize, ChargePolicy, EngineSection, GossipSection, ListenSection, NodeConfig, NodeSection,
+};
 use embermesh_node::operate::faults::Faults;
 use embermesh_node::security::trust::enrol::Enrolment;
 use embermesh_node::{Dependencies, Node};
@@ -104,6 +106,7 @@ impl Host {
             },
             engine: EngineSection {
                 memory: Some(ByteSize::mib(own.memory_mb)),
+                charge: if setting.charges_use { ChargePolicy::Use } else { ChargePolicy::Limit },
                 swap: ByteSize::mib(own.swap_mb),
                 // The engine measures no stem cell, so each is charged its whole limit.
                 cell_memory: Some(ByteSize::mib(own.memory_mb / 2)),

@@ -70,6 +70,8 @@ pub struct Setting {
     pub latency_ms: u64,
     /// Containers outlive their agents.
     pub adopts: bool,
+    /// Running containers are charged their allowances, and some calls outgrow those.
+    pub charges_use: bool,
     /// Nodes join with a token, call each other over TLS and seal their gossip.
     pub secured: bool,
     /// In liveness mode, the (from, to) link that stays cut.
@@ -162,6 +164,7 @@ impl Setting {
             actions: actions(random),
             latency_ms: random.within(1, 8),
             adopts: random.chance(50),
+            charges_use: Rng::new(options.seed, "charges").chance(30),
             // Cryptography makes a seed about three times slower in a debug build.
             secured: options.seed % 25 == 7,
             frozen,
@@ -389,6 +392,9 @@ impl fmt::Display for Setting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} nodes, messages up to {} ms", self.nodes.len(), self.latency_ms)?;
         write!(f, ", containers {} their agents", if self.adopts { "outlive" } else { "end with" })?;
+        if self.charges_use {
+            write!(f, " and are charged by use")?;
+        }
         write!(f, ", journal.copies = {}", self.journal.copies)?;
         write!(f, ", {}", if self.secured { "secured" } else { "open" })?;
         if let Some((from, to)) = self.frozen {

@@ -214,6 +214,7 @@ fn setting(scenario: &Scenario) -> Result<Setting, String> {
         actions: Vec::new(),
         latency_ms: 2,
         adopts: mesh.engine == EngineKind::Docker,
+        charges_use: false,
         secured: mesh.secured,
         frozen: None,
     })

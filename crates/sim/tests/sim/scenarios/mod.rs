@@ -345,6 +345,7 @@ fn with_journal<const N: usize>(
             actions: Vec::new(),
             latency_ms: 4,
             adopts: false,
+            charges_use: false,
             secured: false,
             frozen: None,
         };

@@ -116,6 +116,7 @@ pub(crate) fn secured(nodes: usize, story: impl FnOnce(&mut World) -> Verdict + 
         actions: Vec::new(),
         latency_ms: 5,
         adopts: false,
+        charges_use: false,
         secured: true,
         frozen: None,
     };
