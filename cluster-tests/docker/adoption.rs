@@ -35,7 +35,9 @@ fn a_clean_stop_leaves_idle_containers_and_the_next_start_serves_with_them() {
 fn a_run_that_outlives_its_agent_ends_before_its_container_serves_again_or_costs_it_after_its_time_out() {
     // Only one of each fits.
     let mut mesh = DockerMesh::with(1, |node| {
-        Settings { memory: "640MiB".to_owned(), ..node }.set("EMBERMESH_PROTOCOL_MAX_MEMORY_WAIT", "30s")
+        Settings { memory: "640MiB".to_owned(), ..node }
+            .set("EMBERMESH_PROTOCOL_MAX_MEMORY_WAIT", "30s")
+            .set("EMBERMESH_ENGINE_CHARGE", "limit")
     });
     let first = [("long", json!({"memory": 512})), ("stuck", json!({"memory": 128, "timeout": 10_000}))].map(
         |(name, limits)| {

@@ -29,7 +29,9 @@ mod timed {
         // Only one container fits, at `n1`. The lease's ttl is longer than the restart.
         let mut mesh = DockerMesh::with(2, |node| {
             let memory = if node.id == "n1" { "384MiB" } else { "128MiB" };
-            Settings { memory: memory.to_owned(), ..node }.set("EMBERMESH_PROTOCOL_TTL", "10s")
+            Settings { memory: memory.to_owned(), ..node }
+                .set("EMBERMESH_PROTOCOL_TTL", "10s")
+                .set("EMBERMESH_ENGINE_CHARGE", "limit")
         });
         let limits = json!({"memory": 256, "concurrency": 4});
         mesh[1].create("scarce", &json!({"exec": {"kind": "builtin:1", "main": "sleep"}, "limits": limits}));

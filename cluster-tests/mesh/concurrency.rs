@@ -18,7 +18,7 @@ fn two_hundred_activations_run_at_once_in_one_container_that_allows_it() {
 
 #[test]
 fn containers_without_concurrency_never_run_two_activations_at_once() {
-    let mesh = Plan::nodes(3).memory("384MiB").start();
+    let mesh = Plan::nodes(3).memory("384MiB").charging_limits().start();
     mesh[1].create_builtin("narrow", "sleep", 1);
     let ran = at_once(200, |n| mesh.agents[n % 3].run("narrow", &json!({"ms": 10})));
     assert!(ran.iter().all(|ran| (ran.number("running"), ran.number("peak")) == (1, 1)), "{:?}", peaks(&ran));

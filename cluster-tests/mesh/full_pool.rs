@@ -131,7 +131,7 @@ fn a_function_that_fills_the_pool_and_calls_another_is_soon_told_that_memory_is_
 
 /// No grace ends during a test, so a call that is answered has not waited for one.
 fn plan(nodes: usize, memory: &str) -> Plan {
-    let plan = Plan::nodes(nodes).memory(memory);
+    let plan = Plan::nodes(nodes).memory(memory).charging_limits();
     plan.set("EMBERMESH_PROTOCOL_PAUSE_GRACE", "5m").set("EMBERMESH_PROTOCOL_CONCURRENT_GRACE", "5m")
 }
 

@@ -14,7 +14,7 @@ use crate::support::{Agent, Clients, Mesh, Place, Plan, Settings, Start as _, at
 #[test]
 fn after_a_sigkill_each_accepted_activation_ends_once_and_none_runs_twice() {
     const COUNT: usize = 100;
-    let mut mesh = Plan::nodes(1).memory("1GiB").start();
+    let mut mesh = Plan::nodes(1).memory("1GiB").charging_limits().start();
     let ran = mesh.place.file("ran");
     create_noting(&mesh[1], &ran, "sleep 0.3");
     let accepted: BTreeSet<String> =

@@ -17,6 +17,7 @@ mod failures;
 mod forming;
 mod frames;
 mod full_pool;
+mod growth;
 mod host;
 mod idle;
 mod intents;

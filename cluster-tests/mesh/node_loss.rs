@@ -68,7 +68,7 @@ fn a_node_without_a_peer_for_the_second_copy_serves_only_callers_who_wait() {
 }
 
 fn lose_two(ends: [(usize, End); 2]) {
-    let mut mesh = Plan::nodes(5).set("EMBERMESH_JOURNAL_COPIES", "2").memory("512MiB").start();
+    let mut mesh = Plan::nodes(5).set("EMBERMESH_JOURNAL_COPIES", "2").memory("512MiB").charging_limits().start();
     let runs = mesh.place.file("runs");
     let script =
         format!("#!/bin/sh\nwhile read -r l; do echo \"$l\" >> {}; sleep 0.1; echo {{}} >&3; done\n", runs.display());

@@ -2,6 +2,7 @@
 
 mod access;
 mod deploying;
+mod growth;
 mod ingress;
 mod networks;
 mod programs;

@@ -8,6 +8,7 @@
 /trailer                 sends back the one trailer of an empty body
 /moved                   a redirect with cookies and hop-by-hop headers
 /held                    answers once /release has been requested
+/take?mb=N               takes that much memory for good
 any other path           JSON about the request and this process, after ?sleep=S
 """
 
@@ -24,6 +25,7 @@ PIECE = 65536
 INSTANCE = uuid.uuid4().hex
 seen: list[str] = []
 hung_up: list[str] = []
+taken: list[bytes] = []
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -64,6 +66,9 @@ class Handler(BaseHTTPRequestHandler):
         elif path == "/moved":
             hop = ["Connection: X-Hop", "X-Hop: 1", "Keep-Alive: timeout=5"]
             self.head(302, "Location: /there", "Set-Cookie: a=1", "Set-Cookie: b=2", "Content-Length: 0", *hop)
+        elif path == "/take":
+            taken.append(b"x" * (int(query["mb"]) << 20))
+            self.describe()
         elif path == "/held":
             while "/release" not in seen:
                 time.sleep(0.02)

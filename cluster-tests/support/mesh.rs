@@ -69,6 +69,11 @@ impl Plan {
         self
     }
 
+    /// For tests that fill a node with the limits of small containers.
+    pub(crate) fn charging_limits(self) -> Self {
+        self.set("EMBERMESH_ENGINE_CHARGE", "limit")
+    }
+
     /// Memory for containers, at one node.
     pub(crate) fn memory_of(mut self, number: usize, memory: &str) -> Self {
         memory.clone_into(&mut self.nodes[number - 1].memory);

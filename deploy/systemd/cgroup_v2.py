@@ -117,6 +117,20 @@ def try_engine(engine: str) -> None:
     sh("systemctl stop embermesh; swapoff /dev/vdc")
 
 
+def try_growth(engine: str) -> None:
+    print(f"== growth, {engine}")
+    start(engine)
+    expect("use is charged", lambda: "whole limits" not in sh("embermesh doctor"))
+    for name in APPS:
+        sh(f"embermesh action create {name} builtin:sleep -t 300s")
+    births()
+    calls = " ".join(f"embermesh invoke --result {name} -p take_mb 200 -p ms 2000 &" for name in APPS)
+    expect("five apps grow in the memory of one", lambda: sh(f"{calls} wait").count("slept_ms") == len(APPS))
+    with urlopen("http://127.0.0.1:3233/metrics", timeout=60) as answer:
+        expect("some were stalled", lambda: b"embermesh_memory_stalls_total 0" not in answer.read())
+    sh("embermesh leave; systemctl stop embermesh")
+
+
 def try_slow_swap() -> None:
     """The wake's test of the swap needs rights that the unit might deny."""
     sh("embermesh invoke large; swapon /dev/vdc")
@@ -151,8 +165,10 @@ def try_service() -> None:
 
 
 print(sh("uname -r; stat -f -c %T /sys/fs/cgroup; ip link set lo up; mkswap -q /dev/vdb; mkswap -q /dev/vdc"))
+try_growth("process")
 try_engine("process")
 try_service()
 sh("systemctl start docker")
+try_growth("docker")
 try_engine("docker")
 print("all hold")

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Boots Debian 13 with systemd and cgroup v2 under qemu, and tries limits, the freezer, sleep and a slow swap there
+# Boots Debian 13 with systemd and cgroup v2 under qemu, and tries limits, stalls, sleep and a slow swap there
 # with both engines. With the process engine it also tries OOM kills, and a service in the manual's encrypted swap.
 # The processor is emulated, so its timings say nothing. Needs root, qemu-system-x86 and debootstrap.
 #

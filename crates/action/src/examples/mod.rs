@@ -159,6 +159,12 @@ impl Handler for Examples {
                 let ms = number(&params, "ms", 0);
                 let until = Some(number(&params, "until", 0)).filter(|until| *until > 0);
                 let until = until.map(|until| u32::try_from(until).unwrap_or(u32::MAX));
+                // `take_mb` makes the container grow for the time of this run.
+                let _taken = std::hint::black_box(vec![
+                    1_u8;
+                    (number(&params, "take_mb", 0).min(u16::MAX.into()) as usize)
+                        << 20
+                ]);
                 self.bedroom.sleep(Duration::from_millis(ms), until).await;
                 answer(&[("slept_ms", itoa::Buffer::new().format(ms))])
             }

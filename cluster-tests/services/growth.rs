@@ -1,0 +1,43 @@
+//! Services are charged what they use.
+
+use std::net::TcpStream;
+
+use super::{SERVER, Site, read_until};
+use crate::support::{Plan, expect_words};
+
+#[test]
+#[ignore = "needs root and Python"]
+fn a_third_app_is_served_beside_two_whose_idle_streams_stay_open() {
+    let site = Site::start(Plan::nodes(1).memory("1GiB"));
+    let tabs = ["one", "two"].map(|name| {
+        deploy(&site, name, "--memory 512");
+        get(&site, name, "/events?every=600")
+    });
+    site.deploy("--memory 512");
+    site.about(1, "/");
+    site.await_busy_slots(2);
+    drop(tabs);
+}
+
+#[test]
+#[ignore = "needs root and Python"]
+fn a_request_that_times_out_in_a_stall_says_so_at_a_peer_too() {
+    let site = Site::start(Plan::nodes(2).memory_of(1, "400MiB").memory_of(2, "128MiB"));
+    site.deploy("--memory 256 --timeout 2s");
+    let _keeps_web_running = get(&site, "web", "/events?every=600");
+    deploy(&site, "hog", "--memory 256");
+    let _keeps_hog_running = get(&site, "hog", "/events?every=600");
+    get(&site, "hog", "/take?mb=200");
+    expect_words(&site.curl(2, 0, "/take?mb=200"), &["no response within 2s", "for the node's memory"]);
+}
+
+fn deploy(site: &Site, name: &str, options: &str) {
+    site.user.saves(&format!("{name}/server.py"), SERVER);
+    site.user.types(0, &format!("embermesh deploy {name} --run 'exec python3 server.py' {options}"));
+}
+
+fn get(site: &Site, name: &str, path: &str) -> TcpStream {
+    let mut stream = site.send(1, &format!("GET {path} HTTP/1.1\r\nHost: {name}.guest.localhost\r\n\r\n"));
+    expect_words(&read_until(&mut stream, "\r\n\r\n"), &[" 200 "]);
+    stream
+}
