@@ -48,10 +48,10 @@ fn a_node_can_be_set_to_charge_limits() {
 fn a_call_that_times_out_in_a_stall_says_that_it_waited_for_memory() {
     let mesh = Plan::nodes(1).each(node_of("400MiB")).start();
     start_app(&mesh[1], "app", 3_000);
-    take_the_reserve(&mesh[1]);
+    take_the_reserve(&mesh[1], 8_000);
     let ran = mesh[1].invoke("app", &json!({"take_mb": 200}));
     expect_words(ran.error(), &["time limits of 3000", "ms of that for the node's memory"]);
-    end_long_run(&mesh[1], "hog");
+    until("the hog has ended", || mesh[1].status()["owed"] == 0);
 }
 
 #[test]
@@ -63,17 +63,15 @@ fn a_start_outlasts_its_timeout_in_a_stall() {
         "import os, time\nwhile not os.path.exists({gate:?}): time.sleep(0.01)\nheld = b'x' * (200 << 20)\n\
          def main(args):\n  return {{}}\n"
     );
-    let limit = json!({"key": "start-timeout", "value": 6_000});
+    let limit = json!({"key": "start-timeout", "value": 10_000});
     mesh[1].create("slow", &json!({"exec": {"kind": "python:3", "code": code}, "annotations": [limit]}));
     thread::scope(|scope| {
         let call = scope.spawn(|| mesh[1].run("slow", &json!({})));
         until("it starts", || !mesh[1].containers().is_empty());
         let first = mesh[1].containers().remove(0);
-        take_the_reserve(&mesh[1]);
+        take_the_reserve(&mesh[1], 12_000);
         fs::write(&gate, "").unwrap();
         until("it is stalled", || stalls(&mesh[1]) > 0);
-        mesh[1].run("hog", &json!({"ms": 7_000}));
-        end_long_run(&mesh[1], "hog");
         call.join().unwrap();
         assert!(mesh[1].containers().iter().any(|it| it["container_id"] == first["container_id"]), "it started again");
     });
@@ -84,7 +82,7 @@ fn a_start_outlasts_its_timeout_in_a_stall() {
 fn a_container_that_was_stalled_when_its_agent_was_killed_serves_the_next_one() {
     let mut mesh = DockerMesh::with(1, node_of("400MiB"));
     let first = start_app(&mesh[1], "app", 60_000);
-    let hog = take_the_reserve(&mesh[1]);
+    let hog = take_the_reserve(&mesh[1], 200_000);
     mesh[1].post(&action_path("app"), &json!({"take_mb": 200})).expect(202);
     until("it is stalled", || stalls(&mesh[1]) > 0);
     mesh.agent(1).kill();
@@ -111,18 +109,10 @@ fn start_app(at: &Agent, name: &str, timeout_ms: u64) -> Ran {
     at.run(name, &json!({}))
 }
 
-fn begin_long_run(at: &Agent, name: &str, take_mb: u64) {
-    at.post(&action_path(name), &json!({"ms": 200_000, "until": 3, "take_mb": take_mb})).expect(202);
-}
-
-fn end_long_run(at: &Agent, name: &str) {
-    at_once(2, |_| at.run(name, &json!({"ms": 30_000, "until": 3})));
-}
-
 /// On a node of 400 MB, leaves no room for another container to reach its limit.
-fn take_the_reserve(at: &Agent) -> Ran {
+fn take_the_reserve(at: &Agent, ms: u64) -> Ran {
     let hog = start_app(at, "hog", 300_000);
-    begin_long_run(at, "hog", 200);
+    at.post(&action_path("hog"), &json!({"ms": ms, "take_mb": 200})).expect(202);
     let has_grown = |it: &Value| it["memory_used_mb"].as_u64() > Some(220);
     until("the hog has grown", || at.containers().iter().any(has_grown));
     hog
@@ -137,10 +127,12 @@ fn expect_all_run_at_once(at: &Agent) {
     let names = Vec::from_iter((0..APPS).map(|n| format!("app{n}")));
     for name in &names {
         start_app(at, name, 300_000);
-        begin_long_run(at, name, 0);
+        at.post(&action_path(name), &json!({"ms": 200_000, "until": 2})).expect(202);
     }
     until("all run", || at.status()["running"] == APPS);
-    names.iter().for_each(|name| end_long_run(at, name));
+    for name in &names {
+        assert_eq!(at.run(name, &json!({"ms": 30_000, "until": 2})).number("peak"), 2);
+    }
 }
 
 fn expect_all_grow(at: &Agent, pid_of: impl Fn(&Ran) -> String) {

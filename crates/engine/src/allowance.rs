@@ -72,7 +72,8 @@ impl Allowance {
         Ok(())
     }
 
-    /// See [`Growth::allow`](crate::Growth::allow). Blocks.
+    /// See [`Growth::allow`](crate::Growth::allow). Blocks. The thread does the thaw, since the container might take the
+    /// caller's processor while that holds the lock.
     pub(crate) fn set(&self, allowance_mb: u64) -> u64 {
         let Some(guard) = self.0.get() else { return allowance_mb };
         guard.change(|state| {
@@ -80,8 +81,6 @@ impl Allowance {
             state.held_mb = held_mb.unwrap_or(state.held_mb);
             if allowance_mb > state.allowance_mb || held_mb.is_some_and(|held_mb| held_mb < allowance_mb) {
                 state.allowance_mb = allowance_mb.min(guard.limit_mb);
-                // If this fails, the thread tries again.
-                guard.apply(state).ok();
             } else {
                 // The caller's figure is out of date.
                 state.reported_mb = 0;
@@ -204,6 +203,7 @@ struct Reading {
 impl Guard {
     fn watch(&self, mut bell: Bell) {
         let _vital = Vital;
+        run_ahead_of_containers();
         loop {
             let mut state = self.state.lock();
             if state.has_ended {
@@ -226,13 +226,14 @@ impl Guard {
     fn look(&self, state: &mut State, bell: &mut Bell) -> io::Result<Duration> {
         let reading = self.measure()?;
         state.held_mb = reading.held_mb;
+        // Before a thaw, or the container would run into the old `memory.high`.
+        let next_look = match self.level(state) {
+            Level::Stalled => Ok(None),
+            Level::Calm | Level::Near => bell.set(self.lines(state, &reading)),
+        };
         self.apply(state)?;
         let next_report = self.report(state);
-        if state.has_frozen {
-            return Ok(next_report);
-        }
-        let next_look = bell.set(self.lines(state, &reading))?;
-        Ok(next_look.map_or(next_report, |next_look| next_look.min(next_report)))
+        Ok(next_look?.map_or(next_report, |next_look| next_look.min(next_report)))
     }
 
     /// The thread then looks at once, and reports a container that is near its allowance again.
@@ -317,6 +318,20 @@ impl Guard {
             next_level: total_at(next_mb),
             allowance: total_at(state.allowance_mb),
         })
+    }
+}
+
+/// An ordinary thread waits for a processor while containers grow: 16 of them overshot by about 100 MB together.
+/// This one sleeps between any two looks. It keeps its priority if the host refuses both requests.
+#[allow(unsafe_code, reason = "nix wraps neither call")]
+fn run_ahead_of_containers() {
+    // SAFETY: `sched_param` consists of integers, and the call only reads it. Both calls affect only this thread.
+    unsafe {
+        let mut lowest_real_time: libc::sched_param = std::mem::zeroed();
+        lowest_real_time.sched_priority = 1;
+        if libc::pthread_setschedparam(libc::pthread_self(), libc::SCHED_FIFO, &lowest_real_time) != 0 {
+            libc::setpriority(libc::PRIO_PROCESS, 0, -20);
+        }
     }
 }
 
