@@ -50,7 +50,7 @@ fn an_agent_that_may_use_the_engine_and_is_not_root_runs_containers_as_itself() 
     let docker = Docker::of(&place);
     let user = super::engine::docker(&["inspect", "-f", "{{.Config.User}}", &docker.name(ran.container())]);
     assert_eq!(user, format!("{NOBODY}:{NOBODY}"));
-    assert_eq!(api.containers()[0]["charged_mb"], 256);
+    assert_eq!(api.containers()[0]["charged_mb"], 128);
     let doctor =
         Command::new(&agent.program).args(["doctor", "--api", &format!("http://{}", agent.api)]).output().unwrap();
     expect_words(&String::from_utf8_lossy(&doctor.stdout), &["charged their whole limits: only root"]);

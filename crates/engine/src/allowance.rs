@@ -13,6 +13,7 @@ mod bell;
 mod thresholds;
 
 use std::path::{Path, PathBuf};
+use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use std::{io, thread};
@@ -29,6 +30,7 @@ use bell::{Bell, Lines};
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// After a failed look, or a report that found the channel full.
 const RETRY: Duration = Duration::from_millis(20);
+const SET_DEADLINE: Duration = Duration::from_secs(10);
 const STACK_BYTES: usize = 256 << 10;
 
 /// One container's allowance. Until [`Allowance::enforce`] has succeeded, only the container's limit applies.
@@ -72,20 +74,18 @@ impl Allowance {
         Ok(())
     }
 
-    /// See [`Growth::allow`](crate::Growth::allow). Blocks. The thread does the thaw, since the container might take the
-    /// caller's processor while that holds the lock.
+    /// See [`Growth::allow`](crate::Growth::allow). Blocks.
+    ///
+    /// The container's thread does the work. The caller might lose its processor while it holds the lock.
     pub(crate) fn set(&self, allowance_mb: u64) -> u64 {
         let Some(guard) = self.0.get() else { return allowance_mb };
-        guard.change(|state| {
-            let held_mb = guard.measure().ok().map(|reading| reading.held_mb);
-            state.held_mb = held_mb.unwrap_or(state.held_mb);
-            if allowance_mb > state.allowance_mb || held_mb.is_some_and(|held_mb| held_mb < allowance_mb) {
-                state.allowance_mb = allowance_mb.min(guard.limit_mb);
-            } else {
-                // The caller's figure is out of date.
-                state.reported_mb = 0;
-            }
-            state.allowance_mb
+        let (done, until_done) = sync_channel(1);
+        guard.change(|state| state.asked = (!state.has_ended).then_some((allowance_mb, done)));
+        until_done.recv_timeout(SET_DEADLINE).unwrap_or_else(|_| {
+            guard.change(|state| {
+                state.asked = None;
+                state.allowance_mb
+            })
         })
     }
 
@@ -175,6 +175,8 @@ struct Guard {
 #[derive(Debug, Default)]
 struct State {
     allowance_mb: u64,
+    /// The next allowance, and who waits to hear which one is in force.
+    asked: Option<(u64, SyncSender<u64>)>,
     held_mb: u64,
     is_paused: bool,
     has_frozen: bool,
@@ -206,12 +208,19 @@ impl Guard {
         run_ahead_of_containers();
         loop {
             let mut state = self.state.lock();
+            if let Some((allowance_mb, done)) = state.asked.take() {
+                self.allow(&mut state, allowance_mb);
+                done.send(state.allowance_mb).ok();
+            }
             if state.has_ended {
                 return;
             }
             let rest = match (!state.is_paused).then(|| self.look(&mut state, &mut bell)).transpose() {
                 Ok(rest) => rest,
-                Err(_) if !self.brake.memory.folder.exists() => return,
+                Err(_) if !self.brake.memory.folder.exists() => {
+                    state.has_ended = true;
+                    return;
+                }
                 Err(error) => {
                     tracing::debug!(container = %self.id, %error, "cannot check a container's allowance");
                     Some(RETRY)
@@ -219,6 +228,20 @@ impl Guard {
             };
             drop(state);
             bell.wait(rest);
+        }
+    }
+
+    fn allow(&self, state: &mut State, allowance_mb: u64) {
+        if allowance_mb > state.allowance_mb {
+            state.allowance_mb = allowance_mb.min(self.limit_mb);
+        } else if let Ok(Reading { held_mb, .. }) = self.measure()
+            && held_mb < allowance_mb
+        {
+            state.held_mb = held_mb;
+            state.allowance_mb = allowance_mb;
+        } else {
+            // The caller's figure is out of date.
+            state.reported_mb = 0;
         }
     }
 

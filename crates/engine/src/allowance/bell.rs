@@ -115,7 +115,7 @@ impl Bell {
         // Reading silences them.
         let was_pulled = self.rope.read().is_ok();
         match &mut self.source {
-            Source::V1(thresholds) => _ = thresholds.event().map(EventFd::read),
+            Source::V1(thresholds) => thresholds.forget_if_signalled(),
             Source::V2 { events, lively_since, .. } => {
                 events.read_at(&mut [0; 256], 0).ok();
                 if was_pulled {

@@ -18,6 +18,8 @@ use crate::cgroup::write;
 
 /// The kernel's total moves in steps of 256 KB for each processor, which should neither ring nor move a threshold.
 const JITTER_BYTES: u64 = 512 << 10;
+/// A threshold that the total is at while it is registered may count as crossed, so another lies this far above it.
+const SECOND_CHANCE_BYTES: u64 = 2 << 20;
 /// So much of the cache may go unnoticed, and so be replaced by memory that the container holds.
 const SHRINK_BYTES: u64 = 4 << 20;
 
@@ -57,6 +59,11 @@ impl Thresholds {
         Ok(false)
     }
 
+    /// The total may be back below a threshold that the kernel still takes for crossed, and that won't signal again.
+    pub(super) fn forget_if_signalled(&mut self) {
+        self.registered.take_if(|registered| registered.event.read().is_ok());
+    }
+
     pub(super) fn event(&self) -> Option<&EventFd> {
         self.registered.as_ref().map(|registered| &registered.event)
     }
@@ -64,7 +71,7 @@ impl Thresholds {
 
 fn register(cgroup: &Path, quiet: Range<u64>) -> io::Result<Registered> {
     let event = new_event()?;
-    for bytes in [quiet.end, quiet.start].into_iter().filter(|bytes| *bytes > 0) {
+    for bytes in [quiet.end, quiet.end + SECOND_CHANCE_BYTES, quiet.start].into_iter().filter(|bytes| *bytes > 0) {
         subscribe(cgroup, &event, "memory.usage_in_bytes", bytes)?;
     }
     Ok(Registered { event, quiet })
