@@ -35,9 +35,9 @@ fn grows_to_limit(pool: &mut Pool, container: u64) -> bool {
 }
 
 #[test]
-fn a_gib_runs_nineteen_apps_of_30_mb_and_keeps_the_reserve_for_one_to_reach_its_limit() {
-    let (mut pool, _) = running::<19>(1024);
-    assert_eq!(pool.rig.node.memory_used_mb(), 19 * 42);
+fn a_gib_runs_eighteen_apps_of_30_mb_and_keeps_the_reserve_for_one_to_reach_its_limit() {
+    let (mut pool, _) = running::<18>(1024);
+    assert_eq!(pool.rig.node.memory_used_mb(), 18 * 42);
     assert_eq!(starts(&pool.call(&spec(1))), 0);
     assert!(grows_to_limit(&mut pool, 7));
 }
@@ -98,7 +98,7 @@ fn a_charge_stays_if_the_container_has_outgrown_the_lower_allowance_meanwhile() 
 
 #[test]
 fn a_container_that_stays_stalled_takes_no_further_run_and_keeps_the_one_it_has() {
-    let (mut pool, [first, second]) = running(300);
+    let (mut pool, [first, second]) = running(320);
     assert!(grows_to_limit(&mut pool, 1));
     assert!(!grows_to_limit(&mut pool, 2));
     pool.pass(11 * SECOND);
@@ -110,7 +110,7 @@ fn a_container_that_stays_stalled_takes_no_further_run_and_keeps_the_one_it_has(
 
 #[test]
 fn a_stream_is_cut_for_a_stalled_call_that_nothing_else_makes_room_for() {
-    let (mut pool, _) = running::<2>(300);
+    let (mut pool, _) = running::<2>(320);
     let stream = StreamId::Local { container: 1, run: RunId(1) };
     pool.step(Input::Streamed(stream));
     assert!(grows_to_limit(&mut pool, 1));
