@@ -1,11 +1,12 @@
 //! Which peer to ask for a slot, and how. Slots change hands faster than gossip travels, so adverts only say who has
 //! containers and whom to try first. The owner's answer settles the rest.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use super::acquire::Supply;
-use super::views::overdue_after;
-use super::{Action, Node};
+use super::views::{HostRank, overdue_after};
+use super::{Action, HomeStep, Node};
 use crate::cause::ColdCause;
 use crate::history::Fact;
 use crate::ids::{ActionId, ActivationId, Epoch, NodeId};
@@ -237,6 +238,9 @@ impl Node {
         }
         let hosts = self.hosts();
         let spec = &*action.spec;
+        if let Some(peer) = self.roomier_peer(action) {
+            return candidate(peer, self.env.estimates.rtt(peer) + hosts.fetch_us(peer, spec));
+        }
         let mut own_fit = if self.may_claim_again(action) { self.own_fit(action) } else { Fit::Busy };
         // A busy peer can only offer a turn, which is for actions that run nowhere.
         if self.runs_at_peers(action) {
@@ -250,14 +254,51 @@ impl Node {
                 && hosts.may_run_next(peer, action)
                 && self.may_ask(action, name, Ask::Start)
                 && !hosts.shuns(name, spec);
-            is_wanted.then_some((rank, name))
+            is_wanted.then_some((rank, peer.room.ready_mb, name))
         });
-        let (rank, peer) = better.max_by_key(|(rank, name)| (*rank, action.hash.weight(name)))?;
+        let (rank, peer) =
+            HostRank::compare_room(better).max_by_key(|(rank, name)| (*rank, action.hash.weight(name)))?;
         candidate(peer, self.env.estimates.rtt(peer) + rank.fetch_us.0)
+    }
+
+    /// The peer that gets an action's first container although it would fit here. Only one is tried, so a peer that is
+    /// slow or fuller than gossip says costs one Reserve.
+    fn roomier_peer<'n>(&'n self, action: &'n Action) -> Option<&'n NodeId> {
+        let is_first = action.staying(&self.pool).next().is_none()
+            && action.claims.count() == 0
+            && action.held.is_empty()
+            && self.owners(action).next().is_none();
+        let has_asked = action.asked.is_reserving() || !action.backoff.is_empty() || action.home != HomeStep::Unasked;
+        if !is_first || has_asked || self.own_fit(action) != Fit::Ready {
+            return None;
+        }
+        let hosts = self.hosts();
+        let spec = &*action.spec;
+        let unseen = Vec::from_iter(self.requests.starts());
+        let peers = hosts.starters(action).filter(|(_, peer)| hosts.may_run_next(peer, action)).map(|(name, peer)| {
+            let asked = unseen.iter().filter(|send| send.to == *name).filter_map(|send| self.actions.get(&send.action));
+            let asked_mb: u64 = asked.clone().map(|other| other.spec.memory_mb).sum();
+            let rank = HostRank {
+                is_near: self.profile().zone().is_none() || hosts.is_in_own_zone(name),
+                rounds: Reverse(asked.count() / self.cfg().parallel_starts),
+                ..hosts.rank(name, spec, peer.room.fit(spec.memory_mb + asked_mb))
+            };
+            (rank, peer.room.ready_mb.saturating_sub(asked_mb), name)
+        });
+        let own =
+            (hosts.rank(&self.id, spec, Fit::Ready), self.memory().room_for(Some(spec.memory_mb)).ready_mb, &self.id);
+        // `peer_with_room` weighs the peers that are better for another reason.
+        let equals = peers.filter(|(rank, ..)| *rank == own.0).chain([own]);
+        let (_, best) = HostRank::compare_room(equals)
+            .max_by_key(|(rank, name)| (*rank, **name == self.id, action.hash.weight(name)))?;
+        (*best != self.id && hosts.suits_best(action)).then_some(best)
     }
 
     /// Whether the next container is left to a peer that suits the action better, and has not turned it down.
     pub(super) fn prefers_peer(&self, action: &Action) -> bool {
+        if self.roomier_peer(action).is_some() {
+            return true;
+        }
         if action.spec.constraints.prefer.is_empty() && !self.peers.knows_dedicated() {
             return false;
         }

@@ -33,6 +33,7 @@ mod prices;
 mod recall;
 mod reclaim;
 mod revisions;
+mod room;
 mod sequences;
 mod shares;
 mod sleep;

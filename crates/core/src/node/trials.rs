@@ -63,20 +63,20 @@ impl Node {
         let wishes = self.wishes(spec);
         let peers = self.peers.serving().filter_map(|(name, peer)| Some((name, peer.profile.as_deref()?, peer.room)));
         let own = self.drain.is_none().then(|| (&self.id, self.profile(), self.room()));
-        let mut nodes: Vec<_> = peers
-            .chain(own)
-            .filter(|(name, profile, _)| profile.fits(wishes) && !self.hosts().shuns(name, spec))
-            .collect();
-        nodes.sort_by_cached_key(|(name, profile, room)| {
-            let is_own = **name == self.id;
+        let nodes =
+            peers.chain(own).filter(|(name, profile, _)| profile.fits(wishes) && !self.hosts().shuns(name, spec));
+        let ranked = nodes.map(|(name, profile, room)| {
+            let is_own = *name == self.id;
             // No call waits for a trial. Its code is here, and peers may get their copies of a bundle only afterwards.
             let is_near = is_own && !spec.constraints.bundles.is_empty();
             // A trial waits for room, so its labels count in a full mesh too.
             let preference = profile.preference(wishes);
             let rank = HostRank { preference, is_near, ..self.hosts().rank(name, spec, room.fit(spec.memory_mb)) };
-            Reverse((rank, is_own))
+            (rank, room.ready_mb, name)
         });
-        nodes.into_iter().map(|(name, ..)| name.clone()).collect()
+        let mut nodes = Vec::from_iter(HostRank::compare_room(ranked));
+        nodes.sort_by_key(|(rank, name)| Reverse((*rank, **name == self.id)));
+        nodes.into_iter().map(|(_, name)| name.clone()).collect()
     }
 
     pub(super) fn handle_trial(&mut self, spec: &ActionSpec, containers: u32) {

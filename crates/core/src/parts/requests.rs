@@ -82,6 +82,14 @@ pub(crate) struct OutRun {
 }
 
 impl Requests {
+    /// The open Reserves that ask a peer for a new container.
+    pub(crate) fn starts(&self) -> impl Iterator<Item = &SendReserve> {
+        self.by_number.values().filter_map(|request| match request {
+            OutRequest::Reserve(reserve) if reserve.send.start => Some(&reserve.send),
+            _ => None,
+        })
+    }
+
     pub(crate) fn get(&self, number: u64) -> Option<&OutRequest> {
         self.by_number.get(&number)
     }

@@ -9,6 +9,9 @@ use crate::output::Fit;
 use crate::placement::Profile;
 use crate::time::Micros;
 
+/// A node counts as about as roomy as another that has up to this many times its room.
+const ABOUT_AS_ROOMY: u64 = 2;
+
 /// How well a node suits a new container. The order of the fields is the rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::node) struct HostRank {
@@ -24,6 +27,9 @@ pub(in crate::node) struct HostRank {
     pub(in crate::node) fit: Fit,
     /// The rounds of other starts that go first.
     pub(in crate::node) rounds: Reverse<usize>,
+    /// The node has about as much room as any that is its equal in all else. [`HostRank::compare_room`] sets it. A finer
+    /// order would send all starts to one node until gossip shows them.
+    pub(in crate::node) is_roomy: bool,
 }
 
 impl Hosts<'_> {
@@ -39,6 +45,7 @@ impl Hosts<'_> {
             is_near: node == self.id || self.is_in_own_zone(node),
             fit,
             rounds: Reverse(0),
+            is_roomy: false,
         }
     }
 
@@ -55,6 +62,17 @@ impl Hosts<'_> {
 }
 
 impl HostRank {
+    /// Completes the ranks of all hosts that are considered for a start. Each comes with its `Room::ready_mb`.
+    pub(in crate::node) fn compare_room<T>(
+        hosts: impl Iterator<Item = (Self, u64, T)>,
+    ) -> impl Iterator<Item = (Self, T)> {
+        let hosts = Vec::from_iter(hosts);
+        let most_mb = hosts.iter().map(|(rank, ready_mb, _)| (*rank, *ready_mb)).max().map_or(0, |(_, mb)| mb);
+        hosts.into_iter().map(move |(rank, ready_mb, host)| {
+            (Self { is_roomy: rank.fit == Fit::Ready && ready_mb >= most_mb / ABOUT_AS_ROOMY, ..rank }, host)
+        })
+    }
+
     /// Whether a node should leave its start to this peer. The own node is always the nearest and often has the code, so
     /// neither counts here: the caller weighs them as costs.
     pub(in crate::node) fn relieves(self, own: Self) -> bool {
