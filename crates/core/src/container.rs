@@ -274,8 +274,8 @@ impl Container {
         matches!(self.state, Lifecycle::Starting | Lifecycle::Initializing)
     }
 
-    pub(crate) fn is_in_drain_round(&self) -> bool {
-        self.intent.as_ref().is_some_and(|intent| intent.cause == Cause::Drain)
+    pub(crate) fn asks_heir(&self) -> bool {
+        self.intent.as_ref().is_some_and(|intent| intent.cause.asks_heir())
     }
 
     /// Whether it will never take another run.

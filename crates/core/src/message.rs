@@ -100,6 +100,8 @@ pub struct StartAhead {
     pub revision: Revision,
     /// How many the peer should have in all, so a duplicate starts nothing more.
     pub containers: u32,
-    /// The round of a draining owner, which the peer vetoes while fewer are ready.
+    /// The round of an owner, which the peer vetoes while fewer are ready.
     pub succeeds: Option<IntentId>,
+    /// That owner does not drain, but is short of memory. The peer declines unless it has room to spare.
+    pub is_offer: bool,
 }

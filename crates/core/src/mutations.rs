@@ -44,6 +44,8 @@ pub enum Mutation {
     AllAreSpare,
     /// A container grows whenever its next step fits, so that all may be stalled below their limits.
     GrowsWithoutReserve,
+    /// An offer's round commits once the successor is warm, as a drain's does.
+    OfferCommits,
     /// An activation is acknowledged while its journal has still to write it.
     PromisedBeforeDisk,
     /// A copy of a request does not wait for the run of the first one: the driver makes it once more.
@@ -163,6 +165,9 @@ impl Mutation {
     pub const STREAMS: [Mutation; 3] =
         [Mutation::PausedUnderStream, Mutation::StreamLosesSlot, Mutation::StreamOutlastsGrace];
 
+    /// Those in offers, which the model and the mesh see.
+    pub const OFFERS: [Mutation; 1] = [Mutation::OfferCommits];
+
     /// Those on the path of a request to a service, which the simulator sees (`crates/sim/tests/planted.rs`).
     pub const PROXY: [Mutation; 4] =
         [Mutation::HangUpUnnoticed, Mutation::SilentOriginKept, Mutation::BrokenBodyEnds, Mutation::StreamsShareWindow];
@@ -197,6 +202,7 @@ mod switch {
             &Mutation::QUOTA,
             &Mutation::FITNESS,
             &Mutation::STREAMS,
+            &Mutation::OFFERS,
             &Mutation::PROXY,
             &Mutation::DRIVER,
             &Mutation::DISPATCH,

@@ -23,6 +23,7 @@
 //! | `ahead` | starts for which no call waits at their node |
 //! | `forecast` | calls whose time is known |
 //! | `successors` | containers that serve through a drain until they are replaced |
+//! | `offers` | only copies that get a successor before they are evicted |
 //! | `claims` | starts and resumes that wait for memory or the engine |
 //! | `memory` | what containers are charged |
 //! | `growth` | allowances of running containers, and their stalls |
@@ -67,6 +68,7 @@ mod inspect;
 mod intents;
 mod memory;
 mod min_warm;
+mod offers;
 mod origin;
 mod owner;
 mod peers;
@@ -122,7 +124,7 @@ use crate::parts::swap::Swap;
 use crate::parts::trial_deadlines::TrialDeadlines;
 use crate::parts::warming::Warming;
 use crate::placement::Profile;
-use crate::policy::{DemandVeto, Entitlement, GreedyDual, KeepAlive, VetoPolicy};
+use crate::policy::{DemandVeto, Entitlement, GreedyDual, KeepAlive, NoVeto, VetoPolicy};
 use crate::price::Prices;
 use crate::quota::Quotas;
 use crate::time::Time;
@@ -131,6 +133,7 @@ use crate::usage::Usage;
 use action::{Action, Actions};
 use drain::Drain;
 use home::HomeStep;
+use offers::Offers;
 use successors::Succession;
 use views::{Costs, Hosts, Memory};
 
@@ -169,6 +172,7 @@ pub struct Node {
     drain: Option<Drain>,
     /// By the number of the container that waits for its successor.
     successions: BTreeMap<u64, Succession>,
+    offers: Offers,
     timers: BTreeSet<(Time, Timer)>,
     /// How many activations and waiting Reserves have arrived. It orders queues and lines.
     arrivals: u64,
@@ -196,6 +200,7 @@ enum Timer {
     Advert(ActionHash),
     Forget(ActionId),
     Successors,
+    Offers,
     Drain,
     Quotas,
     KeepWarm(ActionId),
@@ -255,6 +260,7 @@ impl Node {
             labels: cfg.labels.clone(),
             dedication: cfg.dedication.clone(),
             starts_ahead: true,
+            takes_offers: true,
         };
         Self {
             quotas: Quotas::new(id.clone(), epoch, cfg.clone()),
@@ -283,6 +289,7 @@ impl Node {
             trials: TrialDeadlines::default(),
             drain: None,
             successions: BTreeMap::new(),
+            offers: Offers::default(),
             timers: BTreeSet::new(),
             arrivals: 0,
             env: Env {
@@ -308,6 +315,13 @@ impl Node {
     pub fn with_policies(mut self, veto: Arc<dyn VetoPolicy>, keep: Arc<dyn KeepAlive>) -> Self {
         self.env.veto = veto;
         self.env.keep = keep;
+        self
+    }
+
+    /// Makes a node that vetoes nothing by itself, and neither makes nor takes offers.
+    pub fn without_vetoes(mut self) -> Self {
+        self.env.veto = Arc::new(NoVeto);
+        Arc::make_mut(&mut self.env.profile).takes_offers = false;
         self
     }
 
@@ -522,6 +536,7 @@ impl Node {
                 Timer::Allowance(container) => self.review_allowance(container),
                 Timer::Advert(hash) => self.advert_due(hash),
                 Timer::Successors => self.successors_due(),
+                Timer::Offers => self.offers_due(),
                 Timer::Drain => self.drain_due(),
                 Timer::Quotas => self.quotas_due(),
                 Timer::Forecast(action) => self.follow_forecast(&action),

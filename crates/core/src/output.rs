@@ -756,6 +756,17 @@ pub enum Event {
         /// The action that needs the memory, or that was the last to need some.
         for_action: Option<ActionId>,
     },
+    /// A peer was asked for the successor of a container that is evicted, or soon may be.
+    Offered {
+        container: u64,
+        action: ActionId,
+        heir: NodeId,
+    },
+    /// This node starts the successor of a peer's container.
+    OfferTaken {
+        container: ContainerId,
+        action: ActionId,
+    },
     /// A container was started for this node's calls, here or at a peer.
     ColdStart {
         action: ActionId,
@@ -789,4 +800,6 @@ pub enum IntentEnd {
     Late,
     /// The container left the state that the intent was for, or an urgent round took this one's place.
     Overtaken,
+    /// The successor of an offered container is warm. The container stays until its memory is wanted.
+    Replaced,
 }

@@ -57,6 +57,9 @@ pub struct Profile {
     /// It knows [`StartAhead`](crate::message::StartAhead), as nodes do since 0.4.
     #[cfg_attr(feature = "serde", serde(default))]
     pub starts_ahead: bool,
+    /// It starts successors for peers that are short of memory, as nodes do since 0.5 unless their vetoes are off.
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub takes_offers: bool,
 }
 
 /// A share of a node's memory in which only actions run that ask for the label.

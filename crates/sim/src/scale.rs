@@ -84,6 +84,8 @@ pub enum Load {
     Hour,
     /// Eight calls a second of one action, which run for a second each.
     Rush { start_us: u64 },
+    /// Forty slow functions on unequal nodes: each has twice the memory of the one before, and the last joins late.
+    LateNode,
 }
 
 /// How nodes share containers.

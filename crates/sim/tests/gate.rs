@@ -53,6 +53,7 @@ fn broken_by(mutation: Mutation) -> &'static [&'static str] {
         Mutation::OldRoundVeto => &["R3_other_vetoes_change_nothing"],
         Mutation::VetoIgnored => &["R2_countable_veto_stops_commit"],
         Mutation::RevivedByGossip => &["R6_removed_is_final"],
+        Mutation::OfferCommits => &["R5_unopposed_intent_commits"],
         Mutation::RunTwice => &["A1_started_at_most_once"],
         Mutation::BusyLeaked => &["L7_no_slot_leak"],
         Mutation::BusyTakenBack => &["L8_only_idle_slots_are_taken_back"],
@@ -93,7 +94,7 @@ fn each_planted_bug_is_caught_by_name() {
     std::panic::set_hook(Box::new(|_| {}));
     let mut missed = Vec::new();
     println!("| planted bug | breaks | first seen |\n| --- | --- | --- |");
-    for mutation in Mutation::CORE.into_iter().chain(Mutation::STREAMS).chain(Mutation::QUOTA) {
+    for mutation in Mutation::CORE.into_iter().chain(Mutation::STREAMS).chain(Mutation::OFFERS).chain(Mutation::QUOTA) {
         set(Some(mutation));
         let counts = |invariant: &str| broken_by(mutation).contains(&invariant);
         let caught = if Mutation::QUOTA.contains(&mutation) {
@@ -101,6 +102,8 @@ fn each_planted_bug_is_caught_by_name() {
         } else if Mutation::STREAMS.contains(&mutation) {
             // Each has a driver of its own for streams, so both have to see the bug.
             by_mesh(mutation, plan::stream_plans(), CASES, &counts).and(by_model(mutation, &counts))
+        } else if Mutation::OFFERS.contains(&mutation) {
+            by_mesh(mutation, plan::offer_plans(), CASES, &counts).and(by_model(mutation, &counts))
         } else if mutation == Mutation::AllAreSpare {
             rules::one_keeper(3)
                 .is_err()
@@ -153,7 +156,13 @@ fn by_model(mutation: Mutation, counts: Counts<'_>) -> Option<Caught> {
         | Mutation::RevivedByGossip => setting.faults.crash > 0,
         _ => true,
     };
-    let settings = if Mutation::STREAMS.contains(&mutation) { Setting::with_streams() } else { Setting::small() };
+    let settings = if Mutation::STREAMS.contains(&mutation) {
+        Setting::with_streams()
+    } else if Mutation::OFFERS.contains(&mutation) {
+        Setting::with_offers()
+    } else {
+        Setting::small()
+    };
     for setting in settings.into_iter().take(CONFIGURATIONS).filter(may_show) {
         let name = setting.name;
         let report = Mesh::new(setting).check(MOST_STATES, 2);

@@ -41,12 +41,19 @@ pub enum Cause {
     Force,
     /// The owner drains. Runs don't cancel the round, and only the drain's deadline bounds its vetoes.
     Drain,
+    /// The owner is running short, and asks a peer for a successor. The round never commits.
+    Offer,
 }
 
 impl Cause {
     /// Whether the round has the last word, whatever vetoes came before.
     pub fn insists(self) -> bool {
         matches!(self, Self::Demand | Self::Limit | Self::Force)
+    }
+
+    /// Whether only an heir hears of the round, and a deadline bounds its vetoes.
+    pub fn asks_heir(self) -> bool {
+        matches!(self, Self::Drain | Self::Offer)
     }
 
     pub fn is_urgent(self) -> bool {

@@ -63,7 +63,8 @@ pub(super) struct Round {
     pub(super) closes_at: Time,
     pub(super) window_us: Aside<u64>,
     pub(super) last_word: bool,
-    pub(super) drains: bool,
+    pub(super) cause: Aside<Cause>,
+    pub(super) asks_heir: bool,
     pub(super) gives_way: bool,
     pub(super) awaits_engine: bool,
     /// Vetoes that count, each with its hold.
@@ -178,10 +179,8 @@ impl Life {
                 container.inside.remove(run);
             }
             Fact::Opened { intent, window_us, last_word, cause, .. } => {
-                container.explain(
-                    |end| *end == IntentEnd::Overtaken && (cause.is_urgent() || *cause == Cause::Drain),
-                    false,
-                );
+                container
+                    .explain(|end| *end == IntentEnd::Overtaken && (cause.is_urgent() || cause.asks_heir()), false);
                 if *cause == Cause::Idle {
                     container.rounds_since.0.get_or_insert(at);
                 }
@@ -190,7 +189,8 @@ impl Life {
                     closes_at: at + *window_us,
                     window_us: Aside(*window_us),
                     last_word: *last_word,
-                    drains: *cause == Cause::Drain,
+                    cause: Aside(*cause),
+                    asks_heir: cause.asks_heir(),
                     gives_way: matches!(cause, Cause::Demand | Cause::Limit),
                     awaits_engine: false,
                     vetoes: BTreeMap::new(),
@@ -299,8 +299,8 @@ impl Container {
 
     pub(super) fn closed(&mut self, end: &IntentEnd, own_waits: bool, at: Time, hands_over: bool) {
         let round = self.round.take();
-        // A drain's rounds are bounded by its deadline, and count for nothing after an `undrain`.
-        if round.as_ref().is_some_and(|round| round.drains) {
+        // The rounds of a drain or an offer are bounded by its deadline, and count for nothing afterwards.
+        if round.as_ref().is_some_and(|round| round.asks_heir) {
             self.rounds_since = Aside(None);
             return;
         }
@@ -316,7 +316,7 @@ impl Container {
                 Lifecycle::Paused => hands_over,
                 _ => true,
             },
-            IntentEnd::Committed => false,
+            IntentEnd::Committed | IntentEnd::Replaced => false,
             IntentEnd::Vetoed { .. } | IntentEnd::Late => true,
         };
         match end {

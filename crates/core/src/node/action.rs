@@ -10,6 +10,7 @@ use super::ahead::AskedAhead;
 use super::demand::LostTime;
 use super::forecast::Forecast;
 use super::min_warm::Warmth;
+use super::offers::Moves;
 use super::reserve::{Ask, Lead, StartAsked};
 use super::successors::Predecessors;
 use super::trials::Trial;
@@ -37,6 +38,7 @@ pub(super) struct Action {
     pub(super) lost: Aside<LostTime>,
     pub(super) asked_ahead: BTreeMap<NodeId, AskedAhead>,
     pub(super) predecessors: Predecessors,
+    pub(super) moves: Moves,
     /// Until when peers may not know that a copy here has gone. Only for slow actions.
     pub(super) gone_news_until: Option<Time>,
     /// A newer revision deleted the action.
@@ -116,6 +118,7 @@ impl Action {
             lost: Aside::default(),
             asked_ahead: BTreeMap::new(),
             predecessors: Predecessors::default(),
+            moves: Moves::default(),
             gone_news_until: None,
             deleted: false,
             trial: None,
@@ -212,6 +215,7 @@ impl Actions {
         action.backoff.clear();
         action.asked_ahead.clear();
         action.predecessors = Predecessors::default();
+        action.moves = Moves::default();
         action.loaded_at_peer_us.0 = 0;
         action.warmth = Warmth::default();
         let published = action.published.take();

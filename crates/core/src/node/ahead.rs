@@ -95,7 +95,8 @@ impl Node {
         succeeds: Option<IntentId>,
     ) {
         let Some(revision) = self.actions.get(name).map(|action| action.spec.revision.clone()) else { return };
-        let message = Box::new(StartAhead { action: name.clone(), revision, containers, succeeds });
+        let is_offer = succeeds.is_some() && self.drain.is_none();
+        let message = Box::new(StartAhead { action: name.clone(), revision, containers, succeeds, is_offer });
         self.emit(Output::SendStartAhead { to, message });
     }
 
@@ -106,6 +107,7 @@ impl Node {
         let Some(spec) = spec.filter(|spec| spec.revision == message.revision) else { return };
         self.learn_spec(spec);
         match message.succeeds {
+            Some(intent) if message.is_offer => self.on_offer(&message.action, &intent),
             Some(intent) => self.start_successor(&message.action, message.containers, &intent),
             None => self.want_containers(&message.action, message.containers),
         }

@@ -75,6 +75,7 @@ impl Node {
             }
         }
         self.withdraw_turns();
+        self.arm_offers();
         if self.claims.queued().is_empty() {
             self.make_room_ahead();
         }

@@ -94,6 +94,8 @@ impl Node {
     fn drain_to(&mut self, deadline_us: Micros, way: Way, force: bool) {
         let deadline = self.now + deadline_us;
         if self.drain.is_none() {
+            // These are offers.
+            self.end_successions();
             self.note(Event::Draining);
             self.emit(Output::DrainChanged);
         }

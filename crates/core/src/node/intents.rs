@@ -44,7 +44,7 @@ impl Node {
         let operator = matches!(cause, Cause::Operator | Cause::Force);
         self.note(Event::IntentOpened { intent: intent.clone(), kind, urgent, operator });
         let notice = IntentNotice { container: id, hash, round, kind, urgent, window_us, last_copy };
-        if cause == Cause::Drain {
+        if cause.asks_heir() {
             // Only the heir is asked.
             self.arm(closes_at, Timer::Close(number));
             return Some(intent);
@@ -89,7 +89,7 @@ impl Node {
             (Cause::Memory, _) if !has_askers && (!self.claims.queued().is_empty() || self.live_peers() == 0) => 0,
             (Cause::Memory, IntentKind::Pause | IntentKind::Sleep) => self.short_window_us(),
             (Cause::Memory, IntentKind::Remove) => self.cfg().urgent_window_us,
-            (Cause::Idle | Cause::Drain | Cause::Operator | Cause::Force, _) => self.cfg().window_us,
+            (Cause::Idle | Cause::Drain | Cause::Offer | Cause::Operator | Cause::Force, _) => self.cfg().window_us,
         }
     }
 
@@ -99,6 +99,7 @@ impl Node {
     }
 
     pub(super) fn handle_intent_request(&mut self, number: u64, kind: IntentKind, force: bool) {
+        self.end_offer(number);
         let answer = self.check_intent_request(number, kind, force);
         let answer = match answer {
             Err(problem) => Err(problem),
@@ -134,11 +135,8 @@ impl Node {
     /// Records a grant, run or resume. Resets the container's age for eviction and cancels any open intent. Without a
     /// run, the round counts towards the limit of cancelled rounds.
     pub(super) fn note_use(&mut self, number: u64) {
-        if self
-            .pool
-            .note_use(number)
-            .is_none_or(|container| container.intent.is_none() || container.is_in_drain_round())
-        {
+        self.end_offer(number);
+        if self.pool.note_use(number).is_none_or(|container| container.intent.is_none() || container.asks_heir()) {
             return;
         }
         self.end_round(number, IntentEnd::Used, |container, now| {
@@ -203,7 +201,7 @@ impl Node {
         let by: Vec<_> = intent.vetoes.iter().map(|(n, h)| (n.clone(), *h)).collect();
         let hold = intent.longest_hold();
         match closing {
-            _ if cause == Cause::Drain => self.close_drain_round(number, by),
+            _ if cause.asks_heir() => self.close_heirs_round(number, by),
             Closing::Commit => {
                 // Whether the container is unused is looked at in the step that commits.
                 intent.awaits_engine = true;
@@ -246,12 +244,17 @@ impl Node {
         if !container.fits(kind) {
             return self.overtake_intent(number);
         }
+        let is_eviction = kind == IntentKind::Remove && matches!(intent.cause, Cause::Memory | Cause::Demand);
+        let round = intent.round;
         let worth = if kind == IntentKind::Sleep { self.memory().worth_awake(number) } else { container.value };
         if self.pool.note_commit(number, worth) && kind == IntentKind::Remove {
             let container = &self.pool[number];
             let action = container.action.clone();
             let for_action = self.env.evictions.made_room_for(container);
             self.note(Event::Evicted { container: number, action, for_action });
+        }
+        if is_eviction {
+            self.offer_evicted(IntentId { container: self.container_id(number), round });
         }
         self.end_round(number, IntentEnd::Committed, |_, _| {});
         match kind {

@@ -89,6 +89,9 @@ impl Node {
         if was_draining != draining {
             self.members_changed();
         }
+        if room.ready_mb > before.ready_mb {
+            self.arm_offers();
+        }
         if draining || self.backlog.is_idle() {
             return;
         }

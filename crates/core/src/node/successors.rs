@@ -2,6 +2,8 @@
 //!
 //! The owner proposes each one's removal to an *heir*, which starts the successor and vetoes each round until it is ready.
 //! Runs don't cancel these rounds. An heir that is silent and has no successor is replaced.
+//!
+//! While a node does not drain, its successions are `offers`. They take the same rounds, but their containers stay.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,6 +12,7 @@ use super::views::HostRank;
 use super::{Node, Timer};
 use crate::container::{Cause, Container, Lifecycle};
 use crate::ids::{ActionId, ContainerId, Epoch, IntentId, NodeId};
+use crate::mutations::{Mutation, on};
 use crate::output::{Denial, IntentEnd, IntentKind};
 use crate::policy::{Veto, VetoReason};
 use crate::time::{Micros, SECOND, Time};
@@ -73,6 +76,12 @@ struct Predecessor {
     until: Time,
 }
 
+impl Succession {
+    fn new(is_needed: bool, now: Time, until: Time) -> Self {
+        Self { is_needed, heir: None, declined: BTreeSet::new(), misses: 0, next_round: now, until }
+    }
+}
+
 impl Predecessors {
     /// How many containers this node has with that one's successor. Owners that drain together ask for the same number, so
     /// each gets the next that is free.
@@ -111,8 +120,7 @@ impl Node {
                 is_needed || (self.memory().is_last_copy(number) && is_expensive && !self.is_adoptable(container));
             let runs_us = (self.costs().run_us(action) + 2 * self.cfg().window_us).min(deadline_us / 2);
             let until = self.now + (deadline_us - runs_us);
-            let new =
-                Succession { is_needed, heir: None, declined: BTreeSet::new(), misses: 0, next_round: self.now, until };
+            let new = Succession::new(is_needed, self.now, until);
             match self.successions.get(&number) {
                 Some(begun) => Some((number, Succession { until, ..begun.clone() })),
                 None => (is_worth_it && self.costs().gets_successors(action) && !self.has_all_instances(action))
@@ -124,6 +132,19 @@ impl Node {
             self.end_succession(number);
         }
         self.successors_due();
+    }
+
+    pub(super) fn begin_offer(&mut self, number: u64, until: Time) {
+        self.successions.insert(number, Succession::new(false, self.now, until));
+        self.disarm_all(&Timer::Successors);
+        self.successors_due();
+    }
+
+    /// Ends the rounds of a container's offer, if it has one. A successor that is starting still comes.
+    pub(super) fn end_offer(&mut self, number: u64) {
+        if self.drain.is_none() && self.successions.contains_key(&number) {
+            self.end_succession(number);
+        }
     }
 
     pub(super) fn end_successions(&mut self) {
@@ -148,8 +169,8 @@ impl Node {
         }
     }
 
-    /// The window of a drain's round has closed with these vetoes.
-    pub(super) fn close_drain_round(&mut self, number: u64, by: Vec<(NodeId, Micros)>) {
+    /// The window of a round for a successor has closed with these vetoes.
+    pub(super) fn close_heirs_round(&mut self, number: u64, by: Vec<(NodeId, Micros)>) {
         let hash = self.actions.get(&self.pool[number].action).map(|action| action.hash);
         let Some((succession, hash)) = self.successions.get_mut(&number).zip(hash) else {
             return self.overtake_intent(number);
@@ -165,7 +186,8 @@ impl Node {
         let advert = self.peers.owners(hash).find(|(peer, _)| **peer == heir && self.peers.is_serving(peer));
         let advert = advert.map(|(_, advert)| advert).unwrap_or_default();
         if advert.containers() - advert.starting >= containers {
-            self.end_round(number, IntentEnd::Committed, |_, _| {});
+            let stays = self.drain.is_none() && !on(Mutation::OfferCommits);
+            self.end_round(number, if stays { IntentEnd::Replaced } else { IntentEnd::Committed }, |_, _| {});
             return self.end_succession(number);
         }
         // If the successor is starting, only the veto was lost.
@@ -178,12 +200,18 @@ impl Node {
         self.overtake_intent(number);
     }
 
-    /// The heir's side: it starts the successor, and vetoes the round unless that is ready or has failed.
+    /// The heir's side of a drain.
     pub(super) fn start_successor(&mut self, name: &ActionId, asked: u32, intent: &IntentId) {
         let now = self.now;
         let window_us = self.cfg().window_us;
         let Some(action) = self.actions.get_mut(name) else { return };
         let containers = action.predecessors.place(&intent.container, asked, now, now + 2 * HOLD_WINDOWS * window_us);
+        self.start_and_veto(name, containers, intent);
+    }
+
+    /// Starts the successor, and vetoes the round unless that is ready or has failed.
+    pub(super) fn start_and_veto(&mut self, name: &ActionId, containers: u32, intent: &IntentId) {
+        let window_us = self.cfg().window_us;
         self.want_containers(name, containers);
         let Some(action) = self.actions.get(name) else { return };
         let ready = action.staying(&self.pool).filter(|(_, container)| !container.is_starting()).count();
@@ -211,7 +239,8 @@ impl Node {
         // Successors that are starting will be paused, which makes room for this one.
         let room_comes = self.successions.values().any(|other| other.heir.is_some());
         let Some(succession) = self.successions.get_mut(&number) else { return };
-        if succession.heir != heir {
+        let is_new = succession.heir != heir;
+        if is_new {
             succession.misses = 0;
         }
         succession.heir = heir.clone();
@@ -224,7 +253,11 @@ impl Node {
             return;
         };
         self.overtake_intent(number);
-        let intent = self.open_intent(number, IntentKind::Remove, Cause::Drain);
+        let cause = if self.drain.is_some() { Cause::Drain } else { Cause::Offer };
+        if cause == Cause::Offer && is_new {
+            self.note_offer(number, &heir.peer);
+        }
+        let intent = self.open_intent(number, IntentKind::Remove, cause);
         let name = self.pool[number].action.clone();
         self.send_start_ahead(heir.peer, &name, heir.containers, intent);
     }
@@ -233,8 +266,11 @@ impl Node {
         let succession = &self.successions[&number];
         let action = self.actions.get(&self.pool[number].action)?;
         let shares: BTreeMap<_, _> = self.hosts().warm_shares(action, false).into_iter().collect();
-        let askable = |peer| succession.declined.len() < MOST_HEIRS && !succession.declined.contains(peer);
-        let ranked = self.hosts().starters(action).filter(|(name, _)| askable(*name)).filter_map(|(name, peer)| {
+        let askable = |peer: &NodeId| succession.declined.len() < MOST_HEIRS && !succession.declined.contains(peer);
+        if self.drain.is_none() {
+            return self.heir_of_offer(action, askable).map(|peer| Heir { peer, containers: 1 });
+        }
+        let ranked = self.hosts().starters(action).filter(|(name, _)| askable(name)).filter_map(|(name, peer)| {
             let advert = self.peers.owners(action.hash).find(|(owner, _)| *owner == name).map(|(_, advert)| advert);
             // A paused or starting container there is a successor already, unless `min_warm` counts it.
             let advert = advert.unwrap_or_default();
@@ -281,7 +317,7 @@ impl Node {
         self.successions.remove(&number);
         let Some(container) = self.pool.get(number) else { return };
         let name = container.action.clone();
-        if container.is_in_drain_round() {
+        if container.asks_heir() {
             self.overtake_intent(number);
         }
         if self.drain.is_some() && !self.awaits_successors(&name) {

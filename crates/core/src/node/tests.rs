@@ -24,6 +24,7 @@ mod intents;
 mod ladder;
 mod lists;
 mod min_warm;
+mod offers;
 mod older_peers;
 mod origin;
 mod owner;

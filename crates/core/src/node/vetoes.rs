@@ -1,7 +1,7 @@
 //! The peers' side of intents: what this node knows of a container's future that its owner does not.
 
 use super::{Action, Node};
-use crate::container::Container;
+use crate::container::{Cause, Container};
 use crate::history::Fact;
 use crate::ids::{ActionHash, ContainerId, IntentId};
 use crate::output::{Event, IntentKind, IntentNotice, Output};
@@ -71,7 +71,9 @@ impl Node {
             return stake;
         }
         let Some(action) = self.actions.with_hash(notice.hash) else { return stake };
-        let goes = |c: &Container| c.is_ending() || c.intent.as_ref().is_some_and(|i| i.kind == IntentKind::Remove);
+        let goes = |c: &Container| {
+            c.is_ending() || c.intent.as_ref().is_some_and(|i| i.kind == IntentKind::Remove && i.cause != Cause::Offer)
+        };
         Foresight {
             is_slow: self.costs().is_slow(action),
             other_copy_stays: action.current(&self.pool).any(|(_, c)| !goes(c)) || self.stays_at_peers(action, notice),

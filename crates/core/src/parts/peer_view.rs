@@ -68,6 +68,11 @@ impl Peer {
         self.profile.as_ref().is_none_or(|profile| profile.starts_ahead)
     }
 
+    /// Assumed until its profile says otherwise.
+    pub(crate) fn takes_offers(&self) -> bool {
+        self.profile.as_ref().is_none_or(|profile| profile.takes_offers)
+    }
+
     /// Whether its profile shows a version that has relays and fitness. They came with starts ahead.
     pub(crate) fn is_current(&self) -> bool {
         self.profile.as_ref().is_some_and(|profile| profile.starts_ahead)

@@ -256,9 +256,7 @@ impl Pool {
         now: Time,
     ) -> Option<&OpenIntent> {
         let container = self.containers.get_mut(&number)?;
-        if container.intent.is_some()
-            || (now < container.rounds.hold_until && !cause.insists() && cause != Cause::Drain)
-        {
+        if container.intent.is_some() || (now < container.rounds.hold_until && !cause.insists() && !cause.asks_heir()) {
             return None;
         }
         let (round, kept_too_long) = container.rounds.open();
@@ -271,7 +269,7 @@ impl Pool {
             window_us,
             closes_at: now + window_us,
             vetoes: Default::default(),
-            last_word: (kept_too_long && cause != Cause::Drain) || cause.insists(),
+            last_word: (kept_too_long && !cause.asks_heir()) || cause.insists(),
             awaits_engine: false,
         }))
     }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use embermesh_core::policy::{NoVeto, Policies};
+use embermesh_core::policy::Policies;
 use embermesh_core::{Epoch, Input, NodeId};
 use embermesh_engine::{Engine, Runtime};
 use embermesh_gossip::{Datagrams, GossipError};
@@ -196,10 +196,12 @@ impl Node {
         // After the reads: on a full disk the writer's first write closes the store for a moment.
         let writer = Records::start_writer(&config, store, blocking)?;
         let id = NodeId::new(&config.node.id);
-        let veto = if config.protocol.vetoes { policies.veto } else { Arc::new(NoVeto) };
         let mut core = embermesh_core::Node::new(id.clone(), epoch, protocol.clone(), epoch.0)
-            .with_policies(veto, policies.keep_alive)
+            .with_policies(policies.veto, policies.keep_alive)
             .with_entitlement(policies.entitlement);
+        if !config.protocol.vetoes {
+            core = core.without_vetoes();
+        }
         let history = match (history, &config.node.history) {
             (Some(sink), _) => Some(sink),
             (None, Some(path)) => Some(Arc::new(HistoryFile::open(path, &id, &clock)?) as Arc<dyn HistorySink>),

@@ -274,7 +274,8 @@ pub(crate) fn start_ahead(message: v1::StartAheadRequest) -> Result<(NodeId, Sta
     let (action, revision) = action(message.action)?;
     let succeeds = message.succeeds.map(|id| container(Some(id))).transpose()?;
     let succeeds = succeeds.map(|container| IntentId { container, round: message.round });
-    Ok((node_id(&message.from, "from")?, StartAhead { action, revision, containers: message.containers, succeeds }))
+    let start = StartAhead { action, revision, containers: message.containers, succeeds, is_offer: message.is_offer };
+    Ok((node_id(&message.from, "from")?, start))
 }
 
 pub(crate) fn start_ahead_message(from: &NodeId, send: &StartAhead) -> v1::StartAheadRequest {
@@ -284,6 +285,7 @@ pub(crate) fn start_ahead_message(from: &NodeId, send: &StartAhead) -> v1::Start
         containers: send.containers,
         succeeds: send.succeeds.as_ref().map(|intent| container_message(&intent.container)),
         round: send.succeeds.as_ref().map_or(0, |intent| intent.round),
+        is_offer: send.is_offer,
     }
 }
 

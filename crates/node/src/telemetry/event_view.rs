@@ -62,6 +62,10 @@ pub(super) fn of(source: &Source, event: Event) -> mesh_api::EventView {
             container("container_evicted", *n, action);
             view.detail = for_action.as_ref().map(|action| format!("for {action}"));
         }
+        Event::Offered { container: n, action, heir } => {
+            container("container_offered", *n, action);
+            view.peer = Some(heir.to_string());
+        }
         _ => other_event(source, &event, &mut view),
     }
     view
@@ -151,6 +155,11 @@ fn other_event(source: &Source, event: &Event, view: &mut mesh_api::EventView) {
             view.peer.take_if(|_| *at == source.node);
             view.action = Some(action.to_string());
         }
+        Event::OfferTaken { container, action } => {
+            peer(view, "offer_taken", &container.owner, "its successor starts here".to_owned());
+            view.container_id = Some(container.to_string());
+            view.action = Some(action.to_string());
+        }
         Event::HomeAsked { home, action } => {
             peer(view, "home_asked", home, String::new());
             view.action = Some(action.to_string());
@@ -197,6 +206,7 @@ pub(crate) fn end_words(end: &IntentEnd) -> (&'static str, String) {
         }
         IntentEnd::Used => ("cancelled", "a lease or a run came first".to_owned()),
         IntentEnd::Late => ("cancelled", "this node was stalled past the window; a new round follows".to_owned()),
+        IntentEnd::Replaced => ("cancelled", "its successor is warm; it stays until its memory is needed".to_owned()),
         IntentEnd::Overtaken => ("cancelled", "the container left the state that the intent was for".to_owned()),
     }
 }

@@ -80,7 +80,11 @@ impl World {
         match effect {
             Effect::Send(to, input) => self.send(host, &to, input),
             Effect::StartAhead(to, message) => {
-                self.note(if message.succeeds.is_some() { "successor asked" } else { "start asked ahead" });
+                self.note(match message.succeeds {
+                    Some(_) if message.is_offer => "offered",
+                    Some(_) => "successor asked",
+                    None => "start asked ahead",
+                });
                 let spec = self.registries[host].iter().find(|spec| spec.action == message.action).cloned();
                 self.send(host, &to, Input::StartAheadReceived { message, spec });
             }

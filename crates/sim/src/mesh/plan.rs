@@ -26,6 +26,8 @@ pub struct Setting {
     pub has_swap: bool,
     /// Running containers are charged their use, which each run changes.
     pub has_growth: bool,
+    /// All starts are slow, and only the first node has memory to spare.
+    pub has_heir: bool,
 }
 
 impl Setting {
@@ -41,6 +43,7 @@ impl Setting {
             has_services: false,
             has_swap: false,
             has_growth: false,
+            has_heir: false,
         }
     }
 }
@@ -178,6 +181,7 @@ pub fn plans() -> impl Strategy<Value = Plan> {
             has_services: false,
             has_swap: false,
             has_growth: false,
+            has_heir: false,
         },
     );
     (setting, prop::collection::vec(op(), 10..120)).prop_map(|(setting, ops)| Plan { setting, ops })
@@ -210,6 +214,14 @@ pub fn swap_plans() -> impl Strategy<Value = Plan> {
 pub fn growth_plans() -> impl Strategy<Value = Plan> {
     prop_oneof![2 => plans(), 2 => stream_plans(), 1 => swap_plans()]
         .prop_map(|Plan { setting, ops }| Plan { setting: Setting { has_growth: true, ..setting }, ops })
+}
+
+/// Any of the other cases, with a large node that is away at first.
+pub fn offer_plans() -> impl Strategy<Value = Plan> {
+    prop_oneof![3 => plans(), 1 => stream_plans(), 2 => growth_plans()].prop_map(|Plan { setting, mut ops }| {
+        ops.insert(0, Op::Restart { node: 0, down_ms: 2_000 });
+        Plan { setting: Setting { has_heir: true, ..setting }, ops }
+    })
 }
 
 /// Most requests to services are streams, of up to a dozen leases' length. A third of the cases have limits.

@@ -9,8 +9,17 @@ use embermesh_core::{ActionId, ActionSpec, Config, NodeId, Revision};
 use super::plan::Setting;
 use crate::effect::RUNTIME;
 
+/// The configuration of the n-th node.
+pub(crate) fn config(setting: &Setting, n: usize) -> Config {
+    let common = common_config(setting);
+    if !setting.has_heir {
+        return common;
+    }
+    Config { memory_mb: if n == 0 { 2_048 } else { 520 }, slow_start_us: MS, ..common }
+}
+
 /// A scaled-down configuration with the tightest allowed margins.
-pub(crate) fn config(setting: &Setting) -> Config {
+fn common_config(setting: &Setting) -> Config {
     Config {
         ttl_us: 500 * MS,
         margin_us: 5 * MS,

@@ -114,7 +114,7 @@ impl World {
         let host = |n: usize| {
             let rate_ppm = setting.rates[n % setting.rates.len()];
             let clock = Clock { offset: (n as u64 + 1) * 777 * SECOND, rate_ppm };
-            Host::new(n, config(setting), setting.always_vetoes, clock)
+            Host::new(n, config(setting, n), setting.always_vetoes, clock)
         };
         let mut world = Self {
             now: 0,
@@ -405,8 +405,10 @@ impl World {
                 Output::Event(CoreEvent::ContainerGrew { stalled_us: 1.., .. }) => "grew after a stall",
                 Output::CutStream { why: Cut::Idle, .. } => "idle stream cut",
                 Output::CutStream { why: Cut::Age, .. } => "old stream cut",
+                Output::Event(CoreEvent::OfferTaken { .. }) => "offer taken",
                 Output::PublishList { .. } => "listed",
                 Output::Event(CoreEvent::IntentClosed { end, .. }) => match end {
+                    IntentEnd::Replaced => "round Replaced",
                     IntentEnd::Committed => "round Committed",
                     IntentEnd::Vetoed { .. } => "round Vetoed",
                     IntentEnd::Used => "round Used",

@@ -55,9 +55,11 @@ impl State {
     pub(super) fn apply_effect(&mut self, host: usize, effect: Effect) {
         match effect {
             Effect::Send(to, input) => self.send(&to, Message::OneWay(input)),
-            Effect::StartAhead(..) | Effect::Prices { .. } => {
-                unreachable!("the model's starts are quick, and have a fixed price")
+            Effect::StartAhead(to, message) => {
+                let spec = self.specs.iter().find(|spec| spec.action == message.action).cloned();
+                self.send(&to, Message::OneWay(Input::StartAheadReceived { message, spec }));
             }
+            Effect::Prices { .. } => unreachable!("the model's starts have a fixed price"),
             Effect::Call(call) => {
                 let (to, request) = (call.to.clone(), call.id.clone());
                 let input = call.received(|action| self.specs.iter().find(|spec| spec.action == *action).cloned());

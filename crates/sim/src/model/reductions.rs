@@ -40,7 +40,8 @@ impl Reductions {
             && setting.invokes[0] == 0
             && setting.invokes[1] == setting.invokes[2]
             && setting.rates[1] == setting.rates[2];
-        Self { forgets: !setting.unreduced, symmetric: symmetric && !setting.unreduced }
+        // An heir has a copy of its own, for which it may veto without any request.
+        Self { forgets: !setting.unreduced && !setting.offers, symmetric: symmetric && !setting.unreduced }
     }
 }
 

@@ -8,7 +8,10 @@ use embermesh_core::{ActionId, ActionSpec, Config, NodeId, Revision};
 
 use crate::effect::{LARGE_MB, PAUSED_MB};
 
-/// One configuration. The first node owns the containers; the others have no room for any.
+/// The memory of an owner that makes offers: for a running container, a paused one, and the slack of another.
+const OFFERING_MB: u64 = 256 + 2 * PAUSED_MB;
+
+/// One configuration. The first node owns the containers; the others have no room for any, except for offers.
 #[derive(Debug, Clone)]
 pub struct Setting {
     pub name: &'static str,
@@ -21,6 +24,8 @@ pub struct Setting {
     pub sleeps: bool,
     /// Containers are charged their use, and all fit while they are small. Any run may take its container to the limit.
     pub grows: bool,
+    /// Starts are slow, the owner has too little memory to resume a container beside the paused ones, and its peer has room.
+    pub offers: bool,
     pub slots: u32,
     /// How many activations each node accepts, at moments of its choice.
     pub invokes: [u8; 3],
@@ -110,6 +115,9 @@ pub enum Goal {
     AbandonedCut,
     Slept,
     Woken,
+    OfferTaken,
+    /// An offer's round has found the successor warm.
+    Replaced,
 }
 
 impl Goal {
@@ -127,6 +135,7 @@ const BASE: Setting = Setting {
     full: false,
     sleeps: false,
     grows: false,
+    offers: false,
     slots: 1,
     invokes: [0, 1, 1],
     large: false,
@@ -434,6 +443,29 @@ impl Setting {
         ]
     }
 
+    pub fn with_offers() -> Vec<Setting> {
+        use Goal::*;
+        let offer = |name, faults| Setting {
+            name,
+            nodes: 2,
+            containers: 2,
+            full: true,
+            offers: true,
+            invokes: [0; 3],
+            delays: Delays { message: 0, engine: 0, run: 0 },
+            faults,
+            expects: &[OfferTaken, Vetoed, Replaced, Removed],
+            ..BASE
+        };
+        vec![
+            offer("an offer, a message lost", Faults { lose: 1, ..CALM }),
+            offer("an offer, a message twice", Faults { repeat: 1, ..CALM }),
+            offer("an offer, a node goes down", Faults { crash: 1, ..CALM }),
+            offer("an offer, an update or a drain", Faults { retire: 1, ..CALM }),
+            Setting { invokes: [1, 0, 0], ..offer("an offer, and a call that resumes or evicts", CALM) },
+        ]
+    }
+
     /// Configurations that are run manually. Some take more than a quarter of an hour on one core.
     pub fn large() -> Vec<Setting> {
         use Goal::*;
@@ -505,7 +537,8 @@ impl Setting {
             action: ActionId::new("red", ["a", "b"][n % 2]),
             revision: Revision { counter: 1, node: NodeId::new("n0") },
             concurrency: self.slots,
-            memory_mb: 256,
+            // The second container starts beside the first, which can't be resumed beside it.
+            memory_mb: if self.offers && n == 0 { OFFERING_MB } else { 256 },
             timeout_us: 20_000,
             idempotent: self.idempotent,
             start_timeout_us: 1_000_000,
@@ -515,6 +548,8 @@ impl Setting {
 
     /// A scaled-down configuration with the tightest allowed margins.
     pub(super) fn config(&self, host: usize) -> Config {
+        // An offer takes three windows.
+        let idle_timeout_us = if self.offers { 24_000 } else { 6_000 };
         Config {
             ttl_us: 10_000,
             margin_us: 100,
@@ -525,8 +560,8 @@ impl Setting {
             max_hold_us: 4_000,
             pause_grace_us: 4_000,
             concurrent_grace_us: 4_000,
-            idle_timeout_us: 6_000,
-            longest_idle_us: 6_000,
+            idle_timeout_us,
+            longest_idle_us: idle_timeout_us,
             gossip_interval_us: 1_000,
             max_wait_us: 2_000,
             max_memory_wait_us: 5_000,
@@ -534,18 +569,20 @@ impl Setting {
             max_queue_wait_us: 15_000,
             memory_mb: match host {
                 0 if self.grows => 256 + 64,
+                0 if self.offers => OFFERING_MB,
                 0 if self.full => 256 + PAUSED_MB * (self.containers as u64 - 1),
                 0 => 256 * self.containers as u64,
+                _ if self.offers => 600,
                 _ => 0,
             },
             swap_mb: if self.sleeps { 2 * LARGE_MB } else { 0 },
             charges_use: self.grows,
             swap_writes_mb: u64::MAX,
-            slow_start_us: if self.sleeps { 1_000 } else { Config::default().slow_start_us },
+            slow_start_us: if self.sleeps || self.offers { 1_000 } else { Config::default().slow_start_us },
             small_body_bytes: 1_000,
             answers_per_holder: 8,
             advert_interval_us: 0,
-            decide_interval_us: 16_000,
+            decide_interval_us: if self.offers { 3_000 } else { 16_000 },
             stream_max_age_us: 14_000,
             // Too short for the core to scatter the cuts, which it does at random.
             stream_grace_us: 1_500,

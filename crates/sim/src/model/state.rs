@@ -293,6 +293,7 @@ impl State {
                 IntentEnd::Vetoed { .. } => Goal::Vetoed,
                 IntentEnd::Used => Goal::GrantInWindow,
                 IntentEnd::Late => Goal::LateRound,
+                IntentEnd::Replaced => Goal::Replaced,
                 IntentEnd::Overtaken => return,
             },
             Fact::Gone { .. } => Goal::Removed,
@@ -328,6 +329,7 @@ impl State {
             Output::Event(embermesh_core::output::Event::ContainerAsleep { .. }) => Goal::Slept,
             Output::Event(embermesh_core::output::Event::ContainerWaking { .. }) => Goal::Woken,
             Output::Event(embermesh_core::output::Event::ContainerStalled { .. }) => Goal::Stalled,
+            Output::Event(embermesh_core::output::Event::OfferTaken { .. }) => Goal::OfferTaken,
             Output::Indeterminate { .. } => Goal::Indeterminate,
             _ => return,
         };

@@ -92,6 +92,7 @@ impl fmt::Display for Load {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
             Load::Azure { .. } => write!(f, "Azure's shape"),
+            Load::LateNode => write!(f, "unequal nodes, and one that joins late"),
             Load::Hour => write!(f, "an hour of Azure's trace"),
             Load::Rush { .. } => write!(f, "a rush"),
             Load::Zipf { .. } => write!(f, "Zipf"),

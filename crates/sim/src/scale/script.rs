@@ -11,6 +11,7 @@ const TRACE: &str = include_str!("../../traces/azure-2019-one-hour.csv");
 const MINUTE: Micros = 60 * SECOND;
 const RUSH_AT: Micros = 20 * MINUTE;
 const RESTART_AT: Micros = 45 * MINUTE;
+const JOIN_AT: Micros = 10 * MINUTE;
 /// A schedule tells its node of a tick so long before, as the agent's scheduler does.
 const FORECASTS_S: [u64; 6] = [180, 150, 120, 90, 60, 30];
 
@@ -24,6 +25,8 @@ pub enum Part {
     Rush,
     /// All calls from the beginning of the rolling restart on.
     Restart,
+    /// All calls after a late node has joined.
+    Joined,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -37,6 +40,7 @@ pub(super) enum Step {
     Call { action: usize, runs_us: Micros, is_tick: bool, part: Part },
     Forecast { action: usize, in_us: Micros },
     Restart { node: usize },
+    Join { node: usize },
 }
 
 #[derive(Debug, Default)]
@@ -73,6 +77,27 @@ impl Script {
     pub(super) fn rush(start_us: Micros, seed: u64) -> Self {
         let mut script = Self::default();
         script.add_rush(2 * SECOND, start_us, &mut Rng::new(seed, "rush"));
+        script
+    }
+
+    /// Half an hour in which the apps outgrow the first nodes. A new one comes every 20 s, starts in 2 to 10 s, holds 40 to
+    /// 120 MB, and runs for about a second every 1 to 4 minutes. The last node joins in minute 10.
+    pub(super) fn late_node(nodes: usize, seed: u64) -> Self {
+        let mut script = Self::default();
+        let mut random = Rng::new(seed, "late node");
+        script.steps.push((JOIN_AT, Step::Join { node: nodes - 1 }));
+        for action in 0..40 {
+            let start_us = random.within(2 * SECOND, 10 * SECOND);
+            script.functions.push(Function { start_us, held_mb: random.within(40, 120) });
+            let gap_us = random.within(MINUTE, 4 * MINUTE);
+            let mut at = (action as u64 + 1) * 20 * SECOND;
+            while at < 30 * MINUTE {
+                let part = if at < JOIN_AT { Part::Trace } else { Part::Joined };
+                let runs_us = random.within(SECOND / 2, 3 * SECOND / 2);
+                script.steps.push((at, Step::Call { action, runs_us, is_tick: false, part }));
+                at += (random.exponential() * gap_us as f64) as u64;
+            }
+        }
         script
     }
 

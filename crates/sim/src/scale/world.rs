@@ -9,7 +9,6 @@ use std::sync::Arc;
 use embermesh_core::container::Lifecycle;
 use embermesh_core::input::{RemoteEnd, RunEnd};
 use embermesh_core::output::{Attempt, Event as CoreEvent, Output, Served};
-use embermesh_core::policy::{GreedyDual, NoVeto};
 use embermesh_core::time::{MS, SECOND};
 use embermesh_core::{
     ActionSpec, ActivationId, Config, Epoch, Input, Micros, Node, NodeId, RequestId, RunId, Time, gossiped,
@@ -34,6 +33,8 @@ pub(super) struct World<'a> {
     setting: &'a Setting,
     now: u64,
     hosts: Vec<Host>,
+    /// The host that has yet to join.
+    late: Option<usize>,
     /// Has no members where nodes share nothing.
     gossip: Gossip,
     workload: Workload,
@@ -148,11 +149,17 @@ impl<'a> World<'a> {
             adverts_per_peer,
             ..Config::default()
         });
-        let hosts = (0..hosts).map(|n| Host::new(n, EPOCH, config.clone(), setting));
+        let late = (setting.load == Load::LateNode).then_some(hosts - 1);
+        let config_of = |n| match late {
+            Some(_) => Arc::new(Config { memory_mb: memory_mb << n, ..Config::clone(&config) }),
+            None => config.clone(),
+        };
+        let hosts = (0..hosts).map(|n| Host::new(n, EPOCH, config_of(n), setting));
         let mut world = Self {
             setting,
             now: 0,
             hosts: hosts.collect(),
+            late,
             gossip: Gossip::new((0..members).map(|n| name(n).to_string()).collect(), setting.seed),
             workload,
             events: EventQueue::new(),
@@ -192,6 +199,9 @@ impl<'a> World<'a> {
     }
 
     fn introduce(&mut self, host: usize, peer: usize) {
+        if self.late == Some(host) || self.late == Some(peer) {
+            return;
+        }
         self.step(host, Input::PeerUp { peer: name(peer), epoch: self.hosts[peer].node.epoch() });
     }
 
@@ -600,7 +610,7 @@ impl<'a> World<'a> {
 impl Host {
     fn new(index: usize, epoch: Epoch, config: Arc<Config>, setting: &Setting) -> Self {
         let node = Node::new(name(index), epoch, config.clone(), setting.seed ^ ((index as u64 + 1) << 20));
-        let node = if setting.vetoes { node } else { node.with_policies(Arc::new(NoVeto), Arc::new(GreedyDual)) };
+        let node = if setting.vetoes { node } else { node.without_vetoes() };
         let (facts, containers, unused, cells) = Default::default();
         Self { node, wakes_at: u64::MAX, intents: 0, facts, config, containers, unused, cells }
     }

@@ -41,6 +41,12 @@ impl Runs {
         Self(run_all(&Vec::from_iter(seeds.map(|seed| setting(Load::Rush { start_us }, sharing, 8_192, 90, seed)))))
     }
 
+    /// Nodes of 1 and 2 GiB, and one of 4 GiB that joins late. Without vetoes there are no offers.
+    pub fn late_node(vetoes: bool, seeds: Range<u64>) -> Self {
+        let setting = |seed| Setting { vetoes, ..setting(Load::LateNode, Sharing::Mesh, 1_024, 1_800, seed) };
+        Self(run_all(&Vec::from_iter(seeds.map(setting))))
+    }
+
     /// The mean over the seeds of the seconds that a part's callers, or all, waited after their function's first start.
     pub fn waited_s(&self, part: Option<Part>) -> f64 {
         self.mean(|report| waited_s(report, part))
@@ -79,7 +85,8 @@ impl Runs {
 
 /// All figures, as tables in Markdown.
 pub fn tables(seeds: Range<u64>) -> String {
-    [hour_table(0.5, seeds.clone()), hour_table(2.0, seeds.clone()), rush_table(seeds)].join("\n")
+    [hour_table(0.5, seeds.clone()), hour_table(2.0, seeds.clone()), rush_table(seeds.clone()), late_node_table(seeds)]
+        .join("\n")
 }
 
 fn hour_table(working_set: f64, seeds: Range<u64>) -> String {
@@ -119,6 +126,19 @@ fn rush_table(seeds: Range<u64>) -> String {
         let unused = 100.0 * mesh.unused_share();
         let _ =
             writeln!(table, "| {seconds} s | {} | {} | {unused:.1} % |", both(Runs::slowest_s), both(Runs::started));
+    }
+    table
+}
+
+fn late_node_table(seeds: Range<u64>) -> String {
+    let mut table = "| a node joins late | waiting in s | of that after the join | starts | never run |\n\
+                     | --- | ---: | ---: | ---: | ---: |\n"
+        .to_owned();
+    for (title, vetoes) in [("with offers", true), ("without", false)] {
+        let runs = Runs::late_node(vetoes, seeds.clone());
+        let [all, joined] = [None, Some(Part::Joined)].map(|part| runs.waited_s(part));
+        let unused = 100.0 * runs.unused_share();
+        let _ = writeln!(table, "| {title} | {all:.0} | {joined:.0} | {:.0} | {unused:.1} % |", runs.started());
     }
     table
 }

@@ -27,6 +27,12 @@ proptest! {
     }
 
     #[test]
+    fn every_invariant_holds_with_offers(plan in plan::offer_plans()) {
+        let violation = run(&plan).violation;
+        prop_assert!(violation.is_none(), "{}", violation.unwrap());
+    }
+
+    #[test]
     fn every_invariant_holds_with_streams(plan in plan::stream_plans()) {
         let violation = run(&plan).violation;
         prop_assert!(violation.is_none(), "{}", violation.unwrap());
@@ -95,6 +101,11 @@ fn the_cases_with_swap_have_sleepers_and_wakes() {
 #[test]
 fn the_cases_with_growth_have_stalls_that_end_and_lowerings_that_come_too_late() {
     expect_to_reach(plan::growth_plans(), &["grew after a stall", "lower allowance outgrown"]);
+}
+
+#[test]
+fn the_cases_with_a_large_node_have_offers_that_end_with_a_successor() {
+    expect_to_reach(plan::offer_plans(), &["offered", "offer taken", "round Replaced"]);
 }
 
 fn expect_to_reach(plans: impl Strategy<Value = Plan>, expected: &[&str]) {

@@ -34,6 +34,11 @@ fn every_path_with_growth_does_so_too() {
     walk_all_paths(Setting::with_growth());
 }
 
+#[test]
+fn every_path_with_offers_does_so_too() {
+    walk_all_paths(Setting::with_offers());
+}
+
 /// Each kind of fault with one peer. Two peers get none.
 fn quick() -> Vec<Setting> {
     let is_quick = |setting: &Setting| {
@@ -101,6 +106,7 @@ mod long {
                 .chain(Setting::prompt())
                 .chain(Setting::with_streams())
                 .chain(Setting::with_growth())
+                .chain(Setting::with_offers())
                 .chain(Setting::large()),
         );
     }

@@ -168,3 +168,9 @@ fn callers_wait_half_as_long_through_a_rolling_restart_as_behind_a_load_balancer
         .map(|sharing| Runs::hour(sharing, true, 0.5, 1..2).waited_s(Some(Part::Restart)));
     assert!(mesh <= 0.5 * hash.min(round_robin), "{mesh} s beside {hash} s and {round_robin} s");
 }
+
+#[test]
+fn offers_halve_the_waiting_on_unequal_nodes_of_which_one_joins_late() {
+    let [with, without] = [true, false].map(|vetoes| Runs::late_node(vetoes, 1..9).waited_s(None));
+    assert!(with <= 0.5 * without, "{with} s beside {without} s");
+}

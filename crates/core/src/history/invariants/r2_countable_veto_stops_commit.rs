@@ -1,7 +1,6 @@
 //! R2_countable_veto_stops_commit
 
 use super::{Checked, Invariant};
-use crate::container::Cause;
 use crate::history::{Fact, Ledger, Record};
 use crate::ids::ContainerId;
 use crate::output::IntentEnd;
@@ -15,8 +14,8 @@ pub(super) const INVARIANT: Invariant = Invariant {
     ..Invariant::named(
         "R2_countable_veto_stops_commit",
         "a veto that names the open round in time stops its commit, unless the round has the last word; during the \
-         veto's hold no new round opens, unless an operator forces one, the owner drains, or a waiting call has no \
-         other choice",
+         veto's hold no new round opens, unless an operator forces one, the owner asks for a successor, or a waiting \
+         call has no other choice",
     )
 };
 
@@ -32,7 +31,7 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
                 _ => Ok(()),
             }
         }
-        Fact::Opened { intent, cause, .. } if !cause.insists() && *cause != Cause::Drain => {
+        Fact::Opened { intent, cause, .. } if !cause.insists() && !cause.asks_heir() => {
             match before.container(record, intent.container.number) {
                 Some(c) if record.at < c.hold_until => {
                     Err(format!("{intent} opens while a veto holds until {:?}", c.hold_until))

@@ -1,6 +1,7 @@
 //! R5_unopposed_intent_commits
 
 use super::{Checked, Invariant};
+use crate::container::Cause;
 use crate::history::{Fact, Ledger, Record};
 use crate::output::IntentEnd;
 
@@ -10,7 +11,8 @@ pub(super) const INVARIANT: Invariant = Invariant {
     ..Invariant::named(
         "R5_unopposed_intent_commits",
         "a round commits unless it is vetoed, the owner notices its end too late, an urgent round replaces it, or the \
-         container is used, claimed for a resume, changes state or is handed over, or still lacks its successor",
+         container is used, claimed for a resume, changes state or is handed over, or still lacks its successor; \
+         an offer's round never commits",
     )
 };
 
@@ -36,6 +38,7 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
         IntentEnd::Committed if record.at < round.closes_at => {
             Err(format!("{intent} commits before {:?}", round.closes_at))
         }
+        IntentEnd::Committed if round.cause.0 == Cause::Offer => Err(format!("{intent} is an offer, and commits")),
         IntentEnd::Late if !late => Err(format!("{intent} is closed as late, but was due at {:?}", round.closes_at)),
         _ => Ok(()),
     }

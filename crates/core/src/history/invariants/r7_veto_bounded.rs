@@ -13,8 +13,8 @@ pub(super) const INVARIANT: Invariant = Invariant {
     ..Invariant::named(
         "R7_veto_bounded",
         "after three rounds in a row are cancelled without a run, the fourth has the last word; for an idle container \
-         all four end within a time bound, and an unused container is eventually removed; a drain's rounds end \
-         with its deadline instead",
+         all four end within a time bound, and an unused container is eventually removed; the rounds of a drain \
+         or an offer end with its deadline instead",
     )
 };
 
@@ -44,7 +44,7 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
         }
     }
     match container {
-        _ if *cause == Cause::Drain => Ok(()),
+        _ if cause.asks_heir() => Ok(()),
         Some(c) if (c.cancelled >= MOST_IN_VAIN || cause.insists()) != *last_word => {
             Err(format!("{intent} has the last word: {last_word}, after {} cancelled rounds", c.cancelled))
         }

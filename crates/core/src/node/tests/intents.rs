@@ -76,9 +76,26 @@ fn a_container_paused_for_long_is_removed() {
 }
 
 #[test]
+fn a_spare_copy_that_has_run_stays_until_the_last_copy_goes() {
+    let mut rig = Rig::new();
+    let [last, spare] = rig.warm_pair(&spec(1));
+    rig.pass(11 * SECOND);
+    rig.step(paused(last));
+    rig.step(paused(spare));
+    assert_eq!(opened(&rig.pass(599 * SECOND)), None);
+    let out = rig.pass(5 * SECOND);
+    assert!(removes(&out, last) && removes(&out, spare));
+}
+
+/// As the agent configures it if the user sets `idle_timeout` to its default.
+fn with_idle_timeout_set() -> Rig {
+    Rig::with(Config { longest_idle_us: 600 * SECOND, ..Config::default() })
+}
+
+#[test]
 fn of_two_copies_of_one_node_the_elder_is_kept_longer_whichever_is_paused_first() {
     for elder_first in [true, false] {
-        let mut rig = Rig::new();
+        let mut rig = with_idle_timeout_set();
         let [elder, other] = rig.warm_pair(&spec(1));
         rig.pass(11 * SECOND);
         for container in if elder_first { [elder, other] } else { [other, elder] } {
@@ -440,8 +457,8 @@ fn of_two_copies_one_owner_is_the_keeper_and_the_other_counts_its_own_as_spare()
 
 #[test]
 fn a_paused_copy_that_becomes_spare_is_kept_no_longer_than_a_spare_one() {
-    let (mut rig, spec, container) = idle();
-    rig.pass(SECOND);
+    let (mut rig, spec, container) = with_idle_timeout_set().with_warm(spec(1));
+    rig.pass(11 * SECOND);
     rig.step(paused(container));
     rig.pass(100 * SECOND);
     let weight = |name: &str| spec.action_hash().weight(&NodeId::new(name));

@@ -85,8 +85,13 @@ fn a_start_ahead_goes_to_a_preferred_peer_before_one_in_the_own_zone() {
     Arc::make_mut(&mut spec).constraints.prefer = vec!["ssd".to_owned()];
     rig.hear_price(&spec);
     for (peer, label) in [("n2", "zone=a"), ("n3", "ssd")] {
-        let profile =
-            Profile { memory_mb: 4096, labels: [label.to_owned()].into(), dedication: None, starts_ahead: true };
+        let profile = Profile {
+            memory_mb: 4096,
+            labels: [label.to_owned()].into(),
+            dedication: None,
+            starts_ahead: true,
+            takes_offers: true,
+        };
         rig.peer(peer);
         rig.step(Input::PeerProfile { peer: NodeId::new(peer), epoch: Epoch(1), profile: Arc::new(profile) });
         rig.step(facts(peer, Room::free(4_096)));

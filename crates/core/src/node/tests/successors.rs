@@ -38,6 +38,7 @@ fn ask_heir(rig: &mut Rig, owner: &str, round: u32) -> (usize, Option<VetoReason
         revision: revision(1),
         containers: 1,
         succeeds: Some(IntentId { container, round }),
+        is_offer: false,
     };
     let out = rig.step(Input::StartAheadReceived { message: Box::new(message), spec: Some(spec) });
     (starts(&out), pick!(out, Output::SendVeto { reason, .. } => *reason).next())

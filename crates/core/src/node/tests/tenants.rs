@@ -32,6 +32,7 @@ fn labelled(rig: &mut Rig, peer: &str, label: Option<&str>) {
             labels: [label.to_owned()].into(),
             dedication: None,
             starts_ahead: true,
+            takes_offers: true,
         });
         rig.step(Input::PeerProfile { peer: NodeId::new(peer), epoch: Epoch(1), profile });
     }

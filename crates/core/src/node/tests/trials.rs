@@ -193,7 +193,13 @@ fn a_cancelled_trial_ends_only_once() {
 #[test]
 fn in_a_full_mesh_a_trial_goes_to_the_preferred_node() {
     let (mut rig, ..) = Rig::with(Config { memory_mb: 256, ..Config::default() }).with_run(spec(1));
-    let profile = Profile { memory_mb: 256, labels: ["ssd".to_owned()].into(), dedication: None, starts_ahead: true };
+    let profile = Profile {
+        memory_mb: 256,
+        labels: ["ssd".to_owned()].into(),
+        dedication: None,
+        starts_ahead: true,
+        takes_offers: true,
+    };
     rig.peer("n2");
     rig.step(Input::PeerProfile { peer: NodeId::new("n2"), epoch: Epoch(1), profile: Arc::new(profile) });
     rig.step(facts("n2", Room { total_mb: 256, ..Room::default() }));

@@ -150,7 +150,7 @@ impl<'n> Memory<'n> {
             (Lifecycle::Warm | Lifecycle::Paused, Some(intent)) => Usage::Leaving(container.frees_mb(intent.kind)),
             _ if self.pages_out_in_time(container) => Usage::Leaving(container.frees_mb(IntentKind::Sleep)),
             // An operator's round runs its course.
-            _ if intent.is_some_and(|intent| intent.cause != Cause::Idle) => Usage::Busy,
+            _ if intent.is_some_and(|intent| !matches!(intent.cause, Cause::Idle | Cause::Offer)) => Usage::Busy,
             (Lifecycle::Paused, _) => Usage::Paused,
             _ if container.streams() > 0 || container.is_stalled() => Usage::Busy,
             (Lifecycle::Warm, _)

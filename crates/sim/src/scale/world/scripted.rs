@@ -41,6 +41,10 @@ impl World<'_> {
                 self.publish_facts(node);
             }
             Step::Restart { .. } => {}
+            Step::Join { node } => {
+                self.late = None;
+                self.boot(node);
+            }
         }
     }
 
@@ -91,7 +95,8 @@ impl World<'_> {
 
     /// A schedule stays at one node, as a hashed function does. Both go to the next while that node is away.
     fn route(&mut self, action: usize, is_tick: bool) -> Option<usize> {
-        let ready = Vec::from_iter((0..self.hosts.len()).filter(|host| !self.hosts[*host].node.draining()));
+        let serves = |host: &usize| self.late != Some(*host) && !self.hosts[*host].node.draining();
+        let ready = Vec::from_iter((0..self.hosts.len()).filter(serves));
         if is_tick || self.setting.sharing == Sharing::Hash {
             let hash = ActionHash(self.setting.seed << 16 | action as u64);
             return ready.into_iter().max_by_key(|host| hash.weight(&name(*host)));

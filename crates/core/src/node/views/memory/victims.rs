@@ -105,7 +105,7 @@ impl<'n> Memory<'n> {
     }
 
     /// Whether a container counts as the mesh's last copy: it is the oldest here, and this node comes first in
-    /// rendezvous order among those that advertise one.
+    /// rendezvous order among those that advertise one. Between an offered container and its successor, it is the successor.
     pub(in crate::node) fn is_last_copy(&self, number: u64) -> bool {
         let Some(container) = self.pool.get(number) else { return false };
         let Some(action) = self.actions.get(&container.action) else { return true };
@@ -113,15 +113,21 @@ impl<'n> Memory<'n> {
         let oldest = action.containers.iter().find(|n| self.pool.get(**n).is_some_and(is_copy));
         let hash = ActionHash::of(&container.action, &container.revision);
         let own = (hash.weight(self.id), self.id);
-        let mut others =
-            self.peers.owners(hash).filter(|(peer, advert)| advert.has_copy() && self.peers.is_serving(peer));
+        let others =
+            || self.peers.owners(hash).filter(|(peer, advert)| advert.has_copy() && self.peers.is_serving(peer));
+        let comes_before = |peer| match action.moves.succeeds(number, peer) {
+            Some(succeeds) if others().count() == 1 => succeeds,
+            _ => (hash.weight(peer), peer) < own,
+        };
         oldest.is_none_or(|oldest| *oldest == number)
-            && others.all(|(peer, _)| (hash.weight(peer), peer) < own && !on(Mutation::AllAreSpare))
+            && others().all(|(peer, _)| comes_before(peer) && !on(Mutation::AllAreSpare))
     }
 
+    /// A spare copy that calls have needed, or that was offered, stays until the last copy goes and leaves it that role.
     pub(in crate::node) fn idle_timeout_us(&self, container: &Container, view: &KeepView) -> Micros {
         let earned_us = if !view.last_copy {
-            0
+            let was_offered = self.actions.get(&container.action).is_some_and(|action| action.moves.has_offered());
+            if view.runs > 0 || was_offered { Micros::MAX } else { 0 }
         } else if container.is_mostly_in_swap() {
             Micros::MAX
         } else {
@@ -144,9 +150,10 @@ impl<'n> Memory<'n> {
         self.actions.get(&container.action).is_some_and(|action| action.claims.count() > 0) || self.is_kept_warm(number)
     }
 
-    /// Whether a container can be reclaimed for that cause. Only a waiting call overrules a veto.
+    /// Whether a container can be reclaimed for that cause. Only a waiting call overrules a veto. An heir's veto
+    /// moves no eviction to another container, whose successor would come later.
     pub(in crate::node) fn may_take(&self, container: &Container, cause: Cause) -> bool {
-        let is_vetoed = container.intent.as_ref().is_some_and(|intent| !intent.vetoes.is_empty());
+        let is_vetoed = container.intent.as_ref().is_some_and(|i| !i.vetoes.is_empty() && i.cause != Cause::Offer);
         cause == Cause::Demand || (!is_vetoed && self.now >= container.rounds.hold_until)
     }
 
