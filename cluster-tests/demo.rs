@@ -160,6 +160,7 @@ mod timed {
     fn the_demo_shows_every_step_and_leaves_nothing_running() {
         let (figures, cluster) = demo(&[]);
         assert_eq!(figures["engine"], "process");
+        assert!(figures["call_after_offer_ms"].is_u64(), "{figures}");
         assert!(figures["stream_piece_us"]["p50"].as_f64().unwrap() > 0.0, "{figures}");
         assert!(!running(&cluster), "agents of {cluster} are left");
     }

@@ -64,6 +64,24 @@ fn a_draining_node_serves_until_the_successor_is_warm_and_shows_that() {
 }
 
 #[test]
+fn a_full_node_offers_its_only_copy_to_a_new_node_and_keeps_it_until_the_memory_is_needed() {
+    let mut mesh = Plan::nodes(1).memory("512MiB").set("EMBERMESH_PROTOCOL_PAUSE_GRACE", "200ms").start();
+    let user = User::of(&mesh);
+    user.types(0, "embermesh deploy builtin:echo --name large --memory 512");
+    user.types(0, "embermesh deploy builtin:echo --name model --env load_ms 4000");
+    let original = mesh[1].run("model", &json!({})).container().to_owned();
+    let mut events = mesh[1].events().filter(|event| event["container_id"] == *original);
+    mesh.add("n2");
+    for words in [["container_offered", "n2"], ["veto_received", "successor"], ["intent_cancelled", "is warm"]] {
+        assert!(events.any(|event| words.iter().all(|word| event.to_string().contains(word))), "{words:?}");
+    }
+    assert!(mesh[1].containers().iter().any(|container| container["container_id"] == *original));
+    let successor = mesh[2].containers()[0]["container_id"].clone();
+    mesh[1].run("large", &json!({}));
+    assert_eq!(successor, mesh[1].run("model", &json!({})).container());
+}
+
+#[test]
 fn a_deployment_publishes_once_all_successors_are_warm_and_shows_that() {
     let (mesh, user) = with_model(2, &format!("{DEPLOY} --min-warm 2"));
     until("both nodes have a container", || mesh.agents.iter().all(|agent| warm(agent).len() == 1));

@@ -44,6 +44,9 @@ pub(super) struct Figures {
     /// Manual removals by outcome, including those of failed attempts.
     pub(super) vetoed: u64,
     pub(super) committed: u64,
+    /// A call of a slow action whose container was offered to a peer, and then evicted. With processes only.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) call_after_offer_ms: Option<u64>,
     /// Slots of a killed holder that were in simultaneous use again afterwards.
     pub(super) slots_recovered: u64,
     pub(super) recovered_after_ms: u64,

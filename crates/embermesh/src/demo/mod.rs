@@ -3,6 +3,7 @@
 pub(crate) mod echo;
 mod figures;
 mod live;
+mod offer;
 mod replay;
 pub(crate) mod service;
 pub(crate) mod steps;
@@ -117,6 +118,10 @@ async fn all_steps(mesh: &mut LocalMesh, figures: &mut Figures, progress: &Progr
     }
     let step = progress.begin("intents", "a removal with a veto, and one without");
     step.end(&steps::intents(mesh, figures).await.context("step `intents`")?);
+    if !mesh.docker {
+        let step = progress.begin("offer", "a full node, and an empty one that joins it");
+        step.end(&offer::show(figures).await.context("step `offer`")?);
+    }
     let step = progress.begin("recovery", "SIGKILL for a node that holds slots");
     step.end(&steps::recovery(mesh, figures).await.context("step `recovery`")?);
     Ok(())

@@ -30,8 +30,8 @@ const STREAM_PIECES: u64 = 100;
 const HELD_SLOTS: usize = 8;
 /// Attempts for a step that may fail on a busy machine.
 const TRIES: usize = 3;
-/// How long the action loads whose container a veto saves.
-const LOAD_MS: u64 = 2_000;
+/// How long the action loads whose container a veto or an offer saves.
+pub(super) const LOAD_MS: u64 = 2_000;
 /// How many times a container is paused. Each pause first waits for its one-second veto window.
 pub(super) const PAUSES: usize = 10;
 /// The timeout for calls that wait until all of them run concurrently.
@@ -322,13 +322,7 @@ pub(super) async fn intents(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::
 async fn remove_wanted(mesh: &LocalMesh, ends: &mut Vec<String>) -> anyhow::Result<String> {
     let (first, second) = (&mesh.nodes[0], &mesh.nodes[1]);
     let params = json!({});
-    let slow = json!([{"key": "load_ms", "value": LOAD_MS.to_string(), "init": true}]);
-    first
-        .put(
-            "wanted",
-            &json!({"exec": {"kind": "builtin:1", "main": "echo"}, "limits": {"memory": 128}, "parameters": slow}),
-        )
-        .await?;
+    create_slow(first, "wanted").await?;
     let wanted = first.invoke("wanted", &params).await?.proof.container;
     second.await_action("wanted").await?;
     // Only the second node knows of the coming tick.
@@ -340,6 +334,12 @@ async fn remove_wanted(mesh: &LocalMesh, ends: &mut Vec<String>) -> anyhow::Resu
     let after = second.invoke("wanted", &params).await?;
     ensure!(after.proof.container == wanted, "the vetoed container was gone: {} answered", after.proof.container);
     Ok(reason)
+}
+
+pub(super) async fn create_slow(node: &LocalNode, name: &str) -> anyhow::Result<()> {
+    let slow = json!([{"key": "load_ms", "value": LOAD_MS.to_string(), "init": true}]);
+    let action = json!({"exec": {"kind": "builtin:1", "main": "echo"}, "limits": {"memory": 128}, "parameters": slow});
+    node.put(name, &action).await
 }
 
 /// Kills a holder that has leased all slots of a container, and shows that the slots become usable again.
