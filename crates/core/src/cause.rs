@@ -69,6 +69,8 @@ impl fmt::Display for ColdCause {
 pub enum Lack {
     /// Running calls held the memory.
     Memory,
+    /// Other containers held the memory while they started.
+    OtherStarts,
     /// No live node has as much memory as the action needs.
     LargeNode,
     /// The action's containers were all busy.

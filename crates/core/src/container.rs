@@ -81,6 +81,8 @@ pub struct Container {
     pub(crate) vetoed_by: Aside<BTreeMap<NodeId, VetoReason>>,
     /// While it is paused: the slow starts that its removal would cost.
     pub(crate) loss_us: Aside<Micros>,
+    /// While it is paused: until when it counts as in use.
+    pub(crate) in_use_until: Aside<Time>,
     /// Set by a start or a resume, taken by the first run after it.
     pub fresh: Option<Served>,
     /// When the armed idle timer fires. Prevents duplicate timers.
@@ -209,6 +211,7 @@ impl Container {
             rounds: Rounds::default(),
             vetoed_by: Aside::default(),
             loss_us: Aside::default(),
+            in_use_until: Aside::default(),
             fresh: None,
             idle_timer: None,
             stays: false,
@@ -301,6 +304,10 @@ impl Container {
     /// Whether it waits for memory to grow into.
     pub fn is_stalled(&self) -> bool {
         self.allowance.stalled_since.is_some()
+    }
+
+    pub(crate) fn is_in_use(&self, now: Time) -> bool {
+        now < self.in_use_until.0 && !on(Mutation::EvictsWhatIsInUse)
     }
 
     pub(crate) fn may_grow(&self) -> bool {

@@ -42,6 +42,8 @@ pub enum Mutation {
     StageStarves,
     /// Of nodes with a copy each counts those of the others as the last: all of them may go.
     AllAreSpare,
+    /// A claim evicts containers that are in use, rather than wait for the starts that hold the memory.
+    EvictsWhatIsInUse,
     /// A container grows whenever its next step fits, so that all may be stalled below their limits.
     GrowsWithoutReserve,
     /// An offer's round commits once the successor is warm, as a drain's does.
@@ -135,6 +137,9 @@ impl Mutation {
         Mutation::AllAreSpare,
     ];
 
+    /// Those in a full pool, which the checkers of growth and of settling see.
+    pub const MEMORY: [Mutation; 2] = [Mutation::GrowsWithoutReserve, Mutation::EvictsWhatIsInUse];
+
     /// Those in [`crate::replication`], which its model sees.
     pub const REPLICATION: [Mutation; 4] = [
         Mutation::WitnessVotesTwice,
@@ -197,6 +202,7 @@ mod switch {
     pub fn plant(name: &str) -> Result<(), String> {
         let all = [
             &Mutation::CORE[..],
+            &Mutation::MEMORY,
             &Mutation::REPLICATION,
             &Mutation::SCHEDULE,
             &Mutation::QUOTA,

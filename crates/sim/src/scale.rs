@@ -18,6 +18,7 @@
 //! | [`agents`] | the same three with real agents |
 //! | [`pressure`] | a mesh beside its perfect pool when memory is short |
 //! | [`yardstick`], `script` | the waiting for slow starts, beside what users would run instead; its loads |
+//! | [`settling`] | whether the pool comes to rest after an upset |
 //! | `keep_alive` | the cold starts of keep-alive policies, from a replay of a load's calls |
 
 pub mod agents;
@@ -26,6 +27,7 @@ pub mod gossip;
 mod keep_alive;
 pub mod pressure;
 mod script;
+pub mod settling;
 mod stats;
 mod wire_size;
 mod workload;
@@ -53,6 +55,7 @@ pub struct Setting {
     pub packs_gossip: bool,
     pub load: Load,
     pub sharing: Sharing,
+    pub charges_use: bool,
     pub has_cells: bool,
     pub vetoes: bool,
     /// The warm-up before the measurement, which then lasts `seconds`.
@@ -80,6 +83,8 @@ pub enum Load {
     /// The first calls of one action, `calls` at each node, one a millisecond. A container has `slots` slots and takes
     /// `start_us` on average to start.
     Herd { calls: usize, slots: u32, start_us: u64 },
+    /// Steady calls of slow functions that hold so much of the memory, and an upset: see [`settling`].
+    Upset { percent: u64 },
     /// An hour of Azure's trace, with slow starts, schedules, a rush and a rolling restart.
     Hour,
     /// Eight calls a second of one action, which run for a second each.
@@ -116,6 +121,7 @@ impl Setting {
             packs_gossip,
             load,
             sharing,
+            charges_use: false,
             has_cells: false,
             vetoes: true,
             warm_up_s: 20,

@@ -11,6 +11,7 @@ use embermesh_core::time::{MS, SECOND};
 use embermesh_sim::mesh::plan::{Fate, Op};
 use embermesh_sim::mesh::{self, plan};
 use embermesh_sim::model::{Mesh, Setting};
+use embermesh_sim::scale::settling::Outcome;
 use embermesh_sim::takeover_model::Bounds;
 use embermesh_sim::{quota, rules, schedule_model};
 use proptest::strategy::{Strategy, ValueTree};
@@ -59,6 +60,7 @@ fn broken_by(mutation: Mutation) -> &'static [&'static str] {
         Mutation::BusyTakenBack => &["L8_only_idle_slots_are_taken_back"],
         Mutation::StageStarves => &["Q1_fair_share"],
         Mutation::GrowsWithoutReserve => &["M1_memory_within_limit"],
+        Mutation::EvictsWhatIsInUse => &["the pool settles"],
         Mutation::AllAreSpare => &["one keeper"],
         Mutation::NewHomeLendsAtOnce
         | Mutation::PermitsNeverLapse
@@ -94,7 +96,9 @@ fn each_planted_bug_is_caught_by_name() {
     std::panic::set_hook(Box::new(|_| {}));
     let mut missed = Vec::new();
     println!("| planted bug | breaks | first seen |\n| --- | --- | --- |");
-    for mutation in Mutation::CORE.into_iter().chain(Mutation::STREAMS).chain(Mutation::OFFERS).chain(Mutation::QUOTA) {
+    for mutation in
+        [&Mutation::CORE[..], &Mutation::STREAMS, &Mutation::OFFERS, &Mutation::QUOTA, &Mutation::MEMORY].concat()
+    {
         set(Some(mutation));
         let counts = |invariant: &str| broken_by(mutation).contains(&invariant);
         let caught = if Mutation::QUOTA.contains(&mutation) {
@@ -104,6 +108,11 @@ fn each_planted_bug_is_caught_by_name() {
             by_mesh(mutation, plan::stream_plans(), CASES, &counts).and(by_model(mutation, &counts))
         } else if Mutation::OFFERS.contains(&mutation) {
             by_mesh(mutation, plan::offer_plans(), CASES, &counts).and(by_model(mutation, &counts))
+        } else if mutation == Mutation::GrowsWithoutReserve {
+            by_mesh(mutation, plan::growth_plans(), CASES, &counts).and(by_model(mutation, &counts))
+        } else if mutation == Mutation::EvictsWhatIsInUse {
+            let seed = (0..8).find(|seed| !Outcome::of(*seed, 80, false).has_settled());
+            seed.map(|seed| Caught { by: "the pool settles".to_owned(), after: format!("seed {seed}") })
         } else if mutation == Mutation::AllAreSpare {
             rules::one_keeper(3)
                 .is_err()
@@ -156,12 +165,11 @@ fn by_model(mutation: Mutation, counts: Counts<'_>) -> Option<Caught> {
         | Mutation::RevivedByGossip => setting.faults.crash > 0,
         _ => true,
     };
-    let settings = if Mutation::STREAMS.contains(&mutation) {
-        Setting::with_streams()
-    } else if Mutation::OFFERS.contains(&mutation) {
-        Setting::with_offers()
-    } else {
-        Setting::small()
+    let settings = match mutation {
+        Mutation::GrowsWithoutReserve => Setting::with_growth(),
+        Mutation::OfferCommits => Setting::with_offers(),
+        _ if Mutation::STREAMS.contains(&mutation) => Setting::with_streams(),
+        _ => Setting::small(),
     };
     for setting in settings.into_iter().take(CONFIGURATIONS).filter(may_show) {
         let name = setting.name;

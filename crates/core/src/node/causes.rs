@@ -59,6 +59,8 @@ impl Node {
             || (self.may_start(name) && self.memory().outlook_for(action).is_coming())
         {
             Lack::Engine
+        } else if self.memory().is_mostly_starting() {
+            Lack::OtherStarts
         } else {
             Lack::Memory
         }

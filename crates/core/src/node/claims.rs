@@ -14,6 +14,11 @@ use crate::ids::ActionId;
 use crate::parts::claims::{Claim, Outlook};
 use crate::time::Time;
 
+/// A start is put off for a peer's container for at most this many times its own length.
+const STARTS_DEFERRED: u64 = 2;
+/// It is put off for at most this much of `max_memory_wait`, which leaves the time to make room.
+const DEFERRED_PERCENT: u64 = 80;
+
 enum Next {
     /// The claim at this place can be met now, with this paused container or a new one.
     Meet {
@@ -85,7 +90,11 @@ impl Node {
     fn plan(&mut self) -> Next {
         let survey = self.memory().survey();
         let holdings = self.memory().holdings();
-        self.claims.sort(|claim| holdings.place_of(claim));
+        let starts_yield = self.claims.starts_yield(self.now);
+        let has_copy = |action: &Action| action.current(&self.pool).any(|(_, container)| container.state().is_copy());
+        self.claims.sort(|claim| {
+            holdings.place_of(claim, starts_yield && !self.actions.get(&claim.action).is_some_and(has_copy))
+        });
         let mut starts = self.cfg().parallel_starts.saturating_sub(self.pool.starting());
         let mut wakes = self.memory().free_wakes();
         let mut plan = Plan::default();
@@ -102,6 +111,10 @@ impl Node {
             let need = self.memory().need_of(claim, *nth, &survey);
             *nth += usize::from(claim.grows.is_none());
             let is_start = claim.grows.is_none() && need.paused.is_none();
+            if is_start && self.may_defer_to_peer(claim) && self.memory().is_crowded_by(&need, &survey) {
+                self.claims.expect(at, Outlook::Unknown, need.charge_mb);
+                continue;
+            }
             let is_wake = need.paused.is_some_and(|number| self.pool[number].is_asleep());
             let may_begin = if is_start { starts > 0 && self.may_start(&claim.action) } else { !is_wake || wakes > 0 };
             let total_with = |reserve_mb: u64| charged_mb + need.free_mb(reserve_mb.max(gap_mb));
@@ -133,10 +146,33 @@ impl Node {
                 {
                     from_runs_mb = freed_mb.min(charged_mb);
                 }
+            } else if outlook == Outlook::Unknown && (starts_yield || self.memory().awaits_start(claim, &holdings)) {
+                // It is far back in a queue that moves. No memory is kept for it yet.
+                let alone = self.memory().outlook(
+                    claim,
+                    need.free_mb(need.reserve.unused_mb),
+                    need.held_mb,
+                    &survey,
+                    &holdings,
+                );
+                outlook = alone.wait_us().map_or(outlook, Outlook::AfterRuns);
             }
             self.claims.expect(at, outlook, need.charge_mb);
         }
         Next::Wait(plan)
+    }
+
+    /// Whether a start that would crowd this node is put off, because a peer's container will do for its calls. That
+    /// container may wait behind a start itself. If each such wait caused another start, the mesh would never settle.
+    fn may_defer_to_peer(&self, claim: &Claim) -> bool {
+        let Some(action) = self.actions.get(&claim.action) else { return false };
+        let start_us = self.costs().start_us(action);
+        let calls = self.actions.calls_waiting(&claim.action) as u64;
+        self.now.since(claim.counts_from)
+            < (STARTS_DEFERRED * start_us).min(self.cfg().max_memory_wait_us * DEFERRED_PERCENT / 100)
+            && calls > 0
+            && (calls + 1) * self.costs().run_us(action) < start_us
+            && self.owners(action).next().is_some()
     }
 
     fn meet(&mut self, at: usize, paused: Option<u64>) {
@@ -219,7 +255,8 @@ impl Node {
         let may_begin = self.pool.starting() < self.cfg().parallel_starts;
         let is_late = |node: &Node, claim: &Claim| {
             let is_coming = may_begin && claim.outlook.is_coming();
-            claim.asked_at <= since
+            claim.counts_from <= since
+                && !(matches!(claim.outlook, Outlook::AfterRuns(_)) && node.memory().awaits_start(claim, &holdings))
                 && !is_coming
                 && !node.memory().awaits_other_namespace(claim, &holdings)
                 && !node.awaits_grace(claim.memory_mb)

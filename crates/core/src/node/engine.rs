@@ -51,6 +51,7 @@ impl Node {
         self.measure(number, Some(sample));
         self.measure(number, held_mb.map(Sample::Held));
         self.review_allowance(number);
+        self.claims.note_start(cold_us, now);
         self.note_start_after_eviction(number, cold_us);
         self.pool.note_use(number);
         self.pass_trial(&name);

@@ -52,7 +52,9 @@ impl Node {
                 && view.start_us >= self.cfg().slow_start_us
                 && !self.memory().may_sleep_at_once(container);
             let starts = if is_costly { 1 + view.runs.max(1).ilog2() } else { 0 };
-            self.pool.rank(number, self.env.keep.value(&view), view.start_us * u64::from(starts));
+            let is_lost = !self.memory().may_sleep_at_once(container) && !container.is_mostly_in_swap();
+            let in_use_until = container.idle_since + if is_lost { self.env.keep.in_use_us(&view) } else { 0 };
+            self.pool.rank(number, self.env.keep.value(&view), view.start_us * u64::from(starts), in_use_until);
         }
         self.recount(&name);
     }

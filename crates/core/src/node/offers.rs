@@ -11,6 +11,7 @@ use std::cmp::Reverse;
 
 use super::views::{HostRank, Usage, overdue_after};
 use super::{Action, Node, Timer};
+use crate::aside::Aside;
 use crate::container::Container;
 use crate::ids::{ActionId, IntentId, NodeId};
 use crate::output::{Event, Fit, Room};
@@ -23,6 +24,8 @@ const HEIR_ROOM: u64 = 2;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(super) struct Offers {
     is_armed: bool,
+    /// Until then this node takes no offer, since it has evicted an only copy itself. Between its runs it looks roomy.
+    full_until: Aside<Time>,
     /// The offers that gossip may not show in their heirs' room yet. That room bounds their number.
     unseen: Vec<Unseen>,
 }
@@ -98,6 +101,9 @@ impl Node {
     /// The eviction in this round can't wait for a successor, which is started all the same.
     pub(super) fn offer_evicted(&mut self, intent: IntentId) {
         let number = intent.container.number;
+        if self.worth_offering(number).is_some() {
+            self.offers.full_until.0 = self.now + self.cfg().idle_timeout_us;
+        }
         let Some(action) = self.worth_offering(number) else { return };
         let name = action.spec.action.clone();
         let asked = self.awaited_successor(number).flatten().cloned();
@@ -152,7 +158,7 @@ impl Node {
             let promised = self.actions.values().filter(|a| a.warmth.asked(self.now) > 0 && a.claims.count() == 0);
             let promised_mb = promised.map(|other| other.spec.memory_mb).sum();
             let has_room = has_room_for(self.room(), action.spec.memory_mb, promised_mb);
-            if has_failed || !has_room || !self.may_start(name) {
+            if has_failed || self.now < self.offers.full_until.0 || !has_room || !self.may_start(name) {
                 return;
             }
             let taken = Move { peer: intent.container.owner.clone(), at: self.now };

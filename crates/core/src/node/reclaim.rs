@@ -148,7 +148,8 @@ impl Node {
             if self.memory().is_claimed(*number, c) {
                 cause == Cause::Demand && !pinned.contains(number)
             } else {
-                !is_sleeper(c) || takes_sleepers
+                let is_for_slack = self.claims.queued().is_empty();
+                (!is_sleeper(c) || takes_sleepers) && !(is_for_slack && c.is_in_use(self.now))
             }
         };
         let mut candidates = Vec::from_iter(candidates.filter(may_go));

@@ -16,6 +16,8 @@ pub(crate) struct Claims {
     /// When claims and room are looked at again.
     due_at: Option<Time>,
     shortage: Option<Shortage>,
+    /// Until then, resumes go before starts.
+    starts_yield_until: Aside<Time>,
     /// The action that was the last to need memory. It only explains evictions.
     room_for: Aside<Option<ActionId>>,
 }
@@ -34,6 +36,8 @@ pub(crate) struct Claim {
     /// The part of that which will be charged.
     pub(crate) charge_mb: u64,
     pub(crate) asked_at: Time,
+    /// Like `asked_at`, but without the time for which it has waited behind starts. Its patience counts from here.
+    pub(crate) counts_from: Time,
     /// Orders namespaces that hold the same memory: the one served longest ago has the lowest.
     pub(crate) turn: u64,
     pub(crate) outlook: Outlook,
@@ -62,6 +66,7 @@ impl Claim {
             memory_mb: container.gap_mb(),
             charge_mb: container.growth_mb(),
             asked_at: now,
+            counts_from: now,
             turn: 0,
             outlook: Outlook::Unknown,
             may_start: false,
@@ -72,6 +77,11 @@ impl Claim {
     /// Whether it is for one more running container of that action.
     pub(crate) fn adds_to(&self, name: &ActionId) -> bool {
         self.action == *name && self.grows.is_none()
+    }
+
+    fn begin_anew(&mut self, now: Time) {
+        self.asked_at = now;
+        self.counts_from = now;
     }
 }
 
@@ -141,6 +151,7 @@ impl Claims {
             memory_mb: spec.memory_mb,
             charge_mb: spec.memory_mb,
             asked_at: now,
+            counts_from: now,
             turn: sibling.map_or_else(|| self.next_turn(), |sibling| sibling.turn),
             outlook: Outlook::Unknown,
             may_start: true,
@@ -158,7 +169,7 @@ impl Claims {
 
     /// When to look at the queued claims again: soon, because runs age and vetoes lapse.
     pub(crate) fn next_look(&self, now: Time, cfg: &Config) -> Time {
-        let ends = self.queued.iter().map(|claim| claim.asked_at + cfg.max_memory_wait_us);
+        let ends = self.queued.iter().map(|claim| claim.counts_from + cfg.max_memory_wait_us);
         ends.filter(|at| *at > now).fold(now + cfg.decide_interval_us, Time::min)
     }
 
@@ -168,7 +179,7 @@ impl Claims {
         {
             claimed.0 += 1;
         }
-        self.queued.push(Claim { asked_at: now, ..claim });
+        self.queued.push(Claim { asked_at: now, counts_from: now, ..claim });
     }
 
     /// Takes the claim at that place out of the queue.
@@ -212,6 +223,18 @@ impl Claims {
         self.room_for.0 = Some(claim.action);
     }
 
+    /// A start has ended after so long. The resumes that it held up get as much time before the next.
+    pub(crate) fn note_start(&mut self, took_us: Micros, now: Time) {
+        for claim in self.queued.iter_mut().filter(|claim| matches!(claim.outlook, Outlook::AfterRuns(_))) {
+            claim.counts_from = now.min(claim.counts_from + took_us);
+            self.starts_yield_until.0 = now + took_us;
+        }
+    }
+
+    pub(crate) fn starts_yield(&self, now: Time) -> bool {
+        now < self.starts_yield_until.0
+    }
+
     pub(crate) fn had_turn(&mut self, namespace: &str) {
         let turn = self.next_turn();
         self.queued.iter_mut().filter(|claim| claim.action.namespace() == namespace).for_each(|c| c.turn = turn);
@@ -220,12 +243,12 @@ impl Claims {
     /// The action gives a container up for a claim. Its own go to the back, or they would take the memory again.
     pub(crate) fn gave_way(&mut self, name: &ActionId, now: Time) {
         self.had_turn(name.namespace());
-        self.queued.iter_mut().filter(|claim| claim.adds_to(name)).for_each(|claim| claim.asked_at = now);
+        self.queued.iter_mut().filter(|claim| claim.adds_to(name)).for_each(|claim| claim.begin_anew(now));
     }
 
     /// Like [`Self::gave_way`], for a limit or a dedicated share.
     pub(crate) fn gave_way_to_limit(&mut self, name: &ActionId, now: Time) {
-        self.outside_share.iter_mut().filter(|claim| claim.action == *name).for_each(|claim| claim.asked_at = now);
+        self.outside_share.iter_mut().filter(|claim| claim.action == *name).for_each(|claim| claim.begin_anew(now));
         self.room_for.0 = None;
     }
 

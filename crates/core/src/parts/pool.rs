@@ -217,9 +217,10 @@ impl Pool {
     }
 
     /// Gives a paused container its place in the order of eviction.
-    pub(crate) fn rank(&mut self, number: u64, value: u64, loss_us: Micros) {
+    pub(crate) fn rank(&mut self, number: u64, value: u64, loss_us: Micros, in_use_until: Time) {
         let Some(container) = self.get_mut(number).filter(|c| c.state() == Lifecycle::Paused) else { return };
         container.loss_us.0 = loss_us;
+        container.in_use_until.0 = in_use_until;
         if let Some(before) = container.value.replace(value) {
             self.by_value.remove(&(before, number));
         }

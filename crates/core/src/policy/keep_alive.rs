@@ -2,12 +2,16 @@
 
 use std::fmt::Debug;
 
-use crate::time::Micros;
+use crate::time::{Micros, SECOND};
 
 /// A spare copy's start counts as that of the last copy divided by this.
 const SPARE_COST_DIVISOR: u64 = 4;
 /// A spare copy stays paused for the idle timeout divided by this.
 const SPARE_TIMEOUT_DIVISOR: u64 = 2;
+
+/// A last copy counts as in use until it has been idle for so many times its start, and at least for `LEAST_IN_USE_US`.
+const STARTS_IN_USE: u64 = 30;
+const LEAST_IN_USE_US: Micros = 30 * SECOND;
 
 /// Decides how much a warm container is worth, and how long a paused one is kept while memory suffices. When memory is
 /// short, the lowest value is evicted first.
@@ -17,6 +21,12 @@ pub trait KeepAlive: Debug + Send + Sync {
     /// How long a paused container stays before an intent to remove it. Unless the user has set the timeout, it is longer
     /// for a last copy that is slow to start.
     fn keep_paused(&self, view: &KeepView, idle_timeout_us: Micros) -> Micros;
+
+    /// How long after its last run a container counts as *in use*. Others are evicted before it, whatever their value,
+    /// and a claim waits rather than evict it if that is quicker than its next start.
+    fn in_use_us(&self, _view: &KeepView) -> Micros {
+        0
+    }
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -45,6 +55,10 @@ impl KeepAlive for GreedyDual {
 
     fn keep_paused(&self, view: &KeepView, idle_timeout_us: Micros) -> Micros {
         if view.last_copy { idle_timeout_us } else { idle_timeout_us / SPARE_TIMEOUT_DIVISOR }
+    }
+
+    fn in_use_us(&self, view: &KeepView) -> Micros {
+        if view.last_copy { view.start_us.saturating_mul(STARTS_IN_USE).max(LEAST_IN_USE_US) } else { 0 }
     }
 }
 

@@ -105,7 +105,7 @@ impl InvokeError {
     /// As the metric of refusals shows it: one of the metrics' `CALL_REFUSALS`.
     pub(crate) fn reason(&self) -> &'static str {
         match self {
-            Self::NoCapacity { lack: Lack::Memory, .. } => "memory",
+            Self::NoCapacity { lack: Lack::Memory | Lack::OtherStarts, .. } => "memory",
             Self::NoCapacity { lack: Lack::LargeNode, .. } => "too_large",
             Self::NoCapacity { lack: Lack::Slot, .. } => "all_busy",
             Self::NoCapacity { lack: Lack::Engine, .. } => "engine",
@@ -152,6 +152,7 @@ fn lack_text(lack: Lack) -> Cow<'static, str> {
             "running calls held the memory for all of `protocol.max_memory_wait`, as do actions that wait for each other \
              (add memory, or lower the actions' --memory)"
         }
+        Lack::OtherStarts => "other containers held the memory while they started (try again, or add memory)",
         Lack::LargeNode => {
             "no live node reports as much memory as the action needs (lower its --memory, or raise a node's)"
         }

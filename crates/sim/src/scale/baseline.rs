@@ -93,6 +93,7 @@ impl fmt::Display for Load {
         match *self {
             Load::Azure { .. } => write!(f, "Azure's shape"),
             Load::LateNode => write!(f, "unequal nodes, and one that joins late"),
+            Load::Upset { .. } => write!(f, "an upset"),
             Load::Hour => write!(f, "an hour of Azure's trace"),
             Load::Rush { .. } => write!(f, "a rush"),
             Load::Zipf { .. } => write!(f, "Zipf"),

@@ -39,6 +39,7 @@ pub(super) struct Function {
 pub(super) enum Step {
     Call { action: usize, runs_us: Micros, is_tick: bool, part: Part },
     Forecast { action: usize, in_us: Micros },
+    Kill { node: usize },
     Restart { node: usize },
     Join { node: usize },
 }

@@ -8,6 +8,7 @@ use embermesh_core::placement::Constraints;
 use embermesh_core::{ActionId, ActionSpec, NodeId, Revision};
 
 use super::script::{Script, Step};
+use super::settling::Case;
 use super::{Load, Setting};
 use crate::azure::{Shape, harmonic};
 use crate::rng::Rng;
@@ -69,13 +70,14 @@ impl Action {
 impl Workload {
     pub(super) fn new(setting: &Setting) -> Self {
         let script = match setting.load {
+            Load::Upset { percent } => Case::draw(setting.seed, percent).script,
             Load::Hour => Script::hour(setting.nodes, setting.seed),
             Load::Rush { start_us } => Script::rush(start_us, setting.seed),
             Load::LateNode => Script::late_node(setting.nodes, setting.seed),
             _ => Script::default(),
         };
         let (count, calls_per_s) = match setting.load {
-            Load::Hour | Load::LateNode | Load::Rush { .. } => (script.functions.len(), 0.0),
+            Load::Hour | Load::LateNode | Load::Rush { .. } | Load::Upset { .. } => (script.functions.len(), 0.0),
             Load::Azure { actions, calls_per_s } | Load::Zipf { actions, calls_per_s } => (actions, calls_per_s as f64),
             Load::Flood { actions, calls_per_s } => (FLOODED + actions, calls_per_s as f64),
             Load::Turns { .. } | Load::Contention | Load::Herd { .. } => (1, 0.0),
@@ -114,7 +116,7 @@ impl Workload {
                 Load::Azure { .. } => (action.gap_us(&mut random) as f64 * random.unit()) as u64,
                 Load::Zipf { .. } | Load::Flood { .. } => (random.exponential() / action.per_s * 1e6) as u64,
                 Load::Turns { .. } | Load::Steady { .. } | Load::Contention | Load::Herd { .. } => 0,
-                Load::Hour | Load::LateNode | Load::Rush { .. } => continue,
+                Load::Hour | Load::LateNode | Load::Rush { .. } | Load::Upset { .. } => continue,
             };
             arrivals.push(Reverse((FIRST_CALL_US + first, nth)));
         }
@@ -176,7 +178,7 @@ impl Workload {
                 let gap_us = action.gap_us(&mut self.random);
                 (any, Some(gap_us), (action.shape.run_s(&mut self.random) * 1e6) as u64 + 1)
             }
-            Load::Hour | Load::LateNode | Load::Rush { .. } => return None,
+            Load::Hour | Load::LateNode | Load::Rush { .. } | Load::Upset { .. } => return None,
             Load::Turns { .. } => (in_turn, None, RUNS_US),
             Load::Contention => (self.calls % 2, None, RUNS_US),
             Load::Steady { .. } | Load::Zipf { .. } | Load::Flood { .. } => {

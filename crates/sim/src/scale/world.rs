@@ -143,6 +143,7 @@ impl<'a> World<'a> {
         let (cells_mb, cell_runtimes) = (memory_mb / 8, Vec::from_iter(setting.has_cells.then_some(RUNTIME)));
         let config = Arc::new(Config {
             memory_mb,
+            charges_use: setting.charges_use,
             cells_mb,
             cell_runtimes,
             parallel_starts,
@@ -521,6 +522,12 @@ impl<'a> World<'a> {
                 let cell = self.hosts[host].cells.remove(&container);
                 let (create, init) = cell.map_or((create, init), |ready| (ready.saturating_sub(self.now), load));
                 self.after(create, Event::Engine { host, epoch, input: Input::ContainerCreated { container } });
+                if let Some(&(held_mb, _)) = self.hosts[host].containers.get(&container) {
+                    self.after(
+                        create + init,
+                        Event::Engine { host, epoch, input: Input::MemoryHeld { container, held_mb } },
+                    );
+                }
                 self.after(create + init, Event::Engine { host, epoch, input: Input::ContainerReady { container } });
             }
             Effect::Engine { container, call } => {

@@ -145,7 +145,16 @@ fn late_node_table(seeds: Range<u64>) -> String {
 
 fn setting(load: Load, sharing: Sharing, memory_mb: u64, seconds: u64, seed: u64) -> Setting {
     let memory_mb = Some(memory_mb);
-    Setting { load, sharing, memory_mb, packs_gossip: false, warm_up_s: 0, seconds, ..Setting::new(NODES, 0, seed) }
+    Setting {
+        load,
+        sharing,
+        memory_mb,
+        charges_use: true,
+        packs_gossip: false,
+        warm_up_s: 0,
+        seconds,
+        ..Setting::new(NODES, 0, seed)
+    }
 }
 
 fn waited_s(report: &Report, part: Option<Part>) -> f64 {

@@ -2,6 +2,7 @@
 
 use embermesh_sim::scale::baseline::{Comparison, Cost, azure, loads};
 use embermesh_sim::scale::gossip::spread_alone;
+use embermesh_sim::scale::settling::Outcome;
 use embermesh_sim::scale::yardstick::{Part, Runs};
 use embermesh_sim::scale::{Load, Report, Setting, Sharing, run};
 
@@ -173,4 +174,24 @@ fn callers_wait_half_as_long_through_a_rolling_restart_as_behind_a_load_balancer
 fn offers_halve_the_waiting_on_unequal_nodes_of_which_one_joins_late() {
     let [with, without] = [true, false].map(|vetoes| Runs::late_node(vetoes, 1..9).waited_s(None));
     assert!(with <= 0.5 * without, "{with} s beside {without} s");
+}
+
+#[test]
+fn a_load_that_fits_settles_after_any_upset_whether_use_or_limits_are_charged() {
+    for seed in 0..24 {
+        for charges_use in [true, false] {
+            let outcome = Outcome::of(seed, 80, charges_use);
+            assert!(outcome.has_settled(), "seed {seed}, charges use: {charges_use}: {outcome:?}");
+        }
+    }
+}
+
+#[test]
+fn a_load_that_does_not_fit_is_still_served() {
+    for seed in 0..3 {
+        for charges_use in [true, false] {
+            let outcome = Outcome::of(seed, 150, charges_use);
+            assert!(outcome.served * 100 >= outcome.calls * 99, "seed {seed}, charges use: {charges_use}: {outcome:?}");
+        }
+    }
 }

@@ -2,8 +2,9 @@
 
 use super::pool::{HELD_MB, Pool, functions};
 use super::*;
+use crate::cause::Lack;
 use crate::container::Lifecycle::{Paused, Warm};
-use crate::output::IntentKind;
+use crate::output::{IntentKind, Refusal};
 
 fn removed(out: &[Output]) -> usize {
     out.iter().filter(|o| matches!(o, Output::RemoveContainer { .. })).count()
@@ -48,7 +49,8 @@ fn after_a_shortage_room_is_made_ahead_so_that_the_next_call_finds_it() {
             pool.rig.node.memory().free_mb()
         );
         pool.run(spec);
-        pool.pass(400 * MS);
+        // The oldest are no longer in use when the pool is full.
+        pool.pass(500 * MS);
     }
 }
 
@@ -158,8 +160,18 @@ fn calls_that_queue_for_memory_use_it_one_after_the_other_and_evict_nothing() {
 }
 
 #[test]
-fn paused_containers_are_evicted_when_the_runs_last() {
+fn containers_in_use_are_evicted_when_a_call_has_waited_five_seconds_for_runs() {
     let (mut pool, all) = crowded();
+    all[..3].iter().for_each(|spec| drop(pool.call(spec)));
+    assert_eq!(removed(&pool.pass(4 * SECOND)), 0);
+    pool.pass(1_100 * MS);
+    assert_eq!(pool.runs_of(&all[2]), 1);
+}
+
+#[test]
+fn containers_that_are_not_in_use_are_evicted_when_the_runs_last() {
+    let (mut pool, all) = crowded();
+    pool.pass(20 * SECOND);
     all[..2].iter().for_each(|spec| drop(pool.call(spec)));
     pool.pass(SECOND);
     let out = pool.call(&all[2]);
@@ -256,4 +268,30 @@ fn a_call_that_makes_room_here_asks_no_peer_to_start_as_well_however_quick_start
     pool.step(facts("n2", room));
     let out = [pool.call(&new), pool.pass(200 * MS)].concat();
     assert_eq!((pool.runs_of(&new), reserved(&out)), (1, None));
+}
+
+#[test]
+fn a_start_waits_for_another_rather_than_evict_a_container_in_use() {
+    let mut rig = Rig::with(Config { memory_mb: 520, ..Config::default() });
+    let [in_use, first, second] = functions();
+    let kept = rig.warm_slowly(&in_use);
+    rig.pause_idle(kept, 40);
+    let starting = started(&rig.invoke(1, &first)).unwrap();
+    rig.created(starting);
+    let out = [rig.invoke(2, &second), rig.pass(SLOW_US)].concat();
+    assert_eq!((removed(&out), refused(&out)), (0, Vec::new()));
+    let (_, run) = ran(&rig.ready(starting)).unwrap();
+    rig.finish(starting, run, RunEnd::Answered);
+    assert_eq!(starts(&rig.step(Input::PauseEnded { container: starting, charge_mb: Some(40) })), 1);
+    assert_eq!(rig.state(kept), Some(Paused));
+}
+
+#[test]
+fn a_call_that_waits_behind_a_start_in_vain_is_told_so() {
+    let (mut rig, _, starting) = Rig::with(Config { memory_mb: 256, ..Config::default() }).with_start(spec(1));
+    rig.created(starting);
+    rig.invoke(2, &named("ns", "other", 1));
+    assert_eq!(refused(&rig.pass(60 * SECOND)), []);
+    let refusal = Refusal::NoCapacity { retry_after_us: SECOND, lack: Lack::OtherStarts };
+    assert_eq!(refused(&rig.pass(6 * SECOND)), [(2, refusal)]);
 }

@@ -88,6 +88,11 @@ impl Costs<'_> {
         }
     }
 
+    pub(in crate::node) fn loads_in_time(&self, container: &Container) -> bool {
+        let start_us = self.actions.get(&container.action).map_or(0, |action| self.start_us(action));
+        self.now.since(container.since) < overdue_after(start_us)
+    }
+
     /// When the next own container will be ready. One that is late may need a quarter of its start more.
     pub(in crate::node) fn ready_in_us(&self, action: &Action) -> Micros {
         let start_us = self.start_us(action);

@@ -7,6 +7,7 @@ mod turns;
 mod victims;
 
 use self::needs::GrowthReserve;
+pub(in crate::node) use self::needs::Need;
 pub(in crate::node) use self::swap::LEAST_SLEEPER_MB;
 pub(in crate::node) use self::turns::Holdings;
 use super::Costs;
@@ -29,6 +30,10 @@ use crate::time::{Micros, SECOND, Time};
 const VICTIMS_PER_START: u64 = 8;
 /// To spare paused containers, a claim waits for at most `max_memory_wait` divided by this.
 const SPARE_PAUSED_DIVISOR: u64 = 10;
+/// To spare containers in use, a claim waits for this many times their starts, which are only estimates.
+const RESTARTS_WAITED: u64 = 2;
+/// It waits for runs for at most `max_memory_wait` divided by this. After that the runs need the memory more.
+const SPARE_IN_USE_DIVISOR: u64 = 2;
 /// To spare sleepers, a claim waits for `max_memory_wait` divided by this.
 const SPARE_SLEEPERS_DIVISOR: u64 = 2;
 /// Peers are told the room for a container of the default limit.
@@ -189,6 +194,16 @@ impl<'n> Memory<'n> {
             return runs.map_or(Outlook::Unknown, |(runs_us, _)| Outlook::AfterRuns(runs_us));
         }
         let short_mb = total_mb - survey.ready_mb;
+        // The claims ahead will run in the same memory, one after the other.
+        let runs_us = self.runs_free(claim, short_mb.min(claim.memory_mb), holdings).map(|(runs_us, _)| runs_us);
+        // A claim ahead is about to become a run, which may be a short one.
+        let is_behind = total_mb > claim.memory_mb.max(survey.reserve.unused_mb + claim.charge_mb);
+        let restarts_us = self.restarts_us(short_mb);
+        if let Some(wait_us) = runs_us.or(is_behind.then_some(start_us.min(restarts_us)))
+            && self.spares_in_use(claim, wait_us, restarts_us, holdings)
+        {
+            return Outlook::AfterRuns(wait_us);
+        }
         let more_victims = (short_mb - 1).checked_div(self.pool.mean_paused_mb()).unwrap_or(0);
         // A call that will start cold is slow enough already.
         let least_us = if self.resumable(action).next().is_some() { self.cfg.urgent_window_us } else { 0 };
@@ -202,17 +217,23 @@ impl<'n> Memory<'n> {
             price_us.min(self.cfg.max_memory_wait_us / SPARE_PAUSED_DIVISOR)
         };
         let left_us = (claim.asked_at + patience_us).since(self.now);
-        // The claims ahead will run in the same memory, one after the other.
-        match self.runs_free(claim, short_mb.min(claim.memory_mb), holdings) {
+        match runs_us {
             _ if left_us == 0 => Outlook::Coming(self.cfg.urgent_window_us),
-            Some((runs_us, _)) if runs_us < left_us => Outlook::AfterRuns(runs_us),
+            Some(runs_us) if runs_us < left_us => Outlook::AfterRuns(runs_us),
             _ if spares_sleepers => Outlook::AfterRuns(left_us),
-            // A claim ahead is about to become a run, which may be a short one.
-            _ if total_mb > claim.memory_mb => Outlook::AfterRuns(left_us.min(start_us)),
+            _ if is_behind => Outlook::AfterRuns(left_us.min(start_us)),
             // The action's own runs may still work its backlog off.
             _ if holdings.of_action(&claim.action) > 0 && claim.grows.is_none() => Outlook::AfterRuns(left_us),
             _ => Outlook::Coming(self.cfg.urgent_window_us),
         }
+    }
+
+    /// Whether a claim waits so long, rather than evict containers in use that take `restarts_us` to start again. An
+    /// eviction then only ever causes quicker starts than the one that held the memory, so the starts die down.
+    fn spares_in_use(&self, claim: &Claim, wait_us: Micros, restarts_us: Micros, holdings: &Holdings) -> bool {
+        let worth_us = RESTARTS_WAITED * restarts_us;
+        let patience_us = worth_us.min(self.cfg.max_memory_wait_us / SPARE_IN_USE_DIVISOR);
+        wait_us < worth_us && (self.now.since(claim.counts_from) < patience_us || self.awaits_start(claim, holdings))
     }
 
     /// The outlook of a claim that the action would make now.

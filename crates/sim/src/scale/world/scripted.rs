@@ -36,6 +36,10 @@ impl World<'_> {
                     );
                 }
             }
+            Step::Kill { node } => {
+                self.step(node, Input::StopRequested { deadline_us: 0, force: true });
+                self.publish_facts(node);
+            }
             Step::Restart { node } if node < self.hosts.len() => {
                 self.step(node, Input::StopRequested { deadline_us: STOP_US, force: false });
                 self.publish_facts(node);

@@ -27,6 +27,8 @@ pub(in crate::node) struct ClaimRank {
     gap_mb: u64,
     namespace_share: u64,
     turn: u64,
+    /// Resumes go before the next start for a while, or the starts would take all the time of a full pool.
+    yields: bool,
     action_mb: u64,
     asked_at: Time,
 }
@@ -51,12 +53,13 @@ impl Holdings {
     }
 
     /// Sorts claims into the order in which they are served.
-    pub(in crate::node) fn place_of(&self, claim: &Claim) -> ClaimRank {
+    pub(in crate::node) fn place_of(&self, claim: &Claim, yields: bool) -> ClaimRank {
         ClaimRank {
             is_for_new_runs: claim.grows.is_none(),
             gap_mb: claim.grows.map_or(0, |_| claim.memory_mb),
             namespace_share: self.share(&claim.action, 0),
             turn: claim.turn,
+            yields,
             action_mb: self.of_action(&claim.action),
             asked_at: claim.asked_at,
         }
@@ -146,14 +149,15 @@ impl<'n> Memory<'n> {
         ends && !claim.adds_to(&container.action) && self.is_worth_waiting_for(container, claim)
     }
 
-    /// No memory is kept free for the end of a start or run that has already lasted half of a claim's patience, unless
-    /// the claim will outwait it. Streams end only for another namespace, or for a growth that has waited as long.
+    /// No memory is kept free for the end of an overdue start, or of a run that has already lasted half of a claim's patience,
+    /// unless the claim will outwait it. Streams end only for another namespace, or for a growth that has waited as long.
     fn is_worth_waiting_for(&self, container: &Container, claim: &Claim) -> bool {
         let half_us = self.cfg.max_memory_wait_us / 2;
         if claim.grows.is_some() {
             return container.streams() == 0 || self.now.since(claim.asked_at) >= half_us;
         }
         let since = match container.state() {
+            Lifecycle::Initializing if self.costs.loads_in_time(container) => return true,
             Lifecycle::Starting | Lifecycle::Initializing => container.created_at,
             _ => container.runs().values().next().map_or(self.now, |run| run.started_at),
         };
@@ -165,6 +169,18 @@ impl<'n> Memory<'n> {
         container.action.namespace() != claim.action.namespace()
             && container.state() == Lifecycle::Warm
             && (self.actions.calls_waiting(&container.action) > 0 || container.streams() > 0)
+    }
+
+    /// Whether starts hold more of the memory than runs do.
+    pub(in crate::node) fn is_mostly_starting(&self) -> bool {
+        let held_mb =
+            |starts| self.busy().filter(|(_, c)| c.is_starting() == starts).map(|(_, c)| c.charge_mb).sum::<u64>();
+        held_mb(true) > held_mb(false)
+    }
+
+    /// Whether a start holds memory that will pass to the claim. Such a claim outwaits the start.
+    pub(in crate::node) fn awaits_start(&self, claim: &Claim, holdings: &Holdings) -> bool {
+        self.busy().any(|(_, container)| container.is_starting() && self.comes_free(container, claim, holdings))
     }
 
     /// Whether another namespace's backlog owes the claim a turn. Such a claim outwaits the backlog's runs.

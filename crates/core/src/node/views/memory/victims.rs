@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Memory, Survey, Usage};
+use super::{Memory, Need, Survey, Usage};
 use crate::container::{Cause, Container};
 use crate::ids::ActionHash;
 use crate::mutations::{Mutation, on};
@@ -19,12 +19,12 @@ struct PausedMemory<'n> {
 }
 
 impl<'n> Memory<'n> {
-    /// The paused containers, the least valuable first. A slow start counts only within its namespace's share of what
+    /// The paused containers, the least valuable first, and those in use last. A slow start counts only within its namespace's share of what
     /// stays once `needed_mb` are gone, so that no team buys the node with slow imports.
     pub(in crate::node) fn by_worth(&self, needed_mb: u64) -> Vec<(u64, &'n Container)> {
         let mut shares_mb = self.paused_shares_mb(needed_mb);
         if shares_mb.len() < 2 && self.cfg.swap_mb == 0 {
-            return self.pool.paused().collect();
+            return self.in_use_last().collect();
         }
         let is_shared = shares_mb.len() > 1;
         let mut beyond_share = |(number, container): (u64, &Container)| {
@@ -42,11 +42,39 @@ impl<'n> Memory<'n> {
             Some(self.keep.value(&KeepView { start_us: 0, ..view }))
         };
         let mut worth = |(number, container): (u64, &Container)| {
-            beyond_share((number, container)).or(self.worth_awake(number)).or(container.value)
+            let lesser = beyond_share((number, container)).or(self.worth_awake(number));
+            (lesser.is_none() && container.is_in_use(self.now), lesser.or(container.value))
         };
         let mut all = Vec::from_iter(self.pool.paused().rev().map(|paused| (worth(paused), paused)));
         all.sort_by_key(|(worth, (number, _))| (*worth, *number));
         all.into_iter().map(|(_, paused)| paused).collect()
+    }
+
+    /// How long the containers in use take to start again, if so much memory is freed by evictions.
+    pub(super) fn restarts_us(&self, mut short_mb: u64) -> Micros {
+        let mut restarts_us = 0;
+        for (_, container) in self.in_use_last().filter(|(_, c)| self.usage(c) == Usage::Paused) {
+            if container.is_in_use(self.now) {
+                restarts_us += self.actions.get(&container.action).map_or(0, |action| self.costs.start_us(action));
+            }
+            short_mb = short_mb.saturating_sub(container.charge_mb);
+            if short_mb == 0 {
+                break;
+            }
+        }
+        restarts_us
+    }
+
+    /// Whether no other container of that size could run beside the claim's, unless one that is in use were evicted.
+    pub(in crate::node) fn is_crowded_by(&self, need: &Need, survey: &Survey) -> bool {
+        let short_mb = (2 * need.charge_mb + need.gap_mb).saturating_sub(survey.ready_mb);
+        short_mb > 0 && self.restarts_us(short_mb) > 0
+    }
+
+    fn in_use_last(self) -> impl Iterator<Item = (u64, &'n Container)> {
+        [false, true]
+            .into_iter()
+            .flat_map(move |it| self.pool.paused().filter(move |(_, c)| c.is_in_use(self.now) == it))
     }
 
     /// See [`Room::costly_mb`]. Evictions beyond `most_mb` of free memory are not looked at.
