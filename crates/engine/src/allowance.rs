@@ -89,6 +89,11 @@ impl Allowance {
         })
     }
 
+    /// `None` if only the limit applies.
+    pub(crate) fn mb(&self) -> Option<u64> {
+        Some(self.0.get()?.state.lock().allowance_mb)
+    }
+
     pub(crate) fn held_mb(&self) -> Option<u64> {
         Some(self.0.get()?.measure().ok()?.held_mb)
     }

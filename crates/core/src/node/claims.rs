@@ -70,7 +70,7 @@ impl Node {
             match self.plan() {
                 Next::Meet { at, paused } => self.meet(at, paused),
                 Next::Wait(plan) => {
-                    if self.lower_allowances() {
+                    if self.claims.lack_memory() && self.lower_allowances() {
                         continue;
                     }
                     self.make_room(&plan);
@@ -122,7 +122,9 @@ impl Node {
             if may_begin && total_with(need.reserve.now_mb) - from_runs_mb <= self.memory().vacant_mb(kind) {
                 return Next::Meet { at, paused: need.paused };
             }
-            let total_mb = total_with(need.reserve.unused_mb);
+            // An idle container that never pauses keeps its reserve, unless it has to be evicted itself.
+            let most_mb = survey.unused_mb.saturating_sub(pinned_mb + need.held_mb);
+            let total_mb = most_mb.clamp(total_with(need.reserve.unused_mb), total_with(need.reserve.ready_mb));
             let outlook_of =
                 |needed_mb| self.memory().outlook(claim, needed_mb, pinned_mb + need.held_mb, &survey, &holdings);
             let mut outlook = outlook_of(total_mb - from_runs_mb);
@@ -255,8 +257,10 @@ impl Node {
         let may_begin = self.pool.starting() < self.cfg().parallel_starts;
         let is_late = |node: &Node, claim: &Claim| {
             let is_coming = may_begin && claim.outlook.is_coming();
+            let awaits_start =
+                || matches!(claim.outlook, Outlook::AfterRuns(_)) && node.memory().awaits_start(claim, &holdings);
             claim.counts_from <= since
-                && !(matches!(claim.outlook, Outlook::AfterRuns(_)) && node.memory().awaits_start(claim, &holdings))
+                && !awaits_start()
                 && !is_coming
                 && !node.memory().awaits_other_namespace(claim, &holdings)
                 && !node.awaits_grace(claim.memory_mb)

@@ -404,7 +404,8 @@ impl Node {
         };
         let memory_mb = service.memory_mb;
         let exit_mb = service.memory_mb.saturating_sub(service.charge_mb);
-        if exit_mb <= spare_mb && self.claims.queued().is_empty() {
+        // A running service gets its SIGTERM anyway, so it goes before the claims.
+        if exit_mb <= spare_mb && (self.claims.queued().is_empty() || !service.is_frozen) {
             service.exit_mb = memory_mb - service.booked_mb();
             self.charge(number, memory_mb);
         }

@@ -173,6 +173,9 @@ impl Node {
             if let Some(vetoed) = self.pool.get_mut(container.number) {
                 vetoed.vetoed_by.0.insert(from.clone(), reason);
             }
+            if reason == VetoReason::Successor {
+                self.note_offer_accepted(container.number);
+            }
             self.note(Event::VetoCounted { intent: IntentId { container, round }, peer: from, hold_us, reason });
         } else {
             if from == self.id {

@@ -69,7 +69,7 @@ impl Node {
     pub(super) fn copies_changed(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name) else { return };
         let is_expected = action.forecast.next().is_some();
-        let paused = action.current(&self.pool).filter(|(_, container)| container.state() == Lifecycle::Paused);
+        let paused = action.current(&self.pool).filter(|(_, c)| c.state() == Lifecycle::Paused || c.never_pauses);
         for number in paused.map(|(number, _)| number).collect::<Vec<_>>() {
             self.reassess(number);
             self.arm_idle(number);

@@ -42,6 +42,8 @@ struct Unseen {
 pub(super) struct Moves {
     /// With the number of the original.
     made: Option<(u64, Move)>,
+    /// The heir of that offer has vetoed, or has the successor.
+    is_accepted: bool,
     taken: Option<Move>,
 }
 
@@ -54,7 +56,7 @@ struct Move {
 impl Moves {
     /// Whether an own container succeeds the peer's, or the other way round. `None` if no offer links them.
     pub(super) fn succeeds(&self, number: u64, peer: &NodeId) -> Option<bool> {
-        if self.offer_of(number).is_some_and(|made| made.peer == *peer) {
+        if self.is_accepted && self.offer_of(number).is_some_and(|made| made.peer == *peer) {
             return Some(false);
         }
         self.taken.as_ref().is_some_and(|taken| taken.peer == *peer).then_some(true)
@@ -141,8 +143,19 @@ impl Node {
         let until = now + self.cfg().news_within_us();
         self.offers.unseen.retain(|offer| now < offer.until);
         self.offers.unseen.push(Unseen { heir: heir.clone(), memory_mb: *memory_mb, until });
-        self.actions.change(&action, |action| action.moves.made = Some((number, Move { peer: heir.clone(), at: now })));
+        self.actions.change(&action, |action| {
+            action.moves.made = Some((number, Move { peer: heir.clone(), at: now }));
+            action.moves.is_accepted = false;
+        });
         self.note(Event::Offered { container: number, action, heir: heir.clone() });
+    }
+
+    pub(super) fn note_offer_accepted(&mut self, number: u64) {
+        let name = self.pool[number].action.clone();
+        let moves = self.actions.get_mut(&name).map(|action| &mut action.moves);
+        if let Some(moves) = moves.filter(|moves| moves.offer_of(number).is_some()) {
+            moves.is_accepted = true;
+        }
     }
 
     /// The heir's side. It goes by its true room, since several owners may have chosen it by the same gossip, and

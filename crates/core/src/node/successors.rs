@@ -186,6 +186,7 @@ impl Node {
         let advert = self.peers.owners(hash).find(|(peer, _)| **peer == heir && self.peers.is_serving(peer));
         let advert = advert.map(|(_, advert)| advert).unwrap_or_default();
         if advert.containers() - advert.starting >= containers {
+            self.note_offer_accepted(number);
             let stays = self.drain.is_none() && !on(Mutation::OfferCommits);
             self.end_round(number, if stays { IntentEnd::Replaced } else { IntentEnd::Committed }, |_, _| {});
             return self.end_succession(number);

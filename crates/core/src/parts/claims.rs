@@ -134,6 +134,11 @@ impl Claims {
         self.queued.iter().filter(|claim| claim.outlook.is_coming()).map(|claim| claim.charge_mb).sum()
     }
 
+    /// Otherwise they wait only for the engine.
+    pub(crate) fn lack_memory(&self) -> bool {
+        self.queued.iter().any(|claim| claim.outlook != Outlook::Coming(0))
+    }
+
     pub(crate) fn has_growth(&self) -> bool {
         self.queued.iter().any(|claim| claim.grows.is_some())
     }

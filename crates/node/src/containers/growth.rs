@@ -29,7 +29,12 @@ impl Containers {
                 Ok(_) | Err(EngineError::Unknown(_) | EngineError::Died(_)) => {}
                 Err(error) => tracing::warn!(container = %id, %error, "an allowance could not be changed"),
             }
-            containers.context.step(Input::AllowEnded { container, allowance_mb: allowed.ok() });
+            let in_force_mb = allowed.ok();
+            containers.context.step(Input::AllowEnded { container, allowance_mb: in_force_mb });
+            // The core has forgotten the report on which it asked, and perhaps a newer one.
+            if in_force_mb > Some(allowance_mb) {
+                containers.report_held(container);
+            }
         });
     }
 

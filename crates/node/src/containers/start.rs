@@ -144,6 +144,9 @@ impl Containers {
             .prepare_init(entry.clone(), secrets, code, unpacked, key.as_ref().map(|key| key.text.clone()), deadline_ms)
             .await?;
         let reply = self.engine().init(&id, body, longest).await.map_err(|e| match e {
+            EngineError::Timeout(_) if local.memory_use.stalled() >= embermesh_engine::MOST_EXTENSION => {
+                (StartFailure::Busy, "Initialization waited in vain for the node's memory".to_owned())
+            }
             EngineError::Timeout(limit) => (
                 StartFailure::Init,
                 format!("Initialization did not answer within {} ms; `--start-timeout` allows more", limit.as_millis()),

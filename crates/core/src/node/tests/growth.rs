@@ -126,3 +126,14 @@ fn usage_counts_the_limit_of_a_running_container() {
     let out = pool.step(Input::UsageRequested);
     assert_eq!(pick!(out, Output::Usage(usage) => usage.actions[&f.action].running_mb_us).next(), Some(256 * SECOND));
 }
+
+#[test]
+fn a_stalled_call_evicts_at_once_if_the_end_of_other_runs_would_free_only_headroom() {
+    let (mut pool, [idle, ..]) = running::<3>(362);
+    pool.end(&idle);
+    pool.step(Input::MemoryHeld { container: 2, held_mb: 64 });
+    pool.pass(12 * SECOND);
+    assert_eq!(pool.states_of(&idle), [Paused]);
+    assert!(grows_to_limit(&mut pool, 3));
+    assert_eq!(pool.states_of(&idle), []);
+}

@@ -90,11 +90,13 @@ impl<'n> Memory<'n> {
     pub(in crate::node) fn room_for(&self, limit_mb: Option<u64>) -> Room {
         let survey = self.survey();
         // A new container's limit has to fit anyway, and serves as the reserve as far as it goes.
-        let reserve_mb = survey.reserve.unused_mb.saturating_sub(limit_mb.unwrap_or(USUAL_LIMIT_MB));
-        let claimed_mb = self.claims.coming_mb() + reserve_mb;
+        let claimed_with =
+            |reserve_mb: u64| self.claims.coming_mb() + reserve_mb.saturating_sub(limit_mb.unwrap_or(USUAL_LIMIT_MB));
+        let claimed_mb = claimed_with(survey.reserve.unused_mb);
+        let kept_mb = claimed_with(survey.reserve.ready_mb) + self.pool.slack_mb(self.cfg.memory_mb);
         let idle_s = self.pool.paused().next().map_or(0, |(_, victim)| self.now.since(victim.idle_since) / SECOND);
         Room {
-            ready_mb: survey.ready_mb.saturating_sub(claimed_mb + self.pool.slack_mb(self.cfg.memory_mb)),
+            ready_mb: survey.ready_mb.saturating_sub(kept_mb),
             unused_mb: survey.unused_mb.saturating_sub(claimed_mb),
             total_mb: self.cfg.memory_mb,
             costly_mb: self.costly_mb(&survey, limit_mb.map_or(u64::MAX, |mb| mb + claimed_mb)),
@@ -192,6 +194,11 @@ impl<'n> Memory<'n> {
         } else if total_mb + pinned_mb > survey.unused_mb {
             let runs = self.runs_free(claim, total_mb + pinned_mb - survey.unused_mb, holdings);
             return runs.map_or(Outlook::Unknown, |(runs_us, _)| Outlook::AfterRuns(runs_us));
+        }
+        // A stalled call waits only for one that has grown before it, and may give that memory back.
+        let has_grown = |c: &Container| c.allowance.kept_until.is_some() && !c.is_stalled() && c.busy_since().is_some();
+        if claim.grows.is_some() && !self.busy().any(|(_, container)| has_grown(container)) {
+            return Outlook::Coming(self.cfg.urgent_window_us);
         }
         let short_mb = total_mb - survey.ready_mb;
         // The claims ahead will run in the same memory, one after the other.

@@ -48,14 +48,15 @@ impl Pausing {
 impl Container {
     /// While the engine is unavailable, the pause is deferred. The core treats the container as paused and sends it
     /// nothing, and the monitor applies the pause once the engine responds. An outage therefore costs no warm
-    /// container. Only a confirmed pause is charged less than the limit.
+    /// container. Only a confirmed pause is charged less than the allowance.
     pub(in super::super) async fn pause(self: &Arc<Self>, engine: &Shared) -> Result<u64, EngineError> {
         let mut pausing = self.pausing.lock().await;
         let id = self.ready_id()?;
         self.server.iter().for_each(|server| server.close_idle());
         self.want(&mut pausing, true);
+        let running_mb = self.allowance.mb().unwrap_or(self.account.limit_mb);
         if engine.is_unavailable() {
-            return Ok(self.account.limit_mb);
+            return Ok(running_mb);
         }
         match self.change(&engine.api, id, true).await {
             Ok(()) => {
@@ -71,7 +72,7 @@ impl Container {
             Err(Failure::Unknown(_)) => pausing.known = None,
             Err(failure) => return Err(failed(failure)),
         }
-        Ok(self.account.limit_mb)
+        Ok(running_mb)
     }
 
     /// Docker has no call for this, so the agent writes to the container's cgroup.

@@ -123,9 +123,9 @@ impl<'n> Memory<'n> {
     ) -> Option<(Micros, u64)> {
         let coming = self.busy().filter(|(_, container)| self.comes_free(container, claim, holdings));
         // A container that ends needs no reserve any more.
-        let frees_mb = |c: &Container| {
-            c.charge_mb + c.gap_mb().saturating_sub(claim.memory_mb - claim.charge_mb.min(claim.memory_mb))
-        };
+        let own_gap_mb = claim.memory_mb.saturating_sub(claim.charge_mb);
+        let frees_mb =
+            |c: &Container| c.charge_mb + if claim.grows.is_none() { c.gap_mb().saturating_sub(own_gap_mb) } else { 0 };
         let mut ends: Vec<_> =
             coming.map(|(_, container)| (self.costs.busy_for_us(container), frees_mb(container))).collect();
         ends.sort_unstable();
@@ -154,7 +154,7 @@ impl<'n> Memory<'n> {
     fn is_worth_waiting_for(&self, container: &Container, claim: &Claim) -> bool {
         let half_us = self.cfg.max_memory_wait_us / 2;
         if claim.grows.is_some() {
-            return container.streams() == 0 || self.now.since(claim.asked_at) >= half_us;
+            return (container.streams() == 0 && !container.never_pauses) || self.now.since(claim.asked_at) >= half_us;
         }
         let since = match container.state() {
             Lifecycle::Initializing if self.costs.loads_in_time(container) => return true,

@@ -142,7 +142,7 @@ mod tests {
             ("k[[:digit:]-_]", "k-", "kA"),
             ("k[a-Z0-9]", "k5", "kb"),
         ] {
-            let rule = Rule::parse(pattern).unwrap();
+            let rule = Rule::parse(pattern).expect(pattern);
             assert_eq!([excluded, kept].map(|name| rule.verdict(name, false)), [Some(true), None], "{pattern}");
         }
     }
