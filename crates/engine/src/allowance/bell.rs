@@ -17,6 +17,7 @@ use std::{io, thread};
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::eventfd::EventFd;
+use nix::time::ClockId;
 
 use super::thresholds::{Thresholds, new_event, subscribe};
 use crate::cgroup::{MemoryController, Version};
@@ -24,6 +25,8 @@ use crate::cgroup::{MemoryController, Version};
 /// About what one core can take.
 const GROWTH_BYTES_PER_MS: u64 = 2 << 20;
 const LEAST_REST: Duration = Duration::from_millis(1);
+/// The thread goes before all programs, so it rests this many times as long as it has worked, however often the bell rings.
+const RESTS_PER_WORK: u32 = 4;
 /// Above `memory.high` the kernel makes a thread sleep for up to 2 s, which no raise cuts short. So a container that
 /// has grown or been resumed within this time is polled, and `memory.high` is further away.
 const LIVELY: Duration = Duration::from_millis(200);
@@ -45,6 +48,8 @@ pub(super) struct Bell {
     memory: MemoryController,
     rope: Arc<EventFd>,
     source: Source,
+    /// What the thread had used when it last woke.
+    processor_time: Duration,
 }
 
 enum Source {
@@ -66,7 +71,7 @@ impl Bell {
                 Source::V2 { events, lively_since: Instant::now(), least_total: 0 }
             }
         };
-        Ok(Self { memory: memory.clone(), rope, source })
+        Ok(Self { memory: memory.clone(), rope, source, processor_time: Duration::ZERO })
     }
 
     /// A write to it rings the bell.
@@ -101,6 +106,7 @@ impl Bell {
 
     /// Blocks until it rings. Only a paused container has no `rest`; its resume or removal rings.
     pub(super) fn wait(&mut self, rest: Option<Duration>) {
+        let worked = processor_time().saturating_sub(self.processor_time);
         let began = Instant::now();
         let kernels = match &self.source {
             Source::V1(thresholds) => thresholds.event().map(|event| PollFd::new(event.as_fd(), PollFlags::POLLIN)),
@@ -111,7 +117,8 @@ impl Bell {
         let timeout = rest.and_then(|rest| PollTimeout::try_from(rest + LEAST_REST).ok());
         // A wait that fails only makes for an early look.
         poll(&mut sources, timeout.unwrap_or(PollTimeout::NONE)).ok();
-        thread::sleep(LEAST_REST.saturating_sub(began.elapsed()));
+        thread::sleep(LEAST_REST.max(worked * RESTS_PER_WORK).saturating_sub(began.elapsed()));
+        self.processor_time = processor_time();
         // Reading silences them.
         let was_pulled = self.rope.read().is_ok();
         match &mut self.source {
@@ -124,4 +131,8 @@ impl Bell {
             }
         }
     }
+}
+
+fn processor_time() -> Duration {
+    ClockId::CLOCK_THREAD_CPUTIME_ID.now().map_or(Duration::ZERO, Duration::from)
 }
