@@ -155,6 +155,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
+    use crate::proxy::left_behind::tests::CHILDREN;
 
     /// Without the reaper, which would take the children of other tests.
     fn children() -> Children {
@@ -168,6 +169,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_executable_that_is_still_open_for_writing_is_started_once_it_is_closed() {
+        let _alone = CHILDREN.lock().await;
         let folder = tempfile::tempdir().unwrap();
         let program = folder.path().join("written");
         let open = open_for_writing(&program);
@@ -180,6 +182,7 @@ mod tests {
 
     #[tokio::test]
     async fn one_that_stays_open_for_writing_is_given_up() {
+        let _alone = CHILDREN.lock().await;
         let folder = tempfile::tempdir().unwrap();
         let program = folder.path().join("written");
         let _open = open_for_writing(&program);

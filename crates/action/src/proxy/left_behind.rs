@@ -76,11 +76,14 @@ fn may_print(stat: &str) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     #![allow(clippy::unwrap_used)]
     use std::process::Command;
 
     use super::*;
+
+    /// Held by tests that start a process, and by those that would take it for one that a run has left behind.
+    pub(crate) static CHILDREN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
     #[test]
     fn a_process_that_has_begun_to_exit_prints_no_more() {
@@ -91,6 +94,7 @@ mod tests {
 
     #[test]
     fn a_process_is_left_behind_from_its_start_to_its_end_unless_it_was_there_before() {
+        let _alone = CHILDREN.blocking_lock();
         let mut before = Command::new("sleep").arg("60").spawn().unwrap();
         let mut left = LeftBehind::since_now();
         // Other tests of this process may have children as well.

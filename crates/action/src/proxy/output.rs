@@ -190,19 +190,29 @@ mod tests {
     use super::*;
     use crate::contract::ANYBODY;
     use crate::lines::Captured;
+    use crate::proxy::left_behind::tests::CHILDREN;
 
     struct Printed {
         output: Output,
         stdout: io::PipeWriter,
         stderr: io::PipeWriter,
         out: Captured,
+        _alone: tokio::sync::MutexGuard<'static, ()>,
         lines: Arc<Lines>,
     }
 
-    fn printed() -> Printed {
+    async fn printed() -> Printed {
+        let _alone = CHILDREN.lock().await;
         let (out, _, lines) = Captured::pair(true);
         let ((stdout_end, stdout), (stderr_end, stderr)) = (io::pipe().unwrap(), io::pipe().unwrap());
-        Printed { output: Output::of(stdout_end, stderr_end, lines.clone()).unwrap(), stdout, stderr, out, lines }
+        Printed {
+            output: Output::of(stdout_end, stderr_end, lines.clone()).unwrap(),
+            stdout,
+            stderr,
+            out,
+            lines,
+            _alone,
+        }
     }
 
     impl Printed {
@@ -227,7 +237,7 @@ mod tests {
 
     #[tokio::test]
     async fn lines_without_a_number_are_the_only_runs_and_end_with_it() {
-        let mut printed = printed();
+        let mut printed = printed().await;
         printed.stdout.write_all(b"loading\n").unwrap();
         printed.output.ready();
         printed.begin(1);
@@ -244,7 +254,7 @@ mod tests {
 
     #[tokio::test]
     async fn of_runs_that_overlap_only_lines_with_a_number_are_told_apart() {
-        let mut printed = printed();
+        let mut printed = printed().await;
         printed.output.ready();
         printed.begin(1);
         printed.stdout.write_all(b"alone\n").unwrap();
@@ -256,7 +266,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_last_words_of_a_run_are_its_own() {
-        let mut printed = printed();
+        let mut printed = printed().await;
         printed.stderr.write_all(b"loading\n").unwrap();
         assert_eq!(printed.output.last_words(None), "loading");
         printed.output.ready();
