@@ -75,7 +75,7 @@ fn one_that_was_running_when_its_node_was_killed_is_run_again_only_if_it_is_idem
 
 #[test]
 fn a_run_at_a_peer_is_joined_by_its_origin_after_a_sigkill() {
-    let (mut mesh, ran, gate) = second_is_full(Plan::nodes(2));
+    let (mut mesh, ran, gate) = second_is_small(Plan::nodes(2));
     let id = accept(&mesh[2], "note", &json!({}));
     until("it runs", || lines(&ran).len() == 1);
     assert!(mesh[1].containers().iter().any(|c| c["action"] == "note" && c["busy"] == 1));
@@ -88,7 +88,7 @@ fn a_run_at_a_peer_is_joined_by_its_origin_after_a_sigkill() {
 
 #[test]
 fn a_run_on_a_lease_that_was_held_is_joined_as_well() {
-    let (mut mesh, ran, gate) = second_is_full(Plan::nodes(2).set("EMBERMESH_PROTOCOL_TTL", "8s"));
+    let (mut mesh, ran, gate) = second_is_small(Plan::nodes(2).set("EMBERMESH_PROTOCOL_TTL", "8s"));
     fs::write(&gate, "").unwrap();
     mesh[2].run("note", &json!({}));
     fs::remove_file(&gate).unwrap();
@@ -105,7 +105,7 @@ fn a_run_on_a_lease_that_was_held_is_joined_as_well() {
 
 #[test]
 fn one_whose_peer_is_gone_after_the_restart_is_indeterminate() {
-    let (mut mesh, ran, _) = second_is_full(Plan::nodes(2));
+    let (mut mesh, ran, _) = second_is_small(Plan::nodes(2));
     let id = accept(&mesh[2], "note", &json!({}));
     until("it runs", || lines(&ran).len() == 1);
     mesh.agent(2).kill();
@@ -255,13 +255,11 @@ fn a_damaged_store_is_refused_with_its_path_and_what_to_do() {
     assert_eq!(fs::read(&store).unwrap(), content);
 }
 
-/// The memory of `n2` is taken, so what it accepts runs at `n1`. Also returns the file of `note`'s runs, and its gate.
-fn second_is_full(plan: Plan) -> (Mesh, PathBuf, PathBuf) {
+/// `n2` has far less room, so what it accepts runs at `n1`. Also returns the file of `note`'s runs, and its gate.
+fn second_is_small(plan: Plan) -> (Mesh, PathBuf, PathBuf) {
     let mesh = plan.memory_of(2, "128MiB").start();
     let (ran, gate) = (mesh.place.file("ran"), mesh.place.file("gate"));
     create_noting(&mesh[1], &ran, &wait_for(&gate));
-    mesh[1].create_builtin("fill", "echo", 1);
-    mesh[2].run("fill", &json!({}));
     (mesh, ran, gate)
 }
 

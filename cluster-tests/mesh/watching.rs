@@ -102,7 +102,7 @@ fn watch_prints_events_as_they_come() {
 #[test]
 fn metrics_have_their_documented_names_and_count_what_happened() {
     // One container fits, at `n1`, and a lease lives until it is given back.
-    let plan = Plan::nodes(2).memory_of(1, "256MiB").memory_of(2, "128MiB");
+    let plan = Plan::nodes(2).memory_of(1, "256MiB").memory_of(2, "128MiB").charging_limits();
     let mesh = plan.set("EMBERMESH_PROTOCOL_TTL", "12s").start();
     let limits = json!({"memory": 256, "concurrency": 2});
     mesh[1].create("counted", &json!({"exec": {"kind": "builtin:1", "main": "echo"}, "limits": limits}));

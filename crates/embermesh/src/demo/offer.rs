@@ -10,13 +10,14 @@ use super::figures::Figures;
 use super::steps::{LOAD_MS, create_slow};
 use crate::local_mesh::{DEADLINE, LocalMesh, Setup};
 
-const SMALL_NODE_MB: u64 = 256;
+/// One action needs all of this, so it can run nowhere else.
+const FULL_NODE_MB: u64 = 512;
 
 /// Shows that a slow action's only container outlives its eviction, as a successor at a node that has joined later.
 pub(super) async fn show(figures: &mut Figures) -> anyhow::Result<String> {
-    let setup = Setup { name: "offer-demo", nodes: 2, memory: "1GiB".to_owned(), ..Setup::default() };
+    let setup = Setup { name: "offer-demo", nodes: 2, memory: "384MiB".to_owned(), ..Setup::default() };
     let mut mesh = LocalMesh::new(setup).await?;
-    mesh.nodes[0].memory = format!("{SMALL_NODE_MB}MiB");
+    mesh.nodes[0].memory = format!("{FULL_NODE_MB}MiB");
     mesh.nodes[0].env.push(("EMBERMESH_PROTOCOL_PAUSE_GRACE", "100ms".into()));
     let shown = play(&mut mesh, figures).await;
     let stopped = mesh.stop().await;
@@ -26,21 +27,21 @@ pub(super) async fn show(figures: &mut Figures) -> anyhow::Result<String> {
 async fn play(mesh: &mut LocalMesh, figures: &mut Figures) -> anyhow::Result<String> {
     let params = json!({});
     mesh.start_agent(0)?;
-    let small = &mesh.nodes[0];
-    soon("the small node did not start", async || small.status().await.ok()).await?;
-    small.create_with("large", "echo", &json!({"memory": SMALL_NODE_MB})).await?;
-    small.invoke("large", &params).await?;
-    create_slow(small, "model").await?;
-    small.invoke("model", &params).await?;
+    let full = &mesh.nodes[0];
+    soon("the first node did not start", async || full.status().await.ok()).await?;
+    full.create_with("large", "echo", &json!({"memory": FULL_NODE_MB})).await?;
+    full.invoke("large", &params).await?;
+    create_slow(full, "model").await?;
+    full.invoke("model", &params).await?;
 
     mesh.start_agent(1)?;
-    let small = &mesh.nodes[0];
+    let full = &mesh.nodes[0];
     let heir = &mesh.nodes[1];
     let is_warm = async || heir.containers().await.ok()?.into_iter().find(|c| c.action == "model" && c.state == "warm");
     let successor = soon("the new node took no offer", is_warm).await?.container_id;
     ensure!(mesh.containers_of("model").await? == 2, "the offered container went before its memory was needed");
-    small.invoke("large", &params).await?;
-    small.await_no_containers("model").await?;
+    full.invoke("large", &params).await?;
+    full.await_no_containers("model").await?;
     let took_ms = heir.invoke("model", &params).await?.served_by(&successor)?.took.as_millis();
     figures.call_after_offer_ms = u64::try_from(took_ms).ok();
     Ok(format!(
