@@ -16,7 +16,8 @@ impl Node {
         if !self.cfg().charges_use {
             return;
         }
-        let Some(container) = self.pool.get_mut(number) else { return };
+        // The runs of an earlier epoch end with the whole limit, since no claim knows of them.
+        let Some(container) = self.pool.get_mut(number).filter(|c| c.state() != Lifecycle::Adopting) else { return };
         container.allowance.held_mb = Some(held_mb);
         container.paused_mb = held_mb.saturating_sub(container.sleep.swap_mb).min(container.memory_mb);
         self.review_allowance(number);
