@@ -60,7 +60,7 @@ pub trait Sleep: Send + Sync {
 
 /// Holds a running container to an *allowance* below its limit.
 ///
-/// A container that reaches its allowance is *stalled*: frozen until the allowance is raised. It can still be paused,
+/// A container that is about to reach its allowance is *stalled*: frozen until that is raised. It can still be paused,
 /// resumed and removed. A container whose allowance is its limit is never stalled.
 #[async_trait]
 pub trait Growth: Send + Sync {
@@ -70,7 +70,8 @@ pub trait Growth: Send + Sync {
     /// Returns the allowance that is now in force. That is the old one if the container has outgrown a lower one.
     async fn allow(&self, id: &str, allowance_mb: u64) -> Result<u64, EngineError>;
 
-    /// What it holds now, as for a [pause](crate::Engine::pause), plus what it has in swap. At most its limit.
+    /// What it holds now, as for a [pause](crate::Engine::pause), plus what it has in swap. At most its limit,
+    /// and at least its allowance while it is stalled.
     /// `None` if no allowance can be enforced on it, so that it has to be charged its limit.
     fn held_mb(&self, id: &str) -> Option<u64>;
 }

@@ -1,7 +1,7 @@
 //! Keeps a running container within its allowance, and reports what it holds, for any engine.
 //!
 //! ```text
-//!           7/8 of the allowance          the allowance
+//!           7/8 of the allowance     just below the allowance
 //! calm ────────────────────────► near ──────────────────► stalled: frozen until a raise
 //! reported when it changes       reported at once, and then each second
 //! ```
@@ -31,6 +31,10 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// After a failed look, or a report that found the channel full.
 const RETRY: Duration = Duration::from_millis(20);
 const SET_DEADLINE: Duration = Duration::from_secs(10);
+/// A container is stalled so far below its allowance, since it grows on until it is frozen.
+const BRAKING_MB: u64 = 4;
+/// It is near its allowance at least so far before that, so that slow growth gets a raise without a stall.
+const LEAST_WARNING_MB: u64 = 2;
 const STACK_BYTES: usize = 256 << 10;
 
 /// One container's allowance. Until [`Allowance::enforce`] has succeeded, only the container's limit applies.
@@ -95,7 +99,9 @@ impl Allowance {
     }
 
     pub(crate) fn held_mb(&self) -> Option<u64> {
-        Some(self.0.get()?.measure().ok()?.held_mb)
+        let guard = self.0.get()?;
+        let held_mb = guard.measure().ok()?.held_mb;
+        Some(if guard.used.is_stalled() { guard.counted_mb(held_mb, self.mb()?) } else { held_mb })
     }
 
     /// Leaves the freezer to the engine's pause, until [`Allowance::resume`].
@@ -240,7 +246,7 @@ impl Guard {
         if allowance_mb > state.allowance_mb {
             state.allowance_mb = allowance_mb.min(self.limit_mb);
         } else if let Ok(Reading { held_mb, .. }) = self.measure()
-            && held_mb < allowance_mb
+            && held_mb < stall_mb(allowance_mb)
         {
             state.held_mb = held_mb;
             state.allowance_mb = allowance_mb;
@@ -253,7 +259,7 @@ impl Guard {
     /// Returns when to look again, unless the bell rings.
     fn look(&self, state: &mut State, bell: &mut Bell) -> io::Result<Duration> {
         let reading = self.measure()?;
-        state.held_mb = reading.held_mb;
+        state.held_mb = self.counted_mb(reading.held_mb, state.allowance_mb);
         // Before a thaw, or the container would run into the old `memory.high`.
         let next_look = match self.level(state) {
             Level::Stalled => Ok(None),
@@ -282,6 +288,12 @@ impl Guard {
             total_bytes: usage.held + usage.cache,
             cache_bytes: usage.cache,
         })
+    }
+
+    /// A container that has to be stalled counts as holding all of its allowance.
+    fn counted_mb(&self, held_mb: u64, allowance_mb: u64) -> u64 {
+        let has_to_stall = allowance_mb < self.limit_mb && held_mb >= stall_mb(allowance_mb);
+        if has_to_stall { held_mb.max(allowance_mb) } else { held_mb }
     }
 
     fn level(&self, state: &State) -> Level {
@@ -338,13 +350,13 @@ impl Guard {
         let total_at = |held_mb: u64| (reading.cache_bytes + (held_mb << 20)).saturating_sub(self.used.outside_bytes());
         let next_mb = match self.level(state) {
             Level::Calm => calm_mb(state.allowance_mb),
-            Level::Near | Level::Stalled => state.allowance_mb.saturating_sub(1),
+            Level::Near | Level::Stalled => stall_mb(state.allowance_mb).saturating_sub(1),
         };
         (state.allowance_mb < self.limit_mb).then(|| Lines {
             total: reading.total_bytes,
             cache: reading.cache_bytes,
             next_level: total_at(next_mb),
-            allowance: total_at(state.allowance_mb),
+            allowance: total_at(stall_mb(state.allowance_mb)),
         })
     }
 }
@@ -365,5 +377,9 @@ fn run_ahead_of_containers() {
 
 /// The most that a container holds without being near its allowance.
 fn calm_mb(allowance_mb: u64) -> u64 {
-    allowance_mb * 7 / 8
+    (allowance_mb * 7 / 8).min(stall_mb(allowance_mb).saturating_sub(LEAST_WARNING_MB + 1))
+}
+
+fn stall_mb(allowance_mb: u64) -> u64 {
+    allowance_mb.saturating_sub(BRAKING_MB)
 }

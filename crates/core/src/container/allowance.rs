@@ -7,6 +7,8 @@ const HEADROOM_DIVISOR: u64 = 4;
 const LEAST_HEADROOM_MB: u64 = 12;
 /// An allowance changes when less than its size divided by this is left, or when more than that is needless.
 const MARGIN_DIVISOR: u64 = 8;
+/// A raise comes no later than this below the allowance, which is before the engine would stall the container.
+const LEAST_MARGIN_MB: u64 = 6;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Allowance {
@@ -37,7 +39,7 @@ impl Allowance {
     }
 
     pub(crate) fn is_nearly_used_up(&self) -> bool {
-        self.held_mb >= Some(self.mb - self.mb.div_ceil(MARGIN_DIVISOR))
+        self.held_mb >= Some(self.mb.saturating_sub(self.mb.div_ceil(MARGIN_DIVISOR).max(LEAST_MARGIN_MB)))
     }
 
     pub(crate) fn is_well_above(&self, mb: u64) -> bool {

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use embermesh_engine::{ContainerSpec, Engine, EngineError, EngineEvent};
-use futures::future::{BoxFuture, FutureExt};
+use futures::future::{BoxFuture, FutureExt, pending};
 use serde_json::{Value, json};
 use tokio::sync::mpsc::Receiver;
 use tokio::time::timeout;
@@ -22,6 +22,7 @@ type Case = for<'a> fn(Grower<'a>) -> Pin<Box<dyn Future<Output = ()> + 'a>>;
 
 cases![
     a_container_is_stalled_at_its_allowance_until_that_is_raised,
+    a_container_is_stalled_before_it_has_used_its_allowance_up,
     a_container_near_its_allowance_is_reported_repeatedly_without_a_stall,
     a_calm_container_is_not_reported_again,
     an_allowance_is_lowered_only_if_the_container_fits,
@@ -128,6 +129,15 @@ async fn a_container_is_stalled_at_its_allowance_until_that_is_raised(mut it: Gr
     assert!(it.spec.memory_use.stalled() >= SECOND / 2);
 }
 
+async fn a_container_is_stalled_before_it_has_used_its_allowance_up(mut it: Grower<'_>) {
+    it.start().await;
+    it.run(json!({"do": "keep", "mb": 1})).await;
+    it.until_calm().await;
+    let run = it.run(json!({"do": "keep", "mb": ALLOWANCE_MB - 2 - it.held_mb()}));
+    // The run may end before the stall.
+    it.expect_stalled(&mut run.then(|()| pending()).boxed()).await;
+}
+
 async fn a_container_near_its_allowance_is_reported_repeatedly_without_a_stall(mut it: Grower<'_>) {
     it.start().await;
     it.allow(160).await;
@@ -156,7 +166,7 @@ async fn an_allowance_is_lowered_only_if_the_container_fits(mut it: Grower<'_>) 
 async fn a_stalled_container_stays_so_over_a_pause(mut it: Grower<'_>) {
     it.start().await;
     let mut run = it.stall().await;
-    assert!(it.engine.pause(&it.spec.id).await.unwrap() >= ALLOWANCE_MB - 1);
+    assert!(it.engine.pause(&it.spec.id).await.unwrap() >= ALLOWANCE_MB * 7 / 8);
     it.engine.resume(&it.spec.id).await.unwrap();
     it.expect_stalled(&mut run).await;
     it.allow(LIMIT_MB).await;
