@@ -1,13 +1,13 @@
 //! Running containers are charged what they use, and wait for room when they grow. All have the default limit of 256 MB.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use serde_json::{Value, json};
 
 use crate::docker::engine::{DockerMesh, born, docker};
 use crate::support::api::action_path;
-use crate::support::{Agent, Plan, Ran, Settings, at_once, expect_words, until, within};
+use crate::support::{Agent, Plan, Ran, Settings, at_once, expect_words, soon, until, within};
 
 const APPS: usize = 16;
 
@@ -45,12 +45,26 @@ fn a_node_can_be_set_to_charge_limits() {
 
 #[test]
 #[ignore = "needs root"]
+fn a_call_outlasts_its_timeout_in_a_stall_at_a_peer() {
+    let plan = Plan::nodes(2).each(node_of("400MiB")).memory_of(2, "128MiB");
+    let mesh = plan.set("EMBERMESH_PROTOCOL_MAX_MEMORY_WAIT", "60s").start();
+    let first = start_app(&mesh[1], "app", 5_000);
+    start_hog(&mesh[1]);
+    take_the_reserve(&mesh[1], 15_000);
+    let began = Instant::now();
+    assert_eq!(mesh[2].run("app", &json!({"take_mb": 100})).container(), first.container());
+    assert!(began.elapsed() > Duration::from_secs(5), "it was not stalled");
+}
+
+#[test]
+#[ignore = "needs root"]
 fn a_call_that_times_out_in_a_stall_says_that_it_waited_for_memory() {
-    let mesh = Plan::nodes(1).each(node_of("400MiB")).start();
+    let mesh = with_short_stalls(Plan::nodes(1).each(node_of("400MiB"))).start();
     start_app(&mesh[1], "app", 3_000);
-    take_the_reserve(&mesh[1], 8_000);
+    start_hog(&mesh[1]);
+    take_the_reserve(&mesh[1], 15_000);
     let ran = mesh[1].invoke("app", &json!({"take_mb": 200}));
-    expect_words(ran.error(), &["time limits of 3000", "ms of that for the node's memory"]);
+    expect_words(ran.error(), &["time limits of 3000", "ms for the node's memory"]);
     until("the hog has ended", || mesh[1].status()["owed"] == 0);
 }
 
@@ -65,10 +79,11 @@ fn a_start_outlasts_its_timeout_in_a_stall() {
     );
     let limit = json!({"key": "start-timeout", "value": 10_000});
     mesh[1].create("slow", &json!({"exec": {"kind": "python:3", "code": code}, "annotations": [limit]}));
+    let hog = start_hog(&mesh[1]);
     thread::scope(|scope| {
         let call = scope.spawn(|| mesh[1].run("slow", &json!({})));
-        until("it starts", || !mesh[1].containers().is_empty());
-        let first = mesh[1].containers().remove(0);
+        let first =
+            soon("it starts", || mesh[1].containers().into_iter().find(|it| it["container_id"] != hog.container()));
         take_the_reserve(&mesh[1], 12_000);
         fs::write(&gate, "").unwrap();
         until("it is stalled", || stalls(&mesh[1]) > 0);
@@ -79,10 +94,11 @@ fn a_start_outlasts_its_timeout_in_a_stall() {
 
 #[test]
 #[ignore = "needs Docker and root"]
-fn a_container_that_was_stalled_when_its_agent_was_killed_serves_the_next_one() {
+fn a_container_that_was_stalled_when_its_agent_was_killed_serves_the_next_one_in_docker() {
     let mut mesh = DockerMesh::with(1, node_of("400MiB"));
     let first = start_app(&mesh[1], "app", 60_000);
-    let hog = take_the_reserve(&mesh[1], 200_000);
+    let hog = start_hog(&mesh[1]);
+    take_the_reserve(&mesh[1], 200_000);
     mesh[1].post(&action_path("app"), &json!({"take_mb": 200})).expect(202);
     until("it is stalled", || stalls(&mesh[1]) > 0);
     mesh.agent(1).kill();
@@ -109,13 +125,20 @@ fn start_app(at: &Agent, name: &str, timeout_ms: u64) -> Ran {
     at.run(name, &json!({}))
 }
 
-/// On a node of 400 MB, leaves no room for another container to reach its limit.
-fn take_the_reserve(at: &Agent, ms: u64) -> Ran {
-    let hog = start_app(at, "hog", 300_000);
+/// Stalls extend a timeout by 2 s at most.
+pub(crate) fn with_short_stalls(plan: Plan) -> Plan {
+    plan.set("EMBERMESH_PROTOCOL_MAX_MEMORY_WAIT", "1s").set("EMBERMESH_PROTOCOL_STREAM_GRACE", "1s")
+}
+
+pub(crate) fn start_hog(at: &Agent) -> Ran {
+    start_app(at, "hog", 300_000)
+}
+
+/// On a node of 400 MB, the hog leaves no room for another container to reach its limit.
+pub(crate) fn take_the_reserve(at: &Agent, ms: u64) {
     at.post(&action_path("hog"), &json!({"ms": ms, "take_mb": 200})).expect(202);
     let has_grown = |it: &Value| it["memory_used_mb"].as_u64() > Some(220);
     until("the hog has grown", || at.containers().iter().any(has_grown));
-    hog
 }
 
 fn stalls(at: &Agent) -> u64 {

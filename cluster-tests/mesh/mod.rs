@@ -17,7 +17,7 @@ mod failures;
 mod forming;
 mod frames;
 mod full_pool;
-mod growth;
+pub(crate) mod growth;
 mod host;
 mod idle;
 mod intents;

@@ -3,7 +3,8 @@
 use std::net::TcpStream;
 
 use super::{SERVER, Site, read_until};
-use crate::support::{Plan, expect_words};
+use crate::mesh::growth::{start_hog, take_the_reserve, with_short_stalls};
+use crate::support::{Plan, expect_words, until};
 
 #[test]
 #[ignore = "needs root and Python"]
@@ -21,14 +22,26 @@ fn a_third_app_is_served_beside_two_whose_idle_streams_stay_open() {
 
 #[test]
 #[ignore = "needs root and Python"]
-fn a_request_that_times_out_in_a_stall_says_so_at_a_peer_too() {
-    let site = Site::start(Plan::nodes(2).memory_of(1, "400MiB").memory_of(2, "128MiB"));
-    site.deploy("--memory 256 --timeout 2s");
+fn a_stalled_request_outlasts_its_timeout_until_a_neighbours_stream_has_given_way() {
+    let site = Site::start(Plan::nodes(1).memory("400MiB"));
+    site.deploy("--memory 256 --timeout 5s");
     let _keeps_web_running = get(&site, "web", "/events?every=600");
     deploy(&site, "hog", "--memory 256");
     let _keeps_hog_running = get(&site, "hog", "/events?every=600");
     get(&site, "hog", "/take?mb=200");
-    expect_words(&site.curl(2, 0, "/take?mb=200"), &["no response within 2s", "for the node's memory"]);
+    get(&site, "web", "/take?mb=100");
+}
+
+#[test]
+#[ignore = "needs root and Python"]
+fn a_request_that_times_out_in_a_stall_says_so_at_a_peer_too() {
+    let site = Site::start(with_short_stalls(Plan::nodes(2).memory_of(1, "400MiB").memory_of(2, "128MiB")));
+    site.deploy("--memory 256 --timeout 4s");
+    let _keeps_web_running = get(&site, "web", "/events?every=600");
+    start_hog(&site.mesh[1]);
+    take_the_reserve(&site.mesh[1], 15_000);
+    expect_words(&site.curl(2, 0, "/take?mb=200"), &["no response within 4s", "for the node's memory"]);
+    until("the hog has ended", || site.mesh[1].status()["owed"] == 0);
 }
 
 fn deploy(site: &Site, name: &str, options: &str) {

@@ -261,6 +261,8 @@ impl Node {
             dedication: cfg.dedication.clone(),
             starts_ahead: true,
             takes_offers: true,
+            // The streams of containers that give way have ended by then.
+            call_extension_us: if cfg.charges_use { cfg.max_memory_wait_us + cfg.stream_grace_us } else { 0 },
         };
         Self {
             quotas: Quotas::new(id.clone(), epoch, cfg.clone()),

@@ -9,7 +9,7 @@ use tokio::sync::SetOnce;
 use tokio::time::timeout;
 
 use crate::http::{Answer, CallError, Client, Connecting};
-use crate::{ContainerSpec, EngineError, MOST_EXTENSION, MemoryUse};
+use crate::{ContainerSpec, EngineError};
 
 /// A container's own errors may have this size, however small results have to be.
 const MAX_ERROR_BYTES: usize = 1 << 20;
@@ -49,16 +49,6 @@ pub(super) async fn post(
     }
 }
 
-/// Awaits a step of a start, whose `patience` does not run during stalls. `step` gets the longest that it may take.
-pub(super) async fn without_stalls<T, F: Future<Output = Result<T, EngineError>>>(
-    used: &MemoryUse,
-    patience: Duration,
-    step: impl FnOnce(Duration) -> F,
-) -> Result<T, EngineError> {
-    let step = Box::pin(step(patience + MOST_EXTENSION));
-    used.timeout_without_stalls(patience, step).await.unwrap_or(Err(EngineError::Timeout(patience)))
-}
-
 /// `POST /prepare`. `env` has the variables that may differ between a cell and its action's container.
 pub(super) async fn prepare(
     client: &Client,
@@ -69,8 +59,7 @@ pub(super) async fn prepare(
     client.keep_idle(spec.concurrency as usize + 1);
     let env: BTreeMap<_, _> = env.iter().filter_map(|variable| variable.split_once('=')).collect();
     let body = serde_json::json!({"concurrency": spec.concurrency, "env": env}).to_string();
-    let step = |longest| post(client, ended, "/prepare", body.into(), longest, Connecting::Once);
-    let reply = without_stalls(&spec.memory_use, PREPARE, step).await?.reply;
+    let reply = post(client, ended, "/prepare", body.into(), PREPARE, Connecting::Once).await?.reply;
     match reply.status {
         200 => Ok(()),
         404 => Err(EngineError::Refused("the image has an older Embermesh in it: build it again".to_owned())),

@@ -22,12 +22,13 @@ use embermesh_host::boxed::boxed;
 use embermesh_http::client::{self, Connection};
 use embermesh_http::multiplex::{self, Caller};
 use embermesh_http::{Headers, Response, UnixSocket};
+use futures::future::{Either, select};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::net::{TcpStream, UnixStream};
 
-use crate::Reply;
+use crate::{MemoryUse, Reply};
 
 /// Retry delay while the socket does not exist yet.
 const CONNECT_RETRY: Duration = Duration::from_millis(5);
@@ -96,6 +97,7 @@ pub struct Client {
     /// Those of a run that offers to multiplex.
     offer: Headers,
     max_answer_bytes: usize,
+    used: Arc<MemoryUse>,
 }
 
 struct State {
@@ -115,7 +117,12 @@ impl Client {
         headers.append("content-type", "application/json");
         let mut offer = headers.clone();
         offer.append(multiplex::HEADER, multiplex::VERSION);
-        Self { state: Mutex::new(state), headers, offer, max_answer_bytes }
+        Self { state: Mutex::new(state), headers, offer, max_answer_bytes, used: Arc::default() }
+    }
+
+    /// Lets the timeouts of starts and runs stand still while that container is stalled.
+    pub(crate) fn with_stalls_of(self, used: Arc<MemoryUse>) -> Self {
+        Self { used, ..self }
     }
 
     /// Sends the agent's epoch with each call: a container that a newer agent has adopted refuses older ones.
@@ -162,13 +169,19 @@ impl Client {
         connecting: Connecting,
     ) -> Result<Answer, CallError> {
         let sent = AtomicBool::new(false);
+        let stalling_timeout = match path {
+            RUN => self.used.call_timeout(timeout),
+            "/init" | "/prepare" => self.used.start_timeout(timeout),
+            _ => self.used.timeout(timeout, Duration::ZERO),
+        };
         let exchange = pin!(self.exchange(path, body, connecting, &sent));
-        match tokio::time::timeout(timeout, exchange).await {
-            Ok(outcome) => outcome,
-            Err(_) if connecting == Connecting::Once && !sent.load(Ordering::Relaxed) => {
+        let expiry = pin!(stalling_timeout.expiry());
+        match select(exchange, expiry).await {
+            Either::Left((outcome, _)) => outcome,
+            Either::Right(_) if connecting == Connecting::Once && !sent.load(Ordering::Relaxed) => {
                 Err(CallError::NotSent(format!("there was none within {timeout:?}")))
             }
-            Err(_) => Err(CallError::Timeout(timeout)),
+            Either::Right(_) => Err(CallError::Timeout(timeout)),
         }
     }
 

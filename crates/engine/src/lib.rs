@@ -36,7 +36,7 @@ use embermesh_types::action::Kind;
 use futures::future::BoxFuture;
 
 use logs::LogSink;
-pub use memory_use::{MOST_EXTENSION, MemoryUse};
+pub use memory_use::{MOST_EXTENSION, MemoryUse, Timeout};
 use service::ServiceSpec;
 pub use sleep::PagedOut;
 
@@ -225,7 +225,7 @@ pub trait Engine: Send + Sync + 'static {
     async fn init(&self, id: &str, body: Bytes, timeout: Duration) -> Result<Reply, EngineError>;
 
     /// `POST /run`, sent once. Dropping the future does not cancel the run: it continues until it finishes or the
-    /// container ends.
+    /// container ends. The timeout is a [`MemoryUse::call_timeout`].
     fn run<'a>(&'a self, id: &'a str, body: Bytes, timeout: Duration) -> BoxFuture<'a, Result<Reply, EngineError>>;
 
     /// Stops the container, and returns its *charge* in whole MB: what it holds, and can't exceed until it is resumed.

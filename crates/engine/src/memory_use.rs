@@ -1,11 +1,10 @@
 //! What an engine has seen of one container's memory. The engine writes it, and the driver reads it.
 
-use std::pin::pin;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until};
 
 /// Stalls extend the timeout of a start by this much at most.
 pub const MOST_EXTENSION: Duration = Duration::from_secs(60);
@@ -19,6 +18,16 @@ pub struct MemoryUse {
     swap_mb: AtomicU32,
     outside_bytes: AtomicU64,
     stalls: Mutex<Stalls>,
+    call_extension: Duration,
+}
+
+/// A timeout that has begun, and that stands still while its container is stalled, up to a bound.
+#[derive(Debug)]
+pub struct Timeout<'a> {
+    used: &'a MemoryUse,
+    usual_end: Instant,
+    stalled_before: Duration,
+    most_extension: Duration,
 }
 
 #[derive(Debug, Default)]
@@ -28,6 +37,11 @@ struct Stalls {
 }
 
 impl MemoryUse {
+    /// Stalls extend the timeout of a call by `call_extension` at most.
+    pub fn new(call_extension: Duration) -> Self {
+        Self { call_extension, ..Self::default() }
+    }
+
     /// In whole MB. `None` if the engine can't measure the container.
     pub fn mb(&self) -> Option<u32> {
         Some(self.held_mb.load(Ordering::Relaxed)).filter(|mb| *mb > 0)
@@ -50,22 +64,16 @@ impl MemoryUse {
         stalls.ended + stalls.current_since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// Awaits `work` for `patience`, not counting stalls up to [`MOST_EXTENSION`]. `None` if it takes longer.
-    pub async fn timeout_without_stalls<T>(&self, patience: Duration, work: impl Future<Output = T>) -> Option<T> {
-        let usual_end = Instant::now() + patience;
-        let stalled_before = self.stalled();
-        let mut work = pin!(work);
-        let mut end = usual_end;
-        loop {
-            if let Ok(done) = timeout_at(end, &mut work).await {
-                return Some(done);
-            }
-            let extended = usual_end + self.stalled().saturating_sub(stalled_before).min(MOST_EXTENSION);
-            if extended <= end {
-                return None;
-            }
-            end = extended.max(end + LEAST_EXTENSION);
-        }
+    pub fn start_timeout(&self, length: Duration) -> Timeout<'_> {
+        self.timeout(length, MOST_EXTENSION)
+    }
+
+    pub fn call_timeout(&self, length: Duration) -> Timeout<'_> {
+        self.timeout(length, self.call_extension)
+    }
+
+    pub(crate) fn timeout(&self, length: Duration, most_extension: Duration) -> Timeout<'_> {
+        Timeout { used: self, usual_end: Instant::now() + length, stalled_before: self.stalled(), most_extension }
     }
 
     pub(crate) fn is_stalled(&self) -> bool {
@@ -91,23 +99,43 @@ impl MemoryUse {
     }
 }
 
+impl Timeout<'_> {
+    pub async fn expiry(self) {
+        let mut end = self.usual_end;
+        loop {
+            sleep_until(end).await;
+            let stalled = self.used.stalled().saturating_sub(self.stalled_before);
+            let extended = self.usual_end + stalled.min(self.most_extension);
+            if extended <= end {
+                return;
+            }
+            end = extended.max(end + LEAST_EXTENSION);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
     async fn a_stall_extends_a_timeout_by_its_length_up_to_a_bound() {
-        for (stall_s, expected_s) in [(0, 5), (2, 7), (30, 35), (1000, 65)] {
-            let used = MemoryUse::default();
-            let began = Instant::now();
-            let work = async {
+        for (stall_s, start_s, call_s) in [(0, 5, 5), (2, 7, 7), (30, 35, 15), (1000, 65, 15)] {
+            let used = MemoryUse::new(Duration::from_secs(10));
+            let length = Duration::from_secs(5);
+            let stall = async {
                 used.note_stall(true);
                 tokio::time::sleep(Duration::from_secs(stall_s)).await;
                 used.note_stall(false);
-                std::future::pending::<()>().await;
             };
-            assert_eq!(used.timeout_without_stalls(Duration::from_secs(5), work).await, None);
-            assert_eq!(began.elapsed().as_secs(), expected_s);
+            let lasted = tokio::join!(stall, seconds(used.start_timeout(length)), seconds(used.call_timeout(length)));
+            assert_eq!(lasted, ((), start_s, call_s));
         }
+    }
+
+    async fn seconds(timeout: Timeout<'_>) -> u64 {
+        let began = Instant::now();
+        timeout.expiry().await;
+        began.elapsed().as_secs()
     }
 }

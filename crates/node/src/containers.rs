@@ -157,6 +157,7 @@ enum EngineCall {
 pub(crate) struct Containers {
     engine: Arc<dyn Engine>,
     charges_use: bool,
+    call_extension: Duration,
     logbook: Arc<LogBook>,
     service_logs: ServiceLogs,
     /// Invocations only read this table, so they don't block each other.
@@ -187,6 +188,7 @@ impl Containers {
         let logbook = Arc::new(LogBook::new(context.limits().longest_run()));
         Self {
             charges_use: growth::charges_use(context.config(), engine.as_ref()),
+            call_extension: Duration::from_micros(context.driver().look(|core| core.profile().call_extension_us)),
             engine,
             logbook,
             service_logs: ServiceLogs::default(),
@@ -305,7 +307,7 @@ impl Containers {
                 cell.log.set_limit(limit_bytes);
                 (cell.log.clone(), cell.memory_use.clone())
             }
-            None => (self.logbook().container(id.clone(), unmarked, limit_bytes), Arc::default()),
+            None => (self.logbook().container(id.clone(), unmarked, limit_bytes), self.new_memory_use()),
         };
         let local = LocalContainer {
             id: id.clone(),

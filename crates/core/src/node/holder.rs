@@ -11,8 +11,11 @@ use crate::message::{Granted, Recall, Release, Run};
 use crate::output::{Attempt, Denial, Event, Output, RunRefusal, SendRun};
 use crate::parts::held_leases::{HeldLease, LeaseKey};
 use crate::parts::requests::{OutRequest, OutReserve, OutRun};
-use crate::time::Time;
+use crate::time::{Micros, SECOND, Time};
 use crate::usage::Used;
+
+/// No profile makes a run's origin wait longer than this beyond the timeout.
+const MOST_CALL_EXTENSION_US: Micros = 3_600 * SECOND;
 
 /// What is left of the request that carried a run.
 struct Sent {
@@ -43,13 +46,19 @@ impl Node {
         }
     }
 
+    /// How long a run with that timeout may take at an owner, which may be this node.
+    pub fn longest_run_us(&self, owner: &NodeId, timeout_us: Micros) -> Micros {
+        let profile = self.peers.get(owner).and_then(|peer| peer.profile.as_deref()).unwrap_or(self.profile());
+        timeout_us.saturating_add(profile.call_extension_us.min(MOST_CALL_EXTENSION_US))
+    }
+
     pub(super) fn bind_leased(&mut self, id: ActivationId, key: LeaseKey) {
         self.dequeue(id);
         let Some(activation) = self.backlog.get(id) else { return };
         let attempt = activation.attempt;
         let name = activation.action.clone();
         let Some(action) = self.actions.get(&name) else { return };
-        let timeout_us = action.spec.timeout_us;
+        let timeout_us = self.longest_run_us(&key.owner, action.spec.timeout_us);
         let waiting = action.queue.len() as u32;
         let is_service = action.spec.constraints.is_service;
         let (request, open_from) = self.next_request(&key.owner);

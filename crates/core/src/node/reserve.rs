@@ -336,6 +336,7 @@ impl Node {
         let Some(owner_epoch) = self.peers.get(&to).map(|peer| peer.epoch) else { return false };
         let (request, open_from) = self.next_request(&to);
         let Some(state) = self.actions.get(name) else { return false };
+        let timeout_us = wait_us + run.map_or(SECOND, |_| self.longest_run_us(&to, state.spec.timeout_us));
         let cause = (ask == Ask::Start).then(|| self.cold_cause(state));
         let demand = if ask == Ask::Wait { self.demand_for(state, &to) } else { 1 };
         let Some(state) = self.actions.get_mut(name) else { return false };
@@ -346,7 +347,6 @@ impl Node {
         }
         // A lease is on one container.
         let slots = needed.min(state.spec.concurrency).min(MOST_SLOTS);
-        let timeout_us = wait_us + if run.is_some() { state.spec.timeout_us } else { SECOND };
         let action = name.clone();
         let revision = state.spec.revision.clone();
         let start = ask == Ask::Start;

@@ -168,8 +168,7 @@ impl Container {
     }
 
     pub(super) async fn init(&self, body: Bytes, patience: Duration) -> Result<Reply, EngineError> {
-        let init = |longest| self.post("/init", body, longest, Connecting::UntilTimeout);
-        call::without_stalls(&self.account.used, patience, init).await
+        self.post("/init", body, patience, Connecting::UntilTimeout).await
     }
 
     /// Follows a redirect to another socket only inside the container's folder, because action code is untrusted.

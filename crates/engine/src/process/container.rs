@@ -83,7 +83,8 @@ impl Container {
     pub(super) fn new(spec: &ContainerSpec, folder: Folder) -> Self {
         Self {
             id: spec.id.clone(),
-            client: Client::new(Address::Unix(folder.socket()), spec.concurrency as usize + 1, max_answer_bytes(spec)),
+            client: Client::new(Address::Unix(folder.socket()), spec.concurrency as usize + 1, max_answer_bytes(spec))
+                .with_stalls_of(spec.memory_use.clone()),
             folder,
             used: spec.memory_use.clone(),
             server: Server::of(spec),
@@ -132,8 +133,7 @@ impl Container {
     pub(super) async fn init(self: &Arc<Self>, body: Bytes, patience: Duration) -> Result<Reply, EngineError> {
         let began = Instant::now();
         let stalled_before = self.used.stalled();
-        let init = |longest| self.post("/init", body, longest, Connecting::UntilTimeout);
-        let reply = call::without_stalls(&self.used, patience, init).await?;
+        let reply = self.post("/init", body, patience, Connecting::UntilTimeout).await?;
         if let Some(server) = self.server.as_ref().filter(|_| reply.status == 200) {
             let container = self.clone();
             let processes =

@@ -104,7 +104,8 @@ impl Server {
         let address = tokio::select! {
             biased;
             reason = ended.wait() => return Err(EngineError::Died(reason.clone())),
-            address = self.used.timeout_without_stalls(patience, Box::pin(checks)) => address,
+            address = Box::pin(checks) => Some(address),
+            () = self.used.start_timeout(patience).expiry() => None,
         };
         let late = || EngineError::Refused(format!("the program was not ready within its --start-timeout: {obstacle}"));
         self.address.set(address.ok_or_else(late)?).ok();

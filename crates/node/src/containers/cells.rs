@@ -90,7 +90,7 @@ impl Containers {
     pub(super) fn cell(&self, number: u64) -> Arc<Cell> {
         let new = || {
             let log = self.logbook.container(self.id_of(number), Unmarked::Containers, 0);
-            Arc::new(Cell { log, memory_use: Arc::default(), is_up: SetOnce::new() })
+            Arc::new(Cell { log, memory_use: self.new_memory_use(), is_up: SetOnce::new() })
         };
         self.cells().entry(number).or_insert_with(new).clone()
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::Input;
-use embermesh_engine::{Engine, EngineError, Growth};
+use embermesh_engine::{Engine, EngineError, Growth, MemoryUse};
 use tokio::time::timeout;
 
 use super::Containers;
@@ -19,6 +19,10 @@ pub(crate) fn charges_use(config: &NodeConfig, engine: &dyn Engine) -> bool {
 }
 
 impl Containers {
+    pub(super) fn new_memory_use(&self) -> Arc<MemoryUse> {
+        Arc::new(MemoryUse::new(self.call_extension))
+    }
+
     pub(crate) fn spawn_allow(self: &Arc<Self>, container: u64, allowance_mb: u64) {
         let containers = self.clone();
         tokio::spawn(async move {
@@ -61,7 +65,7 @@ impl Containers {
 pub(crate) fn stall_note(stalled: Duration) -> String {
     match stalled.as_millis() {
         0 => String::new(),
-        ms => format!(" (it waited {ms} ms of that for the node's memory)"),
+        ms => format!(" (it had waited {ms} ms for the node's memory)"),
     }
 }
 

@@ -55,7 +55,7 @@ impl Leases {
         &self,
         accepted: &AcceptedCall,
         started: &Started,
-        longest: Duration,
+        run_timeout: Duration,
     ) -> RecoveredRun {
         let (owner, epoch) = (NodeId::new(&started.owner), Epoch(started.epoch));
         let client = tokio::select! {
@@ -63,7 +63,9 @@ impl Leases {
             () = self.context.lifecycle().stopped() => return RecoveredRun::Stopped,
         };
         let Some(client) = client else { return RecoveredRun::Unknown };
-        let longest = run_patience(&self.context, longest) + transfer_time(accepted.params.len());
+        let longest_us = self.context.driver().look(|core| core.longest_run_us(&owner, run_timeout.as_micros() as u64));
+        let longest =
+            run_patience(&self.context, Duration::from_micros(longest_us)) + transfer_time(accepted.params.len());
         let asking = async {
             let body = v1::Activation {
                 activation_id: accepted.id.0.to_be_bytes().to_vec(),

@@ -44,7 +44,8 @@ impl Services {
             end = known;
             sent
         };
-        let sent = slot.until_head(run_patience(&self.context, Duration::from_micros(send.timeout_us)), head).await;
+        let patience = run_patience(&self.context, Duration::from_micros(send.timeout_us));
+        let sent = slot.until_head(patience, sleep, head).await;
         slot.note(end);
         match end {
             RemoteEnd::Refused(RunRefusal::StaleRevision) => self.actions.spawn_exchange(send.to.clone()),

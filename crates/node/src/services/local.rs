@@ -51,15 +51,15 @@ impl Services {
             Ok(Some(response.map(|_| Rest::Tunnel(Tunnel::of(connection)))))
         };
         let stalled_before = local.memory_use.stalled();
-        let mut sent = slot.until_head(Duration::from_millis(local.entry.limits.timeout), head).await;
+        let expiry = |length| local.memory_use.call_timeout(length).expiry();
+        let mut sent = slot.until_head(Duration::from_millis(local.entry.limits.timeout), expiry, head).await;
         if let Err(Error::Timeout { stalled, .. }) = &mut sent {
             *stalled = local.memory_use.stalled() - stalled_before;
         }
         match sent {
             Ok(Some(_)) => local.timeouts().reset(),
             Err(Error::Failed(_)) if local.is_interrupted() => return Err(Error::NodeGone),
-            // A program that has mostly waited for memory does not hang.
-            Err(Error::Timeout { after, stalled }) if stalled < after / 2 && local.timeouts().add() => {
+            Err(Error::Timeout { .. }) if local.timeouts().add() => {
                 self.spawn_check(local.clone(), slot.hand_over());
             }
             _ => {}
@@ -73,7 +73,10 @@ impl Services {
         self.context.lifecycle().for_one_call(async move {
             let fails = async {
                 let Some(engine) = containers.engine().services() else { return false };
+                let stalled_before = local.memory_use.stalled();
                 let why = match timeout(CHECK_PATIENCE, engine.check_ready(&local.id)).await {
+                    // A frozen program could not answer.
+                    _ if local.memory_use.stalled() > stalled_before => return false,
                     Ok(Err(EngineError::Refused(why))) => why,
                     Ok(_) => return false,
                     Err(_) => format!("no answer within {CHECK_PATIENCE:?}"),

@@ -125,16 +125,23 @@ impl Slot {
         }
     }
 
-    /// Waits for the response's head, for `timeout` after the latest piece of the request.
-    pub(super) async fn until_head(&mut self, timeout: Duration, head: impl Future<Output = Sent>) -> Sent {
-        let (mut head, mut deadline, moved) = (pin!(head), pin!(sleep_until(self.began + timeout)), self.moved());
+    /// Waits for the response's head. `expiry` begins its `timeout`, and again at each piece of the request.
+    pub(super) async fn until_head<F: Future<Output = ()>>(
+        &mut self,
+        timeout: Duration,
+        expiry: impl Fn(Duration) -> F,
+        head: impl Future<Output = Sent>,
+    ) -> Sent {
+        let mut head = pin!(head);
+        let mut deadline = pin!(expiry(timeout));
+        let moved = self.moved();
         let response = loop {
             tokio::select! {
                 biased;
                 sent = &mut head => break sent?,
                 why = self.cut() => return Err(Error::Failed(why)),
                 () = moved.notified() => {
-                    deadline.as_mut().reset(Instant::now() + timeout);
+                    deadline.set(expiry(timeout));
                     if self.age() >= self.context.config().protocol.ttl {
                         self.report_stream();
                     }

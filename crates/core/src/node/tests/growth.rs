@@ -137,3 +137,28 @@ fn a_stalled_call_evicts_at_once_if_the_end_of_other_runs_would_free_only_headro
     assert!(grows_to_limit(&mut pool, 3));
     assert_eq!(pool.states_of(&idle), []);
 }
+
+#[test]
+fn a_container_is_adopted_although_the_engine_has_measured_it_meanwhile() {
+    let mut pool = by_use(1024);
+    pool.step(Input::ContainerFound { found: 7, spec: spec(1), paused_mb: None, swap_mb: 0 });
+    pool.step(Input::MemoryHeld { container: 1, held_mb: 30 });
+    pool.step(Input::ContainerAdopted { container: 1, paused: false });
+    assert_eq!(pool.states_of(&spec(1)), [Warm]);
+    pool.step(Input::MemoryHeld { container: 1, held_mb: 30 });
+    assert_eq!(pool.rig.node.memory_used_mb(), 42);
+}
+
+#[test]
+fn an_origin_waits_for_the_stalls_that_the_owner_may_add_to_a_timeout() {
+    for (charges_use, extension_us) in [(true, 30 * SECOND), (false, 0)] {
+        let owner = Rig::with(Config { charges_use, ..Config::default() });
+        let profile = Arc::new(owner.node.profile().clone());
+        let mut rig = Rig::without_memory();
+        rig.peer("n2");
+        rig.step(Input::PeerProfile { peer: NodeId::new("n2"), epoch: Epoch(1), profile });
+        rig.advert("n2", &spec(1), FREE);
+        let timeout_us = reserved(&rig.invoke(1, &spec(1))).unwrap().timeout_us;
+        assert_eq!(timeout_us, spec(1).timeout_us + extension_us);
+    }
+}

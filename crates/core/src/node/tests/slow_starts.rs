@@ -91,6 +91,7 @@ fn a_start_ahead_goes_to_a_preferred_peer_before_one_in_the_own_zone() {
             dedication: None,
             starts_ahead: true,
             takes_offers: true,
+            call_extension_us: 0,
         };
         rig.peer(peer);
         rig.step(Input::PeerProfile { peer: NodeId::new(peer), epoch: Epoch(1), profile: Arc::new(profile) });

@@ -134,7 +134,7 @@ impl Container {
         };
         // A third-party server may close an idle connection at any time and break a run, so don't pool connections.
         let idle = if self.custom_image { 0 } else { self.concurrency + 1 };
-        let client = Client::new(address, idle, self.max_answer_bytes);
+        let client = Client::new(address, idle, self.max_answer_bytes).with_stalls_of(self.account.used.clone());
         let epoch = self.id.parse::<ContainerId>().ok().filter(|_| !self.custom_image).map(|id| id.epoch.0);
         self.client.get_or_init(|| match epoch {
             Some(epoch) => client.of_epoch(epoch),

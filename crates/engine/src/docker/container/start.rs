@@ -1,6 +1,5 @@
 //! Starts a container, and cleans up after a failed start.
 
-use std::future::pending;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -209,7 +208,7 @@ async fn ready(engine: &Shared, container: &Container) -> Result<(), EngineError
         reason = container.ended.wait() => {
             Err(EngineError::Refused(format!("the container ended while it started: {reason}")))
         }
-        _ = container.account.used.timeout_without_stalls(limit, pending::<()>()) => {
+        () = container.account.used.start_timeout(limit).expiry() => {
             let at = if container.custom_image { format!("port {PORT}") } else { "its socket".to_owned() };
             let said = container.last_lines.error_suffix();
             Err(EngineError::Refused(format!(
