@@ -9,7 +9,7 @@
 
 use std::cmp::Reverse;
 
-use super::views::{HostRank, Usage, overdue_after};
+use super::views::{HostRank, Usage, Victim, overdue_after};
 use super::{Action, Node, Timer};
 use crate::aside::Aside;
 use crate::container::Container;
@@ -204,7 +204,7 @@ impl Node {
     fn victims_of(&self, resumed: u64, mut short_mb: u64) -> Vec<u64> {
         let memory = self.memory();
         let mut victims = Vec::new();
-        for (number, container) in memory.by_worth(short_mb) {
+        for Victim { number, container, .. } in memory.by_worth(short_mb) {
             if short_mb == 0 {
                 break;
             }

@@ -138,6 +138,7 @@ impl Node {
             .memory()
             .by_worth(needed_mb)
             .into_iter()
+            .map(|victim| (victim.number, victim.container))
             .chain(awake)
             .filter(|(_, c)| self.memory().usage(c) == Usage::Paused && self.memory().may_take(c, cause));
         // A container that a claim waits to resume goes last, and not at all if room is being made for that claim.

@@ -81,7 +81,9 @@ impl Node {
                 && self.memory().may_take(c, Cause::Memory)
                 && !self.memory().is_kept_warm(*number)
         };
-        if let Some((number, _)) = self.memory().by_worth(short_mb).into_iter().find(is_free) {
+        if let Some((number, _)) =
+            self.memory().by_worth(short_mb).into_iter().map(|it| (it.number, it.container)).find(is_free)
+        {
             self.put_to_sleep(number, Cause::Memory, &[]);
         }
     }

@@ -48,6 +48,8 @@ pub(super) enum Step {
 pub(super) struct Script {
     pub(super) functions: Vec<Function>,
     pub(super) steps: Vec<(Micros, Step)>,
+    /// The functions from this one on belong to a second namespace.
+    pub(super) second_team: Option<usize>,
 }
 
 impl Function {

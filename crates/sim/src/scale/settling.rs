@@ -93,6 +93,8 @@ impl Case {
         let judged_from_s = (2 * UPSET_AT + UPSET_US + 3 * starts_us) / SECOND;
         let mut case = Self { upset, nodes: nodes as usize, memory_mb, judged_from_s, script };
         case.add_load(&mut random);
+        // Half of the cases of each upset have two namespaces. The other load is then the second one's.
+        case.script.second_team = (seed % 8 >= 4).then_some(case.script.functions.len() / 2);
         case
     }
 

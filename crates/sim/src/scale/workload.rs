@@ -89,7 +89,8 @@ impl Workload {
         let action = |rank: usize| {
             let shape = Shape::draw(rank, count, &mut random);
             if let Some(function) = script.functions.get(rank) {
-                let (spec, start_us) = (spec("guest", rank, 1, function.limit_mb()), Some(function.start_us));
+                let namespace = if script.second_team.is_some_and(|first| rank >= first) { "team" } else { "guest" };
+                let (spec, start_us) = (spec(namespace, rank, 1, function.limit_mb()), Some(function.start_us));
                 return Action { spec, paused_mb: function.held_mb, start_us, per_s: 0.0, shape };
             }
             let colour = ["red", "green", "blue"][rank % 3];

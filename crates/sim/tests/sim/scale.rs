@@ -188,11 +188,12 @@ fn a_load_that_fits_settles_after_any_upset_whether_use_or_limits_are_charged() 
 }
 
 #[test]
-fn a_load_that_does_not_fit_is_still_served() {
+fn a_load_that_does_not_fit_is_served_with_a_start_for_at_most_every_fifth_call() {
     for seed in 0..3 {
         for charges_use in [true, false] {
             let outcome = Outcome::of(seed, 150, charges_use);
-            assert!(outcome.served * 100 >= outcome.calls * 99, "seed {seed}, charges use: {charges_use}: {outcome:?}");
+            let levels_off = outcome.served * 100 >= outcome.calls * 99 && outcome.started * 5 <= outcome.calls as u64;
+            assert!(levels_off, "seed {seed}, charges use: {charges_use}: {outcome:?}");
         }
     }
 }

@@ -95,3 +95,15 @@ fn a_full_pool_evicts_what_saves_least_waiting_for_each_mb() {
 fn a_slow_import_buys_no_more_than_its_namespaces_share() {
     assert_eq!(evicted("greedy"), [true, false]);
 }
+
+#[test]
+fn a_container_in_use_outlasts_another_namespaces_unused_one_beyond_its_share_too() {
+    let mut rig = Rig::with(Config { memory_mb: 360, ..Config::default() });
+    let unused = rig.warm(&named("ns", "unused", 1));
+    rig.pause_idle(unused, 30);
+    rig.pass(60 * SECOND);
+    let in_use = rig.warm_slowly(&named("team", "slow", 1));
+    rig.pause_idle(in_use, 90);
+    rig.invoke(1, &named("ns", "next", 1));
+    assert_eq!([rig.state(in_use), rig.state(unused)], [Some(Lifecycle::Paused), Some(Lifecycle::Removing)]);
+}

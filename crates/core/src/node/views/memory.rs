@@ -10,6 +10,7 @@ use self::needs::GrowthReserve;
 pub(in crate::node) use self::needs::Need;
 pub(in crate::node) use self::swap::LEAST_SLEEPER_MB;
 pub(in crate::node) use self::turns::Holdings;
+pub(in crate::node) use self::victims::Victim;
 use super::Costs;
 use crate::config::Config;
 use crate::container::{Cause, Container, Lifecycle};

@@ -18,13 +18,26 @@ struct PausedMemory<'n> {
     weight: u64,
 }
 
+/// A paused container that could be evicted.
+pub(in crate::node) struct Victim<'n> {
+    pub(in crate::node) number: u64,
+    pub(in crate::node) container: &'n Container,
+    /// Beyond its namespace's share, a container is in use only for as long as one that starts at once.
+    is_in_use: bool,
+}
+
 impl<'n> Memory<'n> {
-    /// The paused containers, the least valuable first, and those in use last. A slow start counts only within its namespace's share of what
-    /// stays once `needed_mb` are gone, so that no team buys the node with slow imports.
-    pub(in crate::node) fn by_worth(&self, needed_mb: u64) -> Vec<(u64, &'n Container)> {
+    /// The paused containers, the least valuable first, and those in use last. A slow start counts only within its
+    /// namespace's share of what stays once `needed_mb` are gone, so that no team buys the node with slow imports.
+    pub(in crate::node) fn by_worth(&self, needed_mb: u64) -> Vec<Victim<'n>> {
         let mut shares_mb = self.paused_shares_mb(needed_mb);
         if shares_mb.len() < 2 && self.cfg.swap_mb == 0 {
-            return self.in_use_last().collect();
+            let victim = |(number, container): (u64, &'n Container)| Victim {
+                number,
+                container,
+                is_in_use: container.is_in_use(self.now),
+            };
+            return self.in_use_last().map(victim).collect();
         }
         let is_shared = shares_mb.len() > 1;
         let mut beyond_share = |(number, container): (u64, &Container)| {
@@ -38,23 +51,31 @@ impl<'n> Memory<'n> {
             if !is_beyond {
                 return None;
             }
-            let view = self.keep_view(number)?;
-            Some(self.keep.value(&KeepView { start_us: 0, ..view }))
+            let view = KeepView { start_us: 0, ..self.keep_view(number)? };
+            let is_recent = self.now.since(container.idle_since) < self.keep.in_use_us(&view);
+            Some((container.is_in_use(self.now) && is_recent, Some(self.keep.value(&view))))
         };
         let mut worth = |(number, container): (u64, &Container)| {
-            let lesser = beyond_share((number, container)).or(self.worth_awake(number));
-            (lesser.is_none() && container.is_in_use(self.now), lesser.or(container.value))
+            beyond_share((number, container))
+                .or_else(|| self.worth_awake(number).map(|value| (false, Some(value))))
+                .unwrap_or((container.is_in_use(self.now), container.value))
         };
         let mut all = Vec::from_iter(self.pool.paused().rev().map(|paused| (worth(paused), paused)));
         all.sort_by_key(|(worth, (number, _))| (*worth, *number));
-        all.into_iter().map(|(_, paused)| paused).collect()
+        all.into_iter().map(|((is_in_use, _), (number, container))| Victim { number, container, is_in_use }).collect()
     }
 
     /// How long the containers in use take to start again, if so much memory is freed by evictions.
     pub(super) fn restarts_us(&self, mut short_mb: u64) -> Micros {
+        if self.has_unused(short_mb) {
+            return 0;
+        }
         let mut restarts_us = 0;
-        for (_, container) in self.in_use_last().filter(|(_, c)| self.usage(c) == Usage::Paused) {
-            if container.is_in_use(self.now) {
+        for Victim { container, is_in_use, .. } in self.by_worth(short_mb) {
+            if self.usage(container) != Usage::Paused {
+                continue;
+            }
+            if is_in_use {
                 restarts_us += self.actions.get(&container.action).map_or(0, |action| self.costs.start_us(action));
             }
             short_mb = short_mb.saturating_sub(container.charge_mb);
@@ -63,6 +84,15 @@ impl<'n> Memory<'n> {
             }
         }
         restarts_us
+    }
+
+    /// Whether paused containers that are not in use hold so much. It spares most claims the sorting.
+    fn has_unused(&self, mut wanted_mb: u64) -> bool {
+        let mut unused = self.pool.paused().filter(|(_, c)| !c.is_in_use(self.now) && self.usage(c) == Usage::Paused);
+        unused.any(|(_, container)| {
+            wanted_mb = wanted_mb.saturating_sub(container.charge_mb);
+            wanted_mb == 0
+        })
     }
 
     /// Whether no other container of that size could run beside the claim's, unless one that is in use were evicted.
