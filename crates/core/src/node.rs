@@ -74,6 +74,7 @@ mod owner;
 mod peers;
 mod permits;
 mod placing;
+mod planning;
 mod prices;
 mod reclaim;
 mod requests;

@@ -1,32 +1,15 @@
 //! Claims: an action's request for one more running container, or a stalled container's request to grow. The former is met
 //! by resuming a paused container, or else by starting one. Only so many starts and wakes go on at once.
 //!
-//! Claims are served in the order of `ClaimRank`, and `views::memory` gives each its outlook. Memory that is on its way
-//! to a claim is reserved for it, and a claim that has no prospect holds up no other.
+//! Claims are served in the order of `ClaimRank`, and `planning` finds the next that can be met.
 
-use std::collections::BTreeMap;
-
-use super::reclaim::Plan;
+use super::planning::Next;
 use super::{Action, Node, Timer};
 use crate::container::{Container, Lifecycle};
 use crate::history::Fact;
 use crate::ids::ActionId;
 use crate::parts::claims::{Claim, Outlook};
 use crate::time::Time;
-
-/// A start is put off for a peer's container for at most this many times its own length.
-const STARTS_DEFERRED: u64 = 2;
-/// It is put off for at most this much of `max_memory_wait`, which leaves the time to make room.
-const DEFERRED_PERCENT: u64 = 80;
-
-enum Next {
-    /// The claim at this place can be met now, with this paused container or a new one.
-    Meet {
-        at: usize,
-        paused: Option<u64>,
-    },
-    Wait(Plan),
-}
 
 impl Node {
     /// Makes a claim, or asks for its permit. Returns false if an earlier one is held back.
@@ -84,97 +67,6 @@ impl Node {
         if self.claims.queued().is_empty() {
             self.make_room_ahead();
         }
-    }
-
-    /// Gives each claim its outlook. Stops at the first that can be met now.
-    fn plan(&mut self) -> Next {
-        let survey = self.memory().survey();
-        let holdings = self.memory().holdings();
-        let starts_yield = self.claims.starts_yield(self.now);
-        let has_copy = |action: &Action| action.current(&self.pool).any(|(_, container)| container.state().is_copy());
-        self.claims.sort(|claim| {
-            holdings.place_of(claim, starts_yield && !self.actions.get(&claim.action).is_some_and(has_copy))
-        });
-        let mut starts = self.cfg().parallel_starts.saturating_sub(self.pool.starting());
-        let mut wakes = self.memory().free_wakes();
-        let mut plan = Plan::default();
-        let mut earlier = BTreeMap::new();
-        let mut pinned_mb = 0;
-        // What the claims so far will be charged, and the most that one of their containers may then grow.
-        let mut charged_mb = 0;
-        let mut gap_mb = 0;
-        // What the claims so far will get from runs that end. Later claims need not leave it free.
-        let mut from_runs_mb = 0;
-        for at in 0..self.claims.queued().len() {
-            let claim = &self.claims.queued()[at];
-            let nth = earlier.entry(claim.action.clone()).or_insert(0);
-            let need = self.memory().need_of(claim, *nth, &survey);
-            *nth += usize::from(claim.grows.is_none());
-            let is_start = claim.grows.is_none() && need.paused.is_none();
-            if is_start && self.may_defer_to_peer(claim) && self.memory().is_crowded_by(&need, &survey) {
-                self.claims.expect(at, Outlook::Unknown, need.charge_mb);
-                continue;
-            }
-            let is_wake = need.paused.is_some_and(|number| self.pool[number].is_asleep());
-            let may_begin = if is_start { starts > 0 && self.may_start(&claim.action) } else { !is_wake || wakes > 0 };
-            let total_with = |reserve_mb: u64| charged_mb + need.free_mb(reserve_mb.max(gap_mb));
-            let kind = if is_start { self.actions.get(&claim.action).and_then(|a| a.spec.cell_kind()) } else { None };
-            if may_begin && total_with(need.reserve.now_mb) - from_runs_mb <= self.memory().vacant_mb(kind) {
-                return Next::Meet { at, paused: need.paused };
-            }
-            // An idle container that never pauses keeps its reserve, unless it has to be evicted itself.
-            let most_mb = survey.unused_mb.saturating_sub(pinned_mb + need.held_mb);
-            let total_mb = most_mb.clamp(total_with(need.reserve.unused_mb), total_with(need.reserve.ready_mb));
-            let outlook_of =
-                |needed_mb| self.memory().outlook(claim, needed_mb, pinned_mb + need.held_mb, &survey, &holdings);
-            let mut outlook = outlook_of(total_mb - from_runs_mb);
-            if !outlook.is_coming() && from_runs_mb > 0 && total_mb + pinned_mb + need.held_mb > survey.unused_mb {
-                outlook = outlook_of(total_mb);
-            }
-            if may_begin && outlook != Outlook::Unknown {
-                starts -= usize::from(is_start);
-                wakes -= usize::from(is_wake);
-                plan.pause_for_mb = total_with(need.reserve.now_mb);
-                let remove_for_mb = total_with(need.reserve.ready_mb) - from_runs_mb;
-                charged_mb += need.charge_mb - need.held_mb;
-                gap_mb = gap_mb.max(need.gap_mb);
-                pinned_mb += need.held_mb;
-                plan.first.get_or_insert(at);
-                if outlook.is_coming() {
-                    plan.remove_for_mb = remove_for_mb;
-                    plan.pinned.extend(need.paused.or(self.cells.of(kind).find(|cell| !plan.pinned.contains(cell))));
-                } else if let Some(short_mb @ 1..) = (total_mb + pinned_mb).checked_sub(survey.unused_mb)
-                    && let Some((_, freed_mb)) = self.memory().runs_free(claim, short_mb, &holdings)
-                {
-                    from_runs_mb = freed_mb.min(charged_mb);
-                }
-            } else if outlook == Outlook::Unknown && (starts_yield || self.memory().awaits_start(claim, &holdings)) {
-                // It is far back in a queue that moves. No memory is kept for it yet.
-                let alone = self.memory().outlook(
-                    claim,
-                    need.free_mb(need.reserve.unused_mb),
-                    need.held_mb,
-                    &survey,
-                    &holdings,
-                );
-                outlook = alone.wait_us().map_or(outlook, Outlook::AfterRuns);
-            }
-            self.claims.expect(at, outlook, need.charge_mb);
-        }
-        Next::Wait(plan)
-    }
-
-    /// Whether a start that would crowd this node is put off, because a peer's container will do for its calls. That
-    /// container may wait behind a start itself. If each such wait caused another start, the mesh would never settle.
-    fn may_defer_to_peer(&self, claim: &Claim) -> bool {
-        let Some(action) = self.actions.get(&claim.action) else { return false };
-        let start_us = self.costs().start_us(action);
-        let calls = self.actions.calls_waiting(&claim.action) as u64;
-        self.now.since(claim.counts_from)
-            < (STARTS_DEFERRED * start_us).min(self.cfg().max_memory_wait_us * DEFERRED_PERCENT / 100)
-            && calls > 0
-            && (calls + 1) * self.costs().run_us(action) < start_us
-            && self.owners(action).next().is_some()
     }
 
     fn meet(&mut self, at: usize, paused: Option<u64>) {

@@ -74,6 +74,16 @@ impl Node {
         true
     }
 
+    /// A peer has got the action's first container, while the start of one here still waits for its turn or for memory.
+    /// The ladder chooses again, unless others count on that start, or the backlog needs both.
+    pub(super) fn drop_first_start(&mut self, name: &ActionId) {
+        let Some(action) = self.actions.get(name).filter(|action| action.claims.count() > 0) else { return };
+        let is_promised = !action.waiting.is_empty() || action.lacks_warmth(&self.pool, self.now);
+        if action.containers.is_empty() && !is_promised && self.peer_will_do(action) {
+            self.drop_claims_of(name);
+        }
+    }
+
     pub(super) fn on_notice(&mut self, notice: Notice) {
         let to = notice.from.clone();
         let hash = notice.hash;

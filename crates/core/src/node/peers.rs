@@ -127,6 +127,7 @@ impl Node {
         if on(Mutation::RevivedByGossip) {
             self.revive(hash);
         }
+        let is_first = self.peers.owners(hash).next().is_none();
         let replaced = self.peers.on_advert(&name, epoch, slot, hash, advert, &self.env.cfg);
         let Some(Replaced { gone, had_copy }) = replaced else { return };
         if let Some(gone) = gone {
@@ -150,6 +151,9 @@ impl Node {
             self.end_backoff(&action, &name);
         }
         if has_backlog {
+            if is_first {
+                self.drop_first_start(&action);
+            }
             self.touch(&action);
         }
     }

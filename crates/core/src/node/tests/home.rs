@@ -193,3 +193,23 @@ fn whoever_is_told_that_nothing_comes_starts_at_once() {
     let out = rig.step(denied(&waiting.request, Denial::NoCapacity));
     assert_eq!((reserved(&out), starts(&out)), (None, 1));
 }
+
+/// Whether a first start that waits for its turn still begins, after a peer has advertised a start of its own.
+fn starts_beside_the_peers(is_awaited: bool) -> bool {
+    let config = Config { parallel_starts: 1, ..Config::default() };
+    let (mut rig, _, ahead) = Rig::with(config).with_start(named("ns", "ahead", 1));
+    rig.invoke(2, &spec(1));
+    rig.peer("n2");
+    if is_awaited {
+        rig.reserve_out("n3", &spec(1), Ask { start: true, wait_us: SECOND, ..ASK });
+    }
+    let out = rig.advert("n2", &spec(1), Advert { starting: 1, ..Advert::default() });
+    assert!(is_awaited || reserved(&out).is_some());
+    rig.comes_up(ahead);
+    rig.state(ahead + 1).is_some()
+}
+
+#[test]
+fn a_first_start_that_waits_gives_way_to_a_peers_unless_another_node_awaits_it() {
+    assert_eq!([false, true].map(starts_beside_the_peers), [false, true]);
+}
