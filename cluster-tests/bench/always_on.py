@@ -21,7 +21,7 @@ from random import Random
 from typing import NamedTuple
 
 from agent import PATIENCE_S
-from held_memory import peak_mb
+from held_memory import peak_of
 from hosting import AlwaysOn, App, Hosting, Mesh, deployed
 from slow_starts import stopping
 from tables import print_table
@@ -33,6 +33,7 @@ SMALL_MB = 30
 NEAR_LIMIT_MB = 230
 FITTING_APPS = [App(f"app{nth}", SMALL_MB, start_s=2) for nth in range(30)]
 SLOW_S = 0.25
+JOINS = {"in time": 0, "too late": 1 / 3}
 WAITS = ["calls", "failed", "met a start", "otherwise slow", "p99 in ms", "waiting in s", "starts"]
 
 
@@ -108,16 +109,22 @@ def growth(bench: Bench) -> None:
         for label, load in loads.items():
             mesh.forget_starts()
             playing = threads.submit(play, mesh, load)
-            peak = peak_mb(mesh.nodes[0].data, playing.done)
+            peak = peak_of(mesh.nodes[0].data, playing.done)
             outcomes = playing.result()
             took = f"{max(outcome.took_s for outcome in outcomes):.1f}"
-            held = f"{peak:,}" if peak else "unknown"
-            rows.append([label, str(len(load)), failures(outcomes), str(mesh.starts().total()), took, held])
-    print_table(["`growth`", "calls", "failed", "starts", "s until all ended", f"peak in MiB, of {NODE_MIB:,}"], rows)
+            held = [f"{mb:,}" for mb in peak] if peak else ["unknown"] * 2
+            rows.append([label, str(len(load)), failures(outcomes), str(mesh.starts().total()), took, *held])
+    peaks = [f"peak in MiB, of {NODE_MIB:,}", "with their networks"]
+    print_table(["`growth`", "calls", "failed", "starts", "s until all ended", *peaks], rows)
 
 
 def join(bench: Bench) -> None:
-    """The apps outgrow the first two nodes after half of the time. The third node joins after a third of it."""
+    """The apps soon outgrow the first two nodes. The third joins as they begin to grow, or after some evictions."""
+    rows = [[f"{label}: {name}", *cells] for label, share in JOINS.items() for name, *cells in join_after(bench, share)]
+    print_table(["`join`", *WAITS], rows)
+
+
+def join_after(bench: Bench, share_of_time: float) -> list[list[str]]:
     seconds = 4 * bench.seconds
     first_mb = 60
     last_mb = 200
@@ -128,13 +135,12 @@ def join(bench: Bench) -> None:
     hostings = [*meshes, AlwaysOn(bench.folder, apps)]
     with warm(*hostings), ThreadPoolExecutor(len(hostings)) as threads:
         played = {hosting: threads.submit(play, hosting, calls) for hosting in hostings}
-        time.sleep(seconds / 3)
+        time.sleep(seconds * share_of_time)
         for mesh in meshes:
             mesh.add_node(4096)
         for mesh in meshes:
             mesh.await_members()
-        rows = [[hosting.label, *waits(hosting, outcomes.result())] for hosting, outcomes in played.items()]
-    print_table(["`join`", *WAITS], rows)
+        return [[hosting.label, *waits(hosting, outcomes.result())] for hosting, outcomes in played.items()]
 
 
 @contextmanager

@@ -4,11 +4,17 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 SAMPLE_S = 0.005
 
 
-def peak_mb(data: Path, is_over: Callable[[], bool]) -> int | None:
+class Peak(NamedTuple):
+    containers_mb: int
+    with_networks_mb: int
+
+
+def peak_of(data: Path, is_over: Callable[[], bool]) -> Peak | None:
     """Watches the agent with this data folder. Returns None if its containers have no cgroups of v1."""
     _, found, rest = Path("/proc/self/cgroup").read_text().partition(":memory:")
     if not found:
@@ -17,13 +23,16 @@ def peak_mb(data: Path, is_over: Callable[[], bool]) -> int | None:
     # The names are those of crates/engine/src/process/cgroups.rs.
     identity = (data / "containers").stat()
     pattern = f"embermesh-{identity.st_dev:x}-{identity.st_ino:x}-*"
-    peak = 0
+    containers = 0
+    with_networks = 0
     while not is_over():
         first = {cgroup: held_bytes(cgroup) for cgroup in parent.glob(pattern)}
         # In a single pass, memory that one container frees and another takes could count twice.
-        peak = max(peak, sum(min(held, held_bytes(cgroup)) for cgroup, held in first.items()))
+        held = {cgroup.name: min(before, held_bytes(cgroup)) for cgroup, before in first.items()}
+        containers = max(containers, sum(held[name] for name in held if not name.endswith("-network")))
+        with_networks = max(with_networks, sum(held.values()))
         time.sleep(SAMPLE_S)
-    return peak >> 20 if peak else None
+    return Peak(containers >> 20, with_networks >> 20) if containers else None
 
 
 def held_bytes(cgroup: Path) -> int:
