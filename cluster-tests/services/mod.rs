@@ -10,6 +10,7 @@ mod requests;
 mod schedules;
 mod sleep;
 mod streams;
+mod visitors;
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};

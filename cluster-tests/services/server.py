@@ -9,7 +9,7 @@
 /moved                   a redirect with cookies and hop-by-hop headers
 /held                    answers once /release has been requested
 /take?mb=N               takes that much memory for good
-any other path           JSON about the request and this process, after ?sleep=S
+any other path           JSON about the request and this process, after ?sleep=S or ?alone=S, with ?header=LINE
 """
 
 import itertools
@@ -19,6 +19,7 @@ import time
 import uuid
 from collections.abc import Iterable, Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from threading import Lock
 from urllib.parse import parse_qsl
 
 PIECE = 65536
@@ -26,6 +27,7 @@ INSTANCE = uuid.uuid4().hex
 seen: list[str] = []
 hung_up: list[str] = []
 taken: list[bytes] = []
+one_worker = Lock()
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -75,9 +77,11 @@ class Handler(BaseHTTPRequestHandler):
             self.describe()
         else:
             time.sleep(float(query.get("sleep", 0)))
-            self.describe()
+            with one_worker:
+                time.sleep(float(query.get("alone", 0)))
+            self.describe(*query.get("header", "").splitlines())
 
-    def describe(self) -> None:
+    def describe(self, *headers: str) -> None:
         about = {
             "line": self.requestline,
             "headers": {name.lower(): value for name, value in self.headers.items()},
@@ -88,7 +92,7 @@ class Handler(BaseHTTPRequestHandler):
             "hung_up": hung_up[-100:],
         }
         text = json.dumps(about).encode()
-        self.head(200, "Content-Type: application/json", f"Content-Length: {len(text)}")
+        self.head(200, "Content-Type: application/json", f"Content-Length: {len(text)}", *headers)
         self.wfile.write(text)
 
     def body(self) -> Iterator[bytes]:

@@ -47,7 +47,14 @@ fn story() -> Vec<String> {
     let mut mesh = Mesh { now: Time(0), nodes, queue: VecDeque::new(), spec: spec.clone(), story: Vec::new() };
     let call = |id| {
         let activation = ActivationId(id);
-        Input::InvokeRequested { activation, spec: spec.clone(), body_bytes: 2, attempt: 0, journaled: false }
+        Input::InvokeRequested {
+            activation,
+            spec: spec.clone(),
+            body_bytes: 2,
+            attempt: 0,
+            journaled: false,
+            container: None,
+        }
     };
 
     mesh.send(&owner, Input::PeerUp { peer: holder.clone(), epoch: EPOCH });

@@ -37,6 +37,8 @@ pub use sleep::{Sleep, Stage};
 
 /// An engine call that takes longer is stuck.
 pub(crate) const STUCK_CALL_US: Micros = 10 * SECOND;
+/// A container is taken to have sessions for so long after its last visitor. That is Tomcat's default, and more than PHP's.
+pub(crate) const SESSION_US: Micros = 1_800 * SECOND;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Container {
@@ -83,6 +85,8 @@ pub struct Container {
     pub(crate) loss_us: Aside<Micros>,
     /// While it is paused: until when it counts as in use.
     pub(crate) in_use_until: Aside<Time>,
+    /// When it last began a session, or had a visitor.
+    pub(crate) visited_at: Aside<Option<Time>>,
     /// Set by a start or a resume, taken by the first run after it.
     pub fresh: Option<Served>,
     /// When the armed idle timer fires. Prevents duplicate timers.
@@ -212,6 +216,7 @@ impl Container {
             vetoed_by: Aside::default(),
             loss_us: Aside::default(),
             in_use_until: Aside::default(),
+            visited_at: Aside::default(),
             fresh: None,
             idle_timer: None,
             stays: false,
@@ -266,6 +271,15 @@ impl Container {
 
     pub fn takes_work(&self) -> bool {
         self.state == Lifecycle::Warm && !self.gives_way()
+    }
+
+    /// An open round that has the last word allows no new lease.
+    pub(crate) fn may_lend(&self) -> bool {
+        !self.intent.as_ref().is_some_and(|intent| intent.last_word)
+    }
+
+    pub(crate) fn has_sessions(&self, now: Time) -> bool {
+        self.visited_at.0.is_some_and(|at| now.since(at) < SESSION_US)
     }
 
     /// Whether it only finishes its runs, and is then paused or removed for another action.

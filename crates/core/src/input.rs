@@ -29,6 +29,8 @@ pub enum Input {
         attempt: u32,
         /// The body is journaled: it is kept until `BodyDropped`, not only while queued.
         journaled: bool,
+        /// The container that has the caller's session. The request waits for it as long as it exists.
+        container: Option<ContainerId>,
     },
     /// The journal holds the body of an activation that this node accepted earlier. If the activation is not in
     /// progress, the driver will submit it, unless `BodyDropped` comes first.
@@ -396,6 +398,10 @@ pub enum Input {
         container: u64,
         run: RunId,
         end: RunEnd,
+    },
+    /// A response of the container has set a cookie or a session id.
+    SessionBegan {
+        container: u64,
     },
     /// The run is a stream from now on, or its stream has carried bytes. It ends like any run.
     Streamed(StreamId),

@@ -24,6 +24,8 @@ pub struct Reserve {
     pub start: bool,
     /// The calls for which the holder counts on this owner within one start. An older holder says 0.
     pub demand: u32,
+    /// The number of the only container that will do, for its visitors. An owner before 0.5 grants any.
+    pub container: Option<u64>,
     /// The activation whose body travels with the request, to run as soon as the lease is granted.
     pub run: Option<Attempt>,
 }

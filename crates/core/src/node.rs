@@ -9,6 +9,7 @@
 //! | `acquire`, `choice` | the ladder: what each way to the next slot costs, and which is taken |
 //! | `reserve` | which peer to ask for a slot, and backoff after a denial |
 //! | `waiting` | the line of peers that wait here for a slot |
+//! | `visitors` | requests for the container that has their session |
 //! | `holder` | leases held at peers, answers to our requests |
 //! | `requests` | how requests to peers are opened and closed |
 //! | `owner` | Reserve, Run and Release of peers on own containers |
@@ -88,6 +89,7 @@ mod trials;
 mod turns;
 mod vetoes;
 mod views;
+mod visitors;
 mod waiting;
 
 #[cfg(test)]
@@ -424,8 +426,8 @@ impl Node {
         }
         match input {
             Input::Tick => {}
-            Input::InvokeRequested { activation, spec, body_bytes, attempt, journaled } => {
-                self.handle_invoke(activation, spec, body_bytes, attempt, journaled);
+            Input::InvokeRequested { activation, spec, body_bytes, attempt, journaled, container } => {
+                self.handle_invoke(activation, spec, body_bytes, attempt, journaled, container);
             }
             Input::BodyKept { activation, action, bytes } => self.handle_body_kept(activation, action, bytes),
             Input::BodyDropped { activation } => self.drop_body(activation),
@@ -516,6 +518,7 @@ impl Node {
             Input::ContainerAdopted { container, paused } => self.handle_adopted(container, paused),
             Input::ContainerDied { container } => self.handle_died(container),
             Input::RunFinished { container, run, end } => self.handle_run_finished(container, run, end),
+            Input::SessionBegan { container } => self.note_visit(container),
             Input::Streamed(stream) => self.handle_streamed(stream),
         }
     }

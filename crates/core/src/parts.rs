@@ -19,6 +19,7 @@ pub(crate) mod start_notices;
 pub(crate) mod streams;
 pub(crate) mod swap;
 pub(crate) mod trial_deadlines;
+pub(crate) mod waiters;
 pub(crate) mod warming;
 
 use crate::ids::ActionId;

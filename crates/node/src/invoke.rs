@@ -299,6 +299,7 @@ impl Invoker {
             body_bytes: activation.call.params.len() as u64,
             attempt: activation.durability.attempt(),
             journaled,
+            container: None,
         };
         self.context.driver().step_for(input, activation.id)
     }

@@ -379,6 +379,10 @@ impl Peers {
         live.filter_map(|(id, p)| p.exchange.due(own, now).then(|| (id.clone(), p.epoch))).collect()
     }
 
+    pub(crate) fn find_map<T>(&self, find: impl Fn(&NodeId, &Peer) -> Option<T>) -> Option<T> {
+        self.lock().iter().find_map(|(id, peer)| find(id, peer))
+    }
+
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Peer>> {
         self.table.lock()
     }

@@ -17,7 +17,9 @@ mod queue;
 mod relay;
 mod seats;
 mod slot;
+mod sticky;
 pub(crate) mod tick;
+mod token;
 mod upload;
 mod wire;
 
@@ -36,6 +38,7 @@ use self::pump::{Sink, Tunnel, pump};
 use self::seats::Seats;
 pub(crate) use self::seats::most_connections;
 use self::slot::{Slot, opens_stream};
+use self::sticky::Tokens;
 use self::upload::Upload;
 use crate::actions::Actions;
 use crate::actions::registry::entity::Action;
@@ -107,8 +110,9 @@ impl Services {
     ) -> Result<Response<Body>, Error> {
         let (mut head, body) = request.into_parts();
         let upgrade = head.extensions.remove::<OnUpgrade>();
+        let tokens = Tokens::take(&mut head.headers);
         let offer = Offer { head, upload: Upload::read(body, Duration::from_millis(action.limits.timeout)).await? };
-        let (response, slot) = self.dispatch(&action, &offer, ticket.map(Arc::new), arrived).await?;
+        let (response, slot) = self.dispatch(&action, &offer, tokens, ticket.map(Arc::new), arrived).await?;
         let (head, rest) = response.into_parts();
         let body = match (rest, upgrade) {
             (Rest::Body(body), _) => self.relay(body, slot, offer.upload),
@@ -133,26 +137,37 @@ impl Services {
         &self,
         action: &Arc<Action>,
         offer: &Offer,
+        tokens: Tokens,
         ticket: Option<Arc<Ticket>>,
         arrived: Instant,
     ) -> Result<(Response<Rest>, Slot), Error> {
         let (activation, driver) = (self.context.identity().new_activation_id(), self.context.driver());
         let (spec, body_bytes) =
             (self.actions.catalog().spec(action), offer.upload.whole().map_or(0, |body| body.len() as u64));
-        let mut input = Input::InvokeRequested { activation, spec, body_bytes, attempt: 0, journaled: false };
+        let name = spec.action.clone();
+        let sticky = action.service().and_then(|service| service.sticky);
+        let container = if sticky == Some(false) {
+            None
+        } else {
+            tokens.chosen().and_then(|token| self.container_of(&name, token))
+        };
+        let mut input =
+            Input::InvokeRequested { activation, spec, body_bytes, attempt: 0, journaled: false, container };
         let charged = |slot: Slot| slot.charged_to(ticket.clone(), action.limits.memory);
         let (result, served, cold) = loop {
             let assignment = queue::wait(&self.context, activation, driver.step_for(input, activation)).await;
             let waited = arrived.elapsed();
-            let (sent, slot, served, cold) = match assignment {
+            let (sent, slot, container, served, cold) = match assignment {
                 Assignment::Local { run, container, served, cold, .. } => {
                     let mut slot = charged(Slot::local(&self.context, container, run));
-                    (self.send_local(container, offer, &mut slot).await, slot, served, cold)
+                    let sent = self.send_local(container, offer, &mut slot).await;
+                    (sent, slot, self.context.identity().container_id(container), served, cold)
                 }
                 Assignment::Leased(send) => {
                     let mut slot = charged(Slot::leased(&self.context, &send));
                     let sent = Box::pin(self.send_leased(&send, offer, &mut slot)).await;
-                    (self.seat_stream(&action.namespace, sent, &mut slot), slot, send.served, send.cold.clone())
+                    let sent = self.seat_stream(&action.namespace, sent, &mut slot);
+                    (sent, slot, send.container.clone(), send.served, send.cold.clone())
                 }
                 Assignment::Refused(refusal, _) => match InvokeError::of(refusal, &action.namespace, &action.name) {
                     Some(error) => return Err(self.refused(action, error)),
@@ -169,7 +184,12 @@ impl Services {
             };
             self.context.metrics().served(served);
             self.context.metrics().wait_seconds.record(waited);
-            let sent = sent.map_err(|error| offer.upload.failure().unwrap_or(error));
+            let mut sent = sent.map_err(|error| offer.upload.failure().unwrap_or(error));
+            if sticky != Some(false)
+                && let Ok(response) = &mut sent
+            {
+                tokens.renew(&offer.head.method, response, sticky == Some(true), || self.token_of(&name, &container));
+            }
             break (sent.map(|response| (response, slot)), Some(served), cold);
         };
         let status = result.as_ref().map_or_else(Error::status, |(response, _)| response.status());

@@ -22,7 +22,7 @@ pub fn fair_share(seed: u64) -> Result<(), Violation> {
         let activation = ActivationId(n.into());
         events.push(
             n * 20 * MS,
-            Input::InvokeRequested { activation, spec, body_bytes: 1, attempt: 0, journaled: false },
+            Input::InvokeRequested { activation, spec, body_bytes: 1, attempt: 0, journaled: false, container: None },
         );
     }
     let config = Config { memory_mb: 600, ..Config::default() };
@@ -82,7 +82,14 @@ pub fn one_keeper(nodes: usize) -> Result<(), String> {
         let activation = ActivationId(n as u128 + 1);
         step(
             &mut node,
-            Input::InvokeRequested { activation, spec: spec.clone(), body_bytes: 1, attempt: 0, journaled: false },
+            Input::InvokeRequested {
+                activation,
+                spec: spec.clone(),
+                body_bytes: 1,
+                attempt: 0,
+                journaled: false,
+                container: None,
+            },
         );
         step(&mut node, Input::ContainerCreated { container: 1 });
         let outputs = step(&mut node, Input::ContainerReady { container: 1 });

@@ -48,6 +48,9 @@ pub struct Service {
     /// Whether its containers keep running between requests.
     #[serde(skip_serializing_if = "Not::not")]
     pub no_pause: bool,
+    /// Whether all clients stay with one container each, or none does. Otherwise those do that the server gives a session.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sticky: Option<bool>,
 }
 
 impl Service {
@@ -88,6 +91,7 @@ impl Service {
             ("health", self.health.clone()),
             ("h2c", Some(self.h2c.to_string())),
             ("no-pause", Some(self.no_pause.to_string())),
+            ("sticky", self.sticky.map(|is_sticky| if is_sticky { "always" } else { "never" }.to_owned())),
         ];
         all.into_iter().filter_map(|(name, value)| Some((name, value?)))
     }

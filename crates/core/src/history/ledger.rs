@@ -357,7 +357,14 @@ mod tests {
     }
 
     fn invoke(attempt: u32) -> Input {
-        Input::InvokeRequested { activation: ID, spec: spec(), body_bytes: 1, attempt, journaled: true }
+        Input::InvokeRequested {
+            activation: ID,
+            spec: spec(),
+            body_bytes: 1,
+            attempt,
+            journaled: true,
+            container: None,
+        }
     }
 
     fn run_of(outputs: &[Output]) -> Option<RunId> {

@@ -62,12 +62,17 @@ impl Node {
         let is_at_rest = |a: &Action| a.queue.is_empty() && a.waiting.is_empty() && a.saturated_since.is_none();
         let Some(action) = self.actions.get(name) else { return };
         let lacks_warmth = action.lacks_warmth(&self.pool, self.now);
-        if is_at_rest(action) && !lacks_warmth {
+        if is_at_rest(action) && !action.has_visitors() && !lacks_warmth {
             return;
         }
+        // Visitors and other requests get a container's slots in the order of their arrival.
+        let firsts = action.queue.keys().take(1).chain(action.waiting.keys().take(1));
+        self.serve_visitors(name, firsts.min().copied().unwrap_or(u64::MAX));
         self.give_line_its_turn(name);
         self.serve_queue(name);
         self.serve_waiting(name);
+        self.serve_visitors(name, u64::MAX);
+        self.acquire_for_visitors(name);
         self.shorten_line(name);
         self.acquire(name);
         self.resume_for_waiting(name);
@@ -119,7 +124,7 @@ impl Node {
         };
         match choose(ways) {
             Choice::Wait => false,
-            Choice::Lease => lease.is_some_and(|lease| self.send_reserve(name, lease, needed)),
+            Choice::Lease => lease.is_some_and(|lease| self.send_reserve(name, lease, needed, None)),
             Choice::Resume => self.claim(name),
             Choice::Start => self.start_or_ask_home(name),
             Choice::StartAtPeer => self.start_at(host, name),

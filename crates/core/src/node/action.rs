@@ -16,7 +16,7 @@ use super::successors::Predecessors;
 use super::trials::Trial;
 use crate::aside::Aside;
 use crate::container::Container;
-use crate::ids::{ActionHash, ActionId, ActionSpec, NodeId};
+use crate::ids::{ActionHash, ActionId, ActionSpec, ActivationId, NodeId};
 use crate::parts::PerAction;
 use crate::parts::backlog::Queue;
 use crate::parts::claims::Claimed;
@@ -101,6 +101,22 @@ impl Action {
     /// The own containers of the newest revision that are not ending, oldest first.
     pub(super) fn staying<'n>(&'n self, pool: &'n Pool) -> impl Iterator<Item = (u64, &'n Container)> {
         self.current(pool).filter(|(_, container)| !container.is_ending())
+    }
+
+    /// Whether requests, own ones or those of peers, wait for particular containers.
+    pub(super) fn has_visitors(&self) -> bool {
+        !self.queue.visitors().is_empty() || !self.waiting.visitors().is_empty()
+    }
+
+    /// Whether visitors wait for this container of the node `own`.
+    pub(super) fn awaits(&self, own: &NodeId, number: u64) -> bool {
+        self.waiting.visitors().contains_key(&number)
+            || self.queue.visitors().keys().any(|wanted| wanted.owner == *own && wanted.number == number)
+    }
+
+    /// All own activations that wait, visitors included.
+    pub(super) fn queued(&self) -> Vec<ActivationId> {
+        self.queue.all().map(|(_, id)| *id).collect()
     }
 
     pub(super) fn lacks_warmth(&self, pool: &Pool, now: Time) -> bool {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{HomeStep, Node, Timer};
-use crate::ids::{ActionId, ActionSpec, ActivationId, Revision};
+use crate::ids::{ActionId, ActionSpec, Revision};
 use crate::output::{Denial, Refusal};
 use crate::parts::backlog::Search;
 
@@ -74,7 +74,7 @@ impl Node {
     pub(super) fn end_action(&mut self, action: &ActionId) {
         let Some(state) = self.actions.get_mut(action) else { return };
         state.deleted = true;
-        let waiting: Vec<ActivationId> = state.queue.values().copied().collect();
+        let waiting = state.queued();
         let containers: Vec<u64> = state.containers.iter().copied().collect();
         for activation in waiting {
             self.refuse(activation, Refusal::Deleted);
@@ -104,6 +104,7 @@ impl Node {
             && state.held.is_empty()
             && !state.asked.is_reserving()
             && state.waiting.is_empty()
+            && !state.has_visitors()
             && state.claims.count() == 0
             && (state.spec.constraints.min_warm == 0 || state.deleted)
             && state.published.is_none()

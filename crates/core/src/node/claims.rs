@@ -93,6 +93,7 @@ impl Node {
         let coming = action.current(&self.pool).filter(|(_, container)| self.costs().is_under_way(container));
         action.queue.len() + action.waiting.len() > coming.map(|(_, container)| container.slots as usize).sum()
             || action.lacks_warmth(&self.pool, self.now)
+            || self.memory().awaited_paused(action) > 0
     }
 
     /// Whether a claim of the action is of use, and can be met.

@@ -123,7 +123,7 @@ impl Node {
 
     pub(super) fn refuse_unpromised(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name) else { return };
-        for id in action.queue.values().copied().collect::<Vec<_>>() {
+        for id in action.queued() {
             if !self.finishes(id) {
                 let refusal = self.drain_refusal(id);
                 self.refuse(id, refusal);
@@ -142,7 +142,7 @@ impl Node {
         }
         let Some(action) = self.actions.get(name) else { return };
         let more_may_come = !self.drain.as_ref().is_some_and(Drain::ends_process);
-        let needs_leases = self.forwards(action) && (more_may_come || !action.queue.is_empty());
+        let needs_leases = self.forwards(action) && (more_may_come || action.queue.count_all() > 0);
         let held =
             action.held.iter().filter(|key| !needs_leases && self.held.get(key).is_some_and(|lease| !lease.recalled));
         let held: Vec<_> = held.cloned().collect();
@@ -160,7 +160,7 @@ impl Node {
     pub(super) fn drains(&self, name: &ActionId) -> bool {
         let Some(drain) = &self.drain else { return false };
         let action = self.actions.get(name);
-        let waits = action.is_some_and(|action| !action.queue.is_empty());
+        let waits = action.is_some_and(|action| action.queue.count_all() > 0);
         match action.filter(|action| action.spec.constraints.is_service) {
             Some(service) => !(waits && drain.finishes_requests(self.now)) || self.forwards(service),
             None => !(drain.finishes() && (waits || self.backlog.awaits(name))),

@@ -5,7 +5,7 @@
 
 use super::{Node, Timer};
 use crate::history::Fact;
-use crate::ids::{ActionId, ActivationId, Epoch, Fence, NodeId, RequestId, StreamId};
+use crate::ids::{ActionId, ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId, StreamId};
 use crate::input::RemoteEnd;
 use crate::message::{Granted, Recall, Release, Run};
 use crate::output::{Attempt, Denial, Event, Output, RunRefusal, SendRun};
@@ -126,9 +126,15 @@ impl Node {
         if let Some(cause) = cold {
             self.note(Event::ColdStart { action: name.clone(), at: key.owner.clone(), cause });
         }
-        self.note(Event::LeaseHeld { owner: key.owner.clone(), container, fence, slots });
+        self.note(Event::LeaseHeld { owner: key.owner.clone(), container: container.clone(), fence, slots });
         self.arm(expires_at, Timer::HeldEnd(key.owner.clone(), fence));
         self.record_belief(&key);
+        match reserve.send.container {
+            Some(number) if number == container.number => self.serve_visitors(&name, u64::MAX),
+            // An older owner can't be asked for one container.
+            Some(number) => self.dismiss_visitors(&name, &ContainerId { number, ..container }),
+            None => {}
+        }
         self.serve_queue(&name);
         if recalled {
             self.release_held(&key.owner, fence);

@@ -159,7 +159,7 @@ impl Node {
 
     /// Own activations that wait.
     pub fn queued(&self) -> usize {
-        self.actions.values().map(|a| a.queue.len()).sum()
+        self.actions.values().map(|a| a.queue.count_all()).sum()
     }
 
     pub fn running(&self) -> usize {

@@ -7,6 +7,11 @@ use crate::container::{Container, Lifecycle};
 use crate::history::Fact;
 use crate::ids::ActionId;
 use crate::output::{Output, Room};
+use crate::policy::KeepView;
+use crate::time::{Micros, SECOND};
+
+/// A container counts as in use for so long after its last visitor, who may be reading a page.
+const VISIT_US: Micros = 300 * SECOND;
 
 impl Node {
     /// What peers are told of this node's memory.
@@ -47,13 +52,17 @@ impl Node {
         if container.state() == Lifecycle::Paused
             && let Some(view) = self.memory().keep_view(number)
         {
+            // No other copy has its sessions.
+            let view = KeepView { last_copy: view.last_copy || container.has_sessions(self.now), ..view };
             // A container that has been called often would be started again and again.
             let is_costly = view.last_copy
                 && view.start_us >= self.cfg().slow_start_us
                 && !self.memory().may_sleep_at_once(container);
             let starts = if is_costly { 1 + view.runs.max(1).ilog2() } else { 0 };
             let is_lost = !self.memory().may_sleep_at_once(container) && !container.is_mostly_in_swap();
-            let in_use_until = container.idle_since + if is_lost { self.env.keep.in_use_us(&view) } else { 0 };
+            let visited_until = container.visited_at.0.map_or(container.idle_since, |at| at + VISIT_US);
+            let used_until = visited_until.max(container.idle_since + self.env.keep.in_use_us(&view));
+            let in_use_until = if is_lost { used_until } else { container.idle_since };
             self.pool.rank(number, self.env.keep.value(&view), view.start_us * u64::from(starts), in_use_until);
         }
         self.recount(&name);

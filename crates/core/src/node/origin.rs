@@ -7,7 +7,7 @@ use super::{Node, Timer};
 use crate::cause::QueueLimit;
 
 use crate::history::{End, Fact};
-use crate::ids::{ActionId, ActionSpec, ActivationId, NodeId, RunId, StreamId};
+use crate::ids::{ActionId, ActionSpec, ActivationId, ContainerId, NodeId, RunId, StreamId};
 use crate::input::{Calls, RunEnd};
 use crate::mutations::{Mutation, on};
 use crate::output::{Attempt, Event, Output, Refusal, Served};
@@ -26,6 +26,7 @@ impl Node {
         body_bytes: u64,
         attempt: u32,
         journaled: bool,
+        container: Option<ContainerId>,
     ) {
         if journaled && self.backlog.is_aborted(id) {
             return self.turn_away(id, Refusal::Aborted, attempt);
@@ -68,11 +69,16 @@ impl Node {
         let mut activation =
             Activation::new(name.clone(), self.next_arrival(), body_bytes, attempt, self.now, self.cfg());
         activation.has_small_body &= !is_service;
+        activation.container.clone_from(&container);
         if let Some(complete) = self.backlog.add(id, Box::new(activation), journaled) {
             self.touch(&complete);
         }
         // A warm call needs neither a place in the queue nor a timer.
-        if queued == 0
+        if let Some(wanted) = &container {
+            if !self.bind_visitor(id, &name, wanted) {
+                self.enqueue(id);
+            }
+        } else if queued == 0
             && let Some(number) = self.idle_container(&name, |_| true)
         {
             self.bind_local(id, number);
@@ -191,7 +197,7 @@ impl Node {
         }
     }
 
-    fn bind_local(&mut self, id: ActivationId, number: u64) {
+    pub(super) fn bind_local(&mut self, id: ActivationId, number: u64) {
         self.dequeue(id);
         let run = self.pool.next_run();
         let now = self.now;

@@ -58,6 +58,9 @@ impl Node {
         let name = reserve.action.clone();
         self.touch(&name);
         self.note_asker(&name, &request.holder);
+        if let Some(number) = reserve.container {
+            return self.on_visit(reserve, number);
+        }
         let own_waits = self.actions.get(&name).is_some_and(|a| !a.queue.is_empty());
         let others_wait = self.actions.get(&name).is_some_and(|a| !a.waiting.is_empty());
         if !own_waits
@@ -235,9 +238,9 @@ impl Node {
         idle.min_by_key(|(number, c)| (c.free() == 0, c.free(), *number)).map(|(number, _)| number)
     }
 
-    /// Like `idle_container`, for a lease. A container whose open round has the last word allows no new lease.
+    /// Like `idle_container`, for a lease.
     pub(super) fn grantable(&self, name: &ActionId) -> Option<u64> {
-        self.idle_container(name, |c| !c.intent.as_ref().is_some_and(|intent| intent.last_word))
+        self.idle_container(name, Container::may_lend)
     }
 
     /// Takes idle slots back from leases until `wanted` slots are free, if possible. The holders get a recall. A run
@@ -268,6 +271,9 @@ impl Node {
         let request = &reserve.request;
         let slots = reserve.slots;
         let run = reserve.run;
+        if reserve.container.is_some() {
+            self.note_visit(number);
+        }
         self.note_use(number);
         let now = self.now;
         let ttl_us = self.cfg().ttl_us;

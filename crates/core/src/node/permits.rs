@@ -89,8 +89,8 @@ impl Node {
 
     /// The permit that the action's next claim needs, if any.
     pub(super) fn need_of(&self, action: &Action) -> Option<Need> {
-        let starts =
-            self.actions.calls_waiting(&action.spec.action) == 0 || !self.memory().has_unclaimed_paused(action);
+        let is_called = self.actions.calls_waiting(&action.spec.action) > 0 || self.memory().awaited_paused(action) > 0;
+        let starts = !is_called || !self.memory().has_unclaimed_paused(action);
         let memory_mb = action.spec.memory_mb;
         let instances = action.spec.constraints.instances;
         let is_counted =
@@ -103,12 +103,13 @@ impl Node {
         self.may_claim(action) && (!need.starts || may_start())
     }
 
-    /// Whether calls wait for an action of which no container is known to serve.
+    /// Whether calls wait for an action of which no container is known to serve, or visitors for a resume.
     pub(super) fn starves(&self, action: &Action) -> bool {
         let serves =
             |c: &Container| c.takes_work() || (self.costs().is_under_way(c) && c.state() != Lifecycle::Pausing);
         let here = action.claims.count() > 0 || action.current(&self.pool).any(|(_, container)| serves(container));
-        self.actions.calls_waiting(&action.spec.action) > 0 && !here && !self.runs_at_peers(action)
+        (self.actions.calls_waiting(&action.spec.action) > 0 && !here && !self.runs_at_peers(action))
+            || self.memory().awaited_paused(action) > action.claims.count() as usize
     }
 
     /// Whether a claim of the action waits for a permit, or for memory outside a dedicated share.

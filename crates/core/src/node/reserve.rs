@@ -9,7 +9,7 @@ use super::views::{HostRank, overdue_after};
 use super::{Action, HomeStep, Node};
 use crate::cause::ColdCause;
 use crate::history::Fact;
-use crate::ids::{ActionId, ActivationId, Epoch, NodeId};
+use crate::ids::{ActionId, ActivationId, ContainerId, Epoch, NodeId};
 use crate::message::Reserve;
 use crate::output::{Advert, Attempt, Denial, Fit, Output, SendReserve};
 use crate::parts::backlog::Activation;
@@ -39,6 +39,8 @@ pub(super) enum Ask {
     Wait,
     /// A new container.
     Start,
+    /// Slots of one container, for its visitors.
+    Visit,
 }
 
 /// An owner that a grant or the action's home made known before gossip did.
@@ -99,7 +101,7 @@ impl Node {
         let pays = |c: &Candidate| match c.ask {
             // A slot that is free now is worth taking even while others are on their way.
             Ask::FreeSlot => c.cost < supply.wait_now_us(queued),
-            Ask::Wait => c.cost < supply.wait_us(queued),
+            Ask::Wait | Ask::Visit => c.cost < supply.wait_us(queued),
             Ask::Start => c.cost < self.demand_us(action, supply, supply.coming),
         };
         let is_slow = self.costs().is_slow(action);
@@ -328,10 +330,25 @@ impl Node {
     }
 
     fn unanswered<'n>(&'n self, action: &'n Action, peer: &'n NodeId) -> impl Iterator<Item = &'n OutReserve> {
-        self.requests.reserves(&action.asked).filter(move |reserve| reserve.send.to == *peer)
+        self.requests
+            .reserves(&action.asked)
+            .filter(move |reserve| reserve.send.to == *peer && reserve.send.container.is_none())
     }
 
-    pub(super) fn send_reserve(&mut self, name: &ActionId, candidate: Candidate, needed: u32) -> bool {
+    pub(super) fn reserve_for_visitors(&mut self, name: &ActionId, wanted: &ContainerId, visitors: u32) {
+        let wait_us = self.cfg().longest_wait_us();
+        let candidate =
+            Candidate { peer: wanted.owner.clone(), ask: Ask::Visit, cost: 0, lost_us: 0, wait_us, run: None };
+        self.send_reserve(name, candidate, visitors, Some(wanted.number));
+    }
+
+    pub(super) fn send_reserve(
+        &mut self,
+        name: &ActionId,
+        candidate: Candidate,
+        needed: u32,
+        container: Option<u64>,
+    ) -> bool {
         let Candidate { peer: to, ask, wait_us, run, .. } = candidate;
         let Some(owner_epoch) = self.peers.get(&to).map(|peer| peer.epoch) else { return false };
         let (request, open_from) = self.next_request(&to);
@@ -350,7 +367,19 @@ impl Node {
         let action = name.clone();
         let revision = state.spec.revision.clone();
         let start = ask == Ask::Start;
-        let message = Reserve { request, owner_epoch, open_from, action, revision, slots, wait_us, start, demand, run };
+        let message = Reserve {
+            request,
+            owner_epoch,
+            open_from,
+            action,
+            revision,
+            slots,
+            wait_us,
+            start,
+            demand,
+            container,
+            run,
+        };
         if let Some(run) = run {
             self.dequeue(run.activation);
         }
@@ -377,6 +406,9 @@ impl Node {
     /// Backs off from a peer that denied a Reserve, or (`None`) gave no usable answer.
     pub(super) fn back_off(&mut self, reserve: &OutReserve, denial: Option<Denial>) {
         let send = &reserve.send;
+        if let Some(number) = send.container {
+            return self.on_visit_denied(send, number, denial);
+        }
         let now = self.now;
         let news_us = self.cfg().news_within_us();
         let Some(action) = self.actions.get(&send.action) else { return };

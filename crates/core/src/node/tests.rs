@@ -46,6 +46,7 @@ mod tenants;
 mod trials;
 mod turns;
 mod vetoes;
+mod visitors;
 
 use super::*;
 use crate::container::Lifecycle;
@@ -53,6 +54,7 @@ use crate::ids::{ActionSpec, ContainerId, Revision, RunId};
 use crate::input::RunEnd;
 use crate::message::{Granted, Notice, Recall, Release, Reserve, Run};
 use crate::output::{Advert, Attempt, Denial, Removal, ReserveAnswer, Room, RunAnswer, SendReserve, SendRun};
+use crate::placement::Constraints;
 use crate::policy::VetoReason;
 use crate::price::{Price, Quote};
 use crate::time::{MS, Micros, SECOND};
@@ -73,6 +75,7 @@ struct Ask {
     slots: u32,
     wait_us: Micros,
     start: bool,
+    container: Option<u64>,
     run: Option<u128>,
 }
 
@@ -86,6 +89,7 @@ const ASK: Ask = Ask {
     slots: 1,
     wait_us: 0,
     start: false,
+    container: None,
     run: None,
 };
 
@@ -126,12 +130,19 @@ impl Rig {
 
     fn invoke_sized(&mut self, id: u128, spec: &Arc<ActionSpec>, body_bytes: u64) -> Vec<Output> {
         let (activation, spec) = (ActivationId(id), spec.clone());
-        self.step(Input::InvokeRequested { activation, spec, body_bytes, attempt: 0, journaled: false })
+        self.step(Input::InvokeRequested {
+            activation,
+            spec,
+            body_bytes,
+            attempt: 0,
+            journaled: false,
+            container: None,
+        })
     }
 
     fn invoke_journaled(&mut self, id: u128, spec: &Arc<ActionSpec>, body_bytes: u64, attempt: u32) -> Vec<Output> {
         let (activation, spec) = (ActivationId(id), spec.clone());
-        self.step(Input::InvokeRequested { activation, spec, body_bytes, attempt, journaled: true })
+        self.step(Input::InvokeRequested { activation, spec, body_bytes, attempt, journaled: true, container: None })
     }
 
     fn finish(&mut self, container: u64, run: RunId, end: RunEnd) -> Vec<Output> {
@@ -243,6 +254,7 @@ impl Rig {
                 wait_us: ask.wait_us,
                 start: ask.start,
                 demand: 1,
+                container: ask.container,
                 run: ask.run.map(attempt),
             },
             spec: Some(spec.clone()),
@@ -372,6 +384,11 @@ const FREE: Advert = Advert { warm: 1, paused: 0, starting: 0, free_bucket: 3 };
 
 fn spec(concurrency: u32) -> Arc<ActionSpec> {
     named("ns", "a", concurrency)
+}
+
+fn service(slots: u32) -> Arc<ActionSpec> {
+    let constraints = Constraints { is_service: true, ..Constraints::default() };
+    Arc::new(ActionSpec { constraints, ..(*spec(slots)).clone() })
 }
 
 fn named(namespace: &str, name: &str, concurrency: u32) -> Arc<ActionSpec> {

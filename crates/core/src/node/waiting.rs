@@ -18,7 +18,7 @@ impl Node {
         let name = reserve.action.clone();
         let most = self.cfg().waiting_per_action;
         let Some(action) = self.actions.get(&name) else { return };
-        if action.waiting.len() >= most {
+        if action.waiting.count_all() >= most {
             return self.deny(&reserve, Denial::NoCapacity);
         }
         let place = self.next_arrival();
@@ -55,14 +55,19 @@ impl Node {
     fn serve_first_in_line(&mut self, name: &ActionId) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
         let Some(request) = action.waiting.values().next().cloned() else { return false };
-        let Some(reserve) = self.lines.get(&request) else { return false };
-        if reserve.revision != action.spec.revision {
-            self.deny_waiting(&request, Denial::StaleRevision);
-        } else if !self.answers.is_open(&request) {
+        self.serve_in_line(&request, self.grantable(name))
+    }
+
+    /// Answers a Reserve in the line, unless it has to wait because there is no `container` for it.
+    pub(super) fn serve_in_line(&mut self, request: &RequestId, container: Option<u64>) -> bool {
+        let Some(reserve) = self.lines.get(request) else { return false };
+        if self.actions.get(&reserve.action).is_none_or(|action| reserve.revision != action.spec.revision) {
+            self.deny_waiting(request, Denial::StaleRevision);
+        } else if !self.answers.is_open(request) {
             // The holder has closed the request or restarted, so it no longer expects a response.
-            self.deny_waiting(&request, Denial::StaleRequest);
-        } else if let Some(number) = self.grantable(name)
-            && let Some(reserve) = self.lines.leave(&request, &mut self.actions)
+            self.deny_waiting(request, Denial::StaleRequest);
+        } else if let Some(number) = container
+            && let Some(reserve) = self.lines.leave(request, &mut self.actions)
         {
             self.grant(number, &reserve);
         } else {
@@ -101,8 +106,7 @@ impl Node {
     /// Peers wait and nothing warm is there or coming: a paused container is resumed for them.
     pub(super) fn resume_for_waiting(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name).filter(|a| !a.waiting.is_empty()) else { return };
-        let is_leaving = |c: &Container| c.intent.as_ref().is_some_and(|intent| intent.last_word);
-        let serves = |c: &Container| !is_leaving(c) && (c.idle() > 0 || self.costs().is_under_way(c));
+        let serves = |c: &Container| c.may_lend() && (c.idle() > 0 || self.costs().is_under_way(c));
         if action.claims.count() == 0
             && self.memory().has_unclaimed_paused(action)
             && !action.current(&self.pool).any(|(_, c)| serves(c))
@@ -119,7 +123,9 @@ impl Node {
             && self.actions.get(&name).is_some_and(|action| self.starves(action));
         let still_comes = self.still_comes(&name);
         let awaits_room = |action: &Action| action.claims.count() > 0 || self.is_held_back(&name);
-        let denial = if awaits_permit && !still_comes {
+        let denial = if reserve.container.is_some() {
+            Denial::StillComing
+        } else if awaits_permit && !still_comes {
             Denial::AtLimit
         } else if self.beats_start(&name) {
             // An older holder would take the newer denial for a final one.
@@ -258,7 +264,7 @@ impl Node {
             || self.expects_permit(name)
             || containers.any(|c| {
                 c.revision == action.spec.revision
-                    && !c.intent.as_ref().is_some_and(|i| i.last_word)
+                    && c.may_lend()
                     && matches!(
                         c.state(),
                         Lifecycle::Starting
@@ -273,7 +279,8 @@ impl Node {
 
     /// Denies all Reserves that wait here for the action.
     pub(super) fn deny_all_waiting(&mut self, name: &ActionId, denial: Denial) {
-        let waiting = self.actions.get(name).map_or_else(Vec::new, |a| a.waiting.values().cloned().collect());
+        let waiting =
+            self.actions.get(name).map_or_else(Vec::new, |a| a.waiting.all().map(|(_, r)| r.clone()).collect());
         for request in waiting {
             self.deny_waiting(&request, denial);
         }

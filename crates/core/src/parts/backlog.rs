@@ -4,15 +4,16 @@
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::{Deref, RangeInclusive};
+use std::ops::RangeInclusive;
 
 use crate::aside::Aside;
 use crate::cause::{ColdCause, QueueLimit};
 use crate::config::Config;
-use crate::ids::{ActionId, ActivationId, NodeId};
+use crate::ids::{ActionId, ActivationId, ContainerId, NodeId};
 use crate::input::Calls;
 use crate::output::Refusal;
 use crate::parts::PerAction;
+use crate::parts::waiters::Waiters;
 use crate::time::{Micros, Time};
 
 /// Times a body may fail to reach its container before the activation is given up.
@@ -29,14 +30,15 @@ pub(crate) struct Backlog {
     awaited: BTreeMap<ActionId, usize>,
 }
 
-/// One action's waiting activations, in order of arrival.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Queue(BTreeMap<u64, ActivationId>);
+/// One action's waiting activations.
+pub(crate) type Queue = Waiters<ContainerId, ActivationId>;
 
 /// Only the backlog changes an activation. It lends out nothing but the `search`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Activation {
     pub(crate) action: ActionId,
+    /// Set for a visitor, which no other container may serve.
+    pub(crate) container: Option<ContainerId>,
     /// Bytes counted against `queue_bytes`. Zero for a journaled body, which is counted in `kept`.
     counted_bytes: u64,
     pub(crate) body_bytes: u64,
@@ -172,7 +174,7 @@ impl Backlog {
         journaled: bool,
         cfg: &Config,
     ) -> Option<QueueLimit> {
-        if queue.len() >= cfg.queue_per_action {
+        if queue.count_all() >= cfg.queue_per_action {
             return Some(QueueLimit::Calls);
         }
         // The last eighth is for actions that have little queued, so that no backlog shuts the others out.
@@ -188,7 +190,7 @@ impl Backlog {
 
     fn has_queued_more_than(&self, queue: &Queue, bytes: u64) -> bool {
         let mut queued_bytes = 0;
-        queue.values().any(|id| {
+        queue.all().any(|(_, id)| {
             queued_bytes += self.activations.get(id).map_or(0, |activation| activation.counted_bytes);
             queued_bytes += self.kept.get(id).map_or(0, |kept| kept.bytes);
             queued_bytes > bytes
@@ -233,7 +235,7 @@ impl Backlog {
         actions: &mut impl PerAction<Queue>,
     ) -> Option<(ActionId, Time)> {
         let activation = self.activations.get_mut(&id)?;
-        actions.of(&activation.action)?.0.insert(activation.seq, id);
+        actions.of(&activation.action)?.insert(activation.container.as_ref(), activation.seq, id);
         self.queued_bytes += activation.counted_bytes;
         let name = activation.action.clone();
         self.renew_deadline(id, now, cfg).map(|(_, at)| (name, at))
@@ -253,9 +255,19 @@ impl Backlog {
         let gives_up_at = activation.gives_up_at.take()?;
         self.queued_bytes -= activation.counted_bytes;
         if let Some(queue) = actions.of(&activation.action) {
-            queue.0.remove(&activation.seq);
+            queue.remove(activation.container.as_ref(), activation.seq);
         }
         Some(gives_up_at)
+    }
+
+    /// Lets any container serve the activations that wait for this one. They keep their places.
+    pub(crate) fn dismiss_visitors(&mut self, name: &ActionId, of: &ContainerId, actions: &mut impl PerAction<Queue>) {
+        let Some(queue) = actions.of(name) else { return };
+        for (seq, id) in queue.visitors().get(of).cloned().unwrap_or_default() {
+            queue.remove(Some(of), seq);
+            queue.insert(None, seq, id);
+            self.activations.get_mut(&id).into_iter().for_each(|activation| activation.container = None);
+        }
     }
 
     /// The journal holds the body from now on. Returns the same as [`Self::add`].
@@ -353,7 +365,7 @@ impl Backlog {
     pub(crate) fn check<'a>(&self, actions: impl Iterator<Item = (&'a ActionId, &'a Queue)>) -> Result<(), String> {
         let mut queued_bytes = 0;
         for (name, queue) in actions {
-            for (seq, id) in queue.iter() {
+            for (seq, id) in queue.all() {
                 let known = self.get(*id).filter(|a| a.is_queued() && a.seq == *seq && a.action == *name);
                 queued_bytes +=
                     known.ok_or_else(|| format!("{id} waits for {name} and is not known to"))?.counted_bytes;
@@ -391,6 +403,7 @@ impl Activation {
     pub(crate) fn new(action: ActionId, seq: u64, body_bytes: u64, attempt: u32, now: Time, cfg: &Config) -> Self {
         Self {
             action,
+            container: None,
             counted_bytes: body_bytes,
             body_bytes,
             has_small_body: body_bytes <= cfg.small_body_bytes,
@@ -416,13 +429,5 @@ impl Search {
     pub(crate) fn forget_denials(&mut self) {
         (self.denials, self.lost_us, self.peer_starts_since) = (0, 0, None);
         self.failed_starters.clear();
-    }
-}
-
-impl Deref for Queue {
-    type Target = BTreeMap<u64, ActivationId>;
-
-    fn deref(&self) -> &Self::Target {
-        &self.0
     }
 }

@@ -93,6 +93,19 @@ impl HeldLeases {
         })
     }
 
+    /// A lease on that container that serves and has a free slot.
+    pub(crate) fn usable_on<'h>(
+        &self,
+        held: &'h Held,
+        container: &ContainerId,
+        revision: &Revision,
+        now: Time,
+    ) -> Option<&'h LeaseKey> {
+        held.with_room
+            .iter()
+            .find(|key| self.get(key).is_some_and(|l| l.container == *container && l.is_valid(now, revision)))
+    }
+
     /// The slots of the leases that serve. A busy holder counts hundreds of leases for each call that has to wait. Most
     /// are neighbours at one owner, so they need no search.
     pub(crate) fn slots(&self, held: &Held, revision: &Revision, now: Time, suits: impl Fn(&NodeId) -> bool) -> u32 {

@@ -1,11 +1,11 @@
 //! Reserves of peers that are held here until a slot comes free or their wait is over.
 
 use std::collections::BTreeMap;
-use std::ops::Deref;
 
 use crate::ids::{NodeId, RequestId};
 use crate::message::Reserve;
 use crate::parts::PerAction;
+use crate::parts::waiters::Waiters;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Lines {
@@ -13,9 +13,8 @@ pub(crate) struct Lines {
     waiting: BTreeMap<RequestId, (u64, Reserve)>,
 }
 
-/// The Reserves that wait for one action, in order of arrival.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Line(BTreeMap<u64, RequestId>);
+/// The Reserves that wait for one action.
+pub(crate) type Line = Waiters<u64, RequestId>;
 
 impl Lines {
     pub(crate) fn get(&self, request: &RequestId) -> Option<&Reserve> {
@@ -28,7 +27,7 @@ impl Lines {
 
     pub(crate) fn join(&mut self, reserve: Reserve, place: u64, actions: &mut impl PerAction<Line>) {
         if let Some(line) = actions.of(&reserve.action) {
-            line.0.insert(place, reserve.request.clone());
+            line.insert(reserve.container.as_ref(), place, reserve.request.clone());
             self.waiting.insert(reserve.request.clone(), (place, reserve));
         }
     }
@@ -36,24 +35,16 @@ impl Lines {
     pub(crate) fn leave(&mut self, request: &RequestId, actions: &mut impl PerAction<Line>) -> Option<Reserve> {
         let (place, reserve) = self.waiting.remove(request)?;
         if let Some(line) = actions.of(&reserve.action) {
-            line.0.remove(&place);
+            line.remove(reserve.container.as_ref(), place);
         }
         Some(reserve)
     }
 
     pub(crate) fn check<'a>(&self, actions: impl Iterator<Item = &'a Line>) -> Result<(), String> {
-        let places: usize = actions.map(|line| line.len()).sum();
+        let places: usize = actions.map(Line::count_all).sum();
         if places != self.waiting.len() {
             return Err(format!("{} Reserves wait in {places} places", self.waiting.len()));
         }
         Ok(())
-    }
-}
-
-impl Deref for Line {
-    type Target = BTreeMap<u64, RequestId>;
-
-    fn deref(&self) -> &Self::Target {
-        &self.0
     }
 }

@@ -281,9 +281,9 @@ impl Asked {
 }
 
 impl OutReserve {
-    /// The slots asked for beside that of the run that goes along.
+    /// The slots asked for beside that of the run that goes along, unless they are for visitors.
     pub(crate) fn slots_for_queue(&self) -> u32 {
-        self.send.slots - u32::from(self.run.is_some())
+        if self.send.container.is_some() { 0 } else { self.send.slots - u32::from(self.run.is_some()) }
     }
 
     /// Whether a healthy peer would have answered by now.

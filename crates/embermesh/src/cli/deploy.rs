@@ -109,6 +109,18 @@ pub(crate) struct ServiceArgs {
     #[arg(long, value_name = "yes|no", num_args = 0..=1, require_equals = true, default_missing_value = "yes")]
     #[arg(value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     pub(crate) no_pause: Option<bool>,
+    /// Which clients stay with one container [for a new service: auto, those that get a cookie or an MCP session]
+    #[arg(long, value_name = "auto|always|never", value_parser = sticky)]
+    pub(crate) sticky: Option<OrNone<bool>>,
+}
+
+fn sticky(text: &str) -> Result<OrNone<bool>, String> {
+    match &*text.trim().to_ascii_lowercase() {
+        "auto" => Ok(None),
+        "always" | "yes" | "on" | "true" => Ok(Some(true)),
+        "never" | "no" | "off" | "false" => Ok(Some(false)),
+        _ => Err("give auto, always or never".to_owned()),
+    }
 }
 
 fn port_or_none(text: &str) -> Result<OrNone<u16>, String> {

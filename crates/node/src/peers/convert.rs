@@ -135,6 +135,7 @@ pub(crate) fn reserve(message: v1::ReserveRequest) -> Result<(Reserve, Option<v1
         wait_us: message.wait_us,
         start: message.start,
         demand: message.demand,
+        container: message.container,
         run: message.run.as_ref().map(attempt).transpose()?,
     };
     Ok((reserve, message.run))
@@ -151,6 +152,7 @@ pub(crate) fn reserve_message(send: &Reserve, run: Option<v1::Activation>) -> v1
         wait_us: send.wait_us,
         start: send.start,
         demand: send.demand,
+        container: send.container,
         run,
     }
 }

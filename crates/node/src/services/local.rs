@@ -3,12 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use embermesh_core::Input;
 use embermesh_engine::EngineError;
 use http::{Request, StatusCode};
 use tokio::time::{sleep, timeout};
 
 use super::pump::Tunnel;
 use super::slot::Slot;
+use super::sticky::begins_session;
 use super::{Error, Offer, Rest, Sent, Services};
 use crate::containers::LocalContainer;
 
@@ -19,9 +21,7 @@ const CHECK_PATIENCE: Duration = Duration::from_secs(10);
 impl Services {
     pub(super) async fn send_local(&self, container: u64, offer: &Offer, slot: &mut Slot) -> Sent {
         let Some(local) = self.containers.get(container) else { return Ok(None) };
-        if local.entry.service().is_none() {
-            return Err(Error::no_service());
-        }
+        let Some(service) = local.entry.service() else { return Err(Error::no_service()) };
         slot.enter(local.aborted.subscribe());
         let moved = slot.moved();
         let head = async {
@@ -56,8 +56,13 @@ impl Services {
         if let Err(Error::Timeout { stalled, .. }) = &mut sent {
             *stalled = local.memory_use.stalled() - stalled_before;
         }
-        match sent {
-            Ok(Some(_)) => local.timeouts().reset(),
+        match &sent {
+            Ok(Some(response)) => {
+                local.timeouts().reset();
+                if service.sticky != Some(false) && begins_session(response.headers()) {
+                    self.context.step(Input::SessionBegan { container });
+                }
+            }
             Err(Error::Failed(_)) if local.is_interrupted() => return Err(Error::NodeGone),
             Err(Error::Timeout { .. }) if local.timeouts().add() => {
                 self.spawn_check(local.clone(), slot.hand_over());

@@ -110,6 +110,7 @@ async fn copies(round: usize) -> Verdict {
     const ACTIVATION: u128 = 0xc0de;
     let rig = Rig::new("copies", round).await;
     let message = v1::ReserveRequest {
+        container: None,
         request: Some(v1::RequestId { holder: "n9".to_owned(), epoch: 1, number: 1 }),
         owner_epoch: rig.node.epoch().0,
         open_from: 1,

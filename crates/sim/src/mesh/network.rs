@@ -332,6 +332,7 @@ mod tests {
         let mut world = World::new(&Setting::calm(1));
         let spec = world.registries[0][0].clone();
         let message = Reserve {
+            container: None,
             request: RequestId { holder: world.hosts[0].id.clone(), epoch: world.hosts[0].epoch, number: 1 },
             owner_epoch: world.hosts[1].epoch,
             open_from: 1,

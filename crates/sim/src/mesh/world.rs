@@ -448,7 +448,16 @@ impl World {
         attempt: u32,
     ) {
         let journaled = self.origins.get(&id).is_some_and(|origin| origin.journaled);
-        self.deliver(host, Input::InvokeRequested { activation: id, spec, body_bytes, attempt, journaled });
+        let is_visitor = spec.constraints.is_service && id.0.is_multiple_of(4);
+        let container = if is_visitor { self.container_to_visit(&spec.action, id) } else { None };
+        self.deliver(host, Input::InvokeRequested { activation: id, spec, body_bytes, attempt, journaled, container });
+    }
+
+    /// Any container of the service, whatever its state, revision and host.
+    fn container_to_visit(&self, service: &ActionId, visitor: ActivationId) -> Option<ContainerId> {
+        let all = self.hosts.iter().flat_map(|host| &host.node).flat_map(|node| node.containers());
+        let own = Vec::from_iter(all.filter(|view| view.container.action == *service));
+        Some(own[(visitor.0 as usize / 4).checked_rem(own.len())?].id.clone())
     }
 
     fn restart(&mut self, host: usize, down_us: u64) {
@@ -479,6 +488,7 @@ impl World {
         let owner_epoch = self.hosts[host].epoch;
         let reserve = Input::ReserveReceived {
             reserve: Reserve {
+                container: None,
                 request: request(number),
                 owner_epoch,
                 open_from: number,

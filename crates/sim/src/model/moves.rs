@@ -299,6 +299,7 @@ impl State {
                 body_bytes,
                 attempt: 0,
                 journaled: false,
+                container: None,
             },
         );
     }

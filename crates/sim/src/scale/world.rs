@@ -337,7 +337,8 @@ impl<'a> World<'a> {
             let has = self.hosts[host].node.containers().any(|c| c.container.action == spec.action && idle(&c));
             self.report.local_misses += u64::from(!has);
         }
-        let input = Input::InvokeRequested { activation, spec, body_bytes: 200, attempt: 0, journaled: false };
+        let input =
+            Input::InvokeRequested { activation, spec, body_bytes: 200, attempt: 0, journaled: false, container: None };
         self.step(host, input);
     }
 

@@ -163,7 +163,14 @@ fn one_actions_backlog_leaves_an_eighth_of_the_queues_bytes_to_the_others() {
         let mut rig = Rig::with(Config { memory_mb: 0, queue_bytes: 64_000, ..Config::default() });
         let mut invoke = |id, name| {
             let (activation, spec) = (ActivationId(id), named("ns", name, 1));
-            refused(&rig.step(Input::InvokeRequested { activation, spec, body_bytes: 100, attempt: 0, journaled }))
+            refused(&rig.step(Input::InvokeRequested {
+                activation,
+                spec,
+                body_bytes: 100,
+                attempt: 0,
+                journaled,
+                container: None,
+            }))
         };
         let first_refused = (1..).find_map(|id| invoke(id, "flood").pop());
         assert!(matches!(first_refused, Some((_, Refusal::QueueFull { limit: QueueLimit::Bytes, .. }))));

@@ -4,14 +4,8 @@ use super::*;
 use crate::ids::StreamId;
 use crate::input::RemoteEnd;
 use crate::output::{Cut, IntentKind, Refusal, RunRefusal};
-use crate::placement::Constraints;
 
 const MINUTE: Micros = 60 * SECOND;
-
-fn service(slots: u32) -> Arc<ActionSpec> {
-    let constraints = Constraints { is_service: true, ..Constraints::default() };
-    Arc::new(ActionSpec { constraints, ..(*spec(slots)).clone() })
-}
 
 fn cuts(out: &[Output]) -> Vec<Cut> {
     pick!(out, Output::CutStream { why, .. } => *why).collect()

@@ -261,21 +261,27 @@ impl<'n> Memory<'n> {
         self.outlook_for(action).wait_us().unwrap_or(self.cfg.max_memory_wait_us)
     }
 
-    /// The action's paused containers, the sleepers last. A peer can't have one whose removal has the last word.
+    /// The action's paused containers: first those that visitors wait for, and the sleepers last. A peer can't have one
+    /// whose removal has the last word.
     pub(in crate::node) fn resumable(self, action: &'n Action) -> impl Iterator<Item = (u64, &'n Container)> {
         // A claim without a backlog is for one more container to keep warm.
         let is_ahead = action.claims.count() > 0
             && action.lacks_warmth(self.pool, self.now)
             && self.actions.calls_waiting(&action.spec.action) == 0;
-        let stays = move |c: &Container| {
-            !is_ahead && (!action.queue.is_empty() || !c.intent.as_ref().is_some_and(|i| i.last_word))
+        let paused = move |is_awaited| {
+            action.current(self.pool).filter(move |(number, c)| {
+                c.state() == Lifecycle::Paused
+                    && action.awaits(self.id, *number) == is_awaited
+                    && (action.queue.count_all() > 0 || c.may_lend())
+            })
         };
-        let paused = move |is_asleep| {
-            action
-                .current(self.pool)
-                .filter(move |(_, c)| c.state() == Lifecycle::Paused && c.is_asleep() == is_asleep && stays(c))
-        };
-        paused(false).chain(paused(true))
+        let others = move |is_asleep| paused(false).filter(move |(_, c)| !is_ahead && c.is_asleep() == is_asleep);
+        paused(true).chain(others(false)).chain(others(true))
+    }
+
+    /// How many of those containers visitors wait for.
+    pub(in crate::node) fn awaited_paused(&self, action: &Action) -> usize {
+        self.resumable(action).take_while(|(number, _)| action.awaits(self.id, *number)).count()
     }
 
     pub(in crate::node) fn has_unclaimed_paused(&self, action: &Action) -> bool {

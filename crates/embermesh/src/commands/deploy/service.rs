@@ -44,6 +44,7 @@ pub(super) fn wanted(args: &DeployArgs, before: &Value) -> Result<Option<Service
         health: given.health.unwrap_or(old.health),
         h2c: given.h2c.unwrap_or(old.h2c),
         no_pause: given.no_pause.unwrap_or(old.no_pause),
+        sticky: given.sticky.unwrap_or(old.sticky),
     };
     service.check().map_err(|why| CommandError::Usage(format!("the service is not valid: {why}")))?;
     Ok(Some(service))

@@ -56,7 +56,10 @@ impl World<'_> {
         let Some(&Body { action, is_tick, .. }) = self.bodies.get(&activation) else { return };
         let Some(host) = self.route(action, is_tick) else { return self.after(SECOND, Event::Submit(activation)) };
         let spec = self.workload.actions[action].spec.clone();
-        self.step(host, Input::InvokeRequested { activation, spec, body_bytes: 200, attempt: 0, journaled: false });
+        self.step(
+            host,
+            Input::InvokeRequested { activation, spec, body_bytes: 200, attempt: 0, journaled: false, container: None },
+        );
     }
 
     /// The balancer passes a draining node's calls on. Any other refusal counts as the longest wait that a node allows.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Memory, Need, Survey, Usage};
-use crate::container::{Cause, Container};
+use crate::container::{Cause, Container, SESSION_US};
 use crate::ids::ActionHash;
 use crate::mutations::{Mutation, on};
 use crate::output::Room;
@@ -188,6 +188,8 @@ impl<'n> Memory<'n> {
             if view.runs > 0 || was_offered { Micros::MAX } else { 0 }
         } else if container.is_mostly_in_swap() {
             Micros::MAX
+        } else if container.has_sessions(container.idle_since) {
+            SESSION_US.max(view.start_us * STARTS_HELD)
         } else {
             view.start_us * STARTS_HELD
         };
