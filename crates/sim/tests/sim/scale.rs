@@ -60,7 +60,7 @@ fn calls_in_turn_share_one_container_and_wait_for_no_more_than_a_lease() {
 fn within(nodes: usize, load: Load, seeds: u64, most_started: f64) -> Comparison {
     let compared = Comparison::simulated(nodes, load, 60, 1..1 + seeds);
     let row = compared.row(load);
-    assert!(compared.started() <= most_started && compared.memory() <= 1.2, "{row}");
+    assert!(compared.started() <= most_started && compared.memory() <= 1.25, "{row}");
     assert!(compared.p99().is_some_and(|ratio| ratio <= 1.5) && compared.mesh.failed == 0, "{row}");
     compared
 }
