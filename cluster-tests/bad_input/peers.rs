@@ -346,6 +346,7 @@ fn reserve(holder_epoch: u64, number: u64, owner_epoch: u64, slots: u32, wait_us
         wait_us,
         start: false,
         demand: 1,
+        waited_us: 0,
         container: None,
         run: None,
         mandate: String::new(),

@@ -4,6 +4,7 @@ mod access;
 mod deploying;
 mod growth;
 mod ingress;
+mod load;
 mod networks;
 mod programs;
 mod requests;

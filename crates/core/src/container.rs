@@ -14,6 +14,7 @@
 mod allowance;
 mod intent;
 mod lifecycle;
+mod pace;
 mod sleep;
 
 use std::collections::BTreeMap;
@@ -32,6 +33,7 @@ use crate::usage::Used;
 pub use allowance::Allowance;
 pub use intent::{Cause, Closing, OpenIntent, Rounds};
 pub use lifecycle::{IllegalMove, Lifecycle};
+use pace::Pace;
 pub(crate) use sleep::{PageOutCall, WakeSample};
 pub use sleep::{Sleep, Stage};
 
@@ -55,6 +57,7 @@ pub struct Container {
     /// The charge that its next pause is expected to leave.
     pub paused_mb: u64,
     pub sleep: Sleep,
+    pub(crate) pace: Aside<Box<Pace>>,
     state: Lifecycle,
     /// When the container entered its current state.
     pub since: Time,
@@ -143,6 +146,8 @@ pub struct Run {
     pub fresh: Option<Served>,
     /// The peer that it runs for.
     pub(crate) holder: Aside<Option<NodeId>>,
+    /// See [`crate::capacity::Sample::crowd`]. `None` if the run has failed, so that its time says nothing.
+    crowd: Aside<Option<u32>>,
 }
 
 impl Lease {
@@ -198,6 +203,7 @@ impl Container {
             is_frozen: false,
             paused_mb: 0,
             sleep: Sleep::default(),
+            pace: Aside::default(),
             state: Lifecycle::Starting,
             since: now,
             created_at: now,
@@ -454,6 +460,7 @@ impl Container {
                 is_stream: false,
                 fresh,
                 holder: Aside(None),
+                crowd: Aside(Some(self.crowd() + 1)),
             },
         );
     }
@@ -498,6 +505,7 @@ impl Container {
                 is_stream: false,
                 fresh: None,
                 holder,
+                crowd: Aside(Some(self.crowd() + 1)),
             },
         );
         Ok(())
@@ -509,6 +517,12 @@ impl Container {
         run.is_stream = true;
         self.streams += 1;
         Some(run.activation)
+    }
+
+    pub(crate) fn note_failed(&mut self, run: RunId) {
+        if let Some(run) = self.runs.get_mut(&run) {
+            run.crowd.0 = None;
+        }
     }
 
     /// Renews a lease from `now`, unless it was recalled, is too old, or `refuse` says so.

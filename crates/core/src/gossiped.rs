@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use crate::ids::{ActionHash, ContainerId, Epoch, NodeId};
 use crate::output::{Advert, IntentKind, IntentNotice, Room};
+use crate::pressure::Pressure;
 use crate::price::{Price, Quote};
 use crate::time::MS;
 
@@ -15,12 +16,15 @@ pub const LIST_PAGES: usize = 64;
 /// The most actions on a page, which then fills one gossip value.
 pub const PAGE_ACTIONS: usize = 128;
 const HASH_DIGITS: usize = 8;
+/// By their numbers in gossip.
+const PRESSURES: [Pressure; 3] = [Pressure::Moderate, Pressure::Idle, Pressure::Saturated];
 
-/// `warm,paused,starting,bucket`; the action's hash stands before it.
+/// `warm,paused,starting,bucket[,run,cap]`; the action's hash stands before it.
 impl fmt::Display for Advert {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Advert { warm, paused, starting, free_bucket } = self;
-        write!(f, "{warm},{paused},{starting},{free_bucket}")
+        let Advert { warm, paused, starting, free_bucket, run_ms, cap } = *self;
+        write!(f, "{warm},{paused},{starting},{free_bucket}")?;
+        if run_ms > 0 || cap > 0 { write!(f, ",{run_ms},{cap}") } else { Ok(()) }
     }
 }
 
@@ -39,10 +43,11 @@ impl fmt::Display for IntentNotice {
 }
 
 /// Whether the node drains, and its room. Older versions read the first two fields, and take the second for free memory.
-pub fn facts_text(draining: bool, Room { ready_mb, unused_mb, total_mb, idle_s, costly_mb }: Room) -> String {
-    let costly = String::from_iter(costly_mb.map(|mb| format!(",{mb}")));
-    let costly = costly.trim_end_matches(",0");
-    format!("{},{ready_mb},{unused_mb},{total_mb},{idle_s}{costly}", u8::from(draining))
+pub fn facts_text(draining: bool, Room { ready_mb, unused_mb, total_mb, idle_s, costly_mb, pressure }: Room) -> String {
+    let pressure = PRESSURES.iter().position(|known| *known == pressure).unwrap_or(0) as u64;
+    let rest = String::from_iter(costly_mb.into_iter().chain([pressure]).map(|number| format!(",{number}")));
+    let rest = rest.trim_end_matches(",0");
+    format!("{},{ready_mb},{unused_mb},{total_mb},{idle_s}{rest}", u8::from(draining))
 }
 
 pub fn facts(text: &str) -> Option<(bool, Room)> {
@@ -57,6 +62,7 @@ pub fn facts(text: &str) -> Option<(bool, Room)> {
             total_mb: number()?,
             idle_s: number()?,
             costly_mb: std::array::from_fn(|_| number().unwrap_or(0)),
+            pressure: number().and_then(|code| PRESSURES.get(code as usize).copied()).unwrap_or_default(),
         })
     };
     Some((draining, whole().unwrap_or(Room::free(ready_mb))))
@@ -72,11 +78,12 @@ pub fn page(text: &str) -> Option<Arc<[ActionHash]>> {
     digits.chunks(HASH_DIGITS).map(|hash| str::from_utf8(hash).ok()?.parse().ok()).collect()
 }
 
-/// `key,version,revision,start,resume,run,MB;`, with times in milliseconds.
+/// `key,version,revision,start,resume,run,MB[,capacity];`, with times in milliseconds.
 impl fmt::Display for Quote {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Quote { key, version, revision, price: Price { start_us, resume_us, run_us, held_mb } } = self;
-        write!(f, "{key},{version},{revision},{},{},{},{held_mb};", start_us / MS, resume_us / MS, run_us / MS)
+        let Quote { key, version, revision, price: Price { start_us, resume_us, run_us, held_mb, capacity } } = self;
+        write!(f, "{key},{version},{revision},{},{},{},{held_mb}", start_us / MS, resume_us / MS, run_us / MS)?;
+        if *capacity > 0 { write!(f, ",{capacity};") } else { f.write_str(";") }
     }
 }
 
@@ -99,8 +106,13 @@ pub fn prices(text: &str) -> Option<Vec<Quote>> {
         let (key, version, revision) =
             (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
         let mut number = || parts.next()?.parse::<u32>().ok().map(u64::from);
-        let price =
-            Price { start_us: number()? * MS, resume_us: number()? * MS, run_us: number()? * MS, held_mb: number()? };
+        let price = Price {
+            start_us: number()? * MS,
+            resume_us: number()? * MS,
+            run_us: number()? * MS,
+            held_mb: number()?,
+            capacity: number().unwrap_or(0) as u32,
+        };
         Some(Quote { key, version, revision, price })
     };
     text.split_terminator(';').map(quote).collect()
@@ -113,7 +125,10 @@ pub fn advert(text: &str) -> Option<(ActionHash, Advert)> {
     let mut number = || parts.next()?.parse::<u32>().ok();
     let (warm, paused, starting) = (number()?, number()?, number()?);
     let free_bucket = u8::try_from(number()?).ok().filter(|b| *b <= 3)?;
-    Some((hash, Advert { warm, paused, starting, free_bucket }))
+    Some((
+        hash,
+        Advert { warm, paused, starting, free_bucket, run_ms: number().unwrap_or(0), cap: number().unwrap_or(0) },
+    ))
 }
 
 /// Reads an intent that its owner gossips.
@@ -158,7 +173,7 @@ mod tests {
     fn what_a_newer_version_adds_behind_an_advert_or_an_intent_is_left_out() {
         let text = "00000001,1,2,3,1";
         assert!(advert(text).is_some());
-        assert_eq!(advert(&format!("{text},9,new")), advert(text));
+        assert_eq!(advert(&format!("{text},0,0,9,new")), advert(text));
         let text = "3,00000001,2,r,1,1000000,0";
         let read = |text| intent(NodeId::new("n1"), Epoch(7), text);
         assert!(read(text).is_some());
@@ -167,7 +182,14 @@ mod tests {
 
     #[test]
     fn facts_of_older_and_newer_versions_are_read_as_far_as_they_are_known() {
-        let room = Room { ready_mb: 1, unused_mb: 2, total_mb: 3, idle_s: 4, costly_mb: [0; 6] };
+        let room = Room {
+            ready_mb: 1,
+            unused_mb: 2,
+            total_mb: 3,
+            idle_s: 4,
+            costly_mb: [0; 6],
+            pressure: Pressure::Saturated,
+        };
         assert_eq!(facts(&facts_text(true, room)), Some((true, room)));
         assert_eq!(facts(&(facts_text(false, room) + ",x")), Some((false, room)));
         assert_eq!(facts("1,640"), Some((true, Room::free(640))));
@@ -185,7 +207,7 @@ mod tests {
 
     #[test]
     fn what_can_not_be_read_is_no_advert() {
-        let read = Advert { warm: 1, paused: 0, starting: 2, free_bucket: 3 };
+        let read = Advert { warm: 1, paused: 0, starting: 2, free_bucket: 3, run_ms: 64, cap: 9 };
         assert_eq!(advert(&format!("{},{read}", ActionHash(1))), Some((ActionHash(1), read)));
         for text in ["", "00000001,1,2,3", "00000001,1,2,3,4", "1,0,0,0,0", "00000001,-1,0,0,0"] {
             assert_eq!(advert(text), None, "{text}");

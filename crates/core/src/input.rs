@@ -7,10 +7,11 @@ use crate::ids::{
     ActionHash, ActionId, ActionSpec, ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId, Revision, RunId,
     StreamId,
 };
-use crate::message::{Granted, Notice, Recall, Release, Reserve, Run, StartAhead};
+use crate::message::{Demand, Granted, Notice, Recall, Release, Reserve, Run, StartAhead};
 use crate::output::{Advert, Denial, IntentKind, IntentNotice, Room, RunRefusal};
 use crate::placement::Profile;
 use crate::policy::VetoReason;
+use crate::pressure::ProcessorUse;
 use crate::price::Quote;
 use crate::quota::{self, Limits, Namespace};
 use crate::time::Micros;
@@ -251,6 +252,7 @@ pub enum Input {
     ProcessorMeasured {
         percent: u32,
     },
+    ProcessorsUsed(ProcessorUse),
     /// Whether the interpreter with that label starts, without any action's code.
     RuntimeChecked {
         label: &'static str,
@@ -278,6 +280,7 @@ pub enum Input {
     },
     /// A peer is about to start a container of an action whose home this node may be.
     NoticeReceived(Notice),
+    DemandReceived(Demand),
     QuotaReceived(Box<quota::Message>),
 
     // From peers, as holder.
@@ -306,6 +309,10 @@ pub enum Input {
     NoticeAnswered {
         hash: ActionHash,
         advice: Advice,
+    },
+    DemandAnswered {
+        hash: ActionHash,
+        more: u32,
     },
 
     // From the store of code.
@@ -393,6 +400,11 @@ pub enum Input {
     /// The container exited unexpectedly.
     ContainerDied {
         container: u64,
+    },
+    /// The run has failed, or its caller has left, so its time is not learnt from. `RunFinished` follows.
+    RunFailed {
+        container: u64,
+        run: RunId,
     },
     RunFinished {
         container: u64,

@@ -36,10 +36,10 @@
 //!
 //! | [`Output`] | reaches the peer as the [`Input`] |
 //! | --- | --- |
-//! | `SendReserve`, `SendRun`, `SendRelease`, `SendRecall`, `SendIntent`, `SendVeto`, `SendNotice`, `SendStartAhead` | `ReserveReceived`, `RunReceived`, and so on |
+//! | `SendReserve`, `SendRun`, `SendRelease`, `SendRecall`, `SendIntent`, `SendVeto`, `SendNotice`, `SendDemand`, `SendStartAhead` | `ReserveReceived`, `RunReceived`, and so on |
 //! | `AnswerReserve` | `ReserveGranted` or `ReserveDenied` |
 //! | `AnswerRun` | `RunAnswered`, once the run has ended or is refused |
-//! | `AnswerNotice` | `NoticeAnswered` |
+//! | `AnswerNotice`, `AnswerDemand` | `NoticeAnswered`, `DemandAnswered` |
 //! | `PublishAdvert` | `AdvertReceived` |
 //! | `PublishList`, `PublishPrices` | `ListReceived`, `PricesReceived`, with the page that the driver reads from the node |
 //!
@@ -73,6 +73,7 @@
 
 pub mod api_keys;
 mod aside;
+mod capacity;
 pub mod cause;
 pub mod config;
 pub mod container;
@@ -90,6 +91,7 @@ pub mod output;
 mod parts;
 pub mod placement;
 pub mod policy;
+pub mod pressure;
 pub mod price;
 pub mod quota;
 pub mod replication;

@@ -24,6 +24,8 @@ pub struct Reserve {
     pub start: bool,
     /// The calls for which the holder counts on this owner within one start. An older holder says 0.
     pub demand: u32,
+    /// How long the first of those calls has waited.
+    pub waited_us: Micros,
     /// The number of the only container that will do, for its visitors. An owner before 0.5 grants any.
     pub container: Option<u64>,
     /// The activation whose body travels with the request, to run as soon as the lease is granted.
@@ -93,6 +95,32 @@ pub struct Notice {
     pub start_us: Micros,
     /// The sender's estimate of a run; 0 if it has none.
     pub service_us: Micros,
+}
+
+/// Tells an action's home of the calls that wait at the sender. The answer is how many containers the sender should add.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Demand {
+    pub from: NodeId,
+    pub hash: ActionHash,
+    pub waiting: u32,
+    /// How long they have waited: an even sample of up to [`Self::MOST_AGES`].
+    pub ages_us: Vec<Micros>,
+    /// The sender's containers, and those of them that do not serve yet.
+    pub containers: u32,
+    pub coming: u32,
+    /// What one container works on at once.
+    pub slots: u32,
+    pub run_us: Micros,
+    /// When the sender could have another container, at any node.
+    pub start_us: Micros,
+    /// The time that calls must have lost in short waits for that.
+    pub copy_us: Micros,
+    /// The lowest [cap](crate::output::Advert::cap) that the sender knows.
+    pub cap: Option<u32>,
+}
+
+impl Demand {
+    pub const MOST_AGES: usize = 16;
 }
 
 /// Asks a peer for containers that no call waits for there. Its adverts show whether it starts them.

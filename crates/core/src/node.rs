@@ -21,6 +21,10 @@
 //! | `prices` | how prices are measured, and passed between nodes |
 //! | `bundles` | starts that wait for large code |
 //! | `demand` | whether another container will have work |
+//! | `scaling` | the demand of all nodes, summed at an action's home |
+//! | `bottleneck` | whether more containers would add throughput |
+//! | `pacing`, `overflow` | how many of a container's slots are open, and who gets the others |
+//! | `processors` | what follows from a saturated host |
 //! | `ahead` | starts for which no call waits at their node |
 //! | `forecast` | calls whose time is known |
 //! | `successors` | containers that serve through a drain until they are replaced |
@@ -52,6 +56,7 @@ mod actions;
 mod adopt;
 mod adverts;
 mod ahead;
+mod bottleneck;
 mod bundles;
 mod causes;
 mod cells;
@@ -71,15 +76,19 @@ mod memory;
 mod min_warm;
 mod offers;
 mod origin;
+mod overflow;
 mod owner;
+mod pacing;
 mod peers;
 mod permits;
 mod placing;
 mod planning;
 mod prices;
+mod processors;
 mod reclaim;
 mod requests;
 mod reserve;
+mod scaling;
 mod sleep;
 mod starts;
 mod stay;
@@ -110,6 +119,7 @@ use crate::output::{Event, Output};
 use crate::parts::backlog::Backlog;
 use crate::parts::cells::Cells;
 use crate::parts::claims::Claims;
+use crate::parts::demand_sums::DemandSums;
 use crate::parts::dirty::Dirty;
 use crate::parts::evictions::Evictions;
 use crate::parts::heard_intents::HeardIntents;
@@ -128,6 +138,7 @@ use crate::parts::trial_deadlines::TrialDeadlines;
 use crate::parts::warming::Warming;
 use crate::placement::Profile;
 use crate::policy::{DemandVeto, Entitlement, GreedyDual, KeepAlive, NoVeto, VetoPolicy};
+use crate::pressure::Processors;
 use crate::price::Prices;
 use crate::quota::Quotas;
 use crate::time::Time;
@@ -140,6 +151,7 @@ use offers::Offers;
 use successors::Succession;
 use views::{Costs, Hosts, Memory};
 
+pub use bottleneck::Bottleneck;
 pub use forecast::FORECAST_US;
 pub use inspect::{ContainerView, IntentView, LeaseView, UnfinishedView};
 pub use sleep::SleepView;
@@ -198,6 +210,7 @@ enum Timer {
     WaitEnd(RequestId),
     HomeSilent(ActionId),
     Decide(ActionId),
+    Limits(ActionId),
     Claims,
     Allowance(u64),
     Advert(ActionHash),
@@ -230,6 +243,8 @@ struct Env {
     usage: Usage,
     estimates: Estimates,
     prices: Prices,
+    processors: Processors,
+    demand_sums: DemandSums,
     /// What this node lacks of each bundle, by namespace and hash.
     missing_bytes: BTreeMap<String, u64>,
     evictions: Evictions,
@@ -264,6 +279,7 @@ impl Node {
             dedication: cfg.dedication.clone(),
             starts_ahead: true,
             takes_offers: true,
+            sums_demand: true,
             // The streams of containers that give way have ended by then.
             call_extension_us: if cfg.charges_use { cfg.max_memory_wait_us + cfg.stream_grace_us } else { 0 },
         };
@@ -305,6 +321,8 @@ impl Node {
                 usage: Usage::default(),
                 estimates: Estimates::default(),
                 prices: Prices::default(),
+                processors: Processors::default(),
+                demand_sums: DemandSums::default(),
                 missing_bytes: BTreeMap::new(),
                 evictions: Evictions::default(),
                 random: seed | 1,
@@ -474,6 +492,7 @@ impl Node {
             Input::PeerSuspected { peer } => self.fitness.suspect(&peer),
             Input::PeerUnheard { peer, hears } => self.on_unheard(peer, hears),
             Input::ProcessorMeasured { percent } => self.change_fitness(|fitness| fitness.on_processor(percent)),
+            Input::ProcessorsUsed(measured) => self.handle_processor_use(&measured),
             Input::RuntimeChecked { label, works } => self.handle_runtime(label, works),
             Input::AdvertReceived { peer, epoch, slot, hash, advert } => {
                 self.on_advert(peer, epoch, slot, hash, advert)
@@ -488,6 +507,7 @@ impl Node {
                 self.on_veto(from, container, round, hold_us, reason)
             }
             Input::NoticeReceived(notice) => self.on_notice(notice),
+            Input::DemandReceived(demand) => self.on_demand(demand),
             Input::ReserveGranted { request, granted } => self.on_granted(&request, granted),
             Input::ReserveDenied { request, denial } => self.on_denied(&request, denial),
             Input::ReserveFailed { request, never_sent } => self.on_reserve_failed(&request, never_sent),
@@ -495,6 +515,7 @@ impl Node {
             Input::RunAnswered { request, end } => self.on_run_answered(&request, end),
             Input::RecallReceived(recall) => self.on_recall(recall),
             Input::NoticeAnswered { hash, advice } => self.on_advice(hash, advice),
+            Input::DemandAnswered { hash, more } => self.add_containers(hash, more),
             Input::CellReady { cell, held_mb } => self.handle_cell_ready(cell, held_mb),
             Input::CellRemoved { cell } => self.handle_cell_removed(cell),
             Input::BundleMeasured { namespace, hash, missing_bytes } => {
@@ -517,6 +538,9 @@ impl Node {
             }
             Input::ContainerAdopted { container, paused } => self.handle_adopted(container, paused),
             Input::ContainerDied { container } => self.handle_died(container),
+            Input::RunFailed { container, run } => {
+                self.pool.get_mut(container).into_iter().for_each(|c| c.note_failed(run))
+            }
             Input::RunFinished { container, run, end } => self.handle_run_finished(container, run, end),
             Input::SessionBegan { container } => self.note_visit(container),
             Input::Streamed(stream) => self.handle_streamed(stream),
@@ -537,6 +561,7 @@ impl Node {
                 Timer::WaitEnd(request) => self.wait_end(&request),
                 Timer::HomeSilent(action) => self.home_silent(&action),
                 Timer::Decide(action) => self.decide_due(&action),
+                Timer::Limits(action) => self.limits_due(&action),
                 Timer::Forget(action) => self.forget_due(&action),
                 Timer::Claims => self.claims_due(),
                 Timer::Allowance(container) => self.review_allowance(container),
@@ -674,7 +699,18 @@ impl Node {
     fn hosts(&self) -> Hosts<'_> {
         let Self { id, peers, quotas, backlog, env: Env { profile, missing_bytes, .. }, .. } = self;
         let is_draining = self.drain.is_some();
-        Hosts { id, profile, is_draining, peers, quotas, verdicts: self.fitness.verdicts(), backlog, missing_bytes }
+        let pressure = self.env.processors.pressure;
+        Hosts {
+            id,
+            profile,
+            is_draining,
+            pressure,
+            peers,
+            quotas,
+            verdicts: self.fitness.verdicts(),
+            backlog,
+            missing_bytes,
+        }
     }
 
     fn memory(&self) -> Memory<'_> {

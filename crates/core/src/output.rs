@@ -12,8 +12,9 @@ use crate::ids::{
     ActionHash, ActionId, ActivationId, CellKind, ContainerId, Epoch, Fence, IntentId, NodeId, RequestId, Revision,
     RunId, StreamId,
 };
-use crate::message::{Granted, Notice, Recall, Release, Reserve, Run, StartAhead};
+use crate::message::{Demand, Granted, Notice, Recall, Release, Reserve, Run, StartAhead};
 use crate::policy::VetoReason;
+use crate::pressure::Pressure;
 use crate::quota::{self, Throttle};
 use crate::time::{Micros, SECOND};
 use crate::usage::Usage;
@@ -94,6 +95,10 @@ pub enum Output {
         to: NodeId,
         message: Box<StartAhead>,
     },
+    SendDemand {
+        to: NodeId,
+        demand: Demand,
+    },
     SendNotice {
         to: NodeId,
         notice: Notice,
@@ -114,6 +119,11 @@ pub enum Output {
     AnswerRun {
         request: RequestId,
         answer: RunAnswer,
+    },
+    AnswerDemand {
+        to: NodeId,
+        hash: ActionHash,
+        more: u32,
     },
     AnswerNotice {
         to: NodeId,
@@ -496,9 +506,14 @@ pub struct Advert {
     pub starting: u32,
     /// Free slots: 0, 1, 2 (two or three), 3 (four or more).
     pub free_bucket: u8,
+    /// The slowest recent run of its warm containers, rounded up to a power of two. 0 if unknown, or for a single slot.
+    pub run_ms: u32,
+    /// More containers than this in the mesh add no throughput. 0 if the owner has seen no such limit.
+    pub cap: u32,
 }
 
 impl Advert {
+    pub const EMPTY: Self = Self { warm: 0, paused: 0, starting: 0, free_bucket: 0, run_ms: 0, cap: 0 };
     /// The bucket that has no upper end.
     pub const MANY: u8 = 3;
 
@@ -513,7 +528,7 @@ impl Advert {
 
     /// Whether its node has no container of the action.
     pub fn is_empty(&self) -> bool {
-        *self == Self::default()
+        *self == Self::EMPTY
     }
 
     pub fn containers(&self) -> u32 {
@@ -536,7 +551,7 @@ impl Advert {
     }
 }
 
-/// A node's memory as gossip shows it: a hint for where to start a container.
+/// A node's memory and processors as gossip shows it: a hint for where to start a container.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct Room {
     /// What the node can give without removing a container.
@@ -548,6 +563,7 @@ pub struct Room {
     pub idle_s: u64,
     /// For each of [`Room::LOSSES_US`], the part of `unused_mb` whose removal would cost more in slow starts.
     pub costly_mb: [u64; Room::LOSSES_US.len()],
+    pub pressure: Pressure,
 }
 
 impl Room {

@@ -4,6 +4,7 @@
 pub(crate) mod backlog;
 pub(crate) mod cells;
 pub(crate) mod claims;
+pub(crate) mod demand_sums;
 pub(crate) mod dirty;
 pub(crate) mod evictions;
 pub(crate) mod heard_intents;

@@ -60,6 +60,9 @@ pub struct Profile {
     /// It starts successors for peers that are short of memory, as nodes do since 0.5 unless their vetoes are off.
     #[cfg_attr(feature = "serde", serde(default))]
     pub takes_offers: bool,
+    /// It sends and answers [`Demand`](crate::message::Demand), as nodes do since 0.5.
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub sums_demand: bool,
     /// A run there may outlast its timeout by so much, since that stands still while its container is stalled.
     #[cfg_attr(feature = "serde", serde(default))]
     pub call_extension_us: u64,

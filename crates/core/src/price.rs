@@ -24,6 +24,8 @@ pub struct Price {
     pub run_us: Micros,
     /// What a paused container holds.
     pub held_mb: u64,
+    /// How many runs a container works on at once, if that is fewer than its slots. `run_us` then has no wait inside it.
+    pub capacity: u32,
 }
 
 /// A price as nodes gossip and store it, with times in whole milliseconds.
@@ -47,6 +49,13 @@ pub(crate) enum Sample {
     /// The mean of this node's runs.
     Run(Micros),
     Held(u64),
+    /// A container has shown another capacity.
+    Capacity {
+        slots: u32,
+        run_us: Micros,
+    },
+    /// The mean of one container's runs, without their wait inside it.
+    Work(Micros),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,6 +92,7 @@ impl Price {
             || differs(self.resume_us, quoted.resume_us, 20 * MS)
             || differs(self.run_us, quoted.run_us, 20 * MS + quoted.run_us / 4)
             || differs(self.held_mb, quoted.held_mb, 8)
+            || self.capacity != quoted.capacity
     }
 
     fn in_whole_ms(self) -> Self {
@@ -130,8 +140,14 @@ impl Prices {
             Sample::Start { took_us, revision: of } => {
                 let is_same = std::mem::replace(&mut revision, of.0 as u16) == of.0 as u16;
                 price.start_us = average(if is_same { price.start_us } else { 0 }, took_us).min(MOST_START_US);
+                if !is_same {
+                    price.capacity = 0;
+                }
             }
             Sample::Resume(took_us) => price.resume_us = average(price.resume_us, took_us),
+            Sample::Capacity { slots, run_us } => *price = Price { capacity: slots, run_us, ..*price },
+            Sample::Work(mean_us) => price.run_us = (7 * price.run_us + mean_us) / 8,
+            Sample::Run(_) if price.capacity > 0 => {}
             Sample::Run(mean_us) => price.run_us = mean_us,
             Sample::Held(held_mb) => price.held_mb = held_mb,
         }

@@ -27,6 +27,11 @@ impl Hash for Time {
 impl Time {
     pub const FAR: Time = Time(u64::MAX);
 
+    /// The first later moment that is a multiple of the period.
+    pub(crate) fn next_beat(self, period_us: Micros) -> Time {
+        Time((self.0 + 1).next_multiple_of(period_us.max(1)))
+    }
+
     /// How long ago `earlier` was, zero if it is still to come.
     pub fn since(self, earlier: Time) -> Micros {
         self.0.saturating_sub(earlier.0)

@@ -62,6 +62,10 @@ impl Placement {
         }
     }
 
+    pub(super) fn cpu(self) -> Option<PathBuf> {
+        self.cpu_v1.or(self.unified)
+    }
+
     /// Where the memory controller is, if it is enabled.
     pub(super) fn memory(&self) -> Option<MemoryController> {
         let v1 = self.memory_v1.clone().map(|folder| MemoryController { folder, version: Version::V1 });

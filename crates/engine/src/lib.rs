@@ -16,6 +16,7 @@ pub mod logs;
 mod memory;
 mod memory_use;
 pub mod process;
+mod processors;
 mod resident;
 pub mod service;
 mod sleep;
@@ -25,6 +26,7 @@ mod waking;
 
 pub use abilities::{Adoption, Growth, Images, Preparation, Services, Sleep};
 pub use cgroup::own_memory_limit;
+pub use processors::ProcessorTimes;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -214,6 +216,11 @@ pub trait Engine: Send + Sync + 'static {
 
     /// How much of one processor the agent and its containers get. Blocks. `None` if that can't be measured.
     fn processor_percent(&self) -> Option<u32> {
+        None
+    }
+
+    /// The counters of the host and of these containers. Blocks. `None` if they can't be read.
+    fn processor_times(&self, _ids: &[String]) -> Option<ProcessorTimes> {
         None
     }
 

@@ -9,6 +9,7 @@ mod images;
 pub(crate) mod logbook;
 pub(crate) mod outcome;
 pub(crate) mod prices;
+mod processors;
 pub(crate) mod runtime_request;
 mod service_logs;
 mod sleep;
@@ -476,6 +477,9 @@ impl Containers {
                 });
                 let outcome = Outcome { memory_used_mb: local.used_mb(), has_woken: local.take_wake(), ..outcome };
                 let end = end_of_answered(local.entry.kind, outcome.status);
+                if outcome.status != ActivationStatus::Success {
+                    self.context.step(Input::RunFailed { container: job.container, run: job.run });
+                }
                 (Some(outcome), end)
             }
             Err(EngineError::Refused(_) | EngineError::Busy(_) | EngineError::Away(_) | EngineError::Unknown(_)) => {

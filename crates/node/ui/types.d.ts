@@ -7,8 +7,9 @@ type Child = Node | string | number | false | null | undefined | Child[];
 type Calls = Numbers<'ended' | 'failed' | 'refused' | 'local' | 'leased' | 'resumed' | 'cold' | 'wakes'> &
   Record<'cold_reasons' | 'refusal_reasons', Numbers>;
 type Load = Numbers<'per_second' | 'containers' | 'charged_mb' | 'used_mb' | 'sleepers' | 'swap_mb'> &
-  Record<'p50_us' | 'p99_us', number | null> & { calls: Calls; health?: 'ok' | 'recovered' | 'flaky' | 'failing' };
-type Member = Texts<'node_id' | 'state'> & Numbers<'memory_mb' | 'queued'> & { not_ready: string[]; ailments: string[]; load: Load };
+  Record<'p50_us' | 'p99_us', number | null> & { calls: Calls; bottleneck?: string; health?: 'ok' | 'recovered' | 'flaky' | 'failing' };
+type Price = { start_ms: number; resume_ms: number | null; held_mb: number | null; capacity?: number };
+type Member = Texts<'node_id' | 'state'> & Numbers<'memory_mb' | 'queued'> & { not_ready: string[]; ailments: string[]; saturated: boolean; load: Load };
 type Container = Texts<'container_id' | 'node_id' | 'namespace' | 'action' | 'revision' | 'state' | 'why'> &
   Numbers<'slots' | 'busy' | 'leased' | 'memory_mb' | 'charged_mb' | 'runs'> &
   { memory_used_mb: number | null; intent: string | null; asleep?: boolean };
@@ -23,7 +24,7 @@ interface Overview extends Texts<'node_id' | 'cluster'>, Numbers<'refresh_ms' | 
   administers: boolean;
   total: Load;
   series: Load[];
-  functions: { namespace: string; name: string; load: Load; price?: { start_ms: number; resume_ms: number | null; held_mb: number | null } }[];
+  functions: { namespace: string; name: string; load: Load; price?: Price }[];
   failing: string[];
   namespaces: Record<string, { load: Load; limits: Numbers; used: Numbers }>;
   schedules: Schedule[];

@@ -82,11 +82,25 @@ async function ofFunction(mesh) {
       cancel('Cancel backlog', `Cancel all waiting calls of ${action}?`, namespace, { action })),
     figures(mesh),
     h('div.pair', {}, list, h('div.stack', {},
+      scaling(mesh),
       card('Why calls were cold or refused', null, why.length ? h('ul', {}, why) : note('No reason was recorded in this time.')),
       card('Invoke', null, h('textarea', { 'aria-label': 'Parameters as JSON', rows: 4, spellcheck: 'false' }, '{}'),
         h('button.main', { onclick: () => invoke(namespace, action) }, 'Invoke')))),
     mesh.administers && containers(mesh),
   ];
+}
+
+/** @type {(mesh: Overview) => Child} */
+function scaling({ functions: [first], total: { bottleneck }, nodes }) {
+  const capacity = first?.price?.capacity;
+  const saturated = nodes.filter((node) => node.saturated && node.load.containers).map((node) => node.node_id);
+  const findings = [
+    capacity && `A container works on ${counted(capacity, 'call')} at once. Further calls go to another, or wait for one.`,
+    saturated.length && `The processors of ${saturated.join(', ')} are saturated.`,
+    bottleneck === 'processors' && 'No more containers start on saturated hosts, since they would add no throughput.',
+    bottleneck === 'shared' && 'No more containers start: the last ones added no throughput. Look for something that they share, such as a database.',
+  ].filter(Boolean);
+  return findings.length > 0 && card('Scaling', null, h('ul', {}, findings.map((finding) => h('li', {}, finding))));
 }
 
 /** @type {(namespace: string, action: string) => Promise<void>} */

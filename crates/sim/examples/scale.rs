@@ -10,7 +10,7 @@ use std::time::Instant;
 use embermesh_sim::scale::baseline::{self, Comparison};
 use embermesh_sim::scale::gossip::spread_alone;
 use embermesh_sim::scale::pressure::{Kind, Pressure};
-use embermesh_sim::scale::{GossipStats, Report, Setting, agents, run, yardstick};
+use embermesh_sim::scale::{GossipStats, Report, Setting, agents, busy, run, yardstick};
 
 const HELP: &str = "\
 Simulates many nodes and prints what was counted, as tables in Markdown.
@@ -26,6 +26,7 @@ Usage: scale [OPTIONS]
   --seeds N          with --pool: sums over N seeds, from --seed on [default: 1]
   --agents PROGRAM   the comparison for five real agents of this `embermesh` program, beside the simulation's
   --yardstick N      the waiting for slow starts over N seeds, beside what users would run instead
+  --busy N           busy apps over N seeds, beside servers behind a load balancer
   --gossip LIST      gossip alone: ten adverts a node, one of them changed each second, at these sizes
   --pressure LIST    compares a mesh of these sizes with one perfect pool when memory is short
   --load LIST        with --pressure: of azure, zipf and flood [default: all]
@@ -46,6 +47,7 @@ struct Options {
     agents: Option<PathBuf>,
     seeds: u64,
     yardstick: u64,
+    busy: u64,
     containers: usize,
     adverts: usize,
     seconds: u64,
@@ -99,6 +101,9 @@ fn print(options: &Options) -> Result<(), String> {
     if options.yardstick > 0 {
         print!("{}", yardstick::tables(seed..seed + options.yardstick));
     }
+    if options.busy > 0 {
+        print!("{}", busy::table(seed..seed + options.busy));
+    }
     if !options.gossip.is_empty() {
         println!("{}", GossipStats::head());
         for members in &options.gossip {
@@ -138,6 +143,7 @@ fn options(arguments: impl Iterator<Item = String>) -> Result<Option<Options>, S
             "--memory" => options.pressure.memory_mb = within(&value, 512, 65_536)? as u64,
             "--rate" => options.pressure.calls_per_node_s = within(&value, 1, 1_000)? as u64,
             "--agents" => options.agents = Some(value.into()),
+            "--busy" => options.busy = within(&value, 1, 10_000)? as u64,
             "--yardstick" => options.yardstick = within(&value, 1, 10_000)? as u64,
             "--seeds" => options.seeds = within(&value, 1, 10_000)? as u64,
             "--containers" => options.containers = within(&value, 40, 1_000_000)?,
@@ -152,7 +158,8 @@ fn options(arguments: impl Iterator<Item = String>) -> Result<Option<Options>, S
     }
     options.pressure.seed = options.seed;
     let sizes = [&options.gossip, &options.pool, &options.pressure.nodes];
-    let alone = sizes.iter().any(|sizes| !sizes.is_empty()) || options.agents.is_some() || options.yardstick > 0;
+    let alone =
+        sizes.iter().any(|sizes| !sizes.is_empty()) || options.agents.is_some() || options.yardstick + options.busy > 0;
     let usual = if alone { Vec::new() } else { vec![100, 300, 600] };
     options.nodes = nodes.unwrap_or(usual);
     Ok(Some(options))

@@ -129,6 +129,8 @@ impl Effect {
             Output::PublishPrices { page } => Self::Prices { page },
             Output::SendNotice { to, notice } => Self::Send(to, Input::NoticeReceived(notice)),
             Output::AnswerNotice { to, hash, advice } => Self::Send(to, Input::NoticeAnswered { hash, advice }),
+            Output::SendDemand { to, demand } => Self::Send(to, Input::DemandReceived(demand)),
+            Output::AnswerDemand { to, hash, more } => Self::Send(to, Input::DemandAnswered { hash, more }),
             Output::SendQuota { to, message } => Self::Send(to, Input::QuotaReceived(message)),
             Output::SendIntent { to, gossip, notice } => Self::Intent { to, gossip, notice },
             Output::PublishAdvert { slot, hash, advert } => Self::Advert { slot, hash, advert },

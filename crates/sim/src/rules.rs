@@ -103,7 +103,8 @@ pub fn one_keeper(nodes: usize) -> Result<(), String> {
     let mut keepers = BTreeSet::new();
     for (n, node) in mesh.iter_mut().enumerate() {
         let mut out = Vec::new();
-        let advert = embermesh_core::output::Advert { warm: 1, paused: 0, starting: 0, free_bucket: 1 };
+        let advert =
+            embermesh_core::output::Advert { warm: 1, paused: 0, starting: 0, free_bucket: 1, ..Default::default() };
         for peer in (0..nodes).filter(|p| *p != n).map(|p| NodeId::new(&format!("n{p}"))) {
             let (at, epoch) = (Time(2_000_000), Epoch(1));
             node.handle(at, Input::PeerUp { peer: peer.clone(), epoch }, &mut out);

@@ -2,7 +2,7 @@
 //!
 //! Production code makes every decision of every node. The gossip values and the layout and compression of chitchat's
 //! messages are real too. The order of chitchat's rounds, the network (lossless, 0.25 ms one way) and the engine (a
-//! third of a second per start) are modelled. CPU time and faults are not simulated; the other modules cover faults.
+//! third of a second per start) are modelled. Only [`busy`] has processor time, and other modules cover faults.
 //!
 //! One seed decides everything. `cargo run --release -p embermesh-sim --example scale` prints figures for
 //! docs/internals/testing.md.
@@ -19,14 +19,17 @@
 //! | [`pressure`] | a mesh beside its perfect pool when memory is short |
 //! | [`yardstick`], `script` | the waiting for slow starts, beside what users would run instead; its loads |
 //! | [`settling`] | whether the pool comes to rest after an upset |
+//! | [`busy`], `servers` | one busy app beside a load balancer; its workers, processors and database |
 //! | `keep_alive` | the cold starts of keep-alive policies, from a replay of a load's calls |
 
 pub mod agents;
 pub mod baseline;
+pub mod busy;
 pub mod gossip;
 mod keep_alive;
 pub mod pressure;
 mod script;
+mod servers;
 pub mod settling;
 mod stats;
 mod wire_size;
@@ -91,6 +94,8 @@ pub enum Load {
     Rush { start_us: u64 },
     /// Forty slow functions on unequal nodes: each has twice the memory of the one before, and the last joins late.
     LateNode,
+    /// One app whose servers have a capacity: see [`busy`].
+    Busy(busy::App),
 }
 
 /// How nodes share containers.

@@ -80,6 +80,9 @@ pub struct Load {
     /// The containers that sleep, and what all have in swap.
     pub sleepers: u64,
     pub swap_mb: u64,
+    /// Why no more containers start: `processors`, or `shared` for something that all containers use.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bottleneck: Option<String>,
     /// It is left out if there was no call.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health: Option<Health>,
@@ -126,6 +129,9 @@ pub struct Price {
     pub resume_ms: Option<u64>,
     /// What a paused container holds.
     pub held_mb: Option<u64>,
+    /// The calls that a container works on at once. It is left out unless they are fewer than the action's concurrency.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub capacity: Option<u64>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -148,6 +154,8 @@ pub struct Node {
     pub not_ready: Vec<String>,
     /// What the answering node finds wrong with it.
     pub ailments: Vec<String>,
+    /// Its processors are busy all the time, or its quota is used up.
+    pub saturated: bool,
     pub load: Load,
 }
 
@@ -200,6 +208,7 @@ impl Load {
         self.used_mb += more.used_mb;
         self.sleepers += more.sleepers;
         self.swap_mb += more.swap_mb;
+        self.bottleneck = self.bottleneck.take().into_iter().chain(more.bottleneck.clone()).min();
     }
 
     /// Replaces the buckets by percentiles and the latest calls by the health, neither of which can be added up.

@@ -9,7 +9,7 @@ use crate::ids::{ActionId, NodeId};
 use crate::output::{Fit, Refusal};
 use crate::parts::claims::Outlook;
 use crate::parts::requests::OutReserve;
-use crate::time::{Micros, SECOND};
+use crate::time::{Micros, SECOND, Time};
 
 /// Steps of one look at a backlog; the next look follows after `decide_interval`.
 const MOST_STEPS: usize = 64;
@@ -21,7 +21,7 @@ pub(super) struct Supply {
     pub(super) slots: u32,
     /// The slots asked for at peers that can still be expected to answer.
     pub(super) reserving: u32,
-    /// The other slots of peers, which only a slow action counts on.
+    /// The other slots of peers, if the action [counts on them](Node::counts_on_peers).
     pub(super) at_peers: u32,
     /// The slots of own containers that are starting, resuming or pausing.
     under_way: u32,
@@ -59,7 +59,7 @@ impl Supply {
 impl Node {
     /// Serves one action: queues first, then peers that wait, then looks for more slots.
     pub(super) fn serve(&mut self, name: &ActionId) {
-        let is_at_rest = |a: &Action| a.queue.is_empty() && a.waiting.is_empty() && a.saturated_since.is_none();
+        let is_at_rest = |a: &Action| a.queue.is_empty() && a.waiting.is_empty();
         let Some(action) = self.actions.get(name) else { return };
         let lacks_warmth = action.lacks_warmth(&self.pool, self.now);
         if is_at_rest(action) && !action.has_visitors() && !lacks_warmth {
@@ -107,11 +107,12 @@ impl Node {
         let lacking = needed.saturating_sub(ahead);
         let can_resume = self.memory().has_unclaimed_paused(action);
         let may_claim = lacking > 0 && self.may_claim_again(action);
-        let may_start = may_claim && !can_resume && self.starts_here(action);
+        let may_add = !can_resume && !self.leaves_starts_to_home(action);
+        let may_start = may_claim && may_add && self.starts_here(action);
         let resume_us = (may_claim && can_resume).then(|| self.resume_cost(action));
         let start_us = may_start.then(|| self.start_cost(action));
         let demand_us = self.demand_us(action, &supply, ahead);
-        let spreads = !can_resume && self.spreads_starts(action, lacking, demand_us);
+        let spreads = may_add && self.spreads_starts(action, lacking, demand_us);
         let host = if spreads { self.better_host(action, demand_us) } else { None };
         let lease = self.best_candidate(name, &supply);
         let ways = Ways {
@@ -137,14 +138,17 @@ impl Node {
         self.claims.of(name, &action.claims).all(|claim| claim.outlook.is_coming()) && !self.is_held_back(name)
     }
 
-    fn starts_here(&self, action: &Action) -> bool {
-        self.may_start(&action.spec.action) && !self.has_all_instances(action) && !self.prefers_peer(action)
+    pub(super) fn starts_here(&self, action: &Action) -> bool {
+        self.may_start(&action.spec.action)
+            && !self.has_all_instances(action)
+            && !self.prefers_peer(action)
+            && !self.lacks_processors(action)
     }
 
     /// Whether peers are asked to load some of a slow action's further containers. Its first container, without which the
     /// demand takes for ever, is started where a Reserve waits for it.
     fn spreads_starts(&self, action: &Action, lacking_slots: u32, demand_us: Micros) -> bool {
-        let asked_slots = || self.starts_asked(action).map(|(_, starts)| starts * action.spec.concurrency).sum();
+        let asked_slots = || self.starts_asked(action).map(|(_, starts)| starts * self.costs().slots(action)).sum();
         self.costs().is_slow(action)
             && self.costs().start_us(action) < demand_us
             && demand_us < Micros::MAX
@@ -191,7 +195,10 @@ impl Node {
 
     /// Looks at the backlog again after a while: estimates age, and a slow run makes a start worth it.
     pub(super) fn arm_decide(&mut self, name: &ActionId) {
-        let at = self.now + self.cfg().decide_interval_us;
+        self.arm_decide_at(name, self.now + self.cfg().decide_interval_us);
+    }
+
+    pub(super) fn arm_decide_at(&mut self, name: &ActionId, at: Time) {
         let Some(action) = self.actions.get_mut(name) else { return };
         if !std::mem::replace(&mut action.decide_armed, true) {
             self.arm(at, Timer::Decide(name.clone()));
@@ -206,17 +213,23 @@ impl Node {
         if let Some(head) = head.filter(|head| head.denials >= MOST_FREE_SLOT_ASKS) {
             head.denials = 0;
         }
-        self.sample_backlog(name);
+        self.review_limits(name);
+        if self.actions.calls_waiting(name) > 0 {
+            self.await_first_run(name);
+            self.actions.change(name, |action| action.throughput.0.note_waiting(self.now));
+        }
+        self.report_demand(name);
         self.touch(name);
     }
 
     pub(super) fn supply(&self, action: &Action) -> Supply {
         let mut supply = Supply::default();
+        let slots_of_one = self.costs().slots(action);
         for (_, container) in action.current(&self.pool) {
             if container.takes_work() {
-                supply.slots += container.slots.saturating_sub(container.streams());
+                supply.slots += container.open_slots();
             } else if self.costs().is_under_way(container) {
-                supply.under_way += container.slots;
+                supply.under_way += slots_of_one;
             }
         }
         let asks_home = matches!(action.home, HomeStep::Asked { .. }) || self.expects_permit(&action.spec.action);
@@ -225,9 +238,9 @@ impl Node {
         };
         let soon =
             self.claims.of(&action.spec.action, &action.claims).filter(|claim| is_soon(claim.outlook)).count() as u32;
-        supply.planned = (action.claims.count() + u32::from(asks_home)) * action.spec.concurrency;
+        supply.planned = (action.claims.count() + u32::from(asks_home)) * slots_of_one;
         let starts_soon = asks_home && is_soon(self.memory().outlook_for(action));
-        supply.coming = supply.under_way + (soon + u32::from(starts_soon)) * action.spec.concurrency;
+        supply.coming = supply.under_way + (soon + u32::from(starts_soon)) * slots_of_one;
         let takes_next = |owner: &NodeId| self.peers.takes(owner, self.backlog.next_bytes(&action.queue));
         let held = self.held.slots(&action.held, &action.spec.revision, self.now, takes_next);
         supply.slots += held;
@@ -236,13 +249,13 @@ impl Node {
         };
         supply.reserving =
             self.requests.reserves(&action.asked).filter(expected).map(OutReserve::slots_for_queue).sum();
-        let own = action.containers.iter().filter_map(|number| self.pool.get(*number)?.busy_since());
-        let leased = self.requests.running_since(&action.asked);
         let mean_us = self.costs().run_us(action);
-        let age_us = own.chain(leased).min().map_or(0, |since| self.now.since(since));
+        let age_us = self.run_age_us(action);
         supply.service_us = mean_us.max(age_us);
-        if self.costs().is_slow(action) {
+        if self.counts_on_peers(action) {
             supply.at_peers = self.slots_at_peers(action).values().sum::<u32>().saturating_sub(held + supply.reserving);
+        }
+        if self.costs().is_slow(action) {
             supply.done_us = if age_us < mean_us { age_us } else { 0 };
             supply.ready_in_us = self.costs().ready_in_us(action);
         }
@@ -250,6 +263,18 @@ impl Node {
             supply.ready_in_us += self.hosts().own_fetch_us(action);
         }
         supply
+    }
+
+    /// How long the oldest run has lasted. Where runs may queue inside containers, it is the time since any has ended.
+    fn run_age_us(&self, action: &Action) -> Micros {
+        let busy = self.pool.of(&action.containers).filter_map(|(_, c)| Some((c, c.busy_since()?)));
+        if self.costs().capacity(action).is_some() {
+            let silent_us = busy.map(|(container, _)| container.silent_us(self.now)).min().unwrap_or(0);
+            // One slow path says little about the others.
+            return if silent_us > self.cfg().max_wait_us { silent_us } else { 0 };
+        }
+        let oldest = busy.map(|(_, since)| since).chain(self.requests.running_since(&action.asked)).min();
+        oldest.map_or(0, |since| self.now.since(since))
     }
 
     fn resume_cost(&self, action: &Action) -> Micros {
@@ -261,7 +286,7 @@ impl Node {
 
     /// The cost of a start here, behind those ahead of it. A start that displaces containers costs at least the window
     /// for that, and their slow starts. Those may never be needed, so they count for one own start at most.
-    fn start_cost(&self, action: &Action) -> Micros {
+    pub(super) fn start_cost(&self, action: &Action) -> Micros {
         let rounds = 1 + (self.pool.starting() + self.claims.queued().len()) / self.cfg().parallel_starts;
         let fit = self.own_fit(action);
         let start_us = self.costs().start_us(action);

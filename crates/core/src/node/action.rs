@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::HomeStep;
 use super::ahead::AskedAhead;
-use super::demand::LostTime;
+use super::bottleneck::Throughput;
 use super::forecast::Forecast;
 use super::min_warm::Warmth;
 use super::offers::Moves;
@@ -35,7 +35,7 @@ pub(super) struct Action {
     pub(super) price_key: ActionHash,
     /// How long a call has waited for a peer's first container, whose price is not known yet.
     pub(super) loaded_at_peer_us: Aside<Micros>,
-    pub(super) lost: Aside<LostTime>,
+    pub(super) throughput: Aside<Throughput>,
     pub(super) asked_ahead: BTreeMap<NodeId, AskedAhead>,
     pub(super) predecessors: Predecessors,
     pub(super) moves: Moves,
@@ -52,8 +52,6 @@ pub(super) struct Action {
     pub(super) asked: Asked,
     /// Reserves of peers that wait here, in order of arrival.
     pub(super) waiting: Line,
-    /// Since when no slot here has been idle, counted from the first peer that had to wait.
-    pub(super) saturated_since: Option<Time>,
     /// Peers that were lately denied a place in the line, so that they start containers of their own.
     pub(super) sent_away: Vec<Time>,
     /// The action's claims that wait for memory or the engine.
@@ -131,7 +129,7 @@ impl Action {
             spec,
             hash,
             loaded_at_peer_us: Aside::default(),
-            lost: Aside::default(),
+            throughput: Aside::default(),
             asked_ahead: BTreeMap::new(),
             predecessors: Predecessors::default(),
             moves: Moves::default(),
@@ -143,7 +141,6 @@ impl Action {
             held: Held::default(),
             asked: Asked::default(),
             waiting: Line::default(),
-            saturated_since: None,
             sent_away: Vec::new(),
             claims: Claimed::default(),
             start_asked: Aside::default(),
@@ -233,6 +230,7 @@ impl Actions {
         action.predecessors = Predecessors::default();
         action.moves = Moves::default();
         action.loaded_at_peer_us.0 = 0;
+        action.throughput = Aside::default();
         action.warmth = Warmth::default();
         let published = action.published.take();
         self.forget_hash(old, &name);

@@ -90,7 +90,7 @@ impl Node {
         changed
     }
 
-    fn advert_for(&self, action: &Action) -> Advert {
+    pub(super) fn advert_for(&self, action: &Action) -> Advert {
         let mut advert = Advert::default();
         let mut free = 0;
         for (_, container) in action.current(&self.pool) {
@@ -101,10 +101,18 @@ impl Node {
                 _ => {}
             }
             // Counting the idle slots of all leases can't change the highest bucket.
-            free += if Advert::bucket(container.free()) == Advert::MANY { container.free() } else { container.idle() };
+            free += if Advert::bucket(container.open_free()) == Advert::MANY {
+                container.open_free()
+            } else {
+                container.open_idle()
+            };
         }
         if action.queue.is_empty() && action.waiting.is_empty() {
             advert.free_bucket = Advert::bucket(free);
+        }
+        if advert.warm > 0 {
+            advert.run_ms = self.advertised_run_ms(action);
+            advert.cap = self.cap(action);
         }
         advert
     }

@@ -8,7 +8,8 @@ use super::views::HostRank;
 use super::{Action, Node};
 use crate::ids::{ActionId, ActionSpec, IntentId, NodeId};
 use crate::message::StartAhead;
-use crate::output::Output;
+use crate::output::{Fit, Output};
+use crate::pressure::Pressure;
 use crate::time::{Micros, SECOND, Time};
 
 /// The time that calls must lose beyond one start. It stands for the memory of the new copy.
@@ -28,7 +29,7 @@ pub(super) struct AskedAhead {
 /// A peer that could be asked to start the next container.
 pub(super) struct BetterHost {
     peer: NodeId,
-    rank: HostRank,
+    pub(super) rank: HostRank,
     pub(super) start_us: Micros,
     asked: AskedAhead,
 }
@@ -54,6 +55,8 @@ impl Node {
             ..self.hosts().rank(node, spec, fit)
         };
         let starting = action.current(&self.pool).filter(|(_, container)| container.is_starting()).count() as u32;
+        let is_slow_here =
+            self.lacks_processors(action) || action.current(&self.pool).any(|(_, c)| c.pace.0.is_outlier);
         let own = rank_of(&self.id, self.own_fit(action), starting + action.claims.count());
         let price_us = self.costs().start_us(action);
         let better = self.hosts().starters(action).filter_map(|(name, peer)| {
@@ -65,7 +68,9 @@ impl Node {
             let fit = peer.room.fit((u64::from(unseen) + 1) * spec.memory_mb);
             let rank = rank_of(name, fit, advert.starting.saturating_add(unseen));
             let start_us = price_us + rank.fetch_us.0;
-            if has_declined || start_us >= within_us || !rank.has_room || !rank.relieves(own) {
+            let is_better =
+                rank.relieves(own) || (is_slow_here && fit == Fit::Ready && peer.room.pressure != Pressure::Saturated);
+            if has_declined || start_us >= within_us || !rank.has_room || !is_better {
                 return None;
             }
             let containers = advert.containers().saturating_add(unseen + 1);
@@ -109,24 +114,29 @@ impl Node {
         match message.succeeds {
             Some(intent) if message.is_offer => self.on_offer(&message.action, &intent),
             Some(intent) => self.start_successor(&message.action, message.containers, &intent),
+            None if self.actions.get(&message.action).is_some_and(|action| self.lacks_processors(action)) => {}
             None => self.want_containers(&message.action, message.containers),
         }
     }
 
-    /// Whether calls have lost more time than one more container here costs, with the slow starts that it would displace.
-    pub(super) fn copy_pays(&self, action: &Action, lost_us: Micros) -> bool {
-        let gain_us =
-            lost_us.saturating_sub(COPY_US + self.costs().start_us(action) + self.hosts().own_fetch_us(action));
-        gain_us > 0
-            && self.own_fit(action).loss_us().is_some_and(|loss_us| loss_us < gain_us)
-            && self.hosts().suits_best(action)
+    /// The time that calls must have lost for one more container here.
+    pub(super) fn own_copy_us(&self, action: &Action) -> Micros {
+        if !self.hosts().suits_best(action) {
+            return Micros::MAX;
+        }
+        copy_us(self.costs().start_us(action) + self.hosts().own_fetch_us(action), self.own_fit(action))
     }
 
     /// Runs on leases have lost that much time on their links.
     pub(super) fn note_transit(&mut self, name: &ActionId, lost_us: Micros) {
-        if lost_us > COPY_US && self.actions.get(name).is_some_and(|action| self.copy_pays(action, lost_us)) {
+        if lost_us > COPY_US && self.actions.get(name).is_some_and(|action| lost_us > self.own_copy_us(action)) {
             self.env.estimates.forget_losses(name);
             self.want_containers(name, 1);
         }
     }
+}
+
+/// The time that calls must have lost for one more container: its start, its memory, and the slow starts that it displaces.
+pub(super) fn copy_us(start_us: Micros, fit: Fit) -> Micros {
+    fit.loss_us().map_or(Micros::MAX, |loss_us| loss_us.saturating_add(start_us + COPY_US))
 }

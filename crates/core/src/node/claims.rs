@@ -91,7 +91,7 @@ impl Node {
     /// The reason for a claim may have gone: another slot came first, or is on its way.
     pub(super) fn is_short_of_slots(&self, action: &Action) -> bool {
         let coming = action.current(&self.pool).filter(|(_, container)| self.costs().is_under_way(container));
-        action.queue.len() + action.waiting.len() > coming.map(|(_, container)| container.slots as usize).sum()
+        action.queue.len() + action.waiting.len() > coming.count() * self.costs().slots(action) as usize
             || action.lacks_warmth(&self.pool, self.now)
             || self.memory().awaited_paused(action) > 0
     }
@@ -165,6 +165,7 @@ impl Node {
                 self.give_up_growth(number);
                 continue;
             }
+            self.dismiss_visitors_of_paused(&name);
             let Some(action) = self.actions.get(&name) else { continue };
             let serves = |c: &Container| c.state() == Lifecycle::Warm || self.costs().is_under_way(c);
             let hopeful = self.supply(action).reserving > 0

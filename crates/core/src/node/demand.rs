@@ -6,33 +6,29 @@ use super::acquire::Supply;
 use super::{Action, Node};
 use crate::ids::{ActionId, NodeId};
 use crate::output::Fit;
+use crate::parts::demand_sums::lasting_demand;
 use crate::price::Sample;
-use crate::time::{Micros, SECOND, Time};
+use crate::time::{Micros, SECOND};
 
-/// Calls that keep coming for this long are no burst, however slow the start.
-const LASTING_US: Micros = 3 * SECOND;
-/// Calls that have waited for less than this are a burst, however quick the start.
-const BURST_US: Micros = SECOND / 2;
-/// Between `BURST_US` and `LASTING_US`, demand is lasting after the start time divided by this.
-const LASTING_DIVISOR: u64 = 8;
-/// Calls have stopped coming if none came for the oldest one's wait divided by this.
-const STOPPED_DIVISOR: u64 = 4;
-/// The time that calls have lost fades by the time that passes, divided by this.
-const FADE_DIVISOR: u64 = 8;
 /// The run time assumed for an action that has never run: about the median of Azure's functions (Shahrad et al., 2020).
 const USUAL_RUN_US: Micros = 2 * SECOND / 3;
-
-/// How long an action's calls have lately waited for busy slots.
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct LostTime {
-    lost_us: Micros,
-    sampled_at: Time,
-}
 
 impl Node {
     /// How long the demand takes with `more` slots beside those that it can count on. A start pays if it takes less.
     pub(super) fn demand_us(&self, action: &Action, supply: &Supply, more: u32) -> Micros {
-        supply.work_us(self.demand(action), supply.reserving + supply.at_peers + more)
+        let work_us = supply.work_us(self.demand(action), supply.reserving + supply.at_peers + more);
+        if work_us <= self.catch_up_us(action) { 0 } else { work_us }
+    }
+
+    /// The time that the queue may take without a further start. A capacity is learnt when a backlog has formed. Containers that
+    /// need less for it would be more than 1.5 times what its calls keep busy, and their starts would slow each other.
+    pub(super) fn catch_up_us(&self, action: &Action) -> Micros {
+        if self.costs().capacity(action).is_some() { self.waited_us(action) / 3 * 2 } else { 0 }
+    }
+
+    /// How long the first call in the queue has waited.
+    pub(super) fn waited_us(&self, action: &Action) -> Micros {
+        self.backlog.first_in(&action.queue).map_or(0, |first| self.now.since(first.waits_since))
     }
 
     /// The calls of this node that a start would be for. A quick start is cheap enough to be made for the next call too.
@@ -41,48 +37,29 @@ impl Node {
         if self.costs().is_slow(action) { queued.max(self.lasting_demand(action).unwrap_or(0)) } else { queued + 1 }
     }
 
-    /// The calls that arrive during one start, a quarter more in reserve, and the old backlog. Demand is lasting if calls have
-    /// waited for a while, and have kept coming. The slowest third of the queue gives the rate.
     fn lasting_demand(&self, action: &Action) -> Option<u32> {
-        let start_us = self.costs().start_us(action);
-        let waited_us = self.now.since(self.backlog.first_in(&action.queue)?.waits_since);
-        let has_stopped =
-            self.now.since(self.backlog.last_in(&action.queue)?.waits_since) > waited_us / STOPPED_DIVISOR;
-        if has_stopped || waited_us < (start_us / LASTING_DIVISOR).clamp(BURST_US, LASTING_US) {
-            return None;
-        }
-        let third = action.queue.len() / 3;
-        let age_us = |nth| Some(self.now.since(self.backlog.get(*action.queue.values().nth(nth)?)?.waits_since));
-        let second_us = age_us(third)?;
-        let last_us = age_us(2 * third)?;
-        let slowest_us = waited_us.abs_diff(second_us).max(second_us.abs_diff(last_us)).max(last_us);
-        Some((third as u64 * (start_us * 5 / 4 + waited_us.saturating_sub(LASTING_US)) / slowest_us) as u32)
+        let nth_id = |nth| {
+            if nth + 1 == action.queue.len() {
+                action.queue.values().next_back()
+            } else {
+                action.queue.values().nth(nth)
+            }
+        };
+        let age_us = |nth| Some(self.now.since(self.backlog.get(*nth_id(nth)?)?.waits_since));
+        lasting_demand(action.queue.len(), age_us, self.costs().start_us(action))
     }
 
-    /// Samples a slow action's backlog, once in each `decide_interval`. Short waits add up: the time in which calls wait counts
-    /// towards another container, and an eighth of all time against it.
-    pub(super) fn sample_backlog(&mut self, name: &ActionId) {
-        let Some(action) = self.actions.get(name) else { return };
-        if self.actions.calls_waiting(name) == 0 || !self.costs().is_slow(action) {
-            return;
-        }
+    /// Looks at the backlog of a slow action whose first run has yet to end.
+    pub(super) fn await_first_run(&mut self, name: &ActionId) {
+        let Some(action) = self.actions.get(name).filter(|action| self.costs().is_slow(action)) else { return };
         let supply = self.supply(action);
-        let LostTime { lost_us, sampled_at } = action.lost.0;
-        let now = self.now;
-        let is_coming = supply.coming > 0
-            || self.memory().has_unclaimed_paused(action)
-            || self.owners(action).any(|(_, advert)| advert.starting > 0);
-        let lost_us = lost_us.saturating_sub(now.since(sampled_at) / FADE_DIVISOR) + self.cfg().decide_interval_us;
-        let pays = !is_coming && self.copy_pays(action, lost_us);
         let containers = action.staying(&self.pool).count() as u32;
         let is_short = supply.service_us == 0 && containers < self.first_containers(action);
         // Peers in the line can't tell how long the first run is taking.
         if self.env.estimates.service(name).is_none() && supply.service_us > self.costs().run_us(action) {
             self.add_sample(action.price_key, Sample::Run(supply.service_us));
         }
-        let lost = LostTime { lost_us: if is_coming || pays { 0 } else { lost_us }, sampled_at: now };
-        self.actions.change(name, |action| action.lost.0 = lost);
-        if pays || is_short {
+        if is_short {
             self.want_containers(name, containers + 1);
         }
     }
@@ -95,17 +72,29 @@ impl Node {
             return 0;
         }
         let slots = u64::from(calls) * USUAL_RUN_US / self.costs().start_us(action).max(1);
-        (slots / u64::from(action.spec.concurrency)).min(self.cfg().parallel_starts as u64) as u32
+        (slots / u64::from(self.costs().slots(action))).min(self.cfg().parallel_starts as u64) as u32
     }
 
-    /// The peers' slots that a slow action's queue counts on: all of an owner that lets it wait, and those asked for ahead.
+    /// Whether the ladder counts on slots that it has not leased. A function's quick start is put off only for runs of half its
+    /// length, and only until the owners' denials have taken as long.
+    pub(super) fn counts_on_peers(&self, action: &Action) -> bool {
+        let start_us = self.costs().start_us(action);
+        let lost_us = self.backlog.first_in(&action.queue).map_or(0, |first| first.search.lost_us);
+        let quoted_us = self.prices().get(action.price_key).map_or(0, |price| price.run_us);
+        let has_short_runs = (1..=start_us / 2).contains(&quoted_us);
+        self.costs().is_slow(action)
+            || self.costs().capacity(action).is_some()
+            || (has_short_runs && lost_us < start_us)
+    }
+
+    /// The peers' slots that the queue counts on: all of an owner that lets it wait, and those asked for ahead.
     pub(super) fn slots_at_peers<'n>(&'n self, action: &'n Action) -> BTreeMap<&'n NodeId, u32> {
         let mut containers = BTreeMap::from_iter(self.starts_asked(action));
         for (peer, advert) in self.owners(action).filter(|(peer, _)| self.lets_wait(action, peer)) {
             let counted = containers.entry(peer).or_default();
             *counted = advert.containers().max(*counted);
         }
-        let slots = |count: u32| count.saturating_mul(action.spec.concurrency).min(u16::MAX.into());
+        let slots = |count: u32| count.saturating_mul(self.costs().slots(action)).min(u16::MAX.into());
         containers.into_iter().map(|(peer, count)| (peer, slots(count))).collect()
     }
 

@@ -51,6 +51,7 @@ impl Node {
         self.measure(number, Some(sample));
         self.measure(number, held_mb.map(Sample::Held));
         self.review_allowance(number);
+        self.review_limits(&name);
         self.claims.note_start(cold_us, now);
         self.note_start_after_eviction(number, cold_us);
         self.pool.note_use(number);
@@ -129,6 +130,7 @@ impl Node {
         self.resume_commits();
         if paused && let Some(container) = self.pool.get_mut(number) {
             container.paused_mb = charge_mb;
+            container.pace.0.begin_anew();
             self.charge(number, charge_mb);
             self.sleep_on(number);
             self.measure(number, Some(Sample::Held(self.pool[number].footprint_mb())));
@@ -160,6 +162,7 @@ impl Node {
             // Cap the sample: an engine outage says nothing about the usual resume time.
             let start_us = self.actions.get(&name).map_or(took, |a| self.costs().start_us(a));
             self.measure(number, (!is_wake).then_some(Sample::Resume(took.min(start_us))));
+            self.review_limits(&name);
             self.note(Event::ContainerResumed { container: number, action: name.clone() });
             if self.drains(&name) || self.is_outdated(number) {
                 return self.retire_or_keep(number);
@@ -218,6 +221,7 @@ impl Node {
         let name = container.action.clone();
         let gives_way = container.gives_way();
         let is_idle = container.runs().is_empty();
+        self.close_leased_slots(number);
         if gives_way {
             self.take_back_idle(number);
             self.close_window(number);

@@ -59,7 +59,8 @@ impl Node {
         let name = activation.action.clone();
         let Some(action) = self.actions.get(&name) else { return };
         let timeout_us = self.longest_run_us(&key.owner, action.spec.timeout_us);
-        let waiting = action.queue.len() as u32;
+        let visitors = activation.container.as_ref().and_then(|wanted| action.queue.visitors().get(wanted));
+        let waiting = (action.queue.len() + visitors.map_or(0, |visitors| visitors.len())) as u32;
         let is_service = action.spec.constraints.is_service;
         let (request, open_from) = self.next_request(&key.owner);
         let number = request.number;

@@ -4,10 +4,11 @@
 use super::reserve::Lead;
 use super::views::overdue_after;
 use super::{Node, Timer};
-use crate::ids::{ActionHash, ActionId};
+use crate::ids::{ActionHash, ActionId, NodeId};
 use crate::input::Advice;
 use crate::message::Notice;
 use crate::output::{Advert, Event, Output};
+use crate::parts::peer_view::Peer;
 use crate::time::{MS, Micros, SECOND, Time};
 
 /// The shortest wait for a home's advice.
@@ -57,9 +58,7 @@ impl Node {
             start_us,
             service_us: self.costs().run_us(action),
         };
-        let nodes = self.peers.serving().map(|(peer, _)| peer).chain([&self.id]);
-        let nodes = nodes.filter(|node| !self.verdicts().is_starved(node));
-        let home = nodes.max_by_key(|node| (hash.weight(node), *node)).unwrap_or(&self.id).clone();
+        let home = self.home_of(hash, |_| true);
         if home == self.id {
             let advice = self.notices.advise(notice, notice_lasts_us(start_us), self.now);
             self.follow(name, advice);
@@ -72,6 +71,13 @@ impl Node {
             self.emit(Output::SendNotice { to: home, notice });
         }
         true
+    }
+
+    /// The first node in rendezvous order that is fit, of this one and the peers that `can` do the job.
+    pub(super) fn home_of(&self, hash: ActionHash, can: impl Fn(&Peer) -> bool) -> NodeId {
+        let nodes = self.peers.serving().filter(|(_, peer)| can(peer)).map(|(name, _)| name).chain([&self.id]);
+        let nodes = nodes.filter(|node| !self.verdicts().is_starved(node));
+        nodes.max_by_key(|node| (hash.weight(node), *node)).unwrap_or(&self.id).clone()
     }
 
     /// A peer has got the action's first container, while the start of one here still waits for its turn or for memory.

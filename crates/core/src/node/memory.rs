@@ -14,9 +14,9 @@ use crate::time::{Micros, SECOND};
 const VISIT_US: Micros = 300 * SECOND;
 
 impl Node {
-    /// What peers are told of this node's memory.
+    /// What peers are told of this node's memory and processors.
     pub fn room(&self) -> Room {
-        self.memory().room_for(None)
+        Room { pressure: self.env.processors.pressure, ..self.memory().room_for(None) }
     }
 
     pub(super) fn add_container(&mut self, number: u64, mut container: Container) {

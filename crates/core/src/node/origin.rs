@@ -183,7 +183,7 @@ impl Node {
         }
     }
 
-    /// Binds queued activations to free slots: own containers first, then leases already held.
+    /// Binds queued activations to free slots: own containers first, then leases already held, then closed slots.
     pub(super) fn serve_queue(&mut self, name: &ActionId) {
         while let Some(id) = self.actions.get(name).and_then(|a| a.queue.values().next().copied()) {
             if let Some(number) = self.idle_container(name, |_| true) {
@@ -191,6 +191,10 @@ impl Node {
             } else if let Some(lease) = self.backlog.get(id).and_then(|first| self.usable_lease(name, first.body_bytes))
             {
                 self.bind_leased(id, lease);
+            } else if let Some(first) = self.backlog.get(id)
+                && let Some(overflow) = self.overflow(name, self.now.since(first.waits_since))
+            {
+                self.bind_local(id, overflow.container);
             } else {
                 break;
             }
@@ -202,7 +206,7 @@ impl Node {
         let run = self.pool.next_run();
         let now = self.now;
         self.note_use(number);
-        self.free_slots(number, 1);
+        self.free_open_slots(number, 1);
         let Some(container) = self.pool.get_mut(number) else { return };
         // The first run after a start or a resume is the one that paid for it.
         let fresh = container.fresh.take();
@@ -242,6 +246,7 @@ impl Node {
                 let is_first = container.runs_ended == 1;
                 let vetoes = std::mem::take(&mut container.vetoed_by.0);
                 if !ended.is_stream {
+                    self.learn_from_run(number, &ended);
                     self.env.estimates.served(&name, now.since(ended.started_at));
                 }
                 self.measure_wake(number, (!ended.is_stream).then(|| now.since(ended.started_at)));

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::overflow::Overflow;
 use super::{Node, Timer};
 use crate::container::{Container, Lease, TakenBack};
 use crate::history::{Fact, OnLease};
@@ -68,6 +69,9 @@ impl Node {
             && let Some(number) = self.grantable(&name)
         {
             return self.grant(number, &reserve);
+        }
+        if let Some(Overflow { container, slots }) = self.overflow(&name, reserve.waited_us) {
+            return self.grant(container, &Reserve { slots: slots.min(reserve.slots), ..reserve });
         }
         // If no memory is in sight, the peer should ask another node at once.
         let starts = reserve.start && self.may_start(&name);
@@ -227,15 +231,15 @@ impl Node {
         self.cfg().ttl_us + if on(Mutation::NoGrace) { 0 } else { self.cfg().grace_us }
     }
 
-    /// An own warm container of the newest revision with a slot on which nothing runs: the fullest, so that others may go
+    /// An own warm container of the newest revision with an open slot on which nothing runs: the fullest, so that others may go
     /// idle, and one whose slots are all leased only if there is no other.
     pub(super) fn idle_container(&self, name: &ActionId, suits: impl Fn(&Container) -> bool) -> Option<u64> {
         let action = self.actions.get(name)?;
         let idle = self
             .pool
             .of(&action.containers)
-            .filter(|(_, c)| c.idle() > 0 && c.revision == action.spec.revision && suits(c));
-        idle.min_by_key(|(number, c)| (c.free() == 0, c.free(), *number)).map(|(number, _)| number)
+            .filter(|(_, c)| c.open_idle() > 0 && c.revision == action.spec.revision && suits(c));
+        idle.min_by_key(|(number, c)| (c.open_free() == 0, c.open_free(), *number)).map(|(number, _)| number)
     }
 
     /// Like `idle_container`, for a lease.
@@ -256,6 +260,11 @@ impl Node {
                 self.note(Event::LeaseTakenBack { holder, container: number, fence });
             }
         }
+    }
+
+    pub(super) fn free_open_slots(&mut self, number: u64, wanted: u32) {
+        let closed = self.pool.get(number).map_or(0, Container::closed_slots);
+        self.free_slots(number, wanted.saturating_add(closed));
     }
 
     pub(super) fn take_back_idle(&mut self, number: u64) {
@@ -281,9 +290,10 @@ impl Node {
         let fence = self.pool.next_fence(self.epoch);
         let started = run.map(|_| self.pool.next_run());
         let id = self.container_id(number);
-        self.free_slots(number, slots);
+        self.free_open_slots(number, slots);
         let Some(container) = self.pool.get_mut(number) else { return };
-        let slots = slots.clamp(1, container.free());
+        let takes_closed = reserve.container.is_some() || container.open_free() == 0;
+        let slots = slots.clamp(1, if takes_closed { container.free() } else { container.open_free() });
         let action = container.action.clone();
         let revision = container.revision.clone();
         let reused = container.fresh.take() != Some(Served::Cold);

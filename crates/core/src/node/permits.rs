@@ -131,9 +131,11 @@ impl Node {
         })
     }
 
-    /// Whether peers have to share this node's containers of the action, because a limit allows no more.
+    /// Whether peers have to share this node's containers of the action, because a limit or a bottleneck allows no more.
     pub(super) fn is_capped(&self, action: &Action) -> bool {
-        (self.has_all_instances(action) || self.quotas.obstacle(&action.spec.action).is_some())
+        (self.has_all_instances(action)
+            || self.quotas.obstacle(&action.spec.action).is_some()
+            || self.lowest_cap(action).is_some())
             && action.staying(&self.pool).next().is_some()
     }
 

@@ -192,7 +192,7 @@ impl Node {
             let service_us = self.costs().run_us(action);
             // A body can't be called back, so a backlog beyond the peer's slots stays here. So does all of a
             // slow action's, which may wait long.
-            let slots = advert.warm.saturating_mul(action.spec.concurrency) as usize;
+            let slots = advert.warm.saturating_mul(self.costs().slots(action)) as usize;
             let carries = self.unanswered(action, peer).count() <= slots && !self.costs().is_slow(action);
             Terms { ask: Ask::Wait, delay_us: (2 * service_us).min(start_us / 2), wait_us: start_us, carries }
         } else {
@@ -238,12 +238,19 @@ impl Node {
         if self.has_all_instances(action) || self.quotas.wanted_since(&action.spec.action).is_some() {
             return None;
         }
+        if self.leaves_starts_to_home(action) {
+            return None;
+        }
         let hosts = self.hosts();
         let spec = &*action.spec;
         if let Some(peer) = self.roomier_peer(action) {
             return candidate(peer, self.env.estimates.rtt(peer) + hosts.fetch_us(peer, spec));
         }
-        let mut own_fit = if self.may_claim_again(action) { self.own_fit(action) } else { Fit::Busy };
+        let mut own_fit = if self.may_claim_again(action) && !self.lacks_processors(action) {
+            self.own_fit(action)
+        } else {
+            Fit::Busy
+        };
         // A busy peer can only offer a turn, which is for actions that run nowhere.
         if self.runs_at_peers(action) {
             own_fit = own_fit.max(Fit::Busy);
@@ -301,7 +308,7 @@ impl Node {
         if self.roomier_peer(action).is_some() {
             return true;
         }
-        if action.spec.constraints.prefer.is_empty() && !self.peers.knows_dedicated() {
+        if action.spec.constraints.prefer.is_empty() && !self.peers.knows_dedicated() && !self.is_saturated() {
             return false;
         }
         let Some(last) = self.backlog.last_in(&action.queue).map(|last| &last.search) else {
@@ -356,14 +363,17 @@ impl Node {
         let timeout_us = wait_us + run.map_or(SECOND, |_| self.longest_run_us(&to, state.spec.timeout_us));
         let cause = (ask == Ask::Start).then(|| self.cold_cause(state));
         let demand = if ask == Ask::Wait { self.demand_for(state, &to) } else { 1 };
+        // A lease is on one container.
+        let most_slots = if container.is_some() { state.spec.concurrency } else { self.costs().slots(state) };
+        let slots = needed.min(most_slots).min(MOST_SLOTS);
+        // No slot is closed before a run has been measured.
+        let waited_us = if self.costs().run_us(state) > 0 { self.waited_us(state) } else { 0 };
         let Some(state) = self.actions.get_mut(name) else { return false };
         if let Some(cause) = cause
             && state.start_asked.0.as_ref().is_none_or(|asked| asked.peer != to)
         {
             state.start_asked.0 = Some(StartAsked { peer: to.clone(), cause });
         }
-        // A lease is on one container.
-        let slots = needed.min(state.spec.concurrency).min(MOST_SLOTS);
         let action = name.clone();
         let revision = state.spec.revision.clone();
         let start = ask == Ask::Start;
@@ -377,11 +387,16 @@ impl Node {
             wait_us,
             start,
             demand,
+            waited_us,
             container,
             run,
         };
         if let Some(run) = run {
             self.dequeue(run.activation);
+            if wait_us > 0 && self.env.estimates.service(name).is_some() {
+                // The home has to hear of a call that waits in a line. A fixed beat meets short waits in proportion.
+                self.arm_decide_at(name, self.now.next_beat(self.cfg().decide_interval_us));
+            }
         }
         self.record(|_| Fact::Asked { to: to.clone(), owner_epoch });
         let send = SendReserve { to, message, timeout_us };

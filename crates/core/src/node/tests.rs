@@ -23,6 +23,7 @@ mod inspect;
 mod intents;
 mod ladder;
 mod lists;
+mod load;
 mod min_warm;
 mod offers;
 mod older_peers;
@@ -254,6 +255,7 @@ impl Rig {
                 wait_us: ask.wait_us,
                 start: ask.start,
                 demand: 1,
+                waited_us: 0,
                 container: ask.container,
                 run: ask.run.map(attempt),
             },
@@ -380,7 +382,7 @@ impl Rig {
 }
 
 const SLOW_US: Micros = 20 * SECOND;
-const FREE: Advert = Advert { warm: 1, paused: 0, starting: 0, free_bucket: 3 };
+const FREE: Advert = Advert { warm: 1, paused: 0, starting: 0, free_bucket: 3, ..Advert::EMPTY };
 
 fn spec(concurrency: u32) -> Arc<ActionSpec> {
     named("ns", "a", concurrency)

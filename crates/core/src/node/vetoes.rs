@@ -104,7 +104,7 @@ impl Node {
             0
         };
         let own_free =
-            action.map_or(0, |a| a.containers.iter().filter_map(|n| self.pool.get(*n)).map(|c| c.idle()).sum());
+            action.map_or(0, |a| a.containers.iter().filter_map(|n| self.pool.get(*n)).map(|c| c.open_idle()).sum());
         let estimates = &self.env.estimates;
         // A forecast does not outweigh a need for memory when only a resume is at stake.
         let foreseen = if !notice.urgent || notice.kind == IntentKind::Remove { action } else { None };

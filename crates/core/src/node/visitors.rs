@@ -10,6 +10,10 @@ use crate::ids::{ActionId, ActivationId, ContainerId};
 use crate::message::Reserve;
 use crate::output::{Denial, SendReserve};
 use crate::parts::held_leases::LeaseKey;
+use crate::time::{Micros, SECOND};
+
+/// Visitors give up on an owner that does not answer after so long, even if gossip shows it.
+const UNREACHABLE_US: Micros = 10 * SECOND;
 
 impl Node {
     pub(super) fn note_visit(&mut self, number: u64) {
@@ -69,6 +73,10 @@ impl Node {
 
     /// The owner has denied a Reserve for visitors, or (`None`) has given no usable answer.
     pub(super) fn on_visit_denied(&mut self, send: &SendReserve, number: u64, denial: Option<Denial>) {
+        let wanted = ContainerId { owner: send.to.clone(), epoch: send.owner_epoch, number };
+        let first =
+            self.actions.get(&send.action).and_then(|action| action.queue.visitors().get(&wanted)?.values().next());
+        let waited_us = first.and_then(|id| self.backlog.get(*id)).map_or(0, |first| self.now.since(first.waits_since));
         match denial {
             Some(Denial::StillComing) => {}
             Some(
@@ -77,14 +85,20 @@ impl Node {
                 | Denial::Draining
                 | Denial::StaleRevision
                 | Denial::UnknownAction,
-            ) => {
-                let wanted = ContainerId { owner: send.to.clone(), epoch: send.owner_epoch, number };
-                self.dismiss_visitors(&send.action, &wanted);
-            }
+            ) => self.dismiss_visitors(&send.action, &wanted),
+            None if waited_us >= UNREACHABLE_US => self.dismiss_visitors(&send.action, &wanted),
             _ => {
                 let until = self.now + self.cfg().decide_interval_us;
                 self.actions.change(&send.action, |a| a.backoff.extend([((send.to.clone(), Ask::Visit), until)]));
             }
+        }
+    }
+
+    /// The action has got no memory for a resume.
+    pub(super) fn dismiss_visitors_of_paused(&mut self, name: &ActionId) {
+        let Some(action) = self.actions.get(name).filter(|action| action.has_visitors()) else { return };
+        for wanted in Vec::from_iter(self.memory().resumable(action).map(|(number, _)| self.container_id(number))) {
+            self.dismiss_visitors(name, &wanted);
         }
     }
 

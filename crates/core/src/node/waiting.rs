@@ -38,10 +38,10 @@ impl Node {
         let is_contended = |action: &Action| {
             !action.queue.is_empty()
                 && !action.waiting.is_empty()
-                && (self.is_capped(action) || self.costs().is_slow(action))
+                && (self.is_capped(action) || self.costs().is_slow(action) || self.costs().capacity(action).is_some())
         };
         if self.actions.get(name).is_some_and(is_contended)
-            && self.grantable(name).is_some()
+            && self.container_for_line(name).is_some()
             && let Some(action) = self.actions.get_mut(name)
         {
             action.is_lines_turn = !action.is_lines_turn;
@@ -55,7 +55,16 @@ impl Node {
     fn serve_first_in_line(&mut self, name: &ActionId) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
         let Some(request) = action.waiting.values().next().cloned() else { return false };
-        self.serve_in_line(&request, self.grantable(name))
+        self.serve_in_line(&request, self.container_for_line(name))
+    }
+
+    /// The line shares the closed slots that the own queue may take.
+    fn container_for_line(&self, name: &ActionId) -> Option<u64> {
+        self.grantable(name).or_else(|| {
+            let action = self.actions.get(name)?;
+            let first = self.lines.get(action.waiting.values().next()?)?;
+            Some(self.overflow(name, first.waited_us.max(self.waited_us(action)))?.container)
+        })
     }
 
     /// Answers a Reserve in the line, unless it has to wait because there is no `container` for it.
@@ -90,7 +99,7 @@ impl Node {
         let Some(action) = self.actions.get(name) else { return false };
         // The peer is better off in the line of a container that exists.
         let is_at_limit = self.is_held_back(name) && !self.expects_permit(name) && self.runs_at_peers(action);
-        if is_at_limit || self.has_all_instances(action) {
+        if is_at_limit || self.has_all_instances(action) || self.lacks_processors(action) {
             return false;
         }
         let first = self.claims.of(&action.spec.action, &action.claims).next();
@@ -106,7 +115,7 @@ impl Node {
     /// Peers wait and nothing warm is there or coming: a paused container is resumed for them.
     pub(super) fn resume_for_waiting(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name).filter(|a| !a.waiting.is_empty()) else { return };
-        let serves = |c: &Container| c.may_lend() && (c.idle() > 0 || self.costs().is_under_way(c));
+        let serves = |c: &Container| c.may_lend() && (c.open_idle() > 0 || self.costs().is_under_way(c));
         if action.claims.count() == 0
             && self.memory().has_unclaimed_paused(action)
             && !action.current(&self.pool).any(|(_, c)| serves(c))
@@ -158,7 +167,7 @@ impl Node {
         let Some(action) = self.actions.get(name) else { return false };
         let is_new = |c: &Container| c.takes_work() && self.now < c.turn_ends;
         let coming = self.slots_where(action, |c| self.costs().is_under_way(c) || is_new(c));
-        let slots = coming + action.claims.count() * action.spec.concurrency;
+        let slots = coming + action.claims.count() * self.costs().slots(action);
         let waiting = (action.queue.len() + action.waiting.len()) as u64;
         let service_us = self.costs().run_us(action);
         slots > 0
@@ -171,7 +180,7 @@ impl Node {
     fn slots_sent_away(&self, action: &Action, service_us: Micros) -> u32 {
         let starting = action.sent_away.iter().filter(|until| self.now < **until).count() as u32;
         if service_us <= self.costs().start_us(action) / SHORT_RUNS_PER_START {
-            starting * action.spec.concurrency
+            starting * self.costs().slots(action)
         } else {
             0
         }
@@ -191,7 +200,7 @@ impl Node {
     }
 
     fn slots_where(&self, action: &Action, which: impl Fn(&Container) -> bool) -> u32 {
-        action.current(&self.pool).filter(|(_, c)| which(c)).map(|(_, c)| c.slots).sum()
+        action.current(&self.pool).filter(|(_, c)| which(c)).count() as u32 * self.costs().slots(action)
     }
 
     /// Whether all who wait here, and `more`, would be served sooner than a new container would be ready.
@@ -201,44 +210,29 @@ impl Node {
         let waiting = in_line.saturating_add(action.queue.len() as u32);
         let demand = in_line.saturating_add(self.demand(action));
         let supply = self.supply(action);
-        let paused =
-            self.memory().resumable(action).skip(action.claims.count() as usize).map(|(_, c)| c.slots).sum::<u32>();
+        let paused = self.memory().resumable(action).skip(action.claims.count() as usize).count() as u32
+            * self.costs().slots(action);
         let resumes_soon = paused > 0 && self.memory().memory_wait_us(action) <= self.costs().start_us(action);
         let coming = supply.coming + if resumes_soon { paused } else { 0 };
         let beside = if supply.slots + coming > 0 { self.slots_sent_away(action, supply.service_us) } else { 0 };
         waiting <= coming
             || supply.work_us(demand, coming + beside) <= self.costs().start_us(action)
             || self.is_capped(action)
+            // The home decides on further containers, and a long wait ends in a closed slot.
+            || (supply.slots > 0 && self.costs().capacity(action).is_some())
     }
 
     /// Denies the peers for which a container of their own pays, the last in line first.
     pub(super) fn shorten_line(&mut self, name: &ActionId) {
-        let mut saturated = self.saturation_due(name);
         while let Some(last) = self.actions.get(name).and_then(|a| a.waiting.values().next_back().cloned()) {
             // A peer that asks for a start can't make one itself.
             let stays = self.lines.get(&last).is_none_or(|reserve| reserve.start);
-            if stays || (!saturated && self.serves_soon(name, 0)) {
+            if stays || self.serves_soon(name, 0) {
                 return self.arm_decide(name);
             }
             self.deny_waiting(&last, Denial::NoCapacity);
             self.note_sent_away(name);
-            saturated = false;
         }
-    }
-
-    /// Short waits add up. A container costs its start, and its full memory for the pause grace.
-    /// This is true once each time that the slots here have been contended for that long without a break.
-    fn saturation_due(&mut self, name: &ActionId) -> bool {
-        let Some(action) = self.actions.get(name) else { return false };
-        let has_line = !action.waiting.is_empty();
-        let Some(since) = action.saturated_since.or(has_line.then_some(self.now)) else { return false };
-        let price_us = self.costs().start_us(action) + self.cfg().pause_after_us(action.spec.concurrency);
-        let relieved = self.slot_comes(name);
-        let due = has_line && !relieved && self.now.since(since) >= price_us;
-        if let Some(action) = self.actions.get_mut(name) {
-            action.saturated_since = (!relieved && !due).then_some(since);
-        }
-        due
     }
 
     /// Whether a slot is free or on its way; a full container is neither.
@@ -251,7 +245,7 @@ impl Node {
                     c.state(),
                     Lifecycle::Starting | Lifecycle::Initializing | Lifecycle::Pausing | Lifecycle::Resuming
                 );
-                c.revision == action.spec.revision && (coming || c.idle() > 0)
+                c.revision == action.spec.revision && (coming || c.open_idle() > 0)
             })
     }
 

@@ -14,7 +14,7 @@ use crate::output::{Advert, Room};
 use crate::placement::Profile;
 
 /// What is assumed of a listed action. The owner resumes its container only if no warm one is idle.
-const LISTED: Advert = Advert { warm: 0, paused: 1, starting: 0, free_bucket: 0 };
+const LISTED: Advert = Advert { warm: 0, paused: 1, starting: 0, free_bucket: 0, ..Advert::EMPTY };
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct PeerView {
@@ -71,6 +71,11 @@ impl Peer {
     /// Assumed until its profile says otherwise.
     pub(crate) fn takes_offers(&self) -> bool {
         self.profile.as_ref().is_none_or(|profile| profile.takes_offers)
+    }
+
+    /// Assumed until its profile says otherwise.
+    pub(crate) fn sums_demand(&self) -> bool {
+        self.profile.as_ref().is_none_or(|profile| profile.sums_demand)
     }
 
     /// Whether its profile shows a version that has relays and fitness. They came with starts ahead.

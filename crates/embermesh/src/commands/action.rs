@@ -447,7 +447,7 @@ fn action_details(action: &Action) -> String {
         ("version", action.version.clone()),
         ("kind", action.kind().to_owned()),
         ("main", if action.exec.main.is_empty() { "-".to_owned() } else { action.exec.main.clone() }),
-        ("concurrency", action.limits.concurrency.to_string()),
+        ("concurrency", concurrency_words(action)),
         ("memory", format!("{} MB", action.limits.memory)),
         ("timeout", human_ms(action.limits.timeout)),
         ("parameters", metadata::shown(&action.parameters)),
@@ -463,7 +463,15 @@ fn action_details(action: &Action) -> String {
     )
 }
 
-fn price_words(Price { start_ms, resume_ms, held_mb }: Price) -> String {
+fn concurrency_words(action: &Action) -> String {
+    let most = action.limits.concurrency;
+    match action.price.and_then(|price| price.capacity) {
+        Some(capacity) => format!("{most}; a container was measured to work on {capacity} at once"),
+        None => most.to_string(),
+    }
+}
+
+fn price_words(Price { start_ms, resume_ms, held_mb, .. }: Price) -> String {
     let resume = resume_ms.map(|ms| format!(", resumes in {}", human_ms(ms))).unwrap_or_default();
     let held = held_mb.map(|mb| format!(", holds {mb} MB when paused")).unwrap_or_default();
     format!("starts in {}{resume}{held}", human_ms(start_ms))

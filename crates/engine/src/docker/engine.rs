@@ -36,7 +36,7 @@ use crate::service::Body;
 use crate::table::ContainerTable;
 use crate::{
     Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Found, Growth, Images, NeededImages, PagedOut,
-    Preparation, Reply, Runtime, Services, Sleep, UploadedImage, sleep,
+    Preparation, ProcessorTimes, Reply, Runtime, Services, Sleep, UploadedImage, sleep,
 };
 
 /// How long a start waits for an unavailable engine to recover.
@@ -164,6 +164,12 @@ impl Engine for DockerEngine {
 
     fn processor_percent(&self) -> Option<u32> {
         processor::percent(|| self.shared.table.all().iter().flat_map(|container| container.processes()).collect())
+    }
+
+    fn processor_times(&self, ids: &[String]) -> Option<ProcessorTimes> {
+        let processes = |id: &String| self.shared.table.get(id).map(|container| container.processes());
+        // Docker's containers are outside the agent's quota.
+        ProcessorTimes::read(None, ids.iter().map(|id| processes(id).unwrap_or_default()))
     }
 
     async fn start(&self, spec: ContainerSpec) -> Result<(), EngineError> {

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -22,13 +23,14 @@ use super::interpreters::Interpreters;
 use super::launch::{Binary, COMPILED_LAUNCHER};
 use super::{Isolation, ProcessEngineConfig, watcher};
 use crate::archives::{Archives, CodeFolder};
+use crate::cgroup::Placement;
 use crate::folder::{Needs, Roots};
 use crate::http::Connecting;
 use crate::service::Body;
 use crate::table::ContainerTable;
 use crate::{
-    ContainerSpec, Engine, EngineError, EngineEvent, Growth, PagedOut, Preparation, Reply, Runtime, Services, Sleep,
-    sleep, swap_check,
+    ContainerSpec, Engine, EngineError, EngineEvent, Growth, PagedOut, Preparation, ProcessorTimes, Reply, Runtime,
+    Services, Sleep, sleep, swap_check,
 };
 
 /// Runs containers as processes of this host.
@@ -37,6 +39,8 @@ pub struct ProcessEngine {
     shared: Arc<Shared>,
     confinement_refused: Option<String>,
     cgroups_refused: Option<String>,
+    /// The agent's, whose quota its containers share.
+    cpu_cgroup: Option<PathBuf>,
     growth_check: OnceLock<Result<(), String>>,
 }
 
@@ -101,7 +105,14 @@ impl ProcessEngine {
             table,
             watching: Mutex::default(),
         };
-        Ok(Self { shared: Arc::new(shared), confinement_refused, cgroups_refused, growth_check: OnceLock::new() })
+        let cpu_cgroup = Placement::of("self").cpu();
+        Ok(Self {
+            shared: Arc::new(shared),
+            cpu_cgroup,
+            confinement_refused,
+            cgroups_refused,
+            growth_check: OnceLock::new(),
+        })
     }
 
     /// Whether actions are confined.
@@ -155,6 +166,11 @@ impl Engine for ProcessEngine {
     fn processor_percent(&self) -> Option<u32> {
         let processes = |container: Arc<Container>| container.control()?.processes().ok();
         processor::percent(|| self.shared.table.all().into_iter().filter_map(processes).flatten().collect())
+    }
+
+    fn processor_times(&self, ids: &[String]) -> Option<ProcessorTimes> {
+        let processes = |id: &String| self.shared.table.get(id).ok()?.control()?.processes().ok();
+        ProcessorTimes::read(self.cpu_cgroup.as_deref(), ids.iter().map(|id| processes(id).unwrap_or_default()))
     }
 
     async fn start(&self, spec: ContainerSpec) -> Result<(), EngineError> {

@@ -24,6 +24,7 @@ pub(crate) fn of(context: &Context, namespace: &str, name: &str) -> Option<Price
         start_ms: price.start_us.div_ceil(1_000),
         resume_ms: measured(price.resume_us.div_ceil(1_000)),
         held_mb: measured(price.held_mb),
+        capacity: measured(price.capacity.into()),
     })
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use embermesh_core::message::{Notice, Recall, Release, StartAhead};
+use embermesh_core::message::{Demand, Notice, Recall, Release, StartAhead};
 use embermesh_core::output::IntentNotice;
 use embermesh_core::policy::VetoReason;
 use embermesh_core::{ContainerId, Input, NodeId, quota};
@@ -64,6 +64,14 @@ impl Leases {
         let (message, hash) = (convert::notice_message(notice), notice.hash);
         self.spawn_call(Message::Notice, to, message, move |mut c, m| async move {
             Ok(Some(Input::NoticeAnswered { hash, advice: convert::advice(c.notice(m).await?.get_ref()) }))
+        });
+    }
+
+    /// Injected faults take it for a notice.
+    pub(crate) fn spawn_demand(self: &Arc<Self>, to: NodeId, demand: Demand) {
+        let hash = demand.hash;
+        self.spawn_call(Message::Notice, to, convert::demand_message(demand), move |mut c, m| async move {
+            Ok(Some(Input::DemandAnswered { hash, more: c.demand(m).await?.get_ref().more }))
         });
     }
 

@@ -93,6 +93,15 @@ impl Mesh for Service {
         Ok(Response::new(convert::advice_message(advice)))
     }
 
+    async fn demand(&self, request: Request<v1::DemandRequest>) -> Reply<v1::DemandReply> {
+        let input = Input::DemandReceived(convert::demand(self.authorized(request)?)?);
+        let more = self.node.context.driver().step_and_pick(input, |output| match output {
+            Output::AnswerDemand { more, .. } => Some(*more),
+            _ => None,
+        });
+        Ok(Response::new(v1::DemandReply { more: more.ok_or_else(|| not_answered("demand"))? }))
+    }
+
     async fn start_ahead(&self, request: Request<v1::StartAheadRequest>) -> Reply<v1::Ack> {
         let (from, message) = convert::start_ahead(self.authorized(request)?)?;
         let entry = self.node.actions.known_at_least(&message.action, &message.revision, &from).await;

@@ -19,6 +19,7 @@ impl Executor for Parts {
             }
             Output::SendStartAhead { to, message } => leases.spawn_start_ahead(to, &message),
             Output::SendNotice { to, notice } => leases.spawn_notice(to, &notice),
+            Output::SendDemand { to, demand } => leases.spawn_demand(to, demand),
             Output::SendQuota { to, message } => leases.spawn_quota(to, *message),
             Output::SendProbe { probe, epoch } => membership.spawn_probe(probe, epoch),
             Output::RoutesChanged => membership.follow_routes(),
@@ -57,6 +58,7 @@ impl Executor for Parts {
             // The caller of the step consumes these.
             Output::AnswerRun { .. }
             | Output::AnswerNotice { .. }
+            | Output::AnswerDemand { .. }
             | Output::IntentAnswer { .. }
             | Output::VetoRefused
             | Output::SequenceAnswer(_)

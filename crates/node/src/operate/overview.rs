@@ -91,6 +91,11 @@ impl Operations {
             load.swap_mb += container.swap_mb;
             load.used_mb += u64::from(container.memory_used_mb.unwrap_or(0));
         }
+        for (action, bottleneck) in self.context.driver().look(|core| core.bottlenecks()) {
+            if let Some(load) = actions.get_mut(&(action.namespace().to_owned(), action.name().to_owned())) {
+                load.bottleneck = Some(bottleneck.name().to_owned());
+            }
+        }
         let mut events = self.context.telemetry().notable_events();
         // A round's event names only its container. If that is gone, its eviction or death may still name the action.
         let ended = BTreeMap::from_iter(events.iter().filter_map(|it| it.container_id.clone().zip(it.action.clone())));
@@ -127,6 +132,7 @@ impl Operations {
                 queued: status.queued,
                 not_ready: status.not_ready,
                 ailments: Vec::new(),
+                saturated: self.context.driver().look(|core| core.is_saturated()),
                 load,
             }],
             functions: functions(actions),

@@ -3,7 +3,7 @@
 
 use embermesh_core::ids::IntentId;
 use embermesh_core::input::{Advice, RemoteEnd};
-use embermesh_core::message::{Granted, Notice, Recall, Release, Reserve, Run, StartAhead};
+use embermesh_core::message::{Demand, Granted, Notice, Recall, Release, Reserve, Run, StartAhead};
 use embermesh_core::output::{Attempt, Denial, IntentKind, IntentNotice, RunRefusal};
 use embermesh_core::{ActionHash, ActionId, ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId, Revision};
 use embermesh_proto::v1;
@@ -135,6 +135,7 @@ pub(crate) fn reserve(message: v1::ReserveRequest) -> Result<(Reserve, Option<v1
         wait_us: message.wait_us,
         start: message.start,
         demand: message.demand,
+        waited_us: message.waited_us,
         container: message.container,
         run: message.run.as_ref().map(attempt).transpose()?,
     };
@@ -152,6 +153,7 @@ pub(crate) fn reserve_message(send: &Reserve, run: Option<v1::Activation>) -> v1
         wait_us: send.wait_us,
         start: send.start,
         demand: send.demand,
+        waited_us: send.waited_us,
         container: send.container,
         run,
     }
@@ -269,6 +271,44 @@ pub(crate) fn notice_message(notice: &Notice) -> v1::NoticeRequest {
         start_us: notice.start_us,
         service_us: notice.service_us,
     }
+}
+
+pub(crate) fn demand(message: v1::DemandRequest) -> Result<Demand, Status> {
+    let v1::DemandRequest {
+        from,
+        action_hash,
+        waiting,
+        mut ages_us,
+        containers,
+        coming,
+        slots,
+        run_us,
+        start_us,
+        copy_us,
+        cap,
+    } = message;
+    let from = node_id(&from, "from")?;
+    let hash = ActionHash(action_hash);
+    ages_us.truncate(Demand::MOST_AGES);
+    Ok(Demand { from, hash, waiting, ages_us, containers, coming, slots, run_us, start_us, copy_us, cap })
+}
+
+pub(crate) fn demand_message(demand: Demand) -> v1::DemandRequest {
+    let Demand {
+        from,
+        hash: ActionHash(action_hash),
+        waiting,
+        ages_us,
+        containers,
+        coming,
+        slots,
+        run_us,
+        start_us,
+        copy_us,
+        cap,
+    } = demand;
+    let from = from.to_string();
+    v1::DemandRequest { from, action_hash, waiting, ages_us, containers, coming, slots, run_us, start_us, copy_us, cap }
 }
 
 /// The sender, and its request.

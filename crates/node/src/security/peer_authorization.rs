@@ -88,7 +88,7 @@ impl Sender for v1::ReserveRequest {
     }
 
     fn mandate(&self) -> Option<Mandate<'_>> {
-        let fixed = Self { run: None, slots: 0, demand: 0, mandate: String::new(), ..self.clone() };
+        let fixed = Self { run: None, slots: 0, demand: 0, waited_us: 0, mandate: String::new(), ..self.clone() };
         let text = [b"reserve ", &fixed.encode_to_vec()[..]].concat();
         Some(Mandate { holder: &self.request.as_ref()?.holder, text, signature: &self.mandate })
     }
@@ -139,6 +139,12 @@ impl Sender for v1::VetoRequest {
 impl Sender for v1::StartAheadRequest {
     fn is_from(&self, caller: &Identity) -> bool {
         self.from == caller.node && self.succeeds.as_ref().is_none_or(|container| container.owner == caller.node)
+    }
+}
+
+impl Sender for v1::DemandRequest {
+    fn is_from(&self, caller: &Identity) -> bool {
+        self.from == caller.node
     }
 }
 

@@ -27,6 +27,8 @@ pub(super) struct Slot {
     context: Arc<Context>,
     place: Place,
     is_held: bool,
+    /// The program has answered without an error. Failures are often quick, and must not make a container look good.
+    is_served: bool,
     began: Instant,
     moved: Arc<Notify>,
     /// Of a stream: when the core last heard of it, and the core's cut.
@@ -65,7 +67,17 @@ impl Slot {
 
     fn new(context: &Arc<Context>, place: Place) -> Self {
         let (context, began) = (context.clone(), Instant::now());
-        Self { context, place, is_held: true, began, moved: Arc::default(), stream: None, ticket: None, seat: None }
+        Self {
+            context,
+            place,
+            is_held: true,
+            is_served: false,
+            began,
+            moved: Arc::default(),
+            stream: None,
+            ticket: None,
+            seat: None,
+        }
     }
 
     pub(super) fn age(&self) -> Duration {
@@ -149,6 +161,8 @@ impl Slot {
                 () = &mut deadline => return Err(Error::Timeout { after: timeout, stalled: Duration::ZERO }),
             }
         };
+        let is_failure = |status: StatusCode| status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
+        self.is_served = response.as_ref().is_some_and(|response| !is_failure(response.status()));
         if response.as_ref().is_some_and(opens_stream) {
             self.report_stream();
         }
@@ -215,6 +229,9 @@ impl Slot {
             Place::Local { container, run, end, ref aborted } => {
                 if aborted.is_some() {
                     self.context.record_history(Fact::Left { container, run });
+                }
+                if !self.is_served {
+                    self.context.step(Input::RunFailed { container, run });
                 }
                 Input::RunFinished { container, run, end }
             }

@@ -111,6 +111,7 @@ async fn copies(round: usize) -> Verdict {
     let rig = Rig::new("copies", round).await;
     let message = v1::ReserveRequest {
         container: None,
+        waited_us: 0,
         request: Some(v1::RequestId { holder: "n9".to_owned(), epoch: 1, number: 1 }),
         owner_epoch: rig.node.epoch().0,
         open_from: 1,

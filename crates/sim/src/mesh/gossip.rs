@@ -52,7 +52,7 @@ impl World {
         let epoch = Epoch(self.hosts[peer].epoch.0 - 1);
         let hash = self.registries[peer][0].action_hash();
         let peer = self.hosts[peer].id.clone();
-        let advert = Advert { warm: 1, paused: 0, starting: 0, free_bucket: 3 };
+        let advert = Advert { warm: 1, paused: 0, starting: 0, free_bucket: 3, ..Advert::EMPTY };
         self.deliver(observer, Input::PeerUp { peer: peer.clone(), epoch });
         self.deliver(observer, Input::AdvertReceived { peer: peer.clone(), epoch, slot: 0, hash, advert });
         self.deliver(observer, Input::PeerDown { peer, epoch });

@@ -333,6 +333,7 @@ mod tests {
         let spec = world.registries[0][0].clone();
         let message = Reserve {
             container: None,
+            waited_us: 0,
             request: RequestId { holder: world.hosts[0].id.clone(), epoch: world.hosts[0].epoch, number: 1 },
             owner_epoch: world.hosts[1].epoch,
             open_from: 1,

@@ -489,6 +489,7 @@ impl World {
         let reserve = Input::ReserveReceived {
             reserve: Reserve {
                 container: None,
+                waited_us: 0,
                 request: request(number),
                 owner_epoch,
                 open_from: number,

@@ -223,7 +223,13 @@ impl State {
                 self.faults.stale -= 1;
                 let (peer, epoch) = (self.hosts[from].id.clone(), Epoch(self.hosts[from].epoch.0 - 1));
                 let hash = self.specs[0].action_hash();
-                let advert = embermesh_core::output::Advert { warm: 1, paused: 0, starting: 0, free_bucket: 1 };
+                let advert = embermesh_core::output::Advert {
+                    warm: 1,
+                    paused: 0,
+                    starting: 0,
+                    free_bucket: 1,
+                    ..Default::default()
+                };
                 self.step(to, Input::PeerUp { peer: peer.clone(), epoch });
                 self.step(to, Input::AdvertReceived { peer, epoch, slot: 0, hash, advert });
             }

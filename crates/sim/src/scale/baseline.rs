@@ -92,6 +92,7 @@ impl fmt::Display for Load {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
             Load::Azure { .. } => write!(f, "Azure's shape"),
+            Load::Busy(_) => write!(f, "a busy app"),
             Load::LateNode => write!(f, "unequal nodes, and one that joins late"),
             Load::Upset { .. } => write!(f, "an upset"),
             Load::Hour => write!(f, "an hour of Azure's trace"),

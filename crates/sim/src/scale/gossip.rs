@@ -326,7 +326,10 @@ pub fn spread_alone(members: usize, seconds: u64, seed: u64) -> GossipStats {
 /// A realistic advert with a distinct action hash.
 fn advert_text(member: usize, slot: usize, nth: u32) -> String {
     let hash = ActionHash(((member * 31 + slot) as u64 * 0x51_2345_6789) & ((1 << 40) - 1));
-    format!("{hash},{}", Advert { warm: 1 + nth % 3, paused: 0, starting: 0, free_bucket: (nth % 4) as u8 })
+    format!(
+        "{hash},{}",
+        Advert { warm: 1 + nth % 3, paused: 0, starting: 0, free_bucket: (nth % 4) as u8, ..Advert::EMPTY }
+    )
 }
 
 #[cfg(test)]

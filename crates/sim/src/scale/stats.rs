@@ -80,6 +80,8 @@ pub struct Report {
     pub instant_reserves_denied: u64,
     /// Messages between nodes, including responses and excluding gossip.
     pub messages: u64,
+    /// From arrival to the answer.
+    pub took_us: Vec<u64>,
     /// From arrival to the start of the run.
     pub waited_us: Vec<u64>,
     /// The same for a script's calls that came after their action's first start.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use embermesh_core::placement::Constraints;
 use embermesh_core::{ActionId, ActionSpec, NodeId, Revision};
 
+use super::busy::{App, BEGINS_US, Clients};
 use super::script::{Script, Step};
 use super::settling::Case;
 use super::{Load, Setting};
@@ -80,7 +81,7 @@ impl Workload {
             Load::Hour | Load::LateNode | Load::Rush { .. } | Load::Upset { .. } => (script.functions.len(), 0.0),
             Load::Azure { actions, calls_per_s } | Load::Zipf { actions, calls_per_s } => (actions, calls_per_s as f64),
             Load::Flood { actions, calls_per_s } => (FLOODED + actions, calls_per_s as f64),
-            Load::Turns { .. } | Load::Contention | Load::Herd { .. } => (1, 0.0),
+            Load::Turns { .. } | Load::Contention | Load::Herd { .. } | Load::Busy(_) => (1, 0.0),
             Load::Steady { busy } => (1, busy * 1e6 / RUNS_US as f64),
         };
         let slots = if let Load::Herd { slots, .. } = setting.load { slots } else { 1 };
@@ -88,6 +89,11 @@ impl Workload {
         let (mut sizes, zipf_sum) = (Rng::new(setting.seed, "paused"), harmonic(count));
         let action = |rank: usize| {
             let shape = Shape::draw(rank, count, &mut random);
+            if let Load::Busy(app) = setting.load {
+                let mut spec = spec("guest", rank, app.concurrency, MEMORY_MB);
+                Arc::make_mut(&mut spec).constraints.is_service = app.concurrency > 1;
+                return Action { spec, paused_mb: 50, start_us: Some(app.start_us), per_s: 0.0, shape };
+            }
             if let Some(function) = script.functions.get(rank) {
                 let namespace = if script.second_team.is_some_and(|first| rank >= first) { "team" } else { "guest" };
                 let (spec, start_us) = (spec(namespace, rank, 1, function.limit_mb()), Some(function.start_us));
@@ -117,6 +123,7 @@ impl Workload {
                 Load::Azure { .. } => (action.gap_us(&mut random) as f64 * random.unit()) as u64,
                 Load::Zipf { .. } | Load::Flood { .. } => (random.exponential() / action.per_s * 1e6) as u64,
                 Load::Turns { .. } | Load::Steady { .. } | Load::Contention | Load::Herd { .. } => 0,
+                Load::Busy(_) => BEGINS_US - FIRST_CALL_US,
                 Load::Hour | Load::LateNode | Load::Rush { .. } | Load::Upset { .. } => continue,
             };
             arrivals.push(Reverse((FIRST_CALL_US + first, nth)));
@@ -180,6 +187,13 @@ impl Workload {
                 (any, Some(gap_us), (action.shape.run_s(&mut self.random) * 1e6) as u64 + 1)
             }
             Load::Hour | Load::LateNode | Load::Rush { .. } | Load::Upset { .. } => return None,
+            Load::Busy(app) => {
+                let gap_us = match app.clients {
+                    Clients::PerSecond(rate) => Some((self.random.exponential() * 1e6 / rate) as u64 + 1),
+                    Clients::Callers(callers) => (self.calls < callers).then_some(100),
+                };
+                (any % app.entrances, gap_us, app.work.draw(&mut self.random))
+            }
             Load::Turns { .. } => (in_turn, None, RUNS_US),
             Load::Contention => (self.calls % 2, None, RUNS_US),
             Load::Steady { .. } | Load::Zipf { .. } | Load::Flood { .. } => {
@@ -205,7 +219,9 @@ impl Workload {
     pub(super) fn answered(&mut self, now: u64) {
         match self.load {
             Load::Turns { pause_us } => self.arrivals.push(Reverse((now + pause_us, 0))),
-            Load::Contention => self.arrivals.push(Reverse((now, 0))),
+            Load::Contention | Load::Busy(App { clients: Clients::Callers(_), .. }) => {
+                self.arrivals.push(Reverse((now, 0)))
+            }
             _ => {}
         }
     }

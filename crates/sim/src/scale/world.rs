@@ -2,6 +2,7 @@
 //! an engine that never fails.
 
 mod scripted;
+mod serving;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use embermesh_core::{
 
 use super::gossip::{Gossip, Key};
 use super::script::{Part, Step};
+use super::servers::Servers;
 use super::stats::{GossipStats, Report};
 use super::workload::{Call, Workload};
 use super::{Load, Setting, Sharing};
@@ -39,6 +41,8 @@ pub(super) struct World<'a> {
     gossip: Gossip,
     workload: Workload,
     events: EventQueue<Event>,
+    /// Without them, each run takes its own time whatever else runs.
+    servers: Option<Servers<Event>>,
     /// Activations under way.
     bodies: BTreeMap<ActivationId, Body>,
     /// Requests in flight, by requester.
@@ -112,6 +116,9 @@ enum Event {
     Facts {
         host: usize,
     },
+    Measure {
+        host: usize,
+    },
     /// A run ends, and its caller is notified.
     RunEnds {
         host: usize,
@@ -164,6 +171,7 @@ impl<'a> World<'a> {
             gossip: Gossip::new((0..members).map(|n| name(n).to_string()).collect(), setting.seed),
             workload,
             events: EventQueue::new(),
+            servers: None,
             bodies: BTreeMap::new(),
             requests: BTreeMap::new(),
             activations: 0,
@@ -180,6 +188,9 @@ impl<'a> World<'a> {
         world.form(members);
         for (at, step) in world.workload.script.clone() {
             world.after(at, Event::Script(step));
+        }
+        if let Load::Busy(app) = setting.load {
+            world.deploy(app);
         }
         if setting.containers > 0 {
             world.adopt();
@@ -278,7 +289,8 @@ impl<'a> World<'a> {
     }
 
     fn next_event_at(&self) -> Option<u64> {
-        Some(self.events.next_at().min(self.gossip.next_at())).filter(|at| *at < u64::MAX)
+        let next_end = self.servers.as_ref().map_or(u64::MAX, Servers::next_end);
+        Some(self.events.next_at().min(self.gossip.next_at()).min(next_end)).filter(|at| *at < u64::MAX)
     }
 
     /// Processes the next event other than a client call.
@@ -289,8 +301,10 @@ impl<'a> World<'a> {
             }
             return;
         }
-        let Some((_, event)) = self.events.pop() else { return };
+        let ended = self.servers.as_mut().filter(|servers| servers.next_end() == at).and_then(Servers::end_next);
+        let Some(event) = ended.or_else(|| Some(self.events.pop()?.1)) else { return };
         match event {
+            Event::Measure { host } => self.measure_processors(host),
             Event::Input { to, input } => self.deliver(to, input),
             Event::Script(step) => self.play(step),
             Event::Submit(activation) => self.submit(activation),
@@ -544,7 +558,7 @@ impl<'a> World<'a> {
                 };
                 self.after(delay, Event::Engine { host, epoch, input });
             }
-            Effect::Cut(_) => unreachable!("these loads have no services"),
+            Effect::Cut(_) => unreachable!("these loads have no streams"),
             Effect::RunLocal { container, run, activation } => self.begin(host, container, run, activation, None),
         }
     }
@@ -568,11 +582,11 @@ impl<'a> World<'a> {
             self.report.never_ran[usize::from(in_drain)] -= 1;
         }
         self.have_run.insert(body.action);
-        let runs_us = body.runs_us;
-        self.after(
-            runs_us,
-            Event::RunEnds { host, epoch: self.hosts[host].node.epoch(), container, run, activation, caller },
-        );
+        let end = Event::RunEnds { host, epoch: self.hosts[host].node.epoch(), container, run, activation, caller };
+        match &mut self.servers {
+            Some(servers) => servers.begin(self.now, (host, container), body.runs_us, end),
+            None => self.after(body.runs_us, end),
+        }
     }
 
     fn served(&mut self, how: &'static str) {
@@ -584,7 +598,9 @@ impl<'a> World<'a> {
     /// Answers the activation's client. Returns 1 if the activation is measured, else 0.
     fn finish(&mut self, activation: ActivationId) -> u64 {
         self.workload.answered(self.now);
-        u64::from(self.bodies.remove(&activation).is_some_and(|body| body.counted))
+        let Some(body) = self.bodies.remove(&activation).filter(|body| body.counted) else { return 0 };
+        self.report.took_us.push(self.now - body.arrived);
+        1
     }
 
     fn publish_facts(&mut self, host: usize) {

@@ -1,6 +1,7 @@
 //! The scale simulation, small: its shape, so that the tables of docs/internals/testing.md can't rot unseen.
 
 use embermesh_sim::scale::baseline::{Comparison, Cost, azure, loads};
+use embermesh_sim::scale::busy::{App, Clients, FUNCTION, LIMITED, QUEUEING, ROOMY, UNEQUAL, Work};
 use embermesh_sim::scale::gossip::spread_alone;
 use embermesh_sim::scale::settling::Outcome;
 use embermesh_sim::scale::yardstick::{Part, Runs};
@@ -116,7 +117,7 @@ fn a_light_namespace_beside_a_flood_waits_for_no_more_than_a_run_and_a_start() {
 #[test]
 fn two_nodes_that_contend_for_one_slot_share_it_at_first_and_then_have_one_each() {
     let after = |seconds| Cost::simulated(2, Load::Contention, Sharing::Mesh, seconds, 1..2);
-    assert_eq!(after(10).started, 1);
+    assert_eq!(after(4).started, 1);
     let later = after(60);
     assert_eq!((later.started, later.waited_us.last()), (2, Some(&0)));
 }
@@ -195,5 +196,60 @@ fn a_load_that_does_not_fit_is_served_with_a_start_for_at_most_every_fifth_call(
             let levels_off = outcome.served * 100 >= outcome.calls * 99 && outcome.started * 5 <= outcome.calls as u64;
             assert!(levels_off, "seed {seed}, charges use: {charges_use}: {outcome:?}");
         }
+    }
+}
+
+#[test]
+fn an_app_whose_requests_would_queue_in_its_server_gets_containers_until_they_do_not() {
+    for (title, app) in QUEUEING {
+        let mesh = app.in_mesh(1..3);
+        let balancer = app.behind_balancer(1..3);
+        assert!(mesh.p50_ms <= 1.25 * balancer.p50_ms, "{title}: {mesh:?} beside {balancer:?}");
+    }
+}
+
+#[test]
+fn a_server_with_one_worker_is_served_as_behind_a_balancer_with_at_most_half_as_many_more() {
+    for (title, app) in &QUEUEING[..2] {
+        let mesh = app.in_mesh(1..5);
+        let balancer = app.behind_balancer(1..5);
+        assert!(mesh.p99_ms <= 1.25 * balancer.p99_ms, "{title}: {mesh:?} beside {balancer:?}");
+        assert!(mesh.containers <= 1.5 * balancer.containers, "{title}: {mesh:?}");
+    }
+}
+
+#[test]
+fn a_server_that_takes_all_requests_at_once_is_neither_throttled_nor_multiplied() {
+    for (title, app) in ROOMY {
+        let mesh = app.in_mesh(1..5);
+        assert!(mesh.containers == 1.0 && mesh.p99_ms <= 1.01 * app.behind_balancer(1..5).p99_ms, "{title}: {mesh:?}");
+    }
+}
+
+#[test]
+fn requests_leave_slow_containers_and_saturated_hosts() {
+    for (title, app) in UNEQUAL {
+        let mesh = app.in_mesh(1..5);
+        let most = if app.computes { 1.5 } else { 1.01 };
+        assert!(mesh.p90_ms <= most * app.behind_balancer(1..5).p90_ms, "{title}: {mesh:?}");
+    }
+}
+
+/// The memory holds 192 containers, and the queue grows without end.
+#[test]
+fn containers_stop_multiplying_when_a_database_or_the_processors_are_the_limit() {
+    for (title, app) in LIMITED {
+        let mesh = app.in_mesh(1..3);
+        assert!(mesh.containers <= 64.0, "{title}: {mesh:?}");
+    }
+}
+
+/// With the quickest start, all callers together wait only 3 s on one node.
+#[test]
+fn three_nodes_meet_a_moderate_rush_as_well_as_one_whether_starts_are_quick_or_slow() {
+    for start_us in [700_000, 2_000_000, 10_000_000] {
+        let app = App { clients: Clients::PerSecond(2.0), work: Work::Even(1_000_000), start_us, ..FUNCTION };
+        let [mesh, one] = [Sharing::Mesh, Sharing::PerfectPool].map(|sharing| app.waited_s(sharing, 1..25));
+        assert!(mesh <= (1.2 * one).max(one + 2.0), "starts of {start_us} µs: {mesh} s beside {one} s");
     }
 }

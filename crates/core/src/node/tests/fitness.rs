@@ -25,6 +25,7 @@ fn mesh(peers: &[&str]) -> Rig {
         dedication: None,
         starts_ahead: true,
         takes_offers: true,
+        sums_demand: true,
         call_extension_us: 0,
     });
     for peer in peers {

@@ -98,7 +98,8 @@ fn a_paused_container_is_resumed_before_another_is_started() {
 
 #[test]
 fn a_peers_paused_container_is_reserved_with_a_wait_and_without_the_body() {
-    let (mut rig, spec) = Rig::new().beside(spec(1), Advert { warm: 0, paused: 1, starting: 0, free_bucket: 0 });
+    let (mut rig, spec) =
+        Rig::new().beside(spec(1), Advert { warm: 0, paused: 1, starting: 0, free_bucket: 0, ..Advert::EMPTY });
     let reserve = reserved(&rig.invoke(1, &spec)).unwrap();
     assert!(reserve.wait_us > 0);
     assert_eq!(reserve.run, None);
@@ -256,7 +257,8 @@ fn a_queue_that_waits_for_its_own_start_takes_what_a_peer_comes_to_have_free() {
 
 #[test]
 fn a_grant_tells_of_more_than_an_advert_from_before_the_container_was_there() {
-    let (mut rig, spec) = Rig::new().beside(spec(50), Advert { warm: 0, paused: 0, starting: 1, free_bucket: 0 });
+    let (mut rig, spec) =
+        Rig::new().beside(spec(50), Advert { warm: 0, paused: 0, starting: 1, free_bucket: 0, ..Advert::EMPTY });
     let reserve = reserved(&rig.invoke(1, &spec)).unwrap();
     assert!(reserve.wait_us > 0);
     rig.pass(200 * MS);
@@ -299,7 +301,7 @@ fn denied_without_room() -> (Rig, Arc<ActionSpec>) {
 #[test]
 fn who_asked_in_vain_as_a_container_was_being_paused_asks_again_once_gossip_shows_it_as_paused() {
     let (mut rig, spec) = denied_without_room();
-    let out = rig.advert("n2", &spec, Advert { warm: 0, paused: 1, starting: 0, free_bucket: 0 });
+    let out = rig.advert("n2", &spec, Advert { warm: 0, paused: 1, starting: 0, free_bucket: 0, ..Advert::EMPTY });
     assert!(reserved(&out).is_some_and(|reserve| reserve.wait_us > 0), "{out:?}");
 }
 
@@ -307,7 +309,7 @@ fn who_asked_in_vain_as_a_container_was_being_paused_asks_again_once_gossip_show
 fn who_asked_in_vain_asks_again_at_once_where_gossip_has_shown_a_paused_container_since() {
     let (mut rig, spec) = Rig::without_memory().beside(spec(1), Advert { free_bucket: 1, ..FREE });
     let reserve = reserved(&rig.invoke(1, &spec)).unwrap();
-    rig.advert("n2", &spec, Advert { warm: 0, paused: 1, starting: 0, free_bucket: 0 });
+    rig.advert("n2", &spec, Advert { warm: 0, paused: 1, starting: 0, free_bucket: 0, ..Advert::EMPTY });
     let again = reserved(&rig.step(denied(&reserve))).unwrap();
     assert!(again.wait_us > 0, "{again:?}");
 }
@@ -326,7 +328,7 @@ fn a_busy_owner_is_asked_again_after_pauses_that_double_up_to_a_limit() {
     assert_eq!(asked_at, [1, 2, 4, 8, 16, 31, 46, 61]);
 }
 
-const PAUSED: Advert = Advert { warm: 0, paused: 1, starting: 0, free_bucket: 0 };
+const PAUSED: Advert = Advert { warm: 0, paused: 1, starting: 0, free_bucket: 0, ..Advert::EMPTY };
 
 /// A node whose memory a busy container of another action fills, and its peer.
 fn full_of_work() -> Rig {

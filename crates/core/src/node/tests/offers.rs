@@ -6,7 +6,7 @@ use crate::message::StartAhead;
 use crate::output::IntentEnd;
 
 const ORIGINAL: u64 = 2;
-const PAUSED: Advert = Advert { warm: 0, paused: 1, starting: 0, free_bucket: 0 };
+const PAUSED: Advert = Advert { warm: 0, paused: 1, starting: 0, free_bucket: 0, ..Advert::EMPTY };
 
 fn large() -> Arc<ActionSpec> {
     Arc::new(ActionSpec { memory_mb: 1_024, ..ActionSpec::clone(&named("ns", "large", 1)) })

@@ -69,6 +69,7 @@ fn an_action_that_the_owner_does_not_know_is_denied() {
     let unknown = Input::ReserveReceived {
         reserve: Reserve {
             demand: 1,
+            waited_us: 0,
             container: None,
             request: request("n2", 1),
             owner_epoch: Epoch(1),

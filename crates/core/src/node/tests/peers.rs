@@ -133,7 +133,7 @@ fn an_advert_tells_states_and_free_slots_in_buckets() {
     let (mut rig, _, container) = Rig::new().with_start(spec(4));
     rig.pass(SECOND);
     let out = rig.comes_up(container);
-    let shown = Advert { warm: 1, paused: 0, starting: 0, free_bucket: 2 };
+    let shown = Advert { warm: 1, paused: 0, starting: 0, free_bucket: 2, ..Advert::EMPTY };
     assert_eq!(published(&out), [shown], "three of four slots are free");
 }
 
@@ -218,7 +218,8 @@ fn peers_hear_of_the_first_free_slots_at_once() {
 
 #[test]
 fn an_advert_with_the_largest_counts_leads_to_its_owner() {
-    let most = Advert { warm: u32::MAX, paused: u32::MAX, starting: u32::MAX, free_bucket: Advert::MANY };
+    let most =
+        Advert { warm: u32::MAX, paused: u32::MAX, starting: u32::MAX, free_bucket: Advert::MANY, ..Advert::EMPTY };
     let (mut rig, spec) = Rig::without_memory().beside(spec(1), most);
     assert!(reserved(&rig.invoke(1, &spec)).is_some());
 }

@@ -27,7 +27,7 @@ fn a_node_that_never_ran_an_action_learns_its_price_and_gossips_it_once_its_sour
     other.step(Input::PricesReceived { peer: NodeId::new("n2"), quotes: quotes.clone() });
     assert_eq!(
         other.node.prices().get(key),
-        Some(Price { start_us: SLOW_US, resume_us: 0, run_us: 200 * MS, held_mb: 90 })
+        Some(Price { start_us: SLOW_US, resume_us: 0, run_us: 200 * MS, held_mb: 90, capacity: 0 })
     );
     assert_eq!(other.node.prices().page(key.page()), []);
     let out = other.step(Input::PeerDown { peer: NodeId::new("n2"), epoch: Epoch(1) });

@@ -213,7 +213,7 @@ fn placed(rooms: &[Room]) -> Option<String> {
 
 #[test]
 fn a_start_goes_where_it_displaces_nothing_or_else_what_has_been_idle_longest() {
-    let full = |idle_s| Room { costly_mb: [0; 6], ready_mb: 0, unused_mb: 512, total_mb: 512, idle_s };
+    let full = |idle_s| Room { ready_mb: 0, unused_mb: 512, total_mb: 512, idle_s, ..Room::default() };
     assert_eq!(placed(&[full(64), Room::free(256)]).as_deref(), Some("p1"));
     assert_eq!(placed(&[full(64), full(16)]).as_deref(), Some("p0"));
     assert_eq!(placed(&[full(8), Room { unused_mb: 0, ..full(64) }]), None);
@@ -264,7 +264,7 @@ fn a_call_that_makes_room_here_asks_no_peer_to_start_as_well_however_quick_start
     pool.run(&old);
     pool.pass(12 * SECOND);
     pool.rig.peer("n2");
-    let room = Room { costly_mb: [0; 6], ready_mb: 0, unused_mb: 256, total_mb: 256, idle_s: 0 };
+    let room = Room { ready_mb: 0, unused_mb: 256, total_mb: 256, idle_s: 0, ..Room::default() };
     pool.step(facts("n2", room));
     let out = [pool.call(&new), pool.pass(200 * MS)].concat();
     assert_eq!((pool.runs_of(&new), reserved(&out)), (1, None));

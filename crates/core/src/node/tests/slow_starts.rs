@@ -3,7 +3,7 @@
 use super::*;
 use crate::input::RemoteEnd;
 
-const LOADING: Advert = Advert { warm: 0, paused: 0, starting: 1, free_bucket: 0 };
+const LOADING: Advert = Advert { warm: 0, paused: 0, starting: 1, free_bucket: 0, ..Advert::EMPTY };
 
 /// Makes calls at that interval, while no container comes up.
 fn calls(rig: &mut Rig, spec: &Arc<ActionSpec>, count: u128, every_us: Micros) -> Vec<Output> {
@@ -91,6 +91,7 @@ fn a_start_ahead_goes_to_a_preferred_peer_before_one_in_the_own_zone() {
             dedication: None,
             starts_ahead: true,
             takes_offers: true,
+            sums_demand: true,
             call_extension_us: 0,
         };
         rig.peer(peer);

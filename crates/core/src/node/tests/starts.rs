@@ -303,8 +303,12 @@ fn who_is_waited_for_at_a_peer_is_not_refused_for_want_of_memory_here() {
     rig.invoke(2, &waits);
     rig.peer("n2");
     rig.pass(9 * SECOND);
-    let reserve =
-        reserved(&rig.advert("n2", &waits, Advert { warm: 0, paused: 1, starting: 0, free_bucket: 0 })).unwrap();
+    let reserve = reserved(&rig.advert(
+        "n2",
+        &waits,
+        Advert { warm: 0, paused: 1, starting: 0, free_bucket: 0, ..Advert::EMPTY },
+    ))
+    .unwrap();
     assert_eq!(refused(&rig.pass(SECOND + 100 * MS)), []);
     rig.grant_held(&reserve, 1);
     assert_eq!((rig.node.queued(), rig.node.running()), (0, 1));

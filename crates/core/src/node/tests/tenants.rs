@@ -33,6 +33,7 @@ fn labelled(rig: &mut Rig, peer: &str, label: Option<&str>) {
             dedication: None,
             starts_ahead: true,
             takes_offers: true,
+            sums_demand: true,
             call_extension_us: 0,
         });
         rig.step(Input::PeerProfile { peer: NodeId::new(peer), epoch: Epoch(1), profile });

@@ -199,6 +199,7 @@ fn in_a_full_mesh_a_trial_goes_to_the_preferred_node() {
         dedication: None,
         starts_ahead: true,
         takes_offers: true,
+        sums_demand: true,
         call_extension_us: 0,
     };
     rig.peer("n2");

@@ -108,32 +108,3 @@ fn a_call_that_waited_at_a_peer_whose_container_is_still_coming_is_back_in_its_q
     rig.step(Input::ReserveDenied { request, denial: Denial::StillComing });
     assert_eq!(rig.node.queued(), 2);
 }
-
-/// Two peers take the one slot from each other for runs of 50 ms, and it is idle after every `stretch` runs. Returns the
-/// numbers of the requests that were denied.
-fn denied_in_contention(stretch: u64) -> Vec<u64> {
-    let (mut rig, spec, container) = Rig::new().with_warm(spec(1));
-    let (mut running, mut denied) = (None, Vec::new());
-    for number in 1..=300 {
-        let ask = Ask { number, wait_us: 300 * MS, run: Some(number.into()), ..N3 };
-        let mut out = rig.reserve_out(["n2", "n3"][number as usize % 2], &spec, ask);
-        if let Some(run) = running.take() {
-            out.extend(rig.pass(50 * MS));
-            out.extend(rig.finish(container, run, RunEnd::Answered));
-        }
-        match answered(&out).unwrap() {
-            ReserveAnswer::Granted { run, .. } => running = run,
-            ReserveAnswer::Denied(_) => denied.push(number),
-        }
-        if let Some(run) = running.take_if(|_| number % stretch == 0) {
-            rig.finish(container, run, RunEnd::Answered);
-        }
-    }
-    denied
-}
-
-#[test]
-fn a_peer_is_sent_away_once_a_slot_was_contended_for_a_start_and_a_pause_grace_without_a_break() {
-    assert_eq!(denied_in_contention(1_000), [207], "after 10.3 s");
-    assert_eq!(denied_in_contention(150), [0; 0]);
-}

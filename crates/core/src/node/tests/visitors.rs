@@ -137,3 +137,21 @@ fn a_container_with_sessions_outlasts_the_copy_that_has_none() {
     out.extend(rig.pass(500 * MS));
     assert!(removes(&out, first) && !removes(&out, second));
 }
+
+#[test]
+fn visitors_that_come_together_share_one_lease() {
+    let (mut rig, spec) = Rig::new().beside(service(80), FREE);
+    let wanted = ContainerId { owner: NodeId::new("n2"), ..own(5) };
+    let first = reserved(&rig.visit(1, &spec, wanted.clone())).unwrap();
+    (2..=9).for_each(|id| drop(rig.visit(id, &spec, wanted.clone())));
+    let second = reserved(&rig.step(granted_by("n2", &first, FENCE, 1))).unwrap();
+    let out = rig.step(granted_by("n2", &second, Fence { counter: 2, ..FENCE }, 8));
+    assert_eq!(pick!(out, Output::SendRun(_) => ()).count(), 8);
+}
+
+#[test]
+fn a_visitor_goes_elsewhere_if_a_live_owner_never_answers() {
+    let (mut rig, reserve) = Rig::new().with_visit_sent(5);
+    rig.pass(10 * SECOND);
+    assert!(ran(&rig.step(Input::ReserveFailed { request: reserve.request.clone(), never_sent: false })).is_some());
+}

@@ -52,8 +52,26 @@ impl Costs<'_> {
         self.prices.get(action.price_key).unwrap_or_default().resume_within(self.start_us(action))
     }
 
+    /// How many runs the revision's containers have shown to work on at once, if that is fewer than their slots.
+    pub(in crate::node) fn capacity(&self, action: &Action) -> Option<u32> {
+        if action.spec.concurrency == 1 {
+            return None;
+        }
+        let capacity = self.prices.get(action.price_key)?.capacity;
+        ((1..action.spec.concurrency).contains(&capacity) && self.is_priced(action)).then_some(capacity)
+    }
+
+    /// The open slots that one more container would add.
+    pub(in crate::node) fn slots(&self, action: &Action) -> u32 {
+        self.capacity(action).unwrap_or(action.spec.concurrency)
+    }
+
     /// The mean run time as seen here, or else by the mesh; 0 before the first run.
     pub(in crate::node) fn run_us(&self, action: &Action) -> Micros {
+        // Only an owner can tell a run's work from its wait inside the container.
+        if self.capacity(action).is_some() {
+            return self.prices.get(action.price_key).map_or(0, |price| price.run_us);
+        }
         let quoted = || {
             let price = self.prices.get(action.price_key)?;
             self.is_slow(action).then_some(price.run_us)

@@ -103,6 +103,7 @@ impl<'n> Memory<'n> {
             costly_mb: self.costly_mb(&survey, limit_mb.map_or(u64::MAX, |mb| mb + claimed_mb)),
             // Rounded down to a power of two, so that it seldom changes.
             idle_s: idle_s.checked_ilog2().map_or(0, |bits| 1 << bits),
+            ..Room::default()
         }
     }
 

@@ -10,7 +10,7 @@ use embermesh_engine::archives::{Archives, CodeFolder};
 use embermesh_engine::service::Body;
 use embermesh_engine::{
     Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Found, Growth, Images, NeededImages, PagedOut,
-    Preparation, Reply, Runtime, Services, Sleep, UploadedImage,
+    Preparation, ProcessorTimes, Reply, Runtime, Services, Sleep, UploadedImage,
 };
 use futures::future::BoxFuture;
 use tokio::time::sleep;
@@ -55,6 +55,10 @@ impl Engine for FaultyEngine {
 
     fn processor_percent(&self) -> Option<u32> {
         self.inner.processor_percent()
+    }
+
+    fn processor_times(&self, ids: &[String]) -> Option<ProcessorTimes> {
+        self.inner.processor_times(ids)
     }
 
     async fn start(&self, spec: ContainerSpec) -> Result<(), EngineError> {

@@ -38,7 +38,7 @@ pub(crate) fn a_member_speaks_only_for_itself() -> Verdict {
             let status = run_as_frame(mesh, 1, 0, named);
             demand(status == if is_forged { 403 } else { 200 }, &format!("a frame as {}: {status}", name_of(named)))?;
         }
-        demand(refusals(mesh, 0, "wrong_sender") == 15, "not all refusals were counted")
+        demand(refusals(mesh, 0, "wrong_sender") == 16, "not all refusals were counted")
     })
 }
 
@@ -216,7 +216,7 @@ fn run_as_frame(mesh: &mut World, from: usize, to: usize, named: usize) -> u16 {
 }
 
 /// Each message that names its sender, in that node's name.
-fn messages_of(node: &Node) -> [(&'static str, Vec<u8>); 14] {
+fn messages_of(node: &Node) -> [(&'static str, Vec<u8>); 15] {
     let name = || node.id().to_string();
     let folder = FolderId::of(&node.members().members.iter().find(|member| member.is_self).unwrap().instance).0;
     let request = || Some(v1::RequestId { holder: name(), epoch: 1, number: 1 });
@@ -233,6 +233,7 @@ fn messages_of(node: &Node) -> [(&'static str, Vec<u8>); 14] {
         ("StartAhead", v1::StartAheadRequest { from: name(), ..Default::default() }.encode_to_vec()),
         ("Veto", v1::VetoRequest { from: name(), ..Default::default() }.encode_to_vec()),
         ("Notice", v1::NoticeRequest { from: name(), ..Default::default() }.encode_to_vec()),
+        ("Demand", v1::DemandRequest { from: name(), ..Default::default() }.encode_to_vec()),
         ("KeepCode", v1::KeepCodeRequest { from: name(), ..Default::default() }.encode_to_vec()),
         ("KeepBundle", v1::KeepBundleRequest { from: name(), ..Default::default() }.encode_to_vec()),
         ("KeepRecords", v1::KeepRecordsRequest { records }.encode_to_vec()),

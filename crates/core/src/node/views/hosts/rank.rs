@@ -7,6 +7,7 @@ use super::Hosts;
 use crate::ids::{ActionSpec, NodeId};
 use crate::output::Fit;
 use crate::placement::Profile;
+use crate::pressure::Pressure;
 use crate::time::Micros;
 
 /// A node counts as about as roomy as another that has up to this many times its room.
@@ -20,6 +21,8 @@ pub(in crate::node) struct HostRank {
     pub(in crate::node) has_room: bool,
     /// How many of the action's `--prefer` labels the node has. They count only with room.
     pub(in crate::node) preference: usize,
+    /// Whether the node is idle while this one is saturated, or the other way round. An idle one must evict nothing.
+    pub(in crate::node) processors: Ordering,
     /// How long the node takes to fetch large code.
     pub(in crate::node) fetch_us: Reverse<Micros>,
     /// The node is close to whoever waits for the container. For calls, that is their zone.
@@ -41,6 +44,7 @@ impl Hosts<'_> {
             has_runtime: profile.is_none_or(|profile| profile.has_runtime(spec)),
             has_room,
             preference: if has_room { profile.map_or(0, |profile| profile.preference(self.wishes(spec))) } else { 0 },
+            processors: self.compare_processors(node, fit),
             fetch_us: Reverse(self.fetch_us(node, spec)),
             is_near: node == self.id || self.is_in_own_zone(node),
             fit,
@@ -49,11 +53,24 @@ impl Hosts<'_> {
         }
     }
 
-    /// Whether the action prefers a peer into which it fits so to this node.
+    /// Whether the action prefers a peer into which it fits so to this node, for its labels or its processors.
     pub(in crate::node) fn prefers(&self, peer: &NodeId, spec: &ActionSpec, fit: Fit) -> bool {
-        let wishes = self.wishes(spec);
-        fit > Fit::Busy
-            && self.profile_of(peer).is_some_and(|it| it.preference(wishes) > self.profile.preference(wishes))
+        let own = self.profile.preference(self.wishes(spec));
+        let profile = self.profile_of(peer);
+        match profile.map_or(0, |it| it.preference(self.wishes(spec))).cmp(&own) {
+            Ordering::Equal => {
+                self.compare_processors(peer, fit).is_gt() && profile.is_none_or(|it| it.has_runtime(spec))
+            }
+            order => order.is_gt() && fit > Fit::Busy,
+        }
+    }
+
+    fn compare_processors(&self, node: &NodeId, fit: Fit) -> Ordering {
+        match (self.pressure, self.peers.get(node).map(|peer| peer.room.pressure)) {
+            (Pressure::Saturated, Some(Pressure::Idle)) if fit == Fit::Ready => Ordering::Greater,
+            (Pressure::Idle, Some(Pressure::Saturated)) => Ordering::Less,
+            _ => Ordering::Equal,
+        }
     }
 
     fn profile_of(&self, node: &NodeId) -> Option<&Profile> {

@@ -1,0 +1,113 @@
+//! How a container gets on with its runs, and how many of its slots are *open* for that reason. Only visitors, and requests
+//! that have waited too long, get the others. Safety rests on `slots` alone.
+
+use super::{Container, Run};
+use crate::capacity::{Capacity, Latest, SHORTEST_US, Sample};
+use crate::estimates::Ewma;
+use crate::time::{Micros, Time};
+
+/// A container with sessions and streams keeps its slots divided by this for its visitors, so that others can't take all.
+const VISITORS_DIVISOR: u32 = 8;
+/// Runs that begin closer together than their time divided by this may reach the program in any order.
+const ORDER_DIVISOR: u64 = 16;
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Pace {
+    pub(crate) capacity: Capacity,
+    /// The most runs that are no streams.
+    pub(crate) limit: Option<u32>,
+    pub(crate) reviewed_at: Time,
+    /// Run times without the wait inside the container.
+    pub(crate) latest: Latest,
+    pub(crate) mean: Ewma,
+    pub(crate) ended_at: Time,
+    /// Its runs are far slower than those of most other containers.
+    pub(crate) is_outlier: bool,
+    /// Until then its runs go to a host that has a processor for them.
+    pub(crate) relieved_until: Time,
+    /// Its use of one processor, and the time with runs since that was measured.
+    pub(crate) processor_percent: u32,
+    pub(crate) busy_us: Micros,
+}
+
+impl Container {
+    /// How many runs it has shown to work on at once, if that is fewer than its slots.
+    pub fn capacity(&self) -> Option<u32> {
+        self.pace.0.capacity.slots().filter(|slots| *slots < self.slots)
+    }
+
+    /// The runs that are no streams.
+    pub(crate) fn crowd(&self) -> u32 {
+        self.runs.len() as u32 - self.streams
+    }
+
+    /// The slots that a queue can count on, busy or not.
+    pub(crate) fn open_slots(&self) -> u32 {
+        self.slots.saturating_sub(self.streams + self.closed_slots())
+    }
+
+    pub(crate) fn closed_slots(&self) -> u32 {
+        let beyond_limit = self.pace.0.limit.map_or(0, |limit| self.slots.saturating_sub(limit + self.streams));
+        beyond_limit.max(self.visitors_slots())
+    }
+
+    pub(crate) fn visitors_slots(&self) -> u32 {
+        if self.streams > 0 && self.visited_at.0.is_some() { self.slots / VISITORS_DIVISOR } else { 0 }
+    }
+
+    /// Like [`Self::idle`], of the open slots.
+    pub(crate) fn open_idle(&self) -> u32 {
+        self.idle().saturating_sub(self.closed_slots())
+    }
+
+    /// Like [`Self::free`], of the open slots.
+    pub(crate) fn open_free(&self) -> u32 {
+        self.free().saturating_sub(self.closed_slots())
+    }
+
+    /// For how long it has had runs and ended none.
+    pub(crate) fn silent_us(&self, now: Time) -> Micros {
+        self.busy_since().map_or(0, |since| now.since(since.max(self.pace.0.ended_at)))
+    }
+
+    /// Learns from a run that has just been answered. Returns its time without the wait inside, unless it has failed.
+    pub(crate) fn learn_from(&mut self, run: &Run, now: Time) -> Option<Micros> {
+        let took_us = now.since(run.started_at);
+        let since_last_us = now.since(std::mem::replace(&mut self.pace.0.ended_at, now));
+        let mut crowd = run.crowd.0?;
+        if self.slots == 1 {
+            return Some(took_us);
+        }
+        // Runs that share a processor are slowed by later ones too.
+        if self.pace.0.capacity.bound_to_cores.is_some() {
+            crowd = (crowd + self.crowd() + 1).div_ceil(2);
+        }
+        let clearly_before = run.started_at - (took_us / ORDER_DIVISOR).max(SHORTEST_US);
+        let older = self.runs.values().take_while(|other| other.started_at < clearly_before);
+        let sample = Sample { crowd, took_us, overtook: older.filter(|other| !other.is_stream).count() as u32 };
+        let pace = &mut self.pace.0;
+        pace.busy_us += took_us.min(since_last_us);
+        if pace.capacity.add(sample, now) {
+            pace.forget_times();
+        }
+        let work_us = pace.capacity.work_us(sample);
+        pace.latest.add(work_us);
+        pace.mean.add(work_us);
+        Some(work_us)
+    }
+}
+
+impl Pace {
+    /// After a pause, the container and its host may fare differently.
+    pub(crate) fn begin_anew(&mut self) {
+        self.forget_times();
+        self.relieved_until = Time::default();
+        self.processor_percent = 0;
+        self.is_outlier = false;
+    }
+
+    fn forget_times(&mut self) {
+        self.latest = Latest::default();
+        self.mean = Ewma::default();
+    }
+}

@@ -1,0 +1,67 @@
+//! Gives closed slots to requests that have waited too long for an open one. So a wrong capacity costs little, and the runs
+//! beyond it show whether it is wrong.
+
+use super::{Action, Node};
+use crate::container::Container;
+use crate::ids::ActionId;
+use crate::time::{Micros, SECOND};
+
+/// A container takes up to so many times its capacity of requests that have waited for as long as they will in it.
+const OVERFLOW_FACTOR: u32 = 2;
+/// After so many start times, within these bounds, a request takes any slot. It waits longest while a container starts.
+const STARTS_WAITED: u64 = 3;
+const LEAST_PATIENCE_US: Micros = SECOND;
+const MOST_PATIENCE_US: Micros = 30 * SECOND;
+
+/// Closed slots of one container that may be used now.
+pub(super) struct Overflow {
+    pub(super) container: u64,
+    pub(super) slots: u32,
+}
+
+impl Node {
+    /// The container that would answer soonest, if a request that has waited so long should go there.
+    pub(super) fn overflow(&self, name: &ActionId, waited_us: Micros) -> Option<Overflow> {
+        let action = self.actions.get(name)?;
+        let has_closed =
+            |c: &Container| c.closed_slots() > 0 && c.idle() > 0 && c.pace.0.capacity.thinned_to(self.now).is_none();
+        let candidates = action.current(&self.pool).filter(|(_, c)| has_closed(c) && c.may_lend());
+        let (answer_us, number) = candidates.map(|(number, c)| (self.answer_us(action, c), number)).min()?;
+        let container = &self.pool[number];
+        let slots = if waited_us >= self.patience_us(action) {
+            container.idle()
+        } else if waited_us >= answer_us / 2 {
+            let most = OVERFLOW_FACTOR * container.capacity().unwrap_or(container.slots);
+            most.saturating_sub(taken(container)).min(container.idle().saturating_sub(container.visitors_slots()))
+        } else {
+            0
+        };
+        (slots > 0).then_some(Overflow { container: number, slots })
+    }
+
+    /// How long one more run would take in the container.
+    fn answer_us(&self, action: &Action, container: &Container) -> Micros {
+        let run_us = container.pace.0.mean.value().unwrap_or_else(|| self.costs().run_us(action));
+        let capacity = u64::from(container.capacity().unwrap_or(container.slots));
+        run_us.max(container.silent_us(self.now)) * (u64::from(taken(container)) + 1).max(capacity) / capacity
+    }
+
+    fn patience_us(&self, action: &Action) -> Micros {
+        if action.spec.constraints.instances == Some(1) {
+            0
+        } else if action.current(&self.pool).any(|(_, c)| c.is_starting())
+            || self.owners(action).any(|(_, advert)| advert.starting > 0)
+        {
+            MOST_PATIENCE_US
+        } else if self.is_capped(action) {
+            LEAST_PATIENCE_US
+        } else {
+            (STARTS_WAITED * self.costs().start_us(action)).clamp(LEAST_PATIENCE_US, MOST_PATIENCE_US)
+        }
+    }
+}
+
+/// The slots that have a run which is no stream, or await one.
+fn taken(container: &Container) -> u32 {
+    container.slots.saturating_sub(container.idle() + container.streams())
+}

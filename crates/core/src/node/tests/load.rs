@@ -1,0 +1,194 @@
+//! Open and closed slots, outliers, saturated hosts, and the home's sum. The simulation plays whole loads.
+
+use super::*;
+use crate::message::Demand;
+use crate::output::IntentKind;
+use crate::pressure::{Pressure, ProcessorUse};
+
+const RUN_US: Micros = 200 * MS;
+
+impl Rig {
+    /// The node's only container has shown that it has one worker.
+    fn with_one_worker() -> (Self, Arc<ActionSpec>, u64) {
+        let (mut rig, spec, container) =
+            Rig::with(Config { memory_mb: 256, ..Config::default() }).with_warm(service(80));
+        for run in Vec::from_iter((101..=108).map(|id| ran(&rig.invoke(id, &spec)).unwrap().1)) {
+            rig.pass(RUN_US);
+            rig.finish(container, run, RunEnd::Answered);
+        }
+        (rig, spec, container)
+    }
+
+    fn answer_in_turn(&mut self, spec: &Arc<ActionSpec>, container: u64, fails: bool) {
+        for id in 101..=104 {
+            let (_, run) = ran(&self.invoke(id, spec)).unwrap();
+            self.pass(RUN_US);
+            if fails {
+                self.step(Input::RunFailed { container, run });
+            }
+            self.finish(container, run, RunEnd::Answered);
+        }
+    }
+
+    /// Two measurements show that the host's one processor is busy.
+    fn saturate(&mut self, containers: &[(u64, u32)]) -> Vec<Output> {
+        let used = ProcessorUse { busy_percent: 100, available_percent: 100, containers: containers.to_vec() };
+        self.step(Input::ProcessorsUsed(used.clone()));
+        self.pass(SECOND);
+        self.step(Input::ProcessorsUsed(used))
+    }
+
+    fn idle_peer(&mut self) {
+        self.peer("n2");
+        self.step(facts("n2", Room { pressure: Pressure::Idle, ..Room::free(4_096) }));
+    }
+
+    /// The answer to a node at which so many calls of a second have just begun to wait. A start takes two.
+    fn hear_demand(&mut self, from: &str, waiting: u32, cap: Option<u32>) -> u32 {
+        let out = self.step(Input::DemandReceived(Demand {
+            from: NodeId::new(from),
+            hash: spec(1).action_hash(),
+            waiting,
+            ages_us: vec![100 * MS],
+            containers: 0,
+            coming: 0,
+            slots: 1,
+            run_us: SECOND,
+            start_us: 2 * SECOND,
+            copy_us: 4 * SECOND,
+            cap,
+        }));
+        pick!(out, Output::AnswerDemand { more, .. } => *more).sum()
+    }
+}
+
+#[test]
+fn requests_beyond_the_capacity_wait_in_the_mesh_until_no_other_container_is_to_be_expected() {
+    let (mut rig, spec, _) = Rig::with_one_worker();
+    (1..=5).for_each(|id| drop(rig.invoke(id, &spec)));
+    assert_eq!((rig.node.running(), rig.node.queued()), (1, 4));
+    rig.pass(2 * RUN_US);
+    assert_eq!(rig.node.running(), 2);
+    rig.pass(SECOND);
+    assert_eq!(rig.node.running(), 5);
+}
+
+#[test]
+fn a_peer_gets_no_more_slots_than_the_capacity() {
+    let (mut rig, spec, container) = Rig::with_one_worker();
+    rig.granted(&spec, Ask { slots: 10, ..ASK });
+    assert_eq!(rig.free(container), 79);
+}
+
+#[test]
+fn a_container_with_closed_slots_that_retires_under_an_idle_lease_is_removed() {
+    let (mut rig, spec, container) = Rig::with_one_worker();
+    let (_, run) = granted_with_run(rig.reserve(&spec, Ask { run: Some(1), ..ASK }));
+    rig.finish(container, run, RunEnd::Answered);
+    rig.step(Input::IntentRequested { container, kind: IntentKind::Remove, force: true });
+    rig.invoke(2, &spec);
+    assert!(removes(&rig.pass(6 * SECOND), container));
+}
+
+#[test]
+fn a_stream_takes_nothing_of_the_capacity() {
+    let (mut rig, spec, container) = Rig::with_one_worker();
+    let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
+    rig.step(Input::Streamed(StreamId::Local { container, run }));
+    assert!(ran(&rig.invoke(2, &spec)).is_some());
+}
+
+#[test]
+fn a_visitor_does_not_wait_for_an_open_slot() {
+    let (mut rig, spec, container) = Rig::with_one_worker();
+    rig.invoke(1, &spec);
+    assert!(ran(&rig.visit(2, &spec, own(container))).is_some());
+}
+
+#[test]
+fn a_new_revision_begins_with_all_slots_open() {
+    let (mut rig, spec, old) = Rig::with_one_worker();
+    (1..=5).for_each(|id| drop(rig.invoke(id, &newer(&spec))));
+    let new = started(&rig.step(Input::RemoveEnded { container: old })).unwrap();
+    rig.comes_up(new);
+    assert_eq!(rig.node.running(), 5);
+}
+
+#[test]
+fn a_container_that_is_far_slower_than_a_peers_rests_and_is_then_tried_again() {
+    let (rig, spec, container) = Rig::new().with_warm(service(80));
+    let (mut rig, spec) = rig.beside(spec, Advert { run_ms: 32, ..FREE });
+    rig.answer_in_turn(&spec, container, false);
+    assert!(reserved(&rig.invoke(1, &spec)).is_some());
+    rig.step(Input::InvokeCancelled { activation: ActivationId(1) });
+    rig.pass(6 * SECOND);
+    assert!(ran(&rig.invoke(2, &spec)).is_some());
+}
+
+#[test]
+fn only_runs_that_succeed_tell_peers_how_quick_a_container_is() {
+    for (fails, run_ms) in [(false, 256), (true, 0)] {
+        let (mut rig, spec, container) = Rig::new().with_warm(service(80));
+        rig.answer_in_turn(&spec, container, fails);
+        rig.pass(10 * SECOND);
+        assert_eq!(rig.published(&spec).run_ms, run_ms);
+    }
+}
+
+#[test]
+fn a_saturated_host_leaves_a_first_start_to_an_idle_one() {
+    let mut rig = Rig::new();
+    rig.idle_peer();
+    rig.saturate(&[]);
+    assert!(reserved(&rig.invoke(1, &spec(1))).unwrap().start);
+}
+
+#[test]
+fn a_saturated_host_moves_a_busy_containers_requests_once_an_idle_one_has_a_copy() {
+    let (mut rig, spec, container) = Rig::new().with_warm(service(80));
+    rig.idle_peer();
+    assert_eq!(pick!(rig.saturate(&[(container, 10)]), Output::SendStartAhead { .. } => ()).count(), 1);
+    rig.answer_in_turn(&spec, container, false);
+    rig.advert("n2", &spec, FREE);
+    rig.saturate(&[(container, 10)]);
+    assert!(reserved(&rig.invoke(1, &spec)).is_some());
+}
+
+#[test]
+fn a_busy_neighbour_does_not_split_an_app_with_sessions() {
+    let (mut rig, _, container) = Rig::new().with_warm(service(80));
+    rig.step(Input::SessionBegan { container });
+    rig.idle_peer();
+    assert_eq!(pick!(rig.saturate(&[(container, 10)]), Output::SendStartAhead { .. } => ()).count(), 0);
+}
+
+#[test]
+fn an_action_that_saturates_its_host_gets_another_container_only_when_no_run_ends() {
+    let (mut rig, spec, container, _) = Rig::new().with_run(spec(1));
+    rig.saturate(&[(container, 95)]);
+    assert_eq!(starts(&rig.invoke(2, &spec)), 0);
+    assert_eq!(rig.node.bottlenecks(), [(spec.action.clone(), Bottleneck::Processors)]);
+    assert_eq!(starts(&rig.pass(3 * SECOND)), 1);
+}
+
+#[test]
+fn the_home_adds_up_what_is_too_little_at_each_node_and_grants_it_once() {
+    let (mut rig, ..) = Rig::new().with_warm(spec(1));
+    assert_eq!(["n2", "n3", "n2", "n3"].map(|from| rig.hear_demand(from, 2, None)), [0, 1, 0, 0]);
+}
+
+#[test]
+fn the_home_adds_a_container_when_short_waits_have_cost_as_much() {
+    let (mut rig, ..) = Rig::new().with_warm(spec(1));
+    let tenths = (1..100).find(|_| {
+        rig.pass(100 * MS);
+        rig.hear_demand("n2", 1, None) > 0
+    });
+    assert_eq!(tenths, Some(46));
+}
+
+#[test]
+fn the_home_grants_nothing_beyond_a_cap() {
+    let (mut rig, ..) = Rig::new().with_warm(spec(1));
+    assert_eq!(["n2", "n3"].map(|from| rig.hear_demand(from, 100, Some(3))), [2, 0]);
+}

@@ -1,0 +1,51 @@
+//! How busy a host's processors are.
+
+use crate::time::Time;
+
+/// A host is saturated from this share on, and idle below the other. The gap keeps work from moving back and forth.
+const SATURATED_PERCENT: u32 = 90;
+const IDLE_PERCENT: u32 = 50;
+
+/// What peers are told. It takes two measurements in a row to be idle or saturated.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub enum Pressure {
+    Idle,
+    /// Also a host that does not tell.
+    #[default]
+    Moderate,
+    Saturated,
+}
+
+/// The use of a host's processors since the last measurement, which the driver takes about once a second.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub struct ProcessorUse {
+    /// The share of the time in which the processors were busy, or the quota was used up.
+    pub busy_percent: u32,
+    /// What the node may use, in percent of one processor.
+    pub available_percent: u32,
+    /// What the [measured containers](crate::Node::measured_containers) have used, in the same unit.
+    pub containers: Vec<(u64, u32)>,
+}
+
+/// This node's latest measurements.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Processors {
+    pub(crate) pressure: Pressure,
+    pub(crate) latest: Pressure,
+    pub(crate) available_percent: u32,
+    pub(crate) measured_at: Time,
+    /// No further container is relieved before then.
+    pub(crate) settled_at: Time,
+}
+
+impl Processors {
+    pub(crate) fn add(&mut self, measured: &ProcessorUse, now: Time) {
+        let latest = match measured.busy_percent {
+            ..IDLE_PERCENT => Pressure::Idle,
+            SATURATED_PERCENT.. => Pressure::Saturated,
+            _ => Pressure::Moderate,
+        };
+        let pressure = if latest == self.latest { latest } else { Pressure::Moderate };
+        *self = Self { pressure, latest, available_percent: measured.available_percent, measured_at: now, ..*self };
+    }
+}
