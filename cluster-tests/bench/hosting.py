@@ -55,6 +55,8 @@ class Hosting(ABC):
         self.folder = Path(tempfile.mkdtemp(dir=parent))
         self.entrances: list[int] = []
         self.processes: list[subprocess.Popen[bytes]] = []
+        # Those of the first processes.
+        self.cgroups: Sequence[Path] = ()
         self.forget_starts()
 
     @abstractmethod
@@ -85,6 +87,9 @@ class Hosting(ABC):
 
     def spawn(self, command: Sequence[str], **settings: str) -> None:
         variables = environment() | settings
+        if len(self.processes) < len(self.cgroups):
+            members = self.cgroups[len(self.processes)] / "cgroup.procs"
+            command = ["sh", "-c", 'echo $$ > "$0" && exec "$@"', str(members), *command]
         self.processes.append(subprocess.Popen(command, cwd=SERVER.parent, env=variables, stdout=subprocess.DEVNULL))
 
     def expect(self, what: str, condition: Callable[[], bool]) -> None:
