@@ -104,7 +104,12 @@ impl Capacity {
         self.slots
     }
 
-    /// The limit that has to hold without exception for now.
+    /// Whether the container has shown `slots` itself.
+    pub(crate) fn is_own(&self) -> bool {
+        self.is_own
+    }
+
+    /// The limit for now, unless a request has waited too long.
     pub(crate) fn thinned_to(&self, now: Time) -> Option<u32> {
         let thinning = self.suspicion.as_ref()?.thinning.as_ref()?;
         (now < thinning.until).then_some(thinning.limit)

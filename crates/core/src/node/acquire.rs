@@ -109,7 +109,8 @@ impl Node {
         let may_claim = lacking > 0 && self.may_claim_again(action);
         let may_add = !can_resume && !self.leaves_starts_to_home(action);
         let may_start = may_claim && may_add && self.starts_here(action);
-        let resume_us = (may_claim && can_resume).then(|| self.resume_cost(action));
+        let may_resume = may_claim && can_resume && !self.has_all_that_help(action);
+        let resume_us = may_resume.then(|| self.resume_cost(action));
         let start_us = may_start.then(|| self.start_cost(action));
         let demand_us = self.demand_us(action, &supply, ahead);
         let spreads = may_add && self.spreads_starts(action, lacking, demand_us);

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::{Action, Node};
+use crate::container::{Container, Lifecycle};
 use crate::ids::ActionId;
 use crate::time::{Micros, SECOND, Time};
 
@@ -81,6 +82,14 @@ impl Node {
         let own = action.staying(&self.pool).count() as u32 + action.claims.count();
         !self.quotas.is_limited(&action.spec)
             || self.owners(action).map(|(_, advert)| advert.containers()).fold(own, u32::saturating_add) >= cap
+    }
+
+    /// Whether a resume would add no throughput. An earlier overload may have left many paused containers.
+    pub(super) fn has_all_that_help(&self, action: &Action) -> bool {
+        let is_awake = |c: &Container| c.takes_work() || c.state() == Lifecycle::Resuming;
+        let own = action.current(&self.pool).filter(|(_, container)| is_awake(container)).count() as u32;
+        let all = || self.owners(action).map(|(_, advert)| advert.warm).fold(own, u32::saturating_add);
+        (own > 0 && self.lacks_processors(action)) || self.lowest_cap(action).is_some_and(|cap| all() >= cap)
     }
 
     pub(super) fn lowest_cap(&self, action: &Action) -> Option<u32> {

@@ -13,22 +13,30 @@ const STARTS_WAITED: u64 = 3;
 const LEAST_PATIENCE_US: Micros = SECOND;
 const MOST_PATIENCE_US: Micros = 30 * SECOND;
 
-/// Closed slots of one container that may be used now.
-pub(super) struct Overflow {
+/// The most slots of one container that a request may take now.
+pub(super) struct Opening {
     pub(super) container: u64,
     pub(super) slots: u32,
 }
 
+impl Opening {
+    /// A container that has an open slot, or that a visitor has named.
+    pub(super) fn unbounded(container: u64) -> Self {
+        Self { container, slots: u32::MAX }
+    }
+}
+
 impl Node {
     /// The container that would answer soonest, if a request that has waited so long should go there.
-    pub(super) fn overflow(&self, name: &ActionId, waited_us: Micros) -> Option<Overflow> {
+    pub(super) fn overflow(&self, name: &ActionId, waited_us: Micros) -> Option<Opening> {
         let action = self.actions.get(name)?;
-        let has_closed =
-            |c: &Container| c.closed_slots() > 0 && c.idle() > 0 && c.pace.0.capacity.thinned_to(self.now).is_none();
+        let is_overdue = || waited_us >= self.patience_us(action);
+        let is_thinned = |c: &Container| c.pace.0.capacity.thinned_to(self.now).is_some();
+        let has_closed = |c: &Container| c.closed_slots() > 0 && c.idle() > 0 && (!is_thinned(c) || is_overdue());
         let candidates = action.current(&self.pool).filter(|(_, c)| has_closed(c) && c.may_lend());
         let (answer_us, number) = candidates.map(|(number, c)| (self.answer_us(action, c), number)).min()?;
         let container = &self.pool[number];
-        let slots = if waited_us >= self.patience_us(action) {
+        let slots = if is_overdue() {
             container.idle()
         } else if waited_us >= answer_us / 2 {
             let most = OVERFLOW_FACTOR * container.capacity().unwrap_or(container.slots);
@@ -36,7 +44,7 @@ impl Node {
         } else {
             0
         };
-        (slots > 0).then_some(Overflow { container: number, slots })
+        (slots > 0).then_some(Opening { container: number, slots })
     }
 
     /// How long one more run would take in the container.

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::overflow::Overflow;
+use super::overflow::Opening;
 use super::{Node, Timer};
 use crate::container::{Container, Lease, TakenBack};
 use crate::history::{Fact, OnLease};
@@ -70,8 +70,8 @@ impl Node {
         {
             return self.grant(number, &reserve);
         }
-        if let Some(Overflow { container, slots }) = self.overflow(&name, reserve.waited_us) {
-            return self.grant(container, &Reserve { slots: slots.min(reserve.slots), ..reserve });
+        if let Some(opening) = self.overflow(&name, reserve.waited_us) {
+            return self.grant_within(opening, reserve);
         }
         // If no memory is in sight, the peer should ask another node at once.
         let starts = reserve.start && self.may_start(&name);
@@ -274,6 +274,10 @@ impl Node {
     pub(super) fn send_recall(&mut self, to: NodeId, fence: Fence) {
         let recall = Recall { owner: self.id.clone(), owner_epoch: self.epoch, fence };
         self.emit(Output::SendRecall { to, recall });
+    }
+
+    pub(super) fn grant_within(&mut self, opening: Opening, reserve: Reserve) {
+        self.grant(opening.container, &Reserve { slots: opening.slots.min(reserve.slots), ..reserve });
     }
 
     pub(super) fn grant(&mut self, number: u64, reserve: &Reserve) {

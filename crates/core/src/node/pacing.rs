@@ -38,7 +38,11 @@ impl Node {
         }
         let name = container.action.clone();
         let run_us = pace.mean.value().unwrap_or(0);
-        if has_new_capacity {
+        // A peer's quote may have replaced the price, and an older peer knows no capacities.
+        let is_unpriced = pace.capacity.is_own()
+            && container.capacity().is_some()
+            && self.actions.get(&name).is_some_and(|action| self.costs().capacity(action).is_none());
+        if has_new_capacity || is_unpriced {
             self.add_sample(name.price_key(), Sample::Capacity { slots: container.capacity().unwrap_or(0), run_us });
         } else if container.capacity().is_some() && pace.latest.is_telling() && !pace.is_outlier {
             self.add_sample(name.price_key(), Sample::Work(run_us));

@@ -271,7 +271,9 @@ impl Node {
             return warm.max_by_key(rank);
         }
         let paused = self.pool.paused().filter_map(offer);
-        paused.clone().find(|victim| victim.idle_us > 0).or_else(|| warm.chain(paused).max_by_key(rank))
+        let mut idle = paused.clone().filter(|victim| victim.idle_us > 0);
+        let spare = idle.clone().find(|victim| !self.pool[victim.number].has_sessions(self.now));
+        spare.or_else(|| idle.next()).or_else(|| warm.chain(paused).max_by_key(rank))
     }
 
     pub(super) fn give_way(&mut self, victim: Option<Victim>, kind: IntentKind, least_idle_us: Micros) {

@@ -133,7 +133,8 @@ impl Node {
         }
         // A container that never pauses goes after the paused ones, and only for a call that waits.
         let awake = || self.pool.active().filter(|(_, c)| c.never_pauses && c.state() == Lifecycle::Warm);
-        let awake = if cause == Cause::Demand { Vec::from_iter(awake()) } else { Vec::new() };
+        let mut awake = if cause == Cause::Demand { Vec::from_iter(awake()) } else { Vec::new() };
+        awake.sort_by_key(|(_, container)| container.has_sessions(self.now));
         let candidates = self
             .memory()
             .by_worth(needed_mb)

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use super::overflow::Opening;
 use super::reserve::Ask;
 use super::{Action, Node};
 use crate::container::Container;
@@ -123,7 +124,7 @@ impl Node {
             && let Some(line) = action.waiting.visitors().get(&wanted.number)
             && let Some((_, request)) = line.range(..before).next()
         {
-            return self.serve_in_line(&request.clone(), Some(wanted.number));
+            return self.serve_in_line(&request.clone(), Some(Opening::unbounded(wanted.number)));
         }
         own.map(|(_, id)| *id).is_some_and(|id| self.bind_visitor(id, name, wanted))
     }

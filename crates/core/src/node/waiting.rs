@@ -1,6 +1,7 @@
 //! The owner's line: Reserves of peers that wait here for a slot. A peer that is denied a place starts a container of its
 //! own, so this is where a second container is decided.
 
+use super::overflow::Opening;
 use super::{Action, Node, Timer};
 use crate::container::{Container, Lifecycle};
 use crate::ids::{ActionId, RequestId};
@@ -41,7 +42,7 @@ impl Node {
                 && (self.is_capped(action) || self.costs().is_slow(action) || self.costs().capacity(action).is_some())
         };
         if self.actions.get(name).is_some_and(is_contended)
-            && self.container_for_line(name).is_some()
+            && self.opening_for_line(name).is_some()
             && let Some(action) = self.actions.get_mut(name)
         {
             action.is_lines_turn = !action.is_lines_turn;
@@ -55,30 +56,30 @@ impl Node {
     fn serve_first_in_line(&mut self, name: &ActionId) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
         let Some(request) = action.waiting.values().next().cloned() else { return false };
-        self.serve_in_line(&request, self.container_for_line(name))
+        self.serve_in_line(&request, self.opening_for_line(name))
     }
 
     /// The line shares the closed slots that the own queue may take.
-    fn container_for_line(&self, name: &ActionId) -> Option<u64> {
-        self.grantable(name).or_else(|| {
+    fn opening_for_line(&self, name: &ActionId) -> Option<Opening> {
+        self.grantable(name).map(Opening::unbounded).or_else(|| {
             let action = self.actions.get(name)?;
             let first = self.lines.get(action.waiting.values().next()?)?;
-            Some(self.overflow(name, first.waited_us.max(self.waited_us(action)))?.container)
+            self.overflow(name, first.waited_us.max(self.waited_us(action)))
         })
     }
 
-    /// Answers a Reserve in the line, unless it has to wait because there is no `container` for it.
-    pub(super) fn serve_in_line(&mut self, request: &RequestId, container: Option<u64>) -> bool {
+    /// Answers a Reserve in the line, unless it has to wait because there is no `opening` for it.
+    pub(super) fn serve_in_line(&mut self, request: &RequestId, opening: Option<Opening>) -> bool {
         let Some(reserve) = self.lines.get(request) else { return false };
         if self.actions.get(&reserve.action).is_none_or(|action| reserve.revision != action.spec.revision) {
             self.deny_waiting(request, Denial::StaleRevision);
         } else if !self.answers.is_open(request) {
             // The holder has closed the request or restarted, so it no longer expects a response.
             self.deny_waiting(request, Denial::StaleRequest);
-        } else if let Some(number) = container
+        } else if let Some(opening) = opening
             && let Some(reserve) = self.lines.leave(request, &mut self.actions)
         {
-            self.grant(number, &reserve);
+            self.grant_within(opening, reserve);
         } else {
             return false;
         }
@@ -118,6 +119,7 @@ impl Node {
         let serves = |c: &Container| c.may_lend() && (c.open_idle() > 0 || self.costs().is_under_way(c));
         if action.claims.count() == 0
             && self.memory().has_unclaimed_paused(action)
+            && !self.has_all_that_help(action)
             && !action.current(&self.pool).any(|(_, c)| serves(c))
         {
             self.claim(name);

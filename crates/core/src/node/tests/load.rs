@@ -192,3 +192,43 @@ fn the_home_grants_nothing_beyond_a_cap() {
     let (mut rig, ..) = Rig::new().with_warm(spec(1));
     assert_eq!(["n2", "n3"].map(|from| rig.hear_demand(from, 100, Some(3))), [2, 0]);
 }
+
+#[test]
+fn a_peer_in_the_line_gets_no_more_closed_slots_than_the_own_queue_would() {
+    let (mut rig, spec, _) = Rig::with_one_worker();
+    (1..=2).for_each(|id| drop(rig.invoke(id, &spec)));
+    let mut out = rig.reserve_out("n2", &spec, Ask { slots: 64, wait_us: 2 * SECOND, ..ASK });
+    out.extend(rig.pass(2 * RUN_US));
+    let slots =
+        pick!(out, Output::AnswerReserve { answer: ReserveAnswer::Granted { granted, .. }, .. } => granted.slots);
+    assert_eq!(slots.sum::<u32>(), 1);
+}
+
+#[test]
+fn a_capacity_that_a_peers_quote_has_left_out_is_published_again() {
+    let (mut rig, spec, container) = Rig::with_one_worker();
+    let key = spec.action.price_key();
+    let capacity = |rig: &Rig| rig.node.prices().get(key).map(|price| price.capacity);
+    let price = Price { start_us: SECOND, run_us: RUN_US, ..Price::default() };
+    let quotes = vec![Quote { key, version: 100, revision: spec.action_hash().0 as u16, price }];
+    rig.peer("n2");
+    rig.step(Input::PricesReceived { peer: NodeId::new("n2"), quotes });
+    assert_eq!(capacity(&rig), Some(0));
+    rig.answer_in_turn(&spec, container, false);
+    assert_eq!(capacity(&rig), Some(1));
+}
+
+#[test]
+fn no_container_is_resumed_beyond_the_cap() {
+    for (cap, is_resumed) in [(1, false), (2, true)] {
+        let (mut rig, spec, container) = Rig::new().with_warm(service(1));
+        rig.pause_idle(container, 16);
+        rig.peer("n2");
+        rig.advert("n2", &spec, Advert { warm: 1, cap, ..Advert::EMPTY });
+        let mut out = rig.invoke(1, &spec);
+        if let Some(reserve) = reserved(&out) {
+            out.extend(rig.step(denied(&reserve.request, Denial::NoCapacity)));
+        }
+        assert_eq!(resumes(&out, container), is_resumed);
+    }
+}

@@ -155,3 +155,16 @@ fn a_visitor_goes_elsewhere_if_a_live_owner_never_answers() {
     rig.pass(10 * SECOND);
     assert!(ran(&rig.step(Input::ReserveFailed { request: reserve.request.clone(), never_sent: false })).is_some());
 }
+
+#[test]
+fn a_container_with_sessions_that_never_pauses_outlasts_the_copy_that_has_none() {
+    let constraints = Constraints { never_pauses: true, ..service(1).constraints.clone() };
+    let spec = Arc::new(ActionSpec { constraints, ..(*service(1)).clone() });
+    let mut rig = Rig::with(Config { memory_mb: 512, ..Config::default() });
+    let [first, second] = rig.warm_pair(&spec);
+    rig.step(Input::SessionBegan { container: first });
+    rig.pass(60 * SECOND);
+    let mut out = rig.invoke(3, &named("ns", "b", 1));
+    out.extend(rig.pass(500 * MS));
+    assert!(removes(&out, second) && !removes(&out, first));
+}
