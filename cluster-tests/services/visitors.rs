@@ -65,3 +65,12 @@ fn an_option_makes_all_clients_stay_or_none() {
         expect_words(&site.user.types(0, "embermesh action get web"), &["sticky", option]);
     }
 }
+
+#[test]
+#[ignore = "needs Python"]
+fn a_visitor_keeps_its_container_at_a_node_that_has_just_restarted() {
+    let mut site = two_containers("");
+    let home = site.about(1, LOGIN)["instance"].clone();
+    site.mesh.agent(2).kill_and_restart();
+    assert_eq!(site.about(2, "/ -b jar")["instance"], home);
+}

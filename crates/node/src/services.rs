@@ -146,10 +146,9 @@ impl Services {
             (self.actions.catalog().spec(action), offer.upload.whole().map_or(0, |body| body.len() as u64));
         let name = spec.action.clone();
         let sticky = action.service().and_then(|service| service.sticky);
-        let container = if sticky == Some(false) {
-            None
-        } else {
-            tokens.chosen().and_then(|token| self.container_of(&name, token))
+        let container = match tokens.chosen() {
+            Some(token) if sticky != Some(false) => self.container_of(&name, token).await,
+            _ => None,
         };
         let mut input =
             Input::InvokeRequested { activation, spec, body_bytes, attempt: 0, journaled: false, container };

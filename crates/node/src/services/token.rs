@@ -4,10 +4,14 @@
 //! token opens for one service and one owner only, and tells a client nothing. It is the same for all visitors of a
 //! container, and so can't track them.
 
+use std::time::Duration;
+
 use embermesh_core::{ActionId, ContainerId, Epoch, NodeId};
+use tokio::time::sleep;
 
 use super::Services;
 
+const JOIN_POLL: Duration = Duration::from_millis(20);
 const TAG_BYTES: usize = 12;
 const BYTES: usize = TAG_BYTES + size_of::<u64>();
 
@@ -26,8 +30,18 @@ impl Services {
         self.membership.peers().find_map(|id, peer| (*id == container.owner).then(|| seal(&peer.about.instance))?)
     }
 
-    /// `None` if the token is forged or of another service, or if its owner has restarted.
-    pub(super) fn container_of(&self, service: &ActionId, token: Token) -> Option<ContainerId> {
+    /// `None` if the token is forged or of another service, or if its owner has restarted. A node that has just started
+    /// waits for gossip to show the owner, since another container's answer would replace the client's token.
+    pub(super) async fn container_of(&self, service: &ActionId, token: Token) -> Option<ContainerId> {
+        let mut container = self.open(service, token);
+        while container.is_none() && self.context.driver().look_now(|core| core.quotas().is_joining()) {
+            sleep(JOIN_POLL).await;
+            container = self.open(service, token);
+        }
+        container
+    }
+
+    fn open(&self, service: &ActionId, token: Token) -> Option<ContainerId> {
         let open = |owner: &NodeId, instance: &str, epoch| {
             let number = Key::of(service, instance, epoch)?.open(token)?;
             Some(ContainerId { owner: owner.clone(), epoch, number })
