@@ -3,6 +3,7 @@
 mod access;
 mod deploying;
 mod growth;
+mod healing;
 mod ingress;
 mod load;
 mod networks;

@@ -114,24 +114,6 @@ fn an_upload_that_is_reset_without_an_error_does_not_look_whole() {
 
 #[test]
 #[ignore = "needs Python"]
-fn after_three_timeouts_in_a_row_a_server_is_checked_and_replaced_only_if_it_hangs() {
-    let site = Site::start(owner_and_holder());
-    let noted = "seen.append(self.path)";
-    site.user.saves("web/server.py", &SERVER.replace(noted, &format!("{noted}; time.sleep(600 * ('/hang' in seen))")));
-    site.deploy("--timeout 5s --instances 1 --ready /ready");
-    let instance = site.about(1, "/")["instance"].clone();
-    let time_out = |node, path: &str| {
-        at_once(3, |_| expect_words(&site.curl(node, 0, &format!("{path} -i")), &[" 504 "]));
-        site.await_busy_slots(0);
-    };
-    time_out(1, "/?sleep=600");
-    assert_eq!((&site.about(1, "/")["instance"], site.times("seen", "/ready")), (&instance, 2));
-    time_out(2, "/hang");
-    assert_ne!(site.about(2, "/")["instance"], instance);
-}
-
-#[test]
-#[ignore = "needs Python"]
 fn a_request_that_times_out_or_whose_caller_hangs_up_is_charged() {
     let example = |node: Settings| Settings { program: node.program.with_file_name("examples/credits"), ..node };
     for (node, deadline, patience) in [(1, "--timeout 1s", 60), (2, "--timeout 5m", 2)] {

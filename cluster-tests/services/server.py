@@ -9,6 +9,7 @@
 /moved                   a redirect with cookies and hop-by-hop headers
 /held                    answers once /release has been requested
 /take?mb=N               takes that much memory for good
+/break?how=HOW           from then on, answers only `503`, lets all requests `hang`, or will `drop` them
 any other path           JSON about the request and this process, after ?sleep=S or ?alone=S, with ?header=LINE
 """
 
@@ -27,6 +28,7 @@ INSTANCE = uuid.uuid4().hex
 seen: list[str] = []
 hung_up: list[str] = []
 taken: list[bytes] = []
+broken: list[str] = []
 one_worker = Lock()
 
 
@@ -38,12 +40,22 @@ class Handler(BaseHTTPRequestHandler):
         seen.append(self.path)
         path, _, query = self.path.partition("?")
         try:
-            self.route(path, dict(parse_qsl(query)))
+            if broken:
+                self.fail(broken[0])
+            else:
+                self.route(path, dict(parse_qsl(query)))
         except (OSError, ValueError):
             hung_up.append(self.path)
             self.close_connection = True
 
     do_GET = do_POST = do_PUT = do_OPTIONS = answer
+
+    def fail(self, how: str) -> None:
+        if how == "503":
+            self.head(503, "Content-Length: 0")
+        else:
+            time.sleep(600 if how == "hang" else 0)
+            self.close_connection = True
 
     def route(self, path: str, query: dict[str, str]) -> None:
         if path == "/events":
@@ -70,6 +82,9 @@ class Handler(BaseHTTPRequestHandler):
             self.head(302, "Location: /there", "Set-Cookie: a=1", "Set-Cookie: b=2", "Content-Length: 0", *hop)
         elif path == "/take":
             taken.append(b"x" * (int(query["mb"]) << 20))
+            self.describe()
+        elif path == "/break":
+            broken.append(query["how"])
             self.describe()
         elif path == "/held":
             while "/release" not in seen:

@@ -16,6 +16,7 @@ mod intent;
 mod lifecycle;
 mod pace;
 mod sleep;
+mod vitals;
 
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
@@ -24,6 +25,7 @@ use std::sync::Arc;
 use crate::aside::Aside;
 use crate::cause::ColdCause;
 use crate::ids::{ActionId, ActivationId, Epoch, Fence, NodeId, Revision, RunId};
+use crate::input::RunFailure;
 use crate::mutations::{Mutation, on};
 use crate::output::{IntentKind, RunRefusal, Served};
 use crate::policy::VetoReason;
@@ -36,6 +38,8 @@ pub use lifecycle::{IllegalMove, Lifecycle};
 use pace::Pace;
 pub(crate) use sleep::{PageOutCall, WakeSample};
 pub use sleep::{Sleep, Stage};
+use vitals::Vitals;
+pub(crate) use vitals::{Relapse, Standing};
 
 /// An engine call that takes longer is stuck.
 pub(crate) const STUCK_CALL_US: Micros = 10 * SECOND;
@@ -58,6 +62,7 @@ pub struct Container {
     pub paused_mb: u64,
     pub sleep: Sleep,
     pub(crate) pace: Aside<Box<Pace>>,
+    pub(crate) vitals: Aside<Box<Vitals>>,
     state: Lifecycle,
     /// When the container entered its current state.
     pub since: Time,
@@ -150,6 +155,12 @@ pub struct Run {
     crowd: Aside<Option<u32>>,
 }
 
+impl Run {
+    pub(crate) fn has_failed(&self) -> bool {
+        self.crowd.0.is_none()
+    }
+}
+
 impl Lease {
     /// Slots that have been used and are idle now.
     fn idle(&self) -> u32 {
@@ -204,6 +215,7 @@ impl Container {
             paused_mb: 0,
             sleep: Sleep::default(),
             pace: Aside::default(),
+            vitals: Aside::default(),
             state: Lifecycle::Starting,
             since: now,
             created_at: now,
@@ -519,9 +531,12 @@ impl Container {
         Some(run.activation)
     }
 
-    pub(crate) fn note_failed(&mut self, run: RunId) {
-        if let Some(run) = self.runs.get_mut(&run) {
-            run.crowd.0 = None;
+    pub(crate) fn note_failed(&mut self, run: RunId, failure: RunFailure, now: Time) {
+        let Some(run) = self.runs.get_mut(&run) else { return };
+        run.crowd.0 = None;
+        let started_at = run.started_at;
+        if self.is_service {
+            self.note_failure(failure, started_at, now);
         }
     }
 

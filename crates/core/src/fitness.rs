@@ -55,11 +55,13 @@ pub struct Health {
     pub side: Option<usize>,
 }
 
-/// A test of this node's host, in which no action takes part.
+/// A test of this node's host, in which no action takes part, or of one service's container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Check {
     Processor,
     Runtime(&'static str),
+    /// Ends with `ReadinessChecked`, also if the container is silent.
+    Readiness(u64),
 }
 
 /// One node's findings. It has entries only for what is in doubt, so a healthy mesh costs nothing.

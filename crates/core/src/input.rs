@@ -258,6 +258,10 @@ pub enum Input {
         label: &'static str,
         works: bool,
     },
+    ReadinessChecked {
+        container: u64,
+        outcome: Readiness,
+    },
 
     // From peers, as owner.
     ReserveReceived {
@@ -405,6 +409,7 @@ pub enum Input {
     RunFailed {
         container: u64,
         run: RunId,
+        failure: RunFailure,
     },
     RunFinished {
         container: u64,
@@ -435,6 +440,29 @@ pub enum RunEnd {
     Withdrawn,
     /// The connection broke; the container is not to be trusted any more.
     Lost,
+}
+
+/// Why a run's time says nothing about its container's pace.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum RunFailure {
+    /// The program answered with an error: a service with a status of 500 or more.
+    Error,
+    /// A service answered 429.
+    Throttled,
+    /// A service closed the connection, or let the timeout pass.
+    NoAnswer,
+    /// The caller left before the answer.
+    Abandoned,
+}
+
+/// How a service's container did in a [readiness check](crate::fitness::Check::Readiness).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Readiness {
+    Ready,
+    /// It gave a wrong status, or closed the connection.
+    Refused,
+    /// No answer came in time.
+    Silent,
 }
 
 /// How a run on a lease ended, as its origin sees it.

@@ -24,6 +24,7 @@
 //! | `scaling` | the demand of all nodes, summed at an action's home |
 //! | `bottleneck` | whether more containers would add throughput |
 //! | `pacing`, `overflow` | how many of a container's slots are open, and who gets the others |
+//! | `healing` | containers of services that fail or hang |
 //! | `processors` | what follows from a saturated host |
 //! | `ahead` | starts for which no call waits at their node |
 //! | `forecast` | calls whose time is known |
@@ -68,6 +69,7 @@ mod engine;
 mod fitness;
 mod forecast;
 mod growth;
+mod healing;
 mod holder;
 mod home;
 mod inspect;
@@ -494,6 +496,7 @@ impl Node {
             Input::ProcessorMeasured { percent } => self.change_fitness(|fitness| fitness.on_processor(percent)),
             Input::ProcessorsUsed(measured) => self.handle_processor_use(&measured),
             Input::RuntimeChecked { label, works } => self.handle_runtime(label, works),
+            Input::ReadinessChecked { container, outcome } => self.handle_readiness(container, outcome),
             Input::AdvertReceived { peer, epoch, slot, hash, advert } => {
                 self.on_advert(peer, epoch, slot, hash, advert)
             }
@@ -538,9 +541,7 @@ impl Node {
             }
             Input::ContainerAdopted { container, paused } => self.handle_adopted(container, paused),
             Input::ContainerDied { container } => self.handle_died(container),
-            Input::RunFailed { container, run } => {
-                self.pool.get_mut(container).into_iter().for_each(|c| c.note_failed(run))
-            }
+            Input::RunFailed { container, run, failure } => self.handle_run_failed(container, run, failure),
             Input::RunFinished { container, run, end } => self.handle_run_finished(container, run, end),
             Input::SessionBegan { container } => self.note_visit(container),
             Input::Streamed(stream) => self.handle_streamed(stream),

@@ -510,10 +510,15 @@ pub struct Advert {
     pub run_ms: u32,
     /// More containers than this in the mesh add no throughput. 0 if the owner has seen no such limit.
     pub cap: u32,
+    /// The warm and paused containers of a service that fail their requests or checks.
+    pub failing: u32,
+    /// The warm ones that fail their checks.
+    pub unready: u32,
 }
 
 impl Advert {
-    pub const EMPTY: Self = Self { warm: 0, paused: 0, starting: 0, free_bucket: 0, run_ms: 0, cap: 0 };
+    pub const EMPTY: Self =
+        Self { warm: 0, paused: 0, starting: 0, free_bucket: 0, run_ms: 0, cap: 0, failing: 0, unready: 0 };
     /// The bucket that has no upper end.
     pub const MANY: u8 = 3;
 
@@ -674,6 +679,16 @@ pub enum Event {
         action: ActionId,
     },
     ContainerResumed {
+        container: u64,
+        action: ActionId,
+    },
+    /// A service's container has failed its readiness checks.
+    ContainerUnready {
+        container: u64,
+        action: ActionId,
+    },
+    /// It retires for that reason.
+    ContainerReplaced {
         container: u64,
         action: ActionId,
     },

@@ -33,6 +33,8 @@ pub struct Constraints {
     pub secrets: Vec<String>,
     /// Its runs are HTTP requests. None goes along with a Reserve, and none is sent twice.
     pub is_service: bool,
+    /// The service has a path for readiness checks, which is cheap enough to be asked all the time.
+    pub has_ready_path: bool,
     /// Its containers are removed where others would be paused.
     pub never_pauses: bool,
     /// Its containers need something from their creation on that a stem cell lacks.

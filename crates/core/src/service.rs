@@ -1,11 +1,9 @@
-//! Two rules for services that need no other state of the node: how many streams a namespace may open, and when a server
-//! is suspected of hanging.
+//! How many streams a namespace may open. The rule needs no other state of the node.
 
 use std::collections::BTreeMap;
 
 /// A namespace may hold so many seats for each that is free.
 const HELD_PER_FREE: usize = 4;
-const MOST_TIMEOUTS: u32 = 3;
 
 /// Bounds a node's WebSockets and event streams, so that they leave room for requests and for other namespaces.
 #[derive(Debug)]
@@ -13,10 +11,6 @@ pub struct Seats {
     free: usize,
     held: BTreeMap<String, usize>,
 }
-
-/// The requests to one container that have timed out since its last response or readiness check.
-#[derive(Debug, Default)]
-pub struct Timeouts(u32);
 
 impl Seats {
     pub fn among(connections: usize) -> Self {
@@ -38,18 +32,6 @@ impl Seats {
         if let Some((namespace, held @ 2..)) = self.held.remove_entry(namespace) {
             self.held.insert(namespace, held - 1);
         }
-    }
-}
-
-impl Timeouts {
-    /// Counts one, and returns whether the readiness check is to be repeated now.
-    pub fn add(&mut self) -> bool {
-        self.0 = self.0.saturating_add(1);
-        self.0 == MOST_TIMEOUTS
-    }
-
-    pub fn reset(&mut self) {
-        self.0 = 0;
     }
 }
 

@@ -11,6 +11,7 @@ pub(crate) mod outcome;
 pub(crate) mod prices;
 mod processors;
 pub(crate) mod runtime_request;
+mod service_events;
 mod service_logs;
 mod sleep;
 mod start;
@@ -24,9 +25,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_core::history::Fact;
-use embermesh_core::input::RunEnd;
+use embermesh_core::input::{RunEnd, RunFailure};
 use embermesh_core::output::Removal;
-use embermesh_core::service::Timeouts;
 use embermesh_core::{ActionId, ContainerId, Input, NodeId, RunId};
 use embermesh_engine::archives::{Archives, CodeFolder};
 use embermesh_engine::service::ServiceSpec;
@@ -70,7 +70,10 @@ pub(crate) struct LocalContainer {
     pub(crate) aborted: watch::Sender<Vec<RunId>>,
     /// Set when the node waits for its runs no longer. `aborted` tells of that too.
     interruption: OnceLock<Interruption>,
-    timeouts: Mutex<Timeouts>,
+    /// Why a service failed its last readiness check.
+    obstacle: Mutex<Option<String>>,
+    /// Why a service's container ends, if the engine or the core has said so.
+    end: OnceLock<String>,
     /// From a wake until a run has been answered.
     is_waking: AtomicBool,
     /// When its start began, when its initialisation began, and when that ended.
@@ -102,10 +105,6 @@ impl LocalContainer {
     /// Other runtimes than ours keep a run's values in their environment, so they get an empty one too.
     fn traceparent<'t>(&self, of_call: &'t str) -> Option<&'t str> {
         (!of_call.is_empty() || matches!(self.entry.kind, Kind::Blackbox | Kind::Native)).then_some(of_call)
-    }
-
-    pub(crate) fn timeouts(&self) -> MutexGuard<'_, Timeouts> {
-        self.timeouts.lock()
     }
 
     /// What its limit applies to, in memory and in swap.
@@ -316,7 +315,8 @@ impl Containers {
             log: log.clone(),
             aborted: watch::Sender::default(),
             interruption: OnceLock::new(),
-            timeouts: Mutex::default(),
+            obstacle: Mutex::default(),
+            end: OnceLock::new(),
             is_waking: AtomicBool::default(),
             start: OnceLock::new(),
             memory_use: memory_use.clone(),
@@ -399,6 +399,7 @@ impl Containers {
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(Duration::from_secs(10));
             }
+            containers.log_end(container);
             // Dropping the entry may be slow, so do it outside the lock.
             let gone = (containers.write().remove(&container), containers.cells().remove(&container));
             drop(gone);
@@ -478,7 +479,11 @@ impl Containers {
                 let outcome = Outcome { memory_used_mb: local.used_mb(), has_woken: local.take_wake(), ..outcome };
                 let end = end_of_answered(local.entry.kind, outcome.status);
                 if outcome.status != ActivationStatus::Success {
-                    self.context.step(Input::RunFailed { container: job.container, run: job.run });
+                    self.context.step(Input::RunFailed {
+                        container: job.container,
+                        run: job.run,
+                        failure: RunFailure::Error,
+                    });
                 }
                 (Some(outcome), end)
             }
@@ -533,6 +538,7 @@ impl Containers {
             number.and_then(|number| self.get(number)).map(|local| local.log.masked(&reason)).unwrap_or(reason);
         tracing::warn!(container = %id, %reason, "a container ended by itself");
         if let Some(container) = number {
+            self.note_end(container, reason);
             self.context.step(Input::ContainerDied { container });
         }
     }

@@ -108,6 +108,10 @@ impl Ingress {
         if self.failed_starts.has(action) {
             return Err(Refusal::Unhealthy("the service did not start for a recent request"));
         }
+        let spec = self.actions.catalog().spec(action);
+        if self.context.driver().look(|core| core.is_unready(&spec)) {
+            return Err(Refusal::Unhealthy("all containers of the service fail their readiness check"));
+        }
         match self.actions.fits_nowhere(action) {
             Some(_) => Err(Refusal::Unhealthy("no live node can run this service")),
             None => Ok(refusal::plain(StatusCode::OK, "ok")),

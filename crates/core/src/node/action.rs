@@ -9,6 +9,7 @@ use super::HomeStep;
 use super::ahead::AskedAhead;
 use super::bottleneck::Throughput;
 use super::forecast::Forecast;
+use super::healing::Replacements;
 use super::min_warm::Warmth;
 use super::offers::Moves;
 use super::reserve::{Ask, Lead, StartAsked};
@@ -36,6 +37,7 @@ pub(super) struct Action {
     /// How long a call has waited for a peer's first container, whose price is not known yet.
     pub(super) loaded_at_peer_us: Aside<Micros>,
     pub(super) throughput: Aside<Throughput>,
+    pub(super) replacements: Aside<Replacements>,
     pub(super) asked_ahead: BTreeMap<NodeId, AskedAhead>,
     pub(super) predecessors: Predecessors,
     pub(super) moves: Moves,
@@ -130,6 +132,7 @@ impl Action {
             hash,
             loaded_at_peer_us: Aside::default(),
             throughput: Aside::default(),
+            replacements: Aside::default(),
             asked_ahead: BTreeMap::new(),
             predecessors: Predecessors::default(),
             moves: Moves::default(),
@@ -231,6 +234,7 @@ impl Actions {
         action.moves = Moves::default();
         action.loaded_at_peer_us.0 = 0;
         action.throughput = Aside::default();
+        action.replacements = Aside::default();
         action.warmth = Warmth::default();
         let published = action.published.take();
         self.forget_hash(old, &name);

@@ -100,6 +100,10 @@ impl Node {
                 Lifecycle::Starting | Lifecycle::Initializing | Lifecycle::Resuming => advert.starting += 1,
                 _ => {}
             }
+            if container.is_failing() && !container.is_ending() && container.state() != Lifecycle::Resuming {
+                advert.failing += 1;
+                advert.unready += u32::from(container.is_unready() && container.state() == Lifecycle::Warm);
+            }
             // Counting the idle slots of all leases can't change the highest bucket.
             free += if Advert::bucket(container.open_free()) == Advert::MANY {
                 container.open_free()

@@ -36,6 +36,7 @@ impl Node {
         let Some(container) = self.pool.get_mut(number) else { return };
         container.fresh = Some(Served::Cold);
         container.allowance.kept_until = None;
+        container.vitals.0.passed_at = now;
         let held_mb = container.allowance.held_mb;
         let name = container.action.clone();
         // A cell has to be replaced, so the ladder keeps the price of a whole start.

@@ -26,6 +26,7 @@ impl Node {
             }
         }
         checks.into_iter().for_each(|check| self.emit(Output::Check(check)));
+        self.check_services();
         self.follow_fitness();
     }
 

@@ -221,6 +221,7 @@ impl Node {
             Fact::RunBegan { run, container: number, attempt, action, revision, lease: None }
         });
         self.emit(Output::RunLocal { activation: id, run, container: number, attempt, served, cold });
+        self.check_if_overdue(number);
     }
 
     pub(super) fn handle_run_finished(&mut self, number: u64, run: RunId, end: RunEnd) {
@@ -246,6 +247,9 @@ impl Node {
                 let is_first = container.runs_ended == 1;
                 let vetoes = std::mem::take(&mut container.vetoed_by.0);
                 if !ended.is_stream {
+                    if !ended.has_failed() {
+                        self.note_served(number);
+                    }
                     self.learn_from_run(number, &ended);
                     self.env.estimates.served(&name, now.since(ended.started_at));
                 }

@@ -2,7 +2,7 @@
 //! beyond it show whether it is wrong.
 
 use super::{Action, Node};
-use crate::container::Container;
+use crate::container::{Container, Standing};
 use crate::ids::ActionId;
 use crate::time::{Micros, SECOND};
 
@@ -33,7 +33,8 @@ impl Node {
         let is_overdue = || waited_us >= self.patience_us(action);
         let is_thinned = |c: &Container| c.pace.0.capacity.thinned_to(self.now).is_some();
         let has_closed = |c: &Container| c.closed_slots() > 0 && c.idle() > 0 && (!is_thinned(c) || is_overdue());
-        let candidates = action.current(&self.pool).filter(|(_, c)| has_closed(c) && c.may_lend());
+        let is_trusted = |c: &Container| matches!(c.vitals.0.standing, Standing::Well | Standing::Doubted);
+        let candidates = action.current(&self.pool).filter(|(_, c)| has_closed(c) && is_trusted(c) && c.may_lend());
         let (answer_us, number) = candidates.map(|(number, c)| (self.answer_us(action, c), number)).min()?;
         let container = &self.pool[number];
         let slots = if is_overdue() {

@@ -190,6 +190,7 @@ impl Node {
                 renewed: renewed_us > 0,
             }),
         });
+        self.check_if_overdue(number);
         Ok(RunAnswer::Accepted { run: id, container: number, renewed_us })
     }
 

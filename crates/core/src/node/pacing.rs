@@ -1,8 +1,8 @@
-//! Sets how many slots of each own container are open: its capacity, or none while others answer much sooner.
+//! Sets how many slots of each own container are open: its capacity, or none while others answer much sooner or better.
 
 use super::{Action, Node, Timer};
 use crate::capacity::{Latest, SHORTEST_US};
-use crate::container::{Container, Run};
+use crate::container::{Container, Run, Standing};
 use crate::ids::ActionId;
 use crate::price::Sample;
 use crate::time::{MS, Micros, SECOND, Time};
@@ -60,8 +60,11 @@ impl Node {
         let capacity = self.costs().capacity(action);
         let usual_us = self.usual_run_us(action);
         let now = self.now;
-        for number in Vec::from_iter(action.current(&self.pool).map(|(number, _)| number)) {
+        let standings =
+            action.current(&self.pool).map(|(number, container)| (number, self.standing(action, container)));
+        for (number, standing) in Vec::from_iter(standings) {
             let Some(container) = self.pool.get_mut(number) else { continue };
+            container.vitals.0.standing = standing;
             let pace = &mut container.pace.0;
             pace.reviewed_at = now;
             pace.capacity.inherit(capacity);
@@ -69,9 +72,9 @@ impl Node {
             pace.is_outlier = pace.latest.is_telling() && usual_us.is_some_and(|us| quickest_us > OUTLIER_FACTOR * us);
             let rest_us = (RUNS_RESTED * quickest_us).clamp(LEAST_REST_US, LONGEST_REST_US);
             let rests_until = pace.relieved_until.max(if pace.is_outlier { pace.ended_at + rest_us } else { Time(0) });
-            pace.limit = if now < rests_until {
+            pace.limit = if now < rests_until || matches!(standing, Standing::Doubted | Standing::Ejected) {
                 Some(0)
-            } else if pace.is_outlier {
+            } else if pace.is_outlier || standing == Standing::OnProbation {
                 Some(1)
             } else {
                 pace.capacity.thinned_to(now).or(pace.capacity.slots())

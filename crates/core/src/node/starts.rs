@@ -58,6 +58,7 @@ impl Node {
         self.add_container(number, container);
         self.charge(number, allowance_mb);
         self.trials.note_start(name);
+        self.actions.change(name, |action| action.replacements.0.started_at = self.now);
         self.note(Event::ContainerStarting { container: number, action: name.clone() });
         let action = name.clone();
         let revision = spec.revision.clone();

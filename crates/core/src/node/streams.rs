@@ -16,6 +16,9 @@ const SCATTER_STEPS: u64 = 1_000;
 
 impl Node {
     pub(super) fn handle_streamed(&mut self, id: StreamId) {
+        if let StreamId::Local { container, .. } = id {
+            self.pool.get_mut(container).into_iter().for_each(|container| container.vitals.0.streamed_at = self.now);
+        }
         if self.streams.note_move(id, self.now) {
             return;
         }

@@ -17,6 +17,7 @@ mod drain;
 mod fitness;
 mod forecast;
 mod growth;
+mod healing;
 mod holder;
 mod home;
 mod inspect;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use embermesh_types::service::Service;
 use http::header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING, USER_AGENT};
-use http::{HeaderValue, Request, Response, Uri, Version};
+use http::{HeaderValue, Request, Response, StatusCode, Uri, Version};
 use hyper::body::Body as _;
 use tokio::net::TcpStream;
 use tokio::sync::SetOnce;
@@ -219,6 +219,8 @@ impl Server {
             }
         };
         let is_ready = if self.settings.ready.is_some() { status.is_success() } else { status.as_u16() < 500 };
+        // Callers can cause that status.
+        let is_ready = is_ready || (self.was_ready() && status == StatusCode::TOO_MANY_REQUESTS);
         if is_ready { Ok(()) } else { Err(format!("answers {status}; --ready names the path to ask")) }
     }
 

@@ -15,6 +15,7 @@ impl Containers {
         self.context.lifecycle().until_stopped(async move {
             match check {
                 Check::Processor => containers.measure_processor().await,
+                Check::Readiness(container) => containers.check_readiness(container).await,
                 Check::Runtime(label) => {
                     if let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.runtime_label() == Some(label)) {
                         containers.check_runtime(kind).await;

@@ -47,30 +47,41 @@ impl ServiceLogs {
         Arc::new(Sink { container, lines, next })
     }
 
+    /// Adds a line of the node's own.
+    pub(super) fn add(&self, service: ActionId, container: &str, text: &str) {
+        let lines = self.0.lock().entry(service).or_default().clone();
+        lines.lock().add(container, Stream::Stderr, text);
+    }
+
     pub(crate) fn after(&self, service: &ActionId, time_us: u64) -> Vec<ServiceLine> {
         let Some(lines) = self.0.lock().get(service).cloned() else { return Vec::new() };
         lines.lock().kept.iter().filter(|line| line.time_us > time_us).cloned().collect()
     }
 }
 
-impl LogSink for Sink {
-    fn line(&self, stream: Stream, _: Option<&str>, text: &str) {
-        self.next.line(stream, None, text);
-        let mut lines = self.lines.lock();
-        let time_us = wall_us().max(lines.last_us + 1);
-        lines.last_us = time_us;
-        lines.bytes += LINE_BYTES + text.len();
-        lines.kept.push_back(ServiceLine {
+impl Lines {
+    fn add(&mut self, container: &str, stream: Stream, text: &str) {
+        let time_us = wall_us().max(self.last_us + 1);
+        self.last_us = time_us;
+        self.bytes += LINE_BYTES + text.len();
+        self.kept.push_back(ServiceLine {
             time_us,
-            container: self.container.to_string(),
+            container: container.to_owned(),
             stderr: stream == Stream::Stderr,
             text: text.to_owned(),
         });
-        while lines.bytes > MOST_BYTES
-            && let Some(oldest) = lines.kept.pop_front()
+        while self.bytes > MOST_BYTES
+            && let Some(oldest) = self.kept.pop_front()
         {
-            lines.bytes -= LINE_BYTES + oldest.text.len();
+            self.bytes -= LINE_BYTES + oldest.text.len();
         }
+    }
+}
+
+impl LogSink for Sink {
+    fn line(&self, stream: Stream, _: Option<&str>, text: &str) {
+        self.next.line(stream, None, text);
+        self.lines.lock().add(&self.container, stream, text);
     }
 
     fn end(&self, _: Stream, _: &str) {}

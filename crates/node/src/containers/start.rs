@@ -49,6 +49,7 @@ impl Containers {
             };
             let (failure, error) = containers.blame(container, failure).await;
             tracing::warn!(container, action = %action, %error, "a container did not start");
+            containers.note_end(container, format!("it did not start: {error}"));
             let logs = match failure {
                 StartFailure::Init => containers.start_logs(container).await,
                 _ => Vec::new(),

@@ -43,7 +43,10 @@ impl Executor for Parts {
             Output::PublishAdvert { slot, .. } => membership.publish_advert(slot),
             Output::PublishList { page } => membership.publish_page(page),
             Output::PublishPrices { page } => membership.publish_prices(page),
-            Output::Event(event) => context.telemetry().publish_event(event),
+            Output::Event(event) => {
+                containers.follow_event(&event);
+                context.telemetry().publish_event(event);
+            }
             Output::History(record) => context.telemetry().write_history(&record),
             Output::DrainChanged => context.lifecycle().drain_changed(|| context.driver().look(|core| core.draining())),
             Output::Drained(end) => context.lifecycle().drain_ended(end),

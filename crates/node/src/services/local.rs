@@ -1,22 +1,19 @@
-//! Sends a request to one of this node's containers, and gives up a container that hangs.
+//! Sends a request to one of this node's containers.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::Input;
 use embermesh_engine::EngineError;
 use http::{Request, StatusCode};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::pump::Tunnel;
 use super::slot::Slot;
 use super::sticky::begins_session;
 use super::{Error, Offer, Rest, Sent, Services};
-use crate::containers::LocalContainer;
 
 /// The pause before the next try at a container that takes no connection just now. The action's timeout ends the tries.
 const BUSY_PAUSE: Duration = Duration::from_millis(20);
-const CHECK_PATIENCE: Duration = Duration::from_secs(10);
 
 impl Services {
     pub(super) async fn send_local(&self, container: u64, offer: &Offer, slot: &mut Slot) -> Sent {
@@ -57,41 +54,13 @@ impl Services {
             *stalled = local.memory_use.stalled() - stalled_before;
         }
         match &sent {
-            Ok(Some(response)) => {
-                local.timeouts().reset();
-                if service.sticky != Some(false) && begins_session(response.headers()) {
-                    self.context.step(Input::SessionBegan { container });
-                }
+            Ok(Some(response)) if service.sticky != Some(false) && begins_session(response.headers()) => {
+                self.context.step(Input::SessionBegan { container });
             }
             Err(Error::Failed(_)) if local.is_interrupted() => return Err(Error::NodeGone),
-            Err(Error::Timeout { .. }) if local.timeouts().add() => {
-                self.spawn_check(local.clone(), slot.hand_over());
-            }
+            Err(_) if offer.upload.failure().is_some() => slot.blame_caller(),
             _ => {}
         }
         self.seat_stream(&local.entry.namespace, sent, slot)
-    }
-
-    /// The slot keeps the container from being paused under the check.
-    fn spawn_check(&self, local: Arc<LocalContainer>, slot: Slot) {
-        let containers = self.containers.clone();
-        self.context.lifecycle().for_one_call(async move {
-            let fails = async {
-                let Some(engine) = containers.engine().services() else { return false };
-                let stalled_before = local.memory_use.stalled();
-                let why = match timeout(CHECK_PATIENCE, engine.check_ready(&local.id)).await {
-                    // A frozen program could not answer.
-                    _ if local.memory_use.stalled() > stalled_before => return false,
-                    Ok(Err(EngineError::Refused(why))) => why,
-                    Ok(_) => return false,
-                    Err(_) => format!("no answer within {CHECK_PATIENCE:?}"),
-                };
-                let (container, action) = (&local.id, &local.entry.name);
-                tracing::warn!(%container, %action, %why, "retiring a service's container that is no longer ready");
-                true
-            };
-            slot.spoil_if(fails).await;
-            local.timeouts().reset();
-        });
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use embermesh_core::config::STREAM_REPORTS_US;
 use embermesh_core::history::Fact;
-use embermesh_core::input::{RemoteEnd, RunEnd};
+use embermesh_core::input::{RemoteEnd, RunEnd, RunFailure};
 use embermesh_core::output::{Cut, SendRun};
 use embermesh_core::{ActivationId, Input, RequestId, RunId, StreamId};
 use embermesh_engine::service::BodyError;
@@ -27,8 +27,8 @@ pub(super) struct Slot {
     context: Arc<Context>,
     place: Place,
     is_held: bool,
-    /// The program has answered without an error. Failures are often quick, and must not make a container look good.
-    is_served: bool,
+    /// `None` once the program has answered without an error.
+    failure: Option<RunFailure>,
     began: Instant,
     moved: Arc<Notify>,
     /// Of a stream: when the core last heard of it, and the core's cut.
@@ -39,7 +39,6 @@ pub(super) struct Slot {
 }
 
 /// Where the run is, and how it ends if it ends now.
-#[derive(Clone)]
 enum Place {
     /// `aborted` is set once the request has been passed to the engine.
     Local {
@@ -71,7 +70,7 @@ impl Slot {
             context,
             place,
             is_held: true,
-            is_served: false,
+            failure: Some(RunFailure::Abandoned),
             began,
             moved: Arc::default(),
             stream: None,
@@ -118,23 +117,8 @@ impl Slot {
         self.release()
     }
 
-    /// Lets the run outlast its request. The tenant's charge ends with the request.
-    pub(super) fn hand_over(&mut self) -> Self {
-        let mut next = Self::new(&self.context, self.place.clone());
-        (next.stream, self.is_held) = (self.stream.take(), false);
-        next
-    }
-
-    /// Holds the slot until it is known whether its container has to go. Only a stream may do so beyond the timeout.
-    pub(super) async fn spoil_if(mut self, has_to_go: impl Future<Output = bool>) {
-        self.report_stream();
-        let has_to_go = tokio::select! {
-            has_to_go = has_to_go => has_to_go,
-            _ = self.cut() => false,
-        };
-        if has_to_go && let Place::Local { end, .. } = &mut self.place {
-            *end = RunEnd::Spoiled;
-        }
+    pub(super) fn blame_caller(&mut self) {
+        self.failure = Some(RunFailure::Abandoned);
     }
 
     /// Waits for the response's head. `expiry` begins its `timeout`, and again at each piece of the request.
@@ -147,10 +131,10 @@ impl Slot {
         let mut head = pin!(head);
         let mut deadline = pin!(expiry(timeout));
         let moved = self.moved();
-        let response = loop {
+        let sent = loop {
             tokio::select! {
                 biased;
-                sent = &mut head => break sent?,
+                sent = &mut head => break sent,
                 why = self.cut() => return Err(Error::Failed(why)),
                 () = moved.notified() => {
                     deadline.set(expiry(timeout));
@@ -158,15 +142,19 @@ impl Slot {
                         self.report_stream();
                     }
                 }
-                () = &mut deadline => return Err(Error::Timeout { after: timeout, stalled: Duration::ZERO }),
+                () = &mut deadline => break Err(Error::Timeout { after: timeout, stalled: Duration::ZERO }),
             }
         };
-        let is_failure = |status: StatusCode| status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
-        self.is_served = response.as_ref().is_some_and(|response| !is_failure(response.status()));
-        if response.as_ref().is_some_and(opens_stream) {
+        self.failure = match &sent {
+            Ok(Some(response)) if response.status().is_server_error() => Some(RunFailure::Error),
+            Ok(Some(response)) if response.status() == StatusCode::TOO_MANY_REQUESTS => Some(RunFailure::Throttled),
+            Ok(Some(_)) => None,
+            Ok(None) | Err(_) => Some(RunFailure::NoAnswer),
+        };
+        if matches!(&sent, Ok(Some(response)) if opens_stream(response)) {
             self.report_stream();
         }
-        Ok(response)
+        sent
     }
 
     /// Holds the slot until the rest of the exchange is over, or drops that rest at a cut.
@@ -230,8 +218,8 @@ impl Slot {
                 if aborted.is_some() {
                     self.context.record_history(Fact::Left { container, run });
                 }
-                if !self.is_served {
-                    self.context.step(Input::RunFailed { container, run });
+                if let Some(failure) = self.failure {
+                    self.context.step(Input::RunFailed { container, run, failure });
                 }
                 Input::RunFinished { container, run, end }
             }

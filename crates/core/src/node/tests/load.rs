@@ -1,6 +1,7 @@
 //! Open and closed slots, outliers, saturated hosts, and the home's sum. The simulation plays whole loads.
 
 use super::*;
+use crate::input::RunFailure;
 use crate::message::Demand;
 use crate::output::IntentKind;
 use crate::pressure::{Pressure, ProcessorUse};
@@ -24,7 +25,7 @@ impl Rig {
             let (_, run) = ran(&self.invoke(id, spec)).unwrap();
             self.pass(RUN_US);
             if fails {
-                self.step(Input::RunFailed { container, run });
+                self.step(Input::RunFailed { container, run, failure: RunFailure::Error });
             }
             self.finish(container, run, RunEnd::Answered);
         }
@@ -226,8 +227,8 @@ fn no_container_is_resumed_beyond_the_cap() {
         rig.peer("n2");
         rig.advert("n2", &spec, Advert { warm: 1, cap, ..Advert::EMPTY });
         let mut out = rig.invoke(1, &spec);
-        if let Some(reserve) = reserved(&out) {
-            out.extend(rig.step(denied(&reserve.request, Denial::NoCapacity)));
+        while let Some(reserve) = reserved(&out) {
+            out = rig.step(denied(&reserve.request, Denial::NoCapacity));
         }
         assert_eq!(resumes(&out, container), is_resumed);
     }

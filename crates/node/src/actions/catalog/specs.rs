@@ -52,6 +52,7 @@ impl Specs {
                     tried_on: entry.tried_on.as_deref().map(NodeId::new),
                     secrets: entry.secrets().into_values().collect(),
                     is_service: entry.service().is_some(),
+                    has_ready_path: entry.service().is_some_and(|service| service.ready.is_some()),
                     never_pauses: entry.service().is_some_and(|service| service.no_pause),
                     takes_no_cell: entry.is_outbound(),
                     bundles: entry.bundles().map(|it| Bundle { hash: it.hash.clone(), bytes: it.bytes }).collect(),

@@ -1,0 +1,167 @@
+//! Whether a service's container answers, as its requests and its readiness checks show.
+//!
+//! Callers can make a container *fail*, which only costs it requests. Only its checks can make it *unready*.
+
+use super::Container;
+use crate::input::{Readiness, RunFailure};
+use crate::time::{MS, Micros, SECOND, Time};
+
+/// The failed requests in a row that make it fail, as in Envoy, and the failed checks that make it unready, as in HAProxy.
+const MOST_FAILED_RUNS: u32 = 5;
+const MOST_FAILED_CHECKS: u32 = 3;
+/// Each further failed request doubles its rest, so many times.
+const FIRST_REST_US: Micros = 2 * SECOND;
+const REST_DOUBLINGS: u32 = 3;
+/// An answer is overdue after so many times its slowest recent run, and no sooner than this.
+const OVERDUE_FACTOR: u64 = 3;
+const LEAST_OVERDUE_US: Micros = 100 * MS;
+/// The same, before it has shown its run times.
+const FIRST_OVERDUE_US: Micros = 2 * SECOND;
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Vitals {
+    pub(crate) standing: Standing,
+    failed_runs: u32,
+    failed_at: Time,
+    /// When it last answered a request or a check.
+    heard_at: Time,
+    /// The start of the first request that has ended without an answer since then.
+    ignored_at: Option<Time>,
+    pub(crate) streamed_at: Time,
+    /// When its last check began.
+    pub(crate) checked_at: Time,
+    pub(crate) is_being_checked: bool,
+    /// When the last check that it passed began.
+    pub(crate) passed_at: Time,
+    pub(crate) relapse: Option<Relapse>,
+}
+
+/// The checks in a row that a container has not passed.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Relapse {
+    /// When the first of them ended.
+    pub(crate) since: Time,
+    refusals: u32,
+    /// It answered nothing during the last one.
+    pub(crate) is_mute: bool,
+    pub(crate) successor_asked_at: Option<Time>,
+}
+
+/// Which new requests a container gets, while others can take them.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Standing {
+    #[default]
+    Well,
+    /// One at a time.
+    OnProbation,
+    /// Those that have waited too long. Its answers are overdue, and its check is still open.
+    Doubted,
+    /// None.
+    Ejected,
+}
+
+impl Container {
+    pub(crate) fn is_unready(&self) -> bool {
+        self.vitals.0.relapse.is_some_and(|relapse| relapse.is_mute || relapse.refusals >= MOST_FAILED_CHECKS)
+    }
+
+    pub(crate) fn is_failing(&self) -> bool {
+        self.is_unready() || self.vitals.0.failed_runs >= MOST_FAILED_RUNS
+    }
+
+    /// Its standing if another container can take its requests.
+    pub(crate) fn deserved_standing(&self, now: Time) -> Standing {
+        let Vitals { failed_runs, failed_at, is_being_checked, .. } = *self.vitals.0;
+        let rest_us = FIRST_REST_US << failed_runs.saturating_sub(MOST_FAILED_RUNS).min(REST_DOUBLINGS);
+        if self.is_unready() || (self.is_failing() && now < failed_at + rest_us) {
+            Standing::Ejected
+        } else if is_being_checked && self.is_overdue(now) {
+            Standing::Doubted
+        } else if self.is_failing() {
+            Standing::OnProbation
+        } else {
+            Standing::Well
+        }
+    }
+
+    /// Whether something has happened that only a check can explain.
+    pub(crate) fn is_suspect(&self, now: Time) -> bool {
+        let vitals = &self.vitals.0;
+        let has_failed = vitals.failed_runs > 0 && vitals.failed_at >= vitals.checked_at;
+        has_failed || vitals.relapse.is_some() || self.is_overdue(now)
+    }
+
+    /// Whether it has owed an answer for far longer than its runs take.
+    pub(crate) fn is_overdue(&self, now: Time) -> bool {
+        if self.unheard_us(now) < LEAST_OVERDUE_US {
+            return false;
+        }
+        let Some(asked_at) = self.busy_since().into_iter().chain(self.vitals.0.ignored_at).min() else { return false };
+        let latest = &self.pace.0.latest;
+        let slowest_us = latest.iter().max().filter(|_| latest.is_telling());
+        let patience_us = slowest_us.map_or(FIRST_OVERDUE_US, |us| LEAST_OVERDUE_US.max(OVERDUE_FACTOR * us));
+        now.since(asked_at).min(self.unheard_us(now)) >= patience_us
+    }
+
+    /// For how long it has been awake without answering anything.
+    pub(crate) fn unheard_us(&self, now: Time) -> Micros {
+        now.since(self.vitals.0.heard_at.max(self.since))
+    }
+
+    pub(crate) fn note_heard(&mut self, now: Time) {
+        let vitals = &mut self.vitals.0;
+        vitals.heard_at = now;
+        vitals.ignored_at = None;
+        vitals.relapse.take_if(|relapse| relapse.refusals == 0);
+        vitals.relapse.iter_mut().for_each(|relapse| relapse.is_mute = false);
+    }
+
+    pub(crate) fn note_served(&mut self, now: Time) {
+        self.vitals.0.failed_runs = 0;
+        self.note_heard(now);
+    }
+
+    pub(super) fn note_failure(&mut self, failure: RunFailure, started_at: Time, now: Time) {
+        if matches!(failure, RunFailure::Error | RunFailure::NoAnswer) {
+            self.vitals.0.failed_runs = self.vitals.0.failed_runs.saturating_add(1);
+            self.vitals.0.failed_at = now;
+        }
+        match failure {
+            RunFailure::Error | RunFailure::Throttled => self.note_heard(now),
+            RunFailure::NoAnswer | RunFailure::Abandoned => _ = self.vitals.0.ignored_at.get_or_insert(started_at),
+        }
+    }
+
+    pub(crate) fn note_check(&mut self, outcome: Readiness, now: Time) {
+        match outcome {
+            Readiness::Ready => {
+                self.note_heard(now);
+                self.vitals.0.passed_at = self.vitals.0.checked_at;
+                self.vitals.0.relapse = None;
+            }
+            Readiness::Refused => {
+                self.note_heard(now);
+                let relapse = self.relapse(now);
+                relapse.refusals = relapse.refusals.saturating_add(1);
+            }
+            Readiness::Silent if self.may_have_queued_check() => {}
+            Readiness::Silent => self.relapse(now).is_mute = true,
+        }
+    }
+
+    /// A server with one worker answers no check while it works on other requests, or on a single long one.
+    fn may_have_queued_check(&self) -> bool {
+        let vitals = &self.vitals.0;
+        let has_one_run = self.crowd() + u32::from(vitals.streamed_at > vitals.checked_at) == 1;
+        vitals.heard_at > vitals.checked_at || (has_one_run && vitals.ignored_at.is_none())
+    }
+
+    fn relapse(&mut self, now: Time) -> &mut Relapse {
+        self.vitals.0.relapse.get_or_insert(Relapse {
+            since: now,
+            refusals: 0,
+            is_mute: false,
+            successor_asked_at: None,
+        })
+    }
+}

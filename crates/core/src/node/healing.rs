@@ -1,0 +1,199 @@
+//! Checks the containers of services, and replaces those that stay unready. Decision 0034 gives the reasons.
+//!
+//! ```text
+//!        a request fails or is overdue,      three checks fail,         a container here passes a check,
+//!        or it has a path to ask             or one meets silence       and this one then fails another
+//! well ───────────────────────────► checked ──────────────────► unready ───────────────────────────────► retiring
+//!   ▲                                  │                           │ a successor starts
+//!   └──────────────────────────────────┴───────────────────────────┘
+//!                              it passes a check
+//! ```
+
+use std::collections::BTreeSet;
+
+use super::{Action, Node};
+use crate::container::{Container, Lifecycle, Relapse, Standing};
+use crate::fitness::Check;
+use crate::ids::{ActionId, ActionSpec, RunId};
+use crate::input::{Readiness, RunFailure};
+use crate::output::{Event, Output};
+use crate::time::{Micros, SECOND, Time};
+
+/// However many requests find a container's answers overdue, they cause one check in this time.
+const LEAST_CHECK_GAP_US: Micros = SECOND;
+/// The pause between two successors doubles within these bounds, so that a database which is down causes few starts.
+const FIRST_REST_US: Micros = 5 * SECOND;
+const LONGEST_REST_US: Micros = 300 * SECOND;
+/// A container that answers, and beside which no successor can start, gets so long to recover.
+const RECOVERY_US: Micros = 30 * SECOND;
+
+/// The starts of an action at this node, as far as they concern its unready containers.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Replacements {
+    pub(super) started_at: Time,
+    rest_us: Micros,
+    rests_until: Time,
+}
+
+impl Node {
+    /// Whether the service has containers, and all of them are awake and fail their checks.
+    pub fn is_unready(&self, spec: &ActionSpec) -> bool {
+        let own = self.actions.get(&spec.action).map(|action| self.advert_for(action));
+        let of_peers = self.peers.owners(spec.action_hash()).filter(|(peer, _)| self.peers.is_live(peer));
+        let mut adverts = of_peers.map(|(_, advert)| advert).chain(own).filter(|advert| advert.has_copy()).peekable();
+        adverts.peek().is_some() && adverts.all(|advert| advert.paused == 0 && advert.unready >= advert.warm)
+    }
+
+    /// Called in each probe period. A check is no use of a container, so it keeps none awake.
+    pub(super) fn check_services(&mut self) {
+        let services = self.pool.active().filter(|(_, container)| container.is_service && container.takes_work());
+        for name in BTreeSet::from_iter(services.map(|(_, container)| container.action.clone())) {
+            let Some(action) = self.actions.get(&name) else { continue };
+            let has_unready = action.staying(&self.pool).any(|(_, container)| container.is_unready());
+            let is_in_use =
+                |c: &Container| !c.runs().is_empty() || self.now.since(c.idle_since) < self.probe_period_us();
+            let is_due = |c: &Container| {
+                has_unready
+                    || c.is_suspect(self.now)
+                    || (action.spec.constraints.has_ready_path && c.runs_started > 0 && is_in_use(c))
+            };
+            let due = action.current(&self.pool).filter(|(_, c)| c.takes_work() && is_due(c));
+            let due = Vec::from_iter(due.map(|(number, _)| number));
+            let is_calm = action.current(&self.pool).all(|(_, container)| !container.is_failing());
+            due.iter().for_each(|number| self.begin_check(*number));
+            if !due.is_empty() || !is_calm {
+                self.limits_due(&name);
+            }
+        }
+    }
+
+    /// A run has begun. If earlier ones are overdue, further ones should go elsewhere until a check has been answered.
+    pub(super) fn check_if_overdue(&mut self, number: u64) {
+        let Some(container) = self.pool.get(number).filter(|container| container.is_service) else { return };
+        if container.is_overdue(self.now)
+            && container.pace.0.latest.is_telling()
+            && container.vitals.0.standing == Standing::Well
+        {
+            let name = container.action.clone();
+            if self.now.since(container.vitals.0.checked_at) >= LEAST_CHECK_GAP_US {
+                self.begin_check(number);
+            }
+            self.review_limits(&name);
+        }
+    }
+
+    pub(super) fn handle_run_failed(&mut self, number: u64, run: RunId, failure: RunFailure) {
+        let Some(container) = self.pool.get_mut(number) else { return };
+        container.note_failed(run, failure, self.now);
+        self.follow_vitals(number);
+    }
+
+    pub(super) fn note_served(&mut self, number: u64) {
+        if let Some(container) = self.pool.get_mut(number).filter(|container| container.is_service) {
+            container.note_served(self.now);
+            self.follow_vitals(number);
+        }
+    }
+
+    pub(super) fn handle_readiness(&mut self, number: u64, outcome: Readiness) {
+        let Some(container) = self.pool.get_mut(number) else { return };
+        container.vitals.0.is_being_checked = false;
+        let name = container.action.clone();
+        // A frozen program could not answer.
+        let was_awake = container.state() == Lifecycle::Warm
+            && container.since <= container.vitals.0.checked_at
+            && !container.is_stalled();
+        if was_awake {
+            let was_unready = container.is_unready();
+            container.note_check(outcome, self.now);
+            if container.is_unready() {
+                if !was_unready {
+                    self.note(Event::ContainerUnready { container: number, action: name.clone() });
+                }
+                self.replace(number);
+            }
+        }
+        self.limits_due(&name);
+    }
+
+    /// Nobody is ejected while all containers fail, so that callers get the program's own errors.
+    pub(super) fn standing(&self, action: &Action, container: &Container) -> Standing {
+        let deserved = container.deserved_standing(self.now);
+        if deserved == Standing::Well {
+            return deserved;
+        }
+        // A mere doubt wakes no other container.
+        let may_wake = deserved != Standing::Doubted;
+        let stands_in = |c: &Container| {
+            c.deserved_standing(self.now) == Standing::Well && (c.takes_work() || (may_wake && !c.is_starting()))
+        };
+        let has_stand_in = action.staying(&self.pool).any(|(_, other)| stands_in(other))
+            || self.owners(action).any(|(_, advert)| {
+                advert.warm.saturating_add(if may_wake { advert.paused } else { 0 }) > advert.failing
+            });
+        if has_stand_in { deserved } else { Standing::Well }
+    }
+
+    fn follow_vitals(&mut self, number: u64) {
+        let container = &self.pool[number];
+        if container.is_failing() || container.vitals.0.standing != Standing::Well {
+            self.review_limits(&container.action.clone());
+        }
+    }
+
+    fn begin_check(&mut self, number: u64) {
+        let Some(container) = self.pool.get_mut(number) else { return };
+        if !container.is_stalled() && !std::mem::replace(&mut container.vitals.0.is_being_checked, true) {
+            container.vitals.0.checked_at = self.now;
+            self.emit(Output::Check(Check::Readiness(number)));
+        }
+    }
+
+    /// Retires an unready container if that can help, or else starts the successor that will show whether it can.
+    fn replace(&mut self, number: u64) {
+        let container = &self.pool[number];
+        let name = container.action.clone();
+        let Some((action, relapse)) = self.actions.get(&name).zip(container.vitals.0.relapse) else { return };
+        let others = || action.staying(&self.pool).map(|(_, other)| other).filter(|other| !other.is_unready());
+        let meanwhile = relapse.since..container.vitals.0.checked_at;
+        let is_unlike_others = others().any(|other| meanwhile.contains(&other.vitals.0.passed_at));
+        // Until then it may be working on a request.
+        let quiet_us = container.unheard_us(self.now).min(self.now.since(container.vitals.0.streamed_at));
+        let may_go = !relapse.is_mute || quiet_us >= action.spec.timeout_us;
+        if may_go && (is_unlike_others || self.blocks_its_successor(action, relapse)) {
+            self.note(Event::ContainerReplaced { container: number, action: name });
+            self.retire_for_good(number);
+        } else if !is_unlike_others && !others().any(|other| other.is_starting() || other.takes_work()) {
+            self.ask_for_successor(number, &name);
+        }
+    }
+
+    /// Whether no successor can start beside an unready container, and nothing shows that one would fail alike.
+    fn blocks_its_successor(&self, action: &Action, relapse: Relapse) -> bool {
+        let is_in_vain = |asked_at| {
+            action.replacements.0.started_at < asked_at && self.now.since(asked_at) >= self.cfg().max_memory_wait_us
+        };
+        let is_the_only_one = action.staying(&self.pool).filter(|(_, container)| container.is_unready()).count() == 1
+            && self.owners(action).all(|(_, advert)| advert.unready == 0);
+        (self.has_all_instances(action) || relapse.successor_asked_at.is_some_and(is_in_vain))
+            && (relapse.is_mute || (is_the_only_one && self.now.since(relapse.since) >= RECOVERY_US))
+    }
+
+    fn ask_for_successor(&mut self, number: u64, name: &ActionId) {
+        let now = self.now;
+        let Some(action) = self.actions.get_mut(name) else { return };
+        let replacements = &mut action.replacements.0;
+        if now < replacements.rests_until {
+            return;
+        }
+        let is_repeated = now.since(replacements.rests_until) < LONGEST_REST_US;
+        replacements.rest_us =
+            if is_repeated { 2 * replacements.rest_us } else { 0 }.clamp(FIRST_REST_US, LONGEST_REST_US);
+        replacements.rests_until = now + replacements.rest_us;
+        let containers = action.staying(&self.pool).count() as u32 + 1;
+        if let Some(relapse) = self.pool.get_mut(number).and_then(|container| container.vitals.0.relapse.as_mut()) {
+            relapse.successor_asked_at.get_or_insert(now);
+        }
+        self.want_containers(name, containers);
+    }
+}

@@ -1,0 +1,174 @@
+//! Containers of services that fail or hang.
+
+use super::*;
+use crate::fitness::Check;
+use crate::input::{Readiness, RunFailure};
+
+const PERIOD_US: Micros = 2 * SECOND;
+
+/// A service that is kept warm, and has a path for checks.
+fn checked() -> Arc<ActionSpec> {
+    let constraints = Constraints { has_ready_path: true, never_pauses: true, ..service(80).constraints.clone() };
+    Arc::new(ActionSpec { constraints, ..(*service(80)).clone() })
+}
+
+fn checks(out: &[Output]) -> Vec<u64> {
+    pick!(out, Output::Check(Check::Readiness(container)) => *container).collect()
+}
+
+impl Rig {
+    fn fail_requests(&mut self, spec: &Arc<ActionSpec>, container: u64, failure: RunFailure) {
+        for id in 101..=105 {
+            let (_, run) = ran(&self.invoke(id, spec)).unwrap();
+            self.step(Input::RunFailed { container, run, failure });
+            self.finish(container, run, RunEnd::Answered);
+        }
+    }
+
+    /// Lets periods pass, in which `sick` has that outcome and other containers pass their checks.
+    fn periods(&mut self, count: usize, sick: u64, outcome: Readiness) -> Vec<Output> {
+        let mut out = Vec::new();
+        for _ in 0..count {
+            out.extend(self.pass(PERIOD_US));
+            let begun = self.step(Input::PeriodBegan);
+            for container in checks(&begun) {
+                let outcome = if container == sick { outcome } else { Readiness::Ready };
+                out.extend(self.step(Input::ReadinessChecked { container, outcome }));
+            }
+            out.extend(begun);
+        }
+        out
+    }
+
+    /// Five requests have failed in the node's only container.
+    fn with_errors(self) -> (Self, Arc<ActionSpec>, u64) {
+        let (mut rig, spec, container) = self.with_warm(checked());
+        rig.fail_requests(&spec, container, RunFailure::Error);
+        (rig, spec, container)
+    }
+}
+
+#[test]
+fn five_errors_send_requests_to_a_peer_unless_that_fails_too() {
+    for failing in [0, 1] {
+        let (mut rig, spec, container) = Rig::new().with_warm(checked());
+        rig.peer("n2");
+        rig.advert("n2", &spec, Advert { failing, ..FREE });
+        rig.fail_requests(&spec, container, RunFailure::Error);
+        assert_eq!(ran(&rig.invoke(1, &spec)).is_some(), failing == 1);
+    }
+}
+
+#[test]
+fn callers_who_leave_or_are_throttled_eject_nothing() {
+    for failure in [RunFailure::Abandoned, RunFailure::Throttled] {
+        let (mut rig, spec, container) = Rig::new().with_warm(checked());
+        rig.peer("n2");
+        rig.advert("n2", &spec, FREE);
+        rig.fail_requests(&spec, container, failure);
+        assert!(ran(&rig.invoke(1, &spec)).is_some());
+    }
+}
+
+#[test]
+fn a_container_that_passes_its_checks_is_never_replaced_and_gets_requests_again() {
+    let (mut rig, spec, container) = Rig::new().with_errors();
+    rig.peer("n2");
+    rig.advert("n2", &spec, FREE);
+    let out = rig.periods(30, container, Readiness::Ready);
+    assert_eq!((starts(&out), rig.state(container)), (0, Some(Lifecycle::Warm)));
+    assert!(ran(&rig.invoke(1, &spec)).is_some());
+}
+
+#[test]
+fn an_unready_container_goes_once_its_successor_is_ready() {
+    let (mut rig, spec, container) = Rig::new().with_errors();
+    assert_eq!(starts(&rig.periods(2, container, Readiness::Refused)), 0);
+    let successor = started(&rig.periods(1, container, Readiness::Refused)).unwrap();
+    assert!(rig.node.is_unready(&spec));
+    rig.comes_up(successor);
+    assert!(!rig.node.is_unready(&spec));
+    assert!(removes(&rig.periods(1, container, Readiness::Refused), container));
+}
+
+#[test]
+fn a_container_that_recovers_together_with_its_successor_stays() {
+    let (mut rig, _, container) = Rig::new().with_errors();
+    let successor = started(&rig.periods(3, container, Readiness::Refused)).unwrap();
+    rig.comes_up(successor);
+    assert!(!removes(&rig.periods(5, container, Readiness::Ready), container));
+}
+
+#[test]
+fn while_successors_fail_too_the_container_stays_and_starts_become_rare() {
+    let (mut rig, _, container) = Rig::new().with_errors();
+    let mut successors = 0;
+    for _ in 0..150 {
+        if let Some(successor) = started(&rig.periods(1, container, Readiness::Refused)) {
+            successors += 1;
+            rig.step(Input::ContainerFailed { container: successor, failure: crate::input::StartFailure::Init });
+            rig.step(Input::RemoveEnded { container: successor });
+        }
+    }
+    assert!((2..=6).contains(&successors), "{successors} in five minutes");
+    assert_eq!(rig.state(container), Some(Lifecycle::Warm));
+}
+
+#[test]
+fn without_room_for_a_successor_an_unready_container_goes_after_half_a_minute() {
+    let (mut rig, _, container) = Rig::with(Config { memory_mb: 256, ..Config::default() }).with_errors();
+    assert!(!removes(&rig.periods(15, container, Readiness::Refused), container));
+    assert!(removes(&rig.periods(1, container, Readiness::Refused), container));
+}
+
+#[test]
+fn a_hung_container_whose_callers_give_up_gets_a_successor_at_once_and_goes_after_its_timeout() {
+    let (mut rig, spec, container) = Rig::new().with_warm(checked());
+    rig.fail_requests(&spec, container, RunFailure::Abandoned);
+    let successor = started(&rig.periods(1, container, Readiness::Silent)).unwrap();
+    rig.comes_up(successor);
+    assert!(!removes(&rig.periods(28, container, Readiness::Silent), container));
+    assert_eq!(pick!(rig.invoke(1, &spec), Output::RunLocal { container, .. } => *container).next(), Some(successor));
+    assert!(removes(&rig.periods(1, container, Readiness::Silent), container));
+}
+
+#[test]
+fn one_long_request_excuses_the_checks_that_wait_behind_it() {
+    let (mut rig, spec, container, _) = Rig::new().with_run(checked());
+    assert_eq!(starts(&rig.periods(25, container, Readiness::Silent)), 0);
+    assert!(!rig.node.is_unready(&spec));
+}
+
+#[test]
+fn overdue_answers_turn_requests_away_until_a_check_is_answered() {
+    let (mut rig, spec, container) = Rig::new().with_warm(checked());
+    for id in 101..=104 {
+        let (_, run) = ran(&rig.invoke(id, &spec)).unwrap();
+        rig.finish(container, run, RunEnd::Answered);
+    }
+    rig.peer("n2");
+    rig.advert("n2", &spec, FREE);
+    rig.invoke(1, &spec);
+    rig.pass(100 * MS);
+    assert_eq!(checks(&rig.invoke(2, &spec)), [container]);
+    assert_eq!(ran(&rig.invoke(3, &spec)), None);
+    assert!(ran(&rig.step(Input::ReadinessChecked { container, outcome: Readiness::Ready })).is_some());
+}
+
+#[test]
+fn only_a_service_with_a_path_is_checked_while_all_is_well_and_only_in_use() {
+    for (spec, count) in [(checked(), 1), (service(80), 0)] {
+        let (mut rig, _, container) = Rig::new().with_warm(spec);
+        assert_eq!(checks(&rig.step(Input::PeriodBegan)).len(), count);
+        rig.step(Input::ReadinessChecked { container, outcome: Readiness::Ready });
+        assert_eq!(checks(&rig.periods(3, container, Readiness::Ready)), []);
+    }
+}
+
+#[test]
+fn checks_keep_no_container_awake() {
+    let (mut rig, spec, container) = Rig::new().with_warm(service(80));
+    rig.fail_requests(&spec, container, RunFailure::Error);
+    rig.periods(10, container, Readiness::Refused);
+    assert_eq!(rig.state(container), Some(Lifecycle::Pausing));
+}

@@ -1,0 +1,74 @@
+//! Repeats a service's readiness check, and writes into its log what the node finds, and why each container ends.
+
+use std::time::Duration;
+
+use embermesh_core::input::Readiness;
+use embermesh_core::output::Event;
+use embermesh_core::{ActionId, Input};
+use embermesh_engine::EngineError;
+use tokio::time::timeout;
+
+use super::{Containers, LocalContainer};
+use crate::actions::registry::entity::Action;
+
+const CHECK_PATIENCE: Duration = Duration::from_secs(10);
+
+impl Containers {
+    pub(super) async fn check_readiness(&self, container: u64) {
+        let Some((local, engine)) = self.get(container).zip(self.engine.services()) else { return };
+        let (outcome, obstacle) = match timeout(CHECK_PATIENCE, engine.check_ready(&local.id)).await {
+            Ok(Ok(())) => (Readiness::Ready, None),
+            Ok(Err(EngineError::Refused(why))) => (Readiness::Refused, Some(why)),
+            Ok(Err(error)) => (Readiness::Silent, Some(error.to_string())),
+            Err(_) => (Readiness::Silent, Some(format!("it got no answer within {CHECK_PATIENCE:?}"))),
+        };
+        *local.obstacle.lock() = obstacle;
+        self.context.step(Input::ReadinessChecked { container, outcome });
+    }
+
+    pub(crate) fn follow_event(&self, event: &Event) {
+        let obstacle = |local: &LocalContainer| local.obstacle.lock().clone().unwrap_or_default();
+        match event {
+            Event::ContainerUnready { container, .. } => {
+                if let Some(local) = self.get(*container) {
+                    self.log_line(&local, &format!("the container fails its readiness check: {}", obstacle(&local)));
+                }
+            }
+            Event::ContainerReplaced { container, action } => {
+                let why = self.get(*container).map(|local| obstacle(&local)).unwrap_or_default();
+                tracing::warn!(container, %action, %why, "retiring a service's container that is no longer ready");
+                self.note_end(*container, format!("it kept failing its readiness check: {why}"));
+            }
+            // The other action may be another team's.
+            Event::Evicted { container, .. } => {
+                self.note_end(*container, "it was evicted, because its node needed the memory".to_owned());
+            }
+            _ => {}
+        }
+    }
+
+    /// The first cause counts.
+    pub(super) fn note_end(&self, container: u64, cause: String) {
+        if let Some(local) = self.get(container) {
+            local.end.get_or_init(|| cause);
+        }
+    }
+
+    pub(super) fn log_end(&self, container: u64) {
+        let Some(local) = self.get(container).filter(|local| local.entry.service().is_some()) else { return };
+        let newest = self.actions.registry().get_any(&local.entry.namespace, &local.entry.name);
+        let cause = match (local.end.get(), newest.as_ref().and_then(Action::of)) {
+            (Some(cause), _) => cause.as_str(),
+            (None, None) => "its service was deleted, or not deployed",
+            (None, Some(newest)) if newest.revision != local.entry.revision => "another version serves now",
+            _ if self.context.driver().look(|core| core.draining()) => "its node was drained or stopped",
+            _ => "it was idle, took no more connections, or an operator or a limit removed it",
+        };
+        self.log_line(&local, &format!("the container has ended: {cause}"));
+    }
+
+    fn log_line(&self, local: &LocalContainer, text: &str) {
+        let service = ActionId::new(&local.entry.namespace, &local.entry.name);
+        self.service_logs.add(service, &local.id, &format!("embermesh: {text}"));
+    }
+}
