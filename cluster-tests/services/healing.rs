@@ -77,3 +77,15 @@ fn the_log_says_that_a_container_ran_out_of_memory_or_gave_way_to_a_new_version(
     site.deploy("--memory 160");
     site.await_line("has ended: another version serves now");
 }
+
+#[test]
+#[ignore = "needs Python"]
+fn a_server_that_exits_at_each_start_is_refused_at_a_node_that_cannot_run_it() {
+    let site = Site::start(Plan::nodes(2).memory_of(2, "0"));
+    site.deploy("--health /up");
+    site.user.types(0, "echo 'exit(1)' > web/server.py && embermesh action update web web");
+    site.mesh.await_action("web");
+    expect_words(&site.curl(2, 0, "/ -i"), &[" 503 ", "the service did not start"]);
+    assert_eq!(site.status(2, "/up"), "503");
+    site.await_line("has ended: it did not start");
+}

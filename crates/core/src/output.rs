@@ -439,6 +439,8 @@ pub enum Denial {
     /// The owner's own activations wait for these slots.
     Busy,
     Draining,
+    /// A service failed to start in the container that the holder waited for. An older holder reads `NoCapacity`.
+    StartFailed,
     /// The owner keeps no more answers for this holder.
     Full,
 }

@@ -118,7 +118,13 @@ impl Node {
         }
         // Vetoes rely on the arrival forecast, so keep the state while the forecast can still cause one.
         let forecast_until = self.env.estimates.gap(action).map(|(_, last)| last + 2 * self.env.cfg.max_hold_us);
-        match forecast_until.max(state.unfit_until).max(state.gone_news_until).max(state.warmth.declines_until) {
+        let rests_until = state.starts_rest_until.filter(|_| state.spec.constraints.is_service);
+        match forecast_until
+            .max(rests_until)
+            .max(state.unfit_until)
+            .max(state.gone_news_until)
+            .max(state.warmth.declines_until)
+        {
             Some(until) if now < until => {
                 if !std::mem::replace(&mut state.forget_armed, true) {
                     self.arm(until, Timer::Forget(action.clone()));

@@ -16,7 +16,7 @@ const MOST_FAILED_STARTS: u32 = 3;
 const MOST_OPEN_REMOVALS: usize = 8;
 /// How long no start is tried on a host that lacks what the action needs. It may be installed meanwhile.
 const UNFIT_FOR_US: Micros = 10 * SECOND;
-/// The backoff after repeated failed starts, while a warm container serves the action.
+/// The backoff after a service's failed start, and after repeated failed starts while a warm container serves an action.
 const STARTS_REST_US: Micros = 2 * SECOND;
 
 impl Node {
@@ -101,7 +101,13 @@ impl Node {
             action.starts_rest_until = Some(self.now + STARTS_REST_US);
             self.drop_claims_of(&name);
         }
+        let Some(action) = self.actions.get_mut(&name) else { return };
         if failure == StartFailure::Init && !warm {
+            if action.spec.constraints.is_service {
+                action.starts_rest_until = Some(self.now + STARTS_REST_US);
+                self.drop_claims_of(&name);
+                self.deny_all_waiting(&name, Denial::StartFailed);
+            }
             // The code itself is at fault: the next start would end the same.
             self.refuse_all(&name, Refusal::InitFailed, true);
         } else if too_often && !warm {

@@ -465,7 +465,7 @@ impl Node {
         let busy_us = waited_us.max(self.cfg().decide_interval_us / FIRST_BACKOFF_DIVISOR).min(news_us);
         let (asks, pause_us): (&[Ask], _) = match denial {
             Some(Denial::NoRoom) => (&[Ask::Start], news_us),
-            Some(Denial::NoContainer) => (&[Ask::FreeSlot, Ask::Wait], busy_us),
+            Some(Denial::NoContainer | Denial::StartFailed) => (&[Ask::FreeSlot, Ask::Wait], busy_us),
             Some(Denial::NoCapacity | Denial::Busy) if send.wait_us == 0 => (&[Ask::FreeSlot], busy_us),
             Some(Denial::NoCapacity | Denial::Busy) => (&[Ask::FreeSlot, Ask::Wait], busy_us),
             _ => (&[Ask::FreeSlot, Ask::Wait, Ask::Start], news_us),
@@ -478,6 +478,9 @@ impl Node {
         action.lead.take_if(|lead| lead.owner == send.to && asks.contains(&Ask::Wait));
         action.backoff.retain(|_, until| *until > now);
         action.backoff.extend(asks.iter().map(|ask| ((send.to.clone(), *ask), now + pause_us)));
+        if denial == Some(Denial::StartFailed) {
+            self.on_start_failed_at_peer(&send.action);
+        }
     }
 
     /// Gossip shows that a peer has something to offer now, whatever it denied before.

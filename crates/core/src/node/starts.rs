@@ -1,9 +1,10 @@
 //! Whether a container of an action may be started here, and its start.
 
-use super::Node;
+use super::reserve::MOST_STARTERS;
+use super::{Action, Node};
 use crate::container::Container;
 use crate::ids::ActionId;
-use crate::output::{Event, Output};
+use crate::output::{Event, Fit, Output, Refusal};
 use crate::time::{Micros, SECOND};
 
 /// An action gets no new start while this many of its removals, begun within `STUCK_LATELY_US`, are stuck.
@@ -20,6 +21,27 @@ impl Node {
         let stuck = self.pool.of(&action.containers).map(|(_, c)| c).filter(lately);
         let rests = rests || stuck.count() >= MOST_STUCK;
         !rests && self.hosts().belongs_here(&action.spec) && !self.drains(name) && !self.is_unfit(name)
+    }
+
+    /// Whether a service's starts rest for a moment, which its requests wait out.
+    pub(super) fn restarts_soon(&self, name: &ActionId) -> bool {
+        let rests = |action: &Action| action.starts_rest_until.is_some_and(|until| self.now < until);
+        self.actions.get(name).is_some_and(|action| action.spec.constraints.is_service && rests(action))
+    }
+
+    /// A service has failed to start at a peer. Refuses the requests that no other node can be expected to serve.
+    pub(super) fn on_start_failed_at_peer(&mut self, name: &ActionId) {
+        let Some(action) = self.actions.get(name) else { return };
+        self.backlog.change_searches(&action.queue, |search| search.failed_starts += 1);
+        let has_container = self.worth_waiting(name) || self.owners(action).any(|(_, advert)| advert.has_copy());
+        if has_container || self.own_fit(action) > Fit::Busy {
+            return;
+        }
+        let starters = self.hosts().starters(action).count().min(MOST_STARTERS);
+        let has_tried_all = |id: &_| self.backlog.get(*id).is_some_and(|it| it.search.failed_starts >= starters);
+        for id in Vec::from_iter(action.queue.values().copied().filter(has_tried_all)) {
+            self.refuse(id, Refusal::InitFailed);
+        }
     }
 
     /// Whether the action needs more memory than all containers here may take.

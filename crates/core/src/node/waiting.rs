@@ -132,7 +132,7 @@ impl Node {
         // A peer that asks again keeps the permit wanted.
         let awaits_permit = self.quotas.wanted_since(&name).is_some()
             && self.actions.get(&name).is_some_and(|action| self.starves(action));
-        let still_comes = self.still_comes(&name);
+        let still_comes = self.still_comes(&name) || (reserve.start && self.restarts_soon(&name));
         let awaits_room = |action: &Action| action.claims.count() > 0 || self.is_held_back(&name);
         let denial = if reserve.container.is_some() {
             Denial::StillComing

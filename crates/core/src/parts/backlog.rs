@@ -71,6 +71,8 @@ pub(crate) struct Search {
     pub(crate) setback: Aside<Option<ColdCause>>,
     /// Peers that had room and did not start a container while it waited.
     pub(crate) failed_starters: BTreeSet<NodeId>,
+    /// The starts of a service that have failed at peers while it waited. Unlike `failed_starters`, no advert undoes them.
+    pub(crate) failed_starts: usize,
     /// When a peer was asked for the start that this activation still awaits.
     pub(crate) peer_starts_since: Option<Time>,
 }

@@ -349,6 +349,7 @@ pub(crate) fn denial(message: v1::Denial) -> Denial {
         v1::Denial::NoRoom => Denial::NoRoom,
         v1::Denial::NoContainer => Denial::NoContainer,
         v1::Denial::AtLimit => Denial::AtLimit,
+        v1::Denial::StartFailed => Denial::StartFailed,
         v1::Denial::WorthWaiting => Denial::WorthWaiting,
         // A newer version may send an unknown reason. The denial is definite regardless of its reason.
         v1::Denial::NoCapacity | v1::Denial::Unspecified => Denial::NoCapacity,
@@ -370,6 +371,7 @@ pub(crate) fn denial_message(denial: Denial) -> v1::Denial {
         Denial::NoRoom => v1::Denial::NoRoom,
         Denial::NoContainer => v1::Denial::NoContainer,
         Denial::AtLimit => v1::Denial::AtLimit,
+        Denial::StartFailed => v1::Denial::StartFailed,
         Denial::WorthWaiting => v1::Denial::WorthWaiting,
     }
 }

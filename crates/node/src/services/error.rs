@@ -62,7 +62,7 @@ impl Error {
                 format!("the service needs {needs_mb} MB, more than this node's --memory")
             }
             Refusal::Aborted | Refusal::GivenUp => "it was cancelled".to_owned(),
-            _ => "the service did not start; the log of the node that tried says why".to_owned(),
+            _ => "the service did not start; `embermesh action logs` shows its owner why".to_owned(),
         })
     }
 

@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::fitness::Check;
-use crate::input::{Readiness, RunFailure};
+use crate::input::{Readiness, RunFailure, StartFailure};
+use crate::output::Refusal;
 
 const PERIOD_US: Micros = 2 * SECOND;
 
@@ -106,7 +107,7 @@ fn while_successors_fail_too_the_container_stays_and_starts_become_rare() {
     for _ in 0..150 {
         if let Some(successor) = started(&rig.periods(1, container, Readiness::Refused)) {
             successors += 1;
-            rig.step(Input::ContainerFailed { container: successor, failure: crate::input::StartFailure::Init });
+            rig.step(Input::ContainerFailed { container: successor, failure: StartFailure::Init });
             rig.step(Input::RemoveEnded { container: successor });
         }
     }
@@ -171,4 +172,22 @@ fn checks_keep_no_container_awake() {
     rig.fail_requests(&spec, container, RunFailure::Error);
     rig.periods(10, container, Readiness::Refused);
     assert_eq!(rig.state(container), Some(Lifecycle::Pausing));
+}
+
+#[test]
+fn after_a_failed_start_a_peers_request_waits_two_seconds_for_the_next_and_hears_of_its_failure() {
+    let (mut rig, spec, first) = Rig::new().with_start(service(80));
+    rig.step(Input::ContainerFailed { container: first, failure: StartFailure::Init });
+    assert_eq!(rig.reserve(&spec, Ask { start: true, wait_us: 2_500 * MS, ..ASK }), None);
+    assert_eq!(starts(&rig.pass(1_900 * MS)), 0);
+    let container = started(&rig.pass(200 * MS)).unwrap();
+    let out = rig.step(Input::ContainerFailed { container, failure: StartFailure::Init });
+    assert_eq!(denial(answered(&out)), Some(Denial::StartFailed));
+}
+
+#[test]
+fn a_node_that_cannot_start_a_service_refuses_its_requests_when_the_peers_start_fails() {
+    let (mut rig, spec) = Rig::without_memory().beside(service(80), Advert { starting: 1, ..Advert::EMPTY });
+    let reserve = reserved(&rig.invoke(1, &spec)).unwrap();
+    assert_eq!(refused(&rig.step(denied(&reserve.request, Denial::StartFailed))), [(1, Refusal::InitFailed)]);
 }
