@@ -72,3 +72,16 @@ fn a_program_that_ignores_sigterm_is_killed() {
     site.user.types(0, "embermesh deploy web --run 'trap \"\" TERM; python3 server.py' && embermesh action delete web");
     until("its container is gone", || site.mesh[1].containers().is_empty());
 }
+
+#[test]
+#[ignore = "needs Python"]
+fn the_readiness_check_names_the_host_and_the_scheme_of_a_visitor() {
+    let site = Site::start(Plan::nodes(1));
+    let noted = "seen.append(self.path)";
+    let of_visitor = "seen.append(self.headers['X-Forwarded-Proto'] + '://' + self.headers['Host'] + self.path)";
+    site.user.saves("web/server.py", &SERVER.replace(noted, of_visitor));
+    for (option, url) in [("", "http://web.guest.localhost/up"), ("--host shop.example", "https://shop.example/up")] {
+        site.deploy(&format!("--ready /up {option}"));
+        assert_eq!(site.about(1, "/")["seen"][0], url);
+    }
+}

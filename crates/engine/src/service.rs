@@ -23,6 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_types::service::Service;
+use http::HeaderMap;
 use ipnet::IpNet;
 
 pub use self::received::Received;
@@ -44,6 +45,8 @@ pub type BodyError = Box<dyn std::error::Error + Send + Sync>;
 #[derive(Clone)]
 pub struct ServiceSpec {
     pub settings: Arc<Service>,
+    /// What makes a readiness check look like a visitor's request, such as `Host`.
+    pub visitor: HeaderMap,
     /// An image's variables, with its secrets. A command gets its own with `/init`.
     pub env: Vec<(String, String)>,
     /// Whether a command may listen on a port of the host, if it can't have a network of its own.

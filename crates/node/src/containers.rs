@@ -349,6 +349,7 @@ impl Containers {
             service: program.service.clone().map(|settings| ServiceSpec {
                 may_use_host_network: settings.public || self.authenticator.is_none() || services.host_network,
                 reach: services.reach.clone(),
+                visitor: service_events::visitor_headers(entry),
                 env: Vec::new(),
                 settings,
             }),

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use embermesh_types::service::Service;
 use http::header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING, USER_AGENT};
-use http::{HeaderValue, Request, Response, StatusCode, Uri, Version};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, Version};
 use hyper::body::Body as _;
 use tokio::net::TcpStream;
 use tokio::sync::SetOnce;
@@ -32,6 +32,7 @@ const SILENCE: Duration = Duration::from_secs(3);
 
 pub(crate) struct Server {
     settings: Arc<Service>,
+    visitor: HeaderMap,
     place: OnceLock<Place>,
     /// Set once the program is ready.
     address: SetOnce<SocketAddr>,
@@ -51,13 +52,15 @@ pub(crate) struct Place {
 impl Server {
     /// `None` for a function.
     pub(crate) fn of(spec: &ContainerSpec) -> Option<Self> {
-        let server = Self::new(spec.service.as_ref()?.settings.clone(), spec.concurrency as usize, spec.logs.clone());
-        Some(Self { used: spec.memory_use.clone(), ..server })
+        let service = spec.service.as_ref()?;
+        let server = Self::new(service.settings.clone(), spec.concurrency as usize, spec.logs.clone());
+        Some(Self { visitor: service.visitor.clone(), used: spec.memory_use.clone(), ..server })
     }
 
     pub(super) fn new(settings: Arc<Service>, slots: usize, logs: Arc<dyn LogSink>) -> Self {
         Self {
             settings,
+            visitor: HeaderMap::new(),
             place: OnceLock::new(),
             address: SetOnce::new(),
             pool: Pool::new(slots),
@@ -205,10 +208,9 @@ impl Server {
     }
 
     async fn check(&self, connection: Connection) -> Result<(), String> {
-        // A program may refuse names that are not its own.
-        let host = self.settings.hosts.first().map_or("localhost", String::as_str);
-        let request = Request::get(self.ready_path()).header(HOST, host).header(USER_AGENT, "embermesh-probe");
-        let request = request.body(Body::default()).map_err(|error| format!("can't be sent: {error}"))?;
+        let request = Request::get(self.ready_path()).header(USER_AGENT, "embermesh-probe");
+        let mut request = request.body(Body::default()).map_err(|error| format!("can't be sent: {error}"))?;
+        request.headers_mut().extend(self.visitor.clone());
         let status = match self.pool.send(connection, self.framed(request)).await {
             Ok(response) => response.status(),
             // A gRPC server may reset a request that is no call.

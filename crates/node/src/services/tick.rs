@@ -98,8 +98,7 @@ pub(crate) fn request_of(action: &Action, params: &[u8]) -> Result<Request<Body>
         .extension(Journaled)
         .method(method.as_str())
         .uri(service::path(&text("path", "/"))?)
-        // Programs that check the host know the first one that they declare, which follows that under `.localhost`.
-        .header(HOST, action.hosts().into_iter().take(2).next_back().unwrap_or_default())
+        .header(HOST, action.usual_host())
         .header(TIME_HEADER, text(TIME, ""))
         .header(CONTENT_LENGTH, body.len());
     if let Some(given) = params.get("body") {

@@ -57,6 +57,11 @@ impl Action {
         [labels.join(".")].into_iter().chain(service.hosts.iter().cloned()).collect()
     }
 
+    /// The host in the node's own requests. Programs that check the host know the first one that they declare.
+    pub(crate) fn usual_host(&self) -> String {
+        self.hosts().into_iter().take(2).next_back().unwrap_or_default()
+    }
+
     fn declared_hosts(&self) -> &[String] {
         self.service().map_or(&[], |service| &service.hosts)
     }
