@@ -40,7 +40,7 @@ pub trait Services: Send + Sync {
     /// Repeats a service's readiness check, once. The caller sets the deadline. `Refused` says that it is not ready.
     async fn check_ready(&self, id: &str) -> Result<(), EngineError>;
 
-    /// Sends a service SIGTERM, and waits some seconds for its end. A paused or stalled one is left alone unless
+    /// Sends a service SIGTERM or its image's `STOPSIGNAL`, and waits some seconds for its end. A paused or stalled one is left alone unless
     /// `may_thaw`, which gives it its whole limit. Only `remove` may follow.
     async fn stop(&self, id: &str, may_thaw: bool);
 }

@@ -51,6 +51,8 @@ impl Container {
         host.cap_add = Some(CAPABILITIES.map(str::to_owned).into());
         // As PID 1, a program without a handler would ignore SIGTERM.
         host.init = Some(true);
+        // As with `docker run -d`, a program that reads its input finds the end.
+        body.open_stdin = Some(false);
 
         let mut env = BTreeMap::from(USUAL_ENV);
         env.extend(image.env.iter().flatten().filter_map(|variable| variable.split_once('=')));
@@ -116,7 +118,9 @@ impl Container {
                 }
                 self.resume(engine).await?;
                 let _resumed = self.pausing.lock().await;
-                let signal = KillContainerOptionsBuilder::new().signal("SIGTERM").build();
+                let of_image = engine.api.inspect(id).await?.config.and_then(|config| config.stop_signal);
+                let signal = of_image.as_deref().filter(|name| !name.is_empty()).unwrap_or("SIGTERM");
+                let signal = KillContainerOptionsBuilder::new().signal(signal).build();
                 engine.api.within(GRACE, engine.api.docker.kill_container(id, Some(signal))).await?;
             }
             while engine.api.inspect(id).await?.state.is_some_and(|state| state.running == Some(true)) {
