@@ -1,6 +1,6 @@
 """An ordinary HTTP server for the tests of services.
 
-/events?count=N&every=S  server-sent events, without an end if there is no count
+/events?count=N&every=S  server-sent events, without an end if there is no count, or of another ?type
 /upgrade                 answers 101, then sends back every byte
 /echo                    sends the body back, piece by piece
 /bytes?count=N           that many bytes
@@ -59,7 +59,7 @@ class Handler(BaseHTTPRequestHandler):
 
     def route(self, path: str, query: dict[str, str]) -> None:
         if path == "/events":
-            self.stream("text/event-stream", events(query))
+            self.stream(query.get("type", "text/event-stream"), events(query))
         elif path == "/upgrade":
             self.head(101, "Connection: Upgrade", f"Upgrade: {self.headers['Upgrade']}")
             while piece := self.rfile.read1(PIECE):

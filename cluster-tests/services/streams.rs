@@ -140,3 +140,15 @@ fn the_streams_of_one_namespace_leave_room_for_requests_and_for_the_streams_of_a
     expect_echo(&mut sockets.remove(0));
     until("its seat is free", || site.curl(2, 0, "/events?count=1").contains("data: 0"));
 }
+
+#[test]
+#[ignore = "needs Python"]
+fn a_download_that_makes_progress_outlasts_a_deployment() {
+    let site = Site::start(owner_and_holder().set("EMBERMESH_PROTOCOL_STREAM_GRACE", "2s"));
+    site.deploy("");
+    let downloads = [1, 2].map(|node| opened(&site, node, "/events?count=150&every=0.1&type=text/csv"));
+    site.deploy("--timeout 2m");
+    for mut download in downloads {
+        read_until(&mut download, "data: 149\n\n\r\n0\r\n\r\n");
+    }
+}

@@ -422,6 +422,8 @@ pub enum Input {
     },
     /// The run is a stream from now on, or its stream has carried bytes. It ends like any run.
     Streamed(StreamId),
+    /// The same for a *transfer*: a body that will end by itself, unlike a WebSocket or an event stream.
+    Transferred(StreamId),
 }
 
 /// How a run in an own container ended.

@@ -544,7 +544,8 @@ impl Node {
             Input::RunFailed { container, run, failure } => self.handle_run_failed(container, run, failure),
             Input::RunFinished { container, run, end } => self.handle_run_finished(container, run, end),
             Input::SessionBegan { container } => self.note_visit(container),
-            Input::Streamed(stream) => self.handle_streamed(stream),
+            Input::Streamed(stream) => self.handle_streamed(stream, false),
+            Input::Transferred(stream) => self.handle_streamed(stream, true),
         }
     }
 

@@ -1,32 +1,35 @@
 //! Streams: runs of a service that last as long as their caller likes, such as WebSockets.
 //!
 //! A stream keeps its slot like any run, but no queue counts on that slot, and its duration is no sample of the run time.
-//! Origin and owner each cut it when it is idle or old, or after a grace when they need it to end.
+//! Origin and owner each cut it when it is idle or old, or after a grace when they need it to end. A transfer that makes
+//! progress gets one grace after another, as long as nobody waits for its end.
 
 use super::{Node, Timer};
 use crate::container::{Container, Lifecycle};
 use crate::history::Fact;
 use crate::ids::{ActivationId, StreamId};
 use crate::mutations::{Mutation, on};
-use crate::output::Output;
+use crate::output::{Cut, Output};
 use crate::time::Time;
 
 /// A grace is shortened at random by up to half, in this many steps.
 const SCATTER_STEPS: u64 = 1_000;
+/// A transfer makes progress if it has moved within so many graces. Buffers hide a slow reader's progress for long.
+const GRACES_OF_PROGRESS: u64 = 3;
 
 impl Node {
-    pub(super) fn handle_streamed(&mut self, id: StreamId) {
+    pub(super) fn handle_streamed(&mut self, id: StreamId, is_transfer: bool) {
         if let StreamId::Local { container, .. } = id {
             self.pool.get_mut(container).into_iter().for_each(|container| container.vitals.0.streamed_at = self.now);
         }
-        if self.streams.note_move(id, self.now) {
+        if self.streams.note_move(id, is_transfer, self.now) {
             return;
         }
         let Some(activation) = self.mark_stream(id) else { return };
         if self.backlog.get(activation).is_some() {
             self.record(|_| Fact::Streams { activation });
         }
-        self.streams.add(id, self.now);
+        self.streams.add(id, is_transfer, self.now);
         self.review_stream(id);
     }
 
@@ -92,6 +95,13 @@ impl Node {
 
     pub(super) fn stream_due(&mut self, id: StreamId) {
         let Some((at, why)) = self.streams.end(id, self.cfg()) else { return };
+        if at <= self.now && why == Cut::Grace && self.may_finish(id) {
+            if let StreamId::Local { container, run } = id {
+                self.record(|_| Fact::RunStreams { container, run });
+            }
+            self.streams.set_grace(id, None);
+            return self.review_stream(id);
+        }
         if at <= self.now {
             self.forget_stream(id);
             return self.emit(Output::CutStream { stream: id, why });
@@ -99,6 +109,28 @@ impl Node {
         let before = self.streams.set_timer(id, at);
         self.disarm(before, Timer::Stream(id));
         self.arm(at, Timer::Stream(id));
+    }
+
+    /// Whether a stream whose grace is over gets another.
+    fn may_finish(&self, id: StreamId) -> bool {
+        let grace_us = self.cfg().stream_grace_us;
+        let has_time =
+            self.drain.is_none() || self.drain_deadline().is_some_and(|at| at.since(self.now) > 2 * grace_us);
+        let is_in_the_way = |container: &Container| {
+            container.state() != Lifecycle::Retiring
+                || self.claims.queued().iter().any(|claim| claim.memory_mb > self.memory().survey().unused_mb)
+                || self.actions.get(&container.action).is_none_or(|action| {
+                    action.deleted
+                        || action.spec.constraints.instances.is_some()
+                        || self.is_held_back(&container.action)
+                })
+        };
+        let holds_up_others = match id {
+            StreamId::Local { container, .. } => self.pool.get(container).is_none_or(is_in_the_way),
+            StreamId::Leased { .. } => false,
+        };
+        let moves = self.streams.is_transfer_that_moved(id, self.now - GRACES_OF_PROGRESS * grace_us);
+        grace_us > 0 && moves && has_time && !holds_up_others
     }
 
     /// Other containers are asked for their turn when a run ends, which a stream may never do.

@@ -15,6 +15,7 @@ pub(crate) struct Streams(BTreeMap<StreamId, Stream>);
 struct Stream {
     began_at: Time,
     moved_at: Time,
+    is_transfer: bool,
     grace_ends: Option<Time>,
     timer: Option<Time>,
 }
@@ -24,8 +25,8 @@ impl Streams {
         self.0.keys().copied()
     }
 
-    pub(crate) fn add(&mut self, id: StreamId, now: Time) {
-        self.0.insert(id, Stream { began_at: now, moved_at: now, grace_ends: None, timer: None });
+    pub(crate) fn add(&mut self, id: StreamId, is_transfer: bool, now: Time) {
+        self.0.insert(id, Stream { began_at: now, moved_at: now, is_transfer, grace_ends: None, timer: None });
     }
 
     /// Returns when the stream's timer would have fired.
@@ -34,8 +35,15 @@ impl Streams {
     }
 
     /// Returns false if there is no such stream.
-    pub(crate) fn note_move(&mut self, id: StreamId, now: Time) -> bool {
-        self.0.get_mut(&id).map(|stream| stream.moved_at = now).is_some()
+    pub(crate) fn note_move(&mut self, id: StreamId, is_transfer: bool, now: Time) -> bool {
+        let Some(stream) = self.0.get_mut(&id) else { return false };
+        stream.moved_at = now;
+        stream.is_transfer = is_transfer;
+        true
+    }
+
+    pub(crate) fn is_transfer_that_moved(&self, id: StreamId, since: Time) -> bool {
+        self.0.get(&id).is_some_and(|stream| stream.is_transfer && stream.moved_at >= since)
     }
 
     /// A grace that has begun is never extended. `None` calls it off.

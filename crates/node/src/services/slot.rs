@@ -33,6 +33,8 @@ pub(super) struct Slot {
     moved: Arc<Notify>,
     /// Of a stream: when the core last heard of it, and the core's cut.
     stream: Option<(Instant, oneshot::Receiver<Cut>)>,
+    /// The response is a WebSocket, an event stream or a call of gRPC, which may last for ever.
+    is_endless: bool,
     /// With the action's memory in MB.
     ticket: Option<(Arc<Ticket>, u64)>,
     pub(super) seat: Option<Seat>,
@@ -74,6 +76,7 @@ impl Slot {
             began,
             moved: Arc::default(),
             stream: None,
+            is_endless: false,
             ticket: None,
             seat: None,
         }
@@ -151,8 +154,11 @@ impl Slot {
             Ok(Some(_)) => None,
             Ok(None) | Err(_) => Some(RunFailure::NoAnswer),
         };
-        if matches!(&sent, Ok(Some(response)) if opens_stream(response)) {
-            self.report_stream();
+        if let Ok(Some(response)) = &sent {
+            self.is_endless = opens_stream(response) || has_type(response, "application/grpc");
+            if opens_stream(response) {
+                self.report_stream();
+            }
         }
         sent
     }
@@ -183,7 +189,7 @@ impl Slot {
             Some((reported, _)) => *reported = now,
             None => self.stream = Some((now, self.context.driver().watch_stream(id))),
         }
-        self.context.step(Input::Streamed(id));
+        self.context.step(if self.is_endless { Input::Streamed(id) } else { Input::Transferred(id) });
     }
 
     /// Returns why the run has to end. It must not be called again after that.
@@ -254,6 +260,9 @@ impl Drop for Slot {
 }
 
 pub(super) fn opens_stream(response: &Response<Rest>) -> bool {
-    response.status() == StatusCode::SWITCHING_PROTOCOLS
-        || response.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream"))
+    response.status() == StatusCode::SWITCHING_PROTOCOLS || has_type(response, "text/event-stream")
+}
+
+fn has_type(response: &Response<Rest>, wanted: &str) -> bool {
+    response.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(wanted.as_bytes()))
 }

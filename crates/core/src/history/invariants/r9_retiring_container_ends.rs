@@ -13,7 +13,7 @@ pub(super) const INVARIANT: Invariant = Invariant {
     observe,
     ..Invariant::named(
         "R9_retiring_container_ends",
-        "in a container that retires or gives way, each stream is cut within stream_grace, and ends within 5 s of its cut; \
+        "in a container that retires or gives way, each stream is cut within stream_grace unless it gets another, and ends within 5 s of its cut; \
          a retiring container's removal begins with the end of its last lease and run, unless it is handed over",
     )
 };

@@ -266,3 +266,30 @@ fn a_claim_outwaits_only_a_grace_that_frees_enough_for_it() {
         assert_eq!(refused(&rig.pass(12 * SECOND)).len(), refusals);
     }
 }
+
+/// Updates a service under a transfer, and returns the seconds until its cut. It moves for `moves_s`.
+fn transfer_lasts_s(rig: Rig, moves_s: u64) -> u64 {
+    let (mut rig, spec, container, run) = rig.with_run(service(2));
+    let moved = Input::Transferred(StreamId::Local { container, run });
+    rig.step(moved.clone());
+    rig.step(Input::ActionChanged { spec: newer(&spec) });
+    rig.invoke(2, &newer(&spec));
+    let is_cut = |second: &u64| {
+        if *second <= moves_s {
+            rig.step(moved.clone());
+        }
+        !cuts(&rig.pass(SECOND)).is_empty()
+    };
+    (1..10_000).find(is_cut).unwrap()
+}
+
+#[test]
+fn a_transfer_outlasts_an_update_while_it_moves_but_not_the_greatest_age() {
+    assert!((160..=181).contains(&transfer_lasts_s(Rig::new(), 101)));
+    assert_eq!(transfer_lasts_s(Rig::new(), u64::MAX), 3_600);
+}
+
+#[test]
+fn a_transfer_whose_memory_is_needed_gets_one_grace() {
+    assert!((10..=20).contains(&transfer_lasts_s(with_room_for_one(), u64::MAX)));
+}
