@@ -230,3 +230,16 @@ fn a_request_crosses_a_lease_in_a_secured_mesh() {
     until("the holder knows the service", || holder.sh(&curl).contains("instance"));
     holder.sh(&format!("head -c 3000000 /dev/urandom > large; {curl}/echo -T large | cmp - large"));
 }
+
+#[test]
+#[ignore = "needs Python"]
+fn a_client_that_sends_its_whole_upload_before_it_reads_gets_an_early_answer() {
+    let site = Site::start(owner_and_holder());
+    site.deploy("");
+    let body = "x".repeat(20 << 20);
+    for (node, host, status) in [(1, HOST, " 401 "), (2, HOST, " 401 "), (1, "unknown.localhost", " 404 ")] {
+        let head =
+            format!("POST /denied HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\nContent-Length: {}", body.len());
+        expect_words(&read_until(&mut site.send(node, &format!("{head}\r\n\r\n{body}")), "\r\n"), &[status]);
+    }
+}

@@ -9,6 +9,7 @@
 /moved                   a redirect with cookies and hop-by-hop headers
 /held                    answers once /release has been requested
 /take?mb=N               takes that much memory for good
+/denied                  answers 401, and only then reads the body
 /break?how=HOW           from then on, answers only `503`, lets all requests `hang`, or will `drop` them
 any other path           JSON about the request and this process, after ?sleep=S or ?alone=S, with ?header=LINE
 """
@@ -83,6 +84,9 @@ class Handler(BaseHTTPRequestHandler):
         elif path == "/take":
             taken.append(b"x" * (int(query["mb"]) << 20))
             self.describe()
+        elif path == "/denied":
+            self.head(401, "Content-Length: 0")
+            sum(map(len, self.body()))
         elif path == "/break":
             broken.append(query["how"])
             self.describe()

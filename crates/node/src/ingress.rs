@@ -7,13 +7,14 @@
 //! | `activity`, `socket` | notice that a client has gone quiet, or does not read |
 //! | `certificates` | the operator's certificates |
 //! | `head_filter`, `heads`, `client` | what is checked, removed and added in the heads |
+//! | `linger` | the rest of an upload that was answered early |
 //! | `failed_starts` | what the health path knows of a service |
 //! | `refusal` | the answers that the node gives itself |
 
 use std::sync::Arc;
 
 use embermesh_core::api_keys::Right;
-use embermesh_engine::service::{Body, Received};
+use embermesh_engine::service::Body;
 use embermesh_types::service::KEY_HEADER;
 use http::request::Parts;
 use http::{Method, Request, Response, StatusCode};
@@ -35,6 +36,7 @@ mod connection;
 mod failed_starts;
 mod head_filter;
 mod heads;
+mod linger;
 mod listener;
 mod refusal;
 mod socket;
@@ -64,8 +66,8 @@ impl Ingress {
 
     async fn answer(&self, request: Request<Incoming>, client: &Client) -> Result<Response<Body>, Refusal> {
         let (mut head, body) = request.into_parts();
-        let body = Received::new(body, head.version);
         let authority = heads::check(&head)?;
+        let body = linger::body_of(&head, body);
         let host = authority.host().trim_end_matches('.').to_ascii_lowercase();
         let action = self.actions.registry().service_at(&host);
         let Some((action, service)) = action.as_ref().and_then(|action| Some((action, action.service()?))) else {
@@ -80,7 +82,7 @@ impl Ingress {
         }
         heads::to_program(&mut head, &authority);
         client.describe(&mut head.headers, &authority, &self.context.config().listen.trusted_proxies);
-        let request = Request::from_parts(head, Body::new(body));
+        let request = Request::from_parts(head, body);
         let called = self.services.call(action.clone(), request).await;
         if matches!(called, Err(services::Error::NotRun(_))) {
             self.failed_starts.note(action);
