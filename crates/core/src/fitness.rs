@@ -148,6 +148,10 @@ impl Fitness {
         self.links.suspect(peer);
     }
 
+    pub(crate) fn doubted(&self) -> BTreeSet<NodeId> {
+        self.links.doubted()
+    }
+
     pub(crate) fn on_report(&mut self, peer: &NodeId, health: Health) {
         let before = self.reports.remove(peer).unwrap_or_default();
         for named in health.unreached.iter().chain(&health.relayed) {

@@ -305,6 +305,10 @@ pub enum Input {
     ReserveWithdrawn {
         request: RequestId,
     },
+    /// The connection has broken under a request to a service. `RunAnswered` follows.
+    LinkBroke {
+        request: RequestId,
+    },
     RunAnswered {
         request: RequestId,
         end: RemoteEnd,

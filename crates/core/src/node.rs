@@ -515,6 +515,7 @@ impl Node {
             Input::ReserveDenied { request, denial } => self.on_denied(&request, denial),
             Input::ReserveFailed { request, never_sent } => self.on_reserve_failed(&request, never_sent),
             Input::ReserveWithdrawn { request } => self.on_reserve_withdrawn(&request),
+            Input::LinkBroke { request } => self.on_link_broken(&request),
             Input::RunAnswered { request, end } => self.on_run_answered(&request, end),
             Input::RecallReceived(recall) => self.on_recall(recall),
             Input::NoticeAnswered { hash, advice } => self.on_advice(hash, advice),

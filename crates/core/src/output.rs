@@ -107,6 +107,8 @@ pub enum Output {
     SendProbe {
         probe: Probe,
         epoch: Epoch,
+        /// The probe and its answer have to fill whole packets, since a link may lose only those.
+        is_large: bool,
     },
     /// New connections have to follow the routes in [`Node::verdicts`](crate::Node::verdicts).
     RoutesChanged,

@@ -102,6 +102,11 @@ impl Links {
         }
     }
 
+    /// The peers to which a request or a probe has lately failed.
+    pub(super) fn doubted(&self) -> BTreeSet<NodeId> {
+        self.links.keys().chain(&self.suspects.0).cloned().collect()
+    }
+
     pub(super) fn forget(&mut self, peer: &NodeId) {
         self.links.remove(peer);
         self.any = Path::default();

@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 
 use super::Node;
+use super::reserve::Ask;
 use crate::fitness::{Fitness, Health, Heard, Probe, Route, Verdicts};
 use crate::history::Fact;
-use crate::ids::{ActionId, Epoch, NodeId};
+use crate::ids::{ActionId, Epoch, NodeId, RequestId};
 use crate::output::{Denial, Output};
+use crate::parts::requests::OutRequest;
 use crate::time::Micros;
 
 impl Node {
@@ -19,10 +21,12 @@ impl Node {
     }
 
     pub(super) fn handle_period(&mut self) {
+        let doubted = self.fitness.doubted();
         let (probes, checks) = self.with_heard(Fitness::begin_period);
         for probe in probes {
             if let Some(epoch) = self.peers.get(&probe.to).map(|peer| peer.epoch) {
-                self.emit(Output::SendProbe { probe, epoch });
+                let is_large = doubted.contains(&probe.to);
+                self.emit(Output::SendProbe { probe, epoch, is_large });
             }
         }
         checks.into_iter().for_each(|check| self.emit(Output::Check(check)));
@@ -33,6 +37,23 @@ impl Node {
     pub(super) fn on_probe_answer(&mut self, probe: &Probe, epoch: Epoch) {
         if self.peers.is_heard(&probe.to, epoch) {
             self.change_fitness(|fitness| fitness.on_answer(probe));
+        }
+    }
+
+    /// The link has broken under a request to a service. The next ones go to another container, which may have to start.
+    pub(super) fn on_link_broken(&mut self, request: &RequestId) {
+        let Some(OutRequest::Run(run)) = self.requests.get(request.number).filter(|_| request.epoch == self.epoch)
+        else {
+            return;
+        };
+        let owner = run.send.to.clone();
+        let name = run.send.action.clone();
+        let until = self.now + self.cfg().news_within_us();
+        let asks = [Ask::FreeSlot, Ask::Wait, Ask::Start];
+        self.actions.change(&name, |action| action.backoff.extend(asks.map(|ask| ((owner.clone(), ask), until))));
+        let held = self.actions.get(&name).into_iter().flat_map(|action| action.held.iter());
+        for key in Vec::from_iter(held.filter(|key| key.owner == owner).cloned()) {
+            self.release_held(&owner, key.fence);
         }
     }
 

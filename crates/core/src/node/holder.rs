@@ -309,6 +309,7 @@ impl Node {
             }
             RemoteEnd::Withdrawn if !unsure => self.withdrawn(id),
             RemoteEnd::NeverSent | RemoteEnd::Withdrawn | RemoteEnd::Unknown => {
+                self.fitness.suspect(&key.owner);
                 self.lose_lease(key);
                 self.indeterminate(id);
             }

@@ -21,7 +21,7 @@ impl Executor for Parts {
             Output::SendNotice { to, notice } => leases.spawn_notice(to, &notice),
             Output::SendDemand { to, demand } => leases.spawn_demand(to, demand),
             Output::SendQuota { to, message } => leases.spawn_quota(to, *message),
-            Output::SendProbe { probe, epoch } => membership.spawn_probe(probe, epoch),
+            Output::SendProbe { probe, epoch, is_large } => membership.spawn_probe(probe, epoch, is_large),
             Output::RoutesChanged => membership.follow_routes(),
             Output::Check(check) => containers.spawn_check(check),
             Output::StartContainer { container, action, revision, from_cell, allowance_mb } => {

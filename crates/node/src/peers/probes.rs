@@ -20,8 +20,8 @@ use super::channel::Channel;
 use super::membership::Membership;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// Fills several packets, even jumbo frames.
-const PADDING_BYTES: usize = 32 << 10;
+/// Fills a packet, even a jumbo frame.
+const PADDING_BYTES: usize = 10 << 10;
 const MOST_CHECKED: usize = 64;
 
 /// What the last direct probe of a peer has shown.
@@ -54,10 +54,11 @@ impl Membership {
         }
     }
 
-    pub(crate) fn spawn_probe(self: &Arc<Self>, probe: Probe, epoch: Epoch) {
+    pub(crate) fn spawn_probe(self: &Arc<Self>, probe: Probe, epoch: Epoch, is_large: bool) {
+        let padding = if is_large { PADDING_BYTES } else { 0 };
         let membership = self.clone();
         self.context.lifecycle().until_stopped(async move {
-            if let Some(Probed::Well | Probed::CannotConnect) = membership.probe_peer(&probe, epoch).await {
+            if let Some(Probed::Well | Probed::CannotConnect) = membership.probe_peer(&probe, epoch, padding).await {
                 membership.context.step(Input::ProbeAnswered { probe, epoch });
             }
         });
@@ -68,14 +69,14 @@ impl Membership {
         let known = self.peers().lock().get(&id).filter(|p| p.is_heard).map(|p| (p.epoch, p.mesh, p.probed.clone()));
         let (epoch, address, mut probed) = known?;
         if !probed.is_answer() {
-            probed = self.probe_peer(&Probe { to: id, via: None }, epoch).await?;
+            probed = self.probe_peer(&Probe { to: id, via: None }, epoch, 0).await?;
         }
         probed.is_answer().then_some(address)
     }
 
-    async fn probe_peer(&self, probe: &Probe, epoch: Epoch) -> Option<Probed> {
+    async fn probe_peer(&self, probe: &Probe, epoch: Epoch, padding: usize) -> Option<Probed> {
         let (address, client) = self.peers().probe_client(probe)?;
-        let probed = match self.probe(address, client, 0).await {
+        let probed = match self.probe(address, client, padding).await {
             Ok(Some(reply)) if reply.node_id != probe.to.as_str() => {
                 Probed::NoTcp(format!("node {} answers there", reply.node_id))
             }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use embermesh_core::Input;
 use embermesh_core::input::RemoteEnd;
 use embermesh_core::output::{RunRefusal, SendRun};
 use embermesh_engine::service::BodyError;
@@ -39,6 +40,9 @@ impl Services {
         let head = async {
             let (known, sent) = read_reply(response, sender, offer, moved).await.map_err(|error| {
                 tracing::debug!(owner = %send.to, %error, "a request to a peer's service broke off");
+                if is_broken_link(&error) {
+                    self.context.step(Input::LinkBroke { request: send.request.clone() });
+                }
                 Error::NodeGone
             })?;
             end = known;
@@ -90,6 +94,11 @@ impl Services {
         sender.message(&request, (!body_follows && !offer.may_upgrade()).then_some(&[])).ok()?;
         Some((response, sender))
     }
+}
+
+/// A reset concerns one stream.
+fn is_broken_link(error: &BodyError) -> bool {
+    error.downcast_ref::<h2::Error>().is_some_and(|error| !error.is_reset())
 }
 
 /// An error leaves it unknown whether the request has run.

@@ -9,7 +9,7 @@ use embermesh_core::config::STREAM_REPORTS_US;
 use embermesh_core::history::Fact;
 use embermesh_core::input::{RemoteEnd, RunEnd, RunFailure};
 use embermesh_core::output::{Cut, SendRun};
-use embermesh_core::{ActivationId, Input, RequestId, RunId, StreamId};
+use embermesh_core::{ActivationId, Input, NodeId, RequestId, RunId, StreamId};
 use embermesh_engine::service::BodyError;
 use http::header::CONTENT_TYPE;
 use http::{Response, StatusCode};
@@ -50,6 +50,7 @@ enum Place {
         aborted: Option<watch::Receiver<Vec<RunId>>>,
     },
     Leased {
+        owner: NodeId,
         request: RequestId,
         activation: ActivationId,
         end: RemoteEnd,
@@ -63,7 +64,7 @@ impl Slot {
 
     pub(super) fn leased(context: &Arc<Context>, send: &SendRun) -> Self {
         let (request, activation) = (send.request.clone(), send.attempt.activation);
-        Self::new(context, Place::Leased { request, activation, end: RemoteEnd::Withdrawn })
+        Self::new(context, Place::Leased { owner: send.to.clone(), request, activation, end: RemoteEnd::Withdrawn })
     }
 
     fn new(context: &Arc<Context>, place: Place) -> Self {
@@ -179,6 +180,9 @@ impl Slot {
         };
         if let Err(why) = ended {
             tracing::debug!(%why, "a service's response broke off");
+            if let Place::Leased { owner, .. } = &self.place {
+                self.context.step(Input::PeerSuspected { peer: owner.clone() });
+            }
         }
     }
 

@@ -45,7 +45,7 @@ impl Rig {
     fn probe_without(&mut self, silent: &str) {
         for _ in 0..10 {
             let out = self.step(Input::PeriodBegan);
-            for (probe, epoch) in pick!(out, Output::SendProbe { probe, epoch } => (probe.clone(), *epoch)) {
+            for (probe, epoch) in pick!(out, Output::SendProbe { probe, epoch, .. } => (probe.clone(), *epoch)) {
                 if probe.to.as_str() != silent {
                     self.step(Input::ProbeAnswered { probe, epoch });
                 }

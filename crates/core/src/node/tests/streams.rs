@@ -293,3 +293,18 @@ fn a_transfer_outlasts_an_update_while_it_moves_but_not_the_greatest_age() {
 fn a_transfer_whose_memory_is_needed_gets_one_grace() {
     assert!((10..=20).contains(&transfer_lasts_s(with_room_for_one(), u64::MAX)));
 }
+
+#[test]
+fn after_a_link_has_broken_under_a_request_the_next_one_starts_a_container_and_probes_are_large() {
+    let (mut rig, spec, first) = Rig::new().with_request_sent();
+    rig.run_ended(&first.request, 0);
+    rig.pass(100 * MS);
+    let run = sent_run(&rig.invoke(2, &spec)).unwrap();
+    rig.step(Input::LinkBroke { request: run.request.clone() });
+    rig.step(Input::RunAnswered { request: run.request.clone(), end: RemoteEnd::Unknown });
+    let mut out = rig.invoke(3, &spec);
+    out.extend(rig.pass(SECOND));
+    assert_eq!((reserved(&out), starts(&out)), (None, 1));
+    let out = rig.step(Input::PeriodBegan);
+    assert_eq!(Vec::from_iter(pick!(out, Output::SendProbe { is_large, .. } => *is_large)), [true]);
+}
