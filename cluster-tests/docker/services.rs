@@ -64,3 +64,18 @@ fn an_image_serves_only_through_the_node_reaches_the_host_only_if_allowed_and_st
         User::of(&mesh).types(0, "embermesh action logs web").contains("saved")
     });
 }
+
+#[test]
+#[ignore = "needs Docker and Python"]
+fn an_image_finds_the_end_of_its_input_and_is_stopped_with_its_own_signal() {
+    let python = Image::of_python_alone("stopsignal");
+    let prelude =
+        "import os, signal, sys\nsys.stdin.read()\nsignal.signal(3, lambda *_: (print('quit'), os._exit(0)))\n";
+    let program = prelude.to_owned() + include_str!("../services/server.py");
+    let image = python.running(&program, &["--stop-signal=SIGQUIT"]);
+    let mesh = DockerMesh::with(1, |node| node);
+    let user = User::of(&mesh);
+    user.types(0, &format!("embermesh deploy web --no-upload --image {}", image.0));
+    user.types(0, "embermesh action restart web");
+    until("it has had the signal", || user.types(0, "embermesh action logs web").contains(" quit"));
+}

@@ -87,6 +87,7 @@ fn deployments(node: &Client<'_>, name: &str) {
     node.get(&format!("{MESH}/history/{name}?version=1.0.0&code=false"));
     node.send(404, &format!("POST {MESH}/rollback/{name}"), &json!({"to": "9.9.9"}));
     node.send(200, &format!("POST {MESH}/rollback/{name}"), &json!({"to": "1.0.0", "force": true}));
+    node.send(200, &format!("POST {MESH}/restart/{name}"), &json!({}));
 }
 
 fn activations(node: &Client<'_>) {

@@ -62,3 +62,21 @@ fn what_a_service_cannot_be_or_do_is_refused_with_the_reason() {
     user.types(0, "embermesh deploy builtin:echo --name web");
     mesh[1].run("old", &json!({}));
 }
+
+#[test]
+#[ignore = "needs Python"]
+fn a_restart_replaces_the_containers_unless_their_successors_fail_and_a_rollback_skips_it() {
+    let site = Site::start(Plan::nodes(1));
+    let down = site.user.home.join("down");
+    site.user.saves("web/server.py", &format!("import os\nassert not os.path.exists({down:?})\n{}", SERVER));
+    site.deploy("--env GREETING=first");
+    site.deploy("--env GREETING=second");
+    let old = site.about(1, "/")["instance"].clone();
+    site.user.types(0, "touch down && ! embermesh action restart web && rm down");
+    assert_eq!(site.about(1, "/")["instance"], old);
+    expect_words(&site.user.types(0, "embermesh action restart web"), &["restarted action guest/web"]);
+    let new = site.about(1, "/");
+    assert!(new["instance"] != old && new["greeting"] == "second", "{new}");
+    site.user.types(0, "embermesh action rollback web");
+    assert_eq!(site.about(1, "/")["greeting"], "first");
+}

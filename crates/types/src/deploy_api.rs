@@ -24,12 +24,12 @@ pub struct History {
     pub revisions: Vec<RevisionView>,
 }
 
-/// The answer to a deployment or a rollback.
+/// The answer to a deployment, a rollback or a restart.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Deployed {
     /// `namespace/name`.
     pub action: String,
-    /// `created`, `updated` or `unchanged`.
+    /// `created`, `updated`, `unchanged` or `restarted`.
     pub outcome: String,
     #[serde(flatten)]
     pub current: RevisionView,

@@ -72,6 +72,9 @@ pub(crate) enum ActionCommand {
     /// Deploy the code and settings of an earlier revision again
     #[command(after_help = "Examples:\n  embermesh action rollback hello\n  embermesh action rollback hello 0.0.3")]
     Rollback(RollbackArgs),
+
+    /// Replace all containers of an action; the old ones serve until their successors are ready
+    Restart(ActionArgs),
 }
 
 #[derive(Debug, Clone, Args)]

@@ -36,6 +36,7 @@ pub(super) async fn run(
         ActionCommand::Logs { args, follow } => service_logs::run(client, &args.name, follow, output).await,
         ActionCommand::History(args) => deploy::history(client, &args.name, output).await,
         ActionCommand::Rollback(args) => deploy::rollback(client, args, output).await,
+        ActionCommand::Restart(args) => deploy::restart(client, &args.name, output).await,
         ActionCommand::Delete(args) => delete(client, &args, output).await,
     }
 }

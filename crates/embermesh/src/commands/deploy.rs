@@ -1,4 +1,4 @@
-//! `deploy`, `action history` and `action rollback`.
+//! `deploy`, `action history`, `action rollback` and `action restart`.
 
 mod image;
 mod install;
@@ -134,6 +134,14 @@ pub(super) async fn rollback(
     let shown = show(answer, None, output);
     tell_losses(client, &name, &before, deployed, output).await;
     shown
+}
+
+pub(super) async fn restart(client: &Client, name: &ActionName, output: &mut Output<'_>) -> Result<Exit, CommandError> {
+    let present = client.get(&format!("{}?code=false", super::action::path(name))).await?;
+    let patience = TRIAL + bundle::transfer_time(&present.parse::<Before>()?.exec) + client.deadline();
+    let sent = async { client.send(Method::POST, &path("restart", name), None::<&()>, patience).await };
+    let answer = with_progress(sent, client, name, false, output).await?;
+    show(answer, None, output)
 }
 
 pub(super) fn path(route: &str, name: &ActionName) -> String {

@@ -1,4 +1,4 @@
-//! `…/deploy`, `…/history` and `…/rollback`. They are paths of their own, because an older node would ignore a query, and
+//! `…/deploy`, `…/history`, `…/rollback` and `…/restart`. They are paths of their own, because an older node would ignore a query, and
 //! publish without a trial.
 
 use std::sync::Arc;
@@ -11,7 +11,8 @@ use super::error::ApiError;
 use super::request::{Answer, Request, json};
 use super::{Shared, actions, entities, mesh};
 use crate::actions::registry::entity::Action;
-use crate::actions::registry::{ActionChange, RegistryError};
+use crate::actions::registry::{ActionChange, Draft, RegistryError};
+use crate::operate::OperatorError;
 
 pub(super) async fn deploy(front: Shared, mut request: Request) -> Answer {
     let (mut change, code, turn) = actions::upload(&front, &mut request).await?;
@@ -47,14 +48,28 @@ pub(super) async fn history(front: Shared, request: Request) -> Answer {
 pub(super) async fn rollback(front: Shared, mut request: Request) -> Answer {
     let Rollback { to, force } = mesh::body(&mut request).await?;
     let newest = newest(&front, &request).await?;
-    let earlier = revision(&newest, &to)?;
+    let draft = draft_of(&front, &request, revision(&newest, &to)?).await?;
+    json(StatusCode::OK, &front.node.operations.deploy(draft, force).await?)
+}
+
+pub(super) async fn restart(front: Shared, request: Request) -> Answer {
+    let newest = newest(&front, &request).await?;
+    if !newest.kind.has_containers() {
+        let why = format!("`{}` has no containers of its own: restart the actions that it calls", newest.name);
+        return Err(OperatorError::BadRequest(why).into());
+    }
+    let draft = draft_of(&front, &request, newest).await?;
+    json(StatusCode::OK, &front.node.operations.restart(draft).await?)
+}
+
+/// The next revision, with the code and settings of an earlier one.
+async fn draft_of(front: &Shared, request: &Request, earlier: Arc<Action>) -> Result<Draft, ApiError> {
     if earlier.code().is_some() && front.node.actions.code_file(&earlier).await.is_none() {
         return Err(ApiError::CodeUnavailable { namespace: earlier.namespace.clone(), name: earlier.name.clone() });
     }
-    let mut change = ActionChange { kind: Some(earlier.kind), restores: Some(earlier), ..Default::default() };
-    entities::authorize_action(&front, &request, &mut change)?;
-    let draft = front.node.actions.draft(&newest.namespace, &newest.name, change, None).await?;
-    json(StatusCode::OK, &front.node.operations.deploy(draft, force).await?)
+    let mut change = ActionChange { kind: Some(earlier.kind), restores: Some(earlier.clone()), ..Default::default() };
+    entities::authorize_action(front, request, &mut change)?;
+    Ok(front.node.actions.draft(&earlier.namespace, &earlier.name, change, None).await?)
 }
 
 /// Asks the peers, because a rollback from an outdated revision would not hold.

@@ -79,6 +79,8 @@ fn mesh_api() -> Vec<Route<Front>> {
         route(GET, "/mesh/v1/namespaces/{namespace}/history/{package}/{name}", Write, deploy::history),
         route(POST, "/mesh/v1/namespaces/{namespace}/rollback/{name}", Write, deploy::rollback),
         route(POST, "/mesh/v1/namespaces/{namespace}/rollback/{package}/{name}", Write, deploy::rollback),
+        route(POST, "/mesh/v1/namespaces/{namespace}/restart/{name}", Write, deploy::restart),
+        route(POST, "/mesh/v1/namespaces/{namespace}/restart/{package}/{name}", Write, deploy::restart),
         route(GET, "/mesh/v1/namespaces/{namespace}/referrers/{name}", Write, entities::referrers),
         route(GET, "/mesh/v1/namespaces/{namespace}/referrers/{package}/{name}", Write, entities::referrers),
         route(POST, "/mesh/v1/namespaces/{namespace}/bundles", Write, bundles::announce),

@@ -32,13 +32,23 @@ impl Operations {
             Some(_) => ("updated", self.try_and_publish(draft, force).await?),
             None => ("created", self.try_and_publish(draft, force).await?),
         };
-        Ok(Deployed {
+        Ok(self.deployed(outcome, &entry, before.as_deref()))
+    }
+
+    /// Deploys a draft that changes nothing, so that all containers get successors.
+    pub(crate) async fn restart(&self, draft: Draft) -> Result<Deployed, ActionError> {
+        let entry = self.try_and_publish(draft, false).await?;
+        Ok(self.deployed("restarted", &entry, None))
+    }
+
+    fn deployed(&self, outcome: &str, entry: &Arc<Action>, before: Option<&Action>) -> Deployed {
+        Deployed {
             action: format!("{}/{}", entry.namespace, entry.name),
             outcome: outcome.to_owned(),
-            current: entry.view(before.as_deref()),
-            warnings: self.actions.warnings(&entry),
-            urls: self.actions.urls(&entry),
-        })
+            current: entry.view(before),
+            warnings: self.actions.warnings(entry),
+            urls: self.actions.urls(entry),
+        }
     }
 
     async fn try_and_publish(&self, draft: Draft, force: bool) -> Result<Arc<Action>, ActionError> {
