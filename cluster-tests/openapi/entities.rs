@@ -87,7 +87,7 @@ fn deployments(node: &Client<'_>, name: &str) {
     node.get(&format!("{MESH}/history/{name}?version=1.0.0&code=false"));
     node.send(404, &format!("POST {MESH}/rollback/{name}"), &json!({"to": "9.9.9"}));
     node.send(200, &format!("POST {MESH}/rollback/{name}"), &json!({"to": "1.0.0", "force": true}));
-    node.send(200, &format!("POST {MESH}/restart/{name}"), &json!({}));
+    node.call(200, &format!("POST {MESH}/restart/{name}"));
 }
 
 fn activations(node: &Client<'_>) {
@@ -192,6 +192,7 @@ fn bundles_and_services(node: &Client<'_>) {
     // The script prints a line, and serves nothing.
     node.send(422, &format!("PUT {MESH}/deploy/site"), &json!({"limits": {"memory": 128}}));
     node.find(&format!("{MESH}/logs?service=site&after="), "/lines/0");
+    node.find(&format!("{MESH}/requests?service=site&id=&failed=false&limit=5"), "/requests");
     node.get("/mesh/v1/image-support");
 }
 

@@ -14,7 +14,8 @@ fn a_request_arrives_as_it_was_sent_but_for_the_headers_of_its_hop_and_its_calle
     site.deploy("");
     let forged = "-H 'X-Forwarded-For: 192.0.2.1' -H 'X_Forwarded_For: 192.0.2.2' -H 'X-Forwarded-Proto: https' \
                   -H 'X-Embermesh-Tick: now' -H 'X_Embermesh_Tick: now'";
-    let own = "-H User-Agent: -H Accept: -H 'Authorization: Bearer t' -H 'Cookie: a=1' -H 'Cookie: b=2'";
+    let own =
+        "-H X-Request-Id:7 -H User-Agent: -H Accept: -H 'Authorization: Bearer t' -H 'Cookie: a=1' -H 'Cookie: b=2'";
     for node in [1, 2] {
         for hop in ["-H 'Connection: x-hop, host' -H 'X-Hop: 1'", "--http2-prior-knowledge", "--http2", "--http1.0"] {
             let about =
@@ -22,6 +23,7 @@ fn a_request_arrives_as_it_was_sent_but_for_the_headers_of_its_hop_and_its_calle
             assert_eq!(about["line"], "GET //a/../%2f%7E?b=%20&b HTTP/1.1");
             let expected = json!({
                 "host": HOST, "authorization": "Bearer t", "cookie": "a=1; b=2", "x-real-ip": "127.0.0.1",
+                "x-request-id": "7",
                 "x-forwarded-for": "127.0.0.1", "x-forwarded-host": HOST, "x-forwarded-proto": "http",
                 "forwarded": format!("for=127.0.0.1;host=\"{HOST}\";proto=http"),
             });

@@ -8,6 +8,7 @@ mod ingress;
 mod load;
 mod networks;
 mod programs;
+mod reports;
 mod requests;
 mod schedules;
 mod sleep;

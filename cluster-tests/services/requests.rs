@@ -30,7 +30,7 @@ impl Site {
         self.about(1, "/")[list].as_array().unwrap().iter().filter(|it| *it == path).count()
     }
 
-    fn has_metric(&self, node: usize, line: &str) -> bool {
+    pub(super) fn has_metric(&self, node: usize, line: &str) -> bool {
         String::from_utf8(self.mesh[node].get("/metrics").body).unwrap().contains(&format!("embermesh_{line}\n"))
     }
 }

@@ -212,6 +212,10 @@ impl ActionId {
         Self::new(self.namespace(), &format!("{} (trial {revision})", self.name()))
     }
 
+    pub fn is_on_trial(&self) -> bool {
+        self.published() != *self
+    }
+
     /// Stands for the action in prices, whatever its revision.
     pub fn price_key(&self) -> ActionHash {
         ActionHash(self.published().hash & ActionHash::BITS)

@@ -82,12 +82,12 @@ impl Ingress {
         }
         heads::to_program(&mut head, &authority);
         client.describe(&mut head.headers, &authority, &self.context.config().listen.trusted_proxies);
-        let request = Request::from_parts(head, body);
-        let called = self.services.call(action.clone(), request).await;
+        let mut report = self.services.report(action, &mut head);
+        let called = self.services.call(action, Request::from_parts(head, body), &mut report).await;
         if matches!(called, Err(services::Error::NotRun(_))) {
             self.failed_starts.note(action);
         }
-        heads::to_client(called?)
+        heads::to_client(called.map_err(|error| Refusal::Call { error, id: report.id().clone() })?)
     }
 
     /// `owner` is the namespace of a private service.

@@ -193,7 +193,10 @@ impl Node {
         request: Request<Body>,
     ) -> BoxFuture<'_, Result<Response<Body>, (StatusCode, String)>> {
         Box::pin(async move {
-            self.0.services.call(service, request).await.map_err(|error| (error.status(), error.to_string()))
+            let (mut head, body) = request.into_parts();
+            let mut report = self.0.services.report(&service, &mut head);
+            let called = self.0.services.call(&service, Request::from_parts(head, body), &mut report).await;
+            called.map_err(|error| (error.status(), error.to_string()))
         })
     }
 

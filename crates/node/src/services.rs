@@ -15,6 +15,7 @@ mod owner;
 mod pump;
 mod queue;
 mod relay;
+mod report;
 mod seats;
 mod slot;
 mod sticky;
@@ -31,10 +32,10 @@ use embermesh_engine::service::Body;
 use http::{Request, Response, request};
 use hyper::body::Body as _;
 use hyper::upgrade::OnUpgrade;
-use tokio::time::Instant;
 
 pub(crate) use self::error::Error;
 use self::pump::{Sink, Tunnel, pump};
+use self::report::Report;
 use self::seats::Seats;
 pub(crate) use self::seats::most_connections;
 use self::slot::{Slot, opens_stream};
@@ -46,7 +47,6 @@ use crate::containers::Containers;
 use crate::context::Context;
 use crate::driver::Assignment;
 use crate::invoke::invocation::InvokeError;
-use crate::invoke::record::tally;
 use crate::peers::membership::Membership;
 use crate::security::trust::Keyring;
 use crate::tenants::Ticket;
@@ -93,26 +93,40 @@ impl Services {
         Self { seats: Seats::among(most_connections()), actions, containers, membership, keyring, context }
     }
 
+    /// Begins the report of a request, which its `call` ends.
+    pub(crate) fn report(&self, action: &Arc<Action>, head: &mut request::Parts) -> Report {
+        Report::begin(&self.context, self.actions.catalog().spec(action).action.clone(), head)
+    }
+
     /// Sends the request to a container of the service, here or at a peer, at most once. Dropping the future or the
     /// response's body hangs up. After a 101, the request's `OnUpgrade` is joined with the program's connection.
-    pub(crate) async fn call(&self, action: Arc<Action>, request: Request<Body>) -> Result<Response<Body>, Error> {
-        let (arrived, bytes) = (Instant::now(), upload::kept_bytes(request.body()).unwrap_or(0));
-        let ticket = self.admit(&action, bytes).await?;
-        self.call_admitted(action, request, ticket, arrived).await
+    pub(crate) async fn call(
+        &self,
+        action: &Arc<Action>,
+        request: Request<Body>,
+        report: &mut Report,
+    ) -> Result<Response<Body>, Error> {
+        let bytes = upload::kept_bytes(request.body()).unwrap_or(0);
+        let result = match self.admit(action, bytes).await {
+            Ok(ticket) => self.call_admitted(action, request, ticket, report).await,
+            Err(refusal) => Err(refusal),
+        };
+        report.end(result.as_ref().map(Response::status));
+        result
     }
 
     async fn call_admitted(
         &self,
-        action: Arc<Action>,
+        action: &Arc<Action>,
         request: Request<Body>,
         ticket: Option<Ticket>,
-        arrived: Instant,
+        report: &mut Report,
     ) -> Result<Response<Body>, Error> {
         let (mut head, body) = request.into_parts();
         let upgrade = head.extensions.remove::<OnUpgrade>();
         let tokens = Tokens::take(&mut head.headers);
         let offer = Offer { head, upload: Upload::read(body, Duration::from_millis(action.limits.timeout)).await? };
-        let (response, slot) = self.dispatch(&action, &offer, tokens, ticket.map(Arc::new), arrived).await?;
+        let (response, slot) = self.dispatch(action, &offer, tokens, ticket.map(Arc::new), report).await?;
         let (head, rest) = response.into_parts();
         let body = match (rest, upgrade) {
             (Rest::Body(body), _) => self.relay(body, slot, offer.upload),
@@ -132,16 +146,17 @@ impl Services {
         tenant.admit(bytes).await.map(Some).map_err(|refusal| self.refused(action, refusal.into()))
     }
 
-    /// Executes the core's assignments until one brings a response, and counts the request.
+    /// Executes the core's assignments until one brings a response.
     async fn dispatch(
         &self,
         action: &Arc<Action>,
         offer: &Offer,
         tokens: Tokens,
         ticket: Option<Arc<Ticket>>,
-        arrived: Instant,
+        report: &mut Report,
     ) -> Result<(Response<Rest>, Slot), Error> {
-        let (activation, driver) = (self.context.identity().new_activation_id(), self.context.driver());
+        let activation = report.activation;
+        let driver = self.context.driver();
         let (spec, body_bytes) =
             (self.actions.catalog().spec(action), offer.upload.whole().map_or(0, |body| body.len() as u64));
         let name = spec.action.clone();
@@ -153,51 +168,42 @@ impl Services {
         let mut input =
             Input::InvokeRequested { activation, spec, body_bytes, attempt: 0, journaled: false, container };
         let charged = |slot: Slot| slot.charged_to(ticket.clone(), action.limits.memory);
-        let (result, served, cold) = loop {
+        loop {
             let assignment = queue::wait(&self.context, activation, driver.step_for(input, activation)).await;
-            let waited = arrived.elapsed();
-            let (sent, slot, container, served, cold) = match assignment {
-                Assignment::Local { run, container, served, cold, .. } => {
-                    let mut slot = charged(Slot::local(&self.context, container, run));
-                    let sent = self.send_local(container, offer, &mut slot).await;
-                    (sent, slot, self.context.identity().container_id(container), served, cold)
+            let (sent, slot, container) = match assignment {
+                Assignment::Local { run, container: number, served, cold, .. } => {
+                    let container = self.context.identity().container_id(number);
+                    report.place(container.clone(), served, cold);
+                    let mut slot = charged(Slot::local(&self.context, number, run));
+                    (self.send_local(number, offer, &mut slot).await, slot, container)
                 }
                 Assignment::Leased(send) => {
+                    report.place(send.container.clone(), send.served, send.cold.clone());
                     let mut slot = charged(Slot::leased(&self.context, &send));
                     let sent = Box::pin(self.send_leased(&send, offer, &mut slot)).await;
-                    let sent = self.seat_stream(&action.namespace, sent, &mut slot);
-                    (sent, slot, send.container.clone(), send.served, send.cold.clone())
+                    (self.seat_stream(&action.namespace, sent, &mut slot), slot, send.container.clone())
                 }
-                Assignment::Refused(refusal, _) => match InvokeError::of(refusal, &action.namespace, &action.name) {
-                    Some(error) => return Err(self.refused(action, error)),
-                    None => break (Err(Error::without_run(refusal)), None, None),
-                },
+                Assignment::Refused(refusal, _) => {
+                    let error = InvokeError::of(refusal, &action.namespace, &action.name);
+                    return Err(error.map_or_else(|| Error::without_run(refusal), |error| self.refused(action, error)));
+                }
                 other => {
                     driver.withdraw(other);
-                    break (Err(Error::no_service()), None, None);
+                    return Err(Error::no_service());
                 }
             };
             let Some(sent) = sent.transpose() else {
+                report.unplace();
                 input = slot.give_back();
                 continue;
             };
-            self.context.metrics().served(served);
-            self.context.metrics().wait_seconds.record(waited);
-            let mut sent = sent.map_err(|error| offer.upload.failure().unwrap_or(error));
-            if sticky != Some(false)
-                && let Ok(response) = &mut sent
-            {
-                tokens.renew(&offer.head.method, response, sticky == Some(true), || self.token_of(&name, &container));
+            let mut response = sent.map_err(|error| offer.upload.failure().unwrap_or(error))?;
+            if sticky != Some(false) {
+                let is_always = sticky == Some(true);
+                tokens.renew(&offer.head.method, &mut response, is_always, || self.token_of(&name, &container));
             }
-            break (sent.map(|response| (response, slot)), Some(served), cold);
-        };
-        let status = result.as_ref().map_or_else(Error::status, |(response, _)| response.status());
-        let took = arrived.elapsed();
-        self.context.metrics().invoke_seconds.record(took);
-        self.context.telemetry().calls().count(&action.namespace, &action.name, |calls| {
-            tally(calls, took, status.is_server_error(), served, cold.as_deref());
-        });
-        result
+            return Ok((response, slot));
+        }
     }
 
     /// Hangs up on a response that opens a stream for which there is no seat.

@@ -6,6 +6,7 @@ pub mod history;
 mod log_pace;
 pub(crate) mod metrics;
 pub(crate) mod otlp;
+pub(crate) mod request_log;
 
 use std::collections::VecDeque;
 use std::fmt::Display;
@@ -26,6 +27,7 @@ use crate::telemetry::metrics::Metrics;
 use call_book::CallBook;
 use event_view::Source;
 use log_pace::LogPace;
+use request_log::RequestLog;
 
 /// How many events a slow subscriber may lag behind.
 const EVENT_BACKLOG: usize = 1024;
@@ -39,6 +41,7 @@ pub(crate) struct Telemetry {
     history: Option<Arc<dyn HistorySink>>,
     log_pace: LogPace,
     calls: CallBook,
+    requests: RequestLog,
     /// Newest first.
     notable: Mutex<VecDeque<mesh_api::EventView>>,
     traces: otlp::Traces,
@@ -60,6 +63,7 @@ impl Telemetry {
             history,
             log_pace: LogPace::default(),
             calls: CallBook::new(),
+            requests: RequestLog::default(),
             notable: Mutex::default(),
             traces: otlp::Traces::new(tracing),
         }
@@ -71,6 +75,10 @@ impl Telemetry {
 
     pub(crate) fn calls(&self) -> &CallBook {
         &self.calls
+    }
+
+    pub(crate) fn requests(&self) -> &RequestLog {
+        &self.requests
     }
 
     /// The latest events that leave nothing behind for an overview to see.
@@ -90,11 +98,7 @@ impl Telemetry {
     pub(crate) fn publish_event(&self, event: Event) {
         self.metrics.event(&event);
         self.log(&event);
-        if let Event::IntentClosed { end: IntentEnd::Vetoed { .. }, .. }
-        | Event::Evicted { .. }
-        | Event::ContainerDied { .. }
-        | Event::ContainerFailed { .. } = event
-        {
+        if is_notable(&event) {
             let mut notable = self.notable.lock();
             notable.push_front(event_view::of(&self.source, event.clone()));
             notable.truncate(MOST_NOTABLE);
@@ -162,5 +166,16 @@ impl Telemetry {
         if let Some(history) = &self.history {
             history.end();
         }
+    }
+}
+
+fn is_notable(event: &Event) -> bool {
+    match event {
+        Event::IntentClosed { end: IntentEnd::Vetoed { .. }, .. }
+        | Event::Evicted { .. }
+        | Event::ContainerReplaced { .. } => true,
+        // The deployment reports a failed trial, and `--install` fails one on purpose to learn the platform.
+        Event::ContainerDied { action, .. } | Event::ContainerFailed { action, .. } => !action.is_on_trial(),
+        _ => false,
     }
 }

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::requests::Answerer;
+
 /// The bounds of latency buckets within a power of ten. Nodes exchange the buckets' numbers, so these never change.
 const MANTISSAS: [u64; 10] = [10, 12, 15, 20, 25, 30, 40, 50, 60, 80];
 /// From 10 µs to over two hours. The last bucket also takes longer calls.
@@ -36,6 +38,17 @@ pub struct Calls {
     pub latencies: Vec<(u8, u64)>,
     pub cold_reasons: BTreeMap<String, u64>,
     pub refusal_reasons: BTreeMap<String, u64>,
+    /// A service's requests, by who gave their status and by its class.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub statuses: Vec<Statuses>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Statuses {
+    pub answered_by: Answerer,
+    /// The first digit of the status.
+    pub class: u16,
+    pub requests: u64,
 }
 
 impl Calls {
@@ -56,10 +69,19 @@ impl Calls {
         self.wakes += more.wakes;
         self.took_us += more.took_us;
         more.latencies.iter().for_each(|(bucket, count)| self.fill(*bucket, *count));
+        more.statuses.iter().for_each(|statuses| self.add_statuses(*statuses));
         for (sums, more) in
             [(&mut self.cold_reasons, &more.cold_reasons), (&mut self.refusal_reasons, &more.refusal_reasons)]
         {
             more.iter().for_each(|(reason, count)| *sums.entry(reason.clone()).or_default() += count);
+        }
+    }
+
+    pub fn add_statuses(&mut self, more: Statuses) {
+        let key = |statuses: &Statuses| (statuses.answered_by, statuses.class);
+        match self.statuses.binary_search_by_key(&key(&more), key) {
+            Ok(at) => self.statuses[at].requests += more.requests,
+            Err(at) => self.statuses.insert(at, more),
         }
     }
 

@@ -15,6 +15,7 @@ pub mod name;
 pub mod overview;
 pub mod payload;
 pub mod quantity;
+pub mod requests;
 pub mod service;
 pub mod tenant_api;
 pub mod text;

@@ -120,6 +120,8 @@ pub struct Function {
     pub load: Load,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub price: Option<Price>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_service: bool,
 }
 
 /// What an action costs, as the mesh has measured it. A figure is `null` until then.

@@ -66,6 +66,12 @@ pub(crate) enum ActionCommand {
         follow: bool,
     },
 
+    /// List the latest requests to a service, and why each got its status
+    #[command(
+        after_help = "Examples:\n  embermesh action requests site --failed\n  embermesh action requests site --id ID"
+    )]
+    Requests(RequestsArgs),
+
     /// List an action's revisions: the current one, and the ten before it
     History(ActionArgs),
 
@@ -75,6 +81,24 @@ pub(crate) enum ActionCommand {
 
     /// Replace all containers of an action; the old ones serve until their successors are ready
     Restart(ActionArgs),
+}
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct RequestsArgs {
+    /// The service: NAME, PACKAGE/NAME, or either after /NAMESPACE/
+    pub(crate) name: ActionName,
+
+    /// Only those to which the server gave no status below 500
+    #[arg(long)]
+    pub(crate) failed: bool,
+
+    /// Only the request with this id, which an error page shows and the server gets as X-Request-Id
+    #[arg(long)]
+    pub(crate) id: Option<String>,
+
+    /// The most to list
+    #[arg(short, long, value_name = "N", default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    pub(crate) limit: u32,
 }
 
 #[derive(Debug, Clone, Args)]

@@ -34,6 +34,7 @@ pub(super) async fn run(
         ActionCommand::Get(args) => get(client, &args, output).await,
         ActionCommand::List(args) => list(client, &args, output).await,
         ActionCommand::Logs { args, follow } => service_logs::run(client, &args.name, follow, output).await,
+        ActionCommand::Requests(args) => super::requests::run(client, &args, output).await,
         ActionCommand::History(args) => deploy::history(client, &args.name, output).await,
         ActionCommand::Rollback(args) => deploy::rollback(client, args, output).await,
         ActionCommand::Restart(args) => deploy::restart(client, &args.name, output).await,

@@ -31,6 +31,7 @@ mod poll;
 mod progress;
 mod referrers;
 mod removals;
+mod requests;
 mod rule;
 pub(crate) mod schedule;
 mod secret;

@@ -1,8 +1,10 @@
-//! `/mesh/v1/namespaces`: what a user can do with calls that have not ended, and the logs of services.
+//! `/mesh/v1/namespaces`: what a user can do with calls that have not ended, and the logs and requests of services.
 
 use embermesh_core::ActionId;
 use embermesh_core::input::Calls;
+use embermesh_proto::v1::RequestsCommand;
 use embermesh_types::mesh_api::LogTail;
+use embermesh_types::requests::MOST_LISTED;
 use http::StatusCode;
 
 use super::activations::activation_id;
@@ -11,6 +13,8 @@ use super::request::{Answer, Request, json, json_large};
 use super::{Shared, actions, mesh};
 use crate::activations::records::{Gathered, Scope, Sought};
 use crate::operate::OperatorError;
+
+const USUALLY_LISTED: u32 = 30;
 
 #[derive(Default, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -76,4 +80,25 @@ pub(super) async fn service_log(front: Shared, request: Request) -> Answer {
     }
     let bytes = log.lines.iter().map(|line| line.text.len()).sum();
     json_large(StatusCode::OK, log, bytes).await
+}
+
+pub(super) async fn requests(front: Shared, request: Request) -> Answer {
+    let (namespace, query) = (request.namespace()?, request.query());
+    let name = query.text("service")?.ok_or_else(|| OperatorError::BadRequest("give `service`, a name".to_owned()))?;
+    let action = actions::resolve(&front, namespace, &name).await?.action;
+    if action.service().is_none() || action.namespace != namespace {
+        let why = format!(
+            "`{name}` is no service of this namespace: `embermesh activation list {name}` shows a function's calls"
+        );
+        return Err(OperatorError::BadRequest(why).into());
+    }
+    let command = RequestsCommand {
+        namespace: action.namespace.clone(),
+        action: action.name.clone(),
+        id: query.text("id")?.unwrap_or_default().to_string(),
+        only_failed: query.flag("failed", false)?,
+        limit: query.number("limit", 1..=MOST_LISTED.into())?.map_or(USUALLY_LISTED, |limit| limit as u32),
+    };
+    let _turn = front.surveys.turn(request.grant()?).await?;
+    json(StatusCode::OK, &front.node.operations.requests(command).await)
 }

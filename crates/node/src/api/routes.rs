@@ -73,6 +73,7 @@ fn mesh_api() -> Vec<Route<Front>> {
         route(POST, "/mesh/v1/namespaces/{namespace}/cancel", Write, calls::cancel),
         route(GET, "/mesh/v1/namespaces/{namespace}/logs/{id}", AnyKey, calls::logs),
         route(GET, "/mesh/v1/namespaces/{namespace}/logs", Write, calls::service_log),
+        route(GET, "/mesh/v1/namespaces/{namespace}/requests", Write, calls::requests),
         route(PUT, "/mesh/v1/namespaces/{namespace}/deploy/{name}", Write, deploy::deploy),
         route(PUT, "/mesh/v1/namespaces/{namespace}/deploy/{package}/{name}", Write, deploy::deploy),
         route(GET, "/mesh/v1/namespaces/{namespace}/history/{name}", Write, deploy::history),

@@ -31,8 +31,8 @@ pub(super) enum Refusal {
     Unhealthy(&'static str),
     #[error("the service answered with a `Transfer-Encoding` other than `chunked`: it has to use `Content-Encoding`")]
     ResponseCoding,
-    #[error(transparent)]
-    Call(#[from] services::Error),
+    #[error("{error} (request {})", id.to_str().unwrap_or_default())]
+    Call { error: services::Error, id: HeaderValue },
 }
 
 impl Refusal {
@@ -43,7 +43,7 @@ impl Refusal {
             Self::NoKey | Self::WrongKey => {
                 Some((WWW_AUTHENTICATE, HeaderValue::from_static("Api-Key realm=\"Embermesh\"")))
             }
-            Self::Call(error) => {
+            Self::Call { error, .. } => {
                 error.retry_after().map(|after| (RETRY_AFTER, (after.as_secs_f64().ceil() as u64).max(1).into()))
             }
             _ => None,
@@ -66,7 +66,7 @@ impl Refusal {
             Self::NoKey => "no_key",
             Self::WrongKey => "wrong_key",
             Self::Denied => "forbidden",
-            Self::Moved(_) | Self::Unhealthy(_) | Self::ResponseCoding | Self::Call(_) => return None,
+            Self::Moved(_) | Self::Unhealthy(_) | Self::ResponseCoding | Self::Call { .. } => return None,
         })
     }
 
@@ -80,7 +80,7 @@ impl Refusal {
             Self::Denied => StatusCode::FORBIDDEN,
             Self::Unhealthy(_) => StatusCode::SERVICE_UNAVAILABLE,
             Self::ResponseCoding => StatusCode::BAD_GATEWAY,
-            Self::Call(error) => error.status(),
+            Self::Call { error, .. } => error.status(),
         }
     }
 }

@@ -6,24 +6,16 @@ use embermesh_types::trace::{Span, Trace, TraceParent};
 
 use super::record::Ended;
 use super::{Activation, Invoker};
-use crate::telemetry::otlp::{TracedCall, span_id};
+use crate::telemetry::otlp::TracedCall;
 
 impl Invoker {
-    /// Begins a trace for a share of the calls. It has the activation's id.
     pub(super) fn sample(&self, id: ActivationId) -> Option<Box<TraceParent>> {
-        let is_sampled = self.context.telemetry().samples(id.0);
-        is_sampled.then(|| Box::new(TraceParent { trace_id: id.0, span_id: 0, is_sampled }))
+        self.context.telemetry().sample(id).map(Box::new)
     }
 
-    /// What an action, or a sequence's component, gets. A span that no collector will see can't be a parent.
+    /// What an action, or a sequence's component, gets.
     pub(super) fn parent_within(&self, activation: &Activation) -> Option<TraceParent> {
-        let parent = **activation.call.trace.as_ref()?;
-        let is_exported = self.context.telemetry().exports(parent);
-        if !is_exported && parent.span_id != 0 {
-            return Some(parent);
-        }
-        let is_sampled = parent.is_sampled || is_exported;
-        Some(TraceParent { span_id: span_id(activation.id, "run"), is_sampled, ..parent })
+        Some(self.context.telemetry().parent_within(activation.id, **activation.call.trace.as_ref()?))
     }
 
     /// Empty for a call without a trace.
@@ -46,6 +38,7 @@ impl Invoker {
                 arrived_us: activation.arrived_ms * 1000,
                 has_failed: ended.outcome.status != ActivationStatus::Success,
                 spans: spans.clone(),
+                attributes: Vec::new(),
             });
         }
         Some(Trace { id: format!("{:032x}", parent.trace_id), spans })

@@ -14,7 +14,7 @@ use serde_json::json;
 use tokio::time::{Instant, interval_at, timeout};
 
 use super::Operations;
-use crate::actions::registry::entity::{Action, Head, Schedule, Trigger};
+use crate::actions::registry::entity::{Action, Collected as _, Head, Schedule, Trigger};
 use crate::containers::prices;
 use crate::peers::Client;
 use crate::peers::INSPECT;
@@ -171,6 +171,8 @@ impl Operations {
         );
         for function in &mut sum.functions {
             function.price = prices::of(&self.context, &function.namespace, &function.name);
+            let entity = registry.get_any(&function.namespace, &function.name);
+            function.is_service = entity.as_ref().and_then(Action::of).is_some_and(|action| action.service().is_some());
         }
         for (name, namespace) in sum.namespaces.iter_mut().filter(|(_, namespace)| !namespace.used.is_empty()) {
             namespace.limits =
@@ -204,7 +206,10 @@ impl Operations {
 }
 
 fn functions(actions: ByAction) -> Vec<Function> {
-    actions.into_iter().map(|((namespace, name), load)| Function { namespace, name, load, price: None }).collect()
+    actions
+        .into_iter()
+        .map(|((namespace, name), load)| Function { namespace, name, load, price: None, is_service: false })
+        .collect()
 }
 
 fn rest_ms(began: Instant) -> u64 {

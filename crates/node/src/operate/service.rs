@@ -39,7 +39,7 @@ impl Operator for Service {
             return Err(Status::not_found(format!("node {node_id} is gone, and node {own} now has its address")));
         }
         let command = command.ok_or_else(|| Status::unimplemented("this version does not know the command"))?;
-        if !matches!(command, Command::Tail(_) | Command::ServiceLog(_)) {
+        if !matches!(command, Command::Tail(_) | Command::ServiceLog(_) | Command::Requests(_)) {
             tracing::info!(?command, "a peer passed on an operator's command");
         }
         match run(&self.operations, command).await {
@@ -98,6 +98,7 @@ pub(super) async fn run(operations: &Arc<Operations>, command: Command) -> Resul
         Command::ServiceLog(v1::ServiceLogCommand { namespace, action, after_us }) => {
             json!(operations.containers.service_logs().after(&ActionId::new(&namespace, &action), after_us))
         }
+        Command::Requests(command) => json!(operations.requests_here(command)),
         Command::Pause(container) => json!(operations.open_intent(&container, IntentKind::Pause, false).await?),
         Command::Veto(container) => json!(operations.veto_next(&container).await?),
         Command::Forget(dead) => json!(forget(operations, &dead)?),

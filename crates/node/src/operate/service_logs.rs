@@ -1,5 +1,6 @@
-//! Gathers what a service has printed from all nodes.
+//! Gathers from all nodes what a service has printed, and what became of its requests.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -7,10 +8,12 @@ use embermesh_core::{ActionId, NodeId};
 use embermesh_proto::v1;
 use embermesh_proto::v1::operate_request::Command;
 use embermesh_types::mesh_api::{ServiceLine, ServiceLog};
+use embermesh_types::requests::{RequestView, Requests};
 use futures::stream::{self, StreamExt as _};
 
-use super::remote::{CALL_TIMEOUT, CALLS_AT_ONCE, Member};
+use super::remote::{CALL_TIMEOUT, CALLS_AT_ONCE, Member, run_at_peers};
 use super::{Operations, OperatorError};
+use crate::telemetry::request_log::Wanted;
 
 impl Operations {
     /// `after` is the `next` of an earlier answer. It has a time for each node, because their clocks differ.
@@ -52,5 +55,25 @@ impl Operations {
         log.lines.sort_by_key(|line| line.time_us);
         log.next = Vec::from_iter(seen.iter().map(|(node, time_us)| format!("{node}:{time_us}"))).join(",");
         Ok(log)
+    }
+
+    pub(crate) async fn requests(self: &Arc<Self>, command: v1::RequestsCommand) -> Requests {
+        let mut all = Requests { requests: self.requests_here(command.clone()), errors: Vec::new() };
+        let limit = command.limit as usize;
+        for answer in run_at_peers::<Vec<RequestView>>(self, Command::Requests(command)).await {
+            match answer {
+                Ok(requests) => all.requests.extend(requests),
+                Err(error) => all.errors.push(error.to_string()),
+            }
+        }
+        all.requests.sort_by_key(|request| Reverse(request.time_us));
+        all.requests.truncate(limit);
+        all
+    }
+
+    pub(super) fn requests_here(&self, command: v1::RequestsCommand) -> Vec<RequestView> {
+        let v1::RequestsCommand { namespace, action, id, only_failed, limit } = command;
+        let wanted = Wanted { service: ActionId::new(&namespace, &action), id, only_failed, limit: limit as usize };
+        self.context.telemetry().requests().list(self.context.id(), &wanted)
     }
 }

@@ -34,11 +34,14 @@ impl Services {
     /// Sends the request of a tick that its namespace's limits have admitted, and waits for the end of the response.
     pub(crate) async fn send_tick(&self, Activation { entry, call, .. }: &Activation) -> Outcome {
         let began = Instant::now();
-        let request = match request_of(entry, &call.params) {
-            Ok(request) => request,
+        let (mut head, body) = match request_of(entry, &call.params) {
+            Ok(request) => request.into_parts(),
             Err(why) => return Outcome::failed(ActivationStatus::ApplicationError, &why),
         };
-        let outcome = match self.call_admitted(entry.clone(), request, None, began).await {
+        let mut report = self.report(entry, &mut head);
+        let result = self.call_admitted(entry, Request::from_parts(head, body), None, &mut report).await;
+        report.end(result.as_ref().map(Response::status));
+        let outcome = match result {
             Ok(response) => self.outcome_of(response).await,
             Err(Error::Refused(error)) => return Outcome::failed(ActivationStatus::InternalError, &error.to_string()),
             Err(error @ Error::NodeGone) => Outcome::interrupted(&error.to_string()),

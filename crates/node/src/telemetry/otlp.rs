@@ -43,6 +43,8 @@ pub(crate) struct TracedCall {
     pub(crate) arrived_us: u64,
     pub(crate) has_failed: bool,
     pub(crate) spans: Vec<trace::Span>,
+    /// Further ones for the span of the whole call.
+    pub(crate) attributes: Vec<(&'static str, any_value::Value)>,
 }
 
 pub(super) struct Traces {
@@ -71,8 +73,22 @@ impl Telemetry {
         self.traces.settings.destination.is_some()
     }
 
+    /// Begins a trace for a share of the calls. It has the activation's id.
+    pub(crate) fn sample(&self, id: ActivationId) -> Option<TraceParent> {
+        self.samples(id.0).then_some(TraceParent { trace_id: id.0, span_id: 0, is_sampled: true })
+    }
+
+    /// What the program of a call gets. A span that no collector will see can't be a parent.
+    pub(crate) fn parent_within(&self, id: ActivationId, parent: TraceParent) -> TraceParent {
+        let is_exported = self.exports(parent);
+        if !is_exported && parent.span_id != 0 {
+            return parent;
+        }
+        TraceParent { span_id: span_id(id, "run"), is_sampled: parent.is_sampled || is_exported, ..parent }
+    }
+
     /// Whether the trace is in the share that is sampled. Nodes with the same share agree.
-    pub(crate) fn samples(&self, trace_id: u128) -> bool {
+    fn samples(&self, trace_id: u128) -> bool {
         let share = self.traces.settings.sampler.share;
         share > 0.0 && span_id(ActivationId(trace_id), "sample") as f64 <= share * u64::MAX as f64
     }
@@ -175,17 +191,22 @@ fn span(call: &TracedCall, own: &trace::Span) -> Span {
     if own.name != "call" {
         return part;
     }
+    let names = [text("faas.name", &call.action), text("faas.invocation_id", &call.id.to_string())];
+    let further = call.attributes.iter().map(|(key, value)| attribute(key, value.clone()));
     Span {
         parent_span_id: bytes(call.parent.span_id),
         name: call.action.clone(),
         kind: SpanKind::Server.into(),
-        attributes: vec![text("faas.name", &call.action), text("faas.invocation_id", &call.id.to_string())],
+        attributes: names.into_iter().chain(further).collect(),
         status: call.has_failed.then(|| Status { code: StatusCode::Error.into(), ..Status::default() }),
         ..part
     }
 }
 
 fn text(key: &str, value: &str) -> KeyValue {
-    let value = Some(AnyValue { value: Some(any_value::Value::StringValue(value.to_owned())) });
-    KeyValue { key: key.to_owned(), value, ..KeyValue::default() }
+    attribute(key, any_value::Value::StringValue(value.to_owned()))
+}
+
+fn attribute(key: &str, value: any_value::Value) -> KeyValue {
+    KeyValue { key: key.to_owned(), value: Some(AnyValue { value: Some(value) }), ..KeyValue::default() }
 }

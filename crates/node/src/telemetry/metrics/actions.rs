@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use embermesh_types::calls::Calls;
+use embermesh_types::calls::{Calls, Statuses};
 use tokio::time::Instant;
 
 /// Stands for all names beyond the bounds. No action can have it.
@@ -43,9 +43,10 @@ impl ActionMetrics {
     }
 
     pub(crate) fn render(&self, only: Option<&str>) -> String {
-        let [mut outcomes, mut served, mut times] = [
+        let [mut outcomes, mut served, mut statuses, mut times] = [
             ("calls_total", "counter", "Calls that this node took, by outcome."),
             ("served_total", "counter", "Calls that this node took, by how each got its slot."),
+            ("responses_total", "counter", "Requests to a service, by the class of their status and who gave it."),
             ("seconds", "histogram", "From a call's arrival to its end."),
         ]
         .map(|(name, kind, help)| {
@@ -61,6 +62,10 @@ impl ActionMetrics {
                 for (how, count) in [("local", local), ("leased", leased), ("resumed", resumed), ("cold", cold)] {
                     writeln!(served, "embermesh_action_served_total{{{of},served={how:?}}} {count}").ok();
                 }
+                for Statuses { answered_by, class, requests } in &calls.statuses {
+                    let labels = format!(r#"{of},answered_by="{}",class="{class}xx""#, answered_by.name());
+                    writeln!(statuses, "embermesh_action_responses_total{{{labels}}} {requests}").ok();
+                }
                 let buckets = BOUNDS_MS.map(|ms| ((ms as f64 / 1e3).to_string(), calls.within(ms * 1000)));
                 for (bound, count) in buckets.into_iter().chain([("+Inf".to_owned(), ended)]) {
                     writeln!(times, "embermesh_action_seconds_bucket{{{of},le={bound:?}}} {count}").ok();
@@ -69,7 +74,7 @@ impl ActionMetrics {
                 writeln!(times, "embermesh_action_seconds_count{{{of}}} {ended}").ok();
             }
         }
-        outcomes + &served + &times
+        outcomes + &served + &statuses + &times
     }
 }
 

@@ -1,0 +1,214 @@
+//! What the node notes of a request: its entry in the request log, its counts and its spans.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use embermesh_core::cause::ColdCause;
+use embermesh_core::output::Served;
+use embermesh_core::{ActionId, ActivationId, ContainerId};
+use embermesh_host::clock::wall_us;
+use embermesh_types::calls::Statuses;
+use embermesh_types::requests::{Answerer, Awaited, ID_HEADER};
+use embermesh_types::text::shortened;
+use embermesh_types::trace::{Span, TraceParent};
+use http::request::Parts;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+use opentelemetry_proto::tonic::common::v1::any_value::Value;
+use tokio::time::Instant;
+
+use super::Error;
+use crate::context::Context;
+use crate::invoke::record::tally;
+use crate::telemetry::otlp::TracedCall;
+use crate::telemetry::request_log::Entry;
+
+const ID: HeaderName = HeaderName::from_static(ID_HEADER);
+const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
+const MOST_ID_BYTES: usize = 128;
+const MOST_METHOD_BYTES: usize = 32;
+const MOST_PATH_CHARS: usize = 256;
+const CALLER_LEFT: u16 = 499;
+
+/// Dropping it before `end` reports that the caller has left.
+pub(crate) struct Report {
+    context: Arc<Context>,
+    pub(super) activation: ActivationId,
+    id: HeaderValue,
+    arrived: Instant,
+    /// `None` once it is reported.
+    asked: Option<Asked>,
+    /// Set if the collector gets its spans.
+    trace: Option<TraceParent>,
+    placed: Option<Placed>,
+}
+
+struct Asked {
+    service: ActionId,
+    method: Method,
+    path: String,
+}
+
+/// The slot that a request has got.
+struct Placed {
+    container: ContainerId,
+    served: Served,
+    cold: Option<Arc<ColdCause>>,
+    waited: Duration,
+}
+
+impl Report {
+    /// Gives the request an id, unless a balancer or its client has, and its place in a trace.
+    pub(super) fn begin(context: &Arc<Context>, service: ActionId, head: &mut Parts) -> Self {
+        let activation = context.identity().new_activation_id();
+        let id = given_id(&head.headers).unwrap_or_else(|| {
+            let digits = hex::encode(activation.0.to_be_bytes());
+            let id = HeaderValue::try_from(digits).unwrap_or(HeaderValue::from_static(""));
+            head.headers.entry(ID).or_insert_with(|| id.clone());
+            id
+        });
+        let trace = context.telemetry().has_collector().then(|| join_trace(context, activation, &mut head.headers));
+        let method = match head.method.as_str().len() {
+            ..=MOST_METHOD_BYTES => head.method.clone(),
+            _ => Method::from_bytes(b"_OTHER").unwrap_or_default(),
+        };
+        let asked = Some(Asked { service, method, path: shortened(head.uri.path(), MOST_PATH_CHARS).to_string() });
+        Self {
+            context: context.clone(),
+            activation,
+            id,
+            arrived: Instant::now(),
+            asked,
+            trace: trace.flatten(),
+            placed: None,
+        }
+    }
+
+    pub(crate) fn id(&self) -> &HeaderValue {
+        &self.id
+    }
+
+    pub(super) fn place(&mut self, container: ContainerId, served: Served, cold: Option<Arc<ColdCause>>) {
+        self.placed = Some(Placed { container, served, cold, waited: self.arrived.elapsed() });
+    }
+
+    /// The request did not run in its slot.
+    pub(super) fn unplace(&mut self) {
+        self.placed = None;
+    }
+
+    pub(super) fn end(&mut self, outcome: Result<StatusCode, &Error>) {
+        match outcome {
+            Ok(status) => self.report(status.as_u16(), Answerer::Server, None, true),
+            // A refusal has a count of its own.
+            Err(error) => {
+                let is_call = !matches!(error, Error::Refused(_));
+                self.report(error.status().as_u16(), Answerer::Mesh, Some(error.to_string()), is_call);
+            }
+        }
+    }
+
+    fn report(&mut self, status: u16, answered_by: Answerer, why: Option<String>, is_call: bool) {
+        let Some(Asked { service, method, path }) = self.asked.take() else { return };
+        let telemetry = self.context.telemetry();
+        let took = self.arrived.elapsed();
+        let placed = self.placed.take();
+        if is_call {
+            telemetry.metrics().invoke_seconds.record(took);
+        }
+        if let Some(placed) = &placed {
+            telemetry.metrics().served(placed.served);
+            telemetry.metrics().wait_seconds.record(placed.waited);
+        }
+        telemetry.calls().count(service.namespace(), service.name(), |calls| {
+            calls.add_statuses(Statuses { answered_by, class: status / 100, requests: 1 });
+            if is_call {
+                let cold = placed.as_ref().and_then(|placed| placed.cold.as_deref());
+                tally(calls, took, status >= 500, placed.as_ref().map(|placed| placed.served), cold);
+            }
+        });
+        let took_us = took.as_micros() as u64;
+        let entry = Entry {
+            service,
+            id: self.id.clone(),
+            time_us: wall_us().saturating_sub(took_us),
+            method,
+            path,
+            status,
+            answered_by,
+            why,
+            waited_us: placed.as_ref().map_or(took_us, |placed| placed.waited.as_micros() as u64),
+            waited_for: placed.as_ref().map(Placed::awaited),
+            took_us,
+            container: placed.map(|placed| placed.container),
+        };
+        if let Some(parent) = self.trace {
+            telemetry.export(self.traced(parent, &entry));
+        }
+        telemetry.requests().add(entry);
+    }
+
+    fn traced(&self, parent: TraceParent, entry: &Entry) -> TracedCall {
+        let span =
+            |name: &str, node: &str, from_us, to_us| Span { name: name.into(), node: node.into(), from_us, to_us };
+        let origin = self.context.id().as_str();
+        let mut spans = vec![span("call", origin, 0, entry.took_us), span("queue", origin, 0, entry.waited_us)];
+        spans.extend(entry.container.iter().map(|it| span("run", it.owner.as_str(), entry.waited_us, entry.took_us)));
+        let texts = [
+            ("http.request.method", Some(entry.method.as_str())),
+            ("url.path", Some(entry.path.as_str())),
+            ("embermesh.request_id", entry.id.to_str().ok()),
+            ("embermesh.answered_by", Some(entry.answered_by.name())),
+            ("embermesh.waited_for", entry.waited_for.map(Awaited::name)),
+        ];
+        let texts = texts.into_iter().filter_map(|(key, text)| Some((key, Value::StringValue(text?.to_owned()))));
+        TracedCall {
+            parent,
+            id: self.activation,
+            action: entry.service.to_string(),
+            arrived_us: entry.time_us,
+            has_failed: entry.status >= 500,
+            spans,
+            attributes: texts.chain([("http.response.status_code", Value::IntValue(entry.status.into()))]).collect(),
+        }
+    }
+}
+
+impl Drop for Report {
+    fn drop(&mut self) {
+        if self.asked.is_some() {
+            self.report(
+                CALLER_LEFT,
+                Answerer::Nobody,
+                Some("the caller left before a response began".to_owned()),
+                false,
+            );
+        }
+    }
+}
+
+impl Placed {
+    fn awaited(&self) -> Awaited {
+        match self.served {
+            _ if self.cold.is_some() => Awaited::Start,
+            Served::Cold => Awaited::Start,
+            Served::Resumed => Awaited::Resume,
+            Served::Local | Served::HeldLease | Served::NewLease => Awaited::Slot,
+        }
+    }
+}
+
+/// A copy, since the header shares the buffer of its connection.
+fn given_id(headers: &HeaderMap) -> Option<HeaderValue> {
+    let id = headers.get(ID)?.as_bytes();
+    let is_plain = (1..=MOST_ID_BYTES).contains(&id.len()) && id.iter().all(u8::is_ascii_graphic);
+    HeaderValue::from_bytes(id).ok().filter(|_| is_plain)
+}
+
+/// Returns the request's parent if its spans are exported, and then names the span of its run to the server.
+fn join_trace(context: &Context, id: ActivationId, headers: &mut HeaderMap) -> Option<TraceParent> {
+    let telemetry = context.telemetry();
+    let given = headers.get(TRACEPARENT).and_then(|header| TraceParent::parse(header.to_str().ok()?));
+    let parent = given.or_else(|| telemetry.sample(id)).filter(|parent| telemetry.exports(*parent))?;
+    headers.insert(TRACEPARENT, HeaderValue::try_from(telemetry.parent_within(id, parent).to_string()).ok()?);
+    Some(parent)
+}
