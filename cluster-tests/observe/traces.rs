@@ -2,6 +2,7 @@
 
 mod standard;
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
 use embermesh_types::trace::TraceParent;
@@ -13,6 +14,7 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status};
 
 use super::{builtin, create, says, with_front_door};
+use crate::services::Site;
 use crate::support::{soon, until};
 
 #[derive(Clone, Default)]
@@ -28,6 +30,46 @@ impl TraceService for Collector {
         self.0.lock().unwrap().extend(scopes.flat_map(|scope| scope.spans));
         Ok(Response::new(ExportTraceServiceResponse::default()))
     }
+}
+
+/// Answers its first batch with `Unavailable`.
+#[derive(Clone, Default)]
+struct Restarting(Collector, Arc<AtomicBool>);
+
+#[tonic::async_trait]
+impl TraceService for Restarting {
+    async fn export(
+        &self,
+        request: Request<ExportTraceServiceRequest>,
+    ) -> Result<Response<ExportTraceServiceResponse>, Status> {
+        if self.1.swap(true, Relaxed) { self.0.export(request).await } else { Err(Status::unavailable("starting")) }
+    }
+}
+
+/// Returns its URL.
+fn serve(runtime: &tokio::runtime::Runtime, collector: impl TraceService) -> String {
+    let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
+    let endpoint = format!("http://{}", listener.local_addr().unwrap());
+    let server = tonic::transport::Server::builder();
+    runtime.spawn(server.serve_with_incoming(TraceServiceServer::new(collector), TcpListenerStream::new(listener)));
+    endpoint
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_request_to_a_service_has_spans_that_reach_a_collector_which_was_unavailable_at_first() {
+    let (runtime, collector) = (tokio::runtime::Runtime::new().unwrap(), Restarting::default());
+    let site = Site::start(with_front_door().set("EMBERMESH_TRACING_ENDPOINT", &serve(&runtime, collector.clone())));
+    site.deploy("");
+    let given = TraceParent { trace_id: 7, span_id: 9, is_sampled: true };
+    let about = site.about(2, &format!("/ -H 'traceparent: {given}'"));
+    let passed = TraceParent::parse(about["headers"]["traceparent"].as_str().unwrap()).unwrap();
+    until("the spans have arrived", || collector.0.0.lock().unwrap().len() == 3);
+    let spans = collector.0.0.lock().unwrap();
+    let span = |name: &str| spans.iter().find(|span| span.name == name).unwrap();
+    assert_eq!(span("guest/web").parent_span_id, given.span_id.to_be_bytes());
+    assert_eq!(span("run").span_id, passed.span_id.to_be_bytes());
+    assert_eq!(span("queue").end_time_unix_nano, span("run").start_time_unix_nano);
 }
 
 #[test]
@@ -50,12 +92,7 @@ fn invoke_prints_the_way_of_a_call_across_nodes_without_a_collector() {
 #[ignore = "needs Python and Node.js"]
 fn each_action_of_a_sequence_gets_its_run_span_and_a_lost_collector_fails_no_call() {
     let (runtime, collector) = (tokio::runtime::Runtime::new().unwrap(), Collector::default());
-    let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
-    let endpoint = format!("http://{}", listener.local_addr().unwrap());
-    runtime.spawn(
-        tonic::transport::Server::builder()
-            .serve_with_incoming(TraceServiceServer::new(collector.clone()), TcpListenerStream::new(listener)),
-    );
+    let endpoint = serve(&runtime, collector.clone());
     let mesh = with_front_door()
         .set("EMBERMESH_TRACING_ENDPOINT", &endpoint)
         .each(|mut node| {

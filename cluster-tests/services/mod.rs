@@ -28,14 +28,14 @@ const DEPLOY: &str = "embermesh deploy web --run 'exec python3 server.py'";
 const HOST: &str = "web.guest.localhost";
 
 /// A mesh whose nodes have an ingress, and a user who has `server.py` in the folder `web`.
-struct Site {
-    mesh: Mesh,
+pub(crate) struct Site {
+    pub(crate) mesh: Mesh,
     user: User,
 }
 
 impl Site {
     #[track_caller]
-    fn start(plan: Plan) -> Self {
+    pub(crate) fn start(plan: Plan) -> Self {
         let mesh = plan.arg("--ingress=127.0.0.1:0").start();
         let user = User::of(&mesh);
         user.saves("web/server.py", SERVER);
@@ -44,7 +44,7 @@ impl Site {
 
     /// Deploys the service `web` at the first node, and returns what the command printed.
     #[track_caller]
-    fn deploy(&self, options: &str) -> String {
+    pub(crate) fn deploy(&self, options: &str) -> String {
         let said = self.user.types(0, &format!("{DEPLOY} {options}"));
         self.mesh.await_action("web");
         said
@@ -56,14 +56,14 @@ impl Site {
 
     /// Calls `web` with curl, which has to exit with `code`. The path comes first in `arguments`.
     #[track_caller]
-    fn curl(&self, node: usize, code: i32, arguments: &str) -> String {
+    pub(crate) fn curl(&self, node: usize, code: i32, arguments: &str) -> String {
         let at = self.ingress(node);
         self.user.types(code, &format!("curl -sSg --path-as-is -m 60 --connect-to ::{at} http://{HOST}{arguments}"))
     }
 
     /// What the server says about such a request.
     #[track_caller]
-    fn about(&self, node: usize, arguments: &str) -> Value {
+    pub(crate) fn about(&self, node: usize, arguments: &str) -> Value {
         let said = self.curl(node, 0, arguments);
         serde_json::from_str(&said).expect(&said)
     }

@@ -3,6 +3,7 @@
 use std::io::Write as _;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_host::names;
@@ -18,7 +19,7 @@ use rustls::ClientConfig;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 use tonic::{Code, Status};
 use tower::BoxError;
@@ -28,6 +29,17 @@ use crate::verifier;
 
 const GRPC_PATH: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
 const MOST_RESPONSE_BYTES: usize = 64 * 1024;
+/// The pauses before a batch is sent again. A collector may ask for longer ones, up to `LONGEST_PAUSE`.
+const PAUSES: [Duration; 3] = [Duration::from_millis(500), Duration::from_secs(1), Duration::from_secs(2)];
+const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+
+/// An answer after which OTLP has a client send its batch again.
+#[derive(Debug, thiserror::Error)]
+#[error("{why}")]
+struct Transient {
+    why: String,
+    retry_after: Duration,
+}
 
 pub(super) struct Collector<'a> {
     to: &'a Destination,
@@ -51,13 +63,21 @@ impl<'a> Collector<'a> {
     /// Sends an encoded `ExportTraceServiceRequest`.
     pub(super) async fn send(&mut self, message: Vec<u8>) -> Result<(), String> {
         let patience = self.to.timeout;
-        let sent = timeout(patience, self.exchange(message)).await;
-        sent.map_err(|_| format!("the collector does not answer within {patience:?}"))?
-            .map_err(|error| error.source().map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}")))
+        let request = self.request(message).map_err(|error| error.to_string())?;
+        let mut pauses = PAUSES.into_iter();
+        loop {
+            let sent = timeout(patience, self.exchange(request.clone())).await;
+            let Err(error) = sent.map_err(|_| format!("the collector does not answer within {patience:?}"))? else {
+                return Ok(());
+            };
+            let Some((transient, pause)) = error.downcast_ref::<Transient>().zip(pauses.next()) else {
+                return Err(error.source().map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}")));
+            };
+            sleep(transient.retry_after.clamp(pause, LONGEST_PAUSE)).await;
+        }
     }
 
-    async fn exchange(&mut self, message: Vec<u8>) -> Result<(), BoxError> {
-        let request = self.request(message)?;
+    async fn exchange(&mut self, request: Request<Full<Bytes>>) -> Result<(), BoxError> {
         // The collector may have closed an idle connection.
         let again = match self.idle.take() {
             Some(mut idle) => idle.send(request.clone()).await.ok().map(|response| (idle, response)),
@@ -73,7 +93,12 @@ impl<'a> Collector<'a> {
         };
         let (head, body) = response.into_parts();
         if !head.status.is_success() {
-            return Err(format!("the collector answers {}", head.status).into());
+            let why = format!("the collector answers {}", head.status);
+            let seconds = head.headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
+            return Err(match head.status.as_u16() {
+                429 | 502..=504 => Transient { why, retry_after: Duration::from_secs(seconds.unwrap_or(0)) }.into(),
+                _ => why.into(),
+            });
         }
         let body = Limited::new(body, MOST_RESPONSE_BYTES).collect().await?;
         self.idle = Some(connection);
@@ -88,14 +113,21 @@ impl<'a> Collector<'a> {
         let mut trailers = trailers.clone();
         trailers.remove("grpc-status-details-bin");
         let status = Status::from_header_map(&trailers).ok_or("the collector's answer is not gRPC")?;
-        match status.code() {
-            Code::Ok => Ok(()),
-            code if self.to.headers.is_empty() => {
-                Err(format!("the collector answers {code:?}: {}", status.message()).into())
-            }
+        let why = match status.code() {
+            Code::Ok => return Ok(()),
+            code if self.to.headers.is_empty() => format!("the collector answers {code:?}: {}", status.message()),
             // The message may quote a header.
-            code => Err(format!("the collector answers {code:?}").into()),
-        }
+            code => format!("the collector answers {code:?}"),
+        };
+        Err(match status.code() {
+            Code::Cancelled
+            | Code::DeadlineExceeded
+            | Code::Aborted
+            | Code::OutOfRange
+            | Code::Unavailable
+            | Code::DataLoss => Transient { why, retry_after: Duration::ZERO }.into(),
+            _ => why.into(),
+        })
     }
 
     fn request(&self, mut body: Vec<u8>) -> Result<Request<Full<Bytes>>, BoxError> {
