@@ -6,6 +6,7 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 
 use super::{builtin, create, with_front_door};
+use crate::services::Site;
 use crate::support::{Browser, Mesh, Plan, container_path, soon};
 
 const MARKUP: &str = "<b id=planted>bold</b>";
@@ -149,4 +150,30 @@ fn a_veto_is_seen_to_arrive_and_commands_for_another_node_ask_first() {
     page.press("button", "Drain …");
     page.press("dialog button", "Drain");
     page.sees("the node is empty");
+}
+
+#[test]
+#[ignore = "needs Chromium and Python"]
+fn on_a_phone_a_failing_service_shows_its_requests_its_output_and_what_is_deployed() {
+    let site = Site::start(with_front_door());
+    site.deploy("--instances 1 --no-pause --ready /ready");
+    let mut page = page(&site.mesh);
+    let phone = json!({"width": 390, "height": 800, "deviceScaleFactor": 1, "mobile": true});
+    page.ask("Emulation.setDeviceMetricsOverride", phone);
+    site.about(2, "/break?how=503");
+    site.curl(2, 0, "/basket?secret");
+    page.press(".alarm a", "guest/web");
+    for text in [
+        "GET /basket",
+        "The server gave this status.",
+        "1 × 5xx from the server",
+        "the container fails its readiness check: GET /ready answers 503",
+        "exec python3 server.py",
+        "http://web.guest.localhost:",
+        "0.0.1",
+    ] {
+        page.sees(text);
+    }
+    assert!(!page.text().contains("Invoke"));
+    page.until("document.documentElement.scrollWidth <= 390");
 }

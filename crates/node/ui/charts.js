@@ -40,13 +40,15 @@ function chart({ series, scope }, lines, words) {
 
 /** It stands above all else, so that no screen is too small and no page of the list too short to show a failure.
  * @type {(mesh: Overview) => Child} */
-export function failing({ failing, failing_count: count }) {
+export function failing({ failing, failing_count: count, functions }) {
+  const isService = functions.some(({ namespace, name, is_service }) => is_service && failing.includes(`${namespace}/${name}`));
+  const noun = isService ? (count === 1 ? 'service' : 'action') : 'function';
   const links = failing.slice(0, MOST_NAMED).map((path, n) => {
     const [namespace, ...name] = path.split('/');
     return [n > 0 && ', ', link({ namespace, action: name.join('/') }, path)];
   });
   return count > 0 && h('p.alarm', { 'data-key': 'failing' },
-    h('b', {}, `${counted(count, 'function')} ${count === 1 ? 'is' : 'are'} failing: `), links,
+    h('b', {}, `${counted(count, noun)} ${count === 1 ? 'is' : 'are'} failing: `), links,
     count > MOST_NAMED && [' and ', link({ ...place(), sort: 'failed', skip: '' }, `${number(count - MOST_NAMED)} more`)]);
 }
 

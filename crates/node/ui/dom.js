@@ -90,6 +90,12 @@ export const card = (title, beside, ...content) =>
 /** @type {(...text: Child[]) => Child} */
 export const note = (...text) => h('p.dim', {}, text);
 
+/** @type {(text: string, ...buttons: Child[]) => Child} */
+export const heading = (text, ...buttons) => h('div.head', { 'data-key': 'heading' }, h('h1', {}, text), buttons);
+
+/** @type {(rows: Record<string, Child>) => Child} */
+export const facts = (rows) => h('dl', {}, Object.entries(rows).map(([name, value]) => !!value && [h('dt', {}, name), h('dd', {}, value)]));
+
 /** A button that asks first. `act` returns its outcome in words.
  * @type {(label: string, question: string, act: () => Promise<string>) => Child} */
 export function command(label, question, act) {

@@ -46,9 +46,9 @@ export function functions({ functions, function_count: count }) {
   const columns = { failed: 'failed', refused: 'refused', '': 'calls/s', p50: 'p50', p99: 'p99', cold: 'cold', memory: 'charged' };
   const heads = [option('sort', 'name', 'function'), 'health', ...Object.entries(columns).map(([sort, text]) => option('sort', sort, text)),
     'in use', 'containers', 'start', 'resume', 'holds'];
-  const rows = functions.map(({ namespace, name, price, load, load: { calls } }) => [
+  const rows = functions.map(({ namespace, name, price, is_service, load, load: { calls } }) => [
     `${namespace}/${name}`,
-    link({ namespace, action: name }, h('span.dim', {}, `${namespace}/`), name),
+    link({ namespace, action: name }, h('span.dim', {}, `${namespace}/`), name, is_service && h('span.dim', {}, ' (service)')),
     health(load),
     failures(load, calls.failed, `${number(calls.failed)} (${percent(calls.failed, calls.ended)})`), failures(load, calls.refused),
     number(load.per_second), time(load.p50_us), time(load.p99_us),
@@ -58,7 +58,7 @@ export function functions({ functions, function_count: count }) {
   /** @type {(event: {target: HTMLInputElement}) => void} */
   const oninput = ({ target }) => location.replace(href({ ...place(), skip: '', filter: target.value }));
   const first = ['No function yet. Make one with ', h('code', {}, 'embermesh action create hello hello.py')];
-  return card('Functions', h('input', { type: 'search', placeholder: 'Filter (/)', 'aria-label': 'Filter functions', value: filter, oninput }),
+  return card(functions.some((one) => one.is_service) ? 'Functions and services' : 'Functions', h('input', { type: 'search', placeholder: 'Filter (/)', 'aria-label': 'Filter functions', value: filter, oninput }),
     table('numbers', heads, rows, filter || skip || place().node ? 'No function matches.' : first),
     pager('skip', PAGE, count));
 }

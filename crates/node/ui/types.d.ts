@@ -5,7 +5,7 @@ type Texts<Key extends string = string> = Record<Key, string>;
 type Child = Node | string | number | false | null | undefined | Child[];
 
 type Calls = Numbers<'ended' | 'failed' | 'refused' | 'local' | 'leased' | 'resumed' | 'cold' | 'wakes'> &
-  Record<'cold_reasons' | 'refusal_reasons', Numbers>;
+  Record<'cold_reasons' | 'refusal_reasons', Numbers> & { statuses?: (Numbers<'class' | 'requests'> & { answered_by: string })[] };
 type Load = Numbers<'per_second' | 'containers' | 'charged_mb' | 'used_mb' | 'sleepers' | 'swap_mb'> &
   Record<'p50_us' | 'p99_us', number | null> & { calls: Calls; bottleneck?: string; health?: 'ok' | 'recovered' | 'flaky' | 'failing' };
 type Price = { start_ms: number; resume_ms: number | null; held_mb: number | null; capacity?: number };
@@ -18,13 +18,17 @@ type Intent = Texts<'intent_id' | 'owner' | 'container_id' | 'namespace' | 'acti
 type Schedule = Texts<'namespace' | 'name' | 'target' | 'when' | 'state'> & Record<'problem' | 'node', string | null> &
   { next: string[]; last: Texts<'at' | 'fate' | 'activation_id'> | null; counts: Numbers };
 type Trigger = Texts<'namespace' | 'name'> & { feed: string | null; rules: (Texts<'name' | 'action'> & { active: boolean })[] };
+type ServiceRequest = Texts<'id' | 'method' | 'path' | 'answered_by'> & Numbers<'time_us' | 'status' | 'waited_us' | 'took_us'> &
+  Partial<Texts<'why' | 'waited_for' | 'container'>>;
+type Line = Texts<'container' | 'text'> & { time_us: number };
+type Revision = Texts<'version' | 'revision'> & { updated_ms: number; changes: string[] };
 
 interface Overview extends Texts<'node_id' | 'cluster'>, Numbers<'refresh_ms' | 'starts_saved' | 'function_count' | 'failing_count'> {
   scope: Texts<'namespace' | 'action' | 'node'> & { minutes: number };
   administers: boolean;
   total: Load;
   series: Load[];
-  functions: { namespace: string; name: string; load: Load; price?: Price }[];
+  functions: { namespace: string; name: string; load: Load; price?: Price; is_service?: boolean }[];
   failing: string[];
   namespaces: Record<string, { load: Load; limits: Numbers; used: Numbers }>;
   schedules: Schedule[];

@@ -1,10 +1,11 @@
-// What each address shows: the mesh or a namespace, a node, a function, a container, an activation.
+// What each address shows: the mesh or a namespace, a node, a function or a service, a container, an activation.
 
 import { call, path, Refusal } from './api.js';
 import { bar, failing, figures } from './charts.js';
-import { card, command, h, href, link, note, place, query, show } from './dom.js';
+import { card, command, facts, h, heading, href, link, note, place, query, show } from './dom.js';
 import { clock, counted, memory, number, time } from './format.js';
 import { intents, leases, nodes, stateOf } from './mesh.js';
+import { ofService } from './services.js';
 import { activations, annotation, containers, functions, health, namespaces, schedules, table, triggers } from './tables.js';
 
 const MOST_CHARS = 200_000;
@@ -45,12 +46,6 @@ export function view(mesh) {
   return [failing(mesh), figures(mesh), map, functions(mesh), schedules(mesh), triggers(mesh), namespaces(mesh)];
 }
 
-/** @type {(text: string, ...buttons: Child[]) => Child} */
-const heading = (text, ...buttons) => h('div.head', { 'data-key': 'heading' }, h('h1', {}, text), buttons);
-
-/** @type {(rows: Record<string, Child>) => Child} */
-const facts = (rows) => h('dl', {}, Object.entries(rows).map(([name, value]) => !!value && [h('dt', {}, name), h('dd', {}, value)]));
-
 /** @type {(mesh: Overview) => Child} */
 function ofNode(mesh) {
   const { node } = mesh.scope;
@@ -69,6 +64,7 @@ function ofNode(mesh) {
 async function ofFunction(mesh) {
   const [{ namespace, action }, { calls }] = [mesh.scope, mesh.total];
   if (!mesh.function_count) return note(`There is no function ${namespace}/${action}.`);
+  if (mesh.functions[0]?.is_service) return ofService(mesh, scaling(mesh));
   const wanted = query({ name: action, limit: '12', unfinished: 'true', failed: place().failed });
   const list = await call(path`api/v1/namespaces/${namespace}/activations?` + wanted).then(
     (lines) => activations(/** @type {Activation[]} */ (lines), { namespace, action }),

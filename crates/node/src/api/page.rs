@@ -22,6 +22,7 @@ const FILES: &[(&str, &str)] = files!(
     "charts.js",
     "tables.js",
     "mesh.js",
+    "services.js",
     "views.js"
 );
 /// Nothing comes from outside, no text can become markup, and no other page may frame the buttons.
