@@ -469,6 +469,8 @@ pub enum Readiness {
     Refused,
     /// No answer came in time.
     Silent,
+    /// The node could not ask, or the container was stalled meanwhile.
+    Unknown,
 }
 
 /// How a run on a lease ended, as its origin sees it.

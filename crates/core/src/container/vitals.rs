@@ -65,6 +65,14 @@ impl Container {
         self.vitals.0.relapse.is_some_and(|relapse| relapse.is_mute || relapse.refusals >= MOST_FAILED_CHECKS)
     }
 
+    /// Whether it is unready, and not perhaps just busy with the requests that still wait in it.
+    pub(crate) fn is_down(&self) -> bool {
+        let vitals = &self.vitals.0;
+        let may_be_busy =
+            vitals.relapse.is_some_and(|it| it.is_mute) && vitals.ignored_at.is_none() && self.crowd() > 0;
+        self.is_unready() && !may_be_busy
+    }
+
     pub(crate) fn is_failing(&self) -> bool {
         self.is_unready() || self.vitals.0.failed_runs >= MOST_FAILED_RUNS
     }
@@ -96,7 +104,10 @@ impl Container {
         if self.unheard_us(now) < LEAST_OVERDUE_US {
             return false;
         }
-        let Some(asked_at) = self.busy_since().into_iter().chain(self.vitals.0.ignored_at).min() else { return false };
+        // A run that has outlasted a passed check is merely long.
+        let open = self.runs.values().find(|run| !run.is_stream && run.started_at >= self.vitals.0.passed_at);
+        let asked_at = open.map(|run| run.started_at).into_iter().chain(self.vitals.0.ignored_at).min();
+        let Some(asked_at) = asked_at else { return false };
         let latest = &self.pace.0.latest;
         let slowest_us = latest.iter().max().filter(|_| latest.is_telling());
         let patience_us = slowest_us.map_or(FIRST_OVERDUE_US, |us| LEAST_OVERDUE_US.max(OVERDUE_FACTOR * us));
@@ -144,6 +155,7 @@ impl Container {
                 let relapse = self.relapse(now);
                 relapse.refusals = relapse.refusals.saturating_add(1);
             }
+            Readiness::Unknown => {}
             Readiness::Silent if self.may_have_queued_check() => {}
             Readiness::Silent => self.relapse(now).is_mute = true,
         }
@@ -152,8 +164,8 @@ impl Container {
     /// A server with one worker answers no check while it works on other requests, or on a single long one.
     fn may_have_queued_check(&self) -> bool {
         let vitals = &self.vitals.0;
-        let has_one_run = self.crowd() + u32::from(vitals.streamed_at > vitals.checked_at) == 1;
-        vitals.heard_at > vitals.checked_at || (has_one_run && vitals.ignored_at.is_none())
+        let has_one_run = self.crowd() == 1 && vitals.ignored_at.is_none();
+        vitals.heard_at.max(vitals.streamed_at) > vitals.checked_at || has_one_run
     }
 
     fn relapse(&mut self, now: Time) -> &mut Relapse {

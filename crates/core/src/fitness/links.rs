@@ -160,8 +160,16 @@ impl Links {
         open.sort_by_key(|(_, link)| (link.direct.streak.is_broken(), std::cmp::Reverse(link.waited)));
         let is_new = open.first().is_some_and(|(_, link)| !link.direct.streak.is_broken());
         self.suspects.0.retain(|suspect| heard.peers.binary_search(suspect).is_ok());
-        let urgent = self.suspects.0.iter().chain(open.into_iter().map(|(peer, _)| peer));
-        let mut chosen = BTreeSet::from_iter(urgent.take(MOST_PROBED - 1).cloned());
+        // Any caller who leaves makes a suspect, so links that have missed a probe go first.
+        let failing = open.iter().filter(|(_, link)| !link.direct.streak.is_broken()).map(|(peer, _)| *peer);
+        let urgent = failing.chain(&self.suspects.0).chain(open.iter().map(|(peer, _)| *peer));
+        let mut chosen = BTreeSet::new();
+        for peer in urgent {
+            chosen.insert(peer.clone());
+            if chosen.len() == MOST_PROBED - 1 {
+                break;
+            }
+        }
         self.suspects.0.retain(|suspect| !chosen.contains(suspect));
         let turns = if is_new { MOST_PROBED - chosen.len() } else { 1 };
         let rest = after(heard.peers.iter(), self.turn.as_ref().unwrap_or(heard.own)).filter(|p| !chosen.contains(p));

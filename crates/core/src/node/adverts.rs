@@ -102,7 +102,7 @@ impl Node {
             }
             if container.is_failing() && !container.is_ending() && container.state() != Lifecycle::Resuming {
                 advert.failing += 1;
-                advert.unready += u32::from(container.is_unready() && container.state() == Lifecycle::Warm);
+                advert.unready += u32::from(container.is_down() && container.state() == Lifecycle::Warm);
             }
             // Counting the idle slots of all leases can't change the highest bucket.
             free += if Advert::bucket(container.open_free()) == Advert::MANY {

@@ -343,6 +343,9 @@ impl Node {
             _ if self.never_pauses(number) => IntentKind::Remove,
             _ => IntentKind::Pause,
         };
+        if kind == IntentKind::Pause && self.is_not_worth_pausing(number) {
+            return self.give_up_container(number);
+        }
         let has_to_wait = match kind {
             IntentKind::Pause => false,
             IntentKind::Sleep => self.memory().pages_out(),

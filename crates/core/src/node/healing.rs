@@ -26,6 +26,8 @@ const FIRST_REST_US: Micros = 5 * SECOND;
 const LONGEST_REST_US: Micros = 300 * SECOND;
 /// A container that answers, and beside which no successor can start, gets so long to recover.
 const RECOVERY_US: Micros = 30 * SECOND;
+/// The same if others are unready too, which hints at a cause that they share.
+const SHARED_RECOVERY_US: Micros = 120 * SECOND;
 
 /// The starts of an action at this node, as far as they concern its unready containers.
 #[derive(Debug, Clone, Copy, Default)]
@@ -49,7 +51,7 @@ impl Node {
         let services = self.pool.active().filter(|(_, container)| container.is_service && container.takes_work());
         for name in BTreeSet::from_iter(services.map(|(_, container)| container.action.clone())) {
             let Some(action) = self.actions.get(&name) else { continue };
-            let has_unready = action.staying(&self.pool).any(|(_, container)| container.is_unready());
+            let has_unready = action.staying(&self.pool).any(|(_, c)| c.takes_work() && c.is_unready());
             let is_in_use =
                 |c: &Container| !c.runs().is_empty() || self.now.since(c.idle_since) < self.probe_period_us();
             let is_due = |c: &Container| {
@@ -100,10 +102,8 @@ impl Node {
         container.vitals.0.is_being_checked = false;
         let name = container.action.clone();
         // A frozen program could not answer.
-        let was_awake = container.state() == Lifecycle::Warm
-            && container.since <= container.vitals.0.checked_at
-            && !container.is_stalled();
-        if was_awake {
+        let was_awake = container.state() == Lifecycle::Warm && container.since <= container.vitals.0.checked_at;
+        if was_awake && outcome != Readiness::Unknown {
             let was_unready = container.is_unready();
             container.note_check(outcome, self.now);
             if container.is_unready() {
@@ -122,14 +122,16 @@ impl Node {
         if deserved == Standing::Well {
             return deserved;
         }
-        // A mere doubt wakes no other container.
-        let may_wake = deserved != Standing::Doubted;
+        // A mere doubt must not wake or start another container.
+        let needs_free_slot = deserved == Standing::Doubted;
         let stands_in = |c: &Container| {
-            c.deserved_standing(self.now) == Standing::Well && (c.takes_work() || (may_wake && !c.is_starting()))
+            let is_there = if needs_free_slot { c.open_idle() > 0 } else { !c.is_starting() };
+            is_there && c.deserved_standing(self.now) == Standing::Well
         };
         let has_stand_in = action.staying(&self.pool).any(|(_, other)| stands_in(other))
             || self.owners(action).any(|(_, advert)| {
-                advert.warm.saturating_add(if may_wake { advert.paused } else { 0 }) > advert.failing
+                advert.warm.saturating_add(advert.paused) > advert.failing
+                    && (!needs_free_slot || advert.free_bucket > 0)
             });
         if has_stand_in { deserved } else { Standing::Well }
     }
@@ -161,22 +163,38 @@ impl Node {
         let quiet_us = container.unheard_us(self.now).min(self.now.since(container.vitals.0.streamed_at));
         let may_go = !relapse.is_mute || quiet_us >= action.spec.timeout_us;
         if may_go && (is_unlike_others || self.blocks_its_successor(action, relapse)) {
-            self.note(Event::ContainerReplaced { container: number, action: name });
-            self.retire_for_good(number);
-        } else if !is_unlike_others && !others().any(|other| other.is_starting() || other.takes_work()) {
+            return self.give_up_container(number);
+        }
+        let lacks_witness = !is_unlike_others && !others().any(|other| other.is_starting() || other.takes_work());
+        if lacks_witness || others().count() < action.warmth.share as usize {
             self.ask_for_successor(number, &name);
         }
     }
 
-    /// Whether no successor can start beside an unready container, and nothing shows that one would fail alike.
+    /// Whether a silent container should retire instead of its pause, which would keep its timeout from passing.
+    pub(super) fn is_not_worth_pausing(&self, number: u64) -> bool {
+        let container = &self.pool[number];
+        let relapse = container.vitals.0.relapse.filter(|relapse| relapse.is_mute);
+        relapse.zip(self.actions.get(&container.action)).is_some_and(|(relapse, action)| {
+            action.staying(&self.pool).any(|(_, other)| other.vitals.0.passed_at >= relapse.since)
+        })
+    }
+
+    pub(super) fn give_up_container(&mut self, number: u64) {
+        self.note(Event::ContainerReplaced { container: number, action: self.pool[number].action.clone() });
+        self.retire_for_good(number);
+    }
+
+    /// Whether no successor can start beside an unready container, and it has had its time to recover.
     fn blocks_its_successor(&self, action: &Action, relapse: Relapse) -> bool {
         let is_in_vain = |asked_at| {
             action.replacements.0.started_at < asked_at && self.now.since(asked_at) >= self.cfg().max_memory_wait_us
         };
         let is_the_only_one = action.staying(&self.pool).filter(|(_, container)| container.is_unready()).count() == 1
             && self.owners(action).all(|(_, advert)| advert.unready == 0);
+        let recovery_us = if is_the_only_one { RECOVERY_US } else { SHARED_RECOVERY_US };
         (self.has_all_instances(action) || relapse.successor_asked_at.is_some_and(is_in_vain))
-            && (relapse.is_mute || (is_the_only_one && self.now.since(relapse.since) >= RECOVERY_US))
+            && (relapse.is_mute || self.now.since(relapse.since) >= recovery_us)
     }
 
     fn ask_for_successor(&mut self, number: u64, name: &ActionId) {

@@ -29,6 +29,9 @@ impl Node {
         if self.backlog.get(activation).is_some() {
             self.record(|_| Fact::Streams { activation });
         }
+        if let (StreamId::Local { container, .. }, false) = (id, is_transfer) {
+            self.note_served(container);
+        }
         self.streams.add(id, is_transfer, self.now);
         self.review_stream(id);
     }

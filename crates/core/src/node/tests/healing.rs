@@ -36,6 +36,9 @@ impl Rig {
                 let outcome = if container == sick { outcome } else { Readiness::Ready };
                 out.extend(self.step(Input::ReadinessChecked { container, outcome }));
             }
+            for (probe, epoch) in pick!(begun, Output::SendProbe { probe, epoch, .. } => (probe.clone(), *epoch)) {
+                self.step(Input::ProbeAnswered { probe, epoch });
+            }
             out.extend(begun);
         }
         out
@@ -170,7 +173,7 @@ fn only_a_service_with_a_path_is_checked_while_all_is_well_and_only_in_use() {
 fn checks_keep_no_container_awake() {
     let (mut rig, spec, container) = Rig::new().with_warm(service(80));
     rig.fail_requests(&spec, container, RunFailure::Error);
-    rig.periods(10, container, Readiness::Refused);
+    rig.periods(31, container, Readiness::Refused);
     assert_eq!(rig.state(container), Some(Lifecycle::Pausing));
 }
 
@@ -178,8 +181,10 @@ fn checks_keep_no_container_awake() {
 fn after_a_failed_start_a_peers_request_waits_two_seconds_for_the_next_and_hears_of_its_failure() {
     let (mut rig, spec, first) = Rig::new().with_start(service(80));
     rig.step(Input::ContainerFailed { container: first, failure: StartFailure::Init });
-    assert_eq!(rig.reserve(&spec, Ask { start: true, wait_us: 2_500 * MS, ..ASK }), None);
-    assert_eq!(starts(&rig.pass(1_900 * MS)), 0);
+    assert_eq!(rig.reserve(&spec, Ask { start: true, wait_us: SECOND, ..ASK }), None);
+    let out = rig.pass(1_900 * MS);
+    assert_eq!((starts(&out), denial(answered(&out))), (0, Some(Denial::StillComing)));
+    assert_eq!(rig.reserve(&spec, Ask { number: 2, start: true, wait_us: SECOND, ..ASK }), None);
     let container = started(&rig.pass(200 * MS)).unwrap();
     let out = rig.step(Input::ContainerFailed { container, failure: StartFailure::Init });
     assert_eq!(denial(answered(&out)), Some(Denial::StartFailed));
@@ -190,4 +195,49 @@ fn a_node_that_cannot_start_a_service_refuses_its_requests_when_the_peers_start_
     let (mut rig, spec) = Rig::without_memory().beside(service(80), Advert { starting: 1, ..Advert::EMPTY });
     let reserve = reserved(&rig.invoke(1, &spec)).unwrap();
     assert_eq!(refused(&rig.step(denied(&reserve.request, Denial::StartFailed))), [(1, Refusal::InitFailed)]);
+}
+
+#[test]
+fn a_hung_container_retires_instead_of_a_pause_that_comes_before_its_timeout() {
+    let patient = Arc::new(ActionSpec { timeout_us: 600 * SECOND, ..(*service(80)).clone() });
+    let (mut rig, spec, container) = Rig::new().with_warm(patient);
+    rig.fail_requests(&spec, container, RunFailure::Abandoned);
+    let successor = started(&rig.periods(1, container, Readiness::Silent)).unwrap();
+    rig.comes_up(successor);
+    assert!(removes(&rig.periods(30, container, Readiness::Silent), container));
+}
+
+#[test]
+fn without_room_an_unready_container_waits_two_minutes_if_a_peers_is_unready_too() {
+    let (mut rig, spec, container) = Rig::with(Config { memory_mb: 256, ..Config::default() }).with_errors();
+    rig.peer("n2");
+    rig.advert("n2", &spec, Advert { failing: 1, unready: 1, ..FREE });
+    assert!(!removes(&rig.periods(60, container, Readiness::Refused), container));
+    assert!(removes(&rig.periods(1, container, Readiness::Refused), container));
+}
+
+#[test]
+fn a_service_is_not_down_while_long_requests_may_explain_its_silence_or_its_checks_say_nothing() {
+    for outcome in [Readiness::Silent, Readiness::Unknown] {
+        let (mut rig, spec, container, _) = Rig::new().with_run(checked());
+        rig.invoke(2, &spec);
+        let out = rig.periods(10, container, outcome);
+        assert_eq!(starts(&out), usize::from(outcome == Readiness::Silent));
+        assert!(!rig.node.is_unready(&spec));
+    }
+}
+
+#[test]
+fn a_long_poll_is_checked_once() {
+    let (mut rig, spec, container) = Rig::new().with_warm(service(80));
+    rig.invoke(1, &spec);
+    assert_eq!(checks(&rig.periods(10, container, Readiness::Ready)), [container]);
+}
+
+#[test]
+fn a_stream_that_opens_ends_a_row_of_failures() {
+    let (mut rig, spec, container) = Rig::new().with_errors();
+    let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
+    rig.step(Input::Streamed(StreamId::Local { container, run }));
+    assert!(!rig.node.pool[container].is_failing());
 }
