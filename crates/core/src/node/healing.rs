@@ -19,8 +19,6 @@ use crate::input::{Readiness, RunFailure};
 use crate::output::{Event, Output};
 use crate::time::{Micros, SECOND, Time};
 
-/// However many requests find a container's answers overdue, they cause one check in this time.
-const LEAST_CHECK_GAP_US: Micros = SECOND;
 /// The pause between two successors doubles within these bounds, so that a database which is down causes few starts.
 const FIRST_REST_US: Micros = 5 * SECOND;
 const LONGEST_REST_US: Micros = 300 * SECOND;
@@ -77,9 +75,7 @@ impl Node {
             && container.vitals.0.standing == Standing::Well
         {
             let name = container.action.clone();
-            if self.now.since(container.vitals.0.checked_at) >= LEAST_CHECK_GAP_US {
-                self.begin_check(number);
-            }
+            self.begin_check(number);
             self.review_limits(&name);
         }
     }

@@ -152,6 +152,8 @@ fn overdue_answers_turn_requests_away_until_a_check_is_answered() {
     }
     rig.peer("n2");
     rig.advert("n2", &spec, FREE);
+    rig.step(Input::PeriodBegan);
+    rig.step(Input::ReadinessChecked { container, outcome: Readiness::Ready });
     rig.invoke(1, &spec);
     rig.pass(100 * MS);
     assert_eq!(checks(&rig.invoke(2, &spec)), [container]);
