@@ -79,7 +79,7 @@ export function figures(mesh) {
       memoryBar(capacity || total.charged_mb, total),
       legend('real', `${used(total)} in use`),
       legend('charged', `${memory(total.charged_mb)} charged${capacity ? ` of ${memory(capacity)}` : ''}`),
-      note(counted(total.containers, 'container'), '. Each is charged its limit until it is paused.'),
+      note(counted(total.containers, 'container'), '. A running one is charged headroom too.'),
       total.swap_mb + calls.wakes > 0 &&
         note(`${counted(total.sleepers, 'sleeper')}, ${memory(total.swap_mb)} in swap, ${counted(calls.wakes, 'wake')}.`)));
 }
