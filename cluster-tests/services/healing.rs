@@ -71,7 +71,8 @@ fn the_health_path_of_each_node_fails_while_the_only_container_is_unready() {
 fn the_log_says_that_a_container_ran_out_of_memory_or_gave_way_to_a_new_version() {
     let site = Site::start(Plan::nodes(1));
     site.deploy("--memory 128");
-    site.status(1, "/take?mb=400");
+    // The second request may find the server gone before the engine does.
+    site.curl(1, 0, &format!("/take?mb=400 http://{}/", super::HOST));
     site.await_line("has ended: out of memory");
     site.about(1, "/");
     site.deploy("--memory 160");

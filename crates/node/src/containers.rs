@@ -38,7 +38,7 @@ use embermesh_types::action::Kind;
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use foldhash::fast::FixedState;
-use tokio::sync::watch;
+use tokio::sync::{SetOnce, watch};
 use tokio::time::Instant;
 
 use crate::actions::Actions;
@@ -73,7 +73,9 @@ pub(crate) struct LocalContainer {
     /// Why a service failed its last readiness check.
     obstacle: Mutex<Option<String>>,
     /// Why a service's container ends, if the engine or the core has said so.
-    end: OnceLock<String>,
+    end: SetOnce<String>,
+    /// A service has refused a connection, so it has probably died.
+    pub(crate) has_refused: AtomicBool,
     /// From a wake until a run has been answered.
     is_waking: AtomicBool,
     /// When its start began, when its initialisation began, and when that ended.
@@ -316,7 +318,8 @@ impl Containers {
             aborted: watch::Sender::default(),
             interruption: OnceLock::new(),
             obstacle: Mutex::default(),
-            end: OnceLock::new(),
+            end: SetOnce::new(),
+            has_refused: AtomicBool::default(),
             is_waking: AtomicBool::default(),
             start: OnceLock::new(),
             memory_use: memory_use.clone(),
@@ -427,6 +430,7 @@ impl Containers {
 
     async fn stop_service(&self, container: u64, may_thaw: bool) {
         if let Some(local) = self.get(container).filter(|local| local.entry.kind == Kind::Service) {
+            local.await_cause_of_end().await;
             if let Some(services) = self.engine.services() {
                 services.stop(&local.id, may_thaw).await;
             }

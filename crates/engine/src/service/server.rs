@@ -223,7 +223,8 @@ impl Server {
         let is_ready = if self.settings.ready.is_some() { status.is_success() } else { status.as_u16() < 500 };
         // Callers can cause that status.
         let is_ready = is_ready || (self.was_ready() && status == StatusCode::TOO_MANY_REQUESTS);
-        if is_ready { Ok(()) } else { Err(format!("answers {status}; --ready names the path to ask")) }
+        let advice = if self.settings.ready.is_some() { "" } else { "; --ready names the path to ask" };
+        if is_ready { Ok(()) } else { Err(format!("answers {status}{advice}")) }
     }
 
     async fn connect(&self, place: &Place, address: SocketAddr) -> io::Result<Connection> {

@@ -1,5 +1,6 @@
 //! Repeats a service's readiness check, and writes into its log what the node finds, and why each container ends.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use embermesh_core::input::Readiness;
@@ -13,6 +14,17 @@ use super::{Containers, LocalContainer};
 use crate::actions::registry::entity::{Action, Collected as _};
 
 const CHECK_PATIENCE: Duration = Duration::from_secs(10);
+/// How long an engine may take to report a death.
+const NEWS_OF_DEATH: Duration = Duration::from_secs(2);
+
+impl LocalContainer {
+    /// A request may find a program gone before its engine does, and an engine reports no death after a removal has begun.
+    pub(super) async fn await_cause_of_end(&self) {
+        if self.has_refused.load(Ordering::Relaxed) && timeout(NEWS_OF_DEATH, self.end.wait()).await.is_err() {
+            self.end.set("it took no more connections".to_owned()).ok();
+        }
+    }
+}
 
 impl Containers {
     pub(super) async fn check_readiness(&self, container: u64) {
@@ -53,7 +65,7 @@ impl Containers {
     /// The first cause counts.
     pub(super) fn note_end(&self, container: u64, cause: String) {
         if let Some(local) = self.get(container) {
-            local.end.get_or_init(|| cause);
+            local.end.set(cause).ok();
         }
     }
 
@@ -65,7 +77,7 @@ impl Containers {
             (None, None) => "its service was deleted, or not deployed",
             (None, Some(newest)) if newest.revision != local.entry.revision => "another version serves now",
             _ if self.context.driver().look(|core| core.draining()) => "its node was drained or stopped",
-            _ => "it was idle, took no more connections, or an operator or a limit removed it",
+            _ => "it was idle, or an operator or a limit removed it",
         };
         self.log_line(&local, &format!("the container has ended: {cause}"));
     }

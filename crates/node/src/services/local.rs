@@ -1,5 +1,6 @@
 //! Sends a request to one of this node's containers.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use embermesh_core::Input;
@@ -31,6 +32,7 @@ impl Services {
                     Err(EngineError::Refused(_) | EngineError::Away(_) | EngineError::Unknown(_))
                         if offer.upload.is_intact() =>
                     {
+                        local.has_refused.store(true, Ordering::Relaxed);
                         return Ok(None);
                     }
                     Err(EngineError::Died(_)) => return Err(Error::Failed("its container ended".to_owned())),
