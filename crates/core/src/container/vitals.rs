@@ -13,8 +13,8 @@ const MOST_FAILED_CHECKS: u32 = 3;
 const FIRST_REST_US: Micros = 2 * SECOND;
 const REST_DOUBLINGS: u32 = 3;
 /// An answer is overdue after so many times its slowest recent run, and no sooner than this.
-const OVERDUE_FACTOR: u64 = 3;
-const LEAST_OVERDUE_US: Micros = 100 * MS;
+const OVERDUE_FACTOR: u64 = 2;
+const LEAST_OVERDUE_US: Micros = 40 * MS;
 /// The same, before it has shown its run times.
 const FIRST_OVERDUE_US: Micros = 2 * SECOND;
 

@@ -67,16 +67,19 @@ impl Node {
         }
     }
 
-    /// A run has begun. If earlier ones are overdue, further ones should go elsewhere until a check has been answered.
-    pub(super) fn check_if_overdue(&mut self, number: u64) {
-        let Some(container) = self.pool.get(number).filter(|container| container.is_service) else { return };
-        if container.is_overdue(self.now)
-            && container.pace.0.latest.is_telling()
-            && container.vitals.0.standing == Standing::Well
-        {
-            let name = container.action.clone();
+    /// A request has come. It should avoid the containers whose answers are overdue, until they have answered a check.
+    pub(super) fn check_overdue(&mut self, name: &ActionId) {
+        let Some(action) = self.actions.get(name).filter(|action| action.spec.constraints.is_service) else { return };
+        let is_newly_overdue = |c: &Container| {
+            c.is_overdue(self.now)
+                && c.takes_work()
+                && c.pace.0.latest.is_telling()
+                && c.vitals.0.standing == Standing::Well
+        };
+        let overdue = action.current(&self.pool).filter(|(_, container)| is_newly_overdue(container));
+        for number in Vec::from_iter(overdue.map(|(number, _)| number)) {
             self.begin_check(number);
-            self.review_limits(&name);
+            self.review_limits(name);
         }
     }
 

@@ -73,6 +73,9 @@ impl Node {
         if let Some(complete) = self.backlog.add(id, Box::new(activation), journaled) {
             self.touch(&complete);
         }
+        if is_service {
+            self.check_overdue(&name);
+        }
         // A warm call needs neither a place in the queue nor a timer.
         if let Some(wanted) = &container {
             if !self.bind_visitor(id, &name, wanted) {
@@ -221,7 +224,6 @@ impl Node {
             Fact::RunBegan { run, container: number, attempt, action, revision, lease: None }
         });
         self.emit(Output::RunLocal { activation: id, run, container: number, attempt, served, cold });
-        self.check_if_overdue(number);
     }
 
     pub(super) fn handle_run_finished(&mut self, number: u64, run: RunId, end: RunEnd) {

@@ -59,6 +59,7 @@ impl Node {
         let name = reserve.action.clone();
         self.touch(&name);
         self.note_asker(&name, &request.holder);
+        self.check_overdue(&name);
         if let Some(number) = reserve.container {
             return self.on_visit(reserve, number);
         }
@@ -161,6 +162,9 @@ impl Node {
         if container.revision != run.revision {
             return Err(RunRefusal::StaleRevision);
         }
+        if container.is_service {
+            self.check_overdue(&run.action);
+        }
         let id = self.pool.next_run();
         let now = self.now;
         let holder = (&run.request.holder, run.request.epoch);
@@ -190,7 +194,6 @@ impl Node {
                 renewed: renewed_us > 0,
             }),
         });
-        self.check_if_overdue(number);
         Ok(RunAnswer::Accepted { run: id, container: number, renewed_us })
     }
 

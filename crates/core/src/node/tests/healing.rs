@@ -156,7 +156,8 @@ fn overdue_answers_turn_requests_away_until_a_check_is_answered() {
     rig.step(Input::ReadinessChecked { container, outcome: Readiness::Ready });
     rig.invoke(1, &spec);
     rig.pass(100 * MS);
-    assert_eq!(checks(&rig.invoke(2, &spec)), [container]);
+    let out = rig.invoke(2, &spec);
+    assert_eq!((checks(&out), ran(&out)), (vec![container], None));
     assert_eq!(ran(&rig.invoke(3, &spec)), None);
     assert!(ran(&rig.step(Input::ReadinessChecked { container, outcome: Readiness::Ready })).is_some());
 }
