@@ -90,3 +90,20 @@ fn a_server_that_exits_at_each_start_is_refused_at_a_node_that_cannot_run_it() {
     assert_eq!(site.status(2, "/up"), "503");
     site.await_line("has ended: it did not start");
 }
+
+#[test]
+#[ignore = "needs Python"]
+fn health_checks_alone_bring_back_a_server_that_failed_to_start_for_another_node() {
+    let site = Site::start(Plan::nodes(3).memory_of(2, "0").memory_of(3, "0"));
+    let folder = tempfile::tempdir().unwrap();
+    let outage = folder.path().join("outage");
+    let prelude = format!("import os\nassert not os.path.exists({outage:?})\n");
+    site.user.saves("web/server.py", &(prelude + super::SERVER));
+    std::fs::write(&outage, "").unwrap();
+    site.deploy("--health /up --force");
+    assert_eq!(site.status(1, "/ -m 60"), "503");
+    until("a node without a request knows", || site.status(2, "/up") == "503");
+    std::fs::remove_file(outage).unwrap();
+    until("it runs again", || site.status(3, "/up") == "200" && site.status(2, "/up") == "200");
+    assert!(site.mesh[1].containers().iter().any(|container| container["state"] == "warm"));
+}

@@ -211,6 +211,12 @@ pub enum Input {
         epoch: Epoch,
         health: Box<Health>,
     },
+    /// A peer's [`Node::failed_starts`](crate::Node::failed_starts).
+    FailedStartsReceived {
+        peer: NodeId,
+        epoch: Epoch,
+        hashes: Arc<[ActionHash]>,
+    },
     /// The new content of one of a peer's advert slots.
     AdvertReceived {
         peer: NodeId,

@@ -25,6 +25,7 @@
 //! | `bottleneck` | whether more containers would add throughput |
 //! | `pacing`, `overflow` | how many of a container's slots are open, and who gets the others |
 //! | `healing` | containers of services that fail or hang |
+//! | `outages` | services that no node can serve just now |
 //! | `processors` | what follows from a saturated host |
 //! | `ahead` | starts for which no call waits at their node |
 //! | `forecast` | calls whose time is known |
@@ -78,6 +79,7 @@ mod memory;
 mod min_warm;
 mod offers;
 mod origin;
+mod outages;
 mod overflow;
 mod owner;
 mod pacing;
@@ -124,6 +126,7 @@ use crate::parts::claims::Claims;
 use crate::parts::demand_sums::DemandSums;
 use crate::parts::dirty::Dirty;
 use crate::parts::evictions::Evictions;
+use crate::parts::failed_starts::FailedStarts;
 use crate::parts::heard_intents::HeardIntents;
 use crate::parts::held_leases::HeldLeases;
 use crate::parts::lines::Lines;
@@ -156,6 +159,7 @@ use views::{Costs, Hosts, Memory};
 pub use bottleneck::Bottleneck;
 pub use forecast::FORECAST_US;
 pub use inspect::{ContainerView, IntentView, LeaseView, UnfinishedView};
+pub use outages::Outage;
 pub use sleep::SleepView;
 
 /// The protocol state of one node.
@@ -250,6 +254,7 @@ struct Env {
     /// What this node lacks of each bundle, by namespace and hash.
     missing_bytes: BTreeMap<String, u64>,
     evictions: Evictions,
+    failed_starts: FailedStarts,
     random: u64,
     out: Vec<Output>,
     dirty: Dirty,
@@ -327,6 +332,7 @@ impl Node {
                 demand_sums: DemandSums::default(),
                 missing_bytes: BTreeMap::new(),
                 evictions: Evictions::default(),
+                failed_starts: FailedStarts::default(),
                 random: seed | 1,
                 out: Vec::new(),
                 dirty: Dirty::default(),
@@ -489,6 +495,7 @@ impl Node {
             Input::PeerDown { peer, epoch } => self.on_peer_down(&peer, epoch),
             Input::PeerFacts { peer, epoch, draining, room } => self.on_peer_facts(&peer, epoch, draining, room),
             Input::PeerHealth { peer, epoch, health } => self.on_health(&peer, epoch, *health),
+            Input::FailedStartsReceived { peer, epoch, hashes } => self.on_failed_starts(peer, epoch, hashes),
             Input::PeriodBegan => self.handle_period(),
             Input::ProbeAnswered { probe, epoch } => self.on_probe_answer(&probe, epoch),
             Input::PeerSuspected { peer } => self.fitness.suspect(&peer),

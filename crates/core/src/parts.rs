@@ -7,6 +7,7 @@ pub(crate) mod claims;
 pub(crate) mod demand_sums;
 pub(crate) mod dirty;
 pub(crate) mod evictions;
+pub(crate) mod failed_starts;
 pub(crate) mod heard_intents;
 pub(crate) mod held_leases;
 pub(crate) mod lines;

@@ -8,12 +8,12 @@
 //! | `certificates` | the operator's certificates |
 //! | `head_filter`, `heads`, `client` | what is checked, removed and added in the heads |
 //! | `linger` | the rest of an upload that was answered early |
-//! | `failed_starts` | what the health path knows of a service |
 //! | `refusal` | the answers that the node gives itself |
 
 use std::sync::Arc;
 
 use embermesh_core::api_keys::Right;
+use embermesh_core::node::Outage;
 use embermesh_engine::service::Body;
 use embermesh_types::service::KEY_HEADER;
 use http::request::Parts;
@@ -21,19 +21,17 @@ use http::{Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 
 use self::client::Client;
-use self::failed_starts::FailedStarts;
 use self::refusal::Refusal;
 use crate::actions::Actions;
 use crate::actions::registry::entity::Action;
 use crate::context::Context;
 use crate::security::api_keys::Authenticator;
-use crate::services::{self, Services};
+use crate::services::Services;
 
 mod activity;
 mod certificates;
 mod client;
 mod connection;
-mod failed_starts;
 mod head_filter;
 mod heads;
 mod linger;
@@ -44,7 +42,6 @@ mod socket;
 pub(crate) use certificates::Certificates;
 
 pub(crate) struct Ingress {
-    failed_starts: FailedStarts,
     certificates: Option<Certificates>,
     /// `None` in an open mesh.
     authenticator: Option<Arc<Authenticator>>,
@@ -61,7 +58,7 @@ impl Ingress {
         services: Arc<Services>,
         context: Arc<Context>,
     ) -> Self {
-        Self { failed_starts: FailedStarts::default(), certificates, authenticator, actions, services, context }
+        Self { certificates, authenticator, actions, services, context }
     }
 
     async fn answer(&self, request: Request<Incoming>, client: &Client) -> Result<Response<Body>, Refusal> {
@@ -84,9 +81,6 @@ impl Ingress {
         client.describe(&mut head.headers, &authority, &self.context.config().listen.trusted_proxies);
         let mut report = self.services.report(action, &mut head);
         let called = self.services.call(action, Request::from_parts(head, body), &mut report).await;
-        if matches!(called, Err(services::Error::NotRun(_))) {
-            self.failed_starts.note(action);
-        }
         heads::to_client(called.map_err(|error| Refusal::Call { error, id: report.id().clone() })?)
     }
 
@@ -107,12 +101,14 @@ impl Ingress {
         if self.context.driver().look(|core| core.draining()) {
             return Err(Refusal::Unhealthy("this node is draining; use another one"));
         }
-        if self.failed_starts.has(action) {
-            return Err(Refusal::Unhealthy("the service did not start for a recent request"));
-        }
-        let spec = self.actions.catalog().spec(action);
-        if self.context.driver().look(|core| core.is_unready(&spec)) {
-            return Err(Refusal::Unhealthy("all containers of the service fail their readiness check"));
+        match self.services.outage(action) {
+            Some(Outage::FailsToStart { .. }) => {
+                return Err(Refusal::Unhealthy("the last start of the service failed"));
+            }
+            Some(Outage::Unready) => {
+                return Err(Refusal::Unhealthy("all containers of the service fail their readiness check"));
+            }
+            None => {}
         }
         match self.actions.fits_nowhere(action) {
             Some(_) => Err(Refusal::Unhealthy("no live node can run this service")),

@@ -28,6 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::Input;
+use embermesh_core::node::Outage;
 use embermesh_engine::service::Body;
 use http::{Request, Response, request};
 use hyper::body::Body as _;
@@ -91,6 +92,16 @@ impl Services {
         context: Arc<Context>,
     ) -> Self {
         Self { seats: Seats::among(most_connections()), actions, containers, membership, keyring, context }
+    }
+
+    /// Why the service is down, if it is. This may cause another try to start it.
+    pub(crate) fn outage(&self, action: &Arc<Action>) -> Option<Outage> {
+        let spec = self.actions.catalog().spec(action);
+        let outage = self.context.driver().look(|core| core.outage(&spec))?;
+        if outage == (Outage::FailsToStart { is_retry_due: true }) {
+            self.context.lifecycle().for_one_call(queue::try_for_slot(self.context.clone(), spec));
+        }
+        Some(outage)
     }
 
     /// Begins the report of a request, which its `call` ends.

@@ -90,6 +90,7 @@ impl Node {
         }
         if self.actions.get(name).is_some_and(|action| !action.queue.is_empty()) {
             self.refuse_unstartable(name);
+            self.refuse_if_starts_fail(name);
             self.arm_decide(name);
         }
     }

@@ -45,6 +45,7 @@ impl Node {
         let Some(action) = self.actions.get_mut(&name) else { return };
         action.starts_failed = 0;
         action.starts_away = 0;
+        self.env.failed_starts.forget(action.hash);
         if action.trial.is_some() {
             action.trial = Some(Trial::Passed);
         }
@@ -119,6 +120,7 @@ impl Node {
     /// Refuses own activations and peers that wait for a container that failed to start. Journaled activations keep
     /// waiting unless `promised_too`.
     fn refuse_all(&mut self, name: &ActionId, refusal: Refusal, promised_too: bool) {
+        self.note_failed_start(name);
         self.refuse_queue(name, refusal, promised_too);
         self.deny_all_waiting(name, Denial::NoCapacity);
         if let Some(action) = self.actions.get_mut(name) {

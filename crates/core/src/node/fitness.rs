@@ -31,6 +31,7 @@ impl Node {
         }
         checks.into_iter().for_each(|check| self.emit(Output::Check(check)));
         self.check_services();
+        self.review_failed_starts();
         self.follow_fitness();
     }
 

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use super::{Action, Node};
 use crate::container::{Container, Lifecycle, Relapse, Standing};
 use crate::fitness::Check;
-use crate::ids::{ActionId, ActionSpec, RunId};
+use crate::ids::{ActionId, RunId};
 use crate::input::{Readiness, RunFailure};
 use crate::output::{Event, Output};
 use crate::time::{Micros, SECOND, Time};
@@ -36,14 +36,6 @@ pub(super) struct Replacements {
 }
 
 impl Node {
-    /// Whether the service has containers, and all of them are awake and fail their checks.
-    pub fn is_unready(&self, spec: &ActionSpec) -> bool {
-        let own = self.actions.get(&spec.action).map(|action| self.advert_for(action));
-        let of_peers = self.peers.owners(spec.action_hash()).filter(|(peer, _)| self.peers.is_live(peer));
-        let mut adverts = of_peers.map(|(_, advert)| advert).chain(own).filter(|advert| advert.has_copy()).peekable();
-        adverts.peek().is_some() && adverts.all(|advert| advert.paused == 0 && advert.unready >= advert.warm)
-    }
-
     /// Called in each probe period. A check is no use of a container, so it keeps none awake.
     pub(super) fn check_services(&mut self) {
         let services = self.pool.active().filter(|(_, container)| container.is_service && container.takes_work());

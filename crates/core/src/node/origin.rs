@@ -347,6 +347,9 @@ impl Node {
     pub(super) fn refuse(&mut self, id: ActivationId, refusal: Refusal) {
         self.dequeue(id);
         let Some(activation) = self.backlog.remove(id) else { return };
+        if matches!(refusal, Refusal::InitFailed | Refusal::StartFailed) {
+            self.note_failed_start(&activation.action);
+        }
         if activation.maybe_ran {
             self.emit(Output::Indeterminate { activation: id });
         } else {

@@ -90,12 +90,13 @@ impl Membership {
         }
     }
 
-    /// Gossips the drain state, the room and the health. Gossip ignores unchanged values.
+    /// Gossips the drain state, the room, the health and the failed starts. Gossip ignores unchanged values.
     pub(crate) fn publish_facts(&self) {
         self.publish("f", &self.context.driver().look(|core| gossiped::facts_text(core.draining(), core.room())));
         if let Ok(text) = self.context.driver().look(|core| serde_json::to_string(&core.verdicts().health)) {
             self.publish("h", &text);
         }
+        self.publish("x", &self.context.driver().look(|core| gossiped::page_text(core.failed_starts())));
     }
 
     pub(crate) fn publish_registry(&self, digest: u64) {
@@ -229,6 +230,8 @@ impl Membership {
             self.context.step(Input::PeerProfile { peer, epoch, profile: serde_json::from_str(value).ok()? });
         } else if key == "h" {
             self.context.step(Input::PeerHealth { peer, epoch, health: serde_json::from_str(value).ok()? });
+        } else if key == "x" {
+            self.context.step(Input::FailedStartsReceived { peer, epoch, hashes: gossiped::page(value)? });
         } else if key == "f" {
             let (draining, room) = gossiped::facts(value)?;
             self.peers().change(&peer, epoch, |p| p.draining = draining);

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use embermesh_core::ActivationId;
 use embermesh_core::output::Refusal;
+use embermesh_core::{ActionSpec, ActivationId, Input};
 use tokio::sync::oneshot;
 
 use crate::context::Context;
@@ -20,6 +20,15 @@ pub(super) async fn wait(context: &Arc<Context>, id: ActivationId, next: Next) -
     let assignment = queued.mailbox.insert(mailbox).await;
     queued.mailbox = None;
     assignment.unwrap_or(Assignment::Refused(Refusal::Draining, Vec::new()))
+}
+
+/// Waits for a slot as a request would, and gives it back unused.
+pub(super) async fn try_for_slot(context: Arc<Context>, spec: Arc<ActionSpec>) {
+    let activation = context.identity().new_activation_id();
+    let input =
+        Input::InvokeRequested { activation, spec, body_bytes: 0, attempt: 0, journaled: false, container: None };
+    let assignment = wait(&context, activation, context.driver().step_for(input, activation)).await;
+    context.driver().withdraw(assignment);
 }
 
 struct Queued<'c> {

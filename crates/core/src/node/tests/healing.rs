@@ -3,6 +3,7 @@
 use super::*;
 use crate::fitness::Check;
 use crate::input::{Readiness, RunFailure, StartFailure};
+use crate::node::Outage;
 use crate::output::Refusal;
 
 const PERIOD_US: Micros = 2 * SECOND;
@@ -89,9 +90,9 @@ fn an_unready_container_goes_once_its_successor_is_ready() {
     let (mut rig, spec, container) = Rig::new().with_errors();
     assert_eq!(starts(&rig.periods(2, container, Readiness::Refused)), 0);
     let successor = started(&rig.periods(1, container, Readiness::Refused)).unwrap();
-    assert!(rig.node.is_unready(&spec));
+    assert_eq!(rig.node.outage(&spec), Some(Outage::Unready));
     rig.comes_up(successor);
-    assert!(!rig.node.is_unready(&spec));
+    assert_eq!(rig.node.outage(&spec), None);
     assert!(removes(&rig.periods(1, container, Readiness::Refused), container));
 }
 
@@ -140,7 +141,7 @@ fn a_hung_container_whose_callers_give_up_gets_a_successor_at_once_and_goes_afte
 fn one_long_request_excuses_the_checks_that_wait_behind_it() {
     let (mut rig, spec, container, _) = Rig::new().with_run(checked());
     assert_eq!(starts(&rig.periods(25, container, Readiness::Silent)), 0);
-    assert!(!rig.node.is_unready(&spec));
+    assert_eq!(rig.node.outage(&spec), None);
 }
 
 #[test]
@@ -226,7 +227,7 @@ fn a_service_is_not_down_while_long_requests_may_explain_its_silence_or_its_chec
         rig.invoke(2, &spec);
         let out = rig.periods(10, container, outcome);
         assert_eq!(starts(&out), usize::from(outcome == Readiness::Silent));
-        assert!(!rig.node.is_unready(&spec));
+        assert_eq!(rig.node.outage(&spec), None);
     }
 }
 
@@ -243,4 +244,30 @@ fn a_stream_that_opens_ends_a_row_of_failures() {
     let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
     rig.step(Input::Streamed(StreamId::Local { container, run }));
     assert!(!rig.node.pool[container].is_failing());
+}
+
+#[test]
+fn after_a_failed_start_requests_wait_only_briefly_for_one_that_hangs() {
+    let (mut rig, spec, first) = Rig::new().with_start(service(80));
+    assert_eq!(refused(&rig.pass(50 * SECOND)), []);
+    rig.step(Input::ContainerFailed { container: first, failure: StartFailure::Init });
+    rig.invoke(2, &spec);
+    let second = started(&rig.pass(4 * SECOND)).unwrap();
+    assert_eq!(refused(&rig.pass(2 * SECOND)), [(2, Refusal::InitFailed)]);
+    rig.comes_up(second);
+    assert_eq!((rig.node.outage(&spec), rig.node.failed_starts().count()), (None, 0));
+}
+
+#[test]
+fn a_peers_failed_start_is_an_outage_until_some_node_has_a_container() {
+    let (mut rig, spec) = (Rig::new(), service(80));
+    rig.peer("n2");
+    rig.peer("n3");
+    let hashes = [spec.action_hash()].into();
+    rig.step(Input::FailedStartsReceived { peer: NodeId::new("n2"), epoch: Epoch(1), hashes });
+    assert_eq!(rig.node.outage(&spec), Some(Outage::FailsToStart { is_retry_due: true }));
+    rig.advert("n3", &spec, Advert { starting: 1, ..Advert::EMPTY });
+    assert_eq!(rig.node.outage(&spec), Some(Outage::FailsToStart { is_retry_due: false }));
+    rig.advert("n3", &spec, FREE);
+    assert_eq!(rig.node.outage(&spec), None);
 }
