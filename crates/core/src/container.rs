@@ -27,7 +27,7 @@ use crate::cause::ColdCause;
 use crate::ids::{ActionId, ActivationId, Epoch, Fence, NodeId, Revision, RunId};
 use crate::input::RunFailure;
 use crate::mutations::{Mutation, on};
-use crate::output::{IntentKind, RunRefusal, Served};
+use crate::output::{EndCause, IntentKind, RunRefusal, Served};
 use crate::policy::VetoReason;
 use crate::time::{Micros, SECOND, Time};
 use crate::usage::Used;
@@ -111,6 +111,8 @@ pub struct Container {
     pub cold_cause: Option<Arc<ColdCause>>,
     /// It has lost its permit or its place on this node, and retires as soon as it can.
     pub is_revoked: bool,
+    /// Why it ends, where its state and its action do not show that.
+    pub(crate) end_cause: Aside<Option<EndCause>>,
     /// Its program may take a while to end.
     pub(crate) is_service: bool,
     /// The part of its charge that lets a paused service exit. No limit of its namespace counts it.
@@ -243,6 +245,7 @@ impl Container {
             turn_ends: now,
             cold_cause: None,
             is_revoked: false,
+            end_cause: Aside::default(),
             is_service: false,
             exit_mb: 0,
             never_pauses: false,

@@ -1,5 +1,7 @@
 //! The effects that a node requests. The driver executes each and reports the result as an [`Input`](crate::Input).
 
+mod removal;
+
 use std::cmp::Reverse;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -18,6 +20,8 @@ use crate::pressure::Pressure;
 use crate::quota::{self, Throttle};
 use crate::time::{Micros, SECOND};
 use crate::usage::Usage;
+
+pub use removal::{EndCause, Removal};
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Output {
@@ -248,15 +252,6 @@ pub enum Output {
     DrainChanged,
     /// The drain ended. It succeeded if no work remains.
     Drained(DrainEnd),
-}
-
-/// How a container is removed.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
-pub struct Removal {
-    /// A stop or a forced drain has passed its deadline, so the end of the container's runs is no crash of their action.
-    pub kills_runs: bool,
-    /// Its whole limit is charged, so a paused service may run until it has exited.
-    pub may_thaw: bool,
 }
 
 /// Why a stream is cut.

@@ -72,7 +72,7 @@ pub(crate) struct LocalContainer {
     interruption: OnceLock<Interruption>,
     /// Why a service failed its last readiness check.
     obstacle: Mutex<Option<String>>,
-    /// Why a service's container ends, if the engine or the core has said so.
+    /// Why a service's container ends, if the engine or a check has said more than the core knows.
     end: SetOnce<String>,
     /// A service has refused a connection, so it has probably died.
     pub(crate) has_refused: AtomicBool,
@@ -403,7 +403,7 @@ impl Containers {
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(Duration::from_secs(10));
             }
-            containers.log_end(container);
+            containers.log_end(container, removal.cause);
             // Dropping the entry may be slow, so do it outside the lock.
             let gone = (containers.write().remove(&container), containers.cells().remove(&container));
             drop(gone);

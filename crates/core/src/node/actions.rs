@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{HomeStep, Node, Timer};
 use crate::ids::{ActionId, ActionSpec, Revision};
-use crate::output::{Denial, Refusal};
+use crate::output::{Denial, EndCause, Refusal};
 use crate::parts::backlog::Search;
 
 impl Node {
@@ -23,6 +23,9 @@ impl Node {
     pub(super) fn handle_secret(&mut self, namespace: &str, secret: &String) {
         for name in self.actions.in_namespace(namespace) {
             if self.actions[&name].spec.constraints.secrets.contains(secret) {
+                for number in Vec::from_iter(self.actions[&name].containers.iter().copied()) {
+                    self.note_end_cause(number, EndCause::SecretChanged);
+                }
                 self.revoke_all(&name, |_| true);
                 self.touch(&name);
             }

@@ -6,7 +6,7 @@ use crate::container::{Container, Lifecycle, OpenIntent, Stage};
 use crate::history::Fact;
 use crate::ids::{ActionId, IntentId};
 use crate::input::StartFailure;
-use crate::output::{Denial, Event, IntentEnd, IntentKind, Output, Refusal, Removal, Served};
+use crate::output::{Denial, EndCause, Event, IntentEnd, IntentKind, Output, Refusal, Removal, Served};
 use crate::price::Sample;
 use crate::time::{Micros, SECOND};
 
@@ -306,10 +306,29 @@ impl Node {
     pub(super) fn begin_removal(&mut self, number: u64) {
         if self.moved(number, Lifecycle::Removing) {
             let container = &self.pool[number];
-            let removal =
-                Removal { kills_runs: self.kills_runs(), may_thaw: container.charge_mb >= container.memory_mb };
+            let may_thaw = container.charge_mb >= container.memory_mb;
+            let removal = Removal { kills_runs: self.kills_runs(), may_thaw, cause: self.end_cause(container) };
             self.emit(Output::RemoveContainer { container: number, removal });
             self.recount_when_stuck(number);
+        }
+    }
+
+    /// The first cause counts.
+    pub(super) fn note_end_cause(&mut self, number: u64, cause: EndCause) {
+        if let Some(container) = self.pool.get_mut(number).filter(|container| !container.is_ending()) {
+            container.end_cause.0.get_or_insert(cause);
+        }
+    }
+
+    fn end_cause(&self, container: &Container) -> EndCause {
+        let action = self.actions.get(&container.action).filter(|action| !action.deleted);
+        match (container.end_cause.0, action) {
+            (Some(cause), _) => cause,
+            (None, None) => EndCause::Deleted,
+            (None, Some(action)) if action.spec.revision != container.revision => EndCause::Outdated,
+            _ if self.drain.is_some() => EndCause::Drained,
+            _ if container.is_revoked => EndCause::Revoked,
+            _ => EndCause::Broken,
         }
     }
 

@@ -9,7 +9,7 @@ use crate::container::{Cause, Closing, Container, Lifecycle, OpenIntent, STUCK_C
 use crate::history::Fact;
 use crate::ids::{ActionHash, ContainerId, IntentId, NodeId};
 use crate::mutations::{Mutation, on};
-use crate::output::{Event, IntentEnd, IntentKind, IntentNotice, IntentProblem, Output};
+use crate::output::{EndCause, Event, IntentEnd, IntentKind, IntentNotice, IntentProblem, Output};
 use crate::policy::VetoReason;
 use crate::time::{MS, Micros, SECOND, Time};
 
@@ -110,6 +110,7 @@ impl Node {
                     container: number,
                     answer: Ok(IntentId { container: self.container_id(number), round }),
                 });
+                self.note_end_cause(number, EndCause::Operator);
                 return self.retire(number);
             }
             Ok(()) => {
@@ -249,6 +250,7 @@ impl Node {
         }
         let is_eviction = kind == IntentKind::Remove && matches!(intent.cause, Cause::Memory | Cause::Demand);
         let round = intent.round;
+        let cause = intent.cause;
         let worth = if kind == IntentKind::Sleep { self.memory().worth_awake(number) } else { container.value };
         if self.pool.note_commit(number, worth) && kind == IntentKind::Remove {
             let container = &self.pool[number];
@@ -267,7 +269,10 @@ impl Node {
                 }
             }
             IntentKind::Sleep => self.page_out(number),
-            IntentKind::Remove => self.begin_removal(number),
+            IntentKind::Remove => {
+                self.note_end_cause(number, cause.into());
+                self.begin_removal(number);
+            }
         }
     }
 

@@ -8,7 +8,7 @@ use super::views::{LEAST_SLEEPER_MB, Usage};
 use crate::cause::ColdCause;
 use crate::container::{Cause, Container, Lifecycle, PageOutCall, Stage, WakeSample};
 use crate::history::Fact;
-use crate::output::{Event, IntentKind, Output};
+use crate::output::{EndCause, Event, IntentKind, Output};
 use crate::price::MOST_START_US;
 use crate::time::{Micros, SECOND};
 
@@ -136,6 +136,7 @@ impl Node {
             if self.actions.get(&name).is_some_and(|action| read_us > action.spec.timeout_us) {
                 self.env.estimates.woke(&name, read_us.min(MOST_START_US));
                 self.note(Event::SleepTooSlow { container: number, action: name.clone(), took_us });
+                self.note_end_cause(number, EndCause::SlowSwap);
                 self.retire(number);
             }
         }

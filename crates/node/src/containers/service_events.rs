@@ -4,14 +4,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use embermesh_core::input::Readiness;
-use embermesh_core::output::Event;
+use embermesh_core::output::{EndCause, Event};
 use embermesh_core::{ActionId, Input};
 use embermesh_engine::EngineError;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use tokio::time::timeout;
 
 use super::{Containers, LocalContainer};
-use crate::actions::registry::entity::{Action, Collected as _};
+use crate::actions::registry::entity::Action;
 
 const CHECK_PATIENCE: Duration = Duration::from_secs(10);
 /// How long an engine may take to report a death.
@@ -54,10 +54,6 @@ impl Containers {
                 tracing::warn!(container, %action, %why, "retiring a service's container that is no longer ready");
                 self.note_end(*container, format!("it kept failing its readiness check: {why}"));
             }
-            // The other action may be another team's.
-            Event::Evicted { container, .. } => {
-                self.note_end(*container, "it was evicted, because its node needed the memory".to_owned());
-            }
             _ => {}
         }
     }
@@ -69,16 +65,9 @@ impl Containers {
         }
     }
 
-    pub(super) fn log_end(&self, container: u64) {
+    pub(super) fn log_end(&self, container: u64, cause: EndCause) {
         let Some(local) = self.get(container).filter(|local| local.entry.service().is_some()) else { return };
-        let newest = self.actions.registry().get_any(&local.entry.namespace, &local.entry.name);
-        let cause = match (local.end.get(), newest.as_ref().and_then(Action::of)) {
-            (Some(cause), _) => cause.as_str(),
-            (None, None) => "its service was deleted, or not deployed",
-            (None, Some(newest)) if newest.revision != local.entry.revision => "another version serves now",
-            _ if self.context.driver().look(|core| core.draining()) => "its node was drained or stopped",
-            _ => "it was idle, or an operator or a limit removed it",
-        };
+        let cause = local.end.get().cloned().unwrap_or_else(|| cause.to_string());
         self.log_line(&local, &format!("the container has ended: {cause}"));
     }
 

@@ -4,7 +4,7 @@ use super::*;
 use crate::fitness::Check;
 use crate::input::{Readiness, RunFailure, StartFailure};
 use crate::node::Outage;
-use crate::output::Refusal;
+use crate::output::{EndCause, IntentKind, Refusal};
 
 const PERIOD_US: Micros = 2 * SECOND;
 
@@ -270,4 +270,22 @@ fn a_peers_failed_start_is_an_outage_until_some_node_has_a_container() {
     assert_eq!(rig.node.outage(&spec), Some(Outage::FailsToStart { is_retry_due: false }));
     rig.advert("n3", &spec, FREE);
     assert_eq!(rig.node.outage(&spec), None);
+}
+
+#[test]
+fn a_removal_tells_idleness_from_an_operator_and_an_eviction() {
+    let cause = |end: fn(&mut Rig, u64) -> Vec<Output>| {
+        let (mut rig, _, container) = Rig::with(Config { memory_mb: 256, ..Config::default() }).with_warm(checked());
+        let mut out = end(&mut rig, container);
+        out.extend(rig.pass(3_600 * SECOND));
+        pick!(out, Output::RemoveContainer { removal, .. } => removal.cause).next()
+    };
+    assert_eq!(cause(|_, _| Vec::new()), Some(EndCause::Idle));
+    let by_operator =
+        cause(|rig, container| rig.step(Input::IntentRequested { container, kind: IntentKind::Remove, force: true }));
+    assert_eq!(by_operator, Some(EndCause::Operator));
+    let for_neighbour = cause(|rig, _| {
+        rig.invoke(1, &Arc::new(ActionSpec { action: ActionId::new("guest", "other"), ..(*service(80)).clone() }))
+    });
+    assert_eq!(for_neighbour, Some(EndCause::Evicted));
 }
