@@ -16,7 +16,7 @@ fn listed(site: &Site, options: &str) -> Vec<Value> {
 fn a_request_is_found_at_another_node_by_the_id_that_its_server_got() {
     let site = Site::start(owner_and_holder());
     site.deploy("");
-    let id = site.about(2, "/page?token=secret")["headers"]["x-request-id"].clone();
+    let id = site.about(2, "/page?token=secret -H 'X-Request-Id: not plain'")["headers"]["x-request-id"].clone();
     site.about(1, "/other");
     let [request] = &listed(&site, &format!("--id {id}"))[..] else { panic!("{:?}", listed(&site, "")) };
     let found = ["node", "method", "path", "status", "answered_by", "container"].map(|field| &request[field]);
@@ -47,4 +47,40 @@ fn failures_tell_the_servers_status_from_the_meshs_and_from_a_caller_who_left() 
         let labels = format!(r#"namespace="guest",action="web",answered_by="{answerer}",class="5xx""#);
         assert!(site.has_metric(2, &format!("action_responses_total{{{labels}}} 1")));
     }
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_body_that_breaks_off_is_listed_as_a_failure_unless_its_reader_left() {
+    let site = Site::start(owner_and_holder());
+    site.deploy("");
+    for node in [1, 2] {
+        site.status(node, "/events -m 1");
+        site.status(node, "/broken");
+    }
+    until("both are listed", || listed(&site, "--failed").len() == 2);
+    for request in listed(&site, "--failed") {
+        assert_eq!(request["path"], "/broken");
+        expect_words(request["why"].as_str().unwrap(), &["the body broke off"]);
+    }
+    assert_eq!(listed(&site, "").len(), 4);
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn every_request_that_waited_for_a_start_says_so() {
+    let site = Site::start(owner_and_holder());
+    let folder = tempfile::tempdir().unwrap();
+    let go = folder.path().join("go");
+    let prelude = format!("import os, time\nwhile not os.path.exists({go:?}): time.sleep(0.02)\n");
+    site.user.saves("web/server.py", &(prelude + super::SERVER));
+    site.deploy("--force");
+    let request = format!("GET / HTTP/1.1\r\nHost: {}\r\n\r\n", super::HOST);
+    let mut callers = [1, 1, 2, 2].map(|node| site.send(node, &request));
+    until("all wait", || [1, 2].iter().all(|node| site.mesh[*node].status()["queued"] == 2));
+    std::fs::write(go, "").unwrap();
+    callers.iter_mut().for_each(|caller| drop(super::read_until(caller, "200 OK")));
+    site.about(2, "/");
+    let awaited = Vec::from_iter(listed(&site, "").iter().map(|request| request["waited_for"].clone()));
+    assert_eq!(awaited, ["slot", "start", "start", "start", "start"]);
 }

@@ -80,6 +80,14 @@ pub(crate) struct LocalContainer {
     is_waking: AtomicBool,
     /// When its start began, when its initialisation began, and when that ended.
     start: OnceLock<[Instant; 3]>,
+    resumed_at: Mutex<Option<Instant>>,
+}
+
+/// When a container's start ended, and its last resume. A request that arrived before has waited for that.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct UpSince {
+    pub(crate) start: Option<Instant>,
+    pub(crate) resume: Option<Instant>,
 }
 
 /// What becomes of a container whose runs outlast the deadline of a stop or a forced drain.
@@ -116,6 +124,10 @@ impl LocalContainer {
 
     fn take_wake(&self) -> bool {
         self.is_waking.load(Ordering::Relaxed) && self.is_waking.swap(false, Ordering::Relaxed)
+    }
+
+    pub(crate) fn up_since(&self) -> UpSince {
+        UpSince { start: self.start.get().map(|[.., ended]| *ended), resume: *self.resumed_at.lock() }
     }
 
     pub(crate) fn init_ms(&self) -> Option<u64> {
@@ -322,6 +334,7 @@ impl Containers {
             has_refused: AtomicBool::default(),
             is_waking: AtomicBool::default(),
             start: OnceLock::new(),
+            resumed_at: Mutex::default(),
             memory_use: memory_use.clone(),
         };
         self.write().insert(container, Arc::new(local));
@@ -382,6 +395,9 @@ impl Containers {
                 Some(sleeper) => containers.wake(&sleeper).await,
                 None => containers.engine_call(container, EngineCall::Resume).await.is_some(),
             };
+            if let Some(local) = containers.get(container) {
+                *local.resumed_at.lock() = Some(Instant::now());
+            }
             containers.context.step(Input::ResumeEnded { container, ok });
         });
     }

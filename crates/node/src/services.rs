@@ -35,7 +35,7 @@ use hyper::body::Body as _;
 use hyper::upgrade::OnUpgrade;
 
 pub(crate) use self::error::Error;
-use self::pump::{Sink, Tunnel, pump};
+use self::pump::{Break, Sink, Tunnel, pump};
 use self::report::Report;
 use self::seats::Seats;
 pub(crate) use self::seats::most_connections;
@@ -50,6 +50,7 @@ use crate::driver::Assignment;
 use crate::invoke::invocation::InvokeError;
 use crate::peers::membership::Membership;
 use crate::security::trust::Keyring;
+use crate::telemetry::request_log::Entry;
 use crate::tenants::Ticket;
 
 /// Serves requests to services, as their origin and for peers.
@@ -106,7 +107,7 @@ impl Services {
 
     /// Begins the report of a request, which its `call` ends.
     pub(crate) fn report(&self, action: &Arc<Action>, head: &mut request::Parts) -> Report {
-        Report::begin(&self.context, self.actions.catalog().spec(action).action.clone(), head)
+        Report::begin(&self.context, self.actions.catalog().spec(action), head)
     }
 
     /// Sends the request to a container of the service, here or at a peer, at most once. Dropping the future or the
@@ -118,14 +119,11 @@ impl Services {
         report: &mut Report,
     ) -> Result<Response<Body>, Error> {
         let bytes = upload::kept_bytes(request.body()).unwrap_or(0);
-        let result = match self.admit(action, bytes).await {
-            Ok(ticket) => self.call_admitted(action, request, ticket, report).await,
-            Err(refusal) => Err(refusal),
-        };
-        report.end(result.as_ref().map(Response::status));
-        result
+        let ticket = self.admit(action, bytes).await.inspect_err(|refusal| report.fail(refusal))?;
+        self.call_admitted(action, request, ticket, report).await.inspect_err(|error| report.fail(error))
     }
 
+    /// Reports a response, and leaves an error to its caller.
     async fn call_admitted(
         &self,
         action: &Arc<Action>,
@@ -140,11 +138,19 @@ impl Services {
         let (response, slot) = self.dispatch(action, &offer, tokens, ticket.map(Arc::new), report).await?;
         let (head, rest) = response.into_parts();
         let body = match (rest, upgrade) {
-            (Rest::Body(body), _) => self.relay(body, slot, offer.upload),
+            (Rest::Body(body), _) => match relay::whole_now(body) {
+                Ok(whole) => {
+                    report.answer(head.status);
+                    relay::full(whole)
+                }
+                Err(body) => self.relay(body, slot, offer.upload, report.begin_answer(head.status)),
+            },
             (Rest::Tunnel(program), Some(caller)) => {
                 let moved = slot.moved();
-                let joined = async move { Tunnel::of(caller.await?).join(program, &moved).await };
-                self.context.lifecycle().for_one_call(slot.until_end(joined));
+                self.spawn_rest(slot, report.begin_answer(head.status), async move {
+                    let caller = caller.await.map_err(|error| Break::Closed(error.into()))?;
+                    Tunnel::of(caller).join(program, &moved).await
+                });
                 Body::default()
             }
             (Rest::Tunnel(_), None) => return Err(Error::unasked_upgrade()),
@@ -168,8 +174,8 @@ impl Services {
     ) -> Result<(Response<Rest>, Slot), Error> {
         let activation = report.activation;
         let driver = self.context.driver();
-        let (spec, body_bytes) =
-            (self.actions.catalog().spec(action), offer.upload.whole().map_or(0, |body| body.len() as u64));
+        let spec = report.spec.clone();
+        let body_bytes = offer.upload.whole().map_or(0, |body| body.len() as u64);
         let name = spec.action.clone();
         let sticky = action.service().and_then(|service| service.sticky);
         let container = match tokens.chosen() {
@@ -208,6 +214,7 @@ impl Services {
                 input = slot.give_back();
                 continue;
             };
+            report.up_since = slot.up_since;
             let mut response = sent.map_err(|error| offer.upload.failure().unwrap_or(error))?;
             if sticky != Some(false) {
                 let is_always = sticky == Some(true);
@@ -235,16 +242,30 @@ impl Services {
     }
 
     /// The body for the caller. The slot and the upload last as long as it does.
-    fn relay(&self, body: Body, slot: Slot, upload: Upload) -> Body {
-        let body = match relay::whole_now(body) {
-            Ok(whole) => return relay::full(whole),
-            Err(body) => body,
-        };
-        let ((caller, relayed), moved) = (relay::channel(body.size_hint().exact()), slot.moved());
-        self.context.lifecycle().for_one_call(slot.until_end(async move {
+    fn relay(&self, body: Body, slot: Slot, upload: Upload, entry: Option<Entry>) -> Body {
+        let (caller, relayed) = relay::channel(body.size_hint().exact());
+        let moved = slot.moved();
+        self.spawn_rest(slot, entry, async move {
             let _upload = upload;
             pump(body, Sink::Caller(caller), &moved).await
-        }));
+        });
         relayed
+    }
+
+    /// Runs what follows the head of a response. If that breaks, the request's entry becomes a failure.
+    fn spawn_rest(
+        &self,
+        slot: Slot,
+        entry: Option<Entry>,
+        rest: impl Future<Output = Result<(), Break>> + Send + 'static,
+    ) {
+        let context = self.context.clone();
+        self.context.lifecycle().for_one_call(async move {
+            if let Some(why @ (Break::Source(_) | Break::Cut(_))) = slot.until_end(rest).await
+                && let Some(entry) = entry
+            {
+                context.telemetry().requests().replace(Entry { why: Some(why.to_string()), ..entry });
+            }
+        });
     }
 }

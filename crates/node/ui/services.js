@@ -45,8 +45,8 @@ async function requests(namespace, service) {
   /** @type {{requests: ServiceRequest[], errors: string[]}} */
   const { requests: list, errors } =
     await call(path`mesh/v1/namespaces/${namespace}/requests?` + query({ service, failed: String(failed), limit: String(MOST_REQUESTS) }));
-  const rows = list.map(({ id, time_us, method, path: target, status, answered_by, why, waited_us, waited_for, took_us, container }) => [
-    `${id} ${time_us}`, `${method} ${target}`, h(answered_by === 'server' && status < 500 ? 'span' : 'b.bad', {}, status), clock(time_us / 1e3),
+  const rows = list.map(({ id, time_us, method, path: target, status, why, waited_us, waited_for, took_us, container }) => [
+    `${id} ${time_us}`, `${method} ${target}`, h(!why && status < 500 ? 'span' : 'b.bad', {}, status), clock(time_us / 1e3),
     time(waited_us) + (waited_for ? ` for a ${waited_for}` : ''), time(took_us),
     [why ?? 'The server gave this status.', h('div.dim', {}, `request ${id}`, container && `, container ${container}`)],
   ]);

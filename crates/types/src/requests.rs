@@ -29,7 +29,7 @@ pub struct RequestView {
     pub path: String,
     pub status: u16,
     pub answered_by: Answerer,
-    /// Left out if the server gave the status.
+    /// Left out if the server gave the status, unless its response then broke off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
     /// Until it had a slot, or ended without one.
@@ -68,11 +68,6 @@ impl Answerer {
             Self::Mesh => "mesh",
             Self::Nobody => "nobody",
         }
-    }
-
-    /// A server's own 4xx is no failure.
-    pub fn has_failed(self, status: u16) -> bool {
-        self != Self::Server || status >= 500
     }
 }
 

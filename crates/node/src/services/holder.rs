@@ -20,6 +20,7 @@ use super::slot::Slot;
 use super::tick::Journaled;
 use super::wire::{self, Receiver, Sender};
 use super::{Error, Offer, Rest, Sent, Services};
+use crate::containers::UpSince;
 use crate::leases::{owner_answers, run_patience};
 use crate::peers::channel::was_refused;
 use crate::peers::convert;
@@ -36,9 +37,10 @@ impl Services {
             return Ok(None);
         };
         let mut end = RemoteEnd::Unknown;
+        let mut up_since = UpSince::default();
         slot.note(end);
         let head = async {
-            let (known, sent) = read_reply(response, sender, offer, moved).await.map_err(|error| {
+            let (known, sent) = read_reply(response, sender, offer, moved, &mut up_since).await.map_err(|error| {
                 tracing::debug!(owner = %send.to, %error, "a request to a peer's service broke off");
                 if is_broken_link(&error) {
                     self.context.step(Input::LinkBroke { request: send.request.clone() });
@@ -51,6 +53,7 @@ impl Services {
         let patience = run_patience(&self.context, Duration::from_micros(send.timeout_us));
         let sent = slot.until_head(patience, sleep, head).await;
         slot.note(end);
+        slot.up_since = up_since;
         match end {
             RemoteEnd::Refused(RunRefusal::StaleRevision) => self.actions.spawn_exchange(send.to.clone()),
             RemoteEnd::Unknown if offer.upload.failure().is_none() => self.context.metrics().indeterminate(),
@@ -107,6 +110,7 @@ async fn read_reply(
     sender: Sender,
     offer: &Offer,
     moved: Arc<Notify>,
+    up_since: &mut UpSince,
 ) -> Result<(RemoteEnd, Sent), BodyError> {
     let sent_at = Instant::now();
     let mut receiver = match response.await {
@@ -122,6 +126,9 @@ async fn read_reply(
     if matches!(reply.reply, Some(Reply::WantsBody(_))) {
         reply = receiver.message().await?;
     }
+    let now = Instant::now();
+    let moment = |ago_us: Option<u64>| now.checked_sub(Duration::from_micros(ago_us?));
+    *up_since = UpSince { start: moment(reply.since_start_us), resume: moment(reply.since_resume_us) };
     let sent = match reply.reply {
         Some(Reply::Head(head)) => Ok(Some(response_of(head, receiver, sink)?)),
         Some(Reply::Failure(why)) => Err(Error::Failed(why)),

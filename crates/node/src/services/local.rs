@@ -21,6 +21,7 @@ impl Services {
         let Some(local) = self.containers.get(container) else { return Ok(None) };
         let Some(service) = local.entry.service() else { return Err(Error::no_service()) };
         slot.enter(local.aborted.subscribe());
+        slot.up_since = local.up_since();
         let moved = slot.moved();
         let head = async {
             let Some(engine) = self.containers.engine().services() else { return Ok(None) };

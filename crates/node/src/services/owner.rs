@@ -112,7 +112,16 @@ impl Services {
             Err(Error::Timeout { stalled, .. }) => stalled.as_millis() as u64,
             _ => 0,
         };
-        let reply = |reply| v1::ProxyReply { reply: Some(reply), renewed_us, took_us, stalled_ms };
+        let since_start_us = slot.up_since.start.map(|at| at.elapsed().as_micros() as u64);
+        let since_resume_us = slot.up_since.resume.map(|at| at.elapsed().as_micros() as u64);
+        let reply = |reply| v1::ProxyReply {
+            reply: Some(reply),
+            renewed_us,
+            took_us,
+            stalled_ms,
+            since_start_us,
+            since_resume_us,
+        };
         let (head, rest) = match sent {
             Ok(Some(response)) => response.into_parts(),
             Ok(None) => {

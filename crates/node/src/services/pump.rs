@@ -35,21 +35,33 @@ pub(super) struct Tunnel {
     pub(super) outgoing: Sink,
 }
 
+/// Why a body or a tunnel ended early.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Break {
+    #[error("the body broke off: {0}")]
+    Source(BodyError),
+    /// The reader has left, or either end of a tunnel.
+    #[error("the connection was closed: {0}")]
+    Closed(BodyError),
+    #[error("the mesh cut the response: {0}")]
+    Cut(String),
+}
+
 /// Ends with the body, or as soon as either side breaks. `moved` hears of each piece.
-pub(super) async fn pump(mut body: Body, mut sink: Sink, moved: &Notify) -> Result<(), BodyError> {
+pub(super) async fn pump(mut body: Body, mut sink: Sink, moved: &Notify) -> Result<(), Break> {
     loop {
         let frame = tokio::select! {
             biased;
             frame = body.frame() => frame,
-            () = sink.closed() => return Err("the reader hung up".into()),
+            () = sink.closed() => return Err(Break::Closed("the reader hung up".into())),
         };
         match frame.map(|frame| frame.map(Frame::into_data)) {
-            Some(Ok(Ok(data))) => sink.send(data).await?,
-            Some(Ok(Err(last))) => return sink.finish(last.into_trailers().ok()).await,
-            None => return sink.finish(None).await,
+            Some(Ok(Ok(data))) => sink.send(data).await.map_err(Break::Closed)?,
+            Some(Ok(Err(last))) => return sink.finish(last.into_trailers().ok()).await.map_err(Break::Closed),
+            None => return sink.finish(None).await.map_err(Break::Closed),
             Some(Err(error)) => {
                 sink.abort().await;
-                return Err(error);
+                return Err(Break::Source(error));
             }
         }
         moved.notify_one();
@@ -69,12 +81,13 @@ impl Tunnel {
         Self { incoming: Body::new(StreamBody::new(pieces)), outgoing: Sink::Socket(writer) }
     }
 
-    pub(super) async fn join(self, other: Self, moved: &Notify) -> Result<(), BodyError> {
+    pub(super) async fn join(self, other: Self, moved: &Notify) -> Result<(), Break> {
         let there = pin!(pump(self.incoming, other.outgoing, moved));
         let back = pin!(pump(other.incoming, self.outgoing, moved));
         // Even after a failed write, the last words of that side may still be on their way.
         let (first, second) = select(there, back).await.factor_first();
-        first.and(timeout(LINGER, second).await?)
+        let second = timeout(LINGER, second).await.map_err(|elapsed| Break::Closed(elapsed.into()))?;
+        first.and(second).map_err(|why| Break::Closed(why.into()))
     }
 }
 

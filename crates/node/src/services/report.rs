@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use embermesh_core::cause::ColdCause;
 use embermesh_core::output::Served;
-use embermesh_core::{ActionId, ActivationId, ContainerId};
+use embermesh_core::{ActionSpec, ActivationId, ContainerId};
 use embermesh_host::clock::wall_us;
 use embermesh_types::calls::Statuses;
 use embermesh_types::requests::{Answerer, Awaited, ID_HEADER};
@@ -17,6 +17,7 @@ use opentelemetry_proto::tonic::common::v1::any_value::Value;
 use tokio::time::Instant;
 
 use super::Error;
+use crate::containers::UpSince;
 use crate::context::Context;
 use crate::invoke::record::tally;
 use crate::telemetry::otlp::TracedCall;
@@ -29,10 +30,13 @@ const MOST_METHOD_BYTES: usize = 32;
 const MOST_PATH_CHARS: usize = 256;
 const CALLER_LEFT: u16 = 499;
 
-/// Dropping it before `end` reports that the caller has left.
+/// Dropping it before an answer or a failure reports that the caller has left.
 pub(crate) struct Report {
     context: Arc<Context>,
     pub(super) activation: ActivationId,
+    pub(super) spec: Arc<ActionSpec>,
+    /// Of the container that got the request.
+    pub(super) up_since: UpSince,
     id: HeaderValue,
     arrived: Instant,
     /// `None` once it is reported.
@@ -43,7 +47,6 @@ pub(crate) struct Report {
 }
 
 struct Asked {
-    service: ActionId,
     method: Method,
     path: String,
 }
@@ -58,12 +61,12 @@ struct Placed {
 
 impl Report {
     /// Gives the request an id, unless a balancer or its client has, and its place in a trace.
-    pub(super) fn begin(context: &Arc<Context>, service: ActionId, head: &mut Parts) -> Self {
+    pub(super) fn begin(context: &Arc<Context>, spec: Arc<ActionSpec>, head: &mut Parts) -> Self {
         let activation = context.identity().new_activation_id();
         let id = given_id(&head.headers).unwrap_or_else(|| {
             let digits = hex::encode(activation.0.to_be_bytes());
             let id = HeaderValue::try_from(digits).unwrap_or(HeaderValue::from_static(""));
-            head.headers.entry(ID).or_insert_with(|| id.clone());
+            head.headers.insert(ID, id.clone());
             id
         });
         let trace = context.telemetry().has_collector().then(|| join_trace(context, activation, &mut head.headers));
@@ -71,10 +74,12 @@ impl Report {
             ..=MOST_METHOD_BYTES => head.method.clone(),
             _ => Method::from_bytes(b"_OTHER").unwrap_or_default(),
         };
-        let asked = Some(Asked { service, method, path: shortened(head.uri.path(), MOST_PATH_CHARS).to_string() });
+        let asked = Some(Asked { method, path: shortened(head.uri.path(), MOST_PATH_CHARS).to_string() });
         Self {
             context: context.clone(),
             activation,
+            spec,
+            up_since: UpSince::default(),
             id,
             arrived: Instant::now(),
             asked,
@@ -96,19 +101,36 @@ impl Report {
         self.placed = None;
     }
 
-    pub(super) fn end(&mut self, outcome: Result<StatusCode, &Error>) {
-        match outcome {
-            Ok(status) => self.report(status.as_u16(), Answerer::Server, None, true),
-            // A refusal has a count of its own.
-            Err(error) => {
-                let is_call = !matches!(error, Error::Refused(_));
-                self.report(error.status().as_u16(), Answerer::Mesh, Some(error.to_string()), is_call);
-            }
+    /// The server has given a whole response.
+    pub(super) fn answer(&mut self, status: StatusCode) {
+        let entry = self.end(status.as_u16(), Answerer::Server, None, true);
+        self.log(entry);
+    }
+
+    /// The server has begun a response. Returns its entry, in case the rest breaks off.
+    pub(super) fn begin_answer(&mut self, status: StatusCode) -> Option<Entry> {
+        let entry = self.end(status.as_u16(), Answerer::Server, None, true);
+        self.log(entry.clone());
+        entry
+    }
+
+    pub(super) fn fail(&mut self, error: &Error) {
+        // A refusal has a count of its own.
+        let is_call = !matches!(error, Error::Refused(_));
+        let entry = self.end(error.status().as_u16(), Answerer::Mesh, Some(error.to_string()), is_call);
+        self.log(entry);
+    }
+
+    fn log(&self, entry: Option<Entry>) {
+        if let Some(entry) = entry {
+            self.context.telemetry().requests().add(entry);
         }
     }
 
-    fn report(&mut self, status: u16, answered_by: Answerer, why: Option<String>, is_call: bool) {
-        let Some(Asked { service, method, path }) = self.asked.take() else { return };
+    /// Counts and traces the request, unless it has been reported.
+    fn end(&mut self, status: u16, answered_by: Answerer, why: Option<String>, is_call: bool) -> Option<Entry> {
+        let Asked { method, path } = self.asked.take()?;
+        let service = self.spec.action.clone();
         let telemetry = self.context.telemetry();
         let took = self.arrived.elapsed();
         let placed = self.placed.take();
@@ -137,14 +159,26 @@ impl Report {
             answered_by,
             why,
             waited_us: placed.as_ref().map_or(took_us, |placed| placed.waited.as_micros() as u64),
-            waited_for: placed.as_ref().map(Placed::awaited),
+            waited_for: placed.as_ref().map(|placed| self.awaited(placed)),
             took_us,
             container: placed.map(|placed| placed.container),
         };
         if let Some(parent) = self.trace {
             telemetry.export(self.traced(parent, &entry));
         }
-        telemetry.requests().add(entry);
+        Some(entry)
+    }
+
+    fn awaited(&self, placed: &Placed) -> Awaited {
+        let arrived = Some(self.arrived);
+        match self.up_since {
+            UpSince { start, .. } if start > arrived => Awaited::Start,
+            UpSince { resume, .. } if resume > arrived => Awaited::Resume,
+            // Without the owner's word, only the first request after a start or resume is known.
+            UpSince { start: None, .. } if placed.cold.is_some() || placed.served == Served::Cold => Awaited::Start,
+            UpSince { start: None, .. } if placed.served == Served::Resumed => Awaited::Resume,
+            _ => Awaited::Slot,
+        }
     }
 
     fn traced(&self, parent: TraceParent, entry: &Entry) -> TracedCall {
@@ -176,23 +210,9 @@ impl Report {
 impl Drop for Report {
     fn drop(&mut self) {
         if self.asked.is_some() {
-            self.report(
-                CALLER_LEFT,
-                Answerer::Nobody,
-                Some("the caller left before a response began".to_owned()),
-                false,
-            );
-        }
-    }
-}
-
-impl Placed {
-    fn awaited(&self) -> Awaited {
-        match self.served {
-            _ if self.cold.is_some() => Awaited::Start,
-            Served::Cold => Awaited::Start,
-            Served::Resumed => Awaited::Resume,
-            Served::Local | Served::HeldLease | Served::NewLease => Awaited::Slot,
+            let why = "the caller left before a response began".to_owned();
+            let entry = self.end(CALLER_LEFT, Answerer::Nobody, Some(why), false);
+            self.log(entry);
         }
     }
 }

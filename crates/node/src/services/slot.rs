@@ -10,14 +10,15 @@ use embermesh_core::history::Fact;
 use embermesh_core::input::{RemoteEnd, RunEnd, RunFailure};
 use embermesh_core::output::{Cut, SendRun};
 use embermesh_core::{ActivationId, Input, NodeId, RequestId, RunId, StreamId};
-use embermesh_engine::service::BodyError;
 use http::header::CONTENT_TYPE;
 use http::{Response, StatusCode};
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
 
+use super::pump::Break;
 use super::seats::Seat;
 use super::{Error, Rest, Sent};
+use crate::containers::UpSince;
 use crate::context::Context;
 use crate::driver::StepOutput;
 use crate::tenants::Ticket;
@@ -38,6 +39,7 @@ pub(super) struct Slot {
     /// With the action's memory in MB.
     ticket: Option<(Arc<Ticket>, u64)>,
     pub(super) seat: Option<Seat>,
+    pub(super) up_since: UpSince,
 }
 
 /// Where the run is, and how it ends if it ends now.
@@ -80,6 +82,7 @@ impl Slot {
             is_endless: false,
             ticket: None,
             seat: None,
+            up_since: UpSince::default(),
         }
     }
 
@@ -164,26 +167,28 @@ impl Slot {
         sent
     }
 
-    /// Holds the slot until the rest of the exchange is over, or drops that rest at a cut.
-    pub(super) async fn until_end(mut self, rest: impl Future<Output = Result<(), BodyError>>) {
+    /// Holds the slot until the rest of the exchange is over, or drops that rest at a cut. Returns why it broke off.
+    pub(super) async fn until_end(mut self, rest: impl Future<Output = Result<(), Break>>) -> Option<Break> {
         let (mut rest, moved) = (Box::pin(rest), self.moved());
         let lasts_at = self.began + self.context.config().protocol.ttl;
         let ended = loop {
             let is_stream = self.stream.is_some();
             tokio::select! {
                 biased;
-                why = self.cut() => break Err(why.into()),
+                why = self.cut() => break Err(Break::Cut(why)),
                 () = moved.notified(), if is_stream => self.report_stream(),
                 () = sleep_until(lasts_at), if !is_stream => self.report_stream(),
                 ended = &mut rest => break ended,
             }
         };
-        if let Err(why) = ended {
-            tracing::debug!(%why, "a service's response broke off");
-            if let Place::Leased { owner, .. } = &self.place {
-                self.context.step(Input::PeerSuspected { peer: owner.clone() });
-            }
+        let why = ended.err()?;
+        tracing::debug!(%why, "a service's response broke off");
+        match (&self.place, &why) {
+            (Place::Leased { owner, .. }, _) => self.context.step(Input::PeerSuspected { peer: owner.clone() }),
+            (Place::Local { .. }, Break::Source(_)) if !self.is_endless => self.failure = Some(RunFailure::Error),
+            _ => {}
         }
+        Some(why)
     }
 
     fn report_stream(&mut self) {

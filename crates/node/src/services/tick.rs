@@ -40,8 +40,7 @@ impl Services {
         };
         let mut report = self.report(entry, &mut head);
         let result = self.call_admitted(entry, Request::from_parts(head, body), None, &mut report).await;
-        report.end(result.as_ref().map(Response::status));
-        let outcome = match result {
+        let outcome = match result.inspect_err(|error| report.fail(error)) {
             Ok(response) => self.outcome_of(response).await,
             Err(Error::Refused(error)) => return Outcome::failed(ActivationStatus::InternalError, &error.to_string()),
             Err(error @ Error::NodeGone) => Outcome::interrupted(&error.to_string()),

@@ -25,6 +25,7 @@ struct Kept {
 }
 
 /// [`RequestView`] describes the fields.
+#[derive(Clone)]
 pub(crate) struct Entry {
     pub(crate) service: ActionId,
     pub(crate) id: HeaderValue,
@@ -63,6 +64,16 @@ impl RequestLog {
         all.entry(entry.service.namespace().to_owned()).or_default().add(entry);
     }
 
+    /// Adds an entry in the place of the earlier one of the same request.
+    pub(crate) fn replace(&self, entry: Entry) {
+        if let Some(Kept { failed, slow, others, .. }) = self.0.lock().get_mut(entry.service.namespace()) {
+            for kind in [failed, slow, others] {
+                kind.retain(|other| other.time_us != entry.time_us || other.id != entry.id);
+            }
+        }
+        self.add(entry);
+    }
+
     /// Newest first.
     pub(crate) fn list(&self, node: &NodeId, wanted: &Wanted) -> Vec<RequestView> {
         let all = self.0.lock();
@@ -77,8 +88,8 @@ impl RequestLog {
 
 impl Kept {
     fn add(&mut self, entry: Entry) {
-        self.last_us = entry.time_us;
-        let kind = if entry.answered_by.has_failed(entry.status) {
+        self.last_us = self.last_us.max(entry.time_us);
+        let kind = if entry.why.is_some() || entry.status >= 500 {
             &mut self.failed
         } else if entry.took_us >= SLOW_US {
             &mut self.slow
