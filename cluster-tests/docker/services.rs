@@ -67,10 +67,9 @@ fn an_image_serves_only_through_the_node_reaches_the_host_only_if_allowed_and_st
 
 #[test]
 #[ignore = "needs Docker and Python"]
-fn an_image_finds_the_end_of_its_input_and_is_stopped_with_its_own_signal() {
+fn an_image_starts_as_with_docker_run_and_is_stopped_with_its_own_signal() {
     let python = Image::of_python_alone("stopsignal");
-    let prelude =
-        "import os, signal, sys\nsys.stdin.read()\nsignal.signal(3, lambda *_: (print('quit'), os._exit(0)))\n";
+    let prelude = "import os, signal, sys\nassert os.getpid() == 1\nsys.stdin.read()\nsignal.signal(3, lambda *_: (print('quit'), os._exit(0)))\n";
     let program = prelude.to_owned() + include_str!("../services/server.py");
     let image = python.running(&program, &["--stop-signal=SIGQUIT"]);
     let mesh = DockerMesh::with(1, |node| node);

@@ -31,6 +31,7 @@ mod container;
 mod engine;
 mod engine_health;
 mod executable;
+mod first_process;
 mod flavour;
 mod images;
 mod isolation;

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use super::Container;
 use crate::docker::api::{Failure, QUERY_TIMEOUT};
 use crate::docker::engine::Shared;
-use crate::docker::spec;
+use crate::docker::{first_process, spec};
 use crate::folder::API_SOCKET;
 use crate::service::door::{self, Door};
 use crate::service::server::Place;
@@ -49,8 +49,6 @@ impl Container {
         }
         host.network_mode = self.warden_id.get().map(|id| format!("container:{id}"));
         host.cap_add = Some(CAPABILITIES.map(str::to_owned).into());
-        // As PID 1, a program without a handler would ignore SIGTERM.
-        host.init = Some(true);
         // As with `docker run -d`, a program that reads its input finds the end.
         body.open_stdin = Some(false);
 
@@ -118,8 +116,14 @@ impl Container {
                 }
                 self.resume(engine).await?;
                 let _resumed = self.pausing.lock().await;
-                let of_image = engine.api.inspect(id).await?.config.and_then(|config| config.stop_signal);
+                let container = engine.api.inspect(id).await?;
+                let of_image = container.config.and_then(|config| config.stop_signal);
                 let signal = of_image.as_deref().filter(|name| !name.is_empty()).unwrap_or("SIGTERM");
+                let pid = container.state.and_then(|state| state.pid);
+                // The kernel would drop the signal, and the grace would pass in vain.
+                if signal == "SIGTERM" && pid.is_some_and(|pid| first_process::lacks_sigterm_handler(pid, id)) {
+                    return Ok(());
+                }
                 let signal = KillContainerOptionsBuilder::new().signal(signal).build();
                 engine.api.within(GRACE, engine.api.docker.kill_container(id, Some(signal))).await?;
             }
