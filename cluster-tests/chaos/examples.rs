@@ -117,6 +117,14 @@ mod timed {
     }
 
     #[test]
+    fn servers_that_fail_hang_or_close_their_connections_are_avoided_and_replaced() {
+        let (_, findings, said) = example("broken-servers");
+        for promise in ["H2_", "H3_"] {
+            assert!(findings.checks.iter().any(|it| it.name.starts_with(promise) && it.word() == "held"), "{said}");
+        }
+    }
+
+    #[test]
     fn limits_hold_while_their_home_is_killed() {
         let (_, findings, _) = example("limits");
         assert!(findings.checks.iter().any(|check| check.name.starts_with("P1_") && check.word() == "held"));

@@ -132,7 +132,15 @@ mod tests {
         let of_example = |name, failed| {
             let mut evidence = Evidence::before(Scenario::parse(examples::named(name).unwrap()).unwrap());
             let (nodes, says) = (Vec::new(), String::new());
-            evidence.faults.push(InjectedFault { kind: Kind::Clock, nodes, says, from_ms: 500, to_ms: 900, failed });
+            evidence.faults.push(InjectedFault {
+                kind: Kind::Clock,
+                nodes,
+                says,
+                from_ms: 500,
+                to_ms: 900,
+                failed,
+                broken: None,
+            });
             clocks(&evidence)
         };
         assert_eq!([of_example("tight-margins", None), of_example("slow-clock", Some("refused".into()))], [None, None]);

@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 
 use embermesh_node::config::EngineKind;
 use embermesh_types::event_api::ScheduleView;
+use embermesh_types::fault_api::Symptom;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -141,6 +142,17 @@ pub struct InjectedFault {
     /// Why the fault never struck, or could not be reverted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub broken: Option<BrokenServer>,
+}
+
+/// What a `server` fault has struck.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct BrokenServer {
+    pub action: String,
+    pub how: Symptom,
+    pub container: String,
 }
 
 /// One call.

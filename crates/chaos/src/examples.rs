@@ -33,6 +33,7 @@ pub const ALL: &[(&str, &str)] = scenarios!(
     "streams",
     "stalled-readers",
     "sick-node",
+    "broken-servers",
     "orphans"
 );
 

@@ -2,7 +2,7 @@
 
 use clap::ValueEnum;
 use embermesh_node::config::ByteSize;
-use embermesh_types::fault_api::{Halt, Message, Mishap, Moment, Trap};
+use embermesh_types::fault_api::{Halt, Message, Mishap, Moment, ServerFault, Symptom, Trap};
 use serde::{Deserialize, Serialize};
 
 use crate::scenario::Span;
@@ -76,6 +76,9 @@ pub enum Kind {
     Intent,
     /// One node at a time that is half alive: closed port, deaf, one broken link, broken runtime or starved. Not part of `all`
     Sick,
+    /// One container of a service that answers 503, hangs or closes its connections. Only a scenario can name the service
+    #[value(skip)]
+    Server,
 }
 
 /// The direction of a link fault, as seen from the fault's nodes.
@@ -114,6 +117,9 @@ pub enum How {
     Link,
     Runtime,
     Starve,
+    Error,
+    Hang,
+    Close,
 }
 
 /// The name of a variant in a scenario.
@@ -133,6 +139,7 @@ impl Kind {
             Self::Partition => &[How::Hold],
             Self::Message => &[How::Drop, How::DropReply, How::Delay, How::Duplicate, How::Reset, How::Throttle],
             Self::Sick => &[How::Port, How::Deaf, How::Link, How::Runtime, How::Starve],
+            Self::Server => &[How::Error, How::Hang, How::Close],
             _ => &[],
         }
     }
@@ -144,6 +151,11 @@ impl Kind {
 
     pub fn ends_agent(self) -> bool {
         matches!(self, Self::Kill | Self::Wipe)
+    }
+
+    /// Whether it strikes only at a message or a request, which the node's table then shows.
+    pub fn needs_traffic(self) -> bool {
+        matches!(self, Self::Message | Self::Server)
     }
 
     pub fn is_link_fault(self) -> bool {
@@ -224,6 +236,16 @@ impl Fault {
         })
     }
 
+    pub(crate) fn on_server(&self) -> Option<ServerFault> {
+        let how = match self.how? {
+            How::Error => Symptom::Error,
+            How::Hang => Symptom::Hang,
+            How::Close => Symptom::Close,
+            _ => return None,
+        };
+        Some(ServerFault { action: self.action.clone()?, how, container: None })
+    }
+
     /// Whether the fault names this node as one that may have to apply it. No agent applies a container fault.
     pub fn involves(&self, node: &String) -> bool {
         !self.is_container_fault() && (self.nodes.contains(node) || self.from.contains(node))
@@ -263,9 +285,9 @@ impl Fault {
             || (way != Way::Send && outside(sender) && inside(receiver))
     }
 
-    /// Whether the fault strikes only when the mesh does something: reaches a moment, or sends a message.
+    /// Whether the fault strikes only when the mesh does something: reaches a moment, or sends a message or a request.
     pub fn lies_in_wait(&self) -> bool {
-        self.on.is_some() || self.kind == Kind::Message
+        self.on.is_some() || self.kind.needs_traffic()
     }
 
     /// What the fault lacked, if it never struck.
@@ -273,6 +295,7 @@ impl Fault {
         match self.kind {
             _ if self.on.is_some() => "that moment never came",
             Kind::Message => NO_MESSAGE_HIT,
+            Kind::Server => "no container of the service got a request there",
             Kind::Intent => "no container was warm",
             Kind::Engine => "no container was running",
             _ => "the node was away",
@@ -334,6 +357,12 @@ impl std::fmt::Display for Fault {
                 write!(f, "clock of {nodes} is off by {:+} s", self.shift_s.unwrap_or(0))
             }
             Kind::Clock => write!(f, "clock of {nodes} runs {:+} ppm", self.ppm.unwrap_or(0)),
+            Kind::Server => write!(
+                f,
+                "break a server of {} at {nodes} ({})",
+                self.action.as_deref().unwrap_or_default(),
+                word(self.how)
+            ),
             Kind::Disk => write!(f, "fill the disk of {nodes}"),
             Kind::Sick => match self.how {
                 Some(How::Port) => write!(f, "close the TCP port of {nodes}"),

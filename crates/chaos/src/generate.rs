@@ -191,7 +191,14 @@ pub fn random_fault(rng: &mut Rng, kind: Kind, at: u64, scenario: &Scenario) -> 
         Kind::Message => return on_messages(rng, fault),
         Kind::Memory => fault.memory = Some(ByteSize::mib(128 * rng.between(4, 8))),
         Kind::Update => fault.action = rng.pick(&scenario.workload.actions).map(|action| action.name.clone()),
-        Kind::Kill | Kind::Stop | Kind::Partition | Kind::Disk | Kind::Wipe | Kind::Intent | Kind::Sick => {}
+        Kind::Kill
+        | Kind::Stop
+        | Kind::Partition
+        | Kind::Disk
+        | Kind::Wipe
+        | Kind::Intent
+        | Kind::Sick
+        | Kind::Server => {}
     }
     fault
 }

@@ -386,6 +386,10 @@ impl Scenario {
         toml::to_string(self)
     }
 
+    pub(crate) fn action_of(&self, fault: &Fault) -> Option<&Action> {
+        self.workload.actions.iter().find(|action| fault.action.as_ref() == Some(&action.name))
+    }
+
     pub fn has_streams(&self) -> bool {
         self.workload.actions.iter().any(|action| action.streams.is_some())
     }

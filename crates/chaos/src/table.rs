@@ -3,6 +3,7 @@
 use embermesh_node::config::ByteSize;
 use embermesh_types::fault_api::{Direction, FaultsRequest, FaultsView, LinkFaultView, Message, MessageFault, Mishap};
 
+use crate::evidence::BrokenServer;
 use crate::fault::{Fault, How};
 use crate::scenario::Span;
 
@@ -24,6 +25,7 @@ pub fn of(me: &str, nodes: &[(String, String)], active: &[Fault]) -> FaultsReque
         }
         LinkFaultView { peer: address.clone(), send, receive }
     };
+    let servers = Vec::from_iter(own().filter_map(Fault::on_server));
     FaultsRequest {
         links: peers().map(link).collect(),
         engine_stalled: Some(own().any(Fault::stalls_engine)),
@@ -32,13 +34,22 @@ pub fn of(me: &str, nodes: &[(String, String)], active: &[Fault]) -> FaultsReque
         clock_shift_s: Some(own().find_map(|fault| fault.shift_s).unwrap_or(0)),
         messages: Some(own().flat_map(|fault| peers().flat_map(|(peer, _)| on_messages(fault, peer))).collect()),
         traps: Some(own().filter_map(Fault::trap).collect()),
+        servers: (!servers.is_empty()).then_some(servers),
     }
 }
 
-/// Whether a `message` fault has hit a message at the node that shows this table.
-pub fn has_hit_message(fault: &Fault, table: &FaultsView) -> bool {
+/// Whether a `message` or `server` fault has hit anything at the node that shows this table.
+pub fn has_hit(fault: &Fault, table: &FaultsView) -> bool {
     let mut hit = table.messages.iter().filter(|entry| !table.idle_messages.contains(entry));
-    hit.any(|entry| on_messages(fault, &entry.peer).contains(entry))
+    hit.any(|entry| on_messages(fault, &entry.peer).contains(entry)) || broken_container(fault, table).is_some()
+}
+
+/// The container that a `server` fault has broken at that node.
+pub fn broken_container(fault: &Fault, table: &FaultsView) -> Option<BrokenServer> {
+    let asked = fault.on_server()?;
+    let container =
+        table.servers.iter().find(|it| it.action == asked.action && it.how == asked.how)?.container.clone()?;
+    Some(BrokenServer { action: asked.action, how: asked.how, container })
 }
 
 fn worsen(direction: &mut Direction, fault: &Fault) {

@@ -132,6 +132,7 @@ fn colour(kind: Kind) -> &'static str {
         Kind::Memory => "#d668b0",
         Kind::Update => "#8fa832",
         Kind::Intent => "#55607a",
+        Kind::Server => "#8a3f6b",
         Kind::Sick => "#b5542f",
     }
 }

@@ -159,7 +159,7 @@ impl Scenario {
             ("share", fault.share.is_some(), is_message),
             ("bandwidth", fault.bandwidth.is_some(), throttles),
             ("memory", fault.memory.is_some(), kind == Kind::Memory),
-            ("action", fault.action.is_some(), kind == Kind::Update),
+            ("action", fault.action.is_some(), matches!(kind, Kind::Update | Kind::Server)),
             ("loss", fault.loss.is_some(), kind == Kind::Loss),
             ("duplicate", fault.duplicate.is_some(), kind == Kind::Loss),
             ("ppm", fault.ppm.is_some(), kind == Kind::Clock),
@@ -170,7 +170,9 @@ impl Scenario {
             problems.push(format!("`{key}` does not apply to this kind"));
         }
         if !kind.variants().is_empty()
-            && fault.how.map_or(is_message || kind == Kind::Sick, |how| !kind.variants().contains(&how))
+            && fault.how.map_or(matches!(kind, Kind::Message | Kind::Sick | Kind::Server), |how| {
+                !kind.variants().contains(&how)
+            })
         {
             problems.push(format!(
                 "give `how` as one of {}",
@@ -208,7 +210,11 @@ impl Scenario {
             Kind::Sick if fault.nodes.len() > 1 || (fault.how == Some(How::Link) && fault.from.len() != 1) => {
                 problems.push("name one node in `nodes`, and for `link` its other end in `from`".to_owned())
             }
-            Kind::Update if !self.workload.actions.iter().any(|action| fault.action.as_ref() == Some(&action.name)) => {
+            Kind::Server if !self.action_of(fault).is_some_and(Action::is_service) => {
+                problems.push("give an `action` of the workload that has `run` or `streams`".to_owned())
+            }
+            Kind::Server if fault.nodes.len() > 1 => problems.push("name one node in `nodes`".to_owned()),
+            Kind::Update if self.action_of(fault).is_none() => {
                 problems.push("give an `action` of the workload".to_owned())
             }
             _ => {}

@@ -110,6 +110,10 @@ pub enum Mutation {
     BrokenBodyEnds,
     /// All streams from an owner share the window of one.
     StreamsShareWindow,
+    /// A container that fails its checks counts as ready.
+    BrokenServerUnnoticed,
+    /// An unready container is never removed.
+    UnreadyStays,
     /// Journaled work is sent to an owner without asking whether that still answers.
     OwnerUnasked,
 }
@@ -166,6 +170,9 @@ impl Mutation {
     /// Those in [`crate::fitness`], which the simulator sees (`crates/sim/tests/planted.rs`).
     pub const FITNESS: [Mutation; 2] = [Mutation::HeartbeatIsEnough, Mutation::NeverRelays];
 
+    /// Those in the healing of services, which the simulator sees too.
+    pub const HEALING: [Mutation; 2] = [Mutation::BrokenServerUnnoticed, Mutation::UnreadyStays];
+
     /// Those in this crate's streams, which the model and the mesh see.
     pub const STREAMS: [Mutation; 3] =
         [Mutation::PausedUnderStream, Mutation::StreamLosesSlot, Mutation::StreamOutlastsGrace];
@@ -207,6 +214,7 @@ mod switch {
             &Mutation::SCHEDULE,
             &Mutation::QUOTA,
             &Mutation::FITNESS,
+            &Mutation::HEALING,
             &Mutation::STREAMS,
             &Mutation::OFFERS,
             &Mutation::PROXY,

@@ -79,6 +79,7 @@ fn broken_by(mutation: Mutation) -> &'static [&'static str] {
         Mutation::LoserDropsUncopied => &["A5_accepted_has_one_outcome"],
         Mutation::PromisedBeforeDisk | Mutation::JoinedRunsAgain | Mutation::RemovalForgotten => &[],
         Mutation::HeartbeatIsEnough | Mutation::NeverRelays | Mutation::OwnerUnasked => &[],
+        Mutation::BrokenServerUnnoticed | Mutation::UnreadyStays => &[],
         Mutation::HangUpUnnoticed
         | Mutation::SilentOriginKept
         | Mutation::BrokenBodyEnds

@@ -135,6 +135,15 @@ fn calls_at_healthy_nodes_fail_if_a_heartbeat_is_enough_or_no_peer_relays() {
 }
 
 #[test]
+fn the_scenario_of_broken_servers_catches_one_that_is_not_noticed_or_not_removed() {
+    for (bug, name) in [("BrokenServerUnnoticed", "H2_"), ("UnreadyStays", "H3_")] {
+        let (_, findings) = examples::play_with(Some(bug), "broken-servers", &[]);
+        let promise = findings.checks.iter().find(|check| check.name.starts_with(name)).unwrap();
+        assert!(promise.is_violated(), "{bug}: {promise:?}");
+    }
+}
+
+#[test]
 fn stalled_readers_delay_the_streams_that_share_their_window() {
     let (_, findings) = examples::play_with(Some("StreamsShareWindow"), "stalled-readers", &[]);
     assert!(examples::longest_delay_ms(&findings, "feed") > 1_000);

@@ -26,6 +26,8 @@ pub struct FaultsView {
     /// The trap that has sprung.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sprung: Option<Trap>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub servers: Vec<ServerFault>,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -59,6 +61,32 @@ pub struct FaultsRequest {
     /// Only the first to spring takes effect.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub traps: Option<Vec<Trap>>,
+    /// Older agents refuse this field, so `traps` without it ends these faults too.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub servers: Option<Vec<ServerFault>>,
+}
+
+/// Breaks one container of a service: the next at this node to get a request. Its successors are healthy.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ServerFault {
+    /// The service's name, in any namespace.
+    pub action: String,
+    pub how: Symptom,
+    /// In answers: the container, once one is broken.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub container: Option<String>,
+}
+
+/// What a broken server does with each request and check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Symptom {
+    /// It answers 503.
+    Error,
+    Hang,
+    /// It closes the connection.
+    Close,
 }
 
 /// Longest delay of a link.

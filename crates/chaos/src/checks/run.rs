@@ -6,6 +6,7 @@ mod deadlines;
 mod faults;
 mod healthy;
 mod limits;
+mod servers;
 mod ticks;
 mod violations;
 
@@ -47,6 +48,7 @@ impl Evidence {
         checks.extend(self.majority_is_needed().into_iter().chain(self.concurrency_is_held()));
         checks.extend(self.rate_is_held().into_iter().flatten());
         checks.extend(self.healthy_nodes_serve());
+        checks.extend(self.broken_servers_heal(story).into_iter().flatten());
         checks.extend(self.warmth_is_kept(story, lost_warmth));
         checks.extend(self.accepted_are_kept(story));
         checks.extend(self.ticks_fire_once(story).into_iter().flatten());

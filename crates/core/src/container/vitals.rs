@@ -4,6 +4,7 @@
 
 use super::Container;
 use crate::input::{Readiness, RunFailure};
+use crate::mutations::{Mutation, on};
 use crate::time::{MS, Micros, SECOND, Time};
 
 /// The failed requests in a row that make it fail, as in Envoy, and the failed checks that make it unready, as in HAProxy.
@@ -63,6 +64,7 @@ pub(crate) enum Standing {
 impl Container {
     pub(crate) fn is_unready(&self) -> bool {
         self.vitals.0.relapse.is_some_and(|relapse| relapse.is_mute || relapse.refusals >= MOST_FAILED_CHECKS)
+            && !on(Mutation::BrokenServerUnnoticed)
     }
 
     /// Whether it is unready, and not perhaps just busy with the requests that still wait in it.

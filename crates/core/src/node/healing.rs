@@ -16,6 +16,7 @@ use crate::container::{Container, Lifecycle, Relapse, Standing};
 use crate::fitness::Check;
 use crate::ids::{ActionId, RunId};
 use crate::input::{Readiness, RunFailure};
+use crate::mutations::{Mutation, on};
 use crate::output::{Event, Output};
 use crate::time::{Micros, SECOND, Time};
 
@@ -172,6 +173,9 @@ impl Node {
     }
 
     pub(super) fn give_up_container(&mut self, number: u64) {
+        if on(Mutation::UnreadyStays) {
+            return;
+        }
         self.note(Event::ContainerReplaced { container: number, action: self.pool[number].action.clone() });
         self.retire_for_good(number);
     }

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use embermesh_chaos::evidence::InjectedFault;
+use embermesh_chaos::evidence::{BrokenServer, InjectedFault};
 use embermesh_chaos::fault::{Fault, How, Kind};
 use embermesh_chaos::table;
 use embermesh_chaos::timetable::{Timetable, Turn};
@@ -63,6 +63,7 @@ struct Active {
     applied_by: BTreeSet<usize>,
     /// For a fault that needs a moment, a message or a granted request: the nodes at which it has struck.
     hit: Vec<String>,
+    broken: Option<BrokenServer>,
     /// Why a node last refused that request.
     refusal: Option<String>,
     /// Whether the progress has shown that the fault struck.
@@ -229,7 +230,8 @@ impl Nemesis {
                 | Kind::Memory
                 | Kind::Update
                 | Kind::Intent
-                | Kind::Sick => {}
+                | Kind::Sick
+                | Kind::Server => {}
             }
         }
         Ok(())
@@ -242,7 +244,18 @@ impl Nemesis {
         let Some(active) = self.active.remove(&n) else { return };
         let mut fault = self.faults[n].clone();
         let Active {
-            external, from_ms, mut says, mut failed, mut owner, applied_by, held, ballast, hit, refusal, ..
+            external,
+            from_ms,
+            mut says,
+            mut failed,
+            mut owner,
+            applied_by,
+            held,
+            ballast,
+            hit,
+            refusal,
+            broken,
+            ..
         } = active;
         match testbed.end(n, mesh).await {
             Ok(effect) => {
@@ -308,7 +321,7 @@ impl Nemesis {
         }
         let to_ms = self.now_ms();
         let nodes = owner.map_or(fault.nodes, |owner| vec![owner]);
-        self.injected.push(InjectedFault { kind: fault.kind, nodes, says, from_ms, to_ms, failed });
+        self.injected.push(InjectedFault { kind: fault.kind, nodes, says, from_ms, to_ms, failed, broken });
     }
 
     /// Sends changed fault tables to the agents, and restarts agents that have crashed.
@@ -331,7 +344,7 @@ impl Nemesis {
             }
             if self.is_in_sync(at) {
                 self.mark_applied(at);
-                self.notice_messages(mesh, at).await;
+                self.notice_hits(mesh, at).await;
                 continue;
             }
             let wanted = self.wanted(at);
@@ -394,7 +407,9 @@ impl Nemesis {
     fn must_apply(&self, at: usize, fault: &Fault) -> bool {
         let me = &self.nodes[at].id;
         match fault.kind {
-            kind if matches!(kind, Kind::Clock | Kind::Message) || fault.on.is_some() => fault.nodes.contains(me),
+            kind if matches!(kind, Kind::Clock | Kind::Message | Kind::Server) || fault.on.is_some() => {
+                fault.nodes.contains(me)
+            }
             Kind::Engine => self.relays.is_empty() && self.stalls_engine_of(fault, at),
             Kind::Sick if fault.how == Some(How::Runtime) => fault.nodes.contains(me),
             _ => self.nodes.iter().any(|peer| {

@@ -105,6 +105,10 @@ fn faults_table(view: &FaultsView) -> String {
     if view.engine_stalled {
         rows.push(vec!["engine".to_owned(), "stands still".to_owned()]);
     }
+    for server in &view.servers {
+        let container = server.container.as_deref().unwrap_or("the next container to get a request");
+        rows.push(vec![format!("server {}", server.action), format!("{container} is broken")]);
+    }
     if view.runtime_broken {
         rows.push(vec!["engine".to_owned(), "starts no container".to_owned()]);
     }

@@ -10,6 +10,7 @@
 mod datagrams;
 mod engine;
 mod net;
+mod servers;
 mod traps;
 
 use std::collections::BTreeMap;
@@ -41,6 +42,7 @@ pub struct Faults {
     clock: Clock,
     rng: Mutex<Rng>,
     pub(crate) messages: Arc<MessageFaults>,
+    pub(crate) servers: Mutex<servers::Servers>,
     traps: Mutex<traps::Traps>,
     halt: fn(Halt),
 }
@@ -78,6 +80,7 @@ impl Faults {
             clock,
             rng: Mutex::new(Rng::new(seed)),
             messages: Arc::new(MessageFaults::new(!seed)),
+            servers: Mutex::default(),
             traps: Mutex::default(),
             halt,
         })
@@ -121,6 +124,7 @@ impl Faults {
         self.links().clear();
         self.messages.set(Vec::new());
         self.set_traps(Vec::new());
+        self.servers.lock().set(Vec::new());
         self.stall_engine(false);
         self.break_runtime(false);
         self.set_drift(0);

@@ -35,6 +35,7 @@ impl Operations {
             idle_messages: faults.messages.idle(),
             traps: faults.traps(),
             sprung: faults.sprung(),
+            servers: faults.servers.lock().faults(),
         })
     }
 
@@ -67,6 +68,9 @@ impl Operations {
         }
         if let Some(messages) = request.messages {
             faults.messages.set(messages);
+        }
+        if request.servers.is_some() || request.traps.is_some() {
+            faults.servers.lock().set(request.servers.unwrap_or_default());
         }
         if let Some(traps) = request.traps {
             faults.set_traps(traps);

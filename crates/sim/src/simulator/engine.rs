@@ -576,7 +576,7 @@ impl Services for SimulatedEngine {
         Ok(script.response().map(|body| until_death(body, life)))
     }
 
-    /// A simulated program stays ready.
+    /// A simulated program stays ready. The node's own fault table breaks servers.
     async fn check_ready(&self, _: &str) -> Result<(), EngineError> {
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use embermesh_chaos::evidence::InjectedFault;
+use embermesh_chaos::evidence::{BrokenServer, InjectedFault};
 use embermesh_chaos::fault::{Fault, How, Kind};
 use embermesh_chaos::scenario::Span;
 use embermesh_chaos::table;
@@ -26,12 +26,13 @@ struct Active {
     fault: Fault,
     from: Duration,
     hit: Vec<usize>,
-    has_hit_message: bool,
+    has_hit_traffic: bool,
+    broken: Option<BrokenServer>,
 }
 
 impl Active {
     fn is_waiting(&self) -> bool {
-        if self.fault.kind == Kind::Message { !self.has_hit_message } else { self.hit.is_empty() }
+        if self.fault.kind.needs_traffic() { !self.has_hit_traffic } else { self.hit.is_empty() }
     }
 }
 
@@ -52,7 +53,7 @@ impl Nemesis {
     }
 
     pub(super) fn begin(&mut self, world: &mut World, fault: Fault) {
-        let mut active = Active { from: world.elapsed(), hit: Vec::new(), has_hit_message: false, fault };
+        let mut active = Active { from: world.elapsed(), hit: Vec::new(), has_hit_traffic: false, broken: None, fault };
         if active.fault.on.is_none() {
             active.hit = self.hit_all(world, &active.fault);
             cut(world, &active.fault, true);
@@ -66,14 +67,20 @@ impl Nemesis {
         self.active.iter().any(|active| active.fault == *fault && active.is_waiting())
     }
 
-    /// Looks whether the faults that still wait have hit a message, and tries those again that found nothing to hit.
+    /// Looks whether the faults that still wait have hit any traffic, and tries those again that found nothing to hit.
     pub(super) fn pursue(&mut self, world: &mut World) {
         for n in Vec::from_iter((0..self.active.len()).filter(|n| self.active[*n].is_waiting())) {
             let fault = self.active[n].fault.clone();
-            if fault.kind == Kind::Message {
+            if fault.kind.needs_traffic() {
                 let mut tables =
                     numbers(world, &fault).into_iter().filter_map(|node| world.node(node)?.injected_faults().ok());
-                self.active[n].has_hit_message = tables.any(|view| table::has_hit_message(&fault, &view));
+                let Some(view) = tables.find(|view| table::has_hit(&fault, view)) else { continue };
+                let active = &mut self.active[n];
+                active.has_hit_traffic = true;
+                active.broken = table::broken_container(&fault, &view);
+                if active.broken.is_some() {
+                    active.from = world.elapsed();
+                }
             } else if fault.on.is_none() {
                 self.active[n].hit = self.hit_all(world, &fault);
             }
@@ -119,7 +126,7 @@ impl Nemesis {
     pub(super) fn end(&mut self, world: &mut World, fault: &Fault) {
         let Some(n) = self.active.iter().position(|active| active.fault == *fault) else { return };
         let failed = self.active[n].is_waiting().then(|| fault.why_idle().to_owned());
-        let Active { from, fault, hit, .. } = self.active.remove(n);
+        let Active { from, fault, hit, broken, .. } = self.active.remove(n);
         let (nodes, mut says) = (Vec::from_iter(hit.iter().copied().map(name_of)), fault.to_string());
         world.observer().trace(&format!("over: {fault}"));
         if fault.on.is_some() {
@@ -141,7 +148,7 @@ impl Nemesis {
         }
         self.apply(world);
         let [from_ms, to_ms] = [from, world.elapsed()].map(|at| (at - self.began).as_millis() as u64);
-        self.ended.push(InjectedFault { kind: fault.kind, nodes, says, from_ms, to_ms, failed });
+        self.ended.push(InjectedFault { kind: fault.kind, nodes, says, from_ms, to_ms, failed, broken });
     }
 
     /// Returns the nodes that were there to be hit.

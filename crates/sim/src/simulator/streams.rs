@@ -81,6 +81,7 @@ pub(super) async fn call(node: &Node, namespace: &str, name: &str, script: Scrip
         return (Outcome::Refused, "the node does not know the service".to_owned());
     };
     match node.request(service, script.request().body(Body::default()).unwrap_or_default()).await {
+        Ok(response) if response.status().is_server_error() => unserved(response.status(), String::new()),
         Ok(response) => script.read(response.into_body()).await,
         Err((status, said)) => unserved(status, said),
     }

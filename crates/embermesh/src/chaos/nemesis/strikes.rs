@@ -58,20 +58,22 @@ impl Nemesis {
         }
     }
 
-    /// Asks an agent whether the `message` faults that still wait have hit anything.
-    pub(super) async fn notice_messages(&mut self, mesh: &LocalMesh, at: usize) {
+    /// Asks an agent whether the `message` and `server` faults that still wait have hit anything.
+    pub(super) async fn notice_hits(&mut self, mesh: &LocalMesh, at: usize) {
         let id = &self.nodes[at].id;
         for (n, active) in &mut self.active {
             let fault = &self.faults[*n];
-            if fault.kind != Kind::Message || !active.hit.is_empty() || !fault.nodes.contains(id) {
+            if !fault.kind.needs_traffic() || !active.hit.is_empty() || !fault.nodes.contains(id) {
                 continue;
             }
             let answer = mesh.nodes[at].client.send(Method::GET, PATH, None::<&()>, APPLY_TIMEOUT).await;
-            if answer
-                .and_then(|answer| answer.parse::<FaultsView>())
-                .is_ok_and(|view| table::has_hit_message(fault, &view))
-            {
+            let Ok(view) = answer.and_then(|answer| answer.parse::<FaultsView>()) else { continue };
+            if table::has_hit(fault, &view) {
                 active.hit.push(id.clone());
+            }
+            active.broken = table::broken_container(fault, &view);
+            if active.broken.is_some() {
+                active.from_ms = self.began.elapsed().as_millis() as u64;
             }
         }
     }

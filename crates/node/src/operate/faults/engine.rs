@@ -1,5 +1,6 @@
-//! A container engine that can stall, or refuse all starts. In a stall its operations wait. Runs are not affected.
+//! A container engine that can stall, refuse all starts, or break a server. In a stall its operations wait, and runs go on.
 
+use std::future::pending;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,10 +13,13 @@ use embermesh_engine::{
     Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Found, Growth, Images, NeededImages, PagedOut,
     Preparation, ProcessorTimes, Reply, Runtime, Services, Sleep, UploadedImage,
 };
+use embermesh_types::fault_api::Symptom;
 use futures::future::BoxFuture;
 use tokio::time::sleep;
 
 use super::{Faults, LOOK_AGAIN};
+
+const BROKEN_SERVER: &str = "an injected fault has broken the server";
 
 pub(super) struct FaultyEngine {
     inner: Arc<dyn Engine>,
@@ -64,6 +68,9 @@ impl Engine for FaultyEngine {
     async fn start(&self, spec: ContainerSpec) -> Result<(), EngineError> {
         self.goes_on().await;
         self.check_runtime()?;
+        if spec.service.is_some() {
+            self.faults.servers.lock().note_start(&spec.id, &spec.action);
+        }
         self.inner.start(spec).await
     }
 
@@ -87,6 +94,7 @@ impl Engine for FaultyEngine {
 
     async fn remove(&self, id: &str) -> Result<(), EngineError> {
         self.goes_on().await;
+        self.faults.servers.lock().note_removal(id);
         self.inner.remove(id).await
     }
 
@@ -163,11 +171,26 @@ impl Preparation for FaultyEngine {
 #[async_trait]
 impl Services for FaultyEngine {
     async fn request(&self, id: &str, request: http::Request<Body>) -> Result<http::Response<Body>, EngineError> {
-        offered(self.inner.services())?.request(id, request).await
+        let symptom = self.faults.servers.lock().strike(id);
+        match symptom {
+            Some(Symptom::Error) => {
+                let mut response = http::Response::default();
+                *response.status_mut() = http::StatusCode::SERVICE_UNAVAILABLE;
+                Ok(response)
+            }
+            Some(Symptom::Hang) => pending().await,
+            Some(Symptom::Close) => Err(EngineError::Indeterminate(BROKEN_SERVER.to_owned())),
+            None => offered(self.inner.services())?.request(id, request).await,
+        }
     }
 
     async fn check_ready(&self, id: &str) -> Result<(), EngineError> {
-        offered(self.inner.services())?.check_ready(id).await
+        let symptom = self.faults.servers.lock().symptom(id);
+        match symptom {
+            Some(Symptom::Error | Symptom::Close) => Err(EngineError::Refused(BROKEN_SERVER.to_owned())),
+            Some(Symptom::Hang) => pending().await,
+            None => offered(self.inner.services())?.check_ready(id).await,
+        }
     }
 
     async fn stop(&self, id: &str, may_thaw: bool) {
