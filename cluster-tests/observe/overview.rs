@@ -67,7 +67,7 @@ fn top_leads_from_a_function_to_its_log_and_from_a_node_to_its_containers() {
     };
     after(&[""], &["FAILING guest/fail", "Triggers", "guest/echo", "failing"]);
     after(&["sss"], &["failing", "guest/echo", "CONTAINERS 1", "sort: failed"]);
-    after(&["Enter"], &["function guest/fail", "application error"]);
+    after(&["Enter"], &["action guest/fail", "application error"]);
     after(&["Enter"], &["told to fail", "[2Jplain"]);
     after(&["Left", "Left", "Tab", "/n1", "Enter"], &["NODE", "live", "/ filter n1"]);
     assert!(!screen().contains("n2"));

@@ -28,6 +28,8 @@ fn pip_takes_the_wheel_for_the_nodes_processor_and_leaves_the_folder_alone() {
     // `linux32` makes the user's machine look like another than the node's.
     expect_words(&user.types(0, "linux32 embermesh deploy f --install"), &["created"]);
     assert_eq!(mesh[1].run("f", &json!({})).text("for"), std::env::consts::ARCH);
+    let overview: serde_json::Value = serde_json::from_str(&user.types(0, "embermesh top -o json")).unwrap();
+    assert_eq!(overview["events"], json!([]), "the look at the platform is no lost container");
     expect_words(&user.types(0, "embermesh deploy f --reinstall"), &["installing", "unchanged"]);
     assert_eq!(user.types(0, "ls f"), "__main__.py\nrequirements.txt\n");
 }

@@ -128,7 +128,7 @@ impl Subject {
             Self::Mesh => "the mesh".to_owned(),
             Self::Namespace(name) => format!("namespace {name}"),
             Self::Node(id) => format!("node {id}"),
-            Self::Function { namespace, name } => format!("function {namespace}/{name}"),
+            Self::Function { namespace, name } => format!("action {namespace}/{name}"),
             Self::Activation { id, .. } => format!("activation {id}"),
         }
     }
@@ -172,7 +172,7 @@ impl View {
                         Subject::Function { namespace: f.namespace, name: f.name },
                     )
                 });
-                (around("FUNCTION", "HEALTH"), rows.collect())
+                (around("ACTION", "HEALTH"), rows.collect())
             }
             Tab::Namespaces => {
                 let rows = mesh.namespaces.into_iter().map(|(name, one)| {
@@ -241,7 +241,7 @@ impl View {
                         ..leading(cells, Subject::Function { namespace: c.namespace, name: c.action })
                     }
                 });
-                (vec!["CONTAINER", "FUNCTION", "STATE", "CHARGED", "REAL", "WHY IT IS STILL HERE"], rows.collect())
+                (vec!["CONTAINER", "ACTION", "STATE", "CHARGED", "REAL", "WHY IT IS STILL HERE"], rows.collect())
             }
             Tab::Leases => {
                 let rows = mesh.leases.into_iter().map(|l| {
@@ -260,7 +260,7 @@ impl View {
                         Subject::Node(i.owner),
                     )
                 });
-                (vec!["INTENT", "FUNCTION", "TO", "CLOSES IN", "VETOED BY"], rows.collect())
+                (vec!["INTENT", "ACTION", "TO", "CLOSES IN", "VETOED BY"], rows.collect())
             }
         };
         Ok(Sheet { summary, headings, rows, refresh: Duration::from_millis(mesh.refresh_ms) })
