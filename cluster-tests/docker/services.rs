@@ -78,3 +78,16 @@ fn an_image_starts_as_with_docker_run_and_is_stopped_with_its_own_signal() {
     user.types(0, "embermesh action restart web");
     until("it has had the signal", || user.types(0, "embermesh action logs web").contains(" quit"));
 }
+
+#[test]
+#[ignore = "needs Docker and Python"]
+fn an_image_that_runs_as_any_user_can_say_that_it_is_busy() {
+    let python = Image::of_python_alone("busy");
+    let image = python.running(include_str!("../services/server.py"), &["--user=101:101"]);
+    let mesh = DockerMesh::with(1, |node| node.arg("--ingress=127.0.0.1:0"));
+    let user = User::of(&mesh);
+    user.types(0, &format!("embermesh deploy web --no-upload --image {}", image.0));
+    user.types(0, &format!("curl -fsS -m 60 -H 'Host: web.guest.localhost' {}/job", mesh[1].status()["ingress_addr"]));
+    user.types(0, "embermesh action restart web");
+    until("it has finished", || user.types(0, "embermesh action logs web").contains("the job ends with 3600 s left"));
+}

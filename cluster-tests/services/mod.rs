@@ -14,6 +14,7 @@ mod schedules;
 mod sleep;
 mod streams;
 mod visitors;
+mod work;
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};

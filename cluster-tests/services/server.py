@@ -11,17 +11,19 @@
 /take?mb=N               takes that much memory for good
 /denied                  answers 401, and only then reads the body
 /break?how=HOW           from then on, answers only `503`, lets all requests `hang`, or will `drop` them
+/job                     is busy from then on, until it is told its deadline
 any other path           JSON about the request and this process, after ?sleep=S or ?alone=S, with ?header=LINE
 """
 
 import itertools
 import json
 import os
+import socket
 import time
 import uuid
 from collections.abc import Iterable, Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from threading import Lock
+from threading import Lock, Thread
 from urllib.parse import parse_qsl
 
 PIECE = 65536
@@ -90,6 +92,12 @@ class Handler(BaseHTTPRequestHandler):
         elif path == "/break":
             broken.append(query["how"])
             self.describe()
+        elif path == "/job":
+            busy = socket.socket(socket.AF_UNIX)
+            busy.connect(os.environ["EMBERMESH_BUSY"])
+            busy.recv(1)
+            Thread(target=job, args=[busy]).start()
+            self.describe()
         elif path == "/held":
             while "/release" not in seen:
                 time.sleep(0.02)
@@ -132,6 +140,11 @@ class Handler(BaseHTTPRequestHandler):
         self.head(200, f"Content-Type: {kind}", "Transfer-Encoding: chunked")
         for piece in itertools.chain(pieces, [b""]):
             self.wfile.write(b"%x\r\n%s\r\n" % (len(piece), piece))
+
+
+def job(busy: socket.socket) -> None:
+    with busy, busy.makefile() as lines:
+        print(f"the job ends with {int(lines.readline())} s left")
 
 
 def events(query: dict[str, str]) -> Iterator[bytes]:

@@ -187,6 +187,7 @@ fn subjects(record: &Record) -> Vec<Subject> {
         | Fact::Gone { container }
         | Fact::Entered { container, .. }
         | Fact::RunStreams { container, .. }
+        | Fact::Works { container, .. }
         | Fact::RunCut { container, .. }
         | Fact::RunEnded { container, .. } => vec![own(container)],
         _ => Vec::new(),

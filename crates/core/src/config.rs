@@ -55,6 +55,8 @@ pub struct Config {
     /// A stream is cut after so long without a byte.
     pub stream_idle_us: Micros,
     pub stream_max_age_us: Micros,
+    /// How long after its last request a service's own work keeps its container.
+    pub max_work_us: Micros,
     /// The longest that a stream holds up an update, a drain or another's turn.
     pub stream_grace_us: Micros,
     /// The longest an activation waits before it is refused: longer than a caller waits for a 202.
@@ -120,6 +122,7 @@ impl Default for Config {
             turn_us: 100 * MS,
             stream_idle_us: 300 * SECOND,
             stream_max_age_us: 3_600 * SECOND,
+            max_work_us: 3_600 * SECOND,
             stream_grace_us: 20 * SECOND,
             max_queue_wait_us: 65 * SECOND,
             max_promise_wait_us: 2 * 3_600 * SECOND,

@@ -17,6 +17,7 @@ mod lifecycle;
 mod pace;
 mod sleep;
 mod vitals;
+mod work;
 
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
@@ -40,6 +41,7 @@ pub(crate) use sleep::{PageOutCall, WakeSample};
 pub use sleep::{Sleep, Stage};
 use vitals::Vitals;
 pub(crate) use vitals::{Relapse, Standing};
+use work::Work;
 
 /// An engine call that takes longer is stuck.
 pub(crate) const STUCK_CALL_US: Micros = 10 * SECOND;
@@ -63,6 +65,7 @@ pub struct Container {
     pub sleep: Sleep,
     pub(crate) pace: Aside<Box<Pace>>,
     pub(crate) vitals: Aside<Box<Vitals>>,
+    pub(crate) work: Aside<Box<Work>>,
     state: Lifecycle,
     /// When the container entered its current state.
     pub since: Time,
@@ -218,6 +221,7 @@ impl Container {
             sleep: Sleep::default(),
             pace: Aside::default(),
             vitals: Aside::default(),
+            work: Aside(Box::new(Work::new(now))),
             state: Lifecycle::Starting,
             since: now,
             created_at: now,
@@ -605,6 +609,7 @@ impl Container {
     pub fn end_run(&mut self, run: RunId, now: Time) -> Option<Run> {
         let ended = self.take_run(run, now)?;
         self.runs_ended += 1;
+        self.work.0.asked_at = now;
         Some(ended)
     }
 

@@ -260,6 +260,11 @@ pub enum Fact {
         run: RunId,
         attempt: Attempt,
     },
+    /// The container's program has vetoed, or has begun or ended a job. While it is busy, that keeps it at least until then.
+    Works {
+        container: u64,
+        busy_until: Option<Time>,
+    },
     /// The run is a stream from now on.
     RunStreams {
         container: u64,

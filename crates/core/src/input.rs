@@ -430,6 +430,14 @@ pub enum Input {
     SessionBegan {
         container: u64,
     },
+    /// A service has connected to `$EMBERMESH_BUSY`, and waits for `GrantBusy`.
+    BusyBegan {
+        container: u64,
+    },
+    /// It has closed such a connection, granted or not.
+    BusyEnded {
+        container: u64,
+    },
     /// The run is a stream from now on, or its stream has carried bytes. It ends like any run.
     Streamed(StreamId),
     /// The same for a *transfer*: a body that will end by itself, unlike a WebSocket or an event stream.

@@ -25,6 +25,7 @@
 //! | `bottleneck` | whether more containers would add throughput |
 //! | `pacing`, `overflow` | how many of a container's slots are open, and who gets the others |
 //! | `healing` | containers of services that fail or hang |
+//! | `work` | the vetoes of programs that work between requests |
 //! | `outages` | services that no node can serve just now |
 //! | `processors` | what follows from a saturated host |
 //! | `ahead` | starts for which no call waits at their node |
@@ -104,6 +105,7 @@ mod vetoes;
 mod views;
 mod visitors;
 mod waiting;
+mod work;
 
 #[cfg(test)]
 mod tests;
@@ -234,6 +236,8 @@ enum Timer {
     Cells,
     Trial(ActionId),
     Stream(StreamId),
+    /// A retiring container waits no longer for its busy program.
+    WorkEnd(u64),
     /// A trial that has passed waits no longer for its revision to be published.
     TrialHold(ActionId),
 }
@@ -551,6 +555,8 @@ impl Node {
             Input::ContainerDied { container } => self.handle_died(container),
             Input::RunFailed { container, run, failure } => self.handle_run_failed(container, run, failure),
             Input::RunFinished { container, run, end } => self.handle_run_finished(container, run, end),
+            Input::BusyBegan { container } => self.handle_busy_began(container),
+            Input::BusyEnded { container } => self.handle_busy_ended(container),
             Input::SessionBegan { container } => self.note_visit(container),
             Input::Streamed(stream) => self.handle_streamed(stream, false),
             Input::Transferred(stream) => self.handle_streamed(stream, true),
@@ -586,6 +592,7 @@ impl Node {
                 Timer::Joined => self.members_changed(),
                 Timer::Trial(trial) => self.trial_due(&trial),
                 Timer::TrialHold(trial) => self.end_trial(&trial),
+                Timer::WorkEnd(container) => self.end_if_retired(container),
                 Timer::Cells => self.cells_due(),
                 Timer::Stream(stream) => self.stream_due(stream),
             }

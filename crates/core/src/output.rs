@@ -61,6 +61,11 @@ pub enum Output {
         stream: StreamId,
         why: Cut,
     },
+    /// Grants all connections to `$EMBERMESH_BUSY` that wait. If the container retires, all hear how much time they have left.
+    GrantBusy {
+        container: u64,
+        ends_in_us: Option<Micros>,
+    },
 
     /// The call may go on, unless it is throttled.
     Admission {
@@ -745,6 +750,18 @@ pub enum Event {
         kind: IntentKind,
         urgent: bool,
         operator: bool,
+    },
+    /// Its program keeps a container that is idle, or that retires.
+    ProgramVetoed {
+        container: u64,
+        action: ActionId,
+        reason: VetoReason,
+    },
+    /// The container is paused or removed although its program works.
+    ProgramOverruled {
+        container: u64,
+        action: ActionId,
+        reason: VetoReason,
     },
     VetoCounted {
         intent: IntentId,

@@ -4,6 +4,7 @@
 //! ```text
 //! ROOT/ID/socket    where the proxy serves /init and /run
 //! ROOT/ID/api       where the agent serves its API to an action that may call it (Docker engine)
+//! ROOT/ID/run/busy  where a service tells the agent that it is busy
 //! ROOT/ID/work      the action's own folder: cwd and HOME (process engine)
 //! ROOT/ID/work/tmp  TMPDIR
 //! ROOT/ID/tmp       /tmp of a confined process
@@ -14,7 +15,7 @@
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{DirBuilderExt, FileTypeExt};
+use std::os::unix::fs::{DirBuilderExt, FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,6 +26,8 @@ use tokio::net::UnixListener;
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
+
+use crate::service::ServiceSpec;
 
 /// A disk with less free space counts as full.
 const LEAST_FREE_BYTES: u64 = 4 << 20;
@@ -38,6 +41,7 @@ const MAKE_TRIES: u32 = 10;
 const BINDING: &str = ".binding";
 /// The name of the agent's socket in a container's folder.
 pub(super) const API_SOCKET: &str = "api";
+pub(super) const BUSY_SOCKET: &str = "busy";
 
 /// The folder of one container.
 #[derive(Debug, Clone)]
@@ -221,6 +225,21 @@ impl Folder {
         Ok(listener)
     }
 
+    /// The part that a service's image gets to see.
+    pub(super) fn run(&self) -> PathBuf {
+        self.path.join("run")
+    }
+
+    /// Makes a service's busy socket before its program starts, which may become any user.
+    pub(super) fn listen_for_busy(&self, service: &ServiceSpec) -> io::Result<()> {
+        fs::create_dir_all(self.run())?;
+        fs::set_permissions(self.run(), fs::Permissions::from_mode(0o755))?;
+        let folder = fs::File::open(self.run())?;
+        let socket = format!("/proc/self/fd/{}/{BUSY_SOCKET}", folder.as_raw_fd());
+        service.busy.try_send(UnixListener::bind(&socket)?).ok();
+        fs::set_permissions(socket, fs::Permissions::from_mode(0o666))
+    }
+
     fn make(&self) -> io::Result<()> {
         let Some(spare) = &self.spare else { return DirBuilder::new().mode(0o700).create(&self.path) };
         let mut made = Ok(());
@@ -269,7 +288,6 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use std::fs::Permissions;
-    use std::os::unix::fs::PermissionsExt;
     use std::os::unix::net::UnixListener;
 
     use super::*;

@@ -25,6 +25,8 @@ use std::time::Duration;
 use embermesh_types::service::Service;
 use http::HeaderMap;
 use ipnet::IpNet;
+use tokio::net::UnixListener;
+use tokio::sync::mpsc;
 
 pub use self::received::Received;
 
@@ -32,6 +34,7 @@ pub use self::received::Received;
 pub const NOT_READY: &str = "embermesh: not ready yet: ";
 /// `$PORT` in a network of its own, unless the service or its image names another.
 pub(crate) const USUAL_PORT: u16 = 8080;
+pub(crate) const BUSY_VARIABLE: &str = "EMBERMESH_BUSY";
 /// The time between SIGTERM and SIGKILL.
 pub(crate) const GRACE: Duration = Duration::from_secs(10);
 /// Variables that a service has unless it sets them. gunicorn would take a paused worker for a hung one, and kill it.
@@ -53,6 +56,8 @@ pub struct ServiceSpec {
     pub may_use_host_network: bool,
     /// The host's and link-local addresses to which it may connect from a network of its own.
     pub reach: Vec<IpNet>,
+    /// Gets the socket that the program finds in `$EMBERMESH_BUSY`.
+    pub busy: mpsc::Sender<UnixListener>,
 }
 
 impl fmt::Debug for ServiceSpec {

@@ -2,6 +2,7 @@
 
 mod adoption;
 mod bundles;
+mod busy;
 mod cells;
 mod checks;
 pub(crate) mod growth;
@@ -81,6 +82,7 @@ pub(crate) struct LocalContainer {
     /// When its start began, when its initialisation began, and when that ended.
     start: OnceLock<[Instant; 3]>,
     resumed_at: Mutex<Option<Instant>>,
+    grants: busy::Grants,
 }
 
 /// When a container's start ended, and its last resume. A request that arrived before has waited for that.
@@ -323,7 +325,9 @@ impl Containers {
             }
             None => (self.logbook().container(id.clone(), unmarked, limit_bytes), self.new_memory_use()),
         };
+        let grants = busy::Grants::default();
         let local = LocalContainer {
+            grants: grants.clone(),
             id: id.clone(),
             entry: entry.clone(),
             log: log.clone(),
@@ -367,6 +371,7 @@ impl Containers {
                 reach: services.reach.clone(),
                 visitor: service_events::visitor_headers(entry),
                 env: Vec::new(),
+                busy: self.serve_busy_socket(container, &grants),
                 settings,
             }),
         }

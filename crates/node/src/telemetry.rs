@@ -173,6 +173,7 @@ fn is_notable(event: &Event) -> bool {
     match event {
         Event::IntentClosed { end: IntentEnd::Vetoed { .. }, .. }
         | Event::Evicted { .. }
+        | Event::ProgramOverruled { .. }
         | Event::ContainerReplaced { .. } => true,
         // The deployment reports a failed trial, and `--install` fails one on purpose to learn the platform.
         Event::ContainerDied { action, .. } | Event::ContainerFailed { action, .. } => !action.is_on_trial(),

@@ -113,6 +113,7 @@ function happened({ kind, action, detail = '' }) {
   const container = action ? `a container of ${action}` : 'a container';
   if (kind === 'container_evicted') return `evicted ${action} ${detail}`;
   if (kind === 'container_replaced') return `replaced ${container}, which failed its checks`;
+  if (kind === 'program_overruled') return `interrupted ${container}, whose program was ${detail}`;
   if (kind !== 'intent_vetoed') return `lost ${container}`;
   const [, intent = '', vetoes = ''] = / to (\w+): (.*)/.exec(detail) ?? [];
   return `did not ${VERBS[intent] ?? intent} ${action ?? container}: ${vetoes.replace(/ vetoed for \d+ ms/g, '')} vetoed`;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::os::fd::IntoRawFd as _;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -22,6 +23,8 @@ const EXIT_POLL: Duration = Duration::from_millis(10);
 /// Where `pip install --target` and a packed virtualenv have their scripts.
 const PYTHON_SCRIPTS: [&str; 2] = ["bin", "virtualenv/bin"];
 const MAX_SCRIPT_BYTES: u64 = 1 << 20;
+const BUSY_VARIABLE: &str = "EMBERMESH_BUSY";
+const MAX_SOCKET_PATH_BYTES: usize = 107;
 
 #[derive(Debug)]
 pub(super) struct Service {
@@ -56,6 +59,8 @@ impl Service {
         env.remove("PORT");
         let mut command = self.host.command(Path::new("/bin/sh"));
         command.args(["-c", init.main.as_str()]).current_dir(&folder).stdin(Stdio::null()).process_group(0).envs(&env);
+        let busy_socket = short_busy_socket().map_err(|error| format!("cannot reach ${BUSY_VARIABLE}: {error}"))?;
+        command.envs(busy_socket.map(|path| (BUSY_VARIABLE, path)));
         let path_files: Vec<_> = python_path.iter().flat_map(|folder| environment::path_files(folder)).collect();
         if !path_files.is_empty() {
             python_path.insert(0, self.write_site_hook()?);
@@ -106,6 +111,16 @@ impl Target for Service {
             }
         })
     }
+}
+
+/// Another name for the busy socket, if its own is too long for an address. It is valid for as long as this process lives.
+fn short_busy_socket() -> io::Result<Option<PathBuf>> {
+    let socket = env::var_os(BUSY_VARIABLE).filter(|path| path.len() > MAX_SOCKET_PATH_BYTES).map(PathBuf::from);
+    let Some((folder, name)) = socket.as_ref().and_then(|path| path.parent().zip(path.file_name())) else {
+        return Ok(None);
+    };
+    let descriptor = fs::File::open(folder)?.into_raw_fd();
+    Ok(Some(fs::canonicalize("/proc/self")?.join(format!("fd/{descriptor}")).join(name)))
 }
 
 fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {

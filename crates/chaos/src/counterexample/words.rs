@@ -75,6 +75,8 @@ pub(super) fn of(record: &Record) -> String {
         Fact::Entered { container, run } => format!("hands run {} to container {container}", run.0),
         Fact::Streams { activation } => format!("takes {} for a stream", call(activation)),
         Fact::RunStreams { container, run } => format!("takes run {} in container {container} for a stream", run.0),
+        Fact::Works { container, busy_until: Some(_) } => format!("keeps container {container} for its busy program"),
+        Fact::Works { container, .. } => format!("notes that the program of container {container} has worked"),
         Fact::RunCut { container, run } => format!("cuts run {} in container {container}", run.0),
         Fact::RunEnded { container, run, end } => {
             format!("ends run {} in container {container} as {}", run.0, word(end))

@@ -36,6 +36,7 @@ pub(super) struct Container {
     /// Rounds cancelled without a run in between, as the owner counts them, and those of them that were in vain.
     pub(super) cancelled: u32,
     pub(super) in_vain: u32,
+    pub(super) busy_until: Option<Time>,
     /// When the first of the rounds for its idleness opened that followed one another without a run.
     pub(super) rounds_since: Aside<Option<Time>>,
     pub(super) hold_until: Time,
@@ -98,6 +99,7 @@ impl Life {
             | Fact::Lowered { container }
             | Fact::PagesOut { container }
             | Fact::PagedOut { container }
+            | Fact::Works { container, .. }
             | Fact::Granted { container, .. }
             | Fact::RunBegan { container, .. }
             | Fact::RunEnded { container, .. }
@@ -131,10 +133,12 @@ impl Life {
                 // Between rounds there may be any number of them, each with its time.
                 container.rounds_since = Aside(None);
             }
+            Fact::Works { busy_until, .. } => {
+                container.note_use();
+                container.busy_until = *busy_until;
+            }
             Fact::RunBegan { run, lease, .. } => {
-                container.explain(|end| *end == IntentEnd::Used, false);
-                (container.cancelled, container.in_vain, container.hold_until) = (0, 0, Time::default());
-                container.rounds_since = Aside(None);
+                container.note_use();
                 let on = lease.as_ref().map(|l| l.fence);
                 container.runs.insert(*run, Run { lease: on, overdue: false });
                 if let Some(shown) = lease
@@ -234,6 +238,7 @@ impl Container {
             closing: None,
             cancelled: 0,
             in_vain: 0,
+            busy_until: None,
             rounds_since: Aside(None),
             hold_until: Time::default(),
         }
@@ -272,6 +277,14 @@ impl Container {
                 self.in_vain += 1;
             }
         }
+    }
+
+    fn note_use(&mut self) {
+        self.explain(|end| *end == IntentEnd::Used, false);
+        self.cancelled = 0;
+        self.in_vain = 0;
+        self.hold_until = Time::default();
+        self.rounds_since = Aside(None);
     }
 
     pub(super) fn run_ended(&mut self, run: RunId, end: RunEnd) {

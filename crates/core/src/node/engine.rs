@@ -172,6 +172,7 @@ impl Node {
             let start_us = self.actions.get(&name).map_or(took, |a| self.costs().start_us(a));
             self.measure(number, (!is_wake).then_some(Sample::Resume(took.min(start_us))));
             self.review_limits(&name);
+            self.continue_work(number);
             self.note(Event::ContainerResumed { container: number, action: name.clone() });
             if self.drains(&name) || self.is_outdated(number) {
                 return self.retire_or_keep(number);
@@ -255,6 +256,7 @@ impl Node {
                 self.note(Event::ContainerRetiring { container: number, action: name.clone() });
                 self.recall_all(number);
                 self.review_streams_in(number);
+                self.review_exit(number);
                 self.touch(&name);
                 self.end_if_retired(number);
             }
@@ -265,6 +267,7 @@ impl Node {
 
     /// Like [`Node::retire`], for a container that can't take runs any more. It is not handed over to the next epoch.
     pub(super) fn retire_for_good(&mut self, number: u64) {
+        self.note_end_cause(number, EndCause::Broken);
         if let Some(container) = self.pool.get_mut(number) {
             container.stays = false;
         }
@@ -293,12 +296,18 @@ impl Node {
 
     /// Removes a retiring container once no lease or run holds it, unless it is to be handed over.
     pub(super) fn end_if_retired(&mut self, number: u64) {
-        let retired = self.pool.get(number).is_some_and(|c| c.state() == Lifecycle::Retiring && c.may_end());
+        let retired = self
+            .pool
+            .get(number)
+            .is_some_and(|c| c.state() == Lifecycle::Retiring && c.may_end() && !self.is_finishing_work(c));
         // Hand over neither a container with a timed-out run, which can't serve again, nor an outdated one.
         let stays = self.hands_over()
             && self.pool.get(number).is_some_and(|c| c.stays && c.unused())
             && !self.is_outdated(number);
         if retired && !stays {
+            if self.pool[number].work.0.connections > 0 {
+                self.note_if_overruled(number);
+            }
             self.begin_removal(number);
         }
     }
@@ -320,7 +329,7 @@ impl Node {
         }
     }
 
-    fn end_cause(&self, container: &Container) -> EndCause {
+    pub(super) fn end_cause(&self, container: &Container) -> EndCause {
         let action = self.actions.get(&container.action).filter(|action| !action.deleted);
         match (container.end_cause.0, action) {
             (Some(cause), _) => cause,
@@ -367,6 +376,9 @@ impl Node {
         if kind == IntentKind::Pause && self.is_not_worth_pausing(number) {
             return self.give_up_container(number);
         }
+        if self.vetoes_idleness(number) {
+            return;
+        }
         let has_to_wait = match kind {
             IntentKind::Pause => false,
             IntentKind::Sleep => self.memory().pages_out(),
@@ -405,7 +417,7 @@ impl Node {
             }
             _ => return None,
         };
-        Some(due.max(container.rounds.hold_until))
+        Some(due.max(container.rounds.hold_until).max(container.work.0.held_until))
     }
 
     pub(super) fn never_pauses(&self, number: u64) -> bool {

@@ -32,6 +32,7 @@ impl Node {
         checks.into_iter().for_each(|check| self.emit(Output::Check(check)));
         self.check_services();
         self.review_failed_starts();
+        self.review_work();
         self.follow_fitness();
     }
 

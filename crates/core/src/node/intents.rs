@@ -100,6 +100,9 @@ impl Node {
 
     pub(super) fn handle_intent_request(&mut self, number: u64, kind: IntentKind, force: bool) {
         self.end_offer(number);
+        if force && kind == IntentKind::Remove && self.pool.get(number).is_some_and(|c| self.is_finishing_work(c)) {
+            return self.end_work(number);
+        }
         let answer = self.check_intent_request(number, kind, force);
         let answer = match answer {
             Err(problem) => Err(problem),
@@ -116,7 +119,9 @@ impl Node {
             Ok(()) => {
                 let held = self.pool.get(number).map_or(0, |c| c.rounds.hold_until.since(self.now) / MS);
                 let cause = if force { Cause::Force } else { Cause::Operator };
-                self.open_intent(number, kind, cause).ok_or(IntentProblem::Held(held))
+                self.open_intent(number, kind, cause)
+                    .inspect(|intent| self.veto_for_program(intent))
+                    .ok_or(IntentProblem::Held(held))
             }
         };
         self.emit(Output::IntentAnswer { container: number, answer });
@@ -264,12 +269,14 @@ impl Node {
         self.end_round(number, IntentEnd::Committed, |_, _| {});
         match kind {
             IntentKind::Pause => {
+                self.interrupt_work(number, cause);
                 if self.moved(number, Lifecycle::Pausing) {
                     self.emit(Output::PauseContainer { container: number });
                 }
             }
             IntentKind::Sleep => self.page_out(number),
             IntentKind::Remove => {
+                self.note_if_overruled(number);
                 self.note_end_cause(number, cause.into());
                 self.begin_removal(number);
             }

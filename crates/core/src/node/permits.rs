@@ -250,6 +250,7 @@ impl Node {
                 return None;
             }
             let is_wanted = self.actions.calls_waiting(&container.action) > 0
+                || container.veto(self.now, self.cfg()).is_some()
                 || (kind == IntentKind::Remove && self.memory().is_kept_warm(number));
             match self.memory().usage(container) {
                 Usage::Idle | Usage::Paused if !is_wanted => {

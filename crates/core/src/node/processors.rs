@@ -24,19 +24,34 @@ const MOST_MEASURED: usize = 128;
 impl Node {
     /// The containers whose processor time the next [`ProcessorUse`] should have.
     pub fn measured_containers(&self) -> Vec<u64> {
-        let is_busy = self.env.processors.latest != Pressure::Idle;
-        let works = |c: &Container| c.crowd() > 0 || self.now.since(c.pace.0.ended_at) < 2 * SECOND;
-        let measured = self
-            .pool
-            .active()
-            .filter(|(_, c)| (c.is_starting() || (c.takes_work() && works(c))) && (is_busy || c.slots > 1));
-        measured.map(|(number, _)| number).take(MOST_MEASURED).collect()
+        let loaded = self.pool.active().filter(|(_, container)| self.is_under_load(container));
+        let others = self.pool.active().filter(|(_, c)| self.may_work(c) && !self.is_under_load(c));
+        loaded.take(MOST_MEASURED).chain(others.take(MOST_MEASURED)).map(|(number, _)| number).collect()
+    }
+
+    fn is_under_load(&self, container: &Container) -> bool {
+        let has_runs = container.crowd() > 0 || self.now.since(container.pace.0.ended_at) < 2 * SECOND;
+        (container.is_starting() || (container.takes_work() && has_runs))
+            && (self.env.processors.latest != Pressure::Idle || container.slots > 1)
+    }
+
+    fn may_work(&self, container: &Container) -> bool {
+        container.is_service && container.takes_work() && self.now < container.work.0.bound(self.cfg())
     }
 
     pub(super) fn handle_processor_use(&mut self, measured: &ProcessorUse) {
         let period_us = self.now.since(self.env.processors.measured_at);
+        let mut percents = BTreeMap::from_iter(measured.containers.iter().copied());
+        let services = self.pool.active().filter(|(_, container)| self.may_work(container));
+        for number in Vec::from_iter(services.map(|(number, _)| number)) {
+            let percent = percents.get(&number).copied().unwrap_or(0);
+            self.pool.get_mut(number).into_iter().for_each(|it| it.note_processor_use(percent, period_us, self.now));
+            // Work without requests can't be moved to another container.
+            if !self.is_under_load(&self.pool[number]) {
+                percents.remove(&number);
+            }
+        }
         self.env.processors.add(measured, self.now);
-        let percents = BTreeMap::from_iter(measured.containers.iter().copied());
         let mut of_actions = BTreeMap::<_, u32>::new();
         for (container, percent) in percents.iter().filter_map(|(number, it)| Some((self.pool.get(*number)?, it))) {
             if container.takes_work() {

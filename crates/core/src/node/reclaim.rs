@@ -9,6 +9,7 @@ use super::Node;
 use super::views::Usage;
 use crate::container::{Cause, Container, Lifecycle};
 use crate::output::{Event, IntentKind};
+use crate::policy::VetoReason;
 use crate::time::{Micros, Time};
 
 /// A claim overrules vetoes at once when it has waited for `max_memory_wait` divided by this.
@@ -30,6 +31,8 @@ pub(super) struct Plan {
 /// An idle container that could be paused. The least goes first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Pausable {
+    is_busy: bool,
+    has_work: bool,
     idle_since: Time,
     number: u64,
     frees_mb: u64,
@@ -38,6 +41,7 @@ struct Pausable {
 /// What puts a container's eviction off, whatever its worth. The weightiest reason comes first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Reprieve {
+    is_busy: bool,
     is_claimed: bool,
     is_sleeper: bool,
     is_vetoed: bool,
@@ -107,12 +111,14 @@ impl Node {
             .active()
             .filter(|(_, c)| self.memory().usage(c) == Usage::Idle && self.memory().may_take(c, cause));
         let mut idle = Vec::from_iter(idle.map(|(number, c)| Pausable {
+            is_busy: c.veto(self.now, self.cfg()) == Some(VetoReason::Busy),
+            has_work: c.veto(self.now, self.cfg()).is_some(),
             idle_since: c.idle_since,
             number,
             frees_mb: c.frees_mb(IntentKind::Pause),
         }));
         idle.sort_unstable();
-        for Pausable { idle_since, number, frees_mb } in idle {
+        for Pausable { idle_since, number, frees_mb, .. } in idle {
             if self.now.since(idle_since) < rest_us {
                 return Some(idle_since);
             }
@@ -156,6 +162,7 @@ impl Node {
         };
         let mut candidates = Vec::from_iter(candidates.filter(may_go));
         candidates.sort_by_cached_key(|(n, c)| Reprieve {
+            is_busy: c.veto(self.now, self.cfg()) == Some(VetoReason::Busy),
             is_claimed: self.memory().is_claimed(*n, c),
             is_sleeper: is_sleeper(c),
             is_vetoed: !self.memory().may_take(c, Cause::Memory),

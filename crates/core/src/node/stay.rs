@@ -26,6 +26,10 @@ impl Node {
             Lifecycle::Retiring if !container.unused() => {
                 format!("It takes no new calls, and goes when these end: {}.", users(container))
             }
+            Lifecycle::Retiring if self.is_finishing_work(container) => {
+                let left = time(container.work.0.ends_at.map_or(0, |at| at.since(self.now)));
+                format!("It takes no new calls. Its program is busy, and has {left} to finish.")
+            }
             state => format!(
                 "It has been {state} for {}, and waits for its engine or its code.",
                 time(self.now.since(container.since))
@@ -51,6 +55,17 @@ impl Node {
         }
         if container.sleep.stage == Stage::PagingOut {
             return "Its memory is being written to swap.".to_owned();
+        }
+        if let Some(reason) = container.veto(self.now, self.cfg()) {
+            let left = time(container.work.0.bound(self.cfg()).since(self.now));
+            return if container.is_frozen {
+                format!("Its program was {} when it was paused. It resumes when there is room.", reason.name())
+            } else {
+                format!(
+                    "Its program is {}, which keeps it for up to {left}, unless a waiting call needs its memory.",
+                    reason.name()
+                )
+            };
         }
         if self.now < container.rounds.hold_until {
             let left = time(container.rounds.hold_until.since(self.now));

@@ -119,21 +119,21 @@ impl Node {
         let grace_us = self.cfg().stream_grace_us;
         let has_time =
             self.drain.is_none() || self.drain_deadline().is_some_and(|at| at.since(self.now) > 2 * grace_us);
-        let is_in_the_way = |container: &Container| {
-            container.state() != Lifecycle::Retiring
-                || self.claims.queued().iter().any(|claim| claim.memory_mb > self.memory().survey().unused_mb)
-                || self.actions.get(&container.action).is_none_or(|action| {
-                    action.deleted
-                        || action.spec.constraints.instances.is_some()
-                        || self.is_held_back(&container.action)
-                })
-        };
         let holds_up_others = match id {
-            StreamId::Local { container, .. } => self.pool.get(container).is_none_or(is_in_the_way),
+            StreamId::Local { container, .. } => self.pool.get(container).is_none_or(|it| self.is_in_the_way(it)),
             StreamId::Leased { .. } => false,
         };
         let moves = self.streams.is_transfer_that_moved(id, self.now - GRACES_OF_PROGRESS * grace_us);
         grace_us > 0 && moves && has_time && !holds_up_others
+    }
+
+    /// Whether somebody waits for the memory or the instance of a container that has to go.
+    pub(super) fn is_in_the_way(&self, container: &Container) -> bool {
+        container.state() != Lifecycle::Retiring
+            || self.claims.queued().iter().any(|claim| claim.memory_mb > self.memory().survey().unused_mb)
+            || self.actions.get(&container.action).is_none_or(|action| {
+                action.deleted || action.spec.constraints.instances.is_some() || self.is_held_back(&container.action)
+            })
     }
 
     /// Other containers are asked for their turn when a run ends, which a stream may never do.
@@ -142,9 +142,11 @@ impl Node {
         Vec::from_iter(streaming.map(|(number, _)| number)).into_iter().for_each(|number| self.offer_turn(number));
     }
 
-    /// Whether so much memory comes free at the end of a grace, for streams or after a SIGTERM. Claims outwait that.
+    /// Whether so much memory comes free at the end of a grace, for streams, a busy program or after a SIGTERM. Claims outwait that.
     pub(super) fn awaits_grace(&self, needed_mb: u64) -> bool {
-        let has_grace = |c: &Container| (c.streams() > 0 && sheds_streams(c)) || c.is_exiting(self.now);
+        let has_grace = |c: &Container| {
+            (c.streams() > 0 && sheds_streams(c)) || c.is_exiting(self.now) || self.is_finishing_work(c)
+        };
         let freed_mb: u64 = self.pool.active().filter(|(_, c)| has_grace(c)).map(|(_, c)| c.charge_mb).sum();
         freed_mb > 0 && needed_mb <= self.memory().survey().unused_mb + freed_mb
     }

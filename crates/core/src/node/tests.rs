@@ -49,6 +49,7 @@ mod trials;
 mod turns;
 mod vetoes;
 mod visitors;
+mod work;
 
 use super::*;
 use crate::container::Lifecycle;

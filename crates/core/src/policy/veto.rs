@@ -50,10 +50,14 @@ pub enum VetoReason {
     Operator,
     /// A user's policy or an older node has named no reason.
     Policy,
+    /// The container's own program holds a connection to `$EMBERMESH_BUSY`.
+    Busy,
+    /// It uses the processor without a request.
+    Working,
 }
 
 impl VetoReason {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 13] = [
         Self::Queue,
         Self::Lease,
         Self::Journal,
@@ -65,6 +69,8 @@ impl VetoReason {
         Self::RecentCalls,
         Self::Operator,
         Self::Policy,
+        Self::Busy,
+        Self::Working,
     ];
 
     /// Its name on the wire, in events and in metrics.
@@ -81,6 +87,8 @@ impl VetoReason {
             Self::RecentCalls => "recent_calls",
             Self::Operator => "operator",
             Self::Policy => "policy",
+            Self::Busy => "busy",
+            Self::Working => "working",
         }
     }
 

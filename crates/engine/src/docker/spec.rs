@@ -23,6 +23,12 @@ const PYTHON: &str = "/usr/bin/python3";
 const NODEJS: &str = "/usr/bin/node";
 const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Access {
+    ReadOnly,
+    Writable,
+}
+
 /// The host user and group that run Embermesh runtimes and own the container's folder. An agent that isn't root can't
 /// change a folder's owner, so it uses its own ids.
 pub(super) fn owner() -> (u32, u32) {
@@ -69,7 +75,7 @@ pub(super) fn body(
         };
     }
     let (user, group) = user(flavour);
-    let (binds, mounts) = socket_folder_mount(folder.path(), flavour);
+    let (binds, mounts) = socket_folder_mount(folder.path(), flavour, Access::Writable);
     let size = spec.memory_mb;
     let mut env = contract_env(config, spec);
     env.extend([PATH, "LANG=C.UTF-8", "HOME=/tmp", "TMPDIR=/tmp"].map(str::to_owned));
@@ -106,7 +112,7 @@ pub(super) fn warden_body(
     folder: &Folder,
     network: Option<String>,
 ) -> ContainerCreateBody {
-    let (binds, mounts) = socket_folder_mount(folder.path(), flavour);
+    let (binds, mounts) = socket_folder_mount(folder.path(), flavour, Access::Writable);
     ContainerCreateBody {
         image: Some(image),
         labels: Some(cluster_labels(&config.cluster)),
@@ -134,15 +140,21 @@ pub(super) fn warden_body(
 
 /// Mounts the container's folder. A mount fails if Docker can't see the folder, whereas a bind would silently create
 /// one owned by root. SELinux needs a bind, because only a bind can be labelled.
-fn socket_folder_mount(folder: &Path, flavour: Flavour) -> (Option<Vec<String>>, Option<Vec<Mount>>) {
+pub(super) fn socket_folder_mount(
+    folder: &Path,
+    flavour: Flavour,
+    access: Access,
+) -> (Option<Vec<String>>, Option<Vec<Mount>>) {
     let folder = folder.display().to_string();
     if flavour.selinux {
-        return (Some(vec![format!("{folder}:{SOCKET_FOLDER}:rw,Z")]), None);
+        let mode = if access == Access::ReadOnly { "ro" } else { "rw" };
+        return (Some(vec![format!("{folder}:{SOCKET_FOLDER}:{mode},Z")]), None);
     }
     let mount = Mount {
         typ: Some(MountTypeEnum::BIND),
         source: Some(folder),
         target: Some(SOCKET_FOLDER.to_owned()),
+        read_only: Some(access == Access::ReadOnly),
         ..Mount::default()
     };
     (None, Some(vec![mount]))
@@ -215,7 +227,7 @@ mod tests {
     fn a_containers_folder_is_a_mount_that_has_to_be_there_or_is_labelled_for_selinux() {
         let of = |selinux| {
             let flavour = Flavour { rootless: false, selinux, log_driver: "local" };
-            socket_folder_mount(Path::new("/data/c1"), flavour)
+            socket_folder_mount(Path::new("/data/c1"), flavour, Access::Writable)
         };
         assert_eq!(of(true), (Some(vec!["/data/c1:/run/embermesh:rw,Z".to_owned()]), None));
         let (binds, mounts) = of(false);

@@ -20,8 +20,8 @@ use super::failure::is_refusal;
 use super::interpreters::Interpreter;
 use super::network::Network;
 use super::supervisor::{self, spawn_retrying};
-use crate::folder::Folder;
-use crate::service::USUAL_ENV;
+use crate::folder::{BUSY_SOCKET, Folder};
+use crate::service::{BUSY_VARIABLE, USUAL_ENV};
 use crate::{ContainerSpec, Runtime};
 
 /// In the `work` folder of a Python container.
@@ -144,6 +144,7 @@ pub(super) fn start(
         folder.create()
     };
     created
+        .and_then(|()| spec.service.iter().try_for_each(|service| folder.listen_for_busy(service)))
         .and_then(|()| pass_on_launcher(engine, spec, &folder.work()))
         .map_err(|error| format!("cannot make the folder {}: {error}", folder.path().display()))?;
     let work = folder.work();
@@ -184,6 +185,7 @@ pub(super) fn start(
         .stderr(Stdio::piped());
     if let Some(network) = network {
         command.envs(USUAL_ENV).env("PORT", network.place.port.to_string());
+        command.env(BUSY_VARIABLE, folder.run().join(BUSY_SOCKET));
     }
     if spec.concurrency > 1 {
         command.env("__OW_ALLOW_CONCURRENT", "true");

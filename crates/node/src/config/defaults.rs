@@ -102,6 +102,7 @@ impl Default for ProtocolSection {
             permit_ttl: Duration::from_micros(core.permit_ttl_us),
             drain_deadline: Duration::from_secs(30),
             stream_idle: Duration::from_micros(core.stream_idle_us),
+            max_work: Duration::from_micros(core.max_work_us),
             stream_max_age: Duration::from_micros(core.stream_max_age_us),
             stream_grace: Duration::from_micros(core.stream_grace_us),
         }

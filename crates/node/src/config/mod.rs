@@ -304,6 +304,9 @@ pub struct ProtocolSection {
     /// A stream is cut at this age. Default `1h`.
     #[serde(with = "values::duration")]
     pub stream_max_age: Duration,
+    /// How long after its last request a service's own work keeps its container. Default `1h`.
+    #[serde(with = "values::duration")]
+    pub max_work: Duration,
     /// The longest that a stream holds up an update, a drain or another's turn. Default `20s`.
     #[serde(with = "values::duration")]
     pub stream_grace: Duration,

@@ -215,6 +215,7 @@ impl Problems {
             ("protocol.drain_deadline", p.drain_deadline),
             ("protocol.stream_idle", p.stream_idle),
             ("protocol.stream_max_age", p.stream_max_age),
+            ("protocol.max_work", p.max_work),
             ("protocol.stream_grace", p.stream_grace),
         ] {
             self.positive(key, value);

@@ -49,6 +49,14 @@ impl Containers {
                     self.log_line(&local, &format!("the container fails its readiness check: {}", obstacle(&local)));
                 }
             }
+            Event::ProgramOverruled { container, reason, .. } => {
+                if let Some(local) = self.get(*container) {
+                    self.log_line(
+                        &local,
+                        &format!("the container is paused or ended although it is {}", reason.name()),
+                    );
+                }
+            }
             Event::ContainerReplaced { container, action } => {
                 let why = self.get(*container).map(|local| obstacle(&local)).unwrap_or_default();
                 tracing::warn!(container, %action, %why, "retiring a service's container that is no longer ready");

@@ -22,6 +22,7 @@ impl Executor for Parts {
             Output::SendDemand { to, demand } => leases.spawn_demand(to, demand),
             Output::SendQuota { to, message } => leases.spawn_quota(to, *message),
             Output::SendProbe { probe, epoch, is_large } => membership.spawn_probe(probe, epoch, is_large),
+            Output::GrantBusy { container, ends_in_us } => containers.grant_busy(container, ends_in_us),
             Output::RoutesChanged => membership.follow_routes(),
             Output::Check(check) => containers.spawn_check(check),
             Output::StartContainer { container, action, revision, from_cell, allowance_mb } => {

@@ -532,6 +532,7 @@ fn protocol_config(config: &NodeConfig) -> embermesh_core::Config {
         max_promise_wait_us: us(LEAST_PROMISE_WAIT.max(config.limits.longest_run().min(DAY) * 2)),
         max_memory_wait_us: us(protocol.max_memory_wait),
         stream_idle_us: us(protocol.stream_idle),
+        max_work_us: us(protocol.max_work),
         stream_max_age_us: us(protocol.stream_max_age),
         stream_grace_us: us(protocol.stream_grace),
         // Permits have to outlast the dozen rounds in which gossip finds a home dead.

@@ -57,6 +57,14 @@ pub(super) fn of(source: &Source, event: Event) -> mesh_api::EventView {
         Event::ContainerWaking { container: n, action } => container("container_waking", *n, action),
         Event::ContainerResumed { container: n, action } => container("container_resumed", *n, action),
         Event::ContainerUnready { container: n, action } => container("container_unready", *n, action),
+        Event::ProgramVetoed { container: n, action, reason } => {
+            container("program_vetoed", *n, action);
+            view.detail = Some(reason.name().to_owned());
+        }
+        Event::ProgramOverruled { container: n, action, reason } => {
+            container("program_overruled", *n, action);
+            view.detail = Some(reason.name().to_owned());
+        }
         Event::ContainerReplaced { container: n, action } => container("container_replaced", *n, action),
         Event::ContainerRetiring { container: n, action } => container("container_retiring", *n, action),
         Event::ContainerRemoved { container: n, action } => container("container_removed", *n, action),

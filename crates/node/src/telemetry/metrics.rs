@@ -73,6 +73,7 @@ pub(crate) struct Metrics {
     vetoes_ignored: Both,
     veto_reasons: ByReason,
     vetoes_followed: ByReason,
+    vetoes_overruled: ByReason,
     pub(crate) served_for_peers: Both,
     pub(crate) malformed_calls: Both,
     /// Gossiped values that could not be parsed. Reported together with dropped datagrams.
@@ -185,6 +186,11 @@ impl Metrics {
             vetoes_counted: counter(r, "embermesh_vetoes_total", "outcome", "counted"),
             vetoes_ignored: counter(r, "embermesh_vetoes_total", "outcome", "ignored"),
             veto_reasons: ByReason::new(r, "embermesh_veto_reasons_total", &VetoReason::ALL.map(VetoReason::name)),
+            vetoes_overruled: ByReason::new(
+                r,
+                "embermesh_vetoes_overruled_total",
+                &[VetoReason::Busy, VetoReason::Working].map(VetoReason::name),
+            ),
             vetoes_followed: ByReason::new(
                 r,
                 "embermesh_vetoes_followed_total",
@@ -291,11 +297,12 @@ impl Metrics {
                 _ => self.intents_cancelled.add(),
             },
             Event::VetoSent { .. } => self.vetoes_sent.add(),
-            Event::VetoCounted { reason, .. } => {
+            Event::VetoCounted { reason, .. } | Event::ProgramVetoed { reason, .. } => {
                 self.vetoes_counted.add();
                 self.veto_reasons.add(reason.name());
             }
             Event::VetoFollowed { reason, .. } => self.vetoes_followed.add(reason.name()),
+            Event::ProgramOverruled { reason, .. } => self.vetoes_overruled.add(reason.name()),
             Event::VetoIgnored { .. } => self.vetoes_ignored.add(),
             _ => {}
         }
@@ -338,7 +345,7 @@ fn counter(recorder: &PrometheusRecorder, name: &'static str, label: &'static st
     Both { exported: recorder.register_counter(&key(name, label, value), &META), value: AtomicU64::new(0) }
 }
 
-const COUNTERS: [(&str, &str); 28] = [
+const COUNTERS: [(&str, &str); 29] = [
     ("embermesh_traces_dropped_total", "Traced calls whose spans did not reach the collector."),
     ("embermesh_api_refusals_total", "Requests and connections that a secured API refused."),
     ("embermesh_ingress_refusals_total", "Requests that the ingress refused before they became calls of a service."),
@@ -355,6 +362,7 @@ const COUNTERS: [(&str, &str); 28] = [
     ("embermesh_intents_total", "Rounds of this node's intents, by outcome."),
     ("embermesh_vetoes_total", "Vetoes sent, counted and ignored."),
     ("embermesh_veto_reasons_total", "Vetoes that this node counted, by what the peer knew."),
+    ("embermesh_vetoes_overruled_total", "Pauses and removals of containers whose programs worked, by reason."),
     ("embermesh_vetoes_followed_total", "Counted vetoes that a call followed before the next round, by reason."),
     ("embermesh_runs_for_peers_total", "Runs started in own containers for other nodes."),
     ("embermesh_grpc_malformed_total", "Malformed calls and actions from peers, and calls meant for another cluster."),

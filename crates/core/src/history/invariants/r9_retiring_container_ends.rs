@@ -14,7 +14,7 @@ pub(super) const INVARIANT: Invariant = Invariant {
     ..Invariant::named(
         "R9_retiring_container_ends",
         "in a container that retires or gives way, each stream is cut within stream_grace unless it gets another, and ends within 5 s of its cut; \
-         a retiring container's removal begins with the end of its last lease and run, unless it is handed over",
+         a retiring container's removal begins with the end of its last lease, run and job, unless it is handed over",
     )
 };
 
@@ -32,8 +32,11 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
             return Err(format!("run {} goes on in container {} although it was cut", run.0, stream.container));
         }
     }
+    let settled_at = settled.map(|life| life.last.0.1);
     let mut containers = settled.iter().filter(|life| !life.hands_over).flat_map(|life| &life.containers);
-    match containers.find(|(_, container)| container.state == Lifecycle::Retiring && container.taken() == 0) {
+    match containers.find(|(_, container)| {
+        container.state == Lifecycle::Retiring && container.taken() == 0 && container.busy_until <= settled_at
+    }) {
         Some((number, _)) => Err(format!("container {number} has retired, and its removal does not begin")),
         None => Ok(()),
     }

@@ -262,7 +262,7 @@ impl<'n> Memory<'n> {
         self.outlook_for(action).wait_us().unwrap_or(self.cfg.max_memory_wait_us)
     }
 
-    /// The action's paused containers: first those that visitors wait for, and the sleepers last. A peer can't have one
+    /// The action's paused containers: first those that visitors or their own work wait for, and the sleepers last. A peer can't have one
     /// whose removal has the last word.
     pub(in crate::node) fn resumable(self, action: &'n Action) -> impl Iterator<Item = (u64, &'n Container)> {
         // A claim without a backlog is for one more container to keep warm.
@@ -272,7 +272,7 @@ impl<'n> Memory<'n> {
         let paused = move |is_awaited| {
             action.current(self.pool).filter(move |(number, c)| {
                 c.state() == Lifecycle::Paused
-                    && action.awaits(self.id, *number) == is_awaited
+                    && self.is_awaited(action, *number, c) == is_awaited
                     && (action.queue.count_all() > 0 || c.may_lend())
             })
         };
@@ -280,9 +280,13 @@ impl<'n> Memory<'n> {
         paused(true).chain(others(false)).chain(others(true))
     }
 
-    /// How many of those containers visitors wait for.
+    /// How many of those containers are waited for.
     pub(in crate::node) fn awaited_paused(&self, action: &Action) -> usize {
-        self.resumable(action).take_while(|(number, _)| action.awaits(self.id, *number)).count()
+        self.resumable(action).take_while(|(number, c)| self.is_awaited(action, *number, c)).count()
+    }
+
+    fn is_awaited(&self, action: &Action, number: u64, container: &Container) -> bool {
+        container.work.0.wants_resume || action.awaits(self.id, number)
     }
 
     pub(in crate::node) fn has_unclaimed_paused(&self, action: &Action) -> bool {

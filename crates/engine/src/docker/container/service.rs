@@ -15,12 +15,13 @@ use tokio::time::{sleep, timeout};
 use super::Container;
 use crate::docker::api::{Failure, QUERY_TIMEOUT};
 use crate::docker::engine::Shared;
-use crate::docker::{first_process, spec};
-use crate::folder::API_SOCKET;
+use crate::docker::first_process;
+use crate::docker::spec::{self, Access};
+use crate::folder::{API_SOCKET, BUSY_SOCKET};
 use crate::service::door::{self, Door};
 use crate::service::server::Place;
 use crate::service::warden::{self, Uplink};
-use crate::service::{Body, GRACE, ServiceSpec, USUAL_ENV, USUAL_PORT};
+use crate::service::{BUSY_VARIABLE, Body, GRACE, ServiceSpec, USUAL_ENV, USUAL_PORT};
 use crate::{EngineError, Reply};
 
 const EXIT_POLL: Duration = Duration::from_millis(100);
@@ -46,8 +47,15 @@ impl Container {
         if self.warden_id.get().is_none() {
             let door = Some(Arc::new(self.start_warden(engine, &service.reach, host.network_mode.take()).await?));
             self.server.iter().for_each(|server| server.set_place(Place { port, door: door.clone() }));
+            let (folder, service) = (self.folder.clone(), service.clone());
+            let listening = spawn_blocking(move || folder.listen_for_busy(&service))
+                .await
+                .unwrap_or_else(|error| Err(error.into()));
+            listening.map_err(|error| Failure::Refused(format!("its busy socket can't be made: {error}")))?;
         }
         host.network_mode = self.warden_id.get().map(|id| format!("container:{id}"));
+        // Read-only, so that the program can put no file on the node's disk.
+        (host.binds, host.mounts) = spec::socket_folder_mount(&self.folder.run(), engine.flavour, Access::ReadOnly);
         host.cap_add = Some(CAPABILITIES.map(str::to_owned).into());
         // As with `docker run -d`, a program that reads its input finds the end.
         body.open_stdin = Some(false);
@@ -56,6 +64,8 @@ impl Container {
         env.extend(image.env.iter().flatten().filter_map(|variable| variable.split_once('=')));
         env.extend(service.env.iter().map(|(name, value)| (name.as_str(), value.as_str())));
         env.remove("PORT");
+        let busy_socket = format!("{}/{BUSY_SOCKET}", spec::SOCKET_FOLDER);
+        env.insert(BUSY_VARIABLE, &busy_socket);
         body.env =
             Some(env.iter().map(|(name, value)| format!("{name}={value}")).chain([format!("PORT={port}")]).collect());
         Ok(())

@@ -214,7 +214,8 @@ impl<'n> Memory<'n> {
     /// moves no eviction to another container, whose successor would come later.
     pub(in crate::node) fn may_take(&self, container: &Container, cause: Cause) -> bool {
         let is_vetoed = container.intent.as_ref().is_some_and(|i| !i.vetoes.is_empty() && i.cause != Cause::Offer);
-        cause == Cause::Demand || (!is_vetoed && self.now >= container.rounds.hold_until)
+        cause == Cause::Demand
+            || (!is_vetoed && container.veto(self.now, self.cfg).is_none() && self.now >= container.rounds.hold_until)
     }
 
     /// Whether a waiting call needs the little that sleepers hold, even once all others are paused and gone. A demand

@@ -1,0 +1,63 @@
+//! What a service's program does between its requests.
+
+use super::Container;
+use crate::config::Config;
+use crate::policy::VetoReason;
+use crate::time::{Micros, SECOND, Time};
+
+/// Processor time earns so many times as much credit, which runs down with the clock. So it grows above 1 % of a processor.
+const CREDIT_FACTOR: u64 = 100;
+/// A program with so much credit is working. It takes 100 ms of processor time, so a timer or a small collection is no work.
+const WORKING_CREDIT_US: Micros = 10 * SECOND;
+/// A program may then rest for 30 s between two bursts.
+const MOST_CREDIT_US: Micros = 40 * SECOND;
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Work {
+    /// Its open connections to `$EMBERMESH_BUSY`.
+    pub(crate) connections: u32,
+    credit_us: Micros,
+    /// When its last run ended, or else its start began.
+    pub(super) asked_at: Time,
+    /// Its last veto holds until then.
+    pub(crate) held_until: Time,
+    /// The part of its grace that a pause for memory has cut off.
+    pub(crate) owed_us: Micros,
+    /// It is paused, and claims memory to go on.
+    pub(crate) wants_resume: bool,
+    /// It retires, and its connections keep it until then.
+    pub(crate) ends_at: Option<Time>,
+}
+
+impl Work {
+    pub(super) fn new(now: Time) -> Self {
+        Self { asked_at: now, ..Self::default() }
+    }
+
+    /// From then on, its work counts no more.
+    pub(crate) fn bound(&self, cfg: &Config) -> Time {
+        self.asked_at + cfg.max_work_us
+    }
+}
+
+impl Container {
+    /// Why its program objects to a pause or a removal.
+    pub(crate) fn veto(&self, now: Time, cfg: &Config) -> Option<VetoReason> {
+        let work = &self.work.0;
+        if now >= work.bound(cfg) {
+            None
+        } else if work.connections > 0 {
+            Some(VetoReason::Busy)
+        } else {
+            (work.credit_us >= WORKING_CREDIT_US).then_some(VetoReason::Working)
+        }
+    }
+
+    /// A period with requests says nothing of other work.
+    pub(crate) fn note_processor_use(&mut self, percent: u32, period_us: Micros, now: Time) {
+        let work = &mut self.work.0;
+        let is_unasked = self.runs.is_empty() && now.since(work.asked_at.max(self.since)) >= period_us;
+        let earned_us = if is_unasked { CREDIT_FACTOR * (period_us * u64::from(percent) / 100) } else { 0 };
+        work.credit_us = (work.credit_us + earned_us).saturating_sub(period_us).min(MOST_CREDIT_US);
+    }
+}
