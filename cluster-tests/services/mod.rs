@@ -13,6 +13,7 @@ mod requests;
 mod schedules;
 mod sleep;
 mod streams;
+mod switches;
 mod visitors;
 mod work;
 

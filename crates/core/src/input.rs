@@ -149,6 +149,11 @@ pub enum Input {
         /// 0 stands for one, if no other node starts any. Otherwise the containers also wait for those nodes.
         containers: u32,
     },
+    /// Like `TrialBegan`, for a service with one instance. Its code is here, and its old container stops first.
+    SwitchBegan {
+        old: Arc<ActionSpec>,
+        new: Arc<ActionSpec>,
+    },
     /// Removes those containers, unless their revision has been published. `trial` is from [`ActionId::on_trial`].
     TrialCancelled {
         trial: ActionId,

@@ -26,6 +26,7 @@
 //! | `pacing`, `overflow` | how many of a container's slots are open, and who gets the others |
 //! | `healing` | containers of services that fail or hang |
 //! | `work` | the vetoes of programs that work between requests |
+//! | `switches` | updates of services that must never run twice |
 //! | `outages` | services that no node can serve just now |
 //! | `processors` | what follows from a saturated host |
 //! | `ahead` | starts for which no call waits at their node |
@@ -99,6 +100,7 @@ mod starts;
 mod stay;
 mod streams;
 mod successors;
+mod switches;
 mod trials;
 mod turns;
 mod vetoes;
@@ -478,6 +480,7 @@ impl Node {
             Input::CallExpected { spec, in_us, reason } => self.handle_expected(spec, in_us, reason),
             Input::StepExpected { after, next } => self.handle_step(&after, next),
             Input::TrialBegan { spec, containers } => self.handle_trial(&spec, containers),
+            Input::SwitchBegan { old, new } => self.handle_switch(old, &new),
             Input::TrialCancelled { trial } => self.end_trial(&trial),
             Input::SecretChanged { namespace, secret } => self.handle_secret(&namespace, &secret),
             Input::ActionDeleted { action, revision } => self.handle_deleted(&action, &revision),

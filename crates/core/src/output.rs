@@ -277,6 +277,10 @@ pub enum TrialLapse {
     RoomNeeded,
     #[error("the node was drained or stopped before the code had loaded")]
     NodeGoes,
+    #[error("another deployment of the service is under way")]
+    OtherSwitch,
+    #[error("the old container did not stop")]
+    NoExit,
     #[error("memory or the namespace's limits left no room for {:?}", Duration::from_micros(*within_us))]
     NoRoom { within_us: Micros },
     #[error("the container did not start within {:?}", Duration::from_micros(*within_us))]

@@ -42,6 +42,13 @@ pub struct Constraints {
     pub bundles: Vec<Bundle>,
 }
 
+impl Constraints {
+    /// Whether it is a service that must never run twice.
+    pub fn is_single(&self) -> bool {
+        self.is_service && self.instances == Some(1)
+    }
+}
+
 /// Large code or an image, which a node fetches before its first start.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Bundle {

@@ -76,11 +76,14 @@ pub trait Growth: Send + Sync {
     fn held_mb(&self, id: &str) -> Option<u64>;
 }
 
-/// Runs images that came as bundles.
+/// Keeps images, which come as bundles or from a registry.
 #[async_trait]
 pub trait Images: Send + Sync {
     /// Loads the image ahead of a start, unless the engine has it. The load goes on if the future is dropped.
     async fn load_image(&self, image: &UploadedImage) -> Result<(), EngineError>;
+
+    /// Pulls an image as a start of that namespace, action and revision would.
+    async fn pull_image(&self, name: &str, of_revision: [&str; 3]) -> Result<(), EngineError>;
 
     /// Removes the uploaded images that this engine has loaded, except those that are needed.
     async fn remove_unused_images(&self, needed: NeededImages<'_>);

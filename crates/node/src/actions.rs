@@ -200,10 +200,7 @@ impl Actions {
         draft: Draft,
         tried_on: Option<NodeId>,
     ) -> Result<Entity, ActionError> {
-        if let Some(code) = draft.entry.code() {
-            self.code_files.spread_new(&code.hash).await;
-        }
-        self.spread_bundles(&draft.entry).await;
+        self.spread_code(&draft.entry).await;
         self.look_up_at_peers(&draft.entry.namespace, &draft.entry.name).await;
         let (actions, now_ms) = (self.clone(), self.context.wall_ms());
         let publish = move |catalog: &Catalog| {
@@ -216,6 +213,14 @@ impl Actions {
             Ok(entry)
         })
         .await
+    }
+
+    /// Has peers make their copies of a revision's code.
+    pub(crate) async fn spread_code(self: &Arc<Self>, entry: &Action) {
+        if let Some(code) = entry.code() {
+            self.code_files.spread_new(&code.hash).await;
+        }
+        self.spread_bundles(entry).await;
     }
 
     /// Checks and stores the code of a change, and passes the change to the registry.

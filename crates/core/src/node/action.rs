@@ -14,6 +14,7 @@ use super::min_warm::Warmth;
 use super::offers::Moves;
 use super::reserve::{Ask, Lead, StartAsked};
 use super::successors::Predecessors;
+use super::switches::Switch;
 use super::trials::Trial;
 use crate::aside::Aside;
 use crate::container::Container;
@@ -47,6 +48,7 @@ pub(super) struct Action {
     pub(super) deleted: bool,
     /// Set if the action stands for a revision that is not published yet.
     pub(super) trial: Option<Trial>,
+    pub(super) switch: Option<Switch>,
     /// Own activations that wait, in order of arrival.
     pub(super) queue: Queue,
     pub(super) containers: Containers,
@@ -139,6 +141,7 @@ impl Action {
             gone_news_until: None,
             deleted: false,
             trial: None,
+            switch: None,
             queue: Queue::default(),
             containers: Containers::default(),
             held: Held::default(),

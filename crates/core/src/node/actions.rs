@@ -105,6 +105,7 @@ impl Node {
         let unused = state.queue.is_empty()
             && state.containers.is_empty()
             && state.held.is_empty()
+&& state.switch.is_none()
             && !state.asked.is_reserving()
             && state.waiting.is_empty()
             && !state.has_visitors()

@@ -91,7 +91,7 @@ impl Node {
     }
 
     pub(super) fn advert_for(&self, action: &Action) -> Advert {
-        let mut advert = Advert::default();
+        let mut advert = Advert { starting: action.switch.is_some().into(), ..Advert::EMPTY };
         let mut free = 0;
         for (_, container) in action.current(&self.pool) {
             match container.state() {

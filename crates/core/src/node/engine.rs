@@ -23,7 +23,7 @@ impl Node {
     pub(super) fn handle_created(&mut self, number: u64) {
         self.moved(number, Lifecycle::Initializing);
         let action = self.pool.get(number).and_then(|container| self.actions.get(&container.action));
-        if action.is_some_and(|action| action.trial.is_some() && action.deleted) {
+        if action.is_some_and(|action| (action.trial.is_some() && action.deleted) || action.switch.is_some()) {
             self.fail_container(number);
         }
     }
@@ -75,7 +75,7 @@ impl Node {
         let has_other_host =
             self.actions.get(&name).is_some_and(|action| self.hosts().starters(action).next().is_some());
         let Some(action) = self.actions.get_mut(&name) else { return };
-        if action.spec.revision != revision || failure == StartFailure::Busy {
+        if action.spec.revision != revision || action.switch.is_some() || failure == StartFailure::Busy {
             // The next start has its turn like any other.
             return self.touch(&name);
         }
@@ -193,6 +193,7 @@ impl Node {
         }
         self.note(Event::ContainerRemoved { container: number, action: container.action.clone() });
         self.touch(&container.action);
+        self.review_switch(&container.action);
         self.resume_commits();
     }
 

@@ -403,7 +403,8 @@ impl Node {
     fn outwaits_start(&mut self, id: ActivationId, name: &ActionId) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
         let is_large = !action.spec.constraints.bundles.is_empty();
-        let loads = action.staying(&self.pool).any(|(_, container)| container.is_starting())
+        let loads = action.switch.is_some()
+            || action.staying(&self.pool).any(|(_, container)| container.is_starting())
             || self.owners(action).any(|(_, advert)| advert.starting > 0);
         let for_us = action.spec.start_timeout_us;
         let most_us = if is_large { LONGEST_FETCH_US } else { 0 };

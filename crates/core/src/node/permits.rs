@@ -125,10 +125,12 @@ impl Node {
 
     /// Whether the action has all its `instances`, as far as gossip shows. That spares the home a question.
     pub(super) fn has_all_instances(&self, action: &Action) -> bool {
-        action.spec.constraints.instances.is_some_and(|most| {
-            let at_peers = self.owners(action).flat_map(|(_, advert)| [advert.warm, advert.paused, advert.starting]);
-            action.staying(&self.pool).count() as u64 + at_peers.map(u64::from).sum::<u64>() >= most
-        })
+        action.switch.is_some()
+            || action.spec.constraints.instances.is_some_and(|most| {
+                let at_peers =
+                    self.owners(action).flat_map(|(_, advert)| [advert.warm, advert.paused, advert.starting]);
+                action.staying(&self.pool).count() as u64 + at_peers.map(u64::from).sum::<u64>() >= most
+            })
     }
 
     /// Whether peers have to share this node's containers of the action, because a limit or a bottleneck allows no more.
@@ -158,6 +160,9 @@ impl Node {
             if self.quotas.counts_containers(&action.spec) {
                 let claimed = Amount::in_use(claims().filter(|claim| claim.may_start).count() as u64);
                 holding.containers = own().map(|c| self.amount_of(c, IntentKind::Remove)).fold(claimed, Amount::plus);
+                if action.switch.is_some() && action.spec.constraints.is_single() {
+                    holding.containers = Amount::in_use(1);
+                }
             }
             if self.quotas.counts_memory(&action.spec) {
                 let claimed = Amount::in_use(claims().map(|claim| claim.memory_mb).sum());

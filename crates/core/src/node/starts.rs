@@ -20,7 +20,11 @@ impl Node {
         let lately = |c: &&Container| c.is_stuck(self.now) && self.now.since(c.since) < STUCK_LATELY_US;
         let stuck = self.pool.of(&action.containers).map(|(_, c)| c).filter(lately);
         let rests = rests || stuck.count() >= MOST_STUCK;
-        !rests && self.hosts().belongs_here(&action.spec) && !self.drains(name) && !self.is_unfit(name)
+        !rests
+            && !self.awaits_switch(action)
+            && self.hosts().belongs_here(&action.spec)
+            && !self.drains(name)
+            && !self.is_unfit(name)
     }
 
     /// Whether a service's starts rest for a moment, which its requests wait out.

@@ -82,9 +82,17 @@ impl Node {
             StreamId::Local { container, .. } => self.pool.get(container).is_none_or(sheds_streams),
             StreamId::Leased { .. } => self.drain.is_some(),
         };
-        let grace_ends = has_to_end.then(|| self.end_of_grace());
+        let grace_ends = has_to_end.then(|| if self.blocks_service(id) { self.now } else { self.end_of_grace() });
         self.streams.set_grace(id, grace_ends);
         self.stream_due(id);
+    }
+
+    /// Whether the stream is in the one container of its service, which retires. A grace would be an outage.
+    fn blocks_service(&self, id: StreamId) -> bool {
+        let StreamId::Local { container, .. } = id else { return false };
+        let retiring = self.pool.get(container).filter(|container| container.state() == Lifecycle::Retiring);
+        let action = retiring.and_then(|container| self.actions.get(&container.action));
+        action.is_some_and(|action| action.switch.is_some() || action.spec.constraints.is_single())
     }
 
     /// When a grace that begins now ends. The ends are scattered, so that the callers do not all come back at once.
@@ -132,7 +140,10 @@ impl Node {
         container.state() != Lifecycle::Retiring
             || self.claims.queued().iter().any(|claim| claim.memory_mb > self.memory().survey().unused_mb)
             || self.actions.get(&container.action).is_none_or(|action| {
-                action.deleted || action.spec.constraints.instances.is_some() || self.is_held_back(&container.action)
+                action.deleted
+                    || action.switch.is_some()
+                    || action.spec.constraints.instances.is_some()
+                    || self.is_held_back(&container.action)
             })
     }
 

@@ -41,7 +41,7 @@ impl Node {
         let Some((_, tried)) = self.actions.get(trial).and_then(|action| action.staying(&self.pool).next()) else {
             return false;
         };
-        let Some(action) = self.actions.get(&trial.published()) else { return false };
+        let Some(action) = self.actions.get(&trial.published()).filter(|it| it.switch.is_none()) else { return false };
         let queued = self.backlog.first_in(&action.queue).map(|first| first.waits_since);
         let since = self.claims.of(&action.spec.action, &action.claims).map(|claim| claim.asked_at).chain(queued).min();
         let serves = action
@@ -77,6 +77,24 @@ impl Node {
         let mut nodes = Vec::from_iter(HostRank::compare_room(ranked));
         nodes.sort_by_key(|(rank, name)| Reverse((*rank, **name == self.id)));
         nodes.into_iter().map(|(_, name)| name.clone()).collect()
+    }
+
+    /// The nodes that may try a revision in place of `old`. A switch has to be made where the old container is.
+    pub fn switch_nodes(&self, old: &ActionSpec, new: &ActionSpec) -> Vec<NodeId> {
+        let is_here = self.actions.get(&old.action).is_some_and(|it| !it.containers.is_empty() || it.switch.is_some());
+        let has_old = |node: &&NodeId| {
+            (is_here && **node == self.id) || self.peers.owners(old.action_hash()).any(|(peer, _)| peer == *node)
+        };
+        let nodes = self.trial_nodes(new);
+        // The advert of a revision that has just been deployed may still be on its way.
+        let has_tried_old = nodes.iter().filter(|node| old.constraints.tried_on.as_ref() == Some(node));
+        match nodes.iter().find(has_old) {
+            Some(owner) => vec![owner.clone()],
+            None => has_tried_old
+                .chain(nodes.iter().filter(|node| old.constraints.tried_on.as_ref() != Some(node)))
+                .cloned()
+                .collect(),
+        }
     }
 
     pub(super) fn handle_trial(&mut self, spec: &ActionSpec, containers: u32) {
@@ -174,7 +192,10 @@ impl Node {
         if !self.trials.has(trial) {
             return;
         }
-        let lapse = if self.is_held_up(trial) {
+        let lapse = if let Some(exit_by) = self.awaited_exit(trial) {
+            self.trials.renew(trial, self.now);
+            (self.now >= exit_by).then_some(TrialLapse::NoExit)
+        } else if self.is_held_up(trial) {
             Some(TrialLapse::RoomNeeded)
         } else {
             self.trials.missed(trial, self.now, self.cfg())
@@ -203,6 +224,7 @@ impl Node {
         for number in Vec::from_iter(loading.map(|(number, _)| number)) {
             self.fail_container(number);
         }
+        self.review_switch(trial);
         self.emit(Output::TrialEnded { trial: trial.clone() });
     }
 
@@ -213,8 +235,7 @@ impl Node {
             return;
         }
         let trial = name.on_trial(&spec.revision);
-        // The container has no permit as one of the action's `instances`.
-        let state = if spec.constraints.instances.is_none() { self.actions.get(&trial) } else { None };
+        let state = if keeps_trial(spec) { self.actions.get(&trial) } else { None };
         for number in
             Vec::from_iter(state.into_iter().flat_map(|state| state.staying(&self.pool)).map(|(number, _)| number))
         {
@@ -224,6 +245,8 @@ impl Node {
             self.arm_idle(number);
         }
         self.end_action(&trial);
+        self.recount(name);
+        self.review_switch(name);
     }
 
     /// Sends the first calls to the peer that has tried the revision, because its advert arrives after the revision.
@@ -232,7 +255,7 @@ impl Node {
         let Some(node) = action.spec.constraints.tried_on.clone() else { return };
         let is_news = self.peers.owners(action.hash).next().is_none();
         if is_news
-            && action.spec.constraints.instances.is_none()
+            && keeps_trial(&action.spec)
             && let Some(peer) = self.peers.get(&node)
         {
             self.take_advice(name, Advice::ReserveAt { epoch: peer.epoch, peer: node });
@@ -240,4 +263,9 @@ impl Node {
             self.touch(name);
         }
     }
+}
+
+/// A trial's container has no permit as one of several `instances`. A switch holds the only one for it.
+fn keeps_trial(spec: &ActionSpec) -> bool {
+    spec.constraints.instances.is_none() || spec.constraints.is_single()
 }

@@ -167,6 +167,9 @@ impl Node {
     /// wait here will be served within the time of one start.
     fn still_comes(&self, name: &ActionId) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
+        if action.switch.is_some() {
+            return true;
+        }
         let is_new = |c: &Container| c.takes_work() && self.now < c.turn_ends;
         let coming = self.slots_where(action, |c| self.costs().is_under_way(c) || is_new(c));
         let slots = coming + action.claims.count() * self.costs().slots(action);
@@ -218,6 +221,7 @@ impl Node {
         let coming = supply.coming + if resumes_soon { paused } else { 0 };
         let beside = if supply.slots + coming > 0 { self.slots_sent_away(action, supply.service_us) } else { 0 };
         waiting <= coming
+|| action.switch.is_some()
             || supply.work_us(demand, coming + beside) <= self.costs().start_us(action)
             || self.is_capped(action)
             // The home decides on further containers, and a long wait ends in a closed slot.
@@ -255,7 +259,8 @@ impl Node {
     pub(super) fn worth_waiting(&self, name: &ActionId) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
         let mut containers = self.pool.of(&action.containers).map(|(_, c)| c);
-        action.claims.count() > 0
+        action.switch.is_some()
+            || action.claims.count() > 0
             || matches!(action.home, super::HomeStep::Asked { .. })
             || self.expects_permit(name)
             || containers.any(|c| {

@@ -366,6 +366,10 @@ impl Images for DockerEngine {
         self.shared.images.uploaded(image).await.map(drop)
     }
 
+    async fn pull_image(&self, name: &str, of_revision: [&str; 3]) -> Result<(), EngineError> {
+        self.shared.images.named_by_action(name, of_revision).await.map(drop)
+    }
+
     async fn remove_unused_images(&self, needed: NeededImages<'_>) {
         self.shared.images.uploads.remove_unused(needed).await;
     }

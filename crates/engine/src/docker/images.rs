@@ -87,7 +87,9 @@ impl ImageStore {
             Runtime::Image | Runtime::ServiceImage => {
                 return match (&spec.upload, &spec.image) {
                     (Some(upload), _) => self.uploaded(upload).await.inspect(|_| self.uploads.note_use(upload)),
-                    (None, Some(name)) => self.named_by_action(spec, name).await,
+                    (None, Some(name)) => {
+                        self.named_by_action(name, [&spec.namespace, &spec.action, &spec.revision]).await
+                    }
                     (None, None) => Err(EngineError::Refused("the action names no image".to_owned())),
                 };
             }
@@ -143,9 +145,13 @@ impl ImageStore {
         self.uploads.find(image).await?.map(Image::Loaded).ok_or_else(lost)
     }
 
-    async fn named_by_action(&self, spec: &ContainerSpec, name: &str) -> Result<Image, EngineError> {
+    pub(super) async fn named_by_action(
+        &self,
+        name: &str,
+        [namespace, action, revision]: [&str; 3],
+    ) -> Result<Image, EngineError> {
         let image = Image::Named(name.to_owned());
-        let revision = format!("{}/{} {} {name}", spec.namespace, spec.action, spec.revision);
+        let revision = format!("{namespace}/{action} {revision} {name}");
         match (self.inspect(name).await?, self.config.pull) {
             (None, _) | (_, Pull::Always) => {
                 self.obtain(&image).await?;

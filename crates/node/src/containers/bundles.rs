@@ -77,7 +77,7 @@ impl Containers {
         filled.map_err(not_unpacked)
     }
 
-    async fn unpacked_bundle(&self, action: &Action) -> Result<Option<Arc<Archive>>, Failure> {
+    pub(super) async fn unpacked_bundle(&self, action: &Action) -> Result<Option<Arc<Archive>>, Failure> {
         let Some((main, bundle)) = action.program().and_then(|it| Some((it.main.clone(), it.bundle.as_ref()?))) else {
             return Ok(None);
         };
@@ -92,7 +92,7 @@ impl Containers {
         self.with_pieces(action, bundle, unpack).await
     }
 
-    async fn loaded_image(&self, action: &Action) -> Result<Option<UploadedImage>, Failure> {
+    pub(super) async fn loaded_image(&self, action: &Action) -> Result<Option<UploadedImage>, Failure> {
         let Some((bundle, id)) = action.program().and_then(|it| it.image_bundle.as_ref().zip(it.image_id.as_ref()))
         else {
             return Ok(None);

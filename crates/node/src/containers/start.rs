@@ -66,6 +66,22 @@ impl Containers {
         });
     }
 
+    /// Fetches and unpacks what a service's start needs, while its old container still serves. The result keeps the code here.
+    pub(super) async fn fetch_ahead(&self, trial: &ActionId, entry: &Action) -> Result<Option<Arc<Archive>>, Failure> {
+        if self.loaded_image(entry).await?.is_none()
+            && let Some((images, name)) = self.engine().images().zip(entry.program().and_then(|it| it.image.as_ref()))
+        {
+            let revision = self.actions.registry().revision_label(entry);
+            let pulled = images.pull_image(name, [&entry.namespace, &entry.name, &revision]).await;
+            pulled.map_err(|error| (StartFailure::Engine, error.to_string()))?;
+        }
+        let Some(packed) = archive_of(entry) else { return self.unpacked_bundle(entry).await };
+        let file = self.code_file(trial, &packed.hash).await?;
+        let Some(archives) = self.archives() else { return Ok(None) };
+        // Otherwise the container unpacks its own.
+        Ok(archives.zip(&packed, async { Some(file) }).await.ok())
+    }
+
     /// Code that failed to load is not at fault if the host's interpreter does not start without it either.
     async fn blame(&self, container: u64, failure: Failure) -> Failure {
         let runtime = self.get(container).and_then(|local| Some(local.entry.program()?.runtime));

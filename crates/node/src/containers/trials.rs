@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::output::TrialLapse;
-use embermesh_core::{ActionId, Input};
+use embermesh_core::{ActionId, ActionSpec, Input};
 use embermesh_proto::v1::TrialReply;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use super::Containers;
-use crate::actions::registry::entity::Action;
+use crate::actions::registry::entity::{Action, Collected as _};
 
 /// How many trials of one namespace may wait for their start.
 const MOST_WAITING: usize = 64;
@@ -31,11 +31,33 @@ struct Trial {
     failures: HashMap<u64, Verdict>,
 }
 
+struct Unbegun<'a> {
+    containers: &'a Containers,
+    trial: &'a ActionId,
+}
+
+impl Drop for Unbegun<'_> {
+    fn drop(&mut self) {
+        self.containers.trial_ended(self.trial);
+    }
+}
+
 impl Containers {
+    /// The present revision, if its container has to stop before this one is tried.
+    pub(crate) fn switches_from(&self, entry: &Arc<Action>) -> Option<Arc<ActionSpec>> {
+        let catalog = self.actions.catalog();
+        let present = self.actions.registry().get_any(&entry.namespace, &entry.name)?;
+        let old = catalog.spec(Action::of(&present)?);
+        (old.constraints.is_service && catalog.spec(entry).constraints.is_single()).then_some(old)
+    }
+
     /// The longest that [`Self::try_revision`] takes.
-    pub(crate) fn trial_patience(&self, entry: &Action) -> Duration {
+    pub(crate) fn trial_patience(&self, entry: &Arc<Action>) -> Duration {
         let timeout_us = entry.start_timeout_ms().saturating_mul(1_000);
-        Duration::from_micros(self.context.driver().look(|core| core.trial_patience_us(timeout_us)))
+        let old = self.switches_from(entry);
+        let exit_us = old.map_or(0, |old| self.context.driver().look(|core| core.exit_patience_us(&old)));
+        Duration::from_micros(exit_us)
+            + Duration::from_micros(self.context.driver().look(|core| core.trial_patience_us(timeout_us)))
             + Duration::from_secs(entry.bundle_bytes() / LEAST_BYTES_PER_SECOND)
     }
 
@@ -44,8 +66,19 @@ impl Containers {
         let entry = Arc::new(entry.clone());
         let spec = self.actions.catalog().spec(&entry);
         let trial = spec.action.on_trial(&spec.revision);
-        let verdict = self.trials.add(&trial, entry)?;
-        self.context.step(Input::TrialBegan { spec, containers });
+        let verdict = self.trials.add(&trial, entry.clone())?;
+        // A trial that is dropped before the core knows it would stay in the table.
+        let unbegun = Unbegun { containers: &self, trial: &trial };
+        let code = if self.switches_from(&entry).is_some() {
+            Some(Box::pin(self.fetch_ahead(&trial, &entry)).await.map_err(|(_, why)| why)?)
+        } else {
+            None
+        };
+        std::mem::forget(unbegun);
+        self.context.step(match code.as_ref().and(self.switches_from(&entry)) {
+            Some(old) => Input::SwitchBegan { old, new: spec },
+            None => Input::TrialBegan { spec, containers },
+        });
         tokio::select! {
             verdict = verdict => verdict.unwrap_or_else(|_| Err("the trial ended without a verdict".to_owned())),
             () = self.context.lifecycle().stopped() => {

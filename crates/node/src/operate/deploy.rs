@@ -65,7 +65,14 @@ impl Operations {
         // The catalog keeps what it is shown, and a draft that lives on would keep its code.
         let (entry, catalog) = (&Arc::new(entry.clone()), self.actions.catalog());
         let (spec, old) = (catalog.spec(entry), before.map(|before| catalog.spec(before)));
-        let nodes = self.context.driver().look(|core| core.trial_nodes(&spec));
+        let nodes = match self.containers.switches_from(entry) {
+            Some(old) => {
+                // Nobody is served from the trial until the publication, which waits for these copies.
+                self.actions.spread_code(entry).await;
+                self.context.driver().look(|core| core.switch_nodes(&old, &spec))
+            }
+            None => self.context.driver().look(|core| core.trial_nodes(&spec)),
+        };
         let plan =
             nodes.first().map(|first| self.context.driver().look(|core| core.trial_plan(old.as_deref(), &spec, first)));
         let plan = plan.filter(|plan| plan.values().sum::<u32>() > 1).unwrap_or_default();

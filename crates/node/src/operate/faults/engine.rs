@@ -223,6 +223,10 @@ impl Images for FaultyEngine {
         offered(self.inner.images())?.load_image(image).await
     }
 
+    async fn pull_image(&self, name: &str, of_revision: [&str; 3]) -> Result<(), EngineError> {
+        offered(self.inner.images())?.pull_image(name, of_revision).await
+    }
+
     async fn remove_unused_images(&self, needed: NeededImages<'_>) {
         if let Some(inner) = self.inner.images() {
             inner.remove_unused_images(needed).await;

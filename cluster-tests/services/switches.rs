@@ -1,0 +1,76 @@
+//! A service with one instance is updated by stopping its old container first.
+
+use std::fs;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use tempfile::NamedTempFile;
+
+use super::{DEPLOY, HOST, SERVER, Site, read_until};
+use crate::support::{Plan, expect_words};
+
+/// The server exits if another holds its lock. It notes each start in the locked file.
+fn with_lock(plan: Plan) -> (Site, NamedTempFile) {
+    let (site, file) = (Site::start(plan), NamedTempFile::new().unwrap());
+    let prelude = format!(
+        "import fcntl, os, time
+lock = open({:?}, 'a')
+print(os.environ['GREETING'], file=lock, flush=True)
+fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+time.sleep(1)
+assert os.environ['GREETING'] != 'broken'
+",
+        file.path()
+    );
+    site.user.saves("web/server.py", &(prelude + SERVER));
+    site.deploy("--instances 1 --env GREETING=first");
+    (site, file)
+}
+
+impl Site {
+    /// Runs the command while each node gets one request after another, none of which may fail.
+    pub(super) fn under_load(&self, nodes: usize, command: &str) -> String {
+        let is_over = &AtomicBool::new(false);
+        std::thread::scope(|scope| {
+            for node in 1..=nodes {
+                scope.spawn(move || {
+                    while !is_over.load(Ordering::Relaxed) {
+                        self.about(node, "/?sleep=0.05");
+                    }
+                });
+            }
+            let said = scope.spawn(|| self.user.types(0, command)).join();
+            is_over.store(true, Ordering::Relaxed);
+            said.unwrap()
+        })
+    }
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn each_version_starts_once_and_alone_while_the_requests_of_all_nodes_wait() {
+    let (site, starts) = with_lock(Plan::nodes(3));
+    for (node, greeting) in [(2, "second"), (3, "third"), (1, "fourth")] {
+        site.under_load(3, &format!("{DEPLOY} --env GREETING={greeting} --api {}", site.mesh[node].settings.api));
+        assert_eq!(site.about(node, "/")["greeting"], greeting);
+    }
+    assert_eq!(fs::read_to_string(starts).unwrap(), "first\nsecond\nthird\nfourth\n");
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_failed_start_brings_the_old_version_back_for_the_requests_that_wait() {
+    let (site, starts) = with_lock(Plan::nodes(2));
+    expect_words(&site.under_load(2, &format!("! {DEPLOY} --env GREETING=broken")), &["AssertionError"]);
+    assert_eq!(site.about(2, "/")["greeting"], "first");
+    assert_eq!(fs::read_to_string(starts).unwrap(), "first\nbroken\nfirst\n");
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn an_open_stream_gets_no_grace_in_a_switch() {
+    let (site, _starts) = with_lock(Plan::nodes(2).set("EMBERMESH_PROTOCOL_STREAM_GRACE", "1h"));
+    let mut stream = site.send(2, &format!("GET /events HTTP/1.1\r\nHost: {HOST}\r\n\r\n"));
+    read_until(&mut stream, "data: 1");
+    site.deploy("--env GREETING=second");
+    assert_eq!(site.about(2, "/")["greeting"], "second");
+}
