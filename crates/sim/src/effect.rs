@@ -148,6 +148,8 @@ impl Effect {
             Output::CutStream { stream, .. } => Self::Cut(stream),
             // Only the simulator has probe periods.
             Output::SendProbe { .. } | Output::Check(_) | Output::RoutesChanged => return None,
+            // A simulated job does not wait for its grant.
+            Output::GrantBusy { .. } => return None,
             // Containers end with their node.
             Output::AdoptContainer { .. } | Output::DiscardFound { .. } => return None,
             // Reports to clients, the journal and observers.

@@ -36,6 +36,12 @@ pub(crate) enum EngineEvent {
         run: RunId,
         tries: u32,
     },
+    JobBegins {
+        container: u64,
+    },
+    JobEnds {
+        container: u64,
+    },
     /// The container sends the head or a piece of a stream.
     Streams {
         container: u64,
@@ -184,6 +190,8 @@ impl World {
                 let delay = self.random.below(5 * MS);
                 self.engine_after(host, delay, EngineEvent::Ends { container, run, end });
             }
+            EngineEvent::JobBegins { container } => self.deliver(host, Input::BusyBegan { container }),
+            EngineEvent::JobEnds { container } => self.deliver(host, Input::BusyEnded { container }),
             EngineEvent::Streams { container, run } => self.stream_moves(host, container, run),
             EngineEvent::TimesOut { container, run } => {
                 self.note("over its time-out");

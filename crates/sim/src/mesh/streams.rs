@@ -34,6 +34,11 @@ impl World {
         // Some pauses are long enough for a cut.
         let pause = self.random.below(1_800 * MS);
         self.engine_after(host, pause, EngineEvent::Streams { container, run });
+        if pause.is_multiple_of(4) {
+            // The program begins a job, perhaps when it is idle again.
+            self.engine_after(host, pause, EngineEvent::JobBegins { container });
+            self.engine_after(host, 2 * pause + MS, EngineEvent::JobEnds { container });
+        }
     }
 
     pub(crate) fn stream_arrives(&mut self, call: CallId, report: Input) {

@@ -403,6 +403,8 @@ impl World {
                 Output::Event(CoreEvent::ContainerAsleep { .. }) => "asleep",
                 Output::Event(CoreEvent::ContainerWaking { .. }) => "woken",
                 Output::Event(CoreEvent::ContainerGrew { stalled_us: 1.., .. }) => "grew after a stall",
+                Output::Event(CoreEvent::ProgramVetoed { .. }) => "program vetoed",
+                Output::Event(CoreEvent::ProgramOverruled { .. }) => "program overruled",
                 Output::CutStream { why: Cut::Idle, .. } => "idle stream cut",
                 Output::CutStream { why: Cut::Age, .. } => "old stream cut",
                 Output::Event(CoreEvent::OfferTaken { .. }) => "offer taken",

@@ -89,6 +89,8 @@ fn the_cases_with_streams_reach_each_of_their_ends() {
         "stream cut by its origin",
         "idle stream cut",
         "old stream cut",
+        "program vetoed",
+        "program overruled",
     ];
     expect_to_reach(plan::stream_plans(), &expected);
 }

@@ -13,8 +13,8 @@ pub(super) const INVARIANT: Invariant = Invariant {
     observe,
     ..Invariant::named(
         "R2_countable_veto_stops_commit",
-        "a veto that names the open round in time stops its commit, unless the round has the last word; during the \
-         veto's hold no new round opens, unless an operator forces one, the owner asks for a successor, or a waiting \
+        "a veto that names the open round in time, or a busy program, stops its commit, unless the round has the last word; \
+         during the veto's hold no new round opens, unless an operator forces one, the owner asks for a successor, or a waiting \
          call has no other choice",
     )
 };
@@ -28,6 +28,13 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
             let container = before.container(record, intent.container.number);
             match container.and_then(|c| c.round.as_ref()) {
                 Some(round) if !round.vetoes.is_empty() => Err(format!("{intent} committed over {:?}", round.vetoes)),
+                Some(round)
+                    if !round.last_word
+                        && !round.asks_heir
+                        && container.and_then(|c| c.busy_until) > Some(record.at) =>
+                {
+                    Err(format!("{intent} committed while its program was busy"))
+                }
                 _ => Ok(()),
             }
         }
