@@ -99,8 +99,10 @@ fn health_checks_alone_bring_back_a_server_that_failed_to_start_for_another_node
     let outage = folder.path().join("outage");
     let prelude = format!("import os\nassert not os.path.exists({outage:?})\n");
     site.user.saves("web/server.py", &(prelude + super::SERVER));
+    site.deploy("--health /up");
     std::fs::write(&outage, "").unwrap();
-    site.deploy("--health /up --force");
+    site.user.types(0, "embermesh action update web web");
+    site.mesh.await_action("web");
     assert_eq!(site.status(1, "/ -m 60"), "503");
     until("a node without a request knows", || site.status(2, "/up") == "503");
     std::fs::remove_file(outage).unwrap();

@@ -70,11 +70,13 @@ fn a_body_that_breaks_off_is_listed_as_a_failure_unless_its_reader_left() {
 #[ignore = "needs Python"]
 fn every_request_that_waited_for_a_start_says_so() {
     let site = Site::start(owner_and_holder());
+    site.deploy("");
     let folder = tempfile::tempdir().unwrap();
     let go = folder.path().join("go");
     let prelude = format!("import os, time\nwhile not os.path.exists({go:?}): time.sleep(0.02)\n");
     site.user.saves("web/server.py", &(prelude + super::SERVER));
-    site.deploy("--force");
+    site.user.types(0, "embermesh action update web web");
+    site.mesh.await_action("web");
     let request = format!("GET / HTTP/1.1\r\nHost: {}\r\n\r\n", super::HOST);
     let mut callers = [1, 1, 2, 2].map(|node| site.send(node, &request));
     until("all wait", || [1, 2].iter().all(|node| site.mesh[*node].status()["queued"] == 2));

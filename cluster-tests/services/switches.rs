@@ -74,3 +74,12 @@ fn an_open_stream_gets_no_grace_in_a_switch() {
     site.deploy("--env GREETING=second");
     assert_eq!(site.about(2, "/")["greeting"], "second");
 }
+
+#[test]
+#[ignore = "needs Python"]
+fn a_switch_fits_a_limit_of_one_container() {
+    let (site, starts) = with_lock(Plan::nodes(2));
+    site.user.types(0, "embermesh limits set guest --containers 1");
+    site.under_load(2, &format!("{DEPLOY} --env GREETING=second"));
+    assert_eq!(fs::read_to_string(starts).unwrap(), "first\nsecond\n");
+}

@@ -277,8 +277,8 @@ pub enum TrialLapse {
     RoomNeeded,
     #[error("the node was drained or stopped before the code had loaded")]
     NodeGoes,
-    #[error("another deployment of the service is under way")]
-    OtherSwitch,
+    #[error("another change or start of the service came between; try again")]
+    Overtaken,
     #[error("the old container did not stop")]
     NoExit,
     #[error("memory or the namespace's limits left no room for {:?}", Duration::from_micros(*within_us))]

@@ -23,6 +23,8 @@ pub(crate) struct Work {
     pub(crate) held_until: Time,
     /// The part of its grace that a pause for memory has cut off.
     pub(crate) owed_us: Micros,
+    /// An operator has paused it, so only a request resumes it.
+    pub(crate) is_halted: bool,
     /// It is paused, and claims memory to go on.
     pub(crate) wants_resume: bool,
     /// It retires, and its connections keep it until then.

@@ -58,6 +58,7 @@ impl Node {
                 }
                 self.withdraw_advert(old, published);
                 self.promote_trial(&name);
+                self.abandon_switch(&name);
                 self.follow_trial(&name);
                 self.recount(&name);
                 self.share_out_warmth(&name);
@@ -71,6 +72,7 @@ impl Node {
         self.void_price(action);
         if self.actions.get(action).is_some_and(|state| state.spec.revision < *revision) {
             self.end_action(action);
+            self.abandon_switch(action);
         }
     }
 
@@ -105,7 +107,7 @@ impl Node {
         let unused = state.queue.is_empty()
             && state.containers.is_empty()
             && state.held.is_empty()
-&& state.switch.is_none()
+            && state.switch.is_none()
             && !state.asked.is_reserving()
             && state.waiting.is_empty()
             && !state.has_visitors()

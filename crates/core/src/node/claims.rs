@@ -20,10 +20,11 @@ impl Node {
         }
         let is_limited = self.quotas.is_limited(&action.spec);
         let need = if is_limited { self.need_of(action) } else { None };
+        let may_start = !is_limited || self.inherits_permit(action);
         match need {
             Some(need) if !self.may_want(action, need) => return false,
             Some(need) => self.quotas.want(name, Some(need)),
-            None => self.add_claim(Claim { may_start: !is_limited, ..self.claims.draft(&action.spec, self.now) }),
+            None => self.add_claim(Claim { may_start, ..self.claims.draft(&action.spec, self.now) }),
         }
         true
     }

@@ -316,6 +316,9 @@ impl Node {
             end: end.clone(),
             own_waits: node.actions.get(&name).is_some_and(|a| !a.queue.is_empty()),
         });
+        if intent.cause.insists() && end != IntentEnd::Committed {
+            self.grant_busy(number);
+        }
         self.note(Event::IntentClosed { intent: closed, kind: intent.kind, end });
     }
 }

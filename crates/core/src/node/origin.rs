@@ -347,7 +347,7 @@ impl Node {
     pub(super) fn refuse(&mut self, id: ActivationId, refusal: Refusal) {
         self.dequeue(id);
         let Some(activation) = self.backlog.remove(id) else { return };
-        if matches!(refusal, Refusal::InitFailed | Refusal::StartFailed) {
+        if refusal == Refusal::StartFailed {
             self.note_failed_start(&activation.action);
         }
         if activation.maybe_ran {
@@ -408,8 +408,9 @@ impl Node {
             || self.owners(action).any(|(_, advert)| advert.starting > 0);
         let for_us = action.spec.start_timeout_us;
         let most_us = if is_large { LONGEST_FETCH_US } else { 0 };
-        let waits =
-            loads && (is_large || self.costs().is_slow(action)) && self.backlog.extend_patience(id, for_us, most_us);
+        let waits = loads
+            && (is_large || action.spec.constraints.is_single() || self.costs().is_slow(action))
+            && self.backlog.extend_patience(id, for_us, most_us);
         if waits {
             self.record(|_| Fact::AwaitsStart { activation: id, for_us });
         }

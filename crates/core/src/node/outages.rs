@@ -68,6 +68,10 @@ impl Node {
     /// Refuses the requests that a successful start would have served by now. The start goes on without them.
     pub(super) fn refuse_if_starts_fail(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name).filter(|action| self.fails_to_start(action.hash)) else { return };
+        // Without a start, they wait for memory or a permit, and that is the cause to tell.
+        if self.adverts_of(action.hash).all(|advert| advert.starting == 0) {
+            return;
+        }
         let start_us = self.env.prices.get(action.price_key).map_or(0, |price| price.start_us);
         let patience_us = LEAST_PATIENCE_US + STARTS_WAITED * start_us;
         let is_late = |id: &_| self.backlog.get(*id).is_some_and(|it| self.now.since(it.waits_since) >= patience_us);

@@ -93,8 +93,8 @@ impl Node {
         let starts = !is_called || !self.memory().has_unclaimed_paused(action);
         let memory_mb = action.spec.memory_mb;
         let instances = action.spec.constraints.instances;
-        let is_counted =
-            self.quotas.counts_memory(&action.spec) || (starts && self.quotas.counts_containers(&action.spec));
+        let is_counted = self.quotas.counts_memory(&action.spec)
+            || (starts && self.quotas.counts_containers(&action.spec) && !self.inherits_permit(action));
         is_counted.then(|| Need { memory_mb, starts, starves: self.starves(action), instances })
     }
 
@@ -157,7 +157,7 @@ impl Node {
         if let Some(action) = self.actions.get(name).filter(|action| self.quotas.is_limited(&action.spec)) {
             let own = || self.pool.of(&action.containers).map(|(_, c)| c);
             let claims = || self.claims.all().filter(|claim| claim.action == *name);
-            if self.quotas.counts_containers(&action.spec) {
+            if self.quotas.counts_containers(&action.spec) && !self.inherits_permit(action) {
                 let claimed = Amount::in_use(claims().filter(|claim| claim.may_start).count() as u64);
                 holding.containers = own().map(|c| self.amount_of(c, IntentKind::Remove)).fold(claimed, Amount::plus);
                 if action.switch.is_some() && action.spec.constraints.is_single() {

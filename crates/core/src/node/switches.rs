@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use super::{Action, Node};
 use crate::container::Lifecycle;
-use crate::ids::{ActionId, ActionSpec};
+use crate::ids::{ActionId, ActionSpec, NodeId};
 use crate::output::{EndCause, TrialLapse};
 use crate::time::{Micros, SECOND, Time};
 
@@ -32,15 +32,25 @@ impl Node {
         old.timeout_us.saturating_add(self.cfg().stream_grace_us + EXIT_US)
     }
 
+    /// Where a switch is made. There is no second choice, since that could run beside the first.
+    pub fn switch_node(&self, old: &ActionSpec, new: &ActionSpec) -> Option<NodeId> {
+        let nodes = self.trial_nodes(new);
+        // The advert of a revision that has just been deployed may still be on its way.
+        let has_tried_old = old.constraints.tried_on.clone().filter(|node| nodes.contains(node));
+        self.owner_for_switch(old, new).or(has_tried_old).or(nodes.into_iter().next())
+    }
+
     pub(super) fn handle_switch(&mut self, old: Arc<ActionSpec>, new: &ActionSpec) {
         let name = old.action.clone();
         let trial = name.on_trial(&new.revision);
         let exit_by = self.now + self.exit_patience_us(&old);
+        // A request may have started the old revision at a peer while the code was fetched.
+        let is_misplaced = self.owner_for_switch(&old, new).is_some_and(|owner| owner != self.id);
         self.learn_spec(old);
         self.touch(&name);
         self.handle_trial(new, 0);
-        let Some(action) = self.actions.get_mut(&name).filter(|action| action.switch.is_none()) else {
-            return self.lapse_trial(&trial, TrialLapse::OtherSwitch);
+        let Some(action) = self.actions.get_mut(&name).filter(|action| action.switch.is_none() && !is_misplaced) else {
+            return self.lapse_trial(&trial, TrialLapse::Overtaken);
         };
         action.switch = Some(Switch { trial, had_container: !action.containers.is_empty(), exit_by });
         for number in Vec::from_iter(action.containers.iter().copied()) {
@@ -57,6 +67,25 @@ impl Node {
     /// Whether a switch keeps the action, or the trial, from starting a container.
     pub(super) fn awaits_switch(&self, action: &Action) -> bool {
         action.switch.is_some() || (action.trial.is_some() && self.awaited_exit(&action.spec.action).is_some())
+    }
+
+    /// Whether the action is a trial, for whose container a switch holds a permit.
+    pub(super) fn inherits_permit(&self, action: &Action) -> bool {
+        let trial = &action.spec.action;
+        let holds =
+            |old: &Action| old.spec.constraints.is_single() && old.switch.as_ref().is_some_and(|it| it.trial == *trial);
+        action.trial.is_some() && self.actions.get(&trial.published()).is_some_and(holds)
+    }
+
+    /// The service has been deleted, or has got another revision than that of the trial.
+    pub(super) fn abandon_switch(&mut self, name: &ActionId) {
+        if let Some(Switch { trial, .. }) = self.actions.get(name).and_then(|action| action.switch.clone()) {
+            if self.trials.has(&trial) {
+                self.lapse_trial(&trial, TrialLapse::Overtaken);
+            } else {
+                self.end_trial(&trial);
+            }
+        }
     }
 
     /// Until when the trial waits for the old container, if it still does.
@@ -77,5 +106,13 @@ impl Node {
         self.actions.change(&name, |action| action.switch = None);
         self.recount(&name);
         self.want_containers(&name, had_container.into());
+    }
+
+    /// A node that has the old container and may run the new one; this node if that is one.
+    fn owner_for_switch(&self, old: &ActionSpec, new: &ActionSpec) -> Option<NodeId> {
+        let own = self.actions.get(&old.action).filter(|it| !it.containers.is_empty() || it.switch.is_some());
+        let peers = self.peers.owners(old.action_hash()).map(|(peer, _)| peer);
+        let nodes = self.trial_nodes(new);
+        own.map(|_| &self.id).into_iter().chain(peers).find(|node| nodes.contains(node)).cloned()
     }
 }

@@ -44,6 +44,7 @@ mod slow_starts;
 mod starts;
 mod streams;
 mod successors;
+mod switches;
 mod tenants;
 mod trials;
 mod turns;

@@ -79,24 +79,6 @@ impl Node {
         nodes.into_iter().map(|(_, name)| name.clone()).collect()
     }
 
-    /// The nodes that may try a revision in place of `old`. A switch has to be made where the old container is.
-    pub fn switch_nodes(&self, old: &ActionSpec, new: &ActionSpec) -> Vec<NodeId> {
-        let is_here = self.actions.get(&old.action).is_some_and(|it| !it.containers.is_empty() || it.switch.is_some());
-        let has_old = |node: &&NodeId| {
-            (is_here && **node == self.id) || self.peers.owners(old.action_hash()).any(|(peer, _)| peer == *node)
-        };
-        let nodes = self.trial_nodes(new);
-        // The advert of a revision that has just been deployed may still be on its way.
-        let has_tried_old = nodes.iter().filter(|node| old.constraints.tried_on.as_ref() == Some(node));
-        match nodes.iter().find(has_old) {
-            Some(owner) => vec![owner.clone()],
-            None => has_tried_old
-                .chain(nodes.iter().filter(|node| old.constraints.tried_on.as_ref() != Some(node)))
-                .cloned()
-                .collect(),
-        }
-    }
-
     pub(super) fn handle_trial(&mut self, spec: &ActionSpec, containers: u32) {
         let trial = spec.action.on_trial(&spec.revision);
         let mut spec = ActionSpec { action: trial.clone(), ..spec.clone() };

@@ -221,7 +221,7 @@ impl Node {
         let coming = supply.coming + if resumes_soon { paused } else { 0 };
         let beside = if supply.slots + coming > 0 { self.slots_sent_away(action, supply.service_us) } else { 0 };
         waiting <= coming
-|| action.switch.is_some()
+            || action.switch.is_some()
             || supply.work_us(demand, coming + beside) <= self.costs().start_us(action)
             || self.is_capped(action)
             // The home decides on further containers, and a long wait ends in a closed slot.

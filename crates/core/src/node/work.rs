@@ -80,6 +80,7 @@ impl Node {
         let Some(container) = self.pool.get_mut(number).filter(|container| container.is_service) else { return };
         let left_us = (container.idle_since + grace_us).since(self.now);
         let is_owed = cause.is_urgent() && container.runs_started > 0;
+        container.work.0.is_halted = matches!(cause, Cause::Operator | Cause::Force);
         container.work.0.owed_us = if is_owed { left_us } else { 0 };
     }
 
@@ -172,7 +173,7 @@ impl Node {
         let Some(action) = self.actions.get(&container.action) else { return false };
         let work = &container.work.0;
         let is_due = (container.since + LEAST_PAUSE_US..work.bound(self.cfg())).contains(&self.now);
-        if !is_due || container.state() != Lifecycle::Paused || self.drain.is_some() {
+        if !is_due || work.is_halted || container.state() != Lifecycle::Paused || self.drain.is_some() {
             return false;
         }
         let watermark_mb = self.claims.watermark(self.cfg().memory_mb, self.now).map_or(0, |(mb, _)| mb);
@@ -194,11 +195,12 @@ impl Node {
         }
     }
 
-    /// A container that is frozen, or about to be, gets its grant after the resume.
-    fn grant_busy(&mut self, number: u64) {
+    /// A container that is frozen, or about to be, gets its grant after the resume. A run may wait for it, though.
+    pub(super) fn grant_busy(&mut self, number: u64) {
         let container = &self.pool[number];
         let is_awake = container.is_starting() || matches!(container.state(), Lifecycle::Warm | Lifecycle::Retiring);
-        if is_awake && !container.is_frozen && container.work.0.connections > 0 {
+        let is_overruled = container.unused() && container.intent.as_ref().is_some_and(|intent| intent.cause.insists());
+        if is_awake && !is_overruled && !container.is_frozen && container.work.0.connections > 0 {
             let ends_in_us = container.work.0.ends_at.map(|at| at.since(self.now));
             self.emit(Output::GrantBusy { container: number, ends_in_us });
         }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::NodeId;
+use embermesh_host::detached::Detached;
 use embermesh_proto::v1;
 use embermesh_types::deploy_api::Deployed;
 use futures::FutureExt as _;
@@ -22,8 +23,8 @@ use crate::containers::trials::Verdict;
 const MOST_NODES: usize = 3;
 
 impl Operations {
-    /// Dropping the future during the trial changes nothing. `force` skips the trial.
-    pub(crate) async fn deploy(&self, draft: Draft, force: bool) -> Result<Deployed, ActionError> {
+    /// Dropping the future during the trial changes nothing, except in a switch. `force` skips the trial.
+    pub(crate) async fn deploy(self: &Arc<Self>, draft: Draft, force: bool) -> Result<Deployed, ActionError> {
         let before = draft.replaces().cloned();
         let (outcome, entry) = match &before {
             Some(before) if draft.entry.changes_since(before).is_empty() && !before.follows_tag() => {
@@ -36,7 +37,7 @@ impl Operations {
     }
 
     /// Deploys a draft that changes nothing, so that all containers get successors.
-    pub(crate) async fn restart(&self, draft: Draft) -> Result<Deployed, ActionError> {
+    pub(crate) async fn restart(self: &Arc<Self>, draft: Draft) -> Result<Deployed, ActionError> {
         let entry = self.try_and_publish(draft, false).await?;
         Ok(self.deployed("restarted", &entry, None))
     }
@@ -51,12 +52,18 @@ impl Operations {
         }
     }
 
-    async fn try_and_publish(&self, draft: Draft, force: bool) -> Result<Arc<Action>, ActionError> {
-        let tried_on = match force || !draft.entry.kind.has_containers() {
-            true => None,
-            false => Some(self.try_somewhere(&draft.entry, draft.replaces()).await?),
-        };
-        Ok(self.actions.publish(draft, tried_on).await?.typed()?)
+    async fn try_and_publish(self: &Arc<Self>, draft: Draft, force: bool) -> Result<Arc<Action>, ActionError> {
+        let is_switch = self.containers.switches_from(&draft.entry).is_some();
+        let operations = self.clone();
+        let deployment = Box::pin(async move {
+            let tried_on = match force || !draft.entry.kind.has_containers() {
+                true => None,
+                false => Some(operations.try_somewhere(&draft.entry, draft.replaces()).await?),
+            };
+            Ok(operations.actions.publish(draft, tried_on).await?.typed()?)
+        });
+        // A switch that is abandoned would leave its service down until the trial's hold ends.
+        if is_switch { Detached::new(deployment).await } else { deployment.await }
     }
 
     /// Returns the node on which the code has loaded, once the successors are ready or the start timeout has passed.
@@ -69,7 +76,7 @@ impl Operations {
             Some(old) => {
                 // Nobody is served from the trial until the publication, which waits for these copies.
                 self.actions.spread_code(entry).await;
-                self.context.driver().look(|core| core.switch_nodes(&old, &spec))
+                self.context.driver().look(|core| Vec::from_iter(core.switch_node(&old, &spec)))
             }
             None => self.context.driver().look(|core| core.trial_nodes(&spec)),
         };

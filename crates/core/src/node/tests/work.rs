@@ -181,3 +181,14 @@ fn an_operator_has_to_force_the_removal_of_a_busy_program() {
         assert!(removes(&rig.step(removal(true)), container));
     }
 }
+
+#[test]
+fn a_forced_pause_grants_no_job_and_is_not_undone_by_one() {
+    let (mut rig, container) = Rig::busy(1024);
+    rig.step(Input::IntentRequested { container, kind: IntentKind::Pause, force: true });
+    assert_eq!(grants(&rig.step(Input::BusyBegan { container })), []);
+    rig.pass(2 * SECOND);
+    rig.step(Input::PauseEnded { container, charge_mb: Some(10) });
+    rig.computes(container, 0, 30);
+    assert_eq!(rig.state(container), Some(Lifecycle::Paused));
+}
