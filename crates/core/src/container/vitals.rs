@@ -34,6 +34,8 @@ pub(crate) struct Vitals {
     pub(crate) is_being_checked: bool,
     /// When the last check that it passed began.
     pub(crate) passed_at: Time,
+    /// The latest such time of its service's containers here, as its last check began.
+    pub(crate) others_passed_at: Time,
     pub(crate) relapse: Option<Relapse>,
 }
 

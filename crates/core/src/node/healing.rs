@@ -135,10 +135,18 @@ impl Node {
         }
     }
 
+    /// When the last check began that one of the service's ready containers here has passed.
+    fn last_pass(&self, name: &ActionId) -> Time {
+        let own = self.actions.get(name).into_iter().flat_map(|action| action.staying(&self.pool));
+        own.filter(|(_, c)| !c.is_unready()).map(|(_, c)| c.vitals.0.passed_at).max().unwrap_or_default()
+    }
+
     fn begin_check(&mut self, number: u64) {
+        let Some(passed_at) = self.pool.get(number).map(|container| self.last_pass(&container.action)) else { return };
         let Some(container) = self.pool.get_mut(number) else { return };
         if !container.is_stalled() && !std::mem::replace(&mut container.vitals.0.is_being_checked, true) {
             container.vitals.0.checked_at = self.now;
+            container.vitals.0.others_passed_at = passed_at;
             self.emit(Output::Check(Check::Readiness(number)));
         }
     }
@@ -149,8 +157,9 @@ impl Node {
         let name = container.action.clone();
         let Some((action, relapse)) = self.actions.get(&name).zip(container.vitals.0.relapse) else { return };
         let others = || action.staying(&self.pool).map(|(_, other)| other).filter(|other| !other.is_unready());
-        let meanwhile = relapse.since..container.vitals.0.checked_at;
-        let is_unlike_others = others().any(|other| meanwhile.contains(&other.vitals.0.passed_at));
+        // A silent check has failed until its end, and any other perhaps only at its beginning.
+        let passed_at = if relapse.is_mute { self.last_pass(&name) } else { container.vitals.0.others_passed_at };
+        let is_unlike_others = passed_at >= relapse.since && others().next().is_some();
         // Until then it may be working on a request.
         let quiet_us = container.unheard_us(self.now).min(self.now.since(container.vitals.0.streamed_at));
         let may_go = !relapse.is_mute || quiet_us >= action.spec.timeout_us;

@@ -289,3 +289,16 @@ fn a_removal_tells_idleness_from_an_operator_and_an_eviction() {
     });
     assert_eq!(for_neighbour, Some(EndCause::Evicted));
 }
+
+#[test]
+fn a_container_whose_checks_fail_slowly_goes_although_its_successor_passes_newer_ones() {
+    for outcome in [Readiness::Refused, Readiness::Silent] {
+        let (mut rig, _, container) = Rig::new().with_errors();
+        let successor = started(&rig.periods(3, container, outcome)).unwrap();
+        rig.comes_up(successor);
+        rig.pass(60 * SECOND);
+        rig.step(Input::PeriodBegan);
+        rig.step(Input::ReadinessChecked { container: successor, outcome: Readiness::Ready });
+        assert!(removes(&rig.step(Input::ReadinessChecked { container, outcome }), container), "{outcome:?}");
+    }
+}
