@@ -91,3 +91,27 @@ fn an_image_that_runs_as_any_user_can_say_that_it_is_busy() {
     user.types(0, "embermesh action restart web");
     until("it has finished", || user.types(0, "embermesh action logs web").contains("the job ends with 3600 s left"));
 }
+
+#[test]
+#[ignore = "needs Docker and Python"]
+fn a_volume_begins_with_the_images_files_and_outlives_a_crash_of_the_agent() {
+    let python = Image::of_python_alone("volume");
+    let image = python.running(include_str!("../services/server.py"), &[]);
+    let mut mesh = DockerMesh::with(1, |node| node.arg("--ingress=127.0.0.1:0"));
+    // The program itself is in that folder.
+    let deploy = format!("embermesh deploy web --no-upload --image {} --volume /data --volume /usr/bin", image.0);
+    User::of(&mesh).types(0, &deploy);
+    let count = |mesh: &DockerMesh| {
+        let call = format!("curl -s -m 60 -H 'Host: web.guest.localhost' {}/count", mesh[1].status()["ingress_addr"]);
+        User::of(mesh).types(0, &call)
+    };
+    assert_eq!(count(&mesh), "1");
+    User::of(&mesh).types(0, "embermesh action restart web");
+    assert_eq!(count(&mesh), "2");
+    mesh.agent(1).kill_and_restart();
+    assert_eq!(count(&mesh), "3");
+    expect_words(
+        &User::of(&mesh).types(0, &format!("! {deploy} --volume /more")),
+        &["paths of its volume can't change"],
+    );
+}

@@ -15,6 +15,7 @@ mod sleep;
 mod streams;
 mod switches;
 mod visitors;
+mod volumes;
 mod work;
 
 use std::io::{Read as _, Write as _};

@@ -12,6 +12,7 @@
 /denied                  answers 401, and only then reads the body
 /break?how=HOW           from then on, answers only `503`, lets all requests `hang`, or will `drop` them
 /job                     is busy from then on, until it is told its deadline
+/count                   adds a byte to a file in the volume, or ?bytes=N, and answers its size
 any other path           JSON about the request and this process, after ?sleep=S or ?alone=S, with ?header=LINE
 """
 
@@ -98,6 +99,11 @@ class Handler(BaseHTTPRequestHandler):
             busy.recv(1)
             Thread(target=job, args=[busy]).start()
             self.describe()
+        elif path == "/count":
+            with open(os.environ["EMBERMESH_VOLUME"] + "/count", "ab", buffering=0) as file:
+                file.write(b"x" * int(query.get("bytes", 1)))
+                os.fsync(file)
+                self.stream("text/plain", [b"%d" % file.tell()])
         elif path == "/held":
             while "/release" not in seen:
                 time.sleep(0.02)

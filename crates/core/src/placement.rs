@@ -37,6 +37,8 @@ pub struct Constraints {
     pub has_ready_path: bool,
     /// Its containers are removed where others would be paused.
     pub never_pauses: bool,
+    /// The service keeps data, at the node that `require` names.
+    pub has_volume: bool,
     /// Its containers need something from their creation on that a stem cell lacks.
     pub takes_no_cell: bool,
     pub bundles: Vec<Bundle>,

@@ -21,6 +21,7 @@ pub(crate) mod secret;
 pub(crate) mod trigger;
 pub(crate) mod trust;
 pub(crate) mod values;
+pub(crate) mod volume;
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -215,6 +216,10 @@ pub(crate) enum OperatorCommand {
     /// Keep values that actions get in their environment, and that are never shown
     #[command(subcommand)]
     Secret(secret::SecretCommand),
+
+    /// List and delete the folders that `deploy --volume` keeps
+    #[command(subcommand)]
+    Volume(volume::VolumeCommand),
 
     /// Save the addresses, key and CA of a mesh under a name
     #[command(subcommand)]

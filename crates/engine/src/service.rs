@@ -19,6 +19,7 @@ mod tests;
 pub mod warden;
 
 use std::fmt;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,6 +36,7 @@ pub const NOT_READY: &str = "embermesh: not ready yet: ";
 /// `$PORT` in a network of its own, unless the service or its image names another.
 pub(crate) const USUAL_PORT: u16 = 8080;
 pub(crate) const BUSY_VARIABLE: &str = "EMBERMESH_BUSY";
+pub(crate) const VOLUME_VARIABLE: &str = "EMBERMESH_VOLUME";
 /// The time between SIGTERM and SIGKILL.
 pub(crate) const GRACE: Duration = Duration::from_secs(10);
 /// Variables that a service has unless it sets them. gunicorn would take a paused worker for a hung one, and kill it.
@@ -56,8 +58,21 @@ pub struct ServiceSpec {
     pub may_use_host_network: bool,
     /// The host's and link-local addresses to which it may connect from a network of its own.
     pub reach: Vec<IpNet>,
+    pub volume: Option<VolumeSpec>,
     /// Gets the socket that the program finds in `$EMBERMESH_BUSY`.
     pub busy: mpsc::Sender<UnixListener>,
+}
+
+/// The folders that outlive a service's container. The engine sees to it that no container of an earlier epoch still has them.
+#[derive(Debug, Clone)]
+pub struct VolumeSpec {
+    pub id: String,
+    /// A file that a command's container keeps locked.
+    pub lock: PathBuf,
+    /// On the host. A command has one.
+    pub folders: Vec<PathBuf>,
+    /// Where an image has each of them.
+    pub paths: Vec<String>,
 }
 
 impl fmt::Debug for ServiceSpec {

@@ -18,6 +18,7 @@ mod sleep;
 mod start;
 pub(crate) mod trials;
 mod upkeep;
+mod volumes;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -180,6 +181,7 @@ pub(crate) struct Containers {
     containers: RwLock<ByNumber>,
     cells: Mutex<HashMap<u64, Arc<cells::Cell>>>,
     trials: trials::Trials,
+    volumes: volumes::Volumes,
     /// Held while the processor is measured.
     measuring: tokio::sync::Mutex<()>,
     /// Why the last page-out fell short, if it did.
@@ -211,6 +213,7 @@ impl Containers {
             containers: RwLock::default(),
             cells: Mutex::default(),
             trials: trials::Trials::default(),
+            volumes: volumes::Volumes::default(),
             measuring: tokio::sync::Mutex::default(),
             sleep_failure: Mutex::default(),
             start_errors: Mutex::default(),
@@ -371,6 +374,7 @@ impl Containers {
                 reach: services.reach.clone(),
                 visitor: service_events::visitor_headers(entry),
                 env: Vec::new(),
+                volume: None,
                 busy: self.serve_busy_socket(container, &grants),
                 settings,
             }),
@@ -428,6 +432,7 @@ impl Containers {
             // Dropping the entry may be slow, so do it outside the lock.
             let gone = (containers.write().remove(&container), containers.cells().remove(&container));
             drop(gone);
+            containers.unmount_volume(container);
             containers.context.step(ended);
         });
     }

@@ -16,6 +16,7 @@ mod service_logs;
 mod settings;
 mod status;
 mod usage;
+mod volumes;
 
 use std::sync::Arc;
 use std::time::Duration;

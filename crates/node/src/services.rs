@@ -28,6 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::Input;
+use embermesh_core::cause::Lack;
 use embermesh_core::node::Outage;
 use embermesh_engine::service::Body;
 use http::{Request, Response, request};
@@ -238,7 +239,11 @@ impl Services {
 
     fn refused(&self, action: &Action, error: InvokeError) -> Error {
         self.context.telemetry().refused(&action.namespace, &action.name, error.reason(), &error);
-        Error::Refused(error)
+        let lacks_node = matches!(error, InvokeError::NoCapacity { lack: Lack::Placement, .. } | InvokeError::Draining);
+        match action.service().and_then(|service| service.volume.as_ref()?.place.as_ref()) {
+            Some(place) if lacks_node => Error::VolumeAway { node: place.node.clone() },
+            _ => Error::Refused(error),
+        }
     }
 
     /// The body for the caller. The slot and the upload last as long as it does.

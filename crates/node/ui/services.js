@@ -78,7 +78,7 @@ function statuses({ statuses: counts = [] }) {
 /** @type {(namespace: string, service: string) => Promise<Child>} */
 async function deployment(namespace, service) {
   const read = known;
-  /** @type {{version: string, urls?: string[], exec: {image?: string, service?: Partial<Texts<'run' | 'ready'>>}}} */
+  /** @type {{version: string, urls?: string[], exec: {image?: string, service?: Partial<Texts<'run' | 'ready'>> & {volume?: Volume}}}} */
   const { version, urls = [], exec } = await call(route`api/v1/namespaces/${namespace}/actions/${service}?code=false&urls=true`);
   if (read.version !== version) {
     /** @type {{revisions: Revision[]}} */
@@ -92,8 +92,20 @@ async function deployment(namespace, service) {
       command: exec.service?.run && h('code', {}, exec.service.run),
       image: exec.image,
       'ready at': exec.service?.ready,
+      volume: exec.service?.volume && await volume(namespace, exec.service.volume),
       version,
     })),
     card('History', null, table('prose', ['version', 'deployed', 'changes'], rows)),
   ];
+}
+
+/** @typedef {{size_mb: number, place?: Texts<'id' | 'node'>}} Volume */
+
+/** @type {(namespace: string, wanted: Volume) => Promise<string>} */
+async function volume(namespace, { size_mb, place }) {
+  if (!place) return 'not made yet';
+  /** @type {{volumes: {id: string, used_mb?: number}[]}} */
+  const { volumes } = await call(path`mesh/v1/namespaces/${namespace}/volumes`);
+  const found = volumes.find(({ id }) => id === place.id);
+  return found ? `${found.used_mb ?? '?'} of ${size_mb} MiB on ${place.node}` : `missing: ${place.node} is away, or has lost it`;
 }

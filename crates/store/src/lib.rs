@@ -24,6 +24,7 @@ pub mod journal;
 mod redb_store;
 pub mod replica_rows;
 pub mod usage;
+pub mod volumes;
 pub mod writer;
 
 pub use activation::{

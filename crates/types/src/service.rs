@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::json::Json;
 use crate::text::shortened;
+use crate::volume::Volume;
 
 /// The header in which the callers of a private service send their API key.
 pub const KEY_HEADER: &str = "x-embermesh-key";
@@ -51,6 +52,8 @@ pub struct Service {
     /// Whether all clients stay with one container each, or none does. Otherwise those do that the server gives a session.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sticky: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volume: Option<Volume>,
 }
 
 impl Service {
@@ -77,6 +80,7 @@ impl Service {
         if let Some(health) = self.health.as_ref().filter(|health| health.contains('?')) {
             return Err(format!("its health path `{}` has a query: leave that out", shortened(health, 80)));
         }
+        self.volume.iter().try_for_each(|volume| volume.check(self.run.is_none()))?;
         self.ready.iter().chain(&self.health).try_for_each(|given| path(given).map(drop))
     }
 
@@ -92,6 +96,11 @@ impl Service {
             ("h2c", Some(self.h2c.to_string())),
             ("no-pause", Some(self.no_pause.to_string())),
             ("sticky", self.sticky.map(|is_sticky| if is_sticky { "always" } else { "never" }.to_owned())),
+            (
+                "volume",
+                self.volume.as_ref().map(|it| if it.paths.is_empty() { true.to_string() } else { it.paths.join(",") }),
+            ),
+            ("volume-size", self.volume.as_ref().map(|volume| format!("{}MiB", volume.size_mb))),
         ];
         all.into_iter().filter_map(|(name, value)| Some((name, value?)))
     }

@@ -70,6 +70,7 @@ impl Service {
             search_path("PATH", scripts.into_iter().chain([folder.join("node_modules/.bin")]), &env)?,
             search_path("PYTHONPATH", python_path.into_iter(), &env)?,
         ]);
+        lock_volume().await.map_err(|error| format!("cannot lock its volume: {error}"))?;
         let (host, child) = (self.host.clone(), self.host.children.spawn(command).await?);
         let group = child.pid();
         let watcher = tokio::spawn(async move { host.ended(&child.ended().await) });
@@ -111,6 +112,21 @@ impl Target for Service {
             }
         })
     }
+}
+
+/// Waits until no container of an earlier agent has the volume, and keeps the lock for life. The start's timeout ends the wait.
+async fn lock_volume() -> io::Result<()> {
+    let Some(path) = env::var_os("__EMBERMESH_VOLUME_LOCK") else { return Ok(()) };
+    let file = fs::File::open(path)?;
+    loop {
+        match file.try_lock() {
+            Ok(()) => break,
+            Err(fs::TryLockError::WouldBlock) => tokio::time::sleep(EXIT_POLL).await,
+            Err(fs::TryLockError::Error(error)) => return Err(error),
+        }
+    }
+    std::mem::forget(file);
+    Ok(())
 }
 
 /// Another name for the busy socket, if its own is too long for an address. It is valid for as long as this process lives.

@@ -316,7 +316,9 @@ impl Node {
     pub(super) fn begin_removal(&mut self, number: u64) {
         if self.moved(number, Lifecycle::Removing) {
             let container = &self.pool[number];
-            let may_thaw = container.charge_mb >= container.memory_mb;
+            // Data that a program has yet to write is worth a moment above the node's memory.
+            let has_volume = self.actions.get(&container.action).is_some_and(|it| it.spec.constraints.has_volume);
+            let may_thaw = has_volume || container.charge_mb >= container.memory_mb;
             let removal = Removal { kills_runs: self.kills_runs(), may_thaw, cause: self.end_cause(container) };
             self.emit(Output::RemoveContainer { container: number, removal });
             self.recount_when_stuck(number);

@@ -84,7 +84,9 @@ impl Node {
     }
 
     fn lack_of_nodes(&self, action: &Action) -> Option<Lack> {
-        if self.peers.live().any(|(_, peer)| self.hosts().may_host(peer, action)) {
+        // No other node takes over from one that drains with a volume.
+        let counts = |name| !action.spec.constraints.has_volume || self.peers.is_serving(name);
+        if self.peers.live().any(|(name, peer)| counts(name) && self.hosts().may_host(peer, action)) {
             return None;
         }
         if self.wishes(&action.spec).required().next().is_some() || !self.is_too_large(&action.spec.action) {

@@ -112,6 +112,12 @@ pub(crate) struct ServiceArgs {
     /// Which clients stay with one container [for a new service: auto, those that get a cookie or an MCP session]
     #[arg(long, value_name = "auto|always|never", value_parser = sticky)]
     pub(crate) sticky: Option<OrNone<bool>>,
+    /// Keep a folder: this path of an image, which may be repeated. A command gives none, and finds it in $EMBERMESH_VOLUME
+    #[arg(long, value_name = "PATH", num_args = 0..=1, value_parser = embermesh_types::volume::path)]
+    pub(crate) volume: Option<Vec<String>>,
+    /// The most that the volume may hold [for a new one: 10GiB]
+    #[arg(long, value_name = "SIZE", value_parser = embermesh_types::quantity::megabytes)]
+    pub(crate) volume_size: Option<u64>,
 }
 
 fn sticky(text: &str) -> Result<OrNone<bool>, String> {

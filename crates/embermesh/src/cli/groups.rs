@@ -6,7 +6,10 @@ use clap::Command;
 const GROUPS: [(&str, &[&str]); 10] = [
     ("First steps", &["demo", "agent", "deploy", "invoke", "ui"]),
     ("Form a cluster", &["init", "join", "token", "members", "doctor", "context"]),
-    ("Run functions and services", &["action", "activation", "secret", "schedule", "trigger", "rule", "package"]),
+    (
+        "Run functions and services",
+        &["action", "activation", "secret", "volume", "schedule", "trigger", "rule", "package"],
+    ),
     ("See what happens", &["status", "top", "watch", "usage"]),
     ("Share containers", &["containers", "leases", "intents", "pause", "remove", "veto", "release"]),
     ("Test and measure", &["chaos", "bench"]),

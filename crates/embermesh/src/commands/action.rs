@@ -206,6 +206,11 @@ async fn delete(client: &Client, args: &ActionArgs, output: &mut Output<'_>) -> 
     let answer = client.send(Method::DELETE, &path, None::<&()>, client.deadline()).await?.ok();
     let answer = answer.hint_on(StatusCode::NOT_FOUND, no_action_hint)?;
     referrers::tell_of_deleted(client, "action", &args.name, output).await;
+    if answer.parse::<Value>().is_ok_and(|action| action["exec"]["service"]["volume"].is_object()) {
+        output.remark(
+            "note: its volume stays: `deploy --volume` under this name finds it again, and `volume delete` deletes it",
+        );
+    }
     if output.format == Format::Table || !answer.body.is_empty() {
         output.answer(&answer.body, || format!("deleted action {}", args.name))?;
     }

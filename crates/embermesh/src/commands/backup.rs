@@ -151,6 +151,15 @@ async fn write_backup(
         };
         match with_bundles.await {
             Ok(body) => {
+                if body
+                    .get("exec")
+                    .and_then(|exec| exec.read::<serde_json::Value>())
+                    .is_some_and(|exec| exec["service"]["volume"].is_object())
+                {
+                    output.remark(&format!(
+                        "note: the backup lacks the files in the volume of {id}: copy them at its node"
+                    ));
+                }
                 Line::Entity { id, body }.write(&mut to)?;
                 entities += 1;
             }

@@ -165,6 +165,10 @@ impl Deployment<'_> {
         let file = &self.args.file;
         let before = self.settings.clone().base_on_present(self.client, &self.name).await?;
         let service = service::wanted(self.args, &before.exec)?;
+        if service.as_ref().is_some_and(|it| it.volume.as_ref().is_some_and(|volume| volume.place.is_none())) {
+            // An older node would ignore the field, and deploy the service without a volume.
+            super::volume::list(self.client, &self.name.namespace).await?;
+        }
         if service.is_none() && service::may_be_meant(self.args, &before.exec) {
             output.remark(&format!(
                 "warning: `{file}` exists here, so it becomes the code of a function that the image runs; for a service, \

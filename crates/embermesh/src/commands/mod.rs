@@ -43,6 +43,7 @@ mod top;
 mod trigger;
 mod trust;
 mod ui;
+mod volume;
 mod watch;
 
 use std::io;
@@ -106,6 +107,7 @@ async fn dispatch(
         OperatorCommand::Context(command) => context::run(target, environment, command, output),
         OperatorCommand::Deploy(args) => deploy::run(&connect.await?, &args, output).await,
         OperatorCommand::Secret(command) => secret::run(&connect.await?, command, output).await,
+        OperatorCommand::Volume(command) => volume::run(&connect.await?, command, output).await,
         OperatorCommand::Action(command) => action::run(&connect.await?, command, output).await,
         OperatorCommand::Package(command) => package::run(&connect.await?, command, output).await,
         OperatorCommand::Schedule(command) => schedule::run(&connect.await?, command, output).await,

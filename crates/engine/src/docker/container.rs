@@ -17,6 +17,7 @@ mod outbound;
 mod pausing;
 mod service;
 mod start;
+mod volume;
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering, fence};

@@ -7,7 +7,7 @@
 //!    supervisor's user namespace, and becomes that user again in a nested one, which has no rights over the mounts.
 //! 3. Landlock cuts it off from the host's abstract Unix sockets, which have no file to hide (Linux 6.12 and newer).
 
-use std::os::unix::fs::{FileTypeExt, chown};
+use std::os::unix::fs::{FileTypeExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
@@ -22,6 +22,7 @@ use super::failure::Failure;
 use super::root_fs::RootFs;
 use super::supervisor::enter_user_namespace;
 use crate::ACTION_USER;
+use crate::service::VolumeSpec;
 
 /// The confinement of one container. The agent passes it to the supervisor as JSON.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +32,8 @@ pub(super) struct Confinement {
     pub(super) user: (u32, u32),
     /// The container's folder and its `/tmp`. A check has none, so that a full disk can't fail it.
     pub(super) own_folders: Option<[PathBuf; 2]>,
+    /// The folders of a service's volume.
+    pub(super) writable: Vec<PathBuf>,
     /// What the action may read besides the system's software.
     pub(super) shown: Vec<PathBuf>,
     /// What stays out even if it lies among that.
@@ -44,7 +47,15 @@ impl Confinement {
             true => (Isolation::PidNamespace, ACTION_USER),
             false => (Isolation::UserAndPidNamespace, (geteuid().as_raw(), getegid().as_raw())),
         };
-        Self { isolation, user, own_folders: None, shown: Vec::new(), hidden: Vec::new() }
+        Self { isolation, user, own_folders: None, writable: Vec::new(), shown: Vec::new(), hidden: Vec::new() }
+    }
+
+    /// Lets the action write the volume's folders, and lock it.
+    pub(super) fn add_volume(&mut self, volume: &VolumeSpec) -> io::Result<()> {
+        self.shown.push(volume.lock.clone());
+        self.writable.clone_from(&volume.folders);
+        fs::set_permissions(&volume.lock, fs::Permissions::from_mode(0o644))?;
+        self.writable.iter().try_for_each(|folder| chown(folder, Some(self.user.0), Some(self.user.1)))
     }
 
     pub(super) fn to_argument(&self) -> Result<String, String> {
@@ -71,6 +82,7 @@ impl Confinement {
         let mut root = RootFs::new();
         self.shown.iter().for_each(|path| root.show(path));
         self.hidden.iter().for_each(|path| root.hide(path));
+        self.writable.iter().for_each(|folder| root.add_writable(folder));
         if let Some([folder, tmp]) = &self.own_folders {
             root.add_own_folders(folder, tmp)?;
         }

@@ -21,7 +21,7 @@ use super::interpreters::Interpreter;
 use super::network::Network;
 use super::supervisor::{self, spawn_retrying};
 use crate::folder::{BUSY_SOCKET, Folder};
-use crate::service::{BUSY_VARIABLE, USUAL_ENV};
+use crate::service::{BUSY_VARIABLE, USUAL_ENV, VOLUME_VARIABLE, VolumeSpec};
 use crate::{ContainerSpec, Runtime};
 
 /// In the `work` folder of a Python container.
@@ -131,9 +131,13 @@ pub(super) fn start(
     let interpreter = engine.interpreters.find(spec.runtime)?;
     let mut command = binary.command();
     let mut path = env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into());
+    let volume = spec.service.as_ref().and_then(|service| service.volume.as_ref());
     let created = if engine.confines {
         let interpreters = engine.interpreters.used_by(spec.runtime);
-        let confinement = confinement(engine, spec.runtime, &interpreters, folder);
+        let mut confinement = confinement(engine, spec.runtime, &interpreters, folder);
+        if let Some(volume) = volume {
+            confinement.add_volume(volume).map_err(|error| format!("cannot give the container its volume: {error}"))?;
+        }
         command.arg("--confine").arg(confinement.to_argument()?);
         // The shims by which the host finds these interpreters are hidden.
         let folders = interpreters.iter().filter_map(|interpreter| interpreter.program.parent().map(PathBuf::from));
@@ -186,6 +190,9 @@ pub(super) fn start(
     if let Some(network) = network {
         command.envs(USUAL_ENV).env("PORT", network.place.port.to_string());
         command.env(BUSY_VARIABLE, folder.run().join(BUSY_SOCKET));
+    }
+    if let Some(VolumeSpec { lock, folders, .. }) = volume {
+        command.env("__EMBERMESH_VOLUME_LOCK", lock).envs(folders.first().map(|folder| (VOLUME_VARIABLE, folder)));
     }
     if spec.concurrency > 1 {
         command.env("__OW_ALLOW_CONCURRENT", "true");

@@ -22,6 +22,7 @@ pub(super) async fn deploy(front: Shared, mut request: Request) -> Answer {
     front.node.actions.look_up_at_peers(namespace, &name).await;
     let draft = front.node.actions.draft(namespace, &name, change, code).await?;
     drop(turn);
+    let draft = Box::pin(with_volume(&front, &request, draft)).await?;
     json(StatusCode::OK, &front.node.operations.deploy(draft, false).await?)
 }
 
@@ -60,6 +61,22 @@ pub(super) async fn restart(front: Shared, request: Request) -> Answer {
     }
     let draft = draft_of(&front, &request, newest).await?;
     json(StatusCode::OK, &front.node.operations.restart(draft).await?)
+}
+
+/// Makes the volume that a service asks for and has not got yet. The draft then names it.
+async fn with_volume(front: &Shared, request: &Request, draft: Draft) -> Result<Draft, ApiError> {
+    let entry = draft.entry.clone();
+    let Some(mut service) = entry.service().map(Arc::as_ref).cloned() else { return Ok(draft) };
+    let Some(volume) = service.volume.as_mut().filter(|volume| volume.place.is_none()) else { return Ok(draft) };
+    volume.place = Some(front.node.operations.place_volume(&entry, volume.paths.clone()).await?);
+    let mut change = ActionChange {
+        kind: Some(entry.kind),
+        restores: Some(entry.clone()),
+        service: Some(service),
+        ..Default::default()
+    };
+    entities::authorize_action(front, request, &mut change)?;
+    Ok(front.node.actions.draft(&entry.namespace, &entry.name, change, None).await?)
 }
 
 /// The next revision, with the code and settings of an earlier one.

@@ -99,6 +99,7 @@ mod triggers;
 mod trust;
 mod unanswered;
 mod unsupported;
+mod volumes;
 mod web;
 
 use acceptor::Acceptor;

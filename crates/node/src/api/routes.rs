@@ -6,7 +6,7 @@ use super::access::Access::{Administer, AnyKey, Host, Invoke, Public, Write};
 use super::router::{Route, route};
 use super::{
     Front, about, actions, activations, bundles, calls, deploy, entities, events, faults, health, invoke, keys, mesh,
-    nodes, openapi, overview, packages, page, rules, schedules, secrets, tenants, triggers, trust, web,
+    nodes, openapi, overview, packages, page, rules, schedules, secrets, tenants, triggers, trust, volumes, web,
 };
 
 pub(super) const GET: &[Method] = &[Method::GET, Method::HEAD];
@@ -91,6 +91,8 @@ fn mesh_api() -> Vec<Route<Front>> {
         route(GET, "/mesh/v1/namespaces/{namespace}/secrets", Write, secrets::list),
         route(PUT, "/mesh/v1/namespaces/{namespace}/secrets/{name}", Write, secrets::set),
         route(DELETE, "/mesh/v1/namespaces/{namespace}/secrets/{name}", Write, secrets::delete),
+        route(GET, "/mesh/v1/namespaces/{namespace}/volumes", Write, volumes::list),
+        route(DELETE, "/mesh/v1/namespaces/{namespace}/volumes/{id}", Write, volumes::delete),
         route(GET, "/mesh/v1/namespaces/{namespace}/schedules", AnyKey, schedules::list),
         route(GET, "/mesh/v1/namespaces/{namespace}/schedules/{name}", AnyKey, schedules::get),
         route(PUT, "/mesh/v1/namespaces/{namespace}/schedules/{name}", Write, schedules::put),

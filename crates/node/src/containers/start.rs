@@ -133,6 +133,9 @@ impl Containers {
         }
         let archive = archive_of(&entry);
         let mut code = if archive.is_some() { None } else { self.code_of(action, &entry).await? };
+        if let Some((service, volume)) = spec.service.as_mut().zip(entry.volume()) {
+            service.volume = Some(Box::pin(self.mount_volume(container, &entry, &volume)).await?);
+        }
         self.bring_up(&spec, cell).await?;
         if !self.read().contains_key(&container) {
             // A forced drain dropped the container during its start. No other task would remove it.
@@ -333,7 +336,7 @@ fn without_code(hash: &str, why: &Unavailable) -> Failure {
     (StartFailure::Away, format!("the code {hash} {why}"))
 }
 
-fn given_up() -> Failure {
+pub(super) fn given_up() -> Failure {
     (StartFailure::Engine, "the container was given up while it started".to_owned())
 }
 

@@ -407,6 +407,7 @@ impl Parts {
         self.context.lifecycle().track(async move { vital(containers.tidy_archives()).await });
         self.spawn(|parts| async move { parts.containers.keep_bundles_measured().await });
         self.spawn(|parts| async move { parts.containers.keep_processors_measured().await });
+        self.spawn(|parts| async move { parts.containers.keep_volumes_measured().await });
         let operations = self.operations.clone();
         self.context.lifecycle().track(async move { vital(operations.keep_usage()).await });
         if self.context.telemetry().has_collector() {

@@ -72,14 +72,11 @@ impl Operations {
         // The catalog keeps what it is shown, and a draft that lives on would keep its code.
         let (entry, catalog) = (&Arc::new(entry.clone()), self.actions.catalog());
         let (spec, old) = (catalog.spec(entry), before.map(|before| catalog.spec(before)));
-        let nodes = match self.containers.switches_from(entry) {
-            Some(old) => {
-                // Nobody is served from the trial until the publication, which waits for these copies.
-                self.actions.spread_code(entry).await;
-                self.context.driver().look(|core| Vec::from_iter(core.switch_node(&old, &spec)))
-            }
-            None => self.context.driver().look(|core| core.trial_nodes(&spec)),
-        };
+        if self.containers.switches_from(entry).is_some() {
+            // Nobody is served from the trial until the publication, which waits for these copies.
+            self.actions.spread_code(entry).await;
+        }
+        let nodes = self.trial_nodes(entry);
         let plan =
             nodes.first().map(|first| self.context.driver().look(|core| core.trial_plan(old.as_deref(), &spec, first)));
         let plan = plan.filter(|plan| plan.values().sum::<u32>() > 1).unwrap_or_default();
@@ -110,6 +107,15 @@ impl Operations {
             Err(ActionError::NotTried(obstacles.join("; ")))
         };
         Ok(tokio::try_join!(tried, successors.map(Ok))?.0)
+    }
+
+    /// The best first.
+    pub(super) fn trial_nodes(&self, entry: &Arc<Action>) -> Vec<NodeId> {
+        let spec = self.actions.catalog().spec(entry);
+        match self.containers.switches_from(entry) {
+            Some(old) => self.context.driver().look(|core| Vec::from_iter(core.switch_node(&old, &spec))),
+            None => self.context.driver().look(|core| core.trial_nodes(&spec)),
+        }
     }
 
     async fn try_on(&self, node: &NodeId, entry: &Arc<Action>, containers: u32) -> Verdict {

@@ -39,7 +39,10 @@ impl Operator for Service {
             return Err(Status::not_found(format!("node {node_id} is gone, and node {own} now has its address")));
         }
         let command = command.ok_or_else(|| Status::unimplemented("this version does not know the command"))?;
-        if !matches!(command, Command::Tail(_) | Command::ServiceLog(_) | Command::Requests(_)) {
+        if !matches!(
+            command,
+            Command::Tail(_) | Command::ServiceLog(_) | Command::Requests(_) | Command::ListVolumes(_)
+        ) {
             tracing::info!(?command, "a peer passed on an operator's command");
         }
         match run(&self.operations, command).await {
@@ -84,6 +87,9 @@ pub(super) async fn run(operations: &Arc<Operations>, command: Command) -> Resul
             json!(null)
         }
         Command::Leave(v1::LeaveCommand { force }) => {
+            if !force {
+                operations.check_leaves_no_volume().await?;
+            }
             operations.leave(force);
             json!(null)
         }
@@ -98,6 +104,9 @@ pub(super) async fn run(operations: &Arc<Operations>, command: Command) -> Resul
         Command::ServiceLog(v1::ServiceLogCommand { namespace, action, after_us }) => {
             json!(operations.containers.service_logs().after(&ActionId::new(&namespace, &action), after_us))
         }
+        Command::ListVolumes(namespace) => json!(operations.volumes_here(Some(&namespace)).await?),
+        Command::CreateVolume(command) => json!(operations.create_volume_here(command).await?),
+        Command::DeleteVolume(command) => json!(operations.delete_volume_here(command).await?),
         Command::Requests(command) => json!(operations.requests_here(command)),
         Command::Pause(container) => json!(operations.open_intent(&container, IntentKind::Pause, false).await?),
         Command::Veto(container) => json!(operations.veto_next(&container).await?),

@@ -15,6 +15,8 @@ pub(crate) enum Error {
     Refused(InvokeError),
     #[error("the request did not run: {0}")]
     NotRun(String),
+    #[error("the request did not run: the service's volume is on node {node}, which is away, drained, or can't run it")]
+    VolumeAway { node: String },
     #[error("the request's body broke off: {0}")]
     BrokenBody(String),
     #[error("the request's body did not arrive within {0:?}")]
@@ -36,7 +38,7 @@ impl Error {
                 | InvokeError::Throttled(_)
                 | InvokeError::NoCapacity { lack: Lack::Limit { .. }, .. },
             ) => StatusCode::TOO_MANY_REQUESTS,
-            Self::Refused(_) | Self::NotRun(_) => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Refused(_) | Self::NotRun(_) | Self::VolumeAway { .. } => StatusCode::SERVICE_UNAVAILABLE,
             Self::BrokenBody(_) => StatusCode::BAD_REQUEST,
             Self::SlowBody(_) => StatusCode::REQUEST_TIMEOUT,
             Self::Timeout { .. } => StatusCode::GATEWAY_TIMEOUT,

@@ -116,7 +116,7 @@ impl Report {
 
     pub(super) fn fail(&mut self, error: &Error) {
         // A refusal has a count of its own.
-        let is_call = !matches!(error, Error::Refused(_));
+        let is_call = !matches!(error, Error::Refused(_) | Error::VolumeAway { .. });
         let entry = self.end(error.status().as_u16(), Answerer::Mesh, Some(error.to_string()), is_call);
         self.log(entry);
     }

@@ -42,7 +42,9 @@ impl Services {
         let result = self.call_admitted(entry, Request::from_parts(head, body), None, &mut report).await;
         let outcome = match result.inspect_err(|error| report.fail(error)) {
             Ok(response) => self.outcome_of(response).await,
-            Err(Error::Refused(error)) => return Outcome::failed(ActivationStatus::InternalError, &error.to_string()),
+            Err(error @ (Error::Refused(_) | Error::VolumeAway { .. })) => {
+                return Outcome::failed(ActivationStatus::InternalError, &error.to_string());
+            }
             Err(error @ Error::NodeGone) => Outcome::interrupted(&error.to_string()),
             Err(error) => Outcome {
                 timed_out: matches!(error, Error::Timeout { .. }),

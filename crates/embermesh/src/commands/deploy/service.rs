@@ -35,7 +35,16 @@ pub(super) fn wanted(args: &DeployArgs, before: &Value) -> Result<Option<Service
         return Err(CommandError::Usage(format!("{option} is for functions, and this is a service: leave it out")));
     }
     let (old, given) = (old.unwrap_or_default(), given.clone());
+    let mut volume = old.volume;
+    if let Some(paths) = given.volume {
+        volume.get_or_insert_default().paths = paths;
+    }
+    if let Some(size_mb) = given.volume_size {
+        let without = || CommandError::Usage("--volume-size is for a service with a volume: add --volume".to_owned());
+        volume.as_mut().ok_or_else(without)?.size_mb = size_mb;
+    }
     let service = Service {
+        volume,
         run: given.run.or(old.run).filter(|_| settings.image.is_none()),
         port: given.port.unwrap_or(old.port),
         hosts: if given.host.is_empty() { old.hosts } else { given.host.into_iter().flatten().collect() },

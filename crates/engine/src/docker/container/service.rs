@@ -21,7 +21,7 @@ use crate::folder::{API_SOCKET, BUSY_SOCKET};
 use crate::service::door::{self, Door};
 use crate::service::server::Place;
 use crate::service::warden::{self, Uplink};
-use crate::service::{BUSY_VARIABLE, Body, GRACE, ServiceSpec, USUAL_ENV, USUAL_PORT};
+use crate::service::{BUSY_VARIABLE, Body, GRACE, ServiceSpec, USUAL_ENV, USUAL_PORT, VOLUME_VARIABLE};
 use crate::{EngineError, Reply};
 
 const EXIT_POLL: Duration = Duration::from_millis(100);
@@ -64,6 +64,7 @@ impl Container {
         env.extend(image.env.iter().flatten().filter_map(|variable| variable.split_once('=')));
         env.extend(service.env.iter().map(|(name, value)| (name.as_str(), value.as_str())));
         env.remove("PORT");
+        env.extend(service.volume.iter().filter_map(|volume| Some((VOLUME_VARIABLE, volume.paths.first()?.as_str()))));
         let busy_socket = format!("{}/{BUSY_SOCKET}", spec::SOCKET_FOLDER);
         env.insert(BUSY_VARIABLE, &busy_socket);
         body.env =

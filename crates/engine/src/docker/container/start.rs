@@ -131,6 +131,9 @@ async fn create(
         spec::body(&engine.config, engine.flavour, &engine.owner, spec, image.name(), &container.folder, network);
     if let Some(service) = &spec.service {
         Box::pin(container.set_up_service(engine, service, &mut body)).await?;
+        if let Some(volume) = &service.volume {
+            Box::pin(super::volume::mount(engine, volume, &mut body)).await?;
+        }
     }
     engine.api.create(&engine.owner.name(&spec.id), body).await
 }

@@ -17,6 +17,8 @@ const ENVELOPE_KIND: &str = "entry:2";
 const GUARDED_KIND: &str = "entry:3";
 /// For an action with a bundle, which version 0.3 would start without its code, or from another image.
 const BUNDLE_KIND: &str = "entry:4";
+/// For a service with a volume, which version 0.4 would start without its folder.
+const VOLUME_KIND: &str = "entry:5";
 
 #[derive(Serialize, Deserialize)]
 struct Envelope<T> {
@@ -43,6 +45,9 @@ pub fn encode(entity: &Entity) -> Vec<u8> {
     // An image unpacks its archive itself, under nodes of any version.
     let is_unpacked_by_proxy = entry.archive && entry.kind != StoredKind::Action(Kind::Blackbox);
     let json = match is_unpacked_by_proxy || entry.parameters.iter().any(|parameter| parameter.init) {
+        _ if !entry.deleted && entity.volume().is_some() => {
+            serde_json::to_vec(&Envelope { kind: Json::of(VOLUME_KIND), entry })
+        }
         // Older nodes skip this kind, but would find it malformed in an envelope that they know.
         _ if entry.kind == StoredKind::Action(Kind::Service) => serde_json::to_vec(entry),
         _ if matches!(entity, Entity::Action(action) if action.has_bundle()) => {
@@ -58,7 +63,9 @@ pub fn encode(entity: &Entity) -> Vec<u8> {
 pub(crate) fn decode(json: &[u8]) -> Result<StoredEntry, DecodeError> {
     let Envelope::<Option<Json>> { kind, entry } = serde_json::from_slice(json)?;
     match (kind.as_str(), entry) {
-        (Some(ENVELOPE_KIND | GUARDED_KIND | BUNDLE_KIND), Some(entry)) => Ok(serde_json::from_str(entry.get())?),
+        (Some(ENVELOPE_KIND | GUARDED_KIND | BUNDLE_KIND | VOLUME_KIND), Some(entry)) => {
+            Ok(serde_json::from_str(entry.get())?)
+        }
         (Some(_), _) if kind.read::<StoredKind>().is_none() => Err(DecodeError::Newer),
         _ => Ok(serde_json::from_slice(json)?),
     }
@@ -77,6 +84,7 @@ mod tests {
         for (field, value, kind) in [
             ("publish", json!(true), "python:3"),
             ("archive", json!(true), ENVELOPE_KIND),
+            ("service", json!({"volume": {}}), VOLUME_KIND),
             ("bundle", json!({"hash": "a", "bytes": 1}), BUNDLE_KIND),
             ("annotations", json!([{"key": "secret-env", "value": {"A": "a"}}]), GUARDED_KIND),
             ("parameters", json!([{"key": "A", "value": 1, "init": true}]), ENVELOPE_KIND),

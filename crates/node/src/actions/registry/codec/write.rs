@@ -2,10 +2,13 @@
 
 use std::sync::Arc;
 
+use std::collections::BTreeSet;
+
 use embermesh_store::{StoredEntry, StoredKind};
 use embermesh_types::action::{EntryRevision, Further, Kind, Limits};
 use embermesh_types::service::Service;
 use embermesh_types::text::shortened;
+use embermesh_types::volume::Volume;
 use serde::Serialize;
 use serde_json::json;
 
@@ -121,12 +124,16 @@ fn action(entry: &mut StoredEntry, mut change: ActionChange, live: Option<&Head>
     update(&mut entry.limits.timeout, change.limits.timeout);
     update(&mut entry.limits.concurrency, change.limits.concurrency);
     update(&mut entry.limits.logs, change.limits.logs);
+    let asked_instances = change.further_limits.get(Limits::INSTANCES).and_then(|most| most.as_u64());
     entry.limits.further = further_limits(entry.limits.further.clone(), change.further_limits)?;
 
     // New code or a new kind resets `main` to the default, unless the change sets it.
     let has_new_code = change.code.is_some() || change.bundle.is_some();
     update(&mut entry.main, change.main.or((kind != old_kind || has_new_code).then(String::new)));
-    let serves_image = service(entry, kind, change.service)?.is_some_and(|service| service.run.is_none());
+    let serves_image = service(entry, kind, change.service, live)?.is_some_and(|service| service.run.is_none());
+    if asked_instances.is_some() && asked_instances != entry.limits.instances() {
+        return Err(RegistryError::BadService("with a volume it has one instance: leave --instances out".to_owned()));
+    }
     if change.image.is_some() || !(kind == Kind::Blackbox || serves_image) {
         let (uploaded, arch) = (change.image.clone().zip(change.image_bundle), change.image_arch);
         set_field(entry, IMAGE_BUNDLE, uploaded.map(|(name, (bundle, id))| UploadedImage { name, id, bundle, arch }));
@@ -164,13 +171,42 @@ fn action(entry: &mut StoredEntry, mut change: ActionChange, live: Option<&Head>
 }
 
 /// Returns the settings that the entry has now, if it is a service.
-fn service(entry: &mut StoredEntry, kind: Kind, given: Option<Service>) -> Result<Option<Service>, RegistryError> {
+fn service(
+    entry: &mut StoredEntry,
+    kind: Kind,
+    given: Option<Service>,
+    live: Option<&Head>,
+) -> Result<Option<Service>, RegistryError> {
     if kind == Kind::Service {
+        let asked = given.as_ref().and_then(|service| service.volume.clone());
         update_field(entry, SERVICE, given);
+        keep_volume(entry, asked, live.filter(|live| live.stored.kind == entry.kind).and_then(Head::volume))?;
         return Ok(Some(field(entry, SERVICE).unwrap_or_default()));
     }
     entry.further.remove(SERVICE);
     given.map_or(Ok(None), |_| Err(RegistryError::BadService(format!("its kind is {kind}: give the kind `service`"))))
+}
+
+/// No change but a deletion parts a service from its volume, not even a rollback. Only the size may change.
+fn keep_volume(entry: &mut StoredEntry, asked: Option<Volume>, present: Option<Volume>) -> Result<(), RegistryError> {
+    let mut service: Service = field(entry, SERVICE).unwrap_or_default();
+    if let Some(mut present) = present.filter(|volume| volume.place.is_some()) {
+        if let Some(asked) = asked {
+            if BTreeSet::from_iter(&asked.paths) != BTreeSet::from_iter(&present.paths) {
+                return Err(RegistryError::BadService(
+                    "the paths of its volume can't change: leave --volume out, or deploy it under another name"
+                        .to_owned(),
+                ));
+            }
+            present.size_mb = asked.size_mb;
+        }
+        service.volume = Some(present);
+        set_field(entry, SERVICE, &service);
+    }
+    if service.volume.is_some() {
+        entry.limits.further.insert(Limits::INSTANCES.to_owned(), 1.into());
+    }
+    Ok(())
 }
 
 fn package(entry: &mut StoredEntry, change: PackageChange) -> Result<(), RegistryError> {

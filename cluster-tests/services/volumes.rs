@@ -1,0 +1,144 @@
+//! A volume outlives the containers of its service, and nothing takes its place.
+
+use std::fs;
+
+use serde_json::{Value, json};
+
+use super::requests::owner_and_holder;
+use super::{DEPLOY, Site};
+use crate::support::{Plan, expect_words, until};
+
+impl Site {
+    /// Its count stands at 1.
+    fn with_volume(plan: Plan) -> Self {
+        let site = Self::start(plan);
+        site.deploy("--volume");
+        assert_eq!(site.about(1, "/count"), 1);
+        site
+    }
+
+    fn volume(&self) -> Value {
+        serde_json::from_str::<Value>(&self.user.types(0, "embermesh volume list -o json")).unwrap()["volumes"][0]
+            .take()
+    }
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_volume_outlives_deployments_a_rollback_to_a_version_without_it_and_its_service() {
+    let site = Site::start(Plan::nodes(3));
+    site.deploy("");
+    let deployments = [
+        format!("{DEPLOY} --volume"),
+        "embermesh action rollback web 0.0.1".to_owned(),
+        format!("{DEPLOY} --env GREETING=new --api {}", site.mesh[3].settings.api),
+        "embermesh action restart web".to_owned(),
+        "embermesh action update web web".to_owned(),
+        format!("embermesh action delete web && {DEPLOY} --volume --api {}", site.mesh[2].settings.api),
+    ];
+    for (nth, command) in deployments.iter().enumerate() {
+        site.user.types(0, command);
+        site.mesh.await_action("web");
+        assert_eq!(site.about(nth % 3 + 1, "/count"), nth + 1, "{command}");
+    }
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn an_evicted_service_gets_its_signal_and_finds_its_data_again() {
+    let site = Site::start(Plan::nodes(1).memory_of(1, "256MiB").set("EMBERMESH_ENGINE_CHARGE", "limit"));
+    let prelude = "import os, signal
+signal.signal(15, lambda *_: (open(os.environ['EMBERMESH_VOLUME'] + '/count', 'ab', 0).write(b'x'), os._exit(0)))
+";
+    site.user.saves("web/server.py", &(prelude.to_owned() + super::SERVER));
+    site.deploy("--volume --memory 256");
+    site.user.types(0, "embermesh action create other builtin:echo --memory 256 && embermesh invoke other");
+    site.await_line("has ended: it was evicted");
+    assert_eq!(site.about(1, "/count"), 2);
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn while_its_node_is_away_no_other_starts_the_service() {
+    let mut site = Site::with_volume(Plan::nodes(2));
+    assert_eq!(site.volume()["node"], "n1");
+    let is_refused = |site: &Site| site.curl(2, 0, "/").contains("volume is on node n1");
+    expect_words(&site.user.types(0, "! embermesh leave"), &["volumes, such as that of `web`"]);
+    site.user.types(0, "embermesh drain");
+    until("the drained node is named", || is_refused(&site));
+    site.mesh.agent(1).kill_and_restart();
+    until("it serves again", || site.status(2, "/") == "200");
+    assert_eq!(site.about(2, "/count"), 2);
+    site.mesh.agent(1).kill();
+    until("the dead node is named", || is_refused(&site));
+    let api = &site.mesh[2].settings.api;
+    let anew = format!("embermesh action delete web --api {api} && ! {DEPLOY} --volume --api {api}");
+    expect_words(&site.user.types(0, &anew), &["its volume stays", "earlier volume is on node n1"]);
+    assert!(site.mesh[2].containers().is_empty());
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_service_whose_folder_is_missing_starts_only_when_that_is_back() {
+    let site = Site::with_volume(Plan::nodes(1));
+    let folder = site.mesh[1].settings.data_dir.join("volumes");
+    fs::rename(&folder, folder.with_extension("away")).unwrap();
+    expect_words(
+        &site.user.types(0, &format!("! {DEPLOY} --volume --env A=1")),
+        &["can't be used", "restore volumes/"],
+    );
+    expect_words(&site.curl(1, 0, "/count -i"), &[" 503 "]);
+    fs::rename(folder.with_extension("away"), &folder).unwrap();
+    assert_eq!(site.about(1, "/count"), 2);
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_volume_that_outgrows_its_size_stops_its_service_and_loses_nothing() {
+    let site = Site::with_volume(Plan::nodes(1));
+    site.deploy("--volume-size 1MiB");
+    site.about(1, "/count?bytes=2000000");
+    site.await_line("has ended: its volume holds 2 MiB, more than its 1 MiB");
+    expect_words(&site.curl(1, 0, "/count -i"), &[" 503 "]);
+    site.deploy("--volume-size 5MiB");
+    assert_eq!(site.about(1, "/count"), 2_000_002);
+    assert_eq!([&site.volume()["used_mb"], &site.volume()["size_mb"]], [2, 5]);
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn only_a_confirmed_command_deletes_a_volume_and_only_after_its_service() {
+    let site = Site::with_volume(owner_and_holder());
+    expect_words(&site.user.types(0, "embermesh export backup"), &["lacks the files in the volume"]);
+    expect_words(&site.user.types(0, "! embermesh volume delete web --yes"), &["action delete web"]);
+    site.user.types(0, "embermesh action delete web");
+    expect_words(&site.user.types(0, "! embermesh volume delete web"), &["volume of web on node n1", "--yes"]);
+    site.user.types(0, &format!("embermesh volume delete web --yes --api {}", site.mesh[2].settings.api));
+    site.deploy("--volume");
+    assert_eq!(site.about(2, "/count"), 1);
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_namespace_that_knows_the_id_of_anothers_volume_can_not_use_it() {
+    let site = Site::with_volume(Plan::nodes(1));
+    let api = &site.mesh[1].settings.api;
+    let action: Value =
+        serde_json::from_str(&site.user.types(0, &format!("curl -s {api}/api/v1/namespaces/guest/actions/web")))
+            .unwrap();
+    site.user.saves("copy.json", &json!({"exec": action["exec"]}).to_string());
+    let deploy = format!("curl -s -X PUT --json @copy.json {api}/mesh/v1/namespaces/other/deploy/web");
+    expect_words(&site.user.types(0, &deploy), &["can't be used (No such file"]);
+    let delete = format!("curl -s -X DELETE {api}/mesh/v1/namespaces/other/volumes/{}", site.volume()["id"]);
+    expect_words(&site.user.types(0, &delete), &["no live node has that volume"]);
+}
+
+#[test]
+#[ignore = "needs root and Python"]
+fn a_confined_program_writes_its_volume_and_can_say_that_it_is_busy() {
+    let site = Site::with_volume(Plan::nodes(1).set("EMBERMESH_ENGINE_CONFINEMENT", "required"));
+    site.about(1, "/job");
+    site.deploy("--env GREETING=new");
+    site.await_line("the job ends with 20 s left");
+    assert_eq!(site.about(1, "/count"), 2);
+}

@@ -1,0 +1,68 @@
+//! Gives an image the folders of its volume.
+
+use std::collections::HashMap;
+use std::path::Path;
+
+use bollard::models::{
+    ContainerCreateBody, HostConfig, Mount, MountTypeEnum, MountVolumeOptions, MountVolumeOptionsDriverConfig,
+};
+use tokio::fs;
+
+use crate::docker::api::Failure;
+use crate::docker::engine::Shared;
+use crate::docker::labels::cluster_labels;
+use crate::service::VolumeSpec;
+
+/// On each container that has a volume, with its id.
+const LABEL: &str = "embermesh.volume";
+
+/// Adds the volume to a create request. Containers outlive a crashed agent, so those that still have it are removed first.
+pub(super) async fn mount(engine: &Shared, volume: &VolumeSpec, body: &mut ContainerCreateBody) -> Result<(), Failure> {
+    let filter = HashMap::from([("label".to_owned(), vec![format!("{LABEL}={}", volume.id)])]);
+    for id in engine.api.list(&filter).await?.into_iter().filter_map(|container| container.id) {
+        engine.api.remove(&id).await?;
+    }
+    body.labels.get_or_insert_default().insert(LABEL.to_owned(), volume.id.clone());
+    for (folder, path) in volume.folders.iter().zip(&volume.paths) {
+        if is_empty(folder).await {
+            fill(engine, &volume.id, body.image.clone(), folder, path).await?;
+        }
+        let host = body.host_config.get_or_insert_default();
+        if engine.flavour.selinux {
+            host.binds.get_or_insert_default().push(format!("{}:{path}:rw,Z", folder.display()));
+        } else {
+            let source = Some(folder.display().to_string());
+            let mount =
+                Mount { typ: Some(MountTypeEnum::BIND), source, target: Some(path.clone()), ..Mount::default() };
+            host.mounts.get_or_insert_default().push(mount);
+        }
+    }
+    Ok(())
+}
+
+async fn is_empty(folder: &Path) -> bool {
+    let Ok(mut entries) = fs::read_dir(folder).await else { return false };
+    matches!(entries.next_entry().await, Ok(None))
+}
+
+/// Docker gives an empty volume of its own the image's files and owner when it creates a container. This one never starts.
+/// The service gets a plain bind, so that no removal of a Docker volume ever comes near its data.
+async fn fill(engine: &Shared, id: &str, image: Option<String>, folder: &Path, path: &str) -> Result<(), Failure> {
+    let device = folder.display().to_string();
+    let options =
+        [("type", "none"), ("o", "bind"), ("device", &device)].map(|(key, it)| (key.to_owned(), it.to_owned()));
+    let driver = MountVolumeOptionsDriverConfig { name: Some("local".to_owned()), options: Some(options.into()) };
+    let mount = Mount {
+        typ: Some(MountTypeEnum::VOLUME),
+        target: Some(path.to_owned()),
+        volume_options: Some(MountVolumeOptions { driver_config: Some(driver), ..MountVolumeOptions::default() }),
+        ..Mount::default()
+    };
+    let mut labels = cluster_labels(&engine.config.cluster);
+    labels.insert(LABEL.to_owned(), id.to_owned());
+    let host = HostConfig { mounts: Some(vec![mount]), network_mode: Some("none".to_owned()), ..HostConfig::default() };
+    let body =
+        ContainerCreateBody { image, labels: Some(labels), host_config: Some(host), ..ContainerCreateBody::default() };
+    let container = engine.api.create(&format!("embermesh-volume-{id}"), body).await?;
+    engine.api.remove(&container).await
+}

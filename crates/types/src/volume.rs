@@ -1,0 +1,118 @@
+//! A volume is a folder that outlives the containers of its service. One node has it.
+
+use serde::{Deserialize, Serialize};
+
+use crate::text::shortened;
+
+const USUAL_SIZE_MB: u64 = 10 << 10;
+const MOST_PATHS: usize = 8;
+const MAX_PATH_BYTES: usize = 256;
+/// The engine mounts these itself.
+const RESERVED_PATHS: [&str; 4] = ["/dev", "/proc", "/sys", "/run/embermesh"];
+
+/// The field `exec.service.volume` of an action.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Volume {
+    /// Where an image has its folders. A command has one folder, and no path.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub paths: Vec<String>,
+    pub size_mb: u64,
+    /// The first deployment sets it, and later revisions inherit it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub place: Option<Place>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Place {
+    pub id: String,
+    pub node: String,
+}
+
+/// The JSON of `GET /mesh/v1/namespaces/{namespace}/volumes`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Volumes {
+    pub volumes: Vec<VolumeView>,
+    /// One for each member that did not answer.
+    pub errors: Vec<String>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct VolumeView {
+    #[serde(flatten)]
+    pub place: Place,
+    pub service: String,
+    /// Left out until it has been measured.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub used_mb: Option<u64>,
+    /// Left out if no service has the volume now.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size_mb: Option<u64>,
+}
+
+impl Default for Volume {
+    fn default() -> Self {
+        Self { paths: Vec::new(), size_mb: USUAL_SIZE_MB, place: None }
+    }
+}
+
+impl Volume {
+    pub(crate) fn check(&self, is_image: bool) -> Result<(), String> {
+        if is_image && !(1..=MOST_PATHS).contains(&self.paths.len()) {
+            return Err(format!("the volume of an image needs 1 to {MOST_PATHS} paths, as in --volume /data"));
+        }
+        if !is_image && !self.paths.is_empty() {
+            return Err("a command finds its volume in $EMBERMESH_VOLUME: give --volume without a path".to_owned());
+        }
+        if self.size_mb == 0 {
+            return Err("its volume has the size 0: give one such as --volume-size 1GiB".to_owned());
+        }
+        if self.place.as_ref().is_some_and(|place| !is_id(&place.id)) {
+            return Err("the id of its volume is not 32 hex digits: leave `place` out".to_owned());
+        }
+        for (at, given) in self.paths.iter().enumerate() {
+            if path(given)? != *given || self.paths[..at].contains(given) {
+                return Err(format!(
+                    "its volume has the path `{given}` twice, or with a final /: give it once, without"
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+pub fn is_id(text: &str) -> bool {
+    text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// Parses the path of a folder in an image.
+pub fn path(text: &str) -> Result<String, String> {
+    let plain = text.trim().trim_end_matches('/');
+    let shown = shortened(text, 80);
+    let is_name = |part: &str| !matches!(part, "" | "." | "..") && !part.contains(char::is_control);
+    if plain.contains(':') {
+        Err(format!(
+            "`{shown}` has a colon: the mesh chooses the host's folder, so give only the image's path, such as /data"
+        ))
+    } else if plain.len() > MAX_PATH_BYTES || !plain.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_name))
+    {
+        Err(format!("`{shown}` is no folder of an image: give a whole path, such as /data"))
+    } else if RESERVED_PATHS.iter().any(|reserved| std::path::Path::new(plain).starts_with(reserved)) {
+        Err(format!("`{shown}` belongs to the container's engine: give another path, such as /data"))
+    } else {
+        Ok(plain.to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_whole_path_of_the_images_own_can_be_a_volume() {
+        assert_eq!(path(" /var/my data/").as_deref(), Ok("/var/my data"));
+        for text in ["", "/", "data", "./data:/data", "/a/../etc", "/a//b", "/proc/1", "/run/embermesh"] {
+            assert!(path(text).is_err(), "{text}");
+        }
+    }
+}
