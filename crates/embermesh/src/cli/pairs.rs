@@ -44,7 +44,10 @@ pub(super) fn separated<'a>(words: &'a [OsString], root: &'a Command, next: Next
             }
             Some(Found { option, value: None, .. }) if option.get_action().takes_values() => {
                 reader.pass_on();
-                reader.pass_on();
+                let needs_value = option.get_num_args().is_none_or(|values| values.min_values() > 0);
+                if needs_value || reader.rest.first().is_some_and(|word| !word.as_encoded_bytes().starts_with(b"-")) {
+                    reader.pass_on();
+                }
             }
             _ => {
                 reader.command = reader.command.find_subcommand(text).unwrap_or(reader.command);
