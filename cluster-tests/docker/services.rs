@@ -114,4 +114,5 @@ fn a_volume_begins_with_the_images_files_and_outlives_a_crash_of_the_agent() {
         &User::of(&mesh).types(0, &format!("! {deploy} --volume /more")),
         &["paths of its volume can't change"],
     );
+    User::of(&mesh).types(0, "embermesh action delete web && embermesh volume delete web --yes");
 }

@@ -73,7 +73,7 @@ fn while_its_node_is_away_no_other_starts_the_service() {
     until("the dead node is named", || is_refused(&site));
     let api = &site.mesh[2].settings.api;
     let anew = format!("embermesh action delete web --api {api} && ! {DEPLOY} --volume --api {api}");
-    expect_words(&site.user.types(0, &anew), &["its volume stays", "earlier volume is on node n1"]);
+    expect_words(&site.user.types(0, &anew), &["its volume stays", "may have data or containers at any member"]);
     assert!(site.mesh[2].containers().is_empty());
 }
 
@@ -84,7 +84,7 @@ fn a_service_whose_folder_is_missing_starts_only_when_that_is_back() {
     let folder = site.mesh[1].settings.data_dir.join("volumes");
     fs::rename(&folder, folder.with_extension("away")).unwrap();
     expect_words(
-        &site.user.types(0, &format!("! {DEPLOY} --volume --env A=1")),
+        &site.user.types(0, &format!("! {DEPLOY} --volume --env GREETING=new")),
         &["can't be used", "restore volumes/"],
     );
     expect_words(&site.curl(1, 0, "/count -i"), &[" 503 "]);
@@ -109,6 +109,7 @@ fn a_volume_that_outgrows_its_size_stops_its_service_and_loses_nothing() {
 #[ignore = "needs Python"]
 fn only_a_confirmed_command_deletes_a_volume_and_only_after_its_service() {
     let site = Site::with_volume(owner_and_holder());
+    expect_words(&site.user.types(0, "! embermesh action update web builtin:echo"), &["has a volume"]);
     expect_words(&site.user.types(0, "embermesh export backup"), &["lacks the files in the volume"]);
     expect_words(&site.user.types(0, "! embermesh volume delete web --yes"), &["action delete web"]);
     site.user.types(0, "embermesh action delete web");

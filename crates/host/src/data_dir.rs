@@ -74,7 +74,7 @@ pub enum DataDirError {
     #[error("{path} is not a folder: --data-dir needs one (it is created when missing)")]
     NotAFolder { path: PathBuf },
     #[error(
-        "{path} is damaged ({reason}): restore it from a backup, or move the data folder away to start as a new node (its actions come back from peers)"
+        "{path} is damaged ({reason}): restore it from a backup, or move the data folder away to start as a new node (its actions come back from peers), and put its `volumes` back"
     )]
     Corrupt { path: PathBuf, reason: String },
     #[error(

@@ -43,6 +43,8 @@ use record_log::{LogReader, LogWriter};
 
 /// Version 0.1 has schema 2, without the record log.
 const SCHEMA: u64 = 3;
+/// The same, once a service has had a volume. Version 0.4 would run that without its folder, and refuses this schema.
+const VOLUME_SCHEMA: u64 = 4;
 /// redb's own default is a gigabyte.
 const CACHE_BYTES: usize = 8 << 20;
 
@@ -114,15 +116,15 @@ impl RedbStore {
             }
             found
         };
-        if let Some(found) = found.filter(|found| *found > SCHEMA) {
-            return Err(StoreError::NewerSchema { path: path.to_owned(), found, known: SCHEMA });
+        if let Some(found) = found.filter(|found| *found > VOLUME_SCHEMA) {
+            return Err(StoreError::NewerSchema { path: path.to_owned(), found, known: VOLUME_SCHEMA });
         }
         walk(&transaction.open_table(ACTIONS).map_err(failed("open its tables"))?)?;
         transaction.open_table(replica_tables::RECORD_FOLDERS).map_err(failed("open its tables"))?;
         LogWriter::open(&transaction).map_err(failed("open its tables"))?;
         journal::Tables::open(&transaction)?.walk()?;
         let must_migrate = migration::is_due(transaction.list_tables().map_err(failed("open its tables"))?);
-        if found == Some(SCHEMA) && tables()? == tables_before {
+        if found >= Some(SCHEMA) && tables()? == tables_before {
             transaction.abort("prepare its tables")?;
         } else {
             transaction.commit("prepare its tables")?;
@@ -182,6 +184,10 @@ impl Store for RedbStore {
             for entry in entries {
                 let content = serde_json::to_vec(&**entry).map_err(std::io::Error::other)?;
                 table.insert((entry.namespace.as_str(), entry.name.as_str()), content.as_slice())?;
+            }
+            let mut services = entries.iter().filter_map(|entry| entry.further.get("service"));
+            if services.any(|service| service.get("volume").is_some()) {
+                transaction.open_table(META)?.insert(META_SCHEMA, VOLUME_SCHEMA)?;
             }
             Ok(())
         })

@@ -290,7 +290,7 @@ fn a_store_of_a_newer_schema_is_refused() {
     transaction.commit().unwrap();
     drop(database);
     let error = RedbStore::open(&path).unwrap_err();
-    assert!(matches!(error, StoreError::NewerSchema { found: 9, known: 3, .. }), "{error}");
+    assert!(matches!(error, StoreError::NewerSchema { found: 9, known: 4, .. }), "{error}");
 }
 
 #[test]

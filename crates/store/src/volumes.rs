@@ -53,13 +53,18 @@ impl StoredVolume {
         Ok(Self { id: id.to_owned(), marker, path })
     }
 
-    /// Leaves out the folders that have no readable marker.
+    /// Fails at a marker that can not be read, since an empty volume might otherwise take its place.
     pub fn all(root: &Path) -> io::Result<Vec<Self>> {
         let entries = match fs::read_dir(root) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries?.collect::<io::Result<Vec<_>>>()?,
         };
-        Ok(entries.iter().filter_map(|entry| Self::open(root, entry.file_name().to_str()?).ok()).collect())
+        let open = |entry: &fs::DirEntry| match Self::open(root, entry.file_name().to_str()?) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(error) => Some(Err(io::Error::other(format!("{}: {error}", entry.path().join(MARKER).display())))),
+            Ok(volume) => Some(Ok(volume)),
+        };
+        entries.iter().filter_map(open).collect()
     }
 
     /// It is never replaced, so it also serves as a lock.

@@ -100,6 +100,7 @@ impl Service {
                 "volume",
                 self.volume.as_ref().map(|it| if it.paths.is_empty() { true.to_string() } else { it.paths.join(",") }),
             ),
+            ("volume-node", self.volume.as_ref().and_then(|volume| Some(volume.place.as_ref()?.node.clone()))),
             ("volume-size", self.volume.as_ref().map(|volume| format!("{}MiB", volume.size_mb))),
         ];
         all.into_iter().filter_map(|(name, value)| Some((name, value?)))

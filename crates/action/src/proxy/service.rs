@@ -11,6 +11,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 use std::{env, fs, io};
 
+use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tokio::task::AbortHandle;
@@ -125,6 +126,8 @@ async fn lock_volume() -> io::Result<()> {
             Err(fs::TryLockError::Error(error)) => return Err(error),
         }
     }
+    // The program inherits the lock, since it may outlive this process for a moment.
+    fcntl(&file, FcntlArg::F_SETFD(FdFlag::empty()))?;
     std::mem::forget(file);
     Ok(())
 }

@@ -8,7 +8,7 @@ use embermesh_proto::v1::operate_request::Command;
 use embermesh_store::volumes::Marker;
 use embermesh_types::volume::{Place, VolumeView, Volumes};
 
-use super::remote::{CALL_TIMEOUT, Member, run_at_peers};
+use super::remote::{Member, run_at_peers};
 use super::{Operations, OperatorError};
 use crate::actions::registry::entity::Action;
 
@@ -16,10 +16,7 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Operations {
     pub(crate) async fn volumes(self: &Arc<Self>, namespace: &str) -> Volumes {
-        let live = self.membership.peers().live();
-        let away = self.peer_members().into_iter().filter(|member| live.iter().all(|(id, _)| id.as_str() != member));
-        let mut all =
-            Volumes { volumes: Vec::new(), errors: away.map(|node| format!("node {node} is away")).collect() };
+        let mut all = Volumes { volumes: Vec::new(), errors: self.absences() };
         for answer in self.ask_for_volumes(namespace).await {
             match answer {
                 Ok(volumes) => all.volumes.extend(volumes),
@@ -88,7 +85,7 @@ impl Operations {
         let volumes = self.volumes_here(None).await?;
         let Some(VolumeView { service, .. }) = volumes.first() else { return Ok(()) };
         Err(OperatorError::Conflict(format!(
-            "the node has {} of the mesh's volumes, such as that of `{service}`: delete them, or give --force, \
+            "the node has {} of the mesh's volumes, such as that of `{service}`: delete them, or drain it and then give --force, \
              which leaves their files here and their services down",
             volumes.len()
         )))
@@ -96,6 +93,7 @@ impl Operations {
 
     async fn left_volume(self: &Arc<Self>, service: &Action) -> Result<Option<Place>, OperatorError> {
         let mut volumes = Vec::new();
+        let mut silences = self.absences();
         for answer in self.ask_for_volumes(&service.namespace).await {
             match answer {
                 Ok(found) => volumes.extend(found),
@@ -105,25 +103,23 @@ impl Operations {
                         "a node is older than version 0.5, which volumes need: see `embermesh members`, and upgrade it";
                     return Err(OperatorError::Conflict(why.to_owned()));
                 }
-                Err(_) => {}
+                Err(error) => silences.push(error.to_string()),
             }
         }
-        let tombstone = self.actions.registry().get_any(&service.namespace, &service.name);
-        if let Some(last) = tombstone.and_then(|entity| entity.volume()?.place) {
-            let Place { node, .. } = &last;
-            if node == self.context.id().as_str() || self.peer_members().contains(node) {
-                let ask = async {
-                    Member::find(self, node)?.run(Command::ListVolumes(service.namespace.clone()), CALL_TIMEOUT).await
-                };
-                let there: Vec<VolumeView> = ask.await.map_err(|_| OperatorError::Unavailable(format!(
-                    "the service's earlier volume is on node {node}, which does not answer: bring that back, or forget it to begin without the data"
-                )))?;
-                if there.iter().any(|volume| volume.place == last) {
-                    return Ok(Some(last));
-                }
-            }
-        }
+        let earlier = self.actions.registry().get_any(&service.namespace, &service.name);
+        let last = earlier.as_ref().and_then(|entity| entity.volume()?.place);
         volumes.retain(|volume| volume.service == service.name);
+        if volumes.iter().any(|volume| Some(&volume.place) == last.as_ref()) {
+            return Ok(last);
+        }
+        // The silent node may have the data, or may run the present revision and make a conflicting one.
+        let has_past = last.is_some() || earlier.is_some_and(|entity| !entity.is_deleted());
+        if let Some(silence) = silences.first().filter(|_| has_past) {
+            return Err(OperatorError::Unavailable(format!(
+                "`{}` may have data or containers at any member, and {silence}: bring it back, or forget it",
+                service.name
+            )));
+        }
         if volumes.len() > 1 {
             let why = format!(
                 "`{}` has had several volumes: see `embermesh volume list`, and delete all but one",
@@ -140,8 +136,11 @@ impl Operations {
         answers
     }
 
-    /// Live or not.
-    fn peer_members(&self) -> Vec<String> {
-        self.context.driver().look(|core| core.quotas().members().peers().map(ToString::to_string).collect())
+    /// A sentence for each member that is away.
+    fn absences(&self) -> Vec<String> {
+        let live = self.membership.peers().live();
+        let members = self.context.driver().look(|core| Vec::from_iter(core.quotas().members().peers().cloned()));
+        let away = members.iter().filter(|member| live.iter().all(|(id, _)| id != *member));
+        away.map(|node| format!("node {node} is away")).collect()
     }
 }

@@ -20,7 +20,9 @@ use super::record_index::Keys;
 use super::record_log::{Block, LogReader, LogWriter, META_BYTES};
 use super::replica_tables::{RECORD_FOLDERS, REPLICATED};
 use super::retention::AGES;
-use super::{ACTIONS, CACHE_BYTES, META, META_SCHEMA, SCHEMA, contained, failed, figure, migration, read_actions};
+use super::{
+    ACTIONS, CACHE_BYTES, META, META_SCHEMA, SCHEMA, VOLUME_SCHEMA, contained, failed, figure, migration, read_actions,
+};
 use crate::StoreError;
 
 /// The number of records that the last rebuild did not find.
@@ -77,7 +79,7 @@ fn copy_store(from: &Path, to: &Path) -> Result<u64, Error> {
         .map_err(unreadable)?;
     let old = source.begin_read().map_err(unreadable)?;
     let schema = figure(&old.open_table(META).map_err(unreadable)?, META_SCHEMA).map_err(unreadable)?;
-    if schema != SCHEMA || migration::is_due(old.list_tables()?) {
+    if !(SCHEMA..=VOLUME_SCHEMA).contains(&schema) || migration::is_due(old.list_tables()?) {
         return Err(unreadable("a store of another version can't be rebuilt"));
     }
     read_actions(&old).map_err(|_| unreadable("its actions can't be read"))?;

@@ -85,7 +85,11 @@ fn rights(data_dir: &Path, existing: &Path) -> Finding {
     let mut files = files.map(|file| file.path()).filter(|file| !file.ends_with("lost+found"));
     if let Some(file) = files.find(|file| access(file, AccessFlags::R_OK | AccessFlags::W_OK) == Err(Errno::EACCES)) {
         let found = format!("user {user} can't change {}", file.display());
-        return Finding::warning("rights", found, format!("run `chown -R {user} {data_dir:?}` as root"));
+        return Finding::warning(
+            "rights",
+            found,
+            format!("run `chown -R {user} {data_dir:?}` as root, with any volumes of images moved aside"),
+        );
     }
     if data_dir.metadata().is_ok_and(|metadata| metadata.mode() & 0o077 != 0) {
         let found = format!("other users have access to {folder}, which holds parameters, code and records");

@@ -1,12 +1,17 @@
 //! Gives an image the folders of its volume.
 
 use std::collections::HashMap;
+use std::fs::File;
+use std::io;
 use std::path::Path;
 
 use bollard::models::{
     ContainerCreateBody, HostConfig, Mount, MountTypeEnum, MountVolumeOptions, MountVolumeOptionsDriverConfig,
 };
+use embermesh_host::data_dir::{create_folder_durably, sync_folder_of};
+use embermesh_host::remove_tree::remove_tree;
 use tokio::fs;
+use tokio::task::spawn_blocking;
 
 use crate::docker::api::Failure;
 use crate::docker::engine::Shared;
@@ -25,7 +30,12 @@ pub(super) async fn mount(engine: &Shared, volume: &VolumeSpec, body: &mut Conta
     body.labels.get_or_insert_default().insert(LABEL.to_owned(), volume.id.clone());
     for (folder, path) in volume.folders.iter().zip(&volume.paths) {
         if is_empty(folder).await {
-            fill(engine, &volume.id, body.image.clone(), folder, path).await?;
+            // A copy that breaks off must not pass for data.
+            let scratch = folder.with_extension("filling");
+            on_disk(&scratch, |scratch| remove_tree(scratch).and_then(|()| create_folder_durably(scratch, 0o755)))
+                .await?;
+            fill(engine, &volume.id, body.image.clone(), &scratch, path).await?;
+            on_disk(&scratch, put_in_place).await?;
         }
         let host = body.host_config.get_or_insert_default();
         if engine.flavour.selinux {
@@ -38,6 +48,19 @@ pub(super) async fn mount(engine: &Shared, volume: &VolumeSpec, body: &mut Conta
         }
     }
     Ok(())
+}
+
+async fn on_disk(folder: &Path, work: fn(&Path) -> io::Result<()>) -> Result<(), Failure> {
+    let folder = folder.to_owned();
+    let done = spawn_blocking(move || work(&folder)).await.unwrap_or_else(|error| Err(error.into()));
+    done.map_err(|error| Failure::Refused(format!("its volume can't get the image's files: {error}")))
+}
+
+/// A rename replaces only an empty folder.
+fn put_in_place(scratch: &Path) -> io::Result<()> {
+    nix::unistd::syncfs(File::open(scratch.parent().unwrap_or(scratch))?)?;
+    std::fs::rename(scratch, scratch.with_extension(""))?;
+    sync_folder_of(scratch)
 }
 
 async fn is_empty(folder: &Path) -> bool {

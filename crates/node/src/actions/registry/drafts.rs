@@ -52,6 +52,7 @@ impl Registry {
         }
         let entity = self.signed(codec::published(&draft.entry, tried_on, now_ms))?;
         self.check_among_others(&entity, draft.base.as_ref().filter(|base| !base.is_deleted()))?;
+        super::entity_checks::check_keeps_volume(&entity, draft.base.as_ref())?;
         self.check_secrets_of(&draft.entry)?;
         self.write(&serial, std::slice::from_ref(&entity))?;
         Ok(entity)

@@ -115,3 +115,14 @@ fn check_init_parameters(entity: &Entity) -> Result<(), RegistryError> {
     }
     Ok(())
 }
+
+/// A function would lose track of the volume. A draft may be one, since `--install` learns the platform that way.
+pub(super) fn check_keeps_volume(entity: &Entity, before: Option<&Entity>) -> Result<(), RegistryError> {
+    let place = before.filter(|before| !before.is_deleted()).and_then(|before| before.volume()?.place);
+    if place.is_some() && entity.volume().is_none() {
+        return Err(RegistryError::BadService(
+            "it has a volume, so it can't become a function: delete it first".to_owned(),
+        ));
+    }
+    Ok(())
+}

@@ -451,6 +451,7 @@ impl Registry {
         now_ms: u64,
     ) -> Result<Entity, RegistryError> {
         let entry = self.changed(names, before.as_ref(), change, now_ms)?;
+        entity_checks::check_keeps_volume(&entry, before.as_ref())?;
         self.write(serial, std::slice::from_ref(&entry))?;
         Ok(entry)
     }
