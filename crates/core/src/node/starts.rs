@@ -35,6 +35,7 @@ impl Node {
 
     /// A service has failed to start at a peer. Refuses the requests that no other node can be expected to serve.
     pub(super) fn on_start_failed_at_peer(&mut self, name: &ActionId) {
+        self.note_failed_start(name);
         let Some(action) = self.actions.get(name) else { return };
         self.backlog.change_searches(&action.queue, |search| search.failed_starts += 1);
         let has_container = self.worth_waiting(name) || self.owners(action).any(|(_, advert)| advert.has_copy());
