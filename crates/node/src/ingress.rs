@@ -103,7 +103,7 @@ impl Ingress {
         }
         match self.services.outage(action) {
             Some(Outage::FailsToStart { .. }) => {
-                return Err(Refusal::Unhealthy("the last start of the service failed"));
+                return Err(Refusal::Unhealthy("the service did not start at its last try"));
             }
             Some(Outage::Unready) => {
                 return Err(Refusal::Unhealthy("all containers of the service fail their readiness check"));
