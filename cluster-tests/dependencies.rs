@@ -95,7 +95,7 @@ fn a_leaf_crate_depends_only_on_those_that_the_code_map_names() {
         ("types", &["core"]),
         ("gossip", &[]),
         ("engine", &["core", "host", "http", "types"]),
-        ("store", &["core", "host", "types"]),
+        ("store", &["core", "host", "proto", "types"]),
     ] {
         let own = all[&format!("embermesh-{leaf}")].iter().filter_map(|name| name.strip_prefix("embermesh-"));
         assert_eq!(own.collect::<Vec<_>>(), allowed, "{leaf}");

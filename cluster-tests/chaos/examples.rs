@@ -39,6 +39,12 @@ fn a_window_shorter_than_the_delay_loses_warmth() {
 }
 
 #[test]
+fn a_volume_loses_no_write_while_nodes_die_at_each_step_of_its_moves() {
+    let (_, findings, said) = example("volumes");
+    assert!(findings.checks.iter().any(|check| check.name.starts_with("V2_") && check.word() == "held"), "{said}");
+}
+
+#[test]
 fn a_lost_disk_with_one_copy_loses_202s() {
     expect_words(&example("lost-disk").2, &["with a 202", "lose the data folder", "has no record", "the only copy"]);
 }

@@ -94,10 +94,10 @@ fn an_image_that_runs_as_any_user_can_say_that_it_is_busy() {
 
 #[test]
 #[ignore = "needs Docker and Python"]
-fn a_volume_begins_with_the_images_files_and_outlives_a_crash_of_the_agent() {
+fn a_volume_begins_with_the_images_files_and_outlives_a_crash_and_a_drain() {
     let python = Image::of_python_alone("volume");
     let image = python.running(include_str!("../services/server.py"), &[]);
-    let mut mesh = DockerMesh::with(1, |node| node.arg("--ingress=127.0.0.1:0"));
+    let mut mesh = DockerMesh::with(2, |node| node.arg("--ingress=127.0.0.1:0"));
     // The program itself is in that folder.
     let deploy = format!("embermesh deploy web --no-upload --image {} --volume /data --volume /usr/bin", image.0);
     User::of(&mesh).types(0, &deploy);
@@ -110,6 +110,9 @@ fn a_volume_begins_with_the_images_files_and_outlives_a_crash_of_the_agent() {
     assert_eq!(count(&mesh), "2");
     mesh.agent(1).kill_and_restart();
     assert_eq!(count(&mesh), "3");
+    mesh.await_all_live();
+    expect_words(&User::of(&mesh).types(0, "embermesh drain"), &["has moved to n2"]);
+    assert_eq!(count(&mesh), "4");
     expect_words(
         &User::of(&mesh).types(0, &format!("! {deploy} --volume /more")),
         &["paths of its volume can't change"],

@@ -5,12 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use embermesh_store::volumes::StoredVolume;
 use serde_json::json;
 
+use crate::services::Site;
 use crate::support::api::{action_path, text};
-use crate::support::{Place, Settings, Start as _, soon};
+use crate::support::{Agent, Place, Plan, Settings, Start as _, soon};
 
 const CALLS: &str = "trace=/^(mkdir|open|rename|unlink)(at2?)?$,write,writev,sendto,pwrite64,ftruncate,fsync,fdatasync";
+const VOLUMES: &str = "/mesh/v1/namespaces/guest/volumes";
 const SECRETS: &str = "/mesh/v1/namespaces/guest/secrets";
 
 /// Folders, and files with their content.
@@ -48,9 +51,8 @@ fn after_a_power_cut_at_any_sync_the_agent_starts_with_all_that_it_has_acknowled
     let (data_dir, log) = (root.join("lib/n1"), Some(place.file("n1.log")));
     let settings = Settings { data_dir, log, history: None, ..Settings::new(&place, "n1") };
     let settings = settings.set("EMBERMESH_ENGINE_CELL_MEMORY", "0");
-    let strace = ["strace", "-Dfqzyxx", "-bexecve", "-s9999999", "-Ao", trace.to_str().unwrap(), "-e", CALLS];
     fs::create_dir(&root).unwrap();
-    let mut agent = Settings { wrapper: strace.map(str::to_owned).into(), ..settings.clone() }.start();
+    let mut agent = Settings { wrapper: strace(&trace), ..settings.clone() }.start();
 
     // Each answer has a word that no earlier one has, and promises a path whose answer has another.
     let instance = text(&agent.status(), "instance");
@@ -66,28 +68,9 @@ fn after_a_power_cut_at_any_sync_the_agent_starts_with_all_that_it_has_acknowled
         promises.push((id.clone(), format!("/api/v1/namespaces/_/activations/{id}"), id.clone()));
         agent.record(&id);
     }
-    let end = format!("{:<5} +++ exited", agent.pid());
-    agent.stop();
-    let trace = soon("strace has ended", || fs::read_to_string(&trace).ok().filter(|trace| trace.contains(&end)));
-
-    let (mut disk, mut promised, mut cuts) = (Disk::default(), 0, BTreeMap::new());
-    for call in trace.lines().filter_map(Call::parse) {
-        if call.name.ends_with("sync") {
-            cuts.extend(disk.after_a_cut(&root).map(|image| (image, promised)));
-        }
-        let sent = String::from_utf8_lossy(&call.strings.concat()).into_owned();
-        let is_promise = promises.get(promised).is_some_and(|(word, ..)| sent.contains(word));
-        promised += usize::from(sent.starts_with("HTTP/1.1 20") && is_promise);
-        disk.replay(&call, &root);
-    }
-    cuts.extend(disk.after_a_cut(&root).map(|image| (image, promised)));
-    assert_eq!(BTreeSet::from_iter(cuts.values().copied()), BTreeSet::from_iter(0..=promises.len()));
-
-    for (image, promised) in cuts {
-        fs::remove_dir_all(&root).and_then(|()| fs::create_dir(&root)).unwrap();
-        for (path, content) in &image {
-            content.as_ref().map_or_else(|| fs::create_dir(path), |content| fs::write(path, content)).unwrap();
-        }
+    let words = Vec::from_iter(promises.iter().map(|(word, ..)| word.as_str()));
+    for (image, promised) in stop_and_cut(&mut agent, &trace, &root, &words) {
+        restore(&root, &image);
         let mut agent = settings.clone().start();
         for (_, path, word) in &promises[..promised] {
             let answer = soon(path, || Some(agent.get(path)).filter(|answer| answer.status == 200)).json().to_string();
@@ -96,6 +79,72 @@ fn after_a_power_cut_at_any_sync_the_agent_starts_with_all_that_it_has_acknowled
         agent.get("/mesh/v1/usage").expect(200);
         assert_eq!(agent.status()["incidents"], json!(null));
         agent.stop();
+    }
+}
+
+#[test]
+#[ignore = "needs strace and Python"]
+fn after_a_power_cut_at_any_sync_of_a_move_the_volume_is_whole_and_of_its_generation() {
+    let place = Place::new();
+    let trace = place.file("trace");
+    let traced = |node: Settings| if node.id == "n2" { Settings { wrapper: strace(&trace), ..node } } else { node };
+    let mut site = Site::start(Plan::nodes(2).each(traced));
+    site.deploy("--volume --prefer node=n1");
+    let id = text(&site.mesh[1].get(VOLUMES).json()["volumes"][0], "id");
+    // The trace lacks the program's own writes, so they are all made at the other node.
+    for to in ["n2", "n1", "n2"] {
+        if to == "n2" {
+            site.about(1, "/count?bytes=40000");
+        }
+        site.mesh[2].post(&format!("{VOLUMES}/{id}/move"), &json!({"to": to})).expect(200);
+    }
+    let root = site.mesh[2].data_dir().join("volumes");
+    let words = [r#""generation":1"#, r#""generation":2"#, r#""generation":3"#];
+    for (image, moves) in stop_and_cut(site.mesh.agent(2), &trace, &root, &words) {
+        restore(&root, &image);
+        let Some(volume) = StoredVolume::all(&root).unwrap().pop().transpose().unwrap() else {
+            assert_eq!(moves, 0);
+            continue;
+        };
+        volume.apply_journal().unwrap();
+        let generation = volume.title.term.generation as usize;
+        let count = fs::read(root.join(&id).join("data/count")).unwrap_or_default();
+        let sizes: [&[usize]; 4] = [&[0, 40_000], &[40_000], &[40_000, 80_000], &[80_000]];
+        assert!(generation >= moves && sizes[generation].contains(&count.len()) && !count.contains(&0), "{volume:?}");
+    }
+}
+
+fn strace(trace: &Path) -> Vec<String> {
+    ["strace", "-Dfqzyxx", "-bexecve", "-s9999999", "-Ao", trace.to_str().unwrap(), "-e", CALLS]
+        .map(str::to_owned)
+        .into()
+}
+
+/// What a cut at each sync leaves under `root`, and how many of the answers with these words were sent by then.
+fn stop_and_cut(agent: &mut Agent, trace: &Path, root: &Path, words: &[&str]) -> BTreeMap<Image, usize> {
+    let end = format!("{:<5} +++ exited", agent.pid());
+    agent.stop();
+    let trace = soon("strace has ended", || fs::read_to_string(trace).ok().filter(|trace| trace.contains(&end)));
+
+    let (mut disk, mut promised, mut cuts) = (Disk::default(), 0, BTreeMap::new());
+    for call in trace.lines().filter_map(Call::parse) {
+        if call.name.ends_with("sync") {
+            cuts.extend(disk.after_a_cut(root).map(|image| (image, promised)));
+        }
+        let sent = String::from_utf8_lossy(&call.strings.concat()).into_owned();
+        let is_promise = words.get(promised).is_some_and(|word| sent.contains(word));
+        promised += usize::from(sent.starts_with("HTTP/1.1 20") && is_promise);
+        disk.replay(&call, root);
+    }
+    cuts.extend(disk.after_a_cut(root).map(|image| (image, promised)));
+    assert_eq!(BTreeSet::from_iter(cuts.values().copied()), BTreeSet::from_iter(0..=words.len()));
+    cuts
+}
+
+fn restore(root: &Path, image: &Image) {
+    fs::remove_dir_all(root).and_then(|()| fs::create_dir(root)).unwrap();
+    for (path, content) in image {
+        content.as_ref().map_or_else(|| fs::create_dir_all(path), |content| fs::write(path, content)).unwrap();
     }
 }
 

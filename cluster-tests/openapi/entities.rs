@@ -193,11 +193,6 @@ fn bundles_and_services(node: &Client<'_>) {
     node.send(422, &format!("PUT {MESH}/deploy/site"), &json!({"limits": {"memory": 128}}));
     node.find(&format!("{MESH}/logs?service=site&after="), "/lines/0");
     node.find(&format!("{MESH}/requests?service=site&id=&failed=false&limit=5"), "/requests");
-    let mut with_volume = service;
-    with_volume["exec"]["service"]["volume"] = json!({"size_mb": 1});
-    node.send(422, &format!("PUT {MESH}/deploy/site"), &with_volume);
-    let volume = node.find(&format!("{MESH}/volumes"), "/volumes/0/id");
-    node.call(204, &format!("DELETE {MESH}/volumes/{}", volume.as_str().unwrap()));
     node.get("/mesh/v1/image-support");
 }
 

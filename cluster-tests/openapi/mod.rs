@@ -12,6 +12,7 @@ mod entities;
 mod nodes;
 mod secured;
 mod tour;
+mod volumes;
 
 use std::collections::BTreeSet;
 
@@ -27,6 +28,7 @@ fn every_operation_answers_as_the_document_says() {
     let plan = Plan::nodes(3).holding_windows().arg("--ingress=127.0.0.1:0");
     let mut mesh = plan.set("EMBERMESH_PROTOCOL_PAUSE_GRACE", "10m").start();
     entities::visit(&tour.at(&mesh[1]));
+    volumes::visit(&tour.at(&mesh[1]), &mesh);
     nodes::visit(&tour, &mut mesh);
     drop(mesh);
     secured::visit(&tour);

@@ -6,6 +6,7 @@ mod growth;
 mod healing;
 mod ingress;
 mod load;
+mod moves;
 mod networks;
 mod programs;
 mod reports;

@@ -10,16 +10,21 @@ use crate::support::{Plan, expect_words, until};
 
 impl Site {
     /// Its count stands at 1.
-    fn with_volume(plan: Plan) -> Self {
+    pub(super) fn with_volume(plan: Plan) -> Self {
         let site = Self::start(plan);
         site.deploy("--volume");
         assert_eq!(site.about(1, "/count"), 1);
         site
     }
 
-    fn volume(&self) -> Value {
-        serde_json::from_str::<Value>(&self.user.types(0, "embermesh volume list -o json")).unwrap()["volumes"][0]
-            .take()
+    pub(super) fn volume(&self) -> Value {
+        self.mesh[1].get("/mesh/v1/namespaces/guest/volumes").expect(200)["volumes"][0].take()
+    }
+
+    /// Starts the first node again, which then has other addresses.
+    pub(super) fn rejoin_first(&mut self) {
+        self.mesh.rejoin(1);
+        self.user.variables.extend([("EMBERMESH_API".into(), self.mesh[1].settings.api.to_string())]);
     }
 }
 
@@ -61,19 +66,22 @@ signal.signal(15, lambda *_: (open(os.environ['EMBERMESH_VOLUME'] + '/count', 'a
 #[ignore = "needs Python"]
 fn while_its_node_is_away_no_other_starts_the_service() {
     let mut site = Site::with_volume(Plan::nodes(2));
+    site.deploy("--require node=n1");
     assert_eq!(site.volume()["node"], "n1");
     let is_refused = |site: &Site| site.curl(2, 0, "/").contains("volume is on node n1");
-    expect_words(&site.user.types(0, "! embermesh leave"), &["volumes, such as that of `web`"]);
-    site.user.types(0, "embermesh drain");
+    expect_words(&site.user.types(0, "! embermesh leave"), &["no peer can run its service"]);
+    expect_words(&site.user.types(0, "embermesh drain"), &["the volume of guest/web stays"]);
     until("the drained node is named", || is_refused(&site));
-    site.mesh.agent(1).kill_and_restart();
+    site.mesh.agent(1).kill();
+    site.rejoin_first();
     until("it serves again", || site.status(2, "/") == "200");
     assert_eq!(site.about(2, "/count"), 2);
+    site.await_copy();
     site.mesh.agent(1).kill();
     until("the dead node is named", || is_refused(&site));
     let api = &site.mesh[2].settings.api;
     let anew = format!("embermesh action delete web --api {api} && ! {DEPLOY} --volume --api {api}");
-    expect_words(&site.user.types(0, &anew), &["its volume stays", "may have data or containers at any member"]);
+    expect_words(&site.user.types(0, &anew), &["its volume stays", "belongs to node n1, which is away"]);
     assert!(site.mesh[2].containers().is_empty());
 }
 
@@ -113,6 +121,8 @@ fn only_a_confirmed_command_deletes_a_volume_and_only_after_its_service() {
     expect_words(&site.user.types(0, "embermesh export backup"), &["lacks the files in the volume"]);
     expect_words(&site.user.types(0, "! embermesh volume delete web --yes"), &["action delete web"]);
     site.user.types(0, "embermesh action delete web");
+    expect_words(&site.deploy(""), &["has left a volume", "--volume"]);
+    site.user.types(0, "embermesh action delete web");
     expect_words(&site.user.types(0, "! embermesh volume delete web"), &["volume of web on node n1", "--yes"]);
     site.user.types(0, &format!("embermesh volume delete web --yes --api {}", site.mesh[2].settings.api));
     site.deploy("--volume");
@@ -142,4 +152,22 @@ fn a_confined_program_writes_its_volume_and_can_say_that_it_is_busy() {
     site.deploy("--env GREETING=new");
     site.await_line("the job ends with 20 s left");
     assert_eq!(site.about(1, "/count"), 2);
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_tar_that_was_saved_through_a_peer_brings_the_files_of_that_moment_back() {
+    let site = Site::with_volume(owner_and_holder());
+    let api = &site.mesh[2].settings.api;
+    site.about(1, "/count?bytes=5000000");
+    site.user.types(
+        0,
+        &format!("embermesh volume save web web.tgz --api {api} && tar -xzf web.tgz && [ $(wc -c < count) = 5000001 ]"),
+    );
+    expect_words(&site.user.types(0, "! embermesh volume save web web.tgz"), &["web.tgz exists"]);
+    expect_words(&site.user.types(0, "! embermesh volume fill web web.tgz"), &["replaces all files", "--yes"]);
+    expect_words(&site.user.types(0, "! embermesh volume fill web count --yes"), &["is no tar"]);
+    assert_eq!(site.about(1, "/count"), 5_000_002);
+    site.under_load(2, &format!("embermesh volume fill web web.tgz --yes --api {api}"));
+    assert_eq!(site.about(2, "/count"), 5_000_002);
 }

@@ -10,6 +10,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         "embermesh/v1/quota.proto",
         "embermesh/v1/trust.proto",
         "embermesh/v1/operator.proto",
+        "embermesh/v1/volume.proto",
         "embermesh/v1/bench.proto",
     ];
     for file in files {
@@ -29,6 +30,11 @@ fn main() -> Result<(), Box<dyn Error>> {
         .bytes(".embermesh.v1.RecordsPiece.json")
         .bytes(".embermesh.v1.JournalCall.params")
         .bytes(".embermesh.v1.EchoMessage.body")
+        .bytes(".embermesh.v1.VolumeReply")
+        .bytes(".embermesh.v1.VolumePieces")
+        .bytes(".embermesh.v1.VolumeChanges")
+        .bytes(".embermesh.v1.VolumeFile")
+        .bytes(".embermesh.v1.TarPart")
         .compile_fds(descriptors)?;
     Ok(())
 }

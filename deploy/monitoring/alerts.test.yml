@@ -19,6 +19,7 @@ tests:
       - {series: 'embermesh_disputed_activations', values: 0+0x27 1+0x3}
       - {series: 'embermesh_schedules', values: 2+0x30}
       - {series: 'embermesh_schedules_here', values: 2+0x30}
+      - {series: 'embermesh_volumes_uncopied', values: 0+0x30}
       - {series: 'embermesh_records_dropped_total', values: 3+0x30}
       - {series: 'embermesh_incidents', values: 0+0x30}
       - {series: 'embermesh_certificate_expiry_timestamp_seconds{instance="open"}', values: 0+0x30}
@@ -46,6 +47,7 @@ tests:
       - {series: 'embermesh_disputed_activations', values: 1+0x30}
       - {series: 'embermesh_schedules', values: 2+0x30}
       - {series: 'embermesh_schedules_here', values: 1+0x30}
+      - {series: 'embermesh_volumes_uncopied', values: 1+0x30}
       - {series: 'embermesh_records_dropped_total', values: 0+1x30}
       - {series: 'embermesh_incidents', values: 1+0x30}
       - {series: 'embermesh_certificate_expiry_timestamp_seconds{instance="open"}', values: 0+0x30}
@@ -64,6 +66,7 @@ tests:
           - {labels: '{alertname="EmbermeshOutcomesUnknown"}', value: 1}
           - {labels: '{alertname="EmbermeshActivationsDisputed"}', value: 1}
           - {labels: '{alertname="EmbermeshSchedulesStopped"}', value: 1}
+          - {labels: '{alertname="EmbermeshVolumeUncopied"}', value: 1}
           - {labels: '{alertname="EmbermeshRecordsDropped"}', value: 1}
           - {labels: '{alertname="EmbermeshIncident"}', value: 1}
           - {labels: '{alertname="EmbermeshCertificateExpires"}', value: 1}

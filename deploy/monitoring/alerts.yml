@@ -51,6 +51,11 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations: {summary: 'No node fires some schedules. Run `embermesh doctor`.'}
+      - alert: EmbermeshVolumeUncopied
+        expr: embermesh_volumes_uncopied > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: 'A volume of {{ $labels.instance }} has no recent copy. Run `embermesh doctor` there.'}
       - alert: EmbermeshRecordsDropped
         expr: increase(embermesh_records_dropped_total[10m]) > 0
         labels: {severity: warning}

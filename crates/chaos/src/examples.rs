@@ -34,6 +34,7 @@ pub const ALL: &[(&str, &str)] = scenarios!(
     "stalled-readers",
     "sick-node",
     "broken-servers",
+    "volumes",
     "orphans"
 );
 

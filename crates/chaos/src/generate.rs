@@ -75,7 +75,7 @@ pub fn scenario(mut calm: Scenario, kinds: &[Kind], all_sorts: bool) -> Scenario
         let plain = random_fault(rng, kind, at, &calm);
         let fault = match sort {
             Sort::Plain => plain,
-            Sort::AtMoment => Fault { on: rng.pick(&Moment::ALL).copied(), from: Vec::new(), way: None, ..plain },
+            Sort::AtMoment => Fault { on: rng.pick(&Moment::USUAL).copied(), from: Vec::new(), way: None, ..plain },
             Sort::Everywhere => Fault { nodes: calm.node_ids(), ..plain },
         };
         [earlier, &sick].iter().all(|faults| fits(faults, &fault, calm.mesh.nodes as usize)).then_some(fault)

@@ -5,7 +5,7 @@
 //! | [`scenario`], [`fault`] | the description of a run |
 //! | [`validate`], [`generate`], [`examples`] | its problems; one from a seed; those that ship |
 //! | [`load`] | its calls, drawn or from a trace |
-//! | [`stream`] | both ends of a call that is a stream |
+//! | [`stream`], [`counter`] | both ends of a call that is a stream, or a write |
 //! | [`table`] | the part of its faults that a node applies itself |
 //! | [`timetable`], [`rest`] | when its faults begin and end; how long it waits for work that outlasts the calls |
 //! | [`evidence`] | what a run leaves in its folder |
@@ -17,6 +17,7 @@
 
 pub mod caveats;
 pub mod checks;
+pub mod counter;
 pub mod counterexample;
 pub mod evidence;
 pub mod examples;

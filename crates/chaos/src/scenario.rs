@@ -111,10 +111,19 @@ pub struct Action {
     pub paths: Vec<String>,
     /// Makes it a service, each of whose calls is a stream that lasts for its run time.
     pub streams: Option<Readers>,
+    /// Makes it a service that counts its calls in a volume.
+    pub volume: Option<Moves>,
     #[serde(skip_serializing_if = "toml::Table::is_empty")]
     pub params: toml::Table,
     #[serde(skip_serializing_if = "toml::Table::is_empty")]
     pub annotations: toml::Table,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Moves {
+    /// One of so many calls also moves the volume to the node that it is made at. 0 is for none.
+    pub move_every: u64,
 }
 
 /// The shares of a service's callers that do not simply read their streams.
@@ -193,6 +202,7 @@ impl Default for Action {
             run: None,
             paths: Vec::new(),
             streams: None,
+            volume: None,
             params: toml::Table::new(),
             annotations: toml::Table::new(),
         }
@@ -220,7 +230,12 @@ impl Action {
     }
 
     pub fn is_service(&self) -> bool {
-        self.run.is_some() || self.streams.is_some()
+        self.run.is_some() || self.streams.is_some() || self.volume.is_some()
+    }
+
+    /// Whether the call with this number moves the volume.
+    pub fn moves_volume(&self, n: u64) -> bool {
+        self.volume.is_some_and(|moves| n.checked_rem(moves.move_every) == Some(0))
     }
 
     /// The path that the call with this number asks its server for.
@@ -230,7 +245,7 @@ impl Action {
 
     /// Whether the run can tell from notes and answers how often, and for which call, the action ran.
     pub fn is_traceable(&self) -> bool {
-        self.file.is_none() && self.streams.is_none() && !self.annotations.contains_key("idempotent")
+        self.file.is_none() && !self.is_service() && !self.annotations.contains_key("idempotent")
     }
 }
 

@@ -277,6 +277,10 @@ fn service_problem(action: &Action) -> Option<String> {
         format!("`hang_up` is {hang_up} and `stall` is {stall}: give shares that add up to at most 1")
     } else if action.streams.is_some() && (action.file.is_some() || action.run.is_some()) {
         "the run brings its own server for `streams`: leave `file` and `run` out".to_owned()
+    } else if action.volume.is_some()
+        && (action.file.is_some() || action.streams.is_some() || action.instances.is_some())
+    {
+        "the run brings its own server for `volume`: leave `file`, `run`, `streams` and `instances` out".to_owned()
     } else if action.run.is_some() && action.file.is_none() {
         "`run` needs the server's folder: give it as `file`".to_owned()
     } else if action.run.is_some() && !action.params.is_empty() {

@@ -265,6 +265,16 @@ pub enum Fact {
         container: u64,
         busy_until: Option<Time>,
     },
+    /// A service has stopped for the move of its volume.
+    VolumeHeld,
+    /// This node's disk says that its volume belongs to the heir.
+    VolumeGiven {
+        heir: NodeId,
+    },
+    /// Its disk says that it is the primary.
+    VolumeTaken {
+        giver: NodeId,
+    },
     /// The run is a stream from now on.
     RunStreams {
         container: u64,

@@ -154,6 +154,14 @@ pub enum Input {
         old: Arc<ActionSpec>,
         new: Arc<ActionSpec>,
     },
+    /// Stops a service and lets its requests wait, while its volume moves or is filled. [`Node::holds`](crate::Node::holds)
+    /// tells whether it has begun, which it does not during a switch.
+    HoldBegan {
+        spec: Arc<ActionSpec>,
+    },
+    HoldEnded {
+        action: ActionId,
+    },
     /// Removes those containers, unless their revision has been published. `trial` is from [`ActionId::on_trial`].
     TrialCancelled {
         trial: ActionId,

@@ -66,6 +66,7 @@
 //! | [`trust`] | members, tokens and replay windows of a secured mesh |
 //! | [`revisions`] | which of two changes of an entity wins |
 //! | [`copies`] | which nodes keep what the mesh must not lose |
+//! | [`volume`] | which node may start a service on its volume, and when that is copied |
 //! | [`replication`] | which of two nodes goes on with an accepted activation |
 //! | [`schedule`], [`retry`] | which ticks fire, and at which node; when a failed run is repeated |
 //!
@@ -102,6 +103,7 @@ pub mod service;
 pub mod time;
 pub mod trust;
 pub mod usage;
+pub mod volume;
 
 pub use config::Config;
 pub use ids::{

@@ -116,6 +116,14 @@ pub enum Mutation {
     UnreadyStays,
     /// Journaled work is sent to an owner without asking whether that still answers.
     OwnerUnasked,
+    /// A node starts a service on a volume that it has given away.
+    GiverStillStarts,
+    /// An heir takes a volume of which it has no copy.
+    TakesEmptyFolder,
+    /// A volume is given away without the writes since its last copy.
+    GivesStaleCopy,
+    /// A start makes the folder of a volume that its node has lost.
+    MakesMissingFolder,
 }
 
 impl Mutation {
@@ -155,6 +163,13 @@ impl Mutation {
     /// Those in [`crate::schedule`], which its model sees.
     pub const SCHEDULE: [Mutation; 4] =
         [Mutation::TickBeforeCopy, Mutation::InheritedTickFires, Mutation::ClockRepeatsTicks, Mutation::MissInSilence];
+
+    /// Those in [`crate::volume`], which its model sees.
+    pub const VOLUME: [Mutation; 3] =
+        [Mutation::GiverStillStarts, Mutation::TakesEmptyFolder, Mutation::GivesStaleCopy];
+
+    /// Those in the mount of a volume, which the simulator sees.
+    pub const MOUNT: [Mutation; 1] = [Mutation::MakesMissingFolder];
 
     /// Those in limits, which their model and simulations see.
     pub const QUOTA: [Mutation; 7] = [
@@ -212,6 +227,8 @@ mod switch {
             &Mutation::MEMORY,
             &Mutation::REPLICATION,
             &Mutation::SCHEDULE,
+            &Mutation::VOLUME,
+            &Mutation::MOUNT,
             &Mutation::QUOTA,
             &Mutation::FITNESS,
             &Mutation::HEALING,

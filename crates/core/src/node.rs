@@ -106,6 +106,7 @@ mod turns;
 mod vetoes;
 mod views;
 mod visitors;
+mod volumes;
 mod waiting;
 mod work;
 
@@ -481,6 +482,8 @@ impl Node {
             Input::StepExpected { after, next } => self.handle_step(&after, next),
             Input::TrialBegan { spec, containers } => self.handle_trial(&spec, containers),
             Input::SwitchBegan { old, new } => self.handle_switch(old, &new),
+            Input::HoldBegan { spec } => self.handle_hold(spec),
+            Input::HoldEnded { action } => self.end_hold(&action),
             Input::TrialCancelled { trial } => self.end_trial(&trial),
             Input::SecretChanged { namespace, secret } => self.handle_secret(&namespace, &secret),
             Input::ActionDeleted { action, revision } => self.handle_deleted(&action, &revision),

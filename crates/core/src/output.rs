@@ -767,6 +767,11 @@ pub enum Event {
         action: ActionId,
         reason: VetoReason,
     },
+    VolumeMove {
+        action: ActionId,
+        heir: NodeId,
+        step: crate::volume::MoveStep,
+    },
     VetoCounted {
         intent: IntentId,
         peer: NodeId,

@@ -37,8 +37,8 @@ pub struct Constraints {
     pub has_ready_path: bool,
     /// Its containers are removed where others would be paused.
     pub never_pauses: bool,
-    /// The service keeps data, at the node that `require` names.
-    pub has_volume: bool,
+    /// The label of the node that has the service's volume.
+    pub volume_label: Option<String>,
     /// Its containers need something from their creation on that a stem cell lacks.
     pub takes_no_cell: bool,
     pub bundles: Vec<Bundle>,
@@ -133,7 +133,7 @@ impl fmt::Display for Dedication {
 
 impl<'a> Wishes<'a> {
     pub fn required(self) -> impl Iterator<Item = &'a String> {
-        self.spec.constraints.require.iter().chain(self.of_namespace)
+        self.spec.constraints.require.iter().chain(self.of_namespace).chain(&self.spec.constraints.volume_label)
     }
 
     fn asks_for(self, label: &str) -> bool {

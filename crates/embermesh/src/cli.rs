@@ -217,7 +217,7 @@ pub(crate) enum OperatorCommand {
     #[command(subcommand)]
     Secret(secret::SecretCommand),
 
-    /// List and delete the folders that `deploy --volume` keeps
+    /// List, move, recover, save, fill and delete the folders that `deploy --volume` keeps
     #[command(subcommand)]
     Volume(volume::VolumeCommand),
 
@@ -291,7 +291,7 @@ pub(crate) enum OperatorCommand {
     #[command(flatten)]
     Security(trust::SecurityCommand),
 
-    /// Empty the node: refuse new work, finish accepted activations, then remove all containers
+    /// Empty the node: move its volumes, refuse new work, finish accepted activations, then remove all containers
     Drain(DrainArgs),
 
     /// Put a drained node back into service, or call off a leave that still waits

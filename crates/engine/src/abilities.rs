@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use http::{Request, Response};
 
 use crate::archives::{Archives, CodeFolder};
-use crate::service::Body;
+use crate::service::{Body, Work};
 use crate::{ContainerSpec, EngineError, Found, NeededImages, PagedOut, UploadedImage};
 
 /// Starts a container's interpreter ahead of its code: as a stem cell, or while the node unpacks an archive.
@@ -43,6 +43,12 @@ pub trait Services: Send + Sync {
     /// Sends a service SIGTERM or its image's `STOPSIGNAL`, and waits some seconds for its end. A paused or stalled one is left alone unless
     /// `may_thaw`, which gives it its whole limit. Only `remove` may follow.
     async fn stop(&self, id: &str, may_thaw: bool);
+
+    /// Does blocking work while no process of the container runs. Its requests stay open, and pauses and resumes wait.
+    async fn while_frozen(&self, id: &str, work: Work) -> Result<(), EngineError>;
+
+    /// Removes the containers that have this volume and have outlived their agent.
+    async fn release_volume(&self, volume: &str) -> Result<(), EngineError>;
 }
 
 /// Moves the memory of paused containers to swap.

@@ -45,6 +45,7 @@ pub(crate) const USUAL_ENV: [(&str, &str); 2] = [("GUNICORN_CMD_ARGS", "--timeou
 /// The body of a request or a response.
 pub type Body = http_body_util::combinators::UnsyncBoxBody<bytes::Bytes, BodyError>;
 pub type BodyError = Box<dyn std::error::Error + Send + Sync>;
+pub type Work = Box<dyn FnOnce() + Send>;
 
 /// What an engine needs to know about a service.
 #[derive(Clone)]

@@ -17,7 +17,8 @@ mod durable;
 mod lock;
 
 pub use durable::{
-    DurableFile, create_folder_durably, is_full, remove_durably, sync_folder_of, write_durably, write_if_changed,
+    DurableFile, create_folder_durably, is_full, overwrite, remove_durably, sync_folder_of, write_durably,
+    write_if_changed,
 };
 use lock::{LockError, LockFile};
 pub(crate) use lock::{check_owner, own_folder, runtime_dirs};
@@ -180,7 +181,7 @@ impl DataDir {
         let text = format!("{epoch}\n");
         let written = match write_durably(&path, text.as_bytes()) {
             // The number never gets shorter, and lies in one sector, which a disk writes whole or not at all.
-            Err(error) if is_full(&error) => durable::overwrite(&path, text.as_bytes()).map_err(|_| error),
+            Err(error) if is_full(&error) => overwrite(&path, text.as_bytes()).map_err(|_| error),
             written => written,
         };
         written.map_err(|source| unusable(&path, source))?;

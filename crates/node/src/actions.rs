@@ -15,6 +15,7 @@ use embermesh_proto::v1;
 use embermesh_store::{CodeError, StoredEntry};
 use embermesh_types::action::{Collection, EntryRevision, Kind};
 use embermesh_types::labels;
+use embermesh_types::volume::Place;
 use futures::future::join_all;
 use tokio::task::coop::consume_budget;
 use tokio::time::timeout;
@@ -213,6 +214,20 @@ impl Actions {
             Ok(entry)
         })
         .await
+    }
+
+    /// Sends a service's requests to the node that has its volume now.
+    pub(crate) async fn relocate(self: &Arc<Self>, service: ActionId, place: Place) -> Result<(), ActionError> {
+        self.look_up_at_peers(service.namespace(), service.name()).await;
+        let now_ms = self.context.wall_ms();
+        let relocate = move |catalog: &Catalog| {
+            Ok(catalog.registry().relocate(service.namespace(), service.name(), place, now_ms)?)
+        };
+        if let Some(entry) = self.catalog().on_disk(relocate).await? {
+            self.report_revision(&entry);
+            self.push_to_peers(&[entry]).await;
+        }
+        Ok(())
     }
 
     /// Has peers make their copies of a revision's code.

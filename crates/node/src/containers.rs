@@ -18,7 +18,7 @@ mod sleep;
 mod start;
 pub(crate) mod trials;
 mod upkeep;
-mod volumes;
+pub(crate) mod volumes;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -181,7 +181,7 @@ pub(crate) struct Containers {
     containers: RwLock<ByNumber>,
     cells: Mutex<HashMap<u64, Arc<cells::Cell>>>,
     trials: trials::Trials,
-    volumes: volumes::Volumes,
+    mounts: volumes::Mounts,
     /// Held while the processor is measured.
     measuring: tokio::sync::Mutex<()>,
     /// Why the last page-out fell short, if it did.
@@ -213,7 +213,7 @@ impl Containers {
             containers: RwLock::default(),
             cells: Mutex::default(),
             trials: trials::Trials::default(),
-            volumes: volumes::Volumes::default(),
+            mounts: volumes::Mounts::default(),
             measuring: tokio::sync::Mutex::default(),
             sleep_failure: Mutex::default(),
             start_errors: Mutex::default(),
@@ -390,6 +390,7 @@ impl Containers {
         tokio::spawn(async move {
             let charge_mb = containers.engine_call(container, EngineCall::Pause).await;
             containers.report_swap(container);
+            containers.note_volume_rests(container);
             containers.context.step(Input::PauseEnded { container, charge_mb });
         });
     }

@@ -19,6 +19,7 @@
 //! | `activations` | records, and journal entries at a second node |
 //! | [`invoke`] | the path of a call, from request to record |
 //! | `services` | the path of a request to a service, here or over a lease |
+//! | `volumes` | the copies, moves and tars of volumes |
 //! | `events` | triggers, rules and schedules |
 //! | [`operate`] | operators' commands, status and injected faults |
 //! | [`api`] | the HTTP API |
@@ -45,6 +46,7 @@ mod services;
 pub mod telemetry;
 pub mod tenants;
 pub mod verifier;
+mod volumes;
 
 pub use actions::ActionError;
 pub use code::bundles::BundleError;

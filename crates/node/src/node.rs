@@ -21,12 +21,14 @@ use embermesh_core::output::IntentKind;
 use embermesh_core::{Epoch, NodeId, Time};
 use embermesh_engine::CallbackApi;
 use embermesh_engine::service::Body;
+use embermesh_store::volumes::Marker;
 use embermesh_store::{ActivationFilter, ActivationRecord, ActivationSummary, Journal, StoreError};
 use embermesh_types::action::Collection;
 use embermesh_types::event_api::{ScheduleBody, ScheduleView};
 use embermesh_types::fault_api::{FaultsRequest, FaultsView};
 use embermesh_types::mesh_api;
 use embermesh_types::name::EntityName;
+use embermesh_types::volume::Place;
 use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode};
 use serde_json::{Map, Value};
@@ -54,6 +56,7 @@ use crate::security::Security;
 use crate::security::api_keys::{Caller, KeyKind};
 use crate::security::trust::{Keyring, Trust};
 use crate::services::Services;
+use crate::volumes::{VolumeKey, Volumes};
 
 pub use start::{Dependencies, StartError};
 
@@ -64,6 +67,7 @@ pub struct Node(Arc<Parts>);
 struct Parts {
     operations: Arc<Operations>,
     events: Arc<Events>,
+    volumes: Arc<Volumes>,
     services: Arc<Services>,
     invoker: Arc<Invoker>,
     replication: Arc<Replication>,
@@ -149,6 +153,18 @@ impl Node {
         overwrite: bool,
     ) -> BoxFuture<'a, Result<Entity, ActionError>> {
         Box::pin(self.0.actions.put(namespace, name, change, code, overwrite))
+    }
+
+    /// Makes an empty volume here, for a service that is to name it.
+    pub fn create_volume(&self, marker: Marker) -> BoxFuture<'_, Result<Place, OperatorError>> {
+        Box::pin(async move { Ok(self.0.volumes.create(marker).await?) })
+    }
+
+    /// Moves a volume to this node.
+    pub fn fetch_volume(&self, namespace: String, id: String) -> BoxFuture<'_, Result<(), OperatorError>> {
+        Box::pin(async move {
+            self.0.operations.move_volume(&VolumeKey { namespace, id }, self.id().to_string()).await.map(drop)
+        })
     }
 
     pub async fn delete_action(&self, namespace: &str, name: &str) -> Result<Arc<Action>, ActionError> {

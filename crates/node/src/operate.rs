@@ -28,7 +28,7 @@ use embermesh_store::Journal;
 use embermesh_types::mesh_api;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use self::departure::Departure;
 use self::usage::UsageBook;
@@ -43,6 +43,7 @@ use crate::operate::status::veto_views;
 use crate::peers::membership::Membership;
 use crate::security::trust::Keyring;
 use crate::telemetry::event_view::{end_words, kind_name};
+use crate::volumes::Volumes;
 
 /// How long to wait for an intent's outcome beyond its window, since the engine may be busy.
 const INTENT_PATIENCE: Duration = Duration::from_secs(30);
@@ -53,6 +54,7 @@ pub(crate) struct Operations {
     usage: UsageBook,
     faults: Option<Arc<Faults>>,
     events: Arc<Events>,
+    volumes: Arc<Volumes>,
     actions: Arc<Actions>,
     containers: Arc<Containers>,
     records: Arc<Records>,
@@ -83,6 +85,7 @@ impl Operations {
     pub(crate) fn new(
         faults: Option<Arc<Faults>>,
         events: Arc<Events>,
+        volumes: Arc<Volumes>,
         actions: Arc<Actions>,
         containers: Arc<Containers>,
         records: Arc<Records>,
@@ -97,6 +100,7 @@ impl Operations {
             usage: UsageBook::new(context.identity().data_dir()),
             faults,
             events,
+            volumes,
             actions,
             containers,
             records,
@@ -241,13 +245,16 @@ impl Operations {
         Ok(())
     }
 
-    /// Stops accepting work, finishes running and pending activations, and removes all containers.
+    /// Moves the volumes away. Then it stops accepting work, finishes running and pending activations, and removes all containers.
     pub(crate) async fn drain(
         &self,
         deadline: Option<Duration>,
         force: bool,
     ) -> Result<mesh_api::DrainOutcome, OperatorError> {
-        let deadline = deadline.unwrap_or(self.context.config().protocol.drain_deadline);
+        let usual = self.context.config().protocol.drain_deadline;
+        let began = Instant::now();
+        let volumes = self.move_volumes_for_drain(deadline.or(force.then_some(usual)), force).await?;
+        let deadline = deadline.map_or(usual, |given| given.saturating_sub(began.elapsed()));
         let deadline_us = u64::try_from(deadline.as_micros()).unwrap_or(u64::MAX);
         match self.drain_with(Input::DrainRequested { deadline_us, force }, deadline).await {
             Some(_) if !self.context.driver().look(|core| core.draining()) => Err(OperatorError::Conflict(format!(
@@ -261,6 +268,7 @@ impl Operations {
                 owed: end.owed,
                 killed: end.killed,
                 given_up: end.given_up,
+                volumes,
             }),
             None => Err(OperatorError::Unavailable("the drain did not end; see `embermesh status`".to_owned())),
         }

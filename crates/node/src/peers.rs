@@ -286,6 +286,10 @@ impl Peers {
         self.lock().iter().filter(|(_, p)| p.live).map(|(id, p)| (id.clone(), p.clients.usual.clone())).collect()
     }
 
+    pub(crate) fn is_live(&self, id: &NodeId) -> bool {
+        self.lock().get(id).is_some_and(|peer| peer.live)
+    }
+
     fn count_heard(&self) -> u32 {
         self.lock().values().filter(|peer| peer.is_heard).count() as u32
     }

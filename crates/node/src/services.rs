@@ -13,7 +13,7 @@ mod holder;
 mod local;
 mod owner;
 mod pump;
-mod queue;
+pub(crate) mod queue;
 mod relay;
 mod report;
 mod seats;
@@ -31,6 +31,7 @@ use embermesh_core::Input;
 use embermesh_core::cause::Lack;
 use embermesh_core::node::Outage;
 use embermesh_engine::service::Body;
+use futures::FutureExt as _;
 use http::{Request, Response, request};
 use hyper::body::Body as _;
 use hyper::upgrade::OnUpgrade;
@@ -101,7 +102,7 @@ impl Services {
         let spec = self.actions.catalog().spec(action);
         let outage = self.context.driver().look(|core| core.outage(&spec))?;
         if outage == (Outage::FailsToStart { is_retry_due: true }) {
-            self.context.lifecycle().for_one_call(queue::try_for_slot(self.context.clone(), spec));
+            self.context.lifecycle().for_one_call(queue::try_for_slot(self.context.clone(), spec).map(drop));
         }
         Some(outage)
     }

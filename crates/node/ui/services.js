@@ -104,8 +104,11 @@ async function deployment(namespace, service) {
 /** @type {(namespace: string, wanted: Volume) => Promise<string>} */
 async function volume(namespace, { size_mb, place }) {
   if (!place) return 'not made yet';
-  /** @type {{volumes: {id: string, used_mb?: number}[]}} */
+  /** @type {{volumes: {id: string, state: string, used_mb?: number, problem?: string, copy?: {node: string, as_of_ms?: number}}[]}} */
   const { volumes } = await call(path`mesh/v1/namespaces/${namespace}/volumes`);
   const found = volumes.find(({ id }) => id === place.id);
-  return found ? `${found.used_mb ?? '?'} of ${size_mb} MiB on ${place.node}` : `missing: ${place.node} is away, or has lost it`;
+  const { state, used_mb = '?', copy, problem } = found ?? {};
+  const where = state === 'present' ? `${used_mb} of ${size_mb} MiB on ${place.node}` : `missing: ${place.node} is away, or has lost it`;
+  const minutes = copy?.as_of_ms ? Math.max(0, Math.round((Date.now() - copy.as_of_ms) / 60_000)) : '?';
+  return [where, copy ? `its copy on ${copy.node} is ${minutes} min old` : 'no copy', problem].filter(Boolean).join('; ');
 }

@@ -7,6 +7,7 @@
 //! | [`model`] | a few nodes, in every reachable state: a checked model |
 //! | [`takeover_model`] | an accepted activation whose nodes fail: a checked model |
 //! | [`schedule_model`] | the same for a schedule, with any clocks |
+//! | [`volume_model`] | the same for the copies, moves and recovery of a volume |
 //! | [`quota`] | permits within limits: a model of faults, and minutes of calls |
 //! | [`rules`] | fair shares and keepers, each by itself |
 //! | [`scale`] | hundreds of nodes under load, with a model of their gossip |
@@ -28,3 +29,4 @@ pub mod scale;
 pub mod schedule_model;
 pub mod simulator;
 pub mod takeover_model;
+pub mod volume_model;

@@ -13,7 +13,7 @@ use embermesh_sim::mesh::{self, plan};
 use embermesh_sim::model::{Mesh, Setting};
 use embermesh_sim::scale::settling::Outcome;
 use embermesh_sim::takeover_model::Bounds;
-use embermesh_sim::{quota, rules, schedule_model};
+use embermesh_sim::{quota, rules, schedule_model, volume_model};
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
 
@@ -75,11 +75,13 @@ fn broken_by(mutation: Mutation) -> &'static [&'static str] {
         Mutation::TickBeforeCopy | Mutation::InheritedTickFires | Mutation::ClockRepeatsTicks => {
             &["T1_tick_at_most_once"]
         }
+        Mutation::GiverStillStarts => &["V1_one_writer", "V2_no_acknowledged_write_lost"],
+        Mutation::TakesEmptyFolder | Mutation::GivesStaleCopy => &["V2_no_acknowledged_write_lost"],
         Mutation::MissInSilence => &["T2_no_silent_miss"],
         Mutation::LoserDropsUncopied => &["A5_accepted_has_one_outcome"],
         Mutation::PromisedBeforeDisk | Mutation::JoinedRunsAgain | Mutation::RemovalForgotten => &[],
         Mutation::HeartbeatIsEnough | Mutation::NeverRelays | Mutation::OwnerUnasked => &[],
-        Mutation::BrokenServerUnnoticed | Mutation::UnreadyStays => &[],
+        Mutation::BrokenServerUnnoticed | Mutation::UnreadyStays | Mutation::MakesMissingFolder => &[],
         Mutation::HangUpUnnoticed
         | Mutation::SilentOriginKept
         | Mutation::BrokenBodyEnds
@@ -136,6 +138,15 @@ fn each_planted_bug_is_caught_by_name() {
             Some((invariant, _)) => {
                 println!("| {mutation:?} | {invariant} | {} states, takeover |", report.states)
             }
+            None => missed.push(mutation),
+        }
+    }
+    for mutation in Mutation::VOLUME {
+        set(Some(mutation));
+        let report = volume_model::Bounds { nodes: 2, writes: 1, copies: 2, lost_disks: 1, may_recover: false }.check();
+        set(None);
+        match report.violation.filter(|(invariant, _)| broken_by(mutation).contains(invariant)) {
+            Some((invariant, _)) => println!("| {mutation:?} | {invariant} | {} states, volume |", report.states),
             None => missed.push(mutation),
         }
     }

@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
+use embermesh_chaos::scenario::Scenario;
 use embermesh_core::mutations::{Mutation, set};
 use embermesh_sim::simulator::{Campaign, Mode};
 
@@ -141,6 +142,25 @@ fn the_scenario_of_broken_servers_catches_one_that_is_not_noticed_or_not_removed
         let promise = findings.checks.iter().find(|check| check.name.starts_with(name)).unwrap();
         assert!(promise.is_violated(), "{bug}: {promise:?}");
     }
+}
+
+#[test]
+fn the_scenario_of_volumes_catches_a_second_writer_a_stale_copy_and_an_empty_folder() {
+    let loses_writes = |bug, scenario: &Scenario| {
+        let (_, findings) = examples::play_scenario(bug, scenario);
+        findings.checks.iter().any(|check| check.name.starts_with("V2_") && check.is_violated())
+    };
+    let shipped = Scenario::parse(embermesh_chaos::examples::named("volumes").unwrap()).unwrap();
+    // A write has to fall between a move's last two copies, or before its gift arrives.
+    for bug in ["GiverStillStarts", "GivesStaleCopy"] {
+        assert!((1..=5).any(|seed| loses_writes(Some(bug), &Scenario { seed, ..shipped.clone() })), "{bug}");
+    }
+    let wiped = r#"duration = "8s"
+        mesh.nodes = 2
+        workload = {rate = 5, actions = [{name = "counter", volume = {}}]}
+        faults = [{kind = "wipe", at = "3s", for = "1s", nodes = ["n1"]}]"#;
+    let wiped = Scenario::parse(wiped).unwrap();
+    assert!(loses_writes(Some("MakesMissingFolder"), &wiped) && !loses_writes(None, &wiped));
 }
 
 #[test]

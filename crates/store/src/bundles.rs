@@ -5,7 +5,7 @@
 
 mod folder;
 mod piece;
-mod room;
+pub(crate) mod room;
 mod shape;
 
 use std::collections::BTreeMap;

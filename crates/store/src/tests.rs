@@ -77,6 +77,23 @@ fn actions_survive_a_restart() {
 }
 
 #[test]
+fn only_a_store_that_has_had_a_volume_gets_the_schema_that_older_versions_refuse() {
+    use redb::{ReadableDatabase as _, ReadableTable as _};
+
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("store.redb");
+    let schemas = ["{}", r#"{"volume": {}}"#, "{}"].map(|service| {
+        let mut entry = StoredEntry::clone(&action("a", 1));
+        entry.further.insert("service".to_owned(), serde_json::from_str(service).unwrap());
+        RedbStore::open(&path).unwrap().put_actions(&[entry.into()]).unwrap();
+        let database = redb::Database::open(&path).unwrap();
+        let meta = database.begin_read().unwrap().open_table(redb::TableDefinition::<&str, u64>::new("meta")).unwrap();
+        meta.get("schema").unwrap().unwrap().value()
+    });
+    assert_eq!(schemas, [3, 4, 4]);
+}
+
+#[test]
 fn activations_survive_a_restart_after_a_sync() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("store.redb");

@@ -2,20 +2,44 @@
 //!
 //! ```text
 //! ROOT/ID/volume.json   whose it is; written last, so a folder without it is no volume
+//! ROOT/ID/title.json    whether this node is its primary, or has a copy
 //! ROOT/ID/data          a command's folder, or that of an image's first path; then data2, data3, …
+//! ROOT/ID/index         the hashes of the files, valid for one epoch
+//! ROOT/ID/journal       committed changes that the folders may still lack
+//! ROOT/ID/spool-*       pieces on their way
 //! ```
+
+mod attributes;
+mod beneath;
+mod journal;
+mod listing;
+mod scan;
+mod spool;
+mod tar_file;
+#[cfg(test)]
+mod tests;
 
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use embermesh_host::data_dir::{create_folder_durably, remove_durably, write_durably};
+use embermesh_core::volume::Title;
+use embermesh_host::data_dir::{
+    create_folder_durably, is_full, overwrite, remove_durably, sync_folder_of, write_durably,
+};
 use embermesh_host::remove_tree::remove_tree;
 use embermesh_types::volume::is_id;
 use serde::{Deserialize, Serialize};
 
+pub use self::listing::{Hash, Listing, MAX_LISTING_BYTES, PIECE_BYTES, PieceAt, hash_of};
+pub use self::scan::{Scan, Writers};
+pub use self::spool::Spool;
+pub use self::tar_file::TarWriter;
+
 const MARKER: &str = "volume.json";
+const TITLE: &str = "title.json";
+const SECTOR_BYTES: usize = 512;
 /// An empty file takes an inode, so it counts as one block.
 const LEAST_FILE_BYTES: u64 = 4096;
 
@@ -31,40 +55,100 @@ pub struct Marker {
 pub struct StoredVolume {
     pub id: String,
     pub marker: Marker,
+    /// As of the moment when it was opened.
+    pub title: Title,
     path: PathBuf,
 }
 
 impl StoredVolume {
-    pub fn create(root: &Path, id: String, marker: Marker) -> io::Result<Self> {
-        let volume = Self { path: root.join(&id), id, marker };
+    pub fn create(root: &Path, id: String, marker: Marker, title: Title) -> io::Result<Self> {
+        if !is_id(&id) {
+            return Err(io::ErrorKind::InvalidInput.into());
+        }
+        let mut volume = Self { path: root.join(&id), id, marker, title: title.clone() };
+        if volume.marker_file().try_exists()? {
+            return Err(io::ErrorKind::AlreadyExists.into());
+        }
+        if volume.folders().any(|folder| fs::read_dir(folder).is_ok_and(|mut files| files.next().is_some())) {
+            return Err(io::Error::other(format!(
+                "{} has files, but no {MARKER}: move it away",
+                volume.path.display()
+            )));
+        }
         create_folder_durably(root, 0o700)?;
         create_folder_durably(&volume.path, 0o700)?;
         volume.folders().try_for_each(|folder| create_folder_durably(&folder, 0o755))?;
+        volume.set_title(title)?;
         write_durably(&volume.marker_file(), &serde_json::to_vec(&volume.marker)?)?;
         Ok(volume)
     }
 
-    pub fn open(root: &Path, id: &str) -> io::Result<Self> {
+    /// Another namespace's volume looks like none.
+    pub fn open_in(root: &Path, namespace: &str, id: &str) -> io::Result<Self> {
+        let volume = Self::open(root, id)?;
+        if volume.marker.namespace == namespace { Ok(volume) } else { Err(nix::errno::Errno::ENOENT.into()) }
+    }
+
+    fn open(root: &Path, id: &str) -> io::Result<Self> {
         if !is_id(id) {
             return Err(io::ErrorKind::NotFound.into());
         }
         let path = root.canonicalize()?.join(id);
         let marker = serde_json::from_reader(io::BufReader::new(File::open(path.join(MARKER))?))?;
-        Ok(Self { id: id.to_owned(), marker, path })
+        let title = fs::read(path.join(TITLE)).map_err(|error| io::Error::other(format!("{TITLE}: {error}")))?;
+        Ok(Self { id: id.to_owned(), marker, title: serde_json::from_slice(&title)?, path })
     }
 
-    /// Fails at a marker that can not be read, since an empty volume might otherwise take its place.
-    pub fn all(root: &Path) -> io::Result<Vec<Self>> {
+    /// With an error for each that can not be read.
+    pub fn all(root: &Path) -> io::Result<Vec<io::Result<Self>>> {
         let entries = match fs::read_dir(root) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries?.collect::<io::Result<Vec<_>>>()?,
         };
         let open = |entry: &fs::DirEntry| match Self::open(root, entry.file_name().to_str()?) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            Err(error) => Some(Err(io::Error::other(format!("{}: {error}", entry.path().join(MARKER).display())))),
+            Err(error) => Some(Err(io::Error::other(format!("{}: {error}", entry.path().display())))),
             Ok(volume) => Some(Ok(volume)),
         };
-        entries.iter().filter_map(open).collect()
+        Ok(entries.iter().filter_map(open).collect())
+    }
+
+    pub fn set_title(&mut self, title: Title) -> io::Result<()> {
+        let path = self.path.join(TITLE);
+        let json = format!("{:SECTOR_BYTES$}", serde_json::to_string(&title)?);
+        match write_durably(&path, json.as_bytes()) {
+            // A volume has to be able to leave a full disk.
+            Err(error) if is_full(&error) && json.len() == SECTOR_BYTES && path.exists() => {
+                overwrite(&path, json.as_bytes())?
+            }
+            written => written?,
+        }
+        self.title = title;
+        Ok(())
+    }
+
+    /// After a crash or a failed write, a title may be visible and yet not durable.
+    pub fn sync_title(&self) -> io::Result<()> {
+        File::open(self.path.join(TITLE))?.sync_all()?;
+        sync_folder_of(&self.path.join(TITLE))
+    }
+
+    pub fn sync_files(&self) -> io::Result<()> {
+        Ok(nix::unistd::syncfs(File::open(&self.path)?)?)
+    }
+
+    pub fn rename(self, id: &str) -> io::Result<()> {
+        fs::rename(&self.path, self.path.with_file_name(id))?;
+        sync_folder_of(&self.path)
+    }
+
+    /// Whether a command's container has it, which may be one of an earlier epoch.
+    pub fn is_locked(&self) -> io::Result<bool> {
+        match File::open(self.marker_file())?.try_lock() {
+            Ok(()) => Ok(false),
+            Err(fs::TryLockError::WouldBlock) => Ok(true),
+            Err(fs::TryLockError::Error(error)) => Err(error),
+        }
     }
 
     /// It is never replaced, so it also serves as a lock.
@@ -74,8 +158,17 @@ impl StoredVolume {
 
     /// In the order of the marker's paths.
     pub fn folders(&self) -> impl Iterator<Item = PathBuf> {
+        self.folder_names().map(|name| self.path.join(name))
+    }
+
+    /// A command's files belong to whichever user runs it on this host.
+    fn keeps_owners(&self) -> bool {
+        !self.marker.paths.is_empty()
+    }
+
+    fn folder_names(&self) -> impl Iterator<Item = String> + use<> {
         let further = (2..=self.marker.paths.len()).map(|nth| format!("data{nth}"));
-        ["data".to_owned()].into_iter().chain(further).map(|name| self.path.join(name))
+        ["data".to_owned()].into_iter().chain(further)
     }
 
     /// Follows no link, and leaves out what this user can't read.
@@ -104,24 +197,5 @@ impl StoredVolume {
         }
         remove_durably(&self.marker_file())?;
         remove_tree(&self.path)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-
-    use super::*;
-
-    #[test]
-    fn a_link_out_of_a_volume_is_neither_counted_nor_deleted_with_it() {
-        let (root, outside) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        fs::write(outside.path().join("large"), vec![1; 3 << 20]).unwrap();
-        let marker = Marker { namespace: "guest".to_owned(), service: "web".to_owned(), paths: Vec::new() };
-        let volume = StoredVolume::create(root.path(), "0".repeat(32), marker).unwrap();
-        std::os::unix::fs::symlink(outside.path(), volume.folders().next().unwrap().join("link")).unwrap();
-        assert_eq!(volume.used_mb(), 1);
-        volume.delete().unwrap();
-        assert!(outside.path().join("large").exists() && StoredVolume::all(root.path()).unwrap().is_empty());
     }
 }

@@ -206,6 +206,9 @@ pub enum Moment {
     Window,
     Commit,
     Accept,
+    Hold,
+    Give,
+    Take,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -235,7 +238,8 @@ impl Message {
 }
 
 impl Moment {
-    pub const ALL: [Self; 7] =
+    /// Those that any load brings about.
+    pub const USUAL: [Self; 7] =
         [Self::Grant, Self::Run, Self::LeaseEnd, Self::Intent, Self::Window, Self::Commit, Self::Accept];
 
     pub fn says(self) -> &'static str {
@@ -247,6 +251,9 @@ impl Moment {
             Self::Window => "as it hears of a peer's open window",
             Self::Commit => "between a commit and the engine's call",
             Self::Accept => "between its journal and a 202",
+            Self::Hold => "before the last copy of a volume that moves",
+            Self::Give => "between giving a volume away and telling its heir",
+            Self::Take => "between taking a volume and telling anyone",
         }
     }
 }

@@ -275,6 +275,9 @@ pub struct Status {
     /// Advice for the operator if the host's buffer limit is too small for a mesh of this size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gossip_buffer: Option<String>,
+    /// The volumes that this node has, or has set aside.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub volumes: Vec<crate::volume::VolumeView>,
     /// Counters since start: activations by how served, and what the protocol did.
     pub served: Served,
 }
@@ -393,6 +396,9 @@ pub struct DrainOutcome {
     /// Asynchronous activations that `force` aborted before they started.
     #[serde(default)]
     pub given_up: u32,
+    /// What has become of each volume, for people.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub volumes: Vec<String>,
 }
 
 /// Body of `POST /mesh/v1/containers/{id}/pause|remove`.

@@ -1,10 +1,17 @@
 //! A volume is a folder that outlives the containers of its service. One node has it.
 
+use embermesh_core::NodeId;
+use embermesh_core::volume::Term;
+use embermesh_core::volume::pace::MOST_AGE_US;
 use serde::{Deserialize, Serialize};
 
 use crate::text::shortened;
 
+/// The most bytes of a tar in one request.
+pub const MAX_PART_BYTES: u64 = 4 << 20;
 const USUAL_SIZE_MB: u64 = 10 << 10;
+/// JavaScript still reads it exactly.
+const MAX_GENERATION: u64 = 1 << 52;
 const MOST_PATHS: usize = 8;
 const MAX_PATH_BYTES: usize = 256;
 /// The engine mounts these itself.
@@ -27,6 +34,9 @@ pub struct Volume {
 pub struct Place {
     pub id: String,
     pub node: String,
+    /// Rises when the volume moves or is recovered.
+    #[serde(default)]
+    pub generation: u64,
 }
 
 /// The JSON of `GET /mesh/v1/namespaces/{namespace}/volumes`.
@@ -37,17 +47,81 @@ pub struct Volumes {
     pub errors: Vec<String>,
 }
 
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeView {
     #[serde(flatten)]
     pub place: Place,
+    pub namespace: String,
     pub service: String,
+    pub state: State,
     /// Left out until it has been measured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used_mb: Option<u64>,
     /// Left out if no service has the volume now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size_mb: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy: Option<CopyView>,
+    /// Why the last copy, or a step of a move, has failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum State {
+    /// Its node is away or has lost it, and at most a copy is left.
+    Away,
+    /// Files that were set aside, because another folder was recovered or was newer.
+    Superseded,
+    Present,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyView {
+    pub node: String,
+    /// The Unix time up to which it has all writes. Left out for a folder that was restored by hand.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub as_of_ms: Option<u64>,
+}
+
+/// The body of `POST …/volumes/{id}/move`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct MoveRequest {
+    pub to: Option<String>,
+}
+
+/// The body of `POST …/volumes/{id}/recover`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RecoverRequest {
+    /// As the list shows it, so that no older one takes its place.
+    pub copy: Option<CopyView>,
+}
+
+/// Names a save or a fill in the requests for its parts.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Transfer {
+    pub transfer: String,
+}
+
+impl VolumeView {
+    /// The volume of a deleted service is not copied any more.
+    pub fn lacks_recent_copy(&self, now_ms: u64) -> bool {
+        let as_of_ms = self.copy.as_ref().and_then(|copy| copy.as_of_ms);
+        self.size_mb.is_some() && as_of_ms.is_none_or(|ms| now_ms.saturating_sub(ms) > MOST_AGE_US / 1_000)
+    }
+}
+
+impl Place {
+    pub fn new(id: String, term: &Term) -> Self {
+        Self { id, node: term.node.to_string(), generation: term.generation }
+    }
+
+    pub fn term(&self) -> Term {
+        Term { generation: self.generation, node: NodeId::new(&self.node) }
+    }
 }
 
 impl Default for Volume {
@@ -67,8 +141,8 @@ impl Volume {
         if self.size_mb == 0 {
             return Err("its volume has the size 0: give one such as --volume-size 1GiB".to_owned());
         }
-        if self.place.as_ref().is_some_and(|place| !is_id(&place.id)) {
-            return Err("the id of its volume is not 32 hex digits: leave `place` out".to_owned());
+        if self.place.as_ref().is_some_and(|place| !is_id(&place.id) || place.generation > MAX_GENERATION) {
+            return Err("its volume has an id or a generation that no node has made: leave `place` out".to_owned());
         }
         for (at, given) in self.paths.iter().enumerate() {
             if path(given)? != *given || self.paths[..at].contains(given) {

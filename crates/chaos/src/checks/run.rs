@@ -9,6 +9,7 @@ mod limits;
 mod servers;
 mod ticks;
 mod violations;
+mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,6 +20,7 @@ use embermesh_core::ids::IntentId;
 use self::deadlines::{BACKLOG, OVERLOAD};
 use self::violations::Violations;
 use super::Check;
+use crate::counter::Acknowledgement;
 use crate::counterexample::Story;
 use crate::evidence::{Evidence, InjectedFault, Note, Outcome, Record, Request, Stage};
 use crate::load::BALLAST;
@@ -49,6 +51,7 @@ impl Evidence {
         checks.extend(self.rate_is_held().into_iter().flatten());
         checks.extend(self.healthy_nodes_serve());
         checks.extend(self.broken_servers_heal(story).into_iter().flatten());
+        checks.extend(self.volumes_keep_writes().into_iter().flatten());
         checks.extend(self.warmth_is_kept(story, lost_warmth));
         checks.extend(self.accepted_are_kept(story));
         checks.extend(self.ticks_fire_once(story).into_iter().flatten());
@@ -145,7 +148,10 @@ impl Evidence {
                 }
                 _ => (false, false),
             };
-            if request.outcome == Outcome::Answered && !request.said.is_empty() {
+            if request.outcome == Outcome::Answered
+                && !request.said.is_empty()
+                && Acknowledgement::parse(&request.said).is_none()
+            {
                 violations.add_at(request.to_ms, format!("call {}: {}", request.n, request.said));
             }
             if !self.is_noted(request) {

@@ -77,6 +77,9 @@ pub(super) fn of(record: &Record) -> String {
         Fact::RunStreams { container, run } => format!("takes run {} in container {container} for a stream", run.0),
         Fact::Works { container, busy_until: Some(_) } => format!("keeps container {container} for its busy program"),
         Fact::Works { container, .. } => format!("notes that the program of container {container} has worked"),
+        Fact::VolumeHeld => "has stopped a service, to move its volume".to_owned(),
+        Fact::VolumeGiven { heir } => format!("gives a volume to {heir}"),
+        Fact::VolumeTaken { giver } => format!("takes a volume from {giver}"),
         Fact::RunCut { container, run } => format!("cuts run {} in container {container}", run.0),
         Fact::RunEnded { container, run, end } => {
             format!("ends run {} in container {container} as {}", run.0, word(end))

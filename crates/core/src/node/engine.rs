@@ -317,7 +317,8 @@ impl Node {
         if self.moved(number, Lifecycle::Removing) {
             let container = &self.pool[number];
             // Data that a program has yet to write is worth a moment above the node's memory.
-            let has_volume = self.actions.get(&container.action).is_some_and(|it| it.spec.constraints.has_volume);
+            let has_volume =
+                self.actions.get(&container.action).is_some_and(|it| it.spec.constraints.volume_label.is_some());
             let may_thaw = has_volume || container.charge_mb >= container.memory_mb;
             let removal = Removal { kills_runs: self.kills_runs(), may_thaw, cause: self.end_cause(container) };
             self.emit(Output::RemoveContainer { container: number, removal });

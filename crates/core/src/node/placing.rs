@@ -85,7 +85,7 @@ impl Node {
 
     fn lack_of_nodes(&self, action: &Action) -> Option<Lack> {
         // No other node takes over from one that drains with a volume.
-        let counts = |name| !action.spec.constraints.has_volume || self.peers.is_serving(name);
+        let counts = |name| action.spec.constraints.volume_label.is_none() || self.peers.is_serving(name);
         if self.peers.live().any(|(name, peer)| counts(name) && self.hosts().may_host(peer, action)) {
             return None;
         }

@@ -6,6 +6,8 @@
 //! ```
 //!
 //! Meanwhile this node keeps the service's permit and advertises a start, so the requests of all nodes wait here.
+//!
+//! A *hold* is a switch without a trial. It lasts until the driver ends it, or the service belongs to another node.
 
 use std::sync::Arc;
 
@@ -20,7 +22,8 @@ const EXIT_US: Micros = 30 * SECOND;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Switch {
-    trial: ActionId,
+    /// `None` in a hold.
+    trial: Option<ActionId>,
     had_container: bool,
     /// The trial lapses unless the old container has gone by then.
     exit_by: Time,
@@ -43,25 +46,50 @@ impl Node {
     pub(super) fn handle_switch(&mut self, old: Arc<ActionSpec>, new: &ActionSpec) {
         let name = old.action.clone();
         let trial = name.on_trial(&new.revision);
-        let exit_by = self.now + self.exit_patience_us(&old);
         // A request may have started the old revision at a peer while the code was fetched.
         let is_misplaced = self.owner_for_switch(&old, new).is_some_and(|owner| owner != self.id);
         self.learn_spec(old);
         self.touch(&name);
         self.handle_trial(new, 0);
-        let Some(action) = self.actions.get_mut(&name).filter(|action| action.switch.is_none() && !is_misplaced) else {
-            return self.lapse_trial(&trial, TrialLapse::Overtaken);
-        };
+        if is_misplaced || !self.begin_switch(&name, Some(trial.clone())) {
+            self.lapse_trial(&trial, TrialLapse::Overtaken);
+        }
+    }
+
+    pub fn holds(&self, name: &ActionId) -> bool {
+        self.actions.get(name).and_then(|action| action.switch.as_ref()).is_some_and(|switch| switch.trial.is_none())
+    }
+
+    pub(super) fn handle_hold(&mut self, spec: Arc<ActionSpec>) {
+        let name = spec.action.clone();
+        self.learn_spec(spec);
+        self.touch(&name);
+        self.begin_switch(&name, None);
+    }
+
+    pub(super) fn end_hold(&mut self, name: &ActionId) {
+        if self.holds(name) {
+            self.end_switch(name);
+        }
+    }
+
+    /// Returns false if another is under way.
+    fn begin_switch(&mut self, name: &ActionId, trial: Option<ActionId>) -> bool {
+        let Some(action) = self.actions.get(name).filter(|action| action.switch.is_none()) else { return false };
+        let exit_by = self.now + self.exit_patience_us(&action.spec);
+        let cause = if trial.is_some() { EndCause::Outdated } else { EndCause::VolumeNeeded };
+        let Some(action) = self.actions.get_mut(name) else { return false };
         action.switch = Some(Switch { trial, had_container: !action.containers.is_empty(), exit_by });
         for number in Vec::from_iter(action.containers.iter().copied()) {
-            self.note_end_cause(number, EndCause::Outdated);
+            self.note_end_cause(number, cause);
             // This may be the start that hangs, and that the update mends.
             if self.pool[number].state() == Lifecycle::Initializing {
                 self.fail_container(number);
             }
         }
-        self.revoke_all(&name, |_| true);
-        self.recount(&name);
+        self.revoke_all(name, |_| true);
+        self.recount(name);
+        true
     }
 
     /// Whether a switch keeps the action, or the trial, from starting a container.
@@ -72,40 +100,46 @@ impl Node {
     /// Whether the action is a trial, for whose container a switch holds a permit.
     pub(super) fn inherits_permit(&self, action: &Action) -> bool {
         let trial = &action.spec.action;
-        let holds =
-            |old: &Action| old.spec.constraints.is_single() && old.switch.as_ref().is_some_and(|it| it.trial == *trial);
+        let holds = |old: &Action| {
+            old.spec.constraints.is_single() && old.switch.as_ref().is_some_and(|it| it.trial.as_ref() == Some(trial))
+        };
         action.trial.is_some() && self.actions.get(&trial.published()).is_some_and(holds)
     }
 
     /// The service has been deleted, or has got another revision than that of the trial.
     pub(super) fn abandon_switch(&mut self, name: &ActionId) {
-        if let Some(Switch { trial, .. }) = self.actions.get(name).and_then(|action| action.switch.clone()) {
-            if self.trials.has(&trial) {
-                self.lapse_trial(&trial, TrialLapse::Overtaken);
-            } else {
-                self.end_trial(&trial);
-            }
+        let Some(action) = self.actions.get(name) else { return };
+        let Some(switch) = &action.switch else { return };
+        match switch.trial.clone() {
+            Some(trial) if self.trials.has(&trial) => self.lapse_trial(&trial, TrialLapse::Overtaken),
+            Some(trial) => self.end_trial(&trial),
+            None if self.hosts().belongs_here(&action.spec) => {}
+            None => self.actions.change(name, |action| action.switch = None),
         }
     }
 
     /// Until when the trial waits for the old container, if it still does.
     pub(super) fn awaited_exit(&self, trial: &ActionId) -> Option<Time> {
         let old = self.actions.get(&trial.published()).filter(|old| !old.containers.is_empty())?;
-        old.switch.as_ref().filter(|switch| switch.trial == *trial).map(|switch| switch.exit_by)
+        old.switch.as_ref().filter(|switch| switch.trial.as_ref() == Some(trial)).map(|switch| switch.exit_by)
     }
 
     /// A container of the service or of its trial has gone, or the trial has ended.
     pub(super) fn review_switch(&mut self, name: &ActionId) {
         let name = name.published();
-        let Some(Switch { trial, had_container, .. }) = self.actions.get(&name).and_then(|it| it.switch.clone()) else {
+        let Some(Switch { trial: Some(trial), .. }) = self.actions.get(&name).and_then(|it| it.switch.clone()) else {
             return;
         };
         if self.actions.get(&trial).is_some_and(|it| !it.deleted || !it.containers.is_empty()) {
             return self.touch(&trial);
         }
-        self.actions.change(&name, |action| action.switch = None);
-        self.recount(&name);
-        self.want_containers(&name, had_container.into());
+        self.end_switch(&name);
+    }
+
+    fn end_switch(&mut self, name: &ActionId) {
+        let Some(switch) = self.actions.get_mut(name).and_then(|action| action.switch.take()) else { return };
+        self.recount(name);
+        self.want_containers(name, switch.had_container.into());
     }
 
     /// A node that has the old container and may run the new one; this node if that is one.

@@ -158,7 +158,10 @@ impl Node {
     }
 
     fn time_to_finish_us(&self, container: &Container) -> Micros {
-        if !matches!(self.end_cause(container), EndCause::Outdated | EndCause::SecretChanged | EndCause::Drained) {
+        if !matches!(
+            self.end_cause(container),
+            EndCause::Outdated | EndCause::SecretChanged | EndCause::Drained | EndCause::VolumeNeeded
+        ) {
             return 0;
         }
         let most_us = if self.is_in_the_way(container) { self.cfg().stream_grace_us } else { self.cfg().max_work_us };

@@ -20,7 +20,7 @@ pub(crate) mod shrink;
 mod simulator;
 pub(crate) mod sweep;
 mod testbed;
-mod traffic;
+pub(crate) mod traffic;
 mod trial;
 
 pub use hold::Hold;

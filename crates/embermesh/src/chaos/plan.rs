@@ -45,8 +45,9 @@ impl Plan {
         }
         let mesh = &plan.scenario.mesh;
         let sees_this_program = stage == Stage::OwnAgents && mesh.engine == EngineKind::Process && !mesh.secured;
-        if plan.scenario.has_streams() && stage != Stage::Simulator && !sees_this_program {
-            let why = "this program serves `streams`, and containers can't run it with Docker, `secured` or --running";
+        let brings_server = plan.scenario.workload.actions.iter().any(|it| it.is_service() && it.run.is_none());
+        if brings_server && stage != Stage::Simulator && !sees_this_program {
+            let why = "this program serves `streams` and `volume`, and containers can't run it with Docker, `secured` or --running";
             refuse(&[format!("{why}: leave that out, or give --simulate")])?;
         }
         let runs_commands = stage == Stage::OwnAgents && mesh.engine == EngineKind::Process;

@@ -230,6 +230,10 @@ async fn observe<T: Testbed>(
     }
     run.agent_failures.extend(testbed.collect(folder).await);
     progress.say("cleaning up");
+    for service in scenario.actions().iter().filter(|action| action.volume.is_some()) {
+        // If this fails, so does a leave.
+        super::services::delete_with_volume(&mesh.nodes[0].client, service).await.ok();
+    }
     let stopped = mesh.stop_agents(LEAVE_TIMEOUT).await;
     host.finish(folder)?;
     run.left_behind = testbed.leftovers(mesh).await;

@@ -1,19 +1,24 @@
 //! A scenario's services: their calls through a node's ingress, and the server of its streams.
 
 use std::process::ExitCode;
+use std::sync::LazyLock;
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
+use embermesh_chaos::counter;
 use embermesh_chaos::evidence::Outcome;
 use embermesh_chaos::scenario::Action;
 use embermesh_chaos::stream::{Ending, Reader, Script, unserved};
 use embermesh_engine::service::Body;
-use embermesh_types::mesh_api::ServiceLog;
+use embermesh_types::mesh_api::{ServiceLog, Status};
+use embermesh_types::volume::Volumes;
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
 use hyper::header::HOST;
 use hyper::{Method, Request, Response, StatusCode, http};
+use serde_json::{Value, json};
 use tokio::time::timeout;
+use uuid::Uuid;
 
 use super::traffic::CALL_TIMEOUT;
 use crate::client::Client;
@@ -27,10 +32,47 @@ const QUOTED_LINES: usize = 10;
 
 /// `embermesh __streams`. A path that is no script is a readiness probe.
 pub(crate) fn serve() -> ExitCode {
-    service::serve(|request| Script::of_path(request.uri().path()).map(Script::response).unwrap_or_default())
+    static PROCESS: LazyLock<String> = LazyLock::new(|| format!("{:08x}", Uuid::new_v4().as_fields().0));
+    service::serve(|request| match (request.uri().path(), std::env::var_os("EMBERMESH_VOLUME")) {
+        (counter::PATH, Some(volume)) => counter::response(volume.as_ref(), &PROCESS),
+        (path, _) => Script::of_path(path).map(Script::response).unwrap_or_default(),
+    })
 }
 
-pub(super) async fn call(client: &Client, action: &Action, script: Script) -> Ending {
+/// The `exec` of a service that counts its calls in a volume.
+pub(super) fn counter_exec() -> anyhow::Result<Value> {
+    let mut exec = service::exec(COMMAND)?;
+    exec["service"]["volume"] = json!({});
+    Ok(exec)
+}
+
+/// Moves the service's volume to the client's node.
+pub(crate) async fn fetch_volume(client: Client, action: Action) -> anyhow::Result<()> {
+    let Status { node_id, .. } = client.get("/mesh/v1/status").await?.parse()?;
+    let path = volume_path(&client, &action).await? + "/move";
+    client.send(Method::POST, &path, Some(&json!({"to": node_id})), CALL_TIMEOUT).await?.ok()?;
+    Ok(())
+}
+
+/// Deletes the service and its volume, which would keep its node from leaving.
+pub(crate) async fn delete_with_volume(client: &Client, action: &Action) -> anyhow::Result<()> {
+    client.delete(&format!("/api/v1/namespaces/{}/actions/{}", action.namespace(), action.name)).await?;
+    client.send(Method::DELETE, &volume_path(client, action).await?, None::<&()>, CALL_TIMEOUT).await?.ok()?;
+    Ok(())
+}
+
+async fn volume_path(client: &Client, action: &Action) -> anyhow::Result<String> {
+    let path = format!("/mesh/v1/namespaces/{}/volumes", action.namespace());
+    let Volumes { volumes, .. } = client.get(&path).await?.parse()?;
+    let volume = volumes.iter().find(|volume| volume.service == action.name).context("no node has the volume")?;
+    Ok(format!("{path}/{}", volume.place.id))
+}
+
+pub(crate) async fn call(client: &Client, action: &Action, script: Script) -> Ending {
+    if action.moves_volume(script.n) {
+        // A move that fails breaks no promise.
+        tokio::spawn(fetch_volume(client.clone(), action.clone()));
+    }
     let called = async {
         let sender = match connect(client).await {
             Ok(sender) => sender,
@@ -38,6 +80,7 @@ pub(super) async fn call(client: &Client, action: &Action, script: Script) -> En
         };
         let ending = match action.run {
             Some(_) => visit(sender, action, action.path_of_call(script.n)).await,
+            None if action.volume.is_some() => count(sender, action).await,
             None => stream(sender, action, script).await,
         };
         // A body that breaks at once may take its head along.
@@ -79,6 +122,14 @@ async fn stream(sender: SendRequest<Body>, action: &Action, script: Script) -> a
     let (head, body) = send(sender, action, script.request()).await?.into_parts();
     if head.status == StatusCode::OK {
         return Ok(script.read(service::boxed(body)).await);
+    }
+    Ok(unserved(head.status, error_text(body).await))
+}
+
+async fn count(sender: SendRequest<Body>, action: &Action) -> anyhow::Result<Ending> {
+    let (head, body) = send(sender, action, Request::post(counter::PATH)).await?.into_parts();
+    if head.status == StatusCode::OK {
+        return Ok(counter::read(service::boxed(body)).await);
     }
     Ok(unserved(head.status, error_text(body).await))
 }

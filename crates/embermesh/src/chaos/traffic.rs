@@ -168,9 +168,10 @@ pub(super) fn own_exec(action: &Action) -> Result<Option<Value>, CommandError> {
     }
 }
 
-async fn put(client: &Client, action: &Action) -> anyhow::Result<()> {
+pub(crate) async fn put(client: &Client, action: &Action) -> anyhow::Result<()> {
     let exec = match own_exec(action)? {
         Some(exec) => exec,
+        None if action.volume.is_some() => services::counter_exec()?,
         None if action.streams.is_some() => service::exec(services::COMMAND)?,
         None => json!({"kind": "builtin:1", "main": "note"}),
     };
@@ -178,7 +179,13 @@ async fn put(client: &Client, action: &Action) -> anyhow::Result<()> {
     let limits =
         json!({"concurrency": concurrency, "memory": memory_mb, "timeout": timeout.as_ms(), "instances": instances});
     let body = json!({"exec": exec, "limits": limits, "parameters": action.init_parameters(), "annotations": action.all_annotations()});
-    client.send(Method::PUT, &(path(action) + "?overwrite=true"), Some(&body), DEADLINE).await?.ok()?;
+    // Only a deployment makes a volume.
+    let deployment =
+        action.volume.map(|_| format!("/mesh/v1/namespaces/{}/deploy/{}", action.namespace(), action.name));
+    client
+        .send(Method::PUT, &deployment.unwrap_or(path(action) + "?overwrite=true"), Some(&body), DEADLINE)
+        .await?
+        .ok()?;
     Ok(())
 }
 

@@ -157,7 +157,7 @@ async fn write_backup(
                     .is_some_and(|exec| exec["service"]["volume"].is_object())
                 {
                     output.remark(&format!(
-                        "note: the backup lacks the files in the volume of {id}: copy them at its node"
+                        "note: the backup lacks the files in the volume of {id}: save them with `embermesh volume save`"
                     ));
                 }
                 Line::Entity { id, body }.write(&mut to)?;

@@ -165,9 +165,9 @@ impl Deployment<'_> {
         let file = &self.args.file;
         let before = self.settings.clone().base_on_present(self.client, &self.name).await?;
         let service = service::wanted(self.args, &before.exec)?;
-        if service.as_ref().is_some_and(|it| it.volume.as_ref().is_some_and(|volume| volume.place.is_none())) {
-            // An older node would ignore the field, and deploy the service without a volume.
-            super::volume::list(self.client, &self.name.namespace).await?;
+        if let Some(service) = &service {
+            let is_new = !before.exec["service"].is_object();
+            super::volume::tell_of_earlier(self.client, &self.name, service.volume.as_ref(), is_new, output).await?;
         }
         if service.is_none() && service::may_be_meant(self.args, &before.exec) {
             output.remark(&format!(

@@ -25,6 +25,7 @@ pub(super) async fn drain(client: &Client, args: &DrainArgs, output: &mut Output
     let (exit, drained) = if args.nodes.all_nodes {
         let ask = |path| async move { drain_outcome(&send(path).await?) };
         let answers = Answers::gather(members(client).await?, "drain", ask).await;
+        answers.successes().flat_map(|(_, outcome)| &outcome.volumes).for_each(|fate| output.remark(fate));
         let headings = ["DRAINED", "LEFT", "CALLS AT PEERS", "OWED", "KILLED", "GIVEN UP"];
         let row = |outcome: &_| outcome_fields(outcome, true).into_iter().map(|(_, value)| value).collect();
         (answers.print(output, &headings, row)?, answers.successes().all(|(_, outcome)| outcome.drained))
@@ -35,6 +36,7 @@ pub(super) async fn drain(client: &Client, args: &DrainArgs, output: &mut Output
         let answer = progress::showing(send(path(node, "drain")), client, &listing, output, describe).await?;
         let outcome = drain_outcome(&answer)?;
         output.answer(&answer.body, || details(outcome_fields(&outcome, args.force)))?;
+        outcome.volumes.iter().for_each(|fate| output.remark(fate));
         (Exit::Ok, outcome.drained)
     };
     if drained {

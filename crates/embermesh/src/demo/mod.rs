@@ -7,6 +7,7 @@ mod offer;
 mod replay;
 pub(crate) mod service;
 pub(crate) mod steps;
+mod volume;
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -115,6 +116,8 @@ async fn all_steps(mesh: &mut LocalMesh, figures: &mut Figures, progress: &Progr
     if !mesh.docker {
         let step = progress.begin("stream", "one request to an HTTP server, through a peer");
         step.end(&steps::stream(mesh, figures).await.context("step `stream`")?);
+        let step = progress.begin("volume", "a server that moves with its data, under writes");
+        step.end(&volume::show(mesh).await.context("step `volume`")?);
     }
     let step = progress.begin("intents", "a removal with a veto, and one without");
     step.end(&steps::intents(mesh, figures).await.context("step `intents`")?);

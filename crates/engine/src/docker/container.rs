@@ -17,7 +17,7 @@ mod outbound;
 mod pausing;
 mod service;
 mod start;
-mod volume;
+pub(super) mod volume;
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering, fence};

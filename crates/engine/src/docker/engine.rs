@@ -32,7 +32,7 @@ use super::{DockerEngineConfig, Pull, meter, monitor, network, spec};
 use crate::archives::{Archives, CodeFolder};
 use crate::folder::{Folder, Needs, Roots};
 use crate::http::Connecting;
-use crate::service::Body;
+use crate::service::{Body, Work};
 use crate::table::ContainerTable;
 use crate::{
     Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Found, Growth, Images, NeededImages, PagedOut,
@@ -313,6 +313,16 @@ impl Services for DockerEngine {
 
     async fn check_ready(&self, id: &str) -> Result<(), EngineError> {
         self.shared.table.get(id)?.check_ready().await
+    }
+
+    async fn while_frozen(&self, id: &str, work: Work) -> Result<(), EngineError> {
+        self.shared.table.get(id)?.while_frozen(self.shared.clone(), work).await
+    }
+
+    async fn release_volume(&self, volume: &str) -> Result<(), EngineError> {
+        super::container::volume::release(&self.shared, volume)
+            .await
+            .map_err(|error| EngineError::Away(error.to_string()))
     }
 
     async fn stop(&self, id: &str, may_thaw: bool) {

@@ -7,7 +7,7 @@
 //!    supervisor's user namespace, and becomes that user again in a nested one, which has no rights over the mounts.
 //! 3. Landlock cuts it off from the host's abstract Unix sockets, which have no file to hide (Linux 6.12 and newer).
 
-use std::os::unix::fs::{FileTypeExt, PermissionsExt, chown};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt, chown, lchown};
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
@@ -55,7 +55,27 @@ impl Confinement {
         self.shown.push(volume.lock.clone());
         self.writable.clone_from(&volume.folders);
         fs::set_permissions(&volume.lock, fs::Permissions::from_mode(0o644))?;
-        self.writable.iter().try_for_each(|folder| chown(folder, Some(self.user.0), Some(self.user.1)))
+        self.writable.iter().try_for_each(|folder| self.take_over(folder, &volume.lock))
+    }
+
+    /// Gives the user a folder that came from a peer, or from a container that was not confined.
+    fn take_over(&self, top: &Path, lock: &Path) -> io::Result<()> {
+        let (uid, gid) = self.user;
+        if top.metadata()?.uid() == uid {
+            return Ok(());
+        }
+        // A process that still had the volume could put a link in the place of a folder.
+        let lock = fs::File::open(lock)?;
+        lock.try_lock()?;
+        let mut folders = vec![top.to_owned()];
+        while let Some(folder) = folders.pop() {
+            for entry in fs::read_dir(folder)? {
+                let entry = entry?;
+                lchown(entry.path(), Some(uid), Some(gid))?;
+                folders.extend(entry.file_type()?.is_dir().then(|| entry.path()));
+            }
+        }
+        chown(top, Some(uid), Some(gid))
     }
 
     pub(super) fn to_argument(&self) -> Result<String, String> {

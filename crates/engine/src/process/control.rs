@@ -109,6 +109,24 @@ impl Control {
         Ok(charge_mb)
     }
 
+    /// Unlike a pause, this leaves the container's charge and limit alone.
+    pub(super) fn while_frozen(&self, work: impl FnOnce()) -> Result<(), FreezeError> {
+        let state = self.state.lock();
+        if !matches!(*state, State::Running) {
+            work();
+            return Ok(());
+        }
+        self.allowance.pause();
+        let stop = || match self.cgroup.as_ref().map_or(Ok(false), Cgroup::freeze)? {
+            true => Ok(None),
+            false => freeze::stop(|| self.processes()).map(Some),
+        };
+        let stopped = stop().inspect_err(|_| _ = self.allowance.resume(|| Ok(())))?;
+        work();
+        freeze::signal_all(stopped.as_deref().unwrap_or_default(), Signal::SIGCONT);
+        Ok(self.allowance.resume(|| self.cgroup.iter().filter(|_| stopped.is_none()).try_for_each(Cgroup::thaw))?)
+    }
+
     fn halt(&self) -> Result<(u64, State), FreezeError> {
         Ok(if self.cgroup.as_ref().map_or(Ok(false), Cgroup::freeze)? {
             let charge_mb = self.charge(&[]);

@@ -26,7 +26,7 @@ use crate::archives::{Archives, CodeFolder};
 use crate::cgroup::Placement;
 use crate::folder::{Needs, Roots};
 use crate::http::Connecting;
-use crate::service::Body;
+use crate::service::{Body, Work};
 use crate::table::ContainerTable;
 use crate::{
     ContainerSpec, Engine, EngineError, EngineEvent, Growth, PagedOut, Preparation, ProcessorTimes, Reply, Runtime,
@@ -288,6 +288,15 @@ impl Services for ProcessEngine {
 
     async fn check_ready(&self, id: &str) -> Result<(), EngineError> {
         self.shared.table.get(id)?.check_ready().await
+    }
+
+    async fn while_frozen(&self, id: &str, work: Work) -> Result<(), EngineError> {
+        self.shared.table.get(id)?.with_control(|control| control.while_frozen(work)).await
+    }
+
+    async fn release_volume(&self, _: &str) -> Result<(), EngineError> {
+        // Processes end with their agent, and keep the volume's lock until then.
+        Ok(())
     }
 
     async fn stop(&self, id: &str, may_thaw: bool) {

@@ -136,7 +136,8 @@ pub(super) fn start(
         let interpreters = engine.interpreters.used_by(spec.runtime);
         let mut confinement = confinement(engine, spec.runtime, &interpreters, folder);
         if let Some(volume) = volume {
-            confinement.add_volume(volume).map_err(|error| format!("cannot give the container its volume: {error}"))?;
+            embermesh_host::blocking::aside(|| confinement.add_volume(volume))
+                .map_err(|error| format!("cannot give the container its volume: {error}"))?;
         }
         command.arg("--confine").arg(confinement.to_argument()?);
         // The shims by which the host finds these interpreters are hidden.

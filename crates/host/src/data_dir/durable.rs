@@ -46,7 +46,7 @@ pub fn is_full(error: &io::Error) -> bool {
 }
 
 /// Writes over the start of a file, which takes no new block. Only a write within one sector is atomic.
-pub(super) fn overwrite(path: &Path, content: &[u8]) -> io::Result<()> {
+pub fn overwrite(path: &Path, content: &[u8]) -> io::Result<()> {
     let mut file = File::options().write(true).open(path)?;
     file.write_all(content)?;
     file.sync_all()

@@ -80,7 +80,7 @@ pub(super) fn status_of(error: &BundleError) -> StatusCode {
     }
 }
 
-fn intake(what: &'static str, max_bytes: u64, advice: &'static str) -> Intake {
+pub(super) fn intake(what: &'static str, max_bytes: u64, advice: &'static str) -> Intake {
     Intake { idle: IDLE, total: TOTAL, ..Intake::new(what, max_bytes, advice) }
 }
 
@@ -89,7 +89,7 @@ impl Turns {
         Self { all: Arc::new(Semaphore::new(TURNS)), of_namespaces: Mutex::default() }
     }
 
-    async fn take(&self, namespace: &str) -> Result<[OwnedSemaphorePermit; 2], ApiError> {
+    pub(super) async fn take(&self, namespace: &str) -> Result<[OwnedSemaphorePermit; 2], ApiError> {
         let (own, all) = (self.of(namespace), self.all.clone());
         let both = async { Some([own.acquire_owned().await.ok()?, all.acquire_owned().await.ok()?]) };
         timeout(TURN_WAIT, both).await.ok().flatten().ok_or(ApiError::UploadsBusy)

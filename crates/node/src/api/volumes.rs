@@ -1,9 +1,16 @@
-//! `…/volumes`: list and delete. A deployment makes them.
+//! `…/volumes`. A deployment makes them. A tar goes up or down in parts.
 
+use embermesh_proto::v1::TarPart;
+use embermesh_proto::v1::volume_request::Step;
+use embermesh_types::volume::{MAX_PART_BYTES, MoveRequest, RecoverRequest};
 use http::StatusCode;
 
-use super::Shared;
-use super::request::{Answer, Request, empty, json};
+use super::bundles::intake;
+use super::error::ApiError;
+use super::request::{Answer, Request, empty, json, with_body};
+use super::room::Booking;
+use super::{Shared, mesh};
+use crate::volumes::VolumeKey;
 
 pub(super) async fn list(front: Shared, request: Request) -> Answer {
     let _turn = front.surveys.turn(request.grant()?).await?;
@@ -11,6 +18,53 @@ pub(super) async fn list(front: Shared, request: Request) -> Answer {
 }
 
 pub(super) async fn delete(front: Shared, request: Request) -> Answer {
-    front.node.operations.delete_volume(request.namespace()?, request.path("id")?).await?;
+    front.node.operations.delete_volume(&key(&request)?).await?;
     Ok(empty(StatusCode::NO_CONTENT))
+}
+
+pub(super) async fn move_to(front: Shared, mut request: Request) -> Answer {
+    let MoveRequest { to } = mesh::body(&mut request).await?;
+    json(StatusCode::OK, &front.node.operations.move_volume(&key(&request)?, to.unwrap_or_default()).await?)
+}
+
+pub(super) async fn recover(front: Shared, mut request: Request) -> Answer {
+    let RecoverRequest { copy } = mesh::body(&mut request).await?;
+    json(StatusCode::OK, &front.node.operations.recover_volume(&key(&request)?, copy).await?)
+}
+
+pub(super) async fn begin_save(front: Shared, request: Request) -> Answer {
+    json(StatusCode::OK, &front.node.operations.begin_transfer(&key(&request)?, Step::Save(true)).await?)
+}
+
+pub(super) async fn begin_fill(front: Shared, request: Request) -> Answer {
+    json(StatusCode::OK, &front.node.operations.begin_transfer(&key(&request)?, Step::Write(TarPart::default())).await?)
+}
+
+pub(super) async fn read_part(front: Shared, request: Request) -> Answer {
+    let _turn = front.piece_turns.take(request.namespace()?).await?;
+    let step = Step::Read(offset(&request)?);
+    let reply = front.node.operations.continue_transfer(key(&request)?, request.path("transfer")?, step).await?;
+    Ok(with_body(StatusCode::OK, "application/octet-stream", reply.data))
+}
+
+pub(super) async fn write_part(front: Shared, mut request: Request) -> Answer {
+    let _turn = front.piece_turns.take(request.namespace()?).await?;
+    let data =
+        request.read_bytes(&intake("the part", MAX_PART_BYTES, "cut smaller parts"), &mut Booking::Needless).await?;
+    let step = Step::Write(TarPart { offset: offset(&request)?, data });
+    front.node.operations.continue_transfer(key(&request)?, request.path("transfer")?, step).await?;
+    Ok(empty(StatusCode::NO_CONTENT))
+}
+
+pub(super) async fn fill(front: Shared, request: Request) -> Answer {
+    front.node.operations.continue_transfer(key(&request)?, request.path("transfer")?, Step::Fill(true)).await?;
+    Ok(empty(StatusCode::NO_CONTENT))
+}
+
+fn key(request: &Request) -> Result<VolumeKey, ApiError> {
+    Ok(VolumeKey { namespace: request.namespace()?.to_owned(), id: request.path("id")?.to_owned() })
+}
+
+fn offset(request: &Request) -> Result<u64, ApiError> {
+    Ok(request.query().number("offset", 0..=u64::MAX)?.unwrap_or(0))
 }

@@ -67,7 +67,7 @@ impl Containers {
     }
 
     /// Fetches and unpacks what a service's start needs, while its old container still serves. The result keeps the code here.
-    pub(super) async fn fetch_ahead(&self, trial: &ActionId, entry: &Action) -> Result<Option<Arc<Archive>>, Failure> {
+    pub(crate) async fn fetch_ahead(&self, trial: &ActionId, entry: &Action) -> Result<Option<Arc<Archive>>, Failure> {
         if self.loaded_image(entry).await?.is_none()
             && let Some((images, name)) = self.engine().images().zip(entry.program().and_then(|it| it.image.as_ref()))
         {

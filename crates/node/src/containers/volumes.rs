@@ -10,14 +10,15 @@ use std::time::Duration;
 
 use embermesh_core::Input;
 use embermesh_core::input::StartFailure;
+use embermesh_core::mutations::{Mutation, on};
 use embermesh_core::output::IntentKind;
-use embermesh_engine::service::VolumeSpec;
+use embermesh_core::volume::Title;
+use embermesh_engine::service::{VolumeSpec, Work};
 use embermesh_store::volumes::{Marker, StoredVolume};
-use embermesh_types::volume::{Place, Volume, VolumeView};
+use embermesh_types::volume::Volume;
 use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep, timeout};
-use uuid::Uuid;
 
 use super::Containers;
 use super::start::Failure;
@@ -25,21 +26,22 @@ use crate::actions::registry::entity::Action;
 
 /// In the data folder.
 const FOLDER: &str = "volumes";
-const MOST_OF_A_NAMESPACE: usize = 1_000;
 /// How long a start or a deletion waits for the last container to go.
-const EXIT_PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const EXIT_PATIENCE: Duration = Duration::from_secs(30);
 /// The pause between two measurements is at least this, and so many times as long as the last one took.
 const LEAST_PAUSE: Duration = Duration::from_secs(5);
 const PAUSE_FACTOR: u32 = 50;
+const LOCK_POLL: Duration = Duration::from_millis(20);
 
 #[derive(Default)]
-pub(super) struct Volumes {
+pub(super) struct Mounts {
     /// By id. Whoever holds a volume's turn may change its files.
     turns: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
     /// By the number of their container.
     mounted: Mutex<BTreeMap<u64, Mounted>>,
     used_mb: Mutex<BTreeMap<String, u64>>,
-    creating: Arc<Mutex<()>>,
+    /// The volumes whose containers were paused, or have ended.
+    resting: Mutex<BTreeSet<String>>,
 }
 
 struct Mounted {
@@ -49,55 +51,6 @@ struct Mounted {
 }
 
 impl Containers {
-    /// Makes an empty volume, unless the service has one here.
-    pub(crate) async fn create_volume(&self, marker: Marker) -> io::Result<Place> {
-        let creating = self.volumes.creating.clone();
-        let create = move |root: &Path| {
-            let _alone = creating.lock();
-            let mut others = StoredVolume::all(root)?;
-            others.retain(|other| other.marker.namespace == marker.namespace);
-            match others.iter().find(|other| other.marker.service == marker.service) {
-                Some(present) => Ok(present.clone()),
-                None if others.len() >= MOST_OF_A_NAMESPACE => Err(io::Error::other(format!(
-                    "the namespace has {MOST_OF_A_NAMESPACE} volumes here: delete unused ones"
-                ))),
-                None => StoredVolume::create(root, Uuid::new_v4().simple().to_string(), marker),
-            }
-        };
-        Ok(self.view_of(self.in_volumes(create).await?).place)
-    }
-
-    /// Those of one namespace, or of all.
-    pub(crate) async fn list_volumes(&self, namespace: Option<&str>) -> io::Result<Vec<VolumeView>> {
-        let all = self.in_volumes(StoredVolume::all).await?.into_iter();
-        Ok(all
-            .filter(|it| namespace.is_none_or(|name| name == it.marker.namespace))
-            .map(|it| self.view_of(it))
-            .collect())
-    }
-
-    /// Fails while its service exists.
-    pub(crate) async fn delete_volume(&self, namespace: &str, id: &str) -> io::Result<()> {
-        let volume = self.open_volume(namespace, id).await?;
-        let check_unused = || match self.view_of(volume.clone()) {
-            VolumeView { size_mb: None, .. } => Ok(()),
-            VolumeView { service, .. } => {
-                Err(io::Error::other(format!("its service exists: run `embermesh action delete {service}` first")))
-            }
-        };
-        check_unused()?;
-        let turn = self.turn_at(id).await?;
-        check_unused()?;
-        self.in_volumes(move |_| {
-            let _turn = turn;
-            volume.delete()
-        })
-        .await?;
-        self.volumes.turns.lock().remove(id);
-        self.volumes.used_mb.lock().remove(id);
-        Ok(())
-    }
-
     /// Never makes a folder, so a service can't start on an empty one in the place of its data.
     pub(super) async fn mount_volume(
         &self,
@@ -106,12 +59,22 @@ impl Containers {
         wanted: &Volume,
     ) -> Result<VolumeSpec, Failure> {
         let refusal = |why: String| (StartFailure::Init, why);
-        let Some(Place { id, .. }) = &wanted.place else {
+        let Some(place) = &wanted.place else {
             return Err(refusal("its volume does not exist yet: `embermesh deploy` makes it".to_owned()));
         };
+        let id = &place.id;
+        if on(Mutation::MakesMissingFolder) {
+            let marker = Marker {
+                namespace: service.namespace.clone(),
+                service: service.name.clone(),
+                paths: wanted.paths.clone(),
+            };
+            let title = Title { term: place.term(), ..Title::of_new_volume(self.context.id()) };
+            StoredVolume::create(&self.volumes_folder(), id.clone(), marker, title).ok();
+        }
         let unusable = |error: io::Error| {
             refusal(format!(
-                "its volume {id} can't be used ({error}): restore {FOLDER}/{id} in the data folder of node {}",
+                "its volume {id} can't be used ({error}): restore {FOLDER}/{id} in the data folder of node {}, or see `embermesh volume recover`",
                 self.context.id()
             ))
         };
@@ -122,11 +85,22 @@ impl Containers {
                 "volume {id} was made for `{owner}` with the paths {paths:?}: deploy it so, or delete the volume"
             )));
         }
-        let turn = self.turn_at(id).await.map_err(|error| (StartFailure::Away, format!("volume {id}: {error}")))?;
+        let turn = self
+            .turn_at(id, EXIT_PATIENCE)
+            .await
+            .map_err(|error| (StartFailure::Away, format!("volume {id}: {error}")))?;
+        // Only now can the volume no longer be given away.
+        let volume = self.open_volume(&service.namespace, id).await.map_err(unusable)?;
+        let published = self.published_volume(&volume).and_then(|it| it.place).unwrap_or(place.clone()).term();
+        if !volume.title.may_start(self.context.id(), &published) {
+            return Err(refusal(
+                "this node has only a copy of its volume, or older files: see `embermesh volume list`".to_owned(),
+            ));
+        }
         let spec =
             VolumeSpec { id: id.clone(), lock: volume.marker_file(), folders: volume.folders().collect(), paths };
-        let folders = spec.folders.clone();
-        self.in_volumes(move |_| check_folders(&folders)).await.map_err(unusable)?;
+        let checked = volume.clone();
+        let turn = self.in_volumes(move |_| make_whole(&checked).map(|()| turn)).await.map_err(unusable)?;
         // An operator may have deleted files since.
         if self.excess(id, wanted.size_mb).is_some() {
             self.measure_volume(volume).await;
@@ -137,24 +111,93 @@ impl Containers {
         // Under this lock, the container's removal can't miss the entry.
         let containers = self.read();
         containers.get(&container).ok_or_else(super::start::given_up)?;
-        self.volumes.mounted.lock().insert(container, Mounted { id: id.clone(), size_mb: wanted.size_mb, _turn: turn });
+        self.mounts.mounted.lock().insert(container, Mounted { id: id.clone(), size_mb: wanted.size_mb, _turn: turn });
         Ok(spec)
     }
 
     /// The engine has removed the container.
     pub(super) fn unmount_volume(&self, container: u64) {
-        self.volumes.mounted.lock().remove(&container);
+        self.note_volume_rests(container);
+        self.mounts.mounted.lock().remove(&container);
+    }
+
+    pub(super) fn note_volume_rests(&self, container: u64) {
+        let id = self.mounts.mounted.lock().get(&container).map(|mounted| mounted.id.clone());
+        self.mounts.resting.lock().extend(id);
+    }
+
+    pub(crate) fn take_resting_volumes(&self) -> BTreeSet<String> {
+        std::mem::take(&mut self.mounts.resting.lock())
+    }
+
+    /// The container that has the volume.
+    pub(crate) fn volume_user(&self, id: &str) -> Option<u64> {
+        self.mounts.mounted.lock().iter().find(|(_, mounted)| mounted.id == id).map(|(container, _)| *container)
+    }
+
+    pub(crate) fn volume_used_mb(&self, id: &str) -> Option<u64> {
+        self.mounts.used_mb.lock().get(id).copied()
+    }
+
+    /// Its files have changed, though no container has it.
+    pub(crate) fn measure_volume_again(&self, id: &str) {
+        self.mounts.used_mb.lock().remove(id);
+    }
+
+    /// What its service, or that one's tombstone, says of this volume.
+    pub(crate) fn published_volume(&self, StoredVolume { id, marker, .. }: &StoredVolume) -> Option<Volume> {
+        let named = self.actions.registry().get_any(&marker.namespace, &marker.service)?.volume();
+        named.filter(|volume| volume.place.as_ref().is_some_and(|place| place.id == *id))
+    }
+
+    /// Waits until no process has the volume, not even one of an earlier epoch. None gets it while the result lives.
+    pub(crate) async fn fence_volume(
+        &self,
+        volume: &StoredVolume,
+        patience: Duration,
+    ) -> io::Result<OwnedMutexGuard<()>> {
+        let turn = self.turn_at(&volume.id, patience).await?;
+        if let Some(services) = self.engine.services().filter(|_| !volume.marker.paths.is_empty()) {
+            services.release_volume(&volume.id).await.map_err(io::Error::other)?;
+        }
+        let unlocked = async {
+            loop {
+                let volume = volume.clone();
+                if !self.in_volumes(move |_| volume.is_locked()).await? {
+                    return Ok(turn);
+                }
+                sleep(LOCK_POLL).await;
+            }
+        };
+        timeout(EXIT_PATIENCE, unlocked).await.map_err(|_| io::Error::other("a process still has it"))?
+    }
+
+    /// Does blocking work while the volume's container is frozen.
+    pub(crate) async fn freeze_volume(&self, id: &str, work: Work) -> io::Result<()> {
+        let changes = || io::Error::other("its files keep changing, though no container has them");
+        let (container, services) = self.volume_user(id).zip(self.engine.services()).ok_or_else(changes)?;
+        services.while_frozen(&self.id_of(container), work).await.map_err(io::Error::other)?;
+        // A frozen container can still be killed, and be followed by another.
+        if self.volume_user(id) == Some(container) {
+            Ok(())
+        } else {
+            Err(io::Error::other("its container has ended meanwhile"))
+        }
     }
 
     /// Measures each volume once, and those of containers again and again. Stops a container whose volume is too large.
     pub(crate) async fn keep_volumes_measured(&self) {
         loop {
             let began = Instant::now();
-            for volume in self.in_volumes(StoredVolume::all).await.unwrap_or_default() {
+            let all = Vec::from_iter(self.in_volumes(StoredVolume::all).await.into_iter().flatten().flatten());
+            let ids = BTreeSet::from_iter(all.iter().map(|volume| &volume.id));
+            self.mounts.turns.lock().retain(|id, turn| ids.contains(id) || Arc::strong_count(turn) > 1);
+            self.mounts.used_mb.lock().retain(|id, _| ids.contains(id));
+            for volume in all {
                 let id = volume.id.clone();
                 let user =
-                    self.volumes.mounted.lock().iter().find(|(_, it)| it.id == id).map(|(n, it)| (*n, it.size_mb));
-                let is_known = self.volumes.used_mb.lock().contains_key(&id);
+                    self.mounts.mounted.lock().iter().find(|(_, it)| it.id == id).map(|(n, it)| (*n, it.size_mb));
+                let is_known = self.mounts.used_mb.lock().contains_key(&id);
                 if user.is_some() || !is_known {
                     self.measure_volume(volume).await;
                 }
@@ -171,12 +214,12 @@ impl Containers {
 
     async fn measure_volume(&self, volume: StoredVolume) {
         if let Ok((used_mb, id)) = self.in_volumes(move |_| Ok((volume.used_mb(), volume.id))).await {
-            self.volumes.used_mb.lock().insert(id, used_mb);
+            self.mounts.used_mb.lock().insert(id, used_mb);
         }
     }
 
     fn excess(&self, id: &str, size_mb: u64) -> Option<String> {
-        let used_mb = *self.volumes.used_mb.lock().get(id)?;
+        let used_mb = *self.mounts.used_mb.lock().get(id)?;
         (used_mb > size_mb).then(|| {
             format!(
                 "its volume holds {used_mb} MiB, more than its {size_mb} MiB: deploy it with a higher --volume-size"
@@ -184,44 +227,34 @@ impl Containers {
         })
     }
 
-    /// Another namespace's volume looks like none.
-    async fn open_volume(&self, namespace: &str, id: &str) -> io::Result<StoredVolume> {
-        let id = id.to_owned();
-        let volume = self.in_volumes(move |root| StoredVolume::open(root, &id)).await?;
-        if volume.marker.namespace == namespace { Ok(volume) } else { Err(nix::errno::Errno::ENOENT.into()) }
+    pub(crate) async fn open_volume(&self, namespace: &str, id: &str) -> io::Result<StoredVolume> {
+        let (namespace, id) = (namespace.to_owned(), id.to_owned());
+        self.in_volumes(move |root| StoredVolume::open_in(root, &namespace, &id)).await
     }
 
-    async fn turn_at(&self, id: &str) -> io::Result<OwnedMutexGuard<()>> {
-        let turn = self.volumes.turns.lock().entry(id.to_owned()).or_default().clone();
-        timeout(EXIT_PATIENCE, turn.lock_owned()).await.map_err(|_| io::Error::other("a container still has it"))
+    pub(crate) async fn turn_at(&self, id: &str, patience: Duration) -> io::Result<OwnedMutexGuard<()>> {
+        let turn = self.mounts.turns.lock().entry(id.to_owned()).or_default().clone();
+        timeout(patience, turn.lock_owned()).await.map_err(|_| io::Error::other("a container still has it"))
     }
 
-    fn view_of(&self, StoredVolume { id, marker, .. }: StoredVolume) -> VolumeView {
-        let entity = self.actions.registry().get_any(&marker.namespace, &marker.service).filter(|it| !it.is_deleted());
-        let wanted =
-            entity.and_then(|it| it.volume()).filter(|it| it.place.as_ref().is_some_and(|place| place.id == id));
-        VolumeView {
-            service: marker.service,
-            used_mb: self.volumes.used_mb.lock().get(&id).copied(),
-            size_mb: wanted.map(|volume| volume.size_mb),
-            place: Place { id, node: self.context.id().to_string() },
-        }
+    pub(crate) fn volumes_folder(&self) -> PathBuf {
+        self.context.identity().data_dir().join(FOLDER)
     }
 
-    async fn in_volumes<T: Send + 'static>(
+    pub(crate) async fn in_volumes<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let root = self.context.identity().data_dir().join(FOLDER);
+        let root = self.volumes_folder();
         self.context.lifecycle().blocking().run(move || work(&root)).await?
     }
 }
 
-fn check_folders(folders: &[PathBuf]) -> io::Result<()> {
-    for folder in folders {
+fn make_whole(volume: &StoredVolume) -> io::Result<()> {
+    for folder in volume.folders() {
         if !folder.symlink_metadata()?.is_dir() {
             return Err(io::ErrorKind::NotADirectory.into());
         }
     }
-    Ok(())
+    volume.apply_journal()
 }

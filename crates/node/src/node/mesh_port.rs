@@ -57,6 +57,7 @@ pub(super) async fn serve(
     });
     let refuse_others = InterceptorLayer::new(cluster::refuse_others(&node.context.config().node.cluster));
     let operator = crate::operate::service::server(node.operations.clone());
+    let volumes = crate::volumes::link::server(node.volumes.clone());
     let service = MeshServer::new(Service { node })
         .max_decoding_message_size(MAX_LARGE_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_LARGE_MESSAGE_BYTES);
@@ -69,6 +70,7 @@ pub(super) async fn serve(
         .initial_connection_window_size(16 << 20)
         .add_service(service)
         .add_service(operator)
+        .add_service(volumes)
         .add_service(health_service);
     match reflection {
         Ok(reflection) => router = router.add_service(reflection),

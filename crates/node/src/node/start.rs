@@ -57,6 +57,7 @@ use crate::services::Services;
 use crate::telemetry::Telemetry;
 use crate::telemetry::history::{HistoryError, HistoryFile, HistorySink};
 use crate::telemetry::metrics::Metrics;
+use crate::volumes::Volumes;
 
 /// How often the node gossips its status and starts due registry exchanges.
 const STATUS_EVERY: Duration = Duration::from_millis(500);
@@ -273,6 +274,8 @@ impl Node {
                 keyring.clone(),
                 context.clone(),
             ));
+            let volumes =
+                Arc::new(Volumes::new(actions.clone(), containers.clone(), membership.clone(), context.clone()));
             let events = Arc::new(Events::new(
                 Arc::new(Cursors::new(replication.clone())),
                 actions.clone(),
@@ -285,6 +288,7 @@ impl Node {
             let operations = Arc::new(Operations::new(
                 faults,
                 events.clone(),
+                volumes.clone(),
                 actions.clone(),
                 containers.clone(),
                 records.clone(),
@@ -297,6 +301,7 @@ impl Node {
             Parts {
                 operations,
                 events,
+                volumes,
                 services,
                 invoker,
                 replication,
@@ -327,6 +332,7 @@ impl Node {
         lifecycle.until_stopped(parts.containers.clone().watch_engine());
         lifecycle.until_stopped(parts.invoker.clone().recover_taken_over(to_recover));
         parts.containers.adopt_found().await;
+        let unchecked = parts.volumes.hold_back_primaries().await;
         parts.events.cursors.resume(cursors);
         parts.listen(mesh_listener, api_listener, certificate);
         parts.spawn_maintenance();
@@ -337,6 +343,8 @@ impl Node {
             lifecycle.until_stopped(Upkeep { membership, entries, trust, datagrams, context }.run());
         }
         parts.actions.report_kept_warm();
+        lifecycle.until_stopped(parts.volumes.clone().tend());
+        lifecycle.for_one_call(parts.volumes.clone().check_primaries(unchecked));
         if let Some(listener) = ingress_listener {
             parts.open_ingress(listener, certificates);
         }

@@ -104,6 +104,7 @@ impl Departure {
 
 fn accept_again(operations: &Operations) {
     operations.journal.promise_again();
+    operations.volumes.end_evacuation();
     // A signal may have begun the shutdown meanwhile.
     if operations.context.lifecycle().is_stopping() {
         operations.journal.promise_no_more();
@@ -111,13 +112,16 @@ fn accept_again(operations: &Operations) {
 }
 
 async fn prepare(operations: &Operations) -> Result<(), String> {
+    operations.move_volumes_for_leave().await?;
     retry("schedules", || operations.events.cursors.hand_over()).await?;
     operations.replication.leave_pairs(&operations.context.config().journal).await;
     operations.journal.emptied().await;
     let (code, records) = (operations.actions.code_files(), &operations.records);
     retry("code", || code.hand_over()).await?;
     retry("code", || operations.actions.bundles().hand_over()).await?;
-    retry("activation records", || records.hand_records_over(operations.context.config().journal.copies)).await
+    retry("activation records", || records.hand_records_over(operations.context.config().journal.copies)).await?;
+    // One may have been on its way here.
+    operations.move_volumes_for_leave().await
 }
 
 async fn retry<F: Future<Output = Result<(), String>>>(what: &str, hand_over: impl Fn() -> F) -> Result<(), String> {

@@ -104,9 +104,8 @@ pub(super) async fn run(operations: &Arc<Operations>, command: Command) -> Resul
         Command::ServiceLog(v1::ServiceLogCommand { namespace, action, after_us }) => {
             json!(operations.containers.service_logs().after(&ActionId::new(&namespace, &action), after_us))
         }
-        Command::ListVolumes(namespace) => json!(operations.volumes_here(Some(&namespace)).await?),
+        Command::ListVolumes(namespace) => json!(operations.volumes_here(&namespace).await?),
         Command::CreateVolume(command) => json!(operations.create_volume_here(command).await?),
-        Command::DeleteVolume(command) => json!(operations.delete_volume_here(command).await?),
         Command::Requests(command) => json!(operations.requests_here(command)),
         Command::Pause(container) => json!(operations.open_intent(&container, IntentKind::Pause, false).await?),
         Command::Veto(container) => json!(operations.veto_next(&container).await?),

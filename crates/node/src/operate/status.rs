@@ -214,6 +214,7 @@ impl Operations {
             gossip_dropped: stats.dropped_total() + self.context.metrics().malformed_gossip.load(Ordering::Relaxed),
             gossip_restarts,
             gossip_overflowed: stats.overflowed,
+            volumes: self.volumes.last_views(),
             gossip_buffer: stats.small_buffer(),
             served: self.context.metrics().served_view(),
         }
@@ -271,6 +272,8 @@ impl Operations {
         let gauges = &self.context.metrics().gauges;
         gauges.queued.set(status.queued as f64);
         gauges.running.set(status.running as f64);
+        let now_ms = self.context.wall_ms();
+        gauges.volumes_uncopied.set(status.volumes.iter().filter(|it| it.lacks_recent_copy(now_ms)).count() as f64);
         gauges.owed.set(status.owed as f64);
         gauges.schedules.set(self.actions.registry().total_schedules() as f64);
         let cursors = &self.events.cursors;

@@ -1,32 +1,50 @@
-//! Finds, makes and deletes the volumes of the mesh.
+//! Operators' commands for the volumes of the mesh, at any node.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
+use embermesh_core::NodeId;
+use embermesh_core::volume::Term;
 use embermesh_proto::v1;
 use embermesh_proto::v1::operate_request::Command;
+use embermesh_proto::v1::volume_request::Step;
 use embermesh_store::volumes::Marker;
-use embermesh_types::volume::{Place, VolumeView, Volumes};
+use embermesh_types::volume::{CopyView, Place, State, Transfer, VolumeView, Volumes};
+use futures::{StreamExt as _, stream};
 
-use super::remote::{Member, run_at_peers};
+use super::remote::{CALL_TIMEOUT, CALLS_AT_ONCE, Member};
 use super::{Operations, OperatorError};
 use crate::actions::registry::entity::Action;
+use crate::volumes::evacuation::Fate;
+use crate::volumes::{Error, LONGEST_JOB, VolumeKey};
 
 const DISK_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The folders that the nodes have of a namespace's volumes.
+#[derive(Default)]
+struct Survey {
+    /// Those of one volume stand together, the newest first.
+    folders: Vec<(NodeId, VolumeView)>,
+    /// The live nodes that may have more.
+    silent: Vec<NodeId>,
+    errors: Vec<String>,
+    has_older_node: bool,
+}
+
+/// Ranks the folders of one volume. The order of the fields is the rule.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Newness {
+    is_whole: bool,
+    term: Term,
+    state: State,
+    as_of_ms: u64,
+}
+
 impl Operations {
     pub(crate) async fn volumes(self: &Arc<Self>, namespace: &str) -> Volumes {
-        let mut all = Volumes { volumes: Vec::new(), errors: self.absences() };
-        for answer in self.ask_for_volumes(namespace).await {
-            match answer {
-                Ok(volumes) => all.volumes.extend(volumes),
-                // A node that does not know the command has none.
-                Err(OperatorError::Conflict(_)) => {}
-                Err(error) => all.errors.push(error.to_string()),
-            }
-        }
-        all.volumes.sort_by(|a, b| a.service.cmp(&b.service));
-        all
+        let survey = self.survey(namespace).await;
+        Volumes { volumes: self.newest_of(&survey), errors: survey.errors }
     }
 
     /// The volume that an earlier service of this name has left, or else a new one at the node that suits the service best.
@@ -49,25 +67,89 @@ impl Operations {
         Member::find(self, node.as_str())?.run(Command::CreateVolume(command), DISK_TIMEOUT).await
     }
 
-    pub(crate) async fn delete_volume(self: &Arc<Self>, namespace: &str, id: &str) -> Result<(), OperatorError> {
-        let found = self.volumes(namespace).await.volumes.into_iter().find(|volume| volume.place.id == id);
-        let missing =
-            || OperatorError::NotFound("no live node has that volume: see `embermesh volume list`".to_owned());
-        let Place { id, node } = found.ok_or_else(missing)?.place;
-        let command = v1::DeleteVolumeCommand { namespace: namespace.to_owned(), id };
-        Member::find(self, &node)?.run(Command::DeleteVolume(command), DISK_TIMEOUT).await
+    /// Its copies go first, so that a failure leaves none that passes for the volume.
+    pub(crate) async fn delete_volume(self: &Arc<Self>, key: &VolumeKey) -> Result<(), OperatorError> {
+        let survey = self.survey(&key.namespace).await;
+        self.find_in(&survey, key)?;
+        for (node, _) in survey.folders.iter().rev().filter(|(_, folder)| folder.place.id == key.id) {
+            self.volumes.link(node, key.clone()).call(Step::Delete(true), LONGEST_JOB).await?;
+        }
+        Ok(())
     }
 
-    pub(super) async fn volumes_here(&self, namespace: Option<&str>) -> Result<Vec<VolumeView>, OperatorError> {
+    pub(crate) async fn move_volume(
+        self: &Arc<Self>,
+        key: &VolumeKey,
+        to: String,
+    ) -> Result<VolumeView, OperatorError> {
+        self.volumes.link(&self.node_with(key).await?, key.clone()).call(Step::MoveTo(to), LONGEST_JOB).await?;
+        self.find_in(&self.survey(&key.namespace).await, key)
+    }
+
+    /// `agreed` is the copy that the operator was shown.
+    pub(crate) async fn recover_volume(
+        self: &Arc<Self>,
+        key: &VolumeKey,
+        agreed: Option<CopyView>,
+    ) -> Result<VolumeView, OperatorError> {
+        let survey = self.survey(&key.namespace).await;
+        let VolumeView { place: Place { node, generation, .. }, state, copy, .. } = self.find_in(&survey, key)?;
+        let why = match copy {
+            _ if state != State::Away => format!("node {node} has the volume, so there is nothing to recover"),
+            _ if survey.silent.contains(&NodeId::new(&node)) => {
+                format!("node {node} is live, and may still have the volume: stop it, or try again")
+            }
+            None => "no live node has a whole copy: bring a node back, or fill a new volume from a tar".to_owned(),
+            Some(copy) if agreed.as_ref() != Some(&copy) => {
+                "the newest copy is another one: list it, and try again".to_owned()
+            }
+            Some(copy) => {
+                self.volumes
+                    .link(&NodeId::new(&copy.node), key.clone())
+                    .call(Step::Recover(generation), LONGEST_JOB)
+                    .await?;
+                return self.find_in(&self.survey(&key.namespace).await, key);
+            }
+        };
+        Err(OperatorError::Conflict(why))
+    }
+
+    /// Begins a save or a fill. The result names the node too, which spares each part a search.
+    pub(crate) async fn begin_transfer(
+        self: &Arc<Self>,
+        key: &VolumeKey,
+        step: Step,
+    ) -> Result<Transfer, OperatorError> {
+        let node = self.node_with(key).await?;
+        let reply = self.volumes.link(&node, key.clone()).call(step, LONGEST_JOB).await?;
+        Ok(Transfer { transfer: format!("{}-{node}", reply.session) })
+    }
+
+    pub(crate) async fn continue_transfer(
+        &self,
+        key: VolumeKey,
+        transfer: &str,
+        step: Step,
+    ) -> Result<v1::VolumeReply, OperatorError> {
+        let parsed = transfer.split_once('-').and_then(|(session, node)| Some((session.parse().ok()?, node)));
+        let unknown = || OperatorError::NotFound("there is no such transfer: begin a save or a fill".to_owned());
+        let (session, node) = parsed.ok_or_else(unknown)?;
+        let mut link = self.volumes.link(&NodeId::new(node), key);
+        link.session = session;
+        let patience = if matches!(step, Step::Fill(_)) { LONGEST_JOB } else { DISK_TIMEOUT };
+        Ok(link.call(step, patience).await?)
+    }
+
+    pub(super) async fn volumes_here(&self, namespace: &str) -> Result<Volumes, OperatorError> {
         let unreadable = |error| {
             OperatorError::Unavailable(format!("the volumes of node {} can't be read: {error}", self.context.id()))
         };
-        self.containers.list_volumes(namespace).await.map_err(unreadable)
+        self.volumes.list(namespace).await.map_err(unreadable)
     }
 
     pub(super) async fn create_volume_here(&self, command: v1::CreateVolumeCommand) -> Result<Place, OperatorError> {
         let v1::CreateVolumeCommand { namespace, service, paths } = command;
-        let created = self.containers.create_volume(Marker { namespace, service, paths }).await;
+        let created = self.volumes.create(Marker { namespace, service, paths }).await;
         created.map_err(|error| {
             OperatorError::Conflict(format!(
                 "no volume can be made in the data folder of node {}: {error}",
@@ -76,45 +158,55 @@ impl Operations {
         })
     }
 
-    pub(super) async fn delete_volume_here(&self, command: v1::DeleteVolumeCommand) -> Result<(), OperatorError> {
-        let deleted = self.containers.delete_volume(&command.namespace, &command.id).await;
-        deleted.map_err(|error| OperatorError::Conflict(format!("the volume was not deleted: {error}")))
+    /// Returns a sentence for each volume. A move that fails leaves the node in service, unless `force`.
+    pub(super) async fn move_volumes_for_drain(
+        &self,
+        deadline: Option<Duration>,
+        force: bool,
+    ) -> Result<Vec<String>, OperatorError> {
+        let evacuees = self.volumes.evacuate(deadline).await;
+        let failure = match &evacuees {
+            _ if !self.volumes.is_evacuated() => Some("it was undone".to_owned()),
+            _ if force => None,
+            Ok(all) => all.iter().find(|it| matches!(it.fate, Fate::Failed(_))).map(ToString::to_string),
+            Err(error) => Some(error.to_string()),
+        };
+        if let Some(why) = failure {
+            self.volumes.end_evacuation();
+            return Err(OperatorError::Conflict(format!(
+                "the drain has not begun: {why}. Repeat it, or give --force, which takes the services of unmoved volumes down"
+            )));
+        }
+        Ok(evacuees.iter().flatten().map(ToString::to_string).collect())
+    }
+
+    pub(super) async fn move_volumes_for_leave(&self) -> Result<(), String> {
+        let evacuees = self.volumes.evacuate(None).await.map_err(no_leave)?;
+        evacuees.iter().find(|it| !matches!(it.fate, Fate::Moved(_))).map_or(Ok(()), |unmoved| Err(no_leave(unmoved)))
     }
 
     pub(super) async fn check_leaves_no_volume(&self) -> Result<(), OperatorError> {
-        let volumes = self.volumes_here(None).await?;
-        let Some(VolumeView { service, .. }) = volumes.first() else { return Ok(()) };
-        Err(OperatorError::Conflict(format!(
-            "the node has {} of the mesh's volumes, such as that of `{service}`: delete them, or drain it and then give --force, \
-             which leaves their files here and their services down",
-            volumes.len()
-        )))
+        self.volumes.immovable().await?.map_or(Ok(()), |volume| Err(OperatorError::Conflict(no_leave(volume))))
     }
 
     async fn left_volume(self: &Arc<Self>, service: &Action) -> Result<Option<Place>, OperatorError> {
-        let mut volumes = Vec::new();
-        let mut silences = self.absences();
-        for answer in self.ask_for_volumes(&service.namespace).await {
-            match answer {
-                Ok(found) => volumes.extend(found),
-                // Such a node would go on running an earlier revision, without the folder.
-                Err(OperatorError::Conflict(_)) => {
-                    let why =
-                        "a node is older than version 0.5, which volumes need: see `embermesh members`, and upgrade it";
-                    return Err(OperatorError::Conflict(why.to_owned()));
-                }
-                Err(error) => silences.push(error.to_string()),
-            }
+        let survey = self.survey(&service.namespace).await;
+        if survey.has_older_node {
+            // Such a node would go on running an earlier revision, without the folder.
+            let why = "a node is older than version 0.5, which volumes need: see `embermesh members`, and upgrade it";
+            return Err(OperatorError::Conflict(why.to_owned()));
         }
+        let mut volumes = self.newest_of(&survey);
         let earlier = self.actions.registry().get_any(&service.namespace, &service.name);
         let last = earlier.as_ref().and_then(|entity| entity.volume()?.place);
-        volumes.retain(|volume| volume.service == service.name);
-        if volumes.iter().any(|volume| Some(&volume.place) == last.as_ref()) {
-            return Ok(last);
+        volumes.retain(|volume| volume.service == service.name && volume.state != State::Superseded);
+        let is_last = |volume: &&VolumeView| last.as_ref().is_some_and(|last| last.id == volume.place.id);
+        if let Some(volume) = volumes.iter().find(is_last) {
+            return present(volume.clone()).map(Some);
         }
         // The silent node may have the data, or may run the present revision and make a conflicting one.
         let has_past = last.is_some() || earlier.is_some_and(|entity| !entity.is_deleted());
-        if let Some(silence) = silences.first().filter(|_| has_past) {
+        if let Some(silence) = survey.errors.first().filter(|_| has_past) {
             return Err(OperatorError::Unavailable(format!(
                 "`{}` may have data or containers at any member, and {silence}: bring it back, or forget it",
                 service.name
@@ -127,13 +219,61 @@ impl Operations {
             );
             return Err(OperatorError::Conflict(why));
         }
-        Ok(volumes.pop().map(|volume| volume.place))
+        volumes.pop().map(present).transpose()
     }
 
-    async fn ask_for_volumes(self: &Arc<Self>, namespace: &str) -> Vec<Result<Vec<VolumeView>, OperatorError>> {
-        let mut answers = run_at_peers(self, Command::ListVolumes(namespace.to_owned())).await;
-        answers.push(self.volumes_here(Some(namespace)).await);
-        answers
+    async fn node_with(self: &Arc<Self>, key: &VolumeKey) -> Result<NodeId, OperatorError> {
+        Ok(present(self.find_in(&self.survey(&key.namespace).await, key)?)?.term().node)
+    }
+
+    fn find_in(&self, survey: &Survey, key: &VolumeKey) -> Result<VolumeView, OperatorError> {
+        let missing =
+            || OperatorError::NotFound("no live node has that volume: see `embermesh volume list`".to_owned());
+        self.newest_of(survey).into_iter().find(|volume| volume.place.id == key.id).ok_or_else(missing)
+    }
+
+    /// One view of each volume. Its service may know of a later primary than its copy does.
+    fn newest_of(&self, survey: &Survey) -> Vec<VolumeView> {
+        let newest = |folders: &[(NodeId, VolumeView)]| {
+            let mut volume = folders[0].1.clone();
+            let service = self.actions.registry().get_any(&volume.namespace, &volume.service);
+            let named = service.and_then(|service| service.volume()?.place).filter(|place| place.id == volume.place.id);
+            let latest = folders.iter().map(|(_, folder)| folder.place.clone()).chain(named).max_by_key(Place::term);
+            if let Some(later) = latest.filter(|place| *place != volume.place) {
+                volume.place = later;
+                volume.state = State::Away;
+            }
+            volume
+        };
+        survey.folders.chunk_by(|(_, a), (_, b)| a.place.id == b.place.id).map(newest).collect()
+    }
+
+    async fn survey(self: &Arc<Self>, namespace: &str) -> Survey {
+        let ask = |node: NodeId| async move {
+            let command = Command::ListVolumes(namespace.to_owned());
+            let answer = async { Member::find(self, node.as_str())?.run::<Volumes>(command, CALL_TIMEOUT).await }.await;
+            (node, answer)
+        };
+        let mut nodes = Vec::from_iter(self.membership.peers().live().into_iter().map(|(id, _)| id));
+        nodes.push(self.context.id().clone());
+        let mut survey = Survey { errors: self.absences(), ..Survey::default() };
+        for (node, answer) in stream::iter(nodes).map(ask).buffered(CALLS_AT_ONCE).collect::<Vec<_>>().await {
+            match answer {
+                Ok(Volumes { volumes, errors }) => {
+                    survey.folders.extend(volumes.into_iter().map(|volume| (node.clone(), volume)));
+                    survey.errors.extend(errors);
+                }
+                Err(OperatorError::Conflict(_)) => survey.has_older_node = true,
+                Err(error) => {
+                    survey.silent.push(node);
+                    survey.errors.push(error.to_string());
+                }
+            }
+        }
+        survey
+            .folders
+            .sort_by_cached_key(|(_, it)| (it.service.clone(), it.place.id.clone(), Reverse(Newness::of(it))));
+        survey
     }
 
     /// A sentence for each member that is away.
@@ -143,4 +283,35 @@ impl Operations {
         let away = members.iter().filter(|member| live.iter().all(|(id, _)| id != *member));
         away.map(|node| format!("node {node} is away")).collect()
     }
+}
+
+impl Newness {
+    fn of(VolumeView { place, state, copy, .. }: &VolumeView) -> Self {
+        let as_of_ms = copy.as_ref().and_then(|copy| copy.as_of_ms).unwrap_or(u64::MAX);
+        Self { is_whole: *state != State::Away || copy.is_some(), term: place.term(), state: *state, as_of_ms }
+    }
+}
+
+impl From<Error> for OperatorError {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Silent { .. } => Self::Unavailable(format!("{error}: see `embermesh volume list`")),
+            Error::Refused { node, why } => Self::Conflict(format!("on node {node}: {why}")),
+            error => Self::Conflict(error.to_string()),
+        }
+    }
+}
+
+fn present(VolumeView { place, state, service, .. }: VolumeView) -> Result<Place, OperatorError> {
+    if state != State::Away {
+        return Ok(place);
+    }
+    Err(OperatorError::Conflict(format!(
+        "the volume of `{service}` belongs to node {}, which is away or has lost it: bring that back, or see `embermesh volume recover` and `volume delete`",
+        place.node
+    )))
+}
+
+fn no_leave(why: impl std::fmt::Display) -> String {
+    format!("the node does not leave: {why}. With --force it would, and the files would stay on its disk")
 }

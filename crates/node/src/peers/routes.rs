@@ -7,6 +7,7 @@ use std::sync::Arc;
 use embermesh_core::NodeId;
 use embermesh_core::fitness::{Probe, Route};
 use embermesh_proto::v1::operator_client::OperatorClient;
+use embermesh_proto::v1::volumes_client::VolumesClient;
 use tonic::codegen::http::{HeaderValue, Uri};
 
 use super::channel::{self, Channel};
@@ -72,6 +73,14 @@ impl Peers {
             Some((id, peer)) => self.operator_on(self.net(&table, id, peer.route.via()), to),
             None => self.direct_operator_client(to, expected),
         }
+    }
+
+    /// The same for the `Volumes` service of a live peer.
+    pub(crate) fn volumes_client(&self, id: &NodeId) -> Option<VolumesClient<Channel>> {
+        let table = self.lock();
+        let peer = table.get(id).filter(|peer| peer.live)?;
+        let channel = Channel::new(self.net(&table, id, peer.route.via()), peer.mesh, self.cluster.clone());
+        Some(VolumesClient::with_origin(channel, Uri::from_static("http://peer")))
     }
 
     pub(super) fn direct_operator_client(&self, to: SocketAddr, expected: Option<&NodeId>) -> OperatorClient<Channel> {

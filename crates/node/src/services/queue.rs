@@ -23,12 +23,16 @@ pub(super) async fn wait(context: &Arc<Context>, id: ActivationId, next: Next) -
 }
 
 /// Waits for a slot as a request would, and gives it back unused.
-pub(super) async fn try_for_slot(context: Arc<Context>, spec: Arc<ActionSpec>) {
+pub(crate) async fn try_for_slot(context: Arc<Context>, spec: Arc<ActionSpec>) -> Result<(), Refusal> {
     let activation = context.identity().new_activation_id();
     let input =
         Input::InvokeRequested { activation, spec, body_bytes: 0, attempt: 0, journaled: false, container: None };
     let assignment = wait(&context, activation, context.driver().step_for(input, activation)).await;
+    if let Assignment::Refused(refusal, _) = assignment {
+        return Err(refusal);
+    }
     context.driver().withdraw(assignment);
+    Ok(())
 }
 
 struct Queued<'c> {

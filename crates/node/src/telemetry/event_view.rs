@@ -2,6 +2,7 @@
 
 use embermesh_core::ids::{IntentId, LeaseId};
 use embermesh_core::output::{Event, IntentEnd, IntentKind};
+use embermesh_core::volume::MoveStep;
 use embermesh_core::{ActionId, ContainerId, Epoch, Fence, NodeId};
 use embermesh_host::clock::wall_ms;
 use embermesh_types::mesh_api;
@@ -136,6 +137,16 @@ fn other_event(source: &Source, event: &Event, view: &mut mesh_api::EventView) {
             intent(id, view, "veto_received");
             view.peer = Some(peer.to_string());
             view.detail = Some(format!("{id} for {} ms: {}", hold_us / 1000, reason.name()));
+        }
+        Event::VolumeMove { action, heir, step } => {
+            let (kind, why) = match step {
+                MoveStep::Intended => ("volume_intent", None),
+                MoveStep::Vetoed(why) => ("volume_vetoed", Some(why)),
+                MoveStep::Failed(why) => ("volume_stays", Some(why)),
+                MoveStep::Moved => ("volume_moved", None),
+            };
+            peer(view, kind, heir, why.cloned().unwrap_or_else(|| format!("to {heir}")));
+            view.action = Some(action.to_string());
         }
         Event::VetoFollowed { container, peer: id, reason } => {
             peer(view, "veto_followed", id, reason.name().to_owned());

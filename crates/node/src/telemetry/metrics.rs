@@ -92,6 +92,8 @@ pub(crate) struct Gauges {
     pub(crate) queued: Gauge,
     pub(crate) running: Gauge,
     pub(crate) owed: Gauge,
+    pub(crate) volumes_uncopied: Gauge,
+    pub(crate) volume_sent_bytes: Counter,
     pub(crate) journal_copies: Gauge,
     pub(crate) disputed: Gauge,
     pub(crate) schedules: Gauge,
@@ -214,6 +216,8 @@ impl Metrics {
             ),
             gauges: Gauges {
                 queued: r.register_gauge(&key("embermesh_queued_activations", "", ""), &META),
+                volumes_uncopied: r.register_gauge(&key("embermesh_volumes_uncopied", "", ""), &META),
+                volume_sent_bytes: r.register_counter(&key("embermesh_volume_sent_bytes_total", "", ""), &META),
                 owed: r.register_gauge(&key("embermesh_owed_activations", "", ""), &META),
                 journal_copies: r.register_gauge(&key("embermesh_journal_copies", "", ""), &META),
                 schedules: r.register_gauge(&key("embermesh_schedules", "", ""), &META),
@@ -345,7 +349,8 @@ fn counter(recorder: &PrometheusRecorder, name: &'static str, label: &'static st
     Both { exported: recorder.register_counter(&key(name, label, value), &META), value: AtomicU64::new(0) }
 }
 
-const COUNTERS: [(&str, &str); 29] = [
+const COUNTERS: [(&str, &str); 30] = [
+    ("embermesh_volume_sent_bytes_total", "Bytes sent to peers for the copies, moves and fills of volumes."),
     ("embermesh_traces_dropped_total", "Traced calls whose spans did not reach the collector."),
     ("embermesh_api_refusals_total", "Requests and connections that a secured API refused."),
     ("embermesh_ingress_refusals_total", "Requests that the ingress refused before they became calls of a service."),
@@ -380,7 +385,8 @@ const COUNTERS: [(&str, &str); 29] = [
     ("embermesh_records_dropped_total", "Activation records that the store could not keep up with."),
 ];
 
-const GAUGES: [(&str, &str); 15] = [
+const GAUGES: [(&str, &str); 16] = [
+    ("embermesh_volumes_uncopied", "Volumes of services at this node without a copy of the last 15 minutes."),
     ("embermesh_incidents", "Panics, damage to the store and lost changes that `embermesh status` reports."),
     ("embermesh_schedules", "Schedules of the whole mesh."),
     ("embermesh_schedules_here", "Schedules that this node fires."),

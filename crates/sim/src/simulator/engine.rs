@@ -3,15 +3,17 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use embermesh_chaos::counter;
 use embermesh_chaos::evidence::Note;
 use embermesh_chaos::stream::Script;
 use embermesh_engine::archives::{Archives, CodeFolder};
-use embermesh_engine::service::Body;
+use embermesh_engine::service::{Body, Work};
 use embermesh_engine::{
     Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Found, Growth, PagedOut, Preparation, Reply, Runtime,
     Services, Sleep,
@@ -112,6 +114,7 @@ struct Container {
     runs: Vec<Run>,
     /// Each open request to a service has a receiver, by which it sees the container end.
     requests: watch::Sender<()>,
+    volume: Option<PathBuf>,
 }
 
 #[derive(Debug)]
@@ -426,6 +429,7 @@ impl Engine for SimulatedEngine {
                 paused: false,
                 runs: Vec::new(),
                 requests: watch::Sender::default(),
+                volume: spec.service.and_then(|service| service.volume?.folders.pop()),
             };
             if table.containers.insert(spec.id.to_string(), container).is_some() {
                 self.observer.fail(format!("R6_removed_is_final: {} was started twice", spec.id));
@@ -567,10 +571,13 @@ impl Preparation for SimulatedEngine {
 #[async_trait]
 impl Services for SimulatedEngine {
     async fn request(&self, id: &str, request: Request<Body>) -> Result<Response<Body>, EngineError> {
-        let script =
-            Script::of_path(request.uri().path()).ok_or_else(|| EngineError::Refused("no script".to_owned()))?;
         let table = self.table();
         let container = table.containers.get(id).ok_or_else(|| EngineError::Unknown(id.to_owned()))?;
+        if let Some(volume) = &container.volume {
+            return Ok(counter::response(volume, id));
+        }
+        let script =
+            Script::of_path(request.uri().path()).ok_or_else(|| EngineError::Refused("no script".to_owned()))?;
         let (life, name) = (container.requests.subscribe(), format!("stream {}", script.n));
         self.observer.ran(&name, script.n, id, container.judge_arrival(id, &name, ""));
         Ok(script.response().map(|body| until_death(body, life)))
@@ -578,6 +585,15 @@ impl Services for SimulatedEngine {
 
     /// A simulated program stays ready. The node's own fault table breaks servers.
     async fn check_ready(&self, _: &str) -> Result<(), EngineError> {
+        Ok(())
+    }
+
+    async fn while_frozen(&self, _: &str, work: Work) -> Result<(), EngineError> {
+        work();
+        Ok(())
+    }
+
+    async fn release_volume(&self, _: &str) -> Result<(), EngineError> {
         Ok(())
     }
 

@@ -12,6 +12,7 @@ use embermesh_node::Node;
 use embermesh_node::actions::registry::Change;
 use embermesh_node::invoke::invocation::{Call, Wait};
 use embermesh_store::ActivationRecord;
+use embermesh_store::volumes::Marker;
 use serde_json::json;
 
 use super::adverts::Adverts;
@@ -363,9 +364,16 @@ pub(super) fn prepare(world: &mut World, entries: Vec<(String, String, Change)>)
     world.until("all nodes run", READY, |world| world.running() == all)?;
     world.until("all see all", READY, |world| world.agree_on_live(&all))?;
     let mut counts = BTreeMap::<_, usize>::new();
-    for (n, (namespace, name, change)) in entries.into_iter().enumerate() {
+    for (n, (namespace, name, mut change)) in entries.into_iter().enumerate() {
         *counts.entry(namespace.clone()).or_default() += usize::from(matches!(change, Change::Action(_)));
         let made = world.begin(n % all.len(), async move |node| {
+            if let Change::Action(action) = &mut change
+                && let Some(volume) = action.service.as_mut().and_then(|service| service.volume.as_mut())
+            {
+                let marker =
+                    Marker { namespace: namespace.clone(), service: name.clone(), paths: volume.paths.clone() };
+                volume.place = Some(node.create_volume(marker).await.map_err(|error| error.to_string())?);
+            }
             let code = code_for(&change);
             node.put(&namespace, &name, change, code, false)
                 .await

@@ -19,6 +19,7 @@ use embermesh_node::config::{ByteSize, EngineKind};
 use embermesh_node::telemetry::history;
 use embermesh_types::action::{KeyValue, Kind};
 use embermesh_types::event_api::{ScheduleBody, ScheduleView};
+use embermesh_types::volume::Volume;
 use serde_json::json;
 
 use self::callers::Callers;
@@ -242,7 +243,10 @@ fn entries(scenario: &Scenario) -> Vec<(String, String, Change)> {
             },
             ..ActionChange::default()
         };
-        let change = if action.is_service() { as_service(change) } else { change };
+        let mut change = if action.is_service() { as_service(change) } else { change };
+        if let Some(service) = &mut change.service {
+            service.volume = action.volume.map(|_| Volume { paths: vec!["/data".to_owned()], ..Volume::default() });
+        }
         (action.namespace().to_owned(), action.name, change.into())
     };
     (!work.limits.is_empty()).then_some(limits).into_iter().chain(scenario.actions().into_iter().map(entry)).collect()

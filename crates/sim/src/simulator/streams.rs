@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use embermesh_chaos::counter;
 use embermesh_chaos::evidence::Outcome;
 use embermesh_chaos::fault::{Fault, Kind};
 use embermesh_chaos::scenario::Span;
@@ -80,9 +81,17 @@ pub(super) async fn call(node: &Node, namespace: &str, name: &str, script: Scrip
     let Some(service) = node.find_action(namespace, name).await else {
         return (Outcome::Refused, "the node does not know the service".to_owned());
     };
+    let counts = service.service().is_some_and(|it| it.volume.is_some());
     match node.request(service, script.request().body(Body::default()).unwrap_or_default()).await {
         Ok(response) if response.status().is_server_error() => unserved(response.status(), String::new()),
+        Ok(response) if counts => counter::read(response.into_body()).await,
         Ok(response) => script.read(response.into_body()).await,
         Err((status, said)) => unserved(status, said),
     }
+}
+
+/// A move that fails breaks no promise.
+pub(super) async fn fetch_volume(node: &Node, namespace: &str, name: &str) -> Option<()> {
+    let place = node.find_action(namespace, name).await?.service()?.volume.clone()?.place?;
+    node.fetch_volume(namespace.to_owned(), place.id).await.ok()
 }

@@ -10,3 +10,4 @@ mod scale;
 mod scenarios;
 mod schedule;
 mod simulation;
+mod volume;

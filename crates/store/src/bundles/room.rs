@@ -46,9 +46,9 @@ pub enum NoRoom {
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct Disk {
+pub(crate) struct Disk {
     total_bytes: u64,
-    usable_bytes: u64,
+    pub(crate) usable_bytes: u64,
 }
 
 /// The counts over all namespaces.
@@ -79,7 +79,7 @@ impl Ledger {
 }
 
 impl Disk {
-    pub(super) fn at(dir: &Path) -> Result<Self, CodeError> {
+    pub(crate) fn at(dir: &Path) -> Result<Self, CodeError> {
         let existing = dir.ancestors().find(|path| path.exists()).unwrap_or(dir);
         let found = statvfs(existing).map_err(|error| io_error(dir)(error.into()))?;
         let [total_bytes, free_bytes] =

@@ -37,3 +37,20 @@ fn a_forced_revision_ends_the_switch_and_starts_when_the_trial_has_gone() {
     assert_eq!((lapses(&out), removes(&out, container), starts(&out)), (true, true, 0));
     assert_eq!(starts(&rig.step(Input::RemoveEnded { container })), 1);
 }
+
+#[test]
+fn a_hold_outlasts_a_new_revision_and_its_end_brings_the_container_back() {
+    let (mut rig, spec, container) = Rig::new().with_warm(service(80));
+    assert!(removes(&rig.step(Input::HoldBegan { spec: spec.clone() }), container));
+    assert_eq!(starts(&rig.step(Input::RemoveEnded { container })), 0);
+    assert_eq!(starts(&rig.step(Input::ActionChanged { spec: version(91, None) })), 0);
+    assert_eq!(starts(&rig.step(Input::HoldEnded { action: spec.action.clone() })), 1);
+}
+
+#[test]
+fn a_hold_neither_begins_during_a_switch_nor_ends_it() {
+    let (mut rig, container) = switching();
+    let action = service(80).action.clone();
+    assert!(!removes(&rig.step(Input::HoldBegan { spec: service(80) }), container) && !rig.node.holds(&action));
+    assert_eq!(starts(&rig.step(Input::HoldEnded { action })), 0);
+}

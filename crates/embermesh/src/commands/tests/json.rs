@@ -236,7 +236,8 @@ async fn an_activations_logs_and_result_are_printed_by_themselves() {
 #[tokio::test]
 async fn a_drain_prints_what_is_left_and_exits_5() {
     let left = vec!["n1-7-1".to_owned(), "n1-7-2".to_owned()];
-    let outcome = DrainOutcome { drained: false, left, at_peers: 3, owed: 1, killed: 0, given_up: 0 };
+    let outcome =
+        DrainOutcome { drained: false, left, at_peers: 3, owed: 1, killed: 0, given_up: 0, volumes: Vec::new() };
     let server = TestServer::saying(409, &serde_json::to_string(&outcome).unwrap()).await;
     let ran = run_line(&server.url, "drain -o json").await;
     assert_eq!(ran.exit, Exit::Unavailable);

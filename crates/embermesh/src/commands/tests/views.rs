@@ -297,6 +297,7 @@ async fn intents_as_table_and_json() {
 #[tokio::test]
 async fn status_as_table_and_json() {
     let view = Status {
+        volumes: Vec::new(),
         cells: 1,
         cells_mb: 8,
         sleep: Default::default(),

@@ -15,6 +15,7 @@ use super::{Container, failed};
 use crate::docker::api::{Api, Failure};
 use crate::docker::engine::Shared;
 use crate::memory::Held;
+use crate::service::Work;
 use crate::waking::let_catch_up;
 use crate::{EngineError, PagedOut};
 
@@ -73,6 +74,30 @@ impl Container {
             Err(failure) => return Err(failed(failure)),
         }
         Ok(running_mb)
+    }
+
+    pub(in super::super) async fn while_frozen(
+        self: Arc<Self>,
+        engine: Arc<Shared>,
+        work: Work,
+    ) -> Result<(), EngineError> {
+        // The container is thawed even if the caller goes away.
+        let done = tokio::spawn(async move {
+            let mut pausing = self.pausing.lock().await;
+            let id = self.ready_id()?;
+            pausing.known = None;
+            let mut outcome = self.change(&engine.api, id, true).await.map_err(failed);
+            if outcome.is_ok() {
+                pausing.known = Some(true);
+                outcome =
+                    tokio::task::spawn_blocking(work).await.map_err(|error| EngineError::Refused(error.to_string()));
+            }
+            if !pausing.wanted {
+                pausing.known = self.unpause(&engine, id).await.ok().map(|()| false);
+            }
+            outcome
+        });
+        done.await.unwrap_or_else(|error| Err(EngineError::Indeterminate(error.to_string())))
     }
 
     /// Docker has no call for this, so the agent writes to the container's cgroup.

@@ -21,12 +21,18 @@ use crate::service::VolumeSpec;
 /// On each container that has a volume, with its id.
 const LABEL: &str = "embermesh.volume";
 
-/// Adds the volume to a create request. Containers outlive a crashed agent, so those that still have it are removed first.
-pub(super) async fn mount(engine: &Shared, volume: &VolumeSpec, body: &mut ContainerCreateBody) -> Result<(), Failure> {
-    let filter = HashMap::from([("label".to_owned(), vec![format!("{LABEL}={}", volume.id)])]);
+/// Removes the containers that have the volume, since they outlive a crashed agent.
+pub(in super::super) async fn release(engine: &Shared, volume: &str) -> Result<(), Failure> {
+    let filter = HashMap::from([("label".to_owned(), vec![format!("{LABEL}={volume}")])]);
     for id in engine.api.list(&filter).await?.into_iter().filter_map(|container| container.id) {
         engine.api.remove(&id).await?;
     }
+    Ok(())
+}
+
+/// Adds the volume to a create request.
+pub(super) async fn mount(engine: &Shared, volume: &VolumeSpec, body: &mut ContainerCreateBody) -> Result<(), Failure> {
+    release(engine, &volume.id).await?;
     body.labels.get_or_insert_default().insert(LABEL.to_owned(), volume.id.clone());
     for (folder, path) in volume.folders.iter().zip(&volume.paths) {
         if is_empty(folder).await {

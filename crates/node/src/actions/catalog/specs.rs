@@ -32,8 +32,7 @@ impl Specs {
                 entry.runtime_label().filter(|_| entry.service().is_some() || entry.has_bundle()),
                 entry.has_bundle().then_some(bundle::LABEL),
             ];
-            let volume_node = entry.volume().and_then(|volume| Some(format!("node={}", volume.place?.node)));
-            let needed = needed.into_iter().flatten().map(str::to_owned).chain(volume_node);
+            let needed = needed.into_iter().flatten().map(str::to_owned);
             let spec = Arc::new(ActionSpec {
                 action: ActionId::new(&entry.namespace, &entry.name),
                 revision: Revision::from(&entry.revision),
@@ -55,7 +54,7 @@ impl Specs {
                     is_service: entry.service().is_some(),
                     has_ready_path: entry.service().is_some_and(|service| service.ready.is_some()),
                     never_pauses: entry.service().is_some_and(|service| service.no_pause),
-                    has_volume: entry.volume().is_some(),
+                    volume_label: entry.volume().and_then(|volume| Some(format!("node={}", volume.place?.node))),
                     takes_no_cell: entry.is_outbound(),
                     bundles: entry.bundles().map(|it| Bundle { hash: it.hash.clone(), bytes: it.bytes }).collect(),
                 },

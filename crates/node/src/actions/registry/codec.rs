@@ -30,7 +30,7 @@ use serde_json::{Value, json};
 
 pub(super) use self::read::last_known_action;
 pub(super) use self::shape::check_shape;
-pub(super) use self::write::{changed, published, tombstone};
+pub(super) use self::write::{changed, published, relocated, tombstone};
 use super::entity::{BundleRef, Head, Schedule, Secret};
 
 // No action or package can have such names.

@@ -40,6 +40,7 @@ mod system;
 
 use embermesh_types::action::{Collection, EntryRevision, Kind};
 use embermesh_types::service::USUAL_SLOTS;
+use embermesh_types::volume::Place;
 use entity::{Action, Collected, Entity, Head, Package, Rule};
 use known::Known;
 
@@ -237,6 +238,25 @@ impl Registry {
             return Err(RegistryError::not_found(change.collection(), namespace, name));
         }
         self.write_change(&serial, (namespace, name), before, change, now_ms)
+    }
+
+    /// Names a later place of a service's volume. `None` if there is nothing to change. Blocks.
+    pub(crate) fn relocate(
+        &self,
+        namespace: &str,
+        name: &str,
+        place: Place,
+        now_ms: u64,
+    ) -> Result<Option<Entity>, RegistryError> {
+        let serial = self.serialise();
+        let is_earlier = |named: Place| named.id == place.id && named.term() < place.term();
+        let live =
+            self.get(namespace, name).filter(|live| live.volume().and_then(|it| it.place).is_some_and(is_earlier));
+        let Some(live) = live else { return Ok(None) };
+        let revision = self.revision_after((namespace, name), Some(&live), now_ms)?;
+        let entity = self.signed(self.descended(codec::relocated(&live, place, revision), Some(&live)))?;
+        self.write(&serial, std::slice::from_ref(&entity))?;
+        Ok(Some(entity))
     }
 
     /// Deletes an entry that has no contents, which leaves a tombstone. Blocks.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use embermesh_engine::archives::{Archives, CodeFolder};
-use embermesh_engine::service::Body;
+use embermesh_engine::service::{Body, Work};
 use embermesh_engine::{
     Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Found, Growth, Images, NeededImages, PagedOut,
     Preparation, ProcessorTimes, Reply, Runtime, Services, Sleep, UploadedImage,
@@ -191,6 +191,15 @@ impl Services for FaultyEngine {
             Some(Symptom::Hang) => pending().await,
             None => offered(self.inner.services())?.check_ready(id).await,
         }
+    }
+
+    async fn while_frozen(&self, id: &str, work: Work) -> Result<(), EngineError> {
+        self.goes_on().await;
+        offered(self.inner.services())?.while_frozen(id, work).await
+    }
+
+    async fn release_volume(&self, volume: &str) -> Result<(), EngineError> {
+        offered(self.inner.services())?.release_volume(volume).await
     }
 
     async fn stop(&self, id: &str, may_thaw: bool) {

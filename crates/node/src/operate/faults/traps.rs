@@ -81,6 +81,9 @@ fn moment_of(fact: &Fact) -> Option<Moment> {
         Fact::IntentHeard { .. } => Moment::Window,
         Fact::Closed { end: IntentEnd::Committed, .. } => Moment::Commit,
         Fact::Promised { .. } => Moment::Accept,
+        Fact::VolumeHeld => Moment::Hold,
+        Fact::VolumeGiven { .. } => Moment::Give,
+        Fact::VolumeTaken { .. } => Moment::Take,
         _ => return None,
     })
 }

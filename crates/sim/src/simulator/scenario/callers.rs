@@ -125,6 +125,10 @@ impl Callers {
 }
 
 fn send(world: &World, call: Call, action: &Action, n: u64) -> Option<Pending<Answer>> {
+    if action.moves_volume(n) {
+        let action = action.clone();
+        world.begin(call.node, async move |node| streams::fetch_volume(&node, action.namespace(), &action.name).await);
+    }
     if action.is_service() {
         let (action, script) = (action.clone(), Script { n, ms: call.ms, reader: call.reader });
         return world.begin(call.node, async move |node| {

@@ -8,7 +8,7 @@ use embermesh_store::{StoredEntry, StoredKind};
 use embermesh_types::action::{EntryRevision, Further, Kind, Limits};
 use embermesh_types::service::Service;
 use embermesh_types::text::shortened;
-use embermesh_types::volume::Volume;
+use embermesh_types::volume::{Place, Volume};
 use serde::Serialize;
 use serde_json::json;
 
@@ -68,6 +68,16 @@ pub(crate) fn changed(
 pub(crate) fn published(draft: &Head, tried_on: Option<&str>, now_ms: u64) -> StoredEntry {
     let mut entry = StoredEntry { updated_ms: now_ms, ..StoredEntry::clone(&draft.stored) };
     set_origin(&mut entry, draft.key.as_deref(), tried_on);
+    entry
+}
+
+/// The same version of a service, with its volume at another place.
+pub(crate) fn relocated(live: &Head, place: Place, revision: EntryRevision) -> StoredEntry {
+    let mut entry = StoredEntry { revision, ..StoredEntry::clone(&live.stored) };
+    let mut service: Service = field(&entry, SERVICE).unwrap_or_default();
+    service.volume.get_or_insert_default().place = Some(place);
+    set_field(&mut entry, SERVICE, service);
+    set_origin(&mut entry, live.key.as_deref(), None);
     entry
 }
 

@@ -1,0 +1,178 @@
+//! A volume has a copy at a peer, and moves there with its service.
+
+use std::fs;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use embermesh_host::clock::wall_ms;
+
+use super::{SERVER, Site};
+use crate::support::disk::Disk;
+use crate::support::{Place, Plan, Settings, expect_words, until};
+
+/// Moves one unit after the other from the first page of a mapped file to its last, so only a frozen copy has their sum.
+const TRANSFERS: &str = "import mmap, os, threading, time
+def transfer():
+    with open(os.environ['EMBERMESH_VOLUME'] + '/ledger', 'w+b') as file:
+        file.write(os.urandom(8 << 20)); file.flush()
+        cells = memoryview(mmap.mmap(file.fileno(), 0)).cast('q')
+    cells[0] = cells[-1] = 0
+    ready.set()
+    while True:
+        cells[0] -= 1; cells[-1] += 1; time.sleep(0.0005)
+ready = threading.Event(); threading.Thread(target=transfer, daemon=True).start(); ready.wait()
+";
+
+impl Site {
+    /// Pauses the service, and waits for the copy that this causes.
+    pub(super) fn await_copy(&self) {
+        let now_ms = wall_ms();
+        self.user.types(0, &format!("embermesh pause --force {}", self.mesh[1].containers()[0]["container_id"]));
+        until("a peer has a copy", || self.volume()["copy"]["as_of_ms"].as_u64() >= Some(now_ms));
+    }
+
+    fn types_at(&self, node: usize, command: &str) -> String {
+        self.user.types(0, &format!("{command} --api {}", self.mesh[node].settings.api))
+    }
+
+    /// Runs the command while these nodes get one write after another, none of which may fail or be lost.
+    fn under_writes(&self, nodes: &[usize], command: &str) -> String {
+        let count = |node: usize| self.about(node, "/count").as_u64().unwrap();
+        let (first, is_over) = (count(nodes[0]), AtomicBool::new(false));
+        let write = |node| (0..).take_while(|_| !is_over.load(Ordering::Relaxed) && count(node) > first).count() as u64;
+        std::thread::scope(|scope| {
+            let writers = Vec::from_iter(nodes.iter().map(|node| scope.spawn(|| write(*node))));
+            let said = scope.spawn(|| self.user.types(0, command)).join();
+            is_over.store(true, Ordering::Relaxed);
+            let writes: u64 = writers.into_iter().map(|writer| writer.join().unwrap()).sum();
+            assert_eq!(count(nodes[0]), first + writes + 1);
+            said.unwrap()
+        })
+    }
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn each_drain_moves_the_volume_while_no_write_at_any_node_fails_or_is_lost() {
+    let site = Site::with_volume(Plan::nodes(3));
+    for _ in 0..2 {
+        let node = site.volume()["node"].clone();
+        let said = site.under_writes(&[1, 2, 3], &format!("embermesh drain --node {node}"));
+        expect_words(&said, &["the volume of guest/web has moved to"]);
+        assert_eq!(site.volume()["copy"]["node"], node);
+    }
+    expect_words(&site.deploy("--env GREETING=new"), &["version 0.0.2"]);
+}
+
+#[test]
+#[ignore = "needs root and Python"]
+fn a_leave_moves_the_volume_to_a_node_that_runs_it_as_another_user() {
+    let confine =
+        |node: Settings| if node.id == "n2" { node.set("EMBERMESH_ENGINE_CONFINEMENT", "required") } else { node };
+    let mut site = Site::with_volume(Plan::nodes(2).each(confine));
+    site.user.types(0, "embermesh leave");
+    site.mesh.agent(1).expect_clean_end();
+    assert_eq!(site.about(2, "/count"), 2);
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_recovered_copy_serves_and_the_returning_node_keeps_its_later_writes_aside() {
+    let mut site = Site::with_volume(Plan::nodes(2));
+    site.await_copy();
+    until("doctor shows it", || site.user.types(0, "embermesh doctor || true").contains("/guest/web has a copy on n2"));
+    expect_words(&site.types_at(2, "! embermesh volume recover web --yes"), &["node n1 has the volume"]);
+    let count = site.mesh[1].data_dir().join("volumes").join(site.volume()["id"].as_str().unwrap()).join("data/count");
+    site.mesh.agent(1).kill();
+    fs::write(count, "later").unwrap();
+    until("the dead node is named", || site.curl(2, 0, "/").contains("volume is on node n1"));
+    expect_words(&site.types_at(2, "! embermesh volume recover web"), &["is on n2, ", "s old", "--yes"]);
+    site.types_at(2, "embermesh volume recover web --yes");
+    assert_eq!(site.about(2, "/count"), 2);
+
+    site.rejoin_first();
+    assert_eq!(site.about(1, "/count"), 3);
+    until("its files are set aside", || {
+        site.user.types(0, "embermesh volume list || true").contains("web (superseded)")
+    });
+    let save =
+        "embermesh volume save $(embermesh volume list 2> warnings | awk '/superseded/ {print $NF}') - | tar -xO count";
+    assert_eq!(site.user.types(0, save), "later");
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn the_copy_of_a_program_that_never_rests_is_of_one_moment() {
+    let site = Site::start(Plan::nodes(2));
+    site.user.saves("web/server.py", &(TRANSFERS.to_owned() + SERVER));
+    site.deploy("--volume");
+    until("a peer has a copy", || site.volume()["copy"].is_object());
+    let copy = site.mesh[2].data_dir().join("volumes").join(site.volume()["id"].as_str().unwrap());
+    let ledger = fs::read(copy.join("data/ledger")).unwrap();
+    let [given, got] = [ledger.first_chunk(), ledger.last_chunk()].map(|cell| i64::from_ne_bytes(*cell.unwrap()));
+    assert!(got > 0 && matches!(given + got, -1 | 0), "{given} and {got}");
+    assert_eq!(site.about(1, "/count"), 1);
+}
+
+#[test]
+#[ignore = "needs root and Python"]
+fn an_heir_with_a_full_disk_vetoes_so_the_drain_does_not_begin() {
+    let place = Place::new();
+    let disk = Disk::in_memory(&place, "1m");
+    let site = Site::start(Plan::nodes(2));
+    std::os::unix::fs::symlink(disk.path(), site.mesh[2].data_dir().join("volumes")).unwrap();
+    site.deploy("--volume");
+    site.about(1, "/count?bytes=2000000");
+    let mut events = site.mesh[1].events();
+    expect_words(&site.under_writes(&[1, 2], "! embermesh drain"), &["has not begun", "node n2 refuses", "too full"]);
+    assert!(events.any(|event| event["kind"] == "volume_vetoed"));
+    disk.remount("size=9m");
+    site.under_writes(&[1, 2], "embermesh drain");
+    assert_eq!(site.volume()["node"], "n2");
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_volume_comes_back_from_an_heir_on_which_its_service_does_not_start() {
+    let site = Site::start(Plan::nodes(2));
+    let only_here =
+        format!("import os\nassert os.environ['EMBERMESH_VOLUME'].startswith({:?})\n", site.mesh[1].data_dir());
+    site.user.saves("web/server.py", &(only_here + SERVER));
+    site.deploy("--volume");
+    assert_eq!(site.about(1, "/count"), 1);
+    expect_words(&site.user.types(0, "! embermesh drain"), &["does not start on node n2"]);
+    assert_eq!(site.about(2, "/count"), 2);
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_disk_that_is_restored_from_an_old_snapshot_neither_serves_nor_overwrites_the_copy() {
+    let mut site = Site::with_volume(Plan::nodes(2));
+    let folder = site.mesh[1].data_dir().join("volumes");
+    site.await_copy();
+    until("the snapshot is made", || {
+        site.user.shell(&format!("cp -aT {folder:?} snapshot")).status().unwrap().success()
+    });
+    assert_eq!(site.about(1, "/count"), 2);
+    site.await_copy();
+    site.mesh.agent(1).stop();
+    site.user.types(0, &format!("rm -r {folder:?} && cp -a snapshot {folder:?}"));
+    site.rejoin_first();
+    expect_words(&site.curl(1, 0, "/count -i"), &[" 503 "]);
+    until("the old files are set aside", || site.user.types(0, "embermesh volume list").contains("web (superseded)"));
+    site.user.types(0, "embermesh volume recover web --yes");
+    assert_eq!(site.about(1, "/count"), 3);
+}
+
+#[test]
+#[ignore = "needs root and Python"]
+fn a_volume_can_leave_a_full_disk() {
+    let place = Place::new();
+    let disk = Disk::in_memory(&place, "1m");
+    let site = Site::start(Plan::nodes(2));
+    std::os::unix::fs::symlink(disk.path(), site.mesh[1].data_dir().join("volumes")).unwrap();
+    site.deploy("--volume");
+    assert_eq!(site.about(1, "/count"), 1);
+    disk.fill();
+    expect_words(&site.user.types(0, "embermesh volume move web"), &["is on n2"]);
+    assert_eq!(site.about(1, "/count"), 2);
+}

@@ -1,0 +1,147 @@
+//! Moves all volumes away before a drain or a leave. The node serves as usual meanwhile.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use embermesh_core::volume::Role;
+use embermesh_core::{ActionId, NodeId};
+use embermesh_host::detached::Detached;
+use embermesh_proto::v1::volume_request::Step;
+use embermesh_store::volumes::StoredVolume;
+use futures::{StreamExt as _, stream};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use super::moving::{Arrival, undelivered};
+use super::{Error, LONGEST_JOB, VolumeKey, Volumes, busy, service_id};
+
+/// More would share the link while their services are stopped.
+const MOVES_AT_ONCE: usize = 2;
+const MOST_HEIRS: usize = 3;
+
+/// What has become of the volume of a service.
+pub(crate) struct Evacuee {
+    service: ActionId,
+    pub(crate) fate: Fate,
+}
+
+pub(crate) enum Fate {
+    Moved(NodeId),
+    /// No peer could run its service, or it has none.
+    Stays(String),
+    Failed(Error),
+}
+
+impl Volumes {
+    /// From now on this node takes no volume, until [`Self::end_evacuation`].
+    pub(crate) async fn evacuate(self: &Arc<Self>, deadline: Option<Duration>) -> Result<Vec<Evacuee>, Error> {
+        let undone = self.evacuation.lock().get_or_insert_default().child_token();
+        let mut moves = Vec::new();
+        for volume in self.own_volumes().await? {
+            let (volumes, undone) = (self.clone(), undone.clone());
+            moves.push(async move {
+                let fate = volumes.evacuate_one(VolumeKey::of(&volume), undone).await;
+                Evacuee { service: service_id(&volume), fate: fate.unwrap_or_else(Fate::Failed) }
+            });
+        }
+        let mut all = stream::iter(moves).buffer_unordered(MOVES_AT_ONCE).collect();
+        if let Ok(all) = timeout(deadline.unwrap_or(Duration::MAX), &mut all).await {
+            return Ok(all);
+        }
+        undone.cancel();
+        Ok(all.await)
+    }
+
+    pub(crate) fn end_evacuation(&self) {
+        if let Some(undone) = self.evacuation.lock().take() {
+            undone.cancel();
+        }
+    }
+
+    pub(crate) fn is_evacuated(&self) -> bool {
+        self.evacuation.lock().is_some()
+    }
+
+    /// A volume that no evacuation would move.
+    pub(crate) async fn immovable(&self) -> Result<Option<Evacuee>, Error> {
+        Ok(self.own_volumes().await?.iter().find_map(|volume| {
+            Some(Evacuee { service: service_id(volume), fate: Fate::Stays(self.why_it_stays(volume)?) })
+        }))
+    }
+
+    pub(super) fn would_give_away(&self, key: &VolumeKey) -> bool {
+        self.is_evacuated() && !self.tended(&key.id, |it| it.is_returning)
+    }
+
+    /// This node's drain may have begun after it had answered the last copy.
+    pub(super) fn pass_on_if_draining(self: &Arc<Self>, key: &VolumeKey) {
+        let undone = self.evacuation.lock().clone();
+        if let Some(undone) = undone.filter(|_| self.would_give_away(key)) {
+            drop(self.clone().evacuate_one(key.clone(), undone));
+        }
+    }
+
+    async fn own_volumes(&self) -> Result<Vec<StoredVolume>, Error> {
+        let mut all = self.all().await?.into_iter().collect::<Result<Vec<_>, _>>()?;
+        all.retain(|volume| volume.title.role != Role::Copy);
+        Ok(all)
+    }
+
+    fn why_it_stays(&self, volume: &StoredVolume) -> Option<String> {
+        match self.heirs_of(volume) {
+            Ok(heirs) => heirs.is_empty().then(|| "no peer can run its service".to_owned()),
+            Err(error) => Some(error.to_string()),
+        }
+    }
+
+    fn evacuate_one(self: Arc<Self>, key: VolumeKey, undone: CancellationToken) -> Detached<Result<Fate, Error>> {
+        Detached::new(async move {
+            let (mut volume, _job) =
+                undone.run_until_cancelled(self.begin_job(&key)).await.ok_or(()).map_err(busy)??;
+            let mut fate = Fate::Stays(self.why_it_stays(&volume).unwrap_or("its peers drain too".to_owned()));
+            let mut tries = 0;
+            for heir in self.heirs_of(&volume).unwrap_or_default() {
+                if volume.title.role != Role::Primary || tries == MOST_HEIRS {
+                    break;
+                }
+                let error = match Box::pin(self.move_to(&volume, &heir, &undone)).await {
+                    Ok(Arrival::Serves) => return Ok(Fate::Moved(heir)),
+                    Ok(Arrival::FailsToStart) => {
+                        self.take_back(&key, &heir).await?;
+                        Error::Other(format!("its service does not start on node {heir}: see `embermesh action logs`"))
+                    }
+                    Err(Error::PeerDrains(_)) => continue,
+                    Err(error) => error,
+                };
+                fate = Fate::Failed(error);
+                tries += 1;
+                volume = self.open(&key).await?;
+            }
+            match volume.title.role {
+                Role::Copy => Ok(Fate::Moved(volume.title.term.node)),
+                Role::Given => Err(undelivered(&volume.title.term.node)),
+                Role::Primary | Role::Superseded => Ok(fate),
+            }
+        })
+    }
+
+    async fn take_back(self: &Arc<Self>, key: &VolumeKey, heir: &NodeId) -> Result<(), Error> {
+        self.tended(&key.id, |it| it.is_returning = true);
+        let returned =
+            self.link(heir, key.clone()).call(Step::MoveTo(self.context.id().to_string()), LONGEST_JOB).await;
+        self.tended(&key.id, |it| it.is_returning = false);
+        returned.map(drop)
+    }
+}
+
+impl fmt::Display for Evacuee {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the volume of {} ", self.service)?;
+        match &self.fate {
+            Fate::Moved(heir) => write!(f, "has moved to {heir}"),
+            Fate::Stays(why) => write!(f, "stays: {why}"),
+            Fate::Failed(error) => write!(f, "did not move: {error}"),
+        }
+    }
+}

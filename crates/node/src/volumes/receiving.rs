@@ -1,0 +1,130 @@
+//! A peer's side of a copy and of a move.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use embermesh_core::NodeId;
+use embermesh_core::history::Fact;
+use embermesh_core::volume::{Objection, Replica, Term, Title};
+use embermesh_proto::v1::{BeginCopy, CommitCopy, VolumeChanges, VolumeGift};
+use embermesh_store::volumes::{Listing, Marker, Scan, StoredVolume, Writers};
+
+use super::{Error, Session, Transfer, VolumeKey, Volumes};
+use crate::actions::ActionError;
+use crate::actions::registry::entity::Action;
+
+impl Volumes {
+    /// Returns the session, and the present files unless the primary knows them.
+    pub(super) async fn on_begin(
+        &self,
+        key: &VolumeKey,
+        begin: BeginCopy,
+    ) -> Result<(u64, Option<VolumeChanges>), Error> {
+        let BeginCopy { service, paths, primary, generation, digest, verify } = begin;
+        let term = Term { generation, node: NodeId::new(&primary) };
+        let marker = Marker { namespace: key.namespace.clone(), service, paths };
+        self.create_for_copy(key.id.clone(), marker, Title::awaiting_copy(term.clone())).await?;
+        let epoch = self.context.epoch().0;
+        self.edit(key, move |volume, session| {
+            volume.title.check_receives(&term)?;
+            *session = None;
+            volume.apply_journal()?;
+            let present =
+                volume.scan(&if verify { Scan::default() } else { volume.last_scan(epoch) }, Writers::Gone)?;
+            volume.keep_scan(epoch, &present);
+            let unknown =
+                (present.listing.digest() != digest).then(|| present.listing.changes_since(&Listing::default()));
+            Ok((Session::begin(session, Transfer::Copy { term, present, spool: volume.new_spool()? }), unknown))
+        })
+        .await
+    }
+
+    pub(super) async fn on_pieces(&self, key: &VolumeKey, number: u64, pieces: Vec<Bytes>) -> Result<(), Error> {
+        self.edit(key, move |_, session| {
+            let Some(Transfer::Copy { spool, .. }) = Session::find(session, number) else {
+                return Err(Session::lost());
+            };
+            // On a full disk, the spool gives its room back at once.
+            spool.add(&pieces).inspect_err(|_| *session = None)?;
+            Ok(())
+        })
+        .await
+    }
+
+    pub(super) async fn on_commit(&self, key: &VolumeKey, number: u64, commit: CommitCopy) -> Result<(), Error> {
+        let copy = Replica { node: self.context.id().clone(), as_of_ms: commit.as_of_ms };
+        let epoch = self.context.epoch().0;
+        let committed = self.edit(key, move |volume, session| {
+            let Some(Transfer::Copy { term, present, spool }) = Session::end(session, number) else {
+                return Err(Session::lost());
+            };
+            let title = volume.title.received(term, copy)?;
+            let wanted = present.listing.with(&commit.changes.unwrap_or_default())?;
+            if wanted.digest() != commit.digest {
+                return Err(Error::Other("the list of files is damaged".to_owned()));
+            }
+            volume.commit(&present.listing, &wanted, spool)?;
+            volume.set_title(title)?;
+            volume.apply_journal()?;
+            volume.keep_scan(epoch, &volume.scan_after(&present, wanted)?);
+            Ok(())
+        });
+        committed.await?;
+        self.containers.measure_volume_again(&key.id);
+        if commit.is_last && self.would_give_away(key) { Err(Objection::Draining.into()) } else { Ok(()) }
+    }
+
+    /// An error is a veto.
+    pub(super) async fn on_intent(&self, key: &VolumeKey, service: &str) -> Result<(), Error> {
+        self.actions.look_up_at_peers(&key.namespace, service).await;
+        let service = self.actions.registry().get_as::<Action>(&key.namespace, service).map_err(ActionError::from)?;
+        let spec = self.actions.catalog().spec(&service);
+        let gives_away = self.would_give_away(key);
+        if let Some(veto) = self.context.driver().look(|core| core.volume_veto(&spec, gives_away)) {
+            return Err(veto.into());
+        }
+        self.containers.fetch_ahead(&spec.action, &service).await.map(drop).map_err(|(_, why)| Error::Other(why))
+    }
+
+    pub(super) async fn on_gift(self: &Arc<Self>, key: &VolumeKey, gift: VolumeGift) -> Result<(), Error> {
+        let term = Term { generation: gift.generation, node: self.context.id().clone() };
+        let at_giver = Replica { node: NodeId::new(&gift.giver), as_of_ms: gift.as_of_ms };
+        // The giver has a copy, and another would delay the start.
+        self.note_copy(&key.id, self.now(), false);
+        let volume = self.retitle(key, |title| title.taken(term, at_giver)).await?;
+        if self.is_primary(&volume) {
+            self.context.record_history(Fact::VolumeTaken { giver: NodeId::new(&gift.giver) });
+            self.publish(&volume).await?;
+            self.pass_on_if_draining(key);
+        }
+        Ok(())
+    }
+
+    pub(super) async fn recover(self: &Arc<Self>, key: &VolumeKey, generation: u64) -> Result<(), Error> {
+        let own = self.context.id().clone();
+        let volume = self.retitle(key, move |title| title.recovered(&own, generation)).await?;
+        tracing::warn!(
+            volume = key.id,
+            service = volume.marker.service,
+            "an operator has recovered a volume from its copy"
+        );
+        self.tended(&key.id, |it| it.pace = Default::default());
+        self.publish(&volume).await?;
+        self.pass_on_if_draining(key);
+        Ok(())
+    }
+
+    async fn create_for_copy(&self, id: String, marker: Marker, title: Title) -> io::Result<()> {
+        let creating = self.creating.clone();
+        let create = move |root: &Path| {
+            let _alone = creating.lock();
+            match StoredVolume::create(root, id, marker, title) {
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+                outcome => outcome.map(drop),
+            }
+        };
+        self.containers.in_volumes(create).await
+    }
+}

@@ -1,0 +1,73 @@
+//! While a node was away, a copy may have been recovered, or its disk restored from an old snapshot. So it asks before any start.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use embermesh_core::NodeId;
+use embermesh_core::volume::Title;
+use embermesh_proto::v1::volume_request::Step;
+use embermesh_store::volumes::StoredVolume;
+use futures::{StreamExt as _, stream};
+use tokio::sync::OwnedMutexGuard;
+use tokio::time::{Instant, sleep};
+
+use super::{Error, VolumeKey, Volumes};
+
+/// A silent peer must not keep the service down.
+const PATIENCE: Duration = Duration::from_secs(2);
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+const CHECKS_AT_ONCE: usize = 64;
+
+/// A primary, with its turn among the containers.
+pub(crate) struct Unchecked(StoredVolume, OwnedMutexGuard<()>);
+
+impl Volumes {
+    /// Comes before the first request, and the first call of a peer.
+    pub(crate) async fn hold_back_primaries(&self) -> Vec<Unchecked> {
+        let mut held = Vec::new();
+        for volume in self.all().await.into_iter().flatten().flatten() {
+            self.on_disk(&volume, StoredVolume::remove_spools).await.ok();
+            if self.is_primary(&volume) && volume.title.offered_ms > 0 {
+                let turn = self.containers.turn_at(&volume.id, PATIENCE).await;
+                held.extend(turn.map(|turn| Unchecked(volume, turn)));
+            }
+        }
+        held
+    }
+
+    pub(crate) async fn check_primaries(self: Arc<Self>, held: Vec<Unchecked>) {
+        let volumes = &self;
+        let heard_by = Instant::now() + 2 * PATIENCE;
+        let check = |Unchecked(volume, turn)| async move {
+            volumes.actions.look_up_at_peers(&volume.marker.namespace, &volume.marker.service).await;
+            if let Some(copy) = &volume.title.copy {
+                while !volumes.membership.peers().is_live(&copy.node) && Instant::now() < heard_by {
+                    sleep(LOOK_EVERY).await;
+                }
+                volumes.check_against(&volume, &copy.node).await.ok();
+            }
+            drop(turn);
+        };
+        stream::iter(held).for_each_concurrent(CHECKS_AT_ONCE, check).await;
+    }
+
+    /// Gives up this node's title if the peer has newer files.
+    pub(super) async fn check_against(self: &Arc<Self>, volume: &StoredVolume, peer: &NodeId) -> Result<(), Error> {
+        let key = VolumeKey::of(volume);
+        let Some(theirs) = self.title_at(peer, &key).await else { return Ok(()) };
+        let outdated = Error::Other(format!("node {peer} has newer files: see `embermesh volume recover`"));
+        self.edit(&key, move |volume, _| {
+            if !volume.title.is_outdated_by(&theirs) {
+                return Ok(());
+            }
+            volume.set_title(volume.title.superseded())?;
+            Err(outdated)
+        })
+        .await
+    }
+
+    pub(super) async fn title_at(self: &Arc<Self>, node: &NodeId, key: &VolumeKey) -> Option<Title> {
+        let reply = self.link(node, key.clone()).call(Step::Inspect(true), PATIENCE).await;
+        serde_json::from_slice(&reply.ok()?.data).ok()
+    }
+}

@@ -1,0 +1,206 @@
+#![allow(clippy::unwrap_used)]
+
+use std::collections::HashSet;
+use std::process::Command;
+
+use embermesh_core::NodeId;
+use proptest::prelude::*;
+use tempfile::TempDir;
+
+use super::*;
+
+const VARIED: &str = "mkdir -p a/b empty; seq 30000 > a/b/c; ln a/b/c hard; ln -s /etc/passwd out; truncate -s 9M holes
+    echo end >> holes; touch \"$(printf 'not\\377utf')\" $(printf 'long%.0s' $(seq 50)); chmod 400 a/b/c; chmod 750 a";
+
+struct Folder {
+    volume: StoredVolume,
+    root: TempDir,
+}
+
+impl Folder {
+    fn with_paths(paths: &[&str]) -> Self {
+        let root = tempfile::tempdir().unwrap();
+        let paths = paths.iter().map(ToString::to_string).collect();
+        let marker = Marker { namespace: "guest".to_owned(), service: "web".to_owned(), paths };
+        let title = Title::of_new_volume(&NodeId::new("n1"));
+        Self { volume: StoredVolume::create(root.path(), "0".repeat(32), marker, title).unwrap(), root }
+    }
+
+    fn after(script: &str) -> Self {
+        let folder = Self::with_paths(&[]);
+        folder.run(script);
+        folder
+    }
+
+    fn run(&self, script: &str) -> Vec<u8> {
+        Command::new("sh").args(["-c", script]).current_dir(self.volume.path.join("data")).output().unwrap().stdout
+    }
+
+    /// The files as another program sees them.
+    fn as_tar(&self) -> blake3::Hash {
+        blake3::hash(&self.run("cd ..; tar --sort=name --format=gnu -c data*"))
+    }
+
+    fn listing(&self) -> Listing {
+        self.volume.scan(&Scan::default(), Writers::Gone).unwrap().listing
+    }
+
+    fn spool_for(&self, copy: &Self) -> Spool {
+        let missing = self.listing().missing(&copy.listing(), &HashSet::new());
+        let mut spool = copy.volume.new_spool().unwrap();
+        spool.add(&self.volume.read_pieces(&missing).unwrap()).unwrap();
+        spool
+    }
+
+    /// Applies the journal twice, as after a crash. Returns the bytes of the pieces.
+    fn copy_to(&self, copy: &Self) -> u64 {
+        let (spool, present) = (self.spool_for(copy), copy.listing());
+        let bytes = spool.bytes();
+        copy.volume.commit(&present, &present.with(&self.listing().changes_since(&present)).unwrap(), spool).unwrap();
+        for script in ["cp ../journal ../kept", "mv ../kept ../journal"] {
+            copy.run(script);
+            copy.volume.apply_journal().unwrap();
+            assert_eq!((self.listing(), self.as_tar()), (copy.listing(), copy.as_tar()));
+        }
+        bytes
+    }
+
+    fn fill(&self, tar: &[u8]) -> io::Result<()> {
+        let mut upload = self.volume.new_spool()?;
+        upload.append(tar)?;
+        let (wanted, spool) = self.volume.read_tar(&upload, 1 << 20)?;
+        self.volume.commit(&self.listing(), &wanted, spool)?;
+        self.volume.apply_journal()
+    }
+}
+
+#[test]
+fn a_link_out_of_a_volume_is_neither_counted_nor_deleted_with_it() {
+    let outside = Folder::after("seq 500000 > large");
+    let Folder { volume, root } = Folder::after(&format!("ln -s {} link", outside.volume.path.display()));
+    assert_eq!(volume.used_mb(), 1);
+    volume.delete().unwrap();
+    assert!(outside.volume.used_mb() > 1 && StoredVolume::all(root.path()).unwrap().is_empty());
+}
+
+#[test]
+fn a_copy_keeps_modes_times_links_and_holes() {
+    let copy = Folder::after("");
+    Folder::after(VARIED).copy_to(&copy);
+    assert_eq!(copy.volume.used_mb(), 1);
+}
+
+#[test]
+fn a_copy_follows_the_attributes_that_a_program_sets_and_removes() {
+    let (primary, copy) = (Folder::after("mkdir a; touch a/b"), Folder::after(""));
+    for (path, name) in [("data/a/b", "user.one"), ("data/a/b", "user.other"), ("data/a", "user.one")] {
+        let set = [embermesh_proto::v1::FileAttribute { name: name.into(), value: "x".into() }];
+        attributes::write(&primary.volume.path.join(path), &set).unwrap();
+        primary.copy_to(&copy);
+        assert_eq!(attributes::read(&copy.volume.path.join(path)).unwrap(), set);
+    }
+}
+
+#[test]
+fn only_the_changed_piece_of_a_file_is_sent() {
+    let (primary, copy) = (Folder::after("seq 3000000 > db"), Folder::after(""));
+    primary.copy_to(&copy);
+    primary.run("echo x | dd of=db bs=1 seek=20000000 conv=notrunc");
+    assert_eq!(primary.copy_to(&copy), PIECE_BYTES as u64);
+}
+
+#[test]
+fn a_damaged_piece_leaves_the_copy_as_it_was() {
+    let (primary, copy) = (Folder::after("echo new > db"), Folder::after("echo old > db"));
+    let spool = Folder::after("echo nev > db").spool_for(&copy);
+    let error = copy.volume.commit(&copy.listing(), &primary.listing(), spool).unwrap_err();
+    copy.volume.apply_journal().unwrap();
+    assert!(error.to_string().starts_with("data/db: a piece is damaged"), "{error}");
+    assert_eq!(copy.run("cat db; ls .."), b"old\ndata\ntitle.json\nvolume.json\n");
+}
+
+#[test]
+fn a_link_that_replaces_a_folder_after_the_scan_is_not_followed() {
+    let primary = Folder::after("mkdir a ../outside; echo own > a/file; echo key > ../outside/file");
+    let wanted = primary.listing().missing(&Listing::default(), &HashSet::new());
+    primary.run("rm -r a; ln -s ../outside a");
+    assert_eq!((wanted.len(), primary.volume.read_pieces(&wanted).unwrap().len()), (1, 0));
+}
+
+#[test]
+fn a_lost_folder_does_not_pass_for_an_empty_one() {
+    for script in ["rmdir ../data", "cd ..; rmdir data; touch data", "cd ..; mv data other; ln -s other data"] {
+        let error = Folder::after(script).volume.scan(&Scan::default(), Writers::Gone).unwrap_err();
+        assert!(error.to_string().starts_with("data: "), "{error}");
+    }
+}
+
+#[test]
+fn a_saved_tar_fills_another_volume_with_the_same_files() {
+    for paths in [&[][..], &["/data"], &["/var/lib/app", "/etc/app"]] {
+        let [saved, filled] = [(); 2].map(|()| Folder::with_paths(paths));
+        saved.run(&format!("{VARIED}; echo second > ../data2/file"));
+        let mut writer = TarWriter::new(saved.volume.clone(), saved.listing(), saved.spool_for(&filled));
+        let parts = std::iter::repeat_with(|| writer.next_part().unwrap()).take_while(|part| !part.is_empty());
+        filled.run("mkdir hard; touch a gone");
+        filled.fill(&Vec::from_iter(parts).concat()).unwrap();
+        assert_eq!(saved.as_tar(), filled.as_tar(), "{paths:?}");
+    }
+}
+
+#[test]
+fn the_tars_of_other_programs_fill_a_volume() {
+    let source = Folder::after(VARIED);
+    for options in ["--format=gnu --sparse .", "--format=pax *", "a/b/c a/b/c holes"] {
+        let filled = Folder::after("");
+        filled.fill(&source.run(&format!("tar -c {options}"))).unwrap();
+        assert_eq!(filled.run("cksum a/b/c holes"), source.run("cksum a/b/c holes"), "{options}");
+    }
+}
+
+#[test]
+fn a_bad_tar_is_refused_with_its_cause_and_changes_nothing() {
+    let (source, filled) =
+        (Folder::after("echo x > x; ln -s .. up; seq 300000 > large"), Folder::after("echo old > db"));
+    for (script, cause) in [
+        ("cat large", "no tar"),
+        ("true", "no tar"),
+        ("head -c 10240 /dev/zero", "no tar"),
+        ("tar -c x; tar -c up", "no tar"),
+        ("tar -c x up | head -c 1024", "cut off"),
+        ("tar -cP ../title.json", "leads out of the volume"),
+        ("tar -c up up/title.json", "behind a link"),
+        ("tar -c large", "--volume-size"),
+    ] {
+        let error = filled.fill(&source.run(script)).unwrap_err();
+        assert!(error.to_string().contains(cause), "{script}: {error}");
+        assert_eq!(filled.run("cat *"), b"old\n");
+    }
+}
+
+fn edit() -> impl Strategy<Value = String> {
+    let path = || prop::sample::select(&["a", "b", "a-", "a/a", "a/b", "b/a"][..]);
+    (0..8, path(), path(), 0..40_000).prop_map(|(kind, one, other, size)| match kind {
+        0 => format!("rm -rf {one}"),
+        1 => format!("rm -f {one}; mkdir -p {one}"),
+        2 => format!("mv -T {one} {other}"),
+        3 => format!("ln -fT {one} {other}"),
+        4 => format!("rm -rf {one}; ln -s {other} {one}"),
+        5 => format!("truncate -s {size} {one}"),
+        6 => format!("dd if=/dev/zero of={one} bs={size} count=1 conv=notrunc"),
+        _ => format!("seq {} >> {one}", size / 4),
+    })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+
+    #[test]
+    fn a_copy_follows_any_edits(rounds in prop::collection::vec(prop::collection::vec(edit(), 1..8), 4)) {
+        let (primary, copy) = (Folder::after(""), Folder::after(""));
+        for edits in rounds {
+            primary.run(&edits.join("\n"));
+            primary.copy_to(&copy);
+        }
+    }
+}
