@@ -40,6 +40,13 @@ fn the_web_app_streams() {
 }
 
 #[test]
+#[ignore = "needs Python and curl"]
+fn the_guest_book_keeps_its_entries() {
+    let mesh = Plan::nodes(2).arg(INGRESS).start();
+    follow(&mesh, &with_example(&mesh, "guest-book"), &[]);
+}
+
+#[test]
 #[ignore = "needs Node.js with npm, and node-ws"]
 fn the_websocket_server_relays_messages() {
     let mesh = Plan::nodes(1).arg(INGRESS).start();
