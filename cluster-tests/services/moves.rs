@@ -65,12 +65,15 @@ fn each_drain_moves_the_volume_while_no_write_at_any_node_fails_or_is_lost() {
 
 #[test]
 #[ignore = "needs root and Python"]
-fn a_leave_moves_the_volume_to_a_node_that_runs_it_as_another_user() {
+fn a_leave_moves_the_volume_to_the_same_path_on_a_node_that_runs_it_as_another_user() {
     let confine =
         |node: Settings| if node.id == "n2" { node.set("EMBERMESH_ENGINE_CONFINEMENT", "required") } else { node };
     let mut site = Site::with_volume(Plan::nodes(2).each(confine));
+    let path = site.curl(1, 0, "/volume");
     site.user.types(0, "embermesh leave");
     site.mesh.agent(1).expect_clean_end();
+    assert_eq!(site.curl(2, 0, "/volume"), path);
+    assert!(fs::symlink_metadata(path).is_err());
     assert_eq!(site.about(2, "/count"), 2);
 }
 
@@ -134,8 +137,10 @@ fn an_heir_with_a_full_disk_vetoes_so_the_drain_does_not_begin() {
 #[ignore = "needs Python"]
 fn a_volume_comes_back_from_an_heir_on_which_its_service_does_not_start() {
     let site = Site::start(Plan::nodes(2));
-    let only_here =
-        format!("import os\nassert os.environ['EMBERMESH_VOLUME'].startswith({:?})\n", site.mesh[1].data_dir());
+    let only_here = format!(
+        "import os\nassert os.path.realpath(os.environ['EMBERMESH_VOLUME']).startswith({:?})\n",
+        site.mesh[1].data_dir()
+    );
     site.user.saves("web/server.py", &(only_here + SERVER));
     site.deploy("--volume");
     assert_eq!(site.about(1, "/count"), 1);

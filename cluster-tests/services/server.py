@@ -13,6 +13,7 @@
 /break?how=HOW           from then on, answers only `503`, lets all requests `hang`, or will `drop` them
 /job                     is busy from then on, until it is told its deadline
 /count                   adds a byte to a file in the volume, or ?bytes=N, and answers its size
+/volume                  the path of the volume
 any other path           JSON about the request and this process, after ?sleep=S or ?alone=S, with ?header=LINE
 """
 
@@ -104,6 +105,8 @@ class Handler(BaseHTTPRequestHandler):
                 file.write(b"x" * int(query.get("bytes", 1)))
                 os.fsync(file)
                 self.stream("text/plain", [b"%d" % file.tell()])
+        elif path == "/volume":
+            self.stream("text/plain", [os.environ["EMBERMESH_VOLUME"].encode()])
         elif path == "/held":
             while "/release" not in seen:
                 time.sleep(0.02)

@@ -17,10 +17,10 @@ use nix::sys::stat::{Mode, umask};
 use nix::unistd::{getegid, geteuid, setgid, setgroups, setuid};
 use serde::{Deserialize, Serialize};
 
-use super::Isolation;
 use super::failure::Failure;
 use super::root_fs::RootFs;
 use super::supervisor::enter_user_namespace;
+use super::{Isolation, volume_link};
 use crate::ACTION_USER;
 use crate::service::VolumeSpec;
 
@@ -32,8 +32,8 @@ pub(super) struct Confinement {
     pub(super) user: (u32, u32),
     /// The container's folder and its `/tmp`. A check has none, so that a full disk can't fail it.
     pub(super) own_folders: Option<[PathBuf; 2]>,
-    /// The folders of a service's volume.
-    pub(super) writable: Vec<PathBuf>,
+    /// A service's volume: its path in the container, and on the host.
+    pub(super) volume: Option<[PathBuf; 2]>,
     /// What the action may read besides the system's software.
     pub(super) shown: Vec<PathBuf>,
     /// What stays out even if it lies among that.
@@ -47,15 +47,15 @@ impl Confinement {
             true => (Isolation::PidNamespace, ACTION_USER),
             false => (Isolation::UserAndPidNamespace, (geteuid().as_raw(), getegid().as_raw())),
         };
-        Self { isolation, user, own_folders: None, writable: Vec::new(), shown: Vec::new(), hidden: Vec::new() }
+        Self { isolation, user, own_folders: None, volume: None, shown: Vec::new(), hidden: Vec::new() }
     }
 
     /// Lets the action write the volume's folders, and lock it.
     pub(super) fn add_volume(&mut self, volume: &VolumeSpec) -> io::Result<()> {
         self.shown.push(volume.lock.clone());
-        self.writable.clone_from(&volume.folders);
+        self.volume = volume.folders.first().map(|folder| [volume_link::path_of(volume), folder.clone()]);
         fs::set_permissions(&volume.lock, fs::Permissions::from_mode(0o644))?;
-        self.writable.iter().try_for_each(|folder| self.take_over(folder, &volume.lock))
+        volume.folders.iter().try_for_each(|folder| self.take_over(folder, &volume.lock))
     }
 
     /// Gives the user a folder that came from a peer, or from a container that was not confined.
@@ -102,7 +102,7 @@ impl Confinement {
         let mut root = RootFs::new();
         self.shown.iter().for_each(|path| root.show(path));
         self.hidden.iter().for_each(|path| root.hide(path));
-        self.writable.iter().for_each(|folder| root.add_writable(folder));
+        self.volume.iter().for_each(|[path, folder]| root.add_writable(path, folder));
         if let Some([folder, tmp]) = &self.own_folders {
             root.add_own_folders(folder, tmp)?;
         }

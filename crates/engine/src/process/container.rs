@@ -31,6 +31,7 @@ use super::launch;
 use super::members::Scope;
 use super::network::Network;
 use super::output::Output;
+use super::volume_link::VolumeLink;
 use crate::call::{self, max_answer_bytes};
 use crate::folder::Folder;
 use crate::http::{Address, Answer, Client, Connecting};
@@ -304,6 +305,7 @@ struct Process {
     pid: i32,
     /// All processes have exited. Their PIDs may have been reused since.
     all_exited: bool,
+    _volume_link: Option<VolumeLink>,
 }
 
 async fn launch(engine: &Arc<Shared>, container: &Arc<Container>, spec: ContainerSpec) -> Result<Process, String> {
@@ -318,9 +320,12 @@ async fn launch(engine: &Arc<Shared>, container: &Arc<Container>, spec: Containe
             let network = Network::new(&engine.binary, service, starting.cgroup.get())?;
             server.set_place(starting.network.get_or_init(|| network).place.clone());
         }
+        let volume = spec.service.as_ref().and_then(|service| service.volume.as_ref()).filter(|_| !engine.confines);
+        let link = volume.map(VolumeLink::new).transpose()?;
         launch::start(&engine, &spec, &starting.folder, starting.cgroup.get(), starting.network.get())
+            .map(|child| (child, link))
     });
-    let mut child = launched.await.map_err(|error| format!("the launch was cancelled: {error}"))??;
+    let (mut child, _volume_link) = launched.await.map_err(|error| format!("the launch was cancelled: {error}"))??;
     *container.stdin.lock() = child.stdin.take();
     if let (Some(stdout), Some(stderr)) = (child.stdout.take(), child.stderr.take()) {
         let outputs = || {
@@ -332,7 +337,7 @@ async fn launch(engine: &Arc<Shared>, container: &Arc<Container>, spec: Containe
         container.outputs.get_or_init(|| outputs);
     }
     let pid = child.id().ok_or("the container's supervisor has no process id")?.cast_signed();
-    Ok(Process { child, pid, all_exited: false })
+    Ok(Process { child, pid, all_exited: false, _volume_link })
 }
 
 async fn ready(

@@ -12,7 +12,6 @@ use std::{env, io, thread};
 
 use embermesh_host::local_nodes;
 
-use super::Isolation;
 use super::cgroups::{Cgroup, Cgroups};
 use super::confinement::Confinement;
 use super::engine::Shared;
@@ -20,8 +19,9 @@ use super::failure::is_refusal;
 use super::interpreters::Interpreter;
 use super::network::Network;
 use super::supervisor::{self, spawn_retrying};
+use super::{Isolation, volume_link};
 use crate::folder::{BUSY_SOCKET, Folder};
-use crate::service::{BUSY_VARIABLE, USUAL_ENV, VOLUME_VARIABLE, VolumeSpec};
+use crate::service::{BUSY_VARIABLE, USUAL_ENV, VOLUME_VARIABLE};
 use crate::{ContainerSpec, Runtime};
 
 /// In the `work` folder of a Python container.
@@ -136,8 +136,7 @@ pub(super) fn start(
         let interpreters = engine.interpreters.used_by(spec.runtime);
         let mut confinement = confinement(engine, spec.runtime, &interpreters, folder);
         if let Some(volume) = volume {
-            embermesh_host::blocking::aside(|| confinement.add_volume(volume))
-                .map_err(|error| format!("cannot give the container its volume: {error}"))?;
+            confinement.add_volume(volume).map_err(|error| format!("cannot give the container its volume: {error}"))?;
         }
         command.arg("--confine").arg(confinement.to_argument()?);
         // The shims by which the host finds these interpreters are hidden.
@@ -192,8 +191,8 @@ pub(super) fn start(
         command.envs(USUAL_ENV).env("PORT", network.place.port.to_string());
         command.env(BUSY_VARIABLE, folder.run().join(BUSY_SOCKET));
     }
-    if let Some(VolumeSpec { lock, folders, .. }) = volume {
-        command.env("__EMBERMESH_VOLUME_LOCK", lock).envs(folders.first().map(|folder| (VOLUME_VARIABLE, folder)));
+    if let Some(volume) = volume {
+        command.env("__EMBERMESH_VOLUME_LOCK", &volume.lock).env(VOLUME_VARIABLE, volume_link::path_of(volume));
     }
     if spec.concurrency > 1 {
         command.env("__OW_ALLOW_CONCURRENT", "true");

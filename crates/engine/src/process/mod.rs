@@ -34,6 +34,7 @@ mod network;
 mod output;
 mod root_fs;
 pub mod supervisor;
+mod volume_link;
 mod watcher;
 
 use std::fmt;

@@ -90,14 +90,14 @@ impl RootFs {
     pub(super) fn add_own_folders(&mut self, folder: &Path, tmp: &Path) -> io::Result<()> {
         let real = folder.canonicalize()?;
         self.add_links(folder);
-        self.add_writable(&real);
+        self.add_writable(&real, &real);
         self.0.insert("/tmp".into(), Entry::Writable(tmp.to_owned()));
         Ok(())
     }
 
-    /// The path has no links.
-    pub(super) fn add_writable(&mut self, folder: &Path) {
-        self.0.insert(folder.to_owned(), Entry::Writable(folder.to_owned()));
+    /// Puts a folder of the host at that path. Neither has links.
+    pub(super) fn add_writable(&mut self, path: &Path, folder: &Path) {
+        self.0.insert(path.to_owned(), Entry::Writable(folder.to_owned()));
     }
 
     pub(super) fn add_text(&mut self, path: &str, text: String) {
