@@ -74,10 +74,11 @@ fn the_argument_has_the_method_the_headers_and_the_rest_of_the_path() {
     let mesh = Mesh::of(1);
     export(&mesh[1], echo(), json!({}));
     for method in ["GET", "POST", "PUT", "PATCH", "DELETE"] {
-        let response = call(&mesh[1], method, ".json/a//b/", &["X-Tag: One", "X-Tag: Two"], b"");
+        let response = call(&mesh[1], method, ".json/a//b/", &["X-Tag: One", "X-Tag: Two", "X-Embermesh-Key: k"], b"");
         let got = &response.json()["echo"];
         let described = json!([got["__ow_method"], got["__ow_headers"]["x-tag"], got["__ow_path"]]);
         assert_eq!(described, json!([method.to_lowercase(), "One, Two", "/a//b/"]));
+        assert_eq!(got["__ow_headers"].get("x-embermesh-key"), None);
         assert_eq!(mesh[1].record(&response.header("x-openwhisk-activation-id"))["name"], "w");
     }
     let head = call(&mesh[1], "HEAD", ".json", &[], b"");

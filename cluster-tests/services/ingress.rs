@@ -13,7 +13,7 @@ fn a_request_arrives_as_it_was_sent_but_for_the_headers_of_its_hop_and_its_calle
     let site = Site::start(Plan::nodes(2).memory_of(2, "0").set("EMBERMESH_LISTEN_TRUSTED_PROXIES", "127.0.0.2"));
     site.deploy("");
     let forged = "-H 'X-Forwarded-For: 192.0.2.1' -H 'X_Forwarded_For: 192.0.2.2' -H 'X-Forwarded-Proto: https' \
-                  -H 'X-Embermesh-Tick: now' -H 'X_Embermesh_Tick: now'";
+                  -H 'X-Embermesh-Tick: now' -H 'X_Embermesh_Tick: now' -H 'X.Embermesh~Tick: now' -H 'X.Forwarded.For: 192.0.2.2'";
     let own =
         "-H X-Request-Id:7 -H User-Agent: -H Accept: -H 'Authorization: Bearer t' -H 'Cookie: a=1' -H 'Cookie: b=2'";
     for node in [1, 2] {

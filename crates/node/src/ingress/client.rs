@@ -38,7 +38,7 @@ impl Client {
 
     /// Adds to what a trusted proxy says of the caller, and replaces what anybody else says.
     pub(super) fn describe(&self, headers: &mut HeaderMap, authority: &Authority, proxies: &[IpNet]) {
-        let is_believed = |name: &str| self.is_proxy && !name.contains('_');
+        let is_believed = |name: &str| self.is_proxy && !name.contains(|c| c != '-' && ends_word(c));
         let is_untrusted = |name: &str| describes_caller(name) && !is_believed(name) || marks_tick(name);
         let untrusted = headers.keys().filter(|name| is_untrusted(name.as_str()));
         for name in Vec::from_iter(untrusted.cloned()) {
@@ -63,9 +63,13 @@ impl Client {
     }
 }
 
-/// WSGI and CGI read `_` in a name like `-`.
+/// WSGI and CGI read `_` in a name like `-`. PHP does so with a dot too, and some servers with any sign.
+fn ends_word(c: char) -> bool {
+    !c.is_ascii_alphanumeric()
+}
+
 fn describes_caller(name: &str) -> bool {
-    let mut words = name.split(['-', '_']);
+    let mut words = name.split(ends_word);
     matches!(
         [words.next(), words.next(), words.next()],
         [Some("forwarded"), None, _] | [Some("x"), Some("forwarded"), _] | [Some("x"), Some("real"), Some("ip")]
@@ -73,5 +77,5 @@ fn describes_caller(name: &str) -> bool {
 }
 
 fn marks_tick(name: &str) -> bool {
-    name.len() == TIME_HEADER.len() && name.split(['-', '_']).eq(TIME_HEADER.split('-'))
+    name.len() == TIME_HEADER.len() && name.split(ends_word).eq(TIME_HEADER.split('-'))
 }

@@ -7,6 +7,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use embermesh_types::json::{self, ObjectWriter};
+use embermesh_types::service::KEY_HEADER;
 use encoding_rs::mem::decode_latin1;
 use http::header::COOKIE;
 use http::{HeaderMap, Method};
@@ -142,12 +143,12 @@ fn check_not_reserved(name: &str) -> Result<(), InvokeError> {
     if RESERVED.contains(&name) { Err(InvokeError::ProtectedParameter { key: name.to_owned() }) } else { Ok(()) }
 }
 
-/// Headers as a JSON object. The values of a repeated header are joined.
+/// Headers as a JSON object. The values of a repeated header are joined. A key that is meant for the mesh is left out.
 struct Headers<'a>(&'a HeaderMap);
 
 impl Serialize for Headers<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_map(self.0.keys().map(|name| {
+        serializer.collect_map(self.0.keys().filter(|name| *name != KEY_HEADER).map(|name| {
             let separator = if name == COOKIE { "; " } else { ", " };
             // What is not UTF-8 is Latin-1, in which browsers and most libraries write headers.
             let values = self.0.get_all(name).into_iter().map(|value| {
