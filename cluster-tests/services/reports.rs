@@ -86,3 +86,12 @@ fn every_request_that_waited_for_a_start_says_so() {
     let awaited = Vec::from_iter(listed(&site, "").iter().map(|request| request["waited_for"].clone()));
     assert_eq!(awaited, ["slot", "start", "start", "start", "start"]);
 }
+
+#[test]
+#[ignore = "needs Python"]
+fn the_log_of_a_service_that_floods_its_output_counts_the_dropped_lines_and_has_the_last() {
+    let site = Site::start(owner_and_holder());
+    site.user.types(0, "embermesh deploy web --run 'seq 2000000; exec python3 server.py'");
+    site.await_line(" 2000000");
+    site.await_line("lines were dropped here");
+}

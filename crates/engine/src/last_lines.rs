@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::ContainerSpec;
 use crate::logs::{LogSink, Stream};
+use crate::output_rate::OutputRate;
 
 /// How long to wait for the end of a container's output after its exit. Its runs wait a second for the reason.
 pub(super) const AFTER_EXIT: Duration = Duration::from_millis(500);
@@ -27,6 +28,7 @@ pub(super) struct LastLines {
     stderr: Mutex<Option<VecDeque<String>>>,
     marked: bool,
     concurrency: u32,
+    is_service: bool,
 }
 
 impl LogSink for LastLines {
@@ -51,7 +53,17 @@ impl LogSink for LastLines {
 impl LastLines {
     pub(super) fn new(spec: &ContainerSpec) -> Arc<Self> {
         let (marked, concurrency) = (spec.runtime.marks_lines(), spec.concurrency);
-        Arc::new(Self { sink: spec.logs.clone(), stderr: Mutex::new(Some(VecDeque::new())), marked, concurrency })
+        Arc::new(Self {
+            sink: spec.logs.clone(),
+            stderr: Mutex::new(Some(VecDeque::new())),
+            marked,
+            concurrency,
+            is_service: spec.service.is_some(),
+        })
+    }
+
+    pub(super) fn new_rate(&self) -> OutputRate {
+        OutputRate::new(self.is_service)
     }
 
     /// Discards lines that may belong to another activation, so that they don't appear in this activation's error.

@@ -15,6 +15,7 @@ mod last_lines;
 pub mod logs;
 mod memory;
 mod memory_use;
+mod output_rate;
 pub mod process;
 mod processors;
 mod resident;

@@ -11,6 +11,7 @@ use tokio::net::unix::pipe;
 
 use crate::last_lines::LastLines;
 use crate::logs::{LineParser, LogSink, Stream};
+use crate::output_rate::{OutputRate, Wait};
 
 const READ_BYTES: usize = 8 * 1024;
 /// A pipe's capacity, and so the most that a drain has to read.
@@ -23,26 +24,32 @@ pub(super) struct Output {
 
 struct State {
     parser: LineParser,
+    rate: OutputRate,
     chunk: Box<[u8]>,
 }
 
 impl Output {
     /// Reads until the last writer closes the pipe, and then drops `lines`.
     pub(super) fn follow(pipe: OwnedFd, stream: Stream, lines: Arc<LastLines>) -> io::Result<Arc<Self>> {
-        let state = State { parser: LineParser::new(stream), chunk: vec![0; READ_BYTES].into_boxed_slice() };
+        let state = State {
+            parser: LineParser::new(stream),
+            rate: lines.new_rate(),
+            chunk: vec![0; READ_BYTES].into_boxed_slice(),
+        };
         let output = Arc::new(Self { pipe: pipe::Receiver::from_owned_fd(pipe)?, state: Mutex::new(state) });
         let reader = output.clone();
         tokio::spawn(async move {
-            while reader.pipe.readable().await.is_ok() {
-                // Neither `readable` nor `try_read` gives way while a function keeps printing.
-                tokio::task::coop::consume_budget().await;
+            let mut wait = Wait::default();
+            while wait.for_output(reader.pipe.readable()).await.is_none_or(|ready| ready.is_ok()) {
                 let mut state = reader.lock();
-                let State { parser, chunk } = &mut *state;
-                match reader.pipe.try_read(chunk) {
-                    Ok(bytes @ 1..) => parser.feed(&chunk[..bytes], &*lines),
-                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                    Ok(0) | Err(_) => return parser.finish(&*lines),
-                }
+                let State { parser, rate, chunk } = &mut *state;
+                let bytes = match reader.pipe.try_read(chunk) {
+                    Ok(bytes @ 1..) => bytes,
+                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
+                    Ok(0) | Err(_) => return state.finish(&*lines),
+                };
+                parser.feed(&rate.pass(&chunk[..bytes]), &*lines);
+                wait = rate.wait();
             }
         });
         Ok(output)
@@ -51,19 +58,26 @@ impl Output {
     /// Drains the pipe and forwards all lines, including an unfinished one.
     pub(super) fn finish_lines(&self, lines: &dyn LogSink) {
         let mut state = self.lock();
-        let State { parser, chunk } = &mut *state;
+        let State { parser, rate, chunk } = &mut *state;
         let mut read = 0;
         // Read directly, because the event loop may not have seen yet that the pipe is readable.
         while read < PIPE_BYTES
             && let Ok(bytes @ 1..) = nix::unistd::read(&self.pipe, chunk)
         {
-            parser.feed(&chunk[..bytes], lines);
+            parser.feed(&rate.pass(&chunk[..bytes]), lines);
             read += bytes;
         }
-        parser.finish(lines);
+        state.finish(lines);
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock()
+    }
+}
+
+impl State {
+    fn finish(&mut self, lines: &dyn LogSink) {
+        self.parser.feed(&self.rate.finish(), lines);
+        self.parser.finish(lines);
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bollard::container::LogOutput;
 use bollard::errors::Error;
+use bytes::Bytes;
 use futures::StreamExt;
 use tokio::time::sleep;
 
@@ -14,6 +15,7 @@ use super::Container;
 use crate::docker::api::Api;
 use crate::last_lines::LastLines;
 use crate::logs::{END_MARK, LineParser, LogSink, Stream};
+use crate::output_rate::Wait;
 
 /// Delay before reattaching after the connection broke.
 const ATTACH_AGAIN: Duration = Duration::from_secs(1);
@@ -42,18 +44,24 @@ pub(super) async fn read_lines(api: Api, container: Arc<Container>, output: Outp
 }
 
 async fn read_output(lines: Arc<LastLines>, custom_image: bool, mut output: Output) {
-    let [mut stdout, mut stderr] = [Stream::Stdout, Stream::Stderr].map(|stream| Lines::new(stream, custom_image));
-    while let Some(Ok(piece)) = output.next().await {
-        match piece {
-            LogOutput::StdErr { message } => stderr.feed(&message, &*lines),
-            LogOutput::StdOut { message } | LogOutput::Console { message } => stdout.feed(&message, &*lines),
-            LogOutput::StdIn { .. } => {}
+    let mut streams =
+        [Stream::Stdout, Stream::Stderr].map(|stream| (lines.new_rate(), Lines::new(stream, custom_image)));
+    loop {
+        let wait = streams.iter_mut().map(|(rate, _)| rate.wait()).fold(Wait::default(), Wait::or);
+        let pieces = match wait.for_output(output.next()).await {
+            Some(Some(Ok(LogOutput::StdOut { message } | LogOutput::Console { message }))) => [message, Bytes::new()],
+            Some(Some(Ok(LogOutput::StdErr { message }))) => [Bytes::new(), message],
+            Some(Some(Ok(LogOutput::StdIn { .. }))) | None => Default::default(),
+            Some(Some(Err(_)) | None) => break,
+        };
+        for ((rate, stream), piece) in streams.iter_mut().zip(pieces) {
+            stream.feed(&rate.pass(&piece), &*lines);
         }
-        // Pieces that have arrived together are ready without a wait.
-        tokio::task::coop::consume_budget().await;
     }
-    stdout.finish(&*lines);
-    stderr.finish(&*lines);
+    for (mut rate, mut stream) in streams {
+        stream.feed(&rate.finish(), &*lines);
+        stream.finish(&*lines);
+    }
 }
 
 /// One stream of a container.
