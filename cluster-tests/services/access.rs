@@ -60,7 +60,10 @@ fn a_domain_outlasts_limits_clear_and_is_closed_to_the_namespace_that_has_its_pa
     };
     limits("set guest --domains example");
     site.deploy("--host www.example,a.shop.example");
-    limits("set shop --domains shop.example --weight 7");
+    expect_words(
+        &limits("set shop --domains shop.example --weight 7"),
+        &["ends the host a.shop.example of service guest/web"],
+    );
     assert_eq!(statuses(), ["200", "404"]);
     let refused = site.user.types(0, &format!("! {DEPLOY} --host shop.example"));
     expect_words(&refused, &["`shop.example` belongs to a domain of another namespace"]);

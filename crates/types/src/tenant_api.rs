@@ -20,6 +20,15 @@ pub struct LimitsBody {
     pub limits: BTreeMap<String, Option<Json>>,
 }
 
+/// The answer to a change of limits.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct LimitsSet {
+    pub limits: BTreeMap<String, Option<Json>>,
+    /// One for each host that the change has ended or moved, in any namespace.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+}
+
 /// `GET /mesh/v1/limits/{namespace}/use`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct LimitsInUse {

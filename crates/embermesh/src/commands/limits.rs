@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use embermesh_host::clock::wall_ms;
 use embermesh_node::config::ByteSize;
 use embermesh_types::json::Json;
-use embermesh_types::tenant_api::{CUSTOM, DOMAINS, LimitsBody, LimitsInUse, REQUIRE, Usage, Used};
+use embermesh_types::tenant_api::{CUSTOM, DOMAINS, LimitsBody, LimitsInUse, LimitsSet, REQUIRE, Usage, Used};
 use hyper::{Method, StatusCode};
 
 use super::error::HintOn as _;
@@ -34,7 +34,9 @@ pub(super) async fn run(
                     "nothing to set: give a limit, see `embermesh limits set --help`".to_owned(),
                 ));
             }
-            change(client, Method::POST, &namespace, LimitsBody { limits }, output).await?;
+            let set: LimitsSet =
+                change(client, Method::POST, &namespace, LimitsBody { limits }, output).await?.parse()?;
+            set.warnings.iter().for_each(|warning| output.remark(&format!("warning: {warning}")));
             namespace
         }
         LimitsCommand::Clear { namespace } => {

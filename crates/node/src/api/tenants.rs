@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use embermesh_host::detached::Detached;
 use embermesh_types::action::KeyValue;
 use embermesh_types::json::Json;
-use embermesh_types::tenant_api::{DOMAINS, LimitsBody};
+use embermesh_types::tenant_api::{DOMAINS, LimitsBody, LimitsSet};
 use http::{Method, StatusCode};
 
 use super::request::{Answer, Request, json};
@@ -52,12 +52,17 @@ pub(super) async fn set(front: Shared, mut request: Request) -> Answer {
         }
         dropped.extend(present.into_keys().filter(|name| name != DOMAINS));
     }
+    let changes_domains = named.iter().map(|limit| &limit.key).chain(&dropped).any(|name| name == DOMAINS);
+    let served = if changes_domains { front.node.actions.registry().served_hosts() } else { BTreeMap::new() };
     let change = Change::Limits { set: named, dropped };
     Detached::new(async move {
         front.node.actions.put(&namespace, LIMITS_ENTRY, change, None, true).await?;
         let set = front.node.operations.limits(&namespace);
         tracing::info!(namespace, limits = %Json::of(&set.limits), "a namespace's limits were set");
-        json(StatusCode::OK, &set)
+        json(
+            StatusCode::OK,
+            &LimitsSet { limits: set.limits, warnings: front.node.actions.registry().changed_hosts(served) },
+        )
     })
     .await
 }

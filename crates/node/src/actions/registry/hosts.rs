@@ -3,7 +3,7 @@
 //! Every service has a name under `.localhost`, and the hosts that it declares within the domains of its namespace. Nodes
 //! that are apart may accept two services with one host. Then the first by namespace and name wins, on all nodes alike.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::iter::successors;
 use std::sync::Arc;
 
@@ -74,6 +74,22 @@ impl Registry {
         let granted =
             known.hosts.services.get(host)?.iter().filter(|action| self.check_domain(&known, action, host).is_ok());
         granted.min_by_key(|action| (&action.namespace, &action.name)).cloned()
+    }
+
+    /// The service that each host leads to.
+    pub(crate) fn served_hosts(&self) -> BTreeMap<String, Arc<Action>> {
+        let hosts = Vec::from_iter(self.read().hosts.services.keys().cloned());
+        hosts.into_iter().filter_map(|host| self.service_at(&host).map(|service| (host, service))).collect()
+    }
+
+    /// A sentence for each of these hosts that no longer leads to its service.
+    pub(crate) fn changed_hosts(&self, before: BTreeMap<String, Arc<Action>>) -> Vec<String> {
+        let name = |service: Arc<Action>| format!("{}/{}", service.namespace, service.name);
+        let change = |(host, old): (String, _)| match (name(old), self.service_at(&host).map(name)) {
+            (old, None) => Some(format!("this ends the host {host} of service {old}")),
+            (old, Some(new)) => (old != new).then(|| format!("this moves the host {host} from service {old} to {new}")),
+        };
+        before.into_iter().filter_map(change).collect()
     }
 
     /// A warning that names the hosts which the namespace's services declare outside its domains.
