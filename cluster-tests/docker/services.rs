@@ -98,6 +98,9 @@ fn a_volume_begins_with_the_images_files_and_outlives_a_crash_and_a_drain() {
     let python = Image::of_python_alone("volume");
     let image = python.running(include_str!("../services/server.py"), &[]);
     let mut mesh = DockerMesh::with(2, |node| node.arg("--ingress=127.0.0.1:0"));
+    let on_file = format!("! embermesh deploy web --no-upload --image {} --volume /usr/bin/python3", image.0);
+    expect_words(&User::of(&mesh).types(0, &on_file), &["/usr/bin/python3 is no folder"]);
+    User::of(&mesh).types(0, "embermesh volume delete web --yes");
     // The program itself is in that folder.
     let deploy = format!("embermesh deploy web --no-upload --image {} --volume /data --volume /usr/bin", image.0);
     User::of(&mesh).types(0, &deploy);

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use embermesh_host::clock::wall_ms;
 
-use super::{SERVER, Site};
+use super::{HOST, SERVER, Site};
 use crate::support::disk::Disk;
 use crate::support::{Place, Plan, Settings, expect_words, until};
 
@@ -118,7 +118,7 @@ fn the_copy_of_a_program_that_never_rests_is_of_one_moment() {
 
 #[test]
 #[ignore = "needs root and Python"]
-fn an_heir_with_a_full_disk_vetoes_so_the_drain_does_not_begin() {
+fn an_heir_with_a_full_disk_vetoes_a_drain_and_a_leave() {
     let place = Place::new();
     let disk = Disk::in_memory(&place, "1m");
     let site = Site::start(Plan::nodes(2));
@@ -128,6 +128,10 @@ fn an_heir_with_a_full_disk_vetoes_so_the_drain_does_not_begin() {
     let mut events = site.mesh[1].events();
     expect_words(&site.under_writes(&[1, 2], "! embermesh drain"), &["has not begun", "node n2 refuses", "too full"]);
     assert!(events.any(|event| event["kind"] == "volume_vetoed"));
+    site.user.types(0, "embermesh leave");
+    until("the leave is given up", || {
+        site.mesh[1].status()["leave_failed"].as_str().is_some_and(|why| why.contains("too full"))
+    });
     disk.remount("size=9m");
     site.under_writes(&[1, 2], "embermesh drain");
     assert_eq!(site.volume()["node"], "n2");
@@ -179,5 +183,19 @@ fn a_volume_can_leave_a_full_disk() {
     assert_eq!(site.about(1, "/count"), 1);
     disk.fill();
     expect_words(&site.user.types(0, "embermesh volume move web"), &["is on n2"]);
+    assert_eq!(site.about(1, "/count"), 2);
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_drain_whose_move_outlasts_its_deadline_begins_only_by_force() {
+    let site = Site::with_volume(Plan::nodes(2));
+    let _open = site.send(1, &format!("GET /held HTTP/1.1\r\nHost: {HOST}\r\n\r\n"));
+    until("the request keeps the program from stopping", || site.mesh[1].containers()[0]["busy"] == 1);
+    expect_words(&site.user.types(0, "! embermesh drain --deadline 1s"), &["has not begun", "reached its --deadline"]);
+    assert_eq!(site.mesh[1].status()["draining"], false);
+    expect_words(&site.user.types(0, "embermesh drain --deadline 1s --force || true"), &["guest/web did not move"]);
+    assert_eq!(site.mesh[1].status()["draining"], true);
+    site.user.types(0, "embermesh undrain");
     assert_eq!(site.about(1, "/count"), 2);
 }

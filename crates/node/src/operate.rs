@@ -253,7 +253,9 @@ impl Operations {
     ) -> Result<mesh_api::DrainOutcome, OperatorError> {
         let usual = self.context.config().protocol.drain_deadline;
         let began = Instant::now();
-        let volumes = self.move_volumes_for_drain(deadline.or(force.then_some(usual)), force).await?;
+        // Calls that arrive during the moves need time before they are killed.
+        let for_moves = if force { Some(deadline.unwrap_or(usual) / 2) } else { deadline };
+        let volumes = self.move_volumes_for_drain(for_moves, force).await?;
         let deadline = deadline.map_or(usual, |given| given.saturating_sub(began.elapsed()));
         let deadline_us = u64::try_from(deadline.as_micros()).unwrap_or(u64::MAX);
         match self.drain_with(Input::DrainRequested { deadline_us, force }, deadline).await {

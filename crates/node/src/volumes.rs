@@ -35,7 +35,6 @@ use embermesh_types::volume::{CopyView, Place, State, VolumeView};
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
-use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use crate::actions::registry::entity::Action;
@@ -53,8 +52,7 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) struct Volumes {
     by_id: Mutex<BTreeMap<String, Tended>>,
     last_views: Mutex<Vec<VolumeView>>,
-    /// Set from a drain or a leave until it is undone.
-    evacuation: Mutex<Option<CancellationToken>>,
+    evacuations: Mutex<evacuation::Evacuations>,
     changed: Notify,
     tars: Arc<Semaphore>,
     creating: Arc<Mutex<()>>,
@@ -72,6 +70,8 @@ pub(crate) enum Error {
     Objection(#[from] Objection),
     #[error(transparent)]
     Registry(#[from] ActionError),
+    #[error("the drain was undone, or has reached its --deadline")]
+    Undone,
     #[error("{0}")]
     Other(String),
     #[error("node {node} refuses: {why}")]
@@ -126,7 +126,7 @@ impl Volumes {
         Self {
             by_id: Mutex::default(),
             last_views: Mutex::default(),
-            evacuation: Mutex::default(),
+            evacuations: Mutex::default(),
             changed: Notify::new(),
             tars: Arc::new(Semaphore::new(tars::AT_ONCE)),
             creating: Arc::default(),

@@ -83,7 +83,7 @@ impl Node {
         for number in Vec::from_iter(action.containers.iter().copied()) {
             self.note_end_cause(number, cause);
             // This may be the start that hangs, and that the update mends.
-            if self.pool[number].state() == Lifecycle::Initializing {
+            if cause == EndCause::Outdated && self.pool[number].state() == Lifecycle::Initializing {
                 self.fail_container(number);
             }
         }

@@ -28,7 +28,12 @@ impl Node {
         let mut heirs = self.trial_nodes(&spec);
         heirs.retain(|node| *node != self.id);
         heirs.sort_by_key(|node| Reverse((has_room(node), Some(node) == holder)));
-        heirs
+        // A sick peer is better than none.
+        let fitting = self.profiles().filter(|(_, profile)| profile.is_some_and(|it| it.fits(self.wishes(&spec))));
+        let sick = Vec::from_iter(
+            fitting.map(|(node, _)| node.clone()).filter(|it| self.peers.is_serving(it) && !heirs.contains(it)),
+        );
+        [heirs, sick].concat()
     }
 
     /// The peers that may have the copy, the best first. They have the labels that the service requires, except a node's name.

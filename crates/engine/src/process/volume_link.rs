@@ -11,7 +11,8 @@ use nix::unistd::geteuid;
 
 use crate::service::VolumeSpec;
 
-const LINK: &str = "data";
+/// It leads to the parent, so that programs such as `find` and `rm` meet a real folder.
+const LINK: &str = "volume";
 
 #[derive(Debug)]
 pub(super) struct VolumeLink {
@@ -22,7 +23,7 @@ pub(super) struct VolumeLink {
 
 /// `$EMBERMESH_VOLUME`.
 pub(super) fn path_of(volume: &VolumeSpec) -> PathBuf {
-    folder_of(volume).join(LINK)
+    folder_of(volume).join(LINK).join(volume.folders.first().and_then(|folder| folder.file_name()).unwrap_or_default())
 }
 
 impl VolumeLink {
@@ -39,7 +40,10 @@ impl VolumeLink {
         let lock = File::open(&folder)?;
         lock.try_lock_shared()?;
         fs::remove_file(folder.join(LINK)).ok();
-        symlink(volume.folders.first().ok_or(io::ErrorKind::NotFound)?, folder.join(LINK))?;
+        symlink(
+            volume.folders.first().and_then(|folder| folder.parent()).ok_or(io::ErrorKind::NotFound)?,
+            folder.join(LINK),
+        )?;
         Ok(Self { folder, lock })
     }
 }

@@ -80,6 +80,7 @@ impl Departure {
         }
         accept_again(operations);
         drop(state);
+        operations.volumes.end_evacuation();
         operations.context.step(Input::UndrainRequested);
         operations.membership.publish_facts();
         Ok(())
@@ -104,7 +105,6 @@ impl Departure {
 
 fn accept_again(operations: &Operations) {
     operations.journal.promise_again();
-    operations.volumes.end_evacuation();
     // A signal may have begun the shutdown meanwhile.
     if operations.context.lifecycle().is_stopping() {
         operations.journal.promise_no_more();
@@ -112,7 +112,8 @@ fn accept_again(operations: &Operations) {
 }
 
 async fn prepare(operations: &Operations) -> Result<(), String> {
-    operations.move_volumes_for_leave().await?;
+    let evacuation = operations.volumes.begin_evacuation();
+    operations.move_volumes_for_leave(&evacuation).await?;
     retry("schedules", || operations.events.cursors.hand_over()).await?;
     operations.replication.leave_pairs(&operations.context.config().journal).await;
     operations.journal.emptied().await;
@@ -121,7 +122,9 @@ async fn prepare(operations: &Operations) -> Result<(), String> {
     retry("code", || operations.actions.bundles().hand_over()).await?;
     retry("activation records", || records.hand_records_over(operations.context.config().journal.copies)).await?;
     // One may have been on its way here.
-    operations.move_volumes_for_leave().await
+    operations.move_volumes_for_leave(&evacuation).await?;
+    operations.volumes.keep_evacuation(evacuation);
+    Ok(())
 }
 
 async fn retry<F: Future<Output = Result<(), String>>>(what: &str, hand_over: impl Fn() -> F) -> Result<(), String> {

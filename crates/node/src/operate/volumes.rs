@@ -16,7 +16,7 @@ use futures::{StreamExt as _, stream};
 use super::remote::{CALL_TIMEOUT, CALLS_AT_ONCE, Member};
 use super::{Operations, OperatorError};
 use crate::actions::registry::entity::Action;
-use crate::volumes::evacuation::Fate;
+use crate::volumes::evacuation::{Evacuation, Fate};
 use crate::volumes::{Error, LONGEST_JOB, VolumeKey};
 
 const DISK_TIMEOUT: Duration = Duration::from_secs(60);
@@ -164,29 +164,27 @@ impl Operations {
         deadline: Option<Duration>,
         force: bool,
     ) -> Result<Vec<String>, OperatorError> {
-        let evacuees = self.volumes.evacuate(deadline).await;
-        let failure = match &evacuees {
-            _ if !self.volumes.is_evacuated() => Some("it was undone".to_owned()),
-            _ if force => None,
-            Ok(all) => all.iter().find(|it| matches!(it.fate, Fate::Failed(_))).map(ToString::to_string),
-            Err(error) => Some(error.to_string()),
-        };
-        if let Some(why) = failure {
-            self.volumes.end_evacuation();
+        let evacuation = self.volumes.begin_evacuation();
+        let evacuees = self.volumes.evacuate(&evacuation, deadline).await;
+        if evacuation.is_cancelled() {
+            return Err(OperatorError::Conflict("`undrain` ended the drain before it had begun".to_owned()));
+        }
+        if let Some(why) = evacuees.iter().find(|it| !force && matches!(it.fate, Fate::Failed(_))) {
             return Err(OperatorError::Conflict(format!(
                 "the drain has not begun: {why}. Repeat it, or give --force, which takes the services of unmoved volumes down"
             )));
         }
-        Ok(evacuees.iter().flatten().map(ToString::to_string).collect())
+        self.volumes.keep_evacuation(evacuation);
+        Ok(evacuees.iter().map(ToString::to_string).collect())
     }
 
-    pub(super) async fn move_volumes_for_leave(&self) -> Result<(), String> {
-        let evacuees = self.volumes.evacuate(None).await.map_err(no_leave)?;
+    pub(super) async fn move_volumes_for_leave(&self, evacuation: &Evacuation) -> Result<(), String> {
+        let evacuees = self.volumes.evacuate(evacuation, None).await;
         evacuees.iter().find(|it| !matches!(it.fate, Fate::Moved(_))).map_or(Ok(()), |unmoved| Err(no_leave(unmoved)))
     }
 
     pub(super) async fn check_leaves_no_volume(&self) -> Result<(), OperatorError> {
-        self.volumes.immovable().await?.map_or(Ok(()), |volume| Err(OperatorError::Conflict(no_leave(volume))))
+        self.volumes.immovable().await.map_or(Ok(()), |volume| Err(OperatorError::Conflict(no_leave(volume))))
     }
 
     async fn left_volume(self: &Arc<Self>, service: &Action) -> Result<Option<Place>, OperatorError> {

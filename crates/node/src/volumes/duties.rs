@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use embermesh_core::output::IntentKind;
 use embermesh_core::volume::{Duty, Role};
-use embermesh_core::{Input, Time};
+use embermesh_core::{Input, NodeId, Time};
 use embermesh_store::volumes::StoredVolume;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
@@ -109,10 +109,15 @@ impl Volumes {
         }
     }
 
-    async fn copy_to_best_peer(self: &Arc<Self>, volume: &StoredVolume) -> Result<(), Error> {
+    /// The best first.
+    pub(super) fn copiers_of(&self, volume: &StoredVolume) -> Result<Vec<NodeId>, Error> {
         let spec = self.spec_of(volume)?;
         let holder = volume.title.copy.as_ref().map(|copy| &copy.node);
-        let peers = self.context.driver().look(|core| core.volume_copiers(&spec, holder));
+        Ok(self.context.driver().look(|core| core.volume_copiers(&spec, holder)))
+    }
+
+    async fn copy_to_best_peer(self: &Arc<Self>, volume: &StoredVolume) -> Result<(), Error> {
+        let peers = self.copiers_of(volume)?;
         let peer = self.tended(&volume.id, |it| it.pace.choose(&peers));
         let peer = peer.ok_or_else(|| Error::Other("no live peer could run its service".to_owned()))?;
         self.copy(volume, peer, false).await.map(drop)
@@ -141,7 +146,7 @@ impl Volumes {
     async fn delete_if_spare(self: &Arc<Self>, volume: &StoredVolume) -> Result<(), Error> {
         let key = VolumeKey::of(volume);
         let Some(published) = self.published_term(volume) else { return Ok(()) };
-        let Some(primary) = self.title_at(&published.node, &key).await else { return Ok(()) };
+        let Ok(Some(primary)) = self.title_at(&published.node, &key).await else { return Ok(()) };
         let own = self.context.id().clone();
         self.edit(&key, move |volume, session| {
             if session.is_none() && volume.title.is_spare(&own, &primary) {

@@ -1,11 +1,11 @@
 //! Moves all volumes away before a drain or a leave. The node serves as usual meanwhile.
 
-use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
+use std::{fmt, io};
 
+use embermesh_core::NodeId;
 use embermesh_core::volume::Role;
-use embermesh_core::{ActionId, NodeId};
 use embermesh_host::detached::Detached;
 use embermesh_proto::v1::volume_request::Step;
 use embermesh_store::volumes::StoredVolume;
@@ -14,15 +14,25 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::moving::{Arrival, undelivered};
-use super::{Error, LONGEST_JOB, VolumeKey, Volumes, busy, service_id};
+use super::{Error, LONGEST_JOB, VolumeKey, Volumes, service_id};
 
 /// More would share the link while their services are stopped.
 const MOVES_AT_ONCE: usize = 2;
 const MOST_HEIRS: usize = 3;
 
-/// What has become of the volume of a service.
+/// While one lives, this node takes no volume. `undrain` cancels it.
+pub(crate) type Evacuation = Arc<CancellationToken>;
+
+#[derive(Default)]
+pub(super) struct Evacuations {
+    /// Drains and leaves that overlap share it.
+    current: Weak<CancellationToken>,
+    kept: Option<Evacuation>,
+}
+
+/// What has become of a volume.
 pub(crate) struct Evacuee {
-    service: ActionId,
+    name: String,
     pub(crate) fate: Fate,
 }
 
@@ -34,40 +44,55 @@ pub(crate) enum Fate {
 }
 
 impl Volumes {
-    /// From now on this node takes no volume, until [`Self::end_evacuation`].
-    pub(crate) async fn evacuate(self: &Arc<Self>, deadline: Option<Duration>) -> Result<Vec<Evacuee>, Error> {
-        let undone = self.evacuation.lock().get_or_insert_default().child_token();
+    pub(crate) fn begin_evacuation(&self) -> Evacuation {
+        let mut evacuations = self.evacuations.lock();
+        let evacuation = evacuations.current.upgrade().unwrap_or_default();
+        evacuations.current = Arc::downgrade(&evacuation);
+        evacuation
+    }
+
+    /// Its drain or leave goes on.
+    pub(crate) fn keep_evacuation(&self, evacuation: Evacuation) {
+        self.evacuations.lock().kept = Some(evacuation);
+    }
+
+    pub(crate) async fn evacuate(
+        self: &Arc<Self>,
+        evacuation: &Evacuation,
+        deadline: Option<Duration>,
+    ) -> Vec<Evacuee> {
+        let undone = evacuation.child_token();
         let mut moves = Vec::new();
-        for volume in self.own_volumes().await? {
+        for volume in self.own_volumes().await {
             let (volumes, undone) = (self.clone(), undone.clone());
             moves.push(async move {
-                let fate = volumes.evacuate_one(VolumeKey::of(&volume), undone).await;
-                Evacuee { service: service_id(&volume), fate: fate.unwrap_or_else(Fate::Failed) }
+                let name = volume.as_ref().map_or("a volume".to_owned(), name_of);
+                let fate = async { volumes.evacuate_one(VolumeKey::of(&volume?), undone).await };
+                Evacuee { name, fate: fate.await.unwrap_or_else(Fate::Failed) }
             });
         }
         let mut all = stream::iter(moves).buffer_unordered(MOVES_AT_ONCE).collect();
         if let Ok(all) = timeout(deadline.unwrap_or(Duration::MAX), &mut all).await {
-            return Ok(all);
+            return all;
         }
         undone.cancel();
-        Ok(all.await)
+        all.await
     }
 
     pub(crate) fn end_evacuation(&self) {
-        if let Some(undone) = self.evacuation.lock().take() {
+        if let Some(undone) = std::mem::take(&mut *self.evacuations.lock()).current.upgrade() {
             undone.cancel();
         }
     }
 
     pub(crate) fn is_evacuated(&self) -> bool {
-        self.evacuation.lock().is_some()
+        self.evacuations.lock().current.strong_count() > 0
     }
 
     /// A volume that no evacuation would move.
-    pub(crate) async fn immovable(&self) -> Result<Option<Evacuee>, Error> {
-        Ok(self.own_volumes().await?.iter().find_map(|volume| {
-            Some(Evacuee { service: service_id(volume), fate: Fate::Stays(self.why_it_stays(volume)?) })
-        }))
+    pub(crate) async fn immovable(&self) -> Option<Evacuee> {
+        let staying = |volume| Some(Evacuee { name: name_of(&volume), fate: Fate::Stays(self.why_it_stays(&volume)?) });
+        self.own_volumes().await.into_iter().flatten().find_map(staying)
     }
 
     pub(super) fn would_give_away(&self, key: &VolumeKey) -> bool {
@@ -76,20 +101,23 @@ impl Volumes {
 
     /// This node's drain may have begun after it had answered the last copy.
     pub(super) fn pass_on_if_draining(self: &Arc<Self>, key: &VolumeKey) {
-        let undone = self.evacuation.lock().clone();
+        let undone = self.evacuations.lock().current.upgrade();
         if let Some(undone) = undone.filter(|_| self.would_give_away(key)) {
-            drop(self.clone().evacuate_one(key.clone(), undone));
+            drop(self.clone().evacuate_one(key.clone(), undone.child_token()));
         }
     }
 
-    async fn own_volumes(&self) -> Result<Vec<StoredVolume>, Error> {
-        let mut all = self.all().await?.into_iter().collect::<Result<Vec<_>, _>>()?;
-        all.retain(|volume| volume.title.role != Role::Copy);
-        Ok(all)
+    async fn own_volumes(&self) -> Vec<io::Result<StoredVolume>> {
+        let mut all = self.all().await.unwrap_or_else(|error| vec![Err(error)]);
+        all.retain(|volume| !volume.as_ref().is_ok_and(|volume| volume.title.role == Role::Copy));
+        all
     }
 
     fn why_it_stays(&self, volume: &StoredVolume) -> Option<String> {
         match self.heirs_of(volume) {
+            _ if volume.title.role == Role::Superseded => {
+                Some("`embermesh volume save` reads it, and `volume delete` deletes it".to_owned())
+            }
             Ok(heirs) => heirs.is_empty().then(|| "no peer can run its service".to_owned()),
             Err(error) => Some(error.to_string()),
         }
@@ -97,8 +125,7 @@ impl Volumes {
 
     fn evacuate_one(self: Arc<Self>, key: VolumeKey, undone: CancellationToken) -> Detached<Result<Fate, Error>> {
         Detached::new(async move {
-            let (mut volume, _job) =
-                undone.run_until_cancelled(self.begin_job(&key)).await.ok_or(()).map_err(busy)??;
+            let (mut volume, _job) = undone.run_until_cancelled(self.begin_job(&key)).await.ok_or(Error::Undone)??;
             let mut fate = Fate::Stays(self.why_it_stays(&volume).unwrap_or("its peers drain too".to_owned()));
             let mut tries = 0;
             for heir in self.heirs_of(&volume).unwrap_or_default() {
@@ -137,11 +164,18 @@ impl Volumes {
 
 impl fmt::Display for Evacuee {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the volume of {} ", self.service)?;
+        write!(f, "{} ", self.name)?;
         match &self.fate {
             Fate::Moved(heir) => write!(f, "has moved to {heir}"),
             Fate::Stays(why) => write!(f, "stays: {why}"),
             Fate::Failed(error) => write!(f, "did not move: {error}"),
         }
+    }
+}
+
+fn name_of(volume: &StoredVolume) -> String {
+    match volume.title.role {
+        Role::Superseded => format!("the superseded volume {} of {}", volume.id, service_id(volume)),
+        _ => format!("the volume of {}", service_id(volume)),
     }
 }

@@ -56,7 +56,7 @@ impl Volumes {
         let heir = heirs.iter().find(|heir| to.is_empty() || heir.as_str() == to).ok_or_else(|| {
             let named = if to.is_empty() { String::new() } else { format!(" named `{}`", to.escape_debug()) };
             Error::Other(format!(
-                "no healthy peer{named} can run the service: see `embermesh members`, and its --require"
+                "no serving peer{named} can run the service: see `embermesh members`, and its --require"
             ))
         })?;
         match self.move_to(&volume, heir, &CancellationToken::new()).await? {
@@ -165,8 +165,7 @@ impl Volumes {
             let had_container = self.containers.volume_user(&volume.id).is_some();
             Ok::<_, Error>((link, snapshot, had_container, self.hold(volume).await?))
         }));
-        let late = || Error::Other("the drain was undone, or has reached its --deadline".to_owned());
-        let (link, mut snapshot, had_container, hold) = ahead.await.ok_or_else(late)??;
+        let (link, mut snapshot, had_container, hold) = ahead.await.ok_or(Error::Undone)??;
         self.context.record_history(Fact::VolumeHeld);
         let last_copy = match snapshot.pass(Sink::Peer(&link), Writers::Gone).await {
             Ok(_) => self.commit_copy(volume, &link, &snapshot, true).await,

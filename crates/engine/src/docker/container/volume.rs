@@ -92,6 +92,12 @@ async fn fill(engine: &Shared, id: &str, image: Option<String>, folder: &Path, p
     let host = HostConfig { mounts: Some(vec![mount]), network_mode: Some("none".to_owned()), ..HostConfig::default() };
     let body =
         ContainerCreateBody { image, labels: Some(labels), host_config: Some(host), ..ContainerCreateBody::default() };
-    let container = engine.api.create(&format!("embermesh-volume-{id}"), body).await?;
+    let container = engine.api.create(&format!("embermesh-volume-{id}"), body).await.map_err(|failure| match failure {
+        // Docker has no code for this.
+        Failure::Refused(text) if text.ends_with("is not directory") => Failure::Refused(format!(
+            "{path} is no folder in the image: run `embermesh volume delete`, and give --volume the folder that holds it"
+        )),
+        other => other,
+    })?;
     engine.api.remove(&container).await
 }
