@@ -37,6 +37,7 @@ CATCHES = {
     "schedule": "InheritedTickFires ClockRepeatsTicks MissInSilence",
     "new-backup": "LoserDropsUncopied",
     "spare-permits": "SparePermitsKept",
+    "volumes": "GiverStillStarts GivesStaleCopy",
     "broken-servers": "BrokenServerUnnoticed UnreadyStays",
     "streams": "PausedUnderStream StreamLosesSlot StreamOutlastsGrace HangUpUnnoticed BrokenBodyEnds",
     "sick-node": "HeartbeatIsEnough NeverRelays",

@@ -127,6 +127,8 @@ def check_service(new: str, old: str, folder: Path) -> None:
             ingress = HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)
             ingress.request("GET", "/", headers={"Host": f"{name}.guest.localhost"})
             expect(f"service {name} starts beside the older node", ingress.getresponse().read(), b"Hello")
+        refusal = subprocess.run([*deploy, "--run=true", "--volume"], capture_output=True, text=True, check=False)
+        expect("a volume is refused beside it", "older than version 0.5" in refusal.stderr, True)
         call(api, "DELETE", ACTIONS + "a", {})
         call(api, "PUT", ACTIONS + "twice", {"exec": PYTHON})
         expect("that node runs later functions", ask(older, "POST", ACTIONS + "twice" + WAIT, {"n": 2})[0], 200)
