@@ -167,7 +167,7 @@ fn a_disk_that_is_restored_from_an_old_snapshot_neither_serves_nor_overwrites_th
     site.user.types(0, &format!("rm -r {folder:?} && cp -a snapshot {folder:?}"));
     site.rejoin_first();
     expect_words(&site.curl(1, 0, "/count -i"), &[" 503 "]);
-    until("the old files are set aside", || site.user.types(0, "embermesh volume list").contains("web (superseded)"));
+    until("the copy is on offer", || site.user.types(0, "embermesh volume list || true").contains("n1 (away)"));
     site.user.types(0, "embermesh volume recover web --yes");
     assert_eq!(site.about(1, "/count"), 3);
 }
