@@ -184,7 +184,7 @@ fn edit() -> impl Strategy<Value = String> {
         0 => format!("rm -rf {one}"),
         1 => format!("rm -f {one}; mkdir -p {one}"),
         2 => format!("mv -T {one} {other}"),
-        3 => format!("ln -fT {one} {other}"),
+        3 => format!("ln -fTL {one} {other}"),
         4 => format!("rm -rf {one}; ln -s {other} {one}"),
         5 => format!("truncate -s {size} {one}"),
         6 => format!("dd if=/dev/zero of={one} bs={size} count=1 conv=notrunc"),
