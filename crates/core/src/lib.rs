@@ -60,6 +60,7 @@
 //! | [`estimates`], [`price`], [`policy`] | measured figures, and the decisions that users may replace |
 //! | [`history`] | what happened, as nodes tell it, and the invariants that judge it |
 //! | [`service`] | the bound on streams, and when a server's readiness is checked again |
+//! | [`share`] | what a full queue keeps for the namespaces that hold little of it |
 //! | [`cause`] | why a call was cold or refused |
 //! | [`quota`], [`placement`], [`usage`] | limits in the whole mesh; labels of nodes; who used what |
 //! | [`api_keys`] | API keys and their rights |
@@ -100,6 +101,7 @@ pub mod retry;
 pub mod revisions;
 pub mod schedule;
 pub mod service;
+pub mod share;
 pub mod time;
 pub mod trust;
 pub mod usage;

@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use redb::backends::InMemoryBackend;
 use redb::{
     Database, DatabaseError, Durability, ReadTransaction, ReadableTable, StorageBackend, StorageError, TableDefinition,
@@ -36,6 +37,7 @@ mod record_log;
 mod replica_tables;
 mod retention;
 mod salvage;
+mod shares;
 
 use damage::{Mending, contained};
 use opened::{Opened, Reading, Writing};
@@ -58,6 +60,7 @@ const META_SCHEMA: &str = "schema";
 pub struct RedbStore {
     opened: Opened,
     mending: Mending,
+    shares: Mutex<shares::Shares>,
 }
 
 impl RedbStore {
@@ -71,7 +74,11 @@ impl RedbStore {
         let progress = Rc::new(progress);
         let open = || {
             let of_repair = progress.clone();
-            let store = Self { opened: Opened::file(path, move |part| of_repair(part))?, mending: Mending::default() };
+            let store = Self {
+                opened: Opened::file(path, move |part| of_repair(part))?,
+                mending: Mending::default(),
+                shares: Mutex::default(),
+            };
             contained(|| store.prepare(path, &*progress).and_then(|()| store.recall_rebuild()))?;
             Ok(store)
         };
@@ -92,7 +99,7 @@ impl RedbStore {
             .set_cache_size(CACHE_BYTES)
             .create_with_backend(backend)
             .map_err(|error| open_error(&path, error))?;
-        let store = Self { opened: Opened::new(database, None), mending: Mending::default() };
+        let store = Self { opened: Opened::new(database, None), mending: Mending::default(), shares: Mutex::default() };
         store.prepare(&path, &|_| ())?;
         Ok(store)
     }

@@ -213,6 +213,24 @@ fn pruning_by_size_keeps_the_newest() {
 }
 
 #[test]
+fn in_a_full_log_only_the_namespace_over_its_share_loses_records() {
+    let store = RedbStore::in_memory().unwrap();
+    let retention = Retention { max_age: Duration::from_secs(3600), max_bytes: 100_000 };
+    let now_ms = embermesh_host::clock::wall_ms();
+    let loud = |n| ActivationRecord { logs: vec!["x".repeat(20_000)], ..record("lab", "debug", n, now_ms + n) };
+    let first = [record("shop", "outdated", 0, 0), loud(1), record("shop", "pay", 2, now_ms)];
+    store.append_activations(&first.map(|record| record.encode())).unwrap();
+    for n in 3..30 {
+        store.append_activations(&[loud(n).encode()]).unwrap();
+        store.prune(0, retention).unwrap();
+    }
+    assert_eq!(starts(&store, "shop", |_| {}), [now_ms]);
+    assert_eq!(store.activation("shop", &format!("{:032x}", 2)).unwrap().unwrap().name, "pay");
+    assert_eq!(starts(&store, "lab", |_| {}), [29, 28, 27, 26].map(|n| now_ms + n));
+    assert_eq!(store.prune(0, Retention { max_bytes: 0, ..retention }).unwrap().records, 5);
+}
+
+#[test]
 fn more_than_one_batch_is_pruned_in_one_call() {
     let store = RedbStore::in_memory().unwrap();
     let records: Vec<_> = (0..2_500).map(|n| record("guest", "a", n, 10).encode()).collect();

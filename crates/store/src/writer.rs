@@ -10,6 +10,7 @@ use std::sync::{Arc, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use embermesh_core::share::{Bound, Holdings};
 use embermesh_host::blocking::{Blocking, LARGE_BYTES};
 use embermesh_host::pace;
 use embermesh_host::supervision::Vital;
@@ -109,6 +110,9 @@ struct State {
     /// Not yet written, oldest first.
     queue: VecDeque<EncodedRecord>,
     queue_bytes: usize,
+    /// The queued records of each namespace, and their bytes.
+    held_records: Holdings,
+    held_bytes: Holdings,
     /// Written (or given up), oldest first.
     recent: VecDeque<EncodedRecord>,
     recent_bytes: usize,
@@ -169,10 +173,7 @@ impl RecordWriter {
             }
             return state.remember(record, options);
         }
-        // Large records leave the queue's last eighth to the others.
-        let most_bytes = options.queue_bytes - if bytes >= LARGE_BYTES { options.queue_bytes / 8 } else { 0 };
-        let full = state.queue.len() >= options.queue_records || state.queue_bytes + bytes > most_bytes;
-        if full || state.closing {
+        if !state.has_room_for(&record, options) || state.closing {
             state.dropped += 1;
             state.remember(record, options);
             let dropped = state.dropped;
@@ -182,6 +183,8 @@ impl RecordWriter {
             }
             return;
         }
+        state.held_records.add(record.namespace(), 1);
+        state.held_bytes.add(record.namespace(), bytes as u64);
         state.queue.push_back(record);
         state.queue_bytes += bytes;
         state.entered += 1;
@@ -315,6 +318,18 @@ impl State {
             .rfind(|record| record.id() == id.as_bytes() && record.namespace() == namespace.as_bytes())
     }
 
+    fn has_room_for(&self, record: &EncodedRecord, options: &WriterOptions) -> bool {
+        let most_bytes = options.queue_bytes as u64;
+        // Large records leave room for their namespace's small ones too.
+        let bytes = match record.size() >= LARGE_BYTES {
+            true => Bound { open: most_bytes - most_bytes / 8, reserve: most_bytes / 10 },
+            false => Bound::within(most_bytes),
+        };
+        let records = Bound::within(options.queue_records as u64);
+        bytes.admits((self.queue_bytes + record.size()) as u64, || self.held_bytes.of(record.namespace()))
+            && records.admits(self.queue.len() as u64 + 1, || self.held_records.of(record.namespace()))
+    }
+
     /// Keeps a record that left the queue, and forgets the oldest ones beyond the bounds.
     fn remember(&mut self, record: EncodedRecord, options: &WriterOptions) {
         self.recent_bytes += record.size();
@@ -440,6 +455,8 @@ impl Thread {
         for _ in batch {
             if let Some(record) = state.queue.pop_front() {
                 state.queue_bytes = state.queue_bytes.saturating_sub(record.size());
+                state.held_records.remove(record.namespace(), 1);
+                state.held_bytes.remove(record.namespace(), record.size() as u64);
                 state.remember(record, &self.shared.options);
             }
         }
@@ -518,7 +535,7 @@ impl Thread {
         let passed = now - std::mem::replace(&mut self.counted_until, now);
         let passed_ms = u64::try_from(passed.as_millis()).unwrap_or(u64::MAX);
         match self.shared.store.prune(passed_ms, self.shared.options.retention) {
-            Ok(pruned) if pruned.records > 0 => {
+            Ok(pruned) if pruned.records > 0 || pruned.goes_on => {
                 if pruned.goes_on {
                     // Continue pruning after the next batch.
                     self.pruned_at = None;

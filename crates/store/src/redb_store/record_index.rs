@@ -158,6 +158,21 @@ impl<'t> IndexWriter<'t> {
         Ok(())
     }
 
+    /// The namespace of each of a block's records.
+    pub(super) fn namespaces(&self, block: u64, highest_ids: &[u128], records: usize) -> Result<Vec<u64>, Error> {
+        let mut namespaces = vec![0; records];
+        for highest in highest_ids {
+            let Some(row) = self.by_id.get((*highest, block))? else { continue };
+            for mut entry in row.value().chunks_exact(ID_ENTRY_BYTES).map(|entry| &entry[size_of::<u128>()..]) {
+                let namespace = entry.get_u64();
+                if let Some(place) = namespaces.get_mut(usize::from(entry.get_u16())) {
+                    *place = namespace;
+                }
+            }
+        }
+        Ok(namespaces)
+    }
+
     pub(super) fn remove(&mut self, block: u64, rows: Rows) -> Result<(), Error> {
         for highest in rows.highest_ids {
             self.by_id.remove((highest, block))?;

@@ -1,6 +1,8 @@
 //! Activation records as an append-only log. Records are numbered as they come, and those of one transaction are stored
 //! together as a compressed block of JSON. The database's work is therefore per block, not per record.
 
+pub(super) mod truncation;
+
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::io;
@@ -14,7 +16,7 @@ use zstd::bulk::Compressor;
 
 use super::record_index::{self, IndexWriter, Keys, Rows, id_key};
 use super::{META, failed, figure};
-use crate::{ActivationFilter, EncodedRecord, Pruned, StoreError, decode};
+use crate::{ActivationFilter, EncodedRecord, StoreError, decode};
 
 /// Where each record ends, the block's [`Rows`], and the records in zstd.
 type BlockRow = (Vec<u64>, Vec<u128>, Vec<u64>, &'static [u8]);
@@ -126,35 +128,6 @@ impl<'t> LogWriter<'t> {
     pub(super) fn first_block(&self) -> Result<Option<u64>, Error> {
         Ok(self.blocks.first()?.map(|(first, _)| first.value()))
     }
-
-    /// Removes the records below `first_kept`, and the oldest beyond `max_bytes`, from at most `max_blocks` blocks.
-    pub(super) fn truncate(&mut self, first_kept: u64, max_bytes: u64, max_blocks: usize) -> Result<Pruned, Error> {
-        let (mut first, bytes) = (figure(&self.meta, META_FIRST)?, figure(&self.meta, META_BYTES)?);
-        let mut removed = Pruned::default();
-        'blocks: for done in 1..=max_blocks {
-            let Some((block, ends, rows)) = self.blocks.first()?.map(|(block, row)| {
-                let (ends, highest_ids, spans, _) = row.value();
-                (block.value(), ends, Rows { highest_ids, spans })
-            }) else {
-                break;
-            };
-            first = first.max(block);
-            while let Some(record) = place(&ends, first - block) {
-                if first >= first_kept && bytes.saturating_sub(removed.bytes) <= max_bytes {
-                    break 'blocks;
-                }
-                first += 1;
-                removed.records += 1;
-                removed.bytes += record.len() as u64;
-            }
-            self.blocks.remove(block)?;
-            self.index.remove(block, rows)?;
-            removed.goes_on = done == max_blocks;
-        }
-        self.meta.insert(META_FIRST, first)?;
-        self.meta.insert(META_BYTES, bytes.saturating_sub(removed.bytes))?;
-        Ok(removed)
-    }
 }
 
 pub(super) struct LogReader<'t> {
@@ -216,7 +189,7 @@ impl<'t> LogReader<'t> {
             if place(&ends, number - first).is_none() {
                 return Ok(None);
             }
-            let json = zstd::decode_all(packed).map_err(|error| Error::Corrupted(format!("block {first}: {error}")))?;
+            let json = unpack(first, packed)?;
             *block = Block { first, json, ends, keys: Vec::new() };
         }
         Ok(range_in(block).and_then(|range| block.json.get(range)).map(<[u8]>::to_vec))
@@ -251,6 +224,10 @@ fn keys_of(records: &[EncodedRecord]) -> Vec<Keys> {
         all.push(Keys { failed: record.failed, ..keys });
     }
     all
+}
+
+fn unpack(block: u64, packed: &[u8]) -> Result<Vec<u8>, Error> {
+    zstd::decode_all(packed).map_err(|error| Error::Corrupted(format!("block {block}: {error}")))
 }
 
 fn compress(json: &[u8]) -> io::Result<Vec<u8>> {

@@ -4,8 +4,10 @@
 //! in total agent uptime on this store, by the monotonic clock. Periodic checkpoints map the uptime to the next record
 //! number. All records with a lower number are older than the checkpoint.
 
+use embermesh_host::clock::wall_ms;
 use redb::{Durability, ReadableTable, TableDefinition};
 
+use super::record_log::truncation::Bounds;
 use super::record_log::{LogWriter, META_FIRST, META_NEXT};
 use super::replica_tables::RECORD_FOLDERS;
 use super::{META, RedbStore, failed, figure};
@@ -17,8 +19,6 @@ const META_RAN: &str = "ran_ms";
 /// Checkpoints per retention period. A record may expire late by one checkpoint interval.
 const NOTES: u64 = 32;
 
-/// Blocks that one transaction removes.
-const BATCH: usize = 64;
 /// One call removes at most this many batches. The next call continues.
 const MAX_BATCHES: usize = 10;
 const WHAT: &str = "remove old activation records";
@@ -33,13 +33,16 @@ pub(super) fn ran_ms(store: &RedbStore) -> Result<u64, StoreError> {
 pub(super) fn prune(store: &RedbStore, passed_ms: u64, retention: Retention) -> Result<Pruned, StoreError> {
     let max_age_ms = u64::try_from(retention.max_age.as_millis()).unwrap_or(u64::MAX);
     let first_kept = count_time(store, passed_ms, max_age_ms)?;
+    let recent_ms = wall_ms().saturating_sub(max_age_ms)..=wall_ms().saturating_add(max_age_ms);
+    let bounds = Bounds { first_kept, max_bytes: retention.max_bytes, recent_ms };
     let mut total = Pruned::default();
     for _ in 0..MAX_BATCHES {
-        let batch = prune_batch(store, first_kept, retention.max_bytes)?;
+        let (batch, has_carried) = prune_batch(store, &bounds)?;
         total.records += batch.records;
         total.bytes += batch.bytes;
         total.goes_on = batch.goes_on;
-        if !total.goes_on {
+        // Carrying takes as long as writing, and new records wait meanwhile.
+        if !total.goes_on || has_carried {
             break;
         }
     }
@@ -73,23 +76,32 @@ fn count_time(store: &RedbStore, passed_ms: u64, max_age_ms: u64) -> Result<u64,
     Ok(first_kept)
 }
 
-fn prune_batch(store: &RedbStore, first_kept: u64, max_bytes: u64) -> Result<Pruned, StoreError> {
+/// Also returns whether it has carried any record.
+fn prune_batch(store: &RedbStore, bounds: &Bounds) -> Result<(Pruned, bool), StoreError> {
     let mut transaction = store.begin_write(WHAT)?;
     transaction.set_durability(Durability::None).map_err(failed(WHAT))?;
-    let remove = || -> Result<Pruned, redb::Error> {
+    // After a failure they are counted anew.
+    let mut shares = std::mem::take(&mut *store.shares.lock());
+    let mut remove = || -> Result<(Pruned, bool), redb::Error> {
         let mut log = LogWriter::open(&transaction)?;
-        let removed = log.truncate(first_kept, max_bytes, BATCH)?;
-        let (mut folders, first) = (transaction.open_table(RECORD_FOLDERS)?, figure(&log.meta, META_FIRST)?);
+        let (removed, carried) = log.truncate(bounds, &mut shares)?;
+        let mut folders = transaction.open_table(RECORD_FOLDERS)?;
+        for (old, new) in &carried {
+            let Some(copies) = folders.get(old)?.map(|copies| copies.value()) else { continue };
+            folders.insert(new, copies)?;
+        }
+        let first = figure(&log.meta, META_FIRST)?;
         while folders.first()?.is_some_and(|(number, _)| number.value() < first) {
             folders.pop_first()?;
         }
-        Ok(removed)
+        Ok((removed, !carried.is_empty()))
     };
-    let removed = remove().map_err(failed(WHAT))?;
-    if removed.records == 0 {
-        transaction.abort(WHAT)?;
-    } else {
+    let (removed, has_carried) = remove().map_err(failed(WHAT))?;
+    if removed.records > 0 || has_carried {
         transaction.commit(WHAT)?;
+    } else {
+        transaction.abort(WHAT)?;
     }
-    Ok(removed)
+    *store.shares.lock() = shares;
+    Ok((removed, has_carried))
 }

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use embermesh_core::share::Holdings;
 use proptest::prelude::*;
 use redb::{ReadableTableMetadata, TableHandle};
 
@@ -46,6 +47,21 @@ fn keep(store: &RedbStore, max_bytes: u64) {
     store.prune(0, Retention { max_age: Duration::MAX, max_bytes }).unwrap();
 }
 
+fn truncate(list: &mut Vec<Arc<ActivationRecord>>, max_bytes: u64) {
+    let size = |record: &Arc<ActivationRecord>| serde_json::to_vec(record).unwrap().len() as u64;
+    let mut holdings = Holdings::default();
+    list.iter().for_each(|record| holdings.add(&record.namespace, size(record)));
+    let safe_bytes = holdings.fair_part(max_bytes - max_bytes / 8);
+    while list.iter().map(size).sum::<u64>() > max_bytes {
+        let oldest = list.remove(0);
+        if holdings.of(&oldest.namespace) <= safe_bytes {
+            list.push(oldest);
+        } else {
+            holdings.remove(&oldest.namespace, size(&oldest));
+        }
+    }
+}
+
 fn tables_with_rows(store: &RedbStore) -> Vec<String> {
     let transaction = store.begin_read("test").unwrap();
     let tables = transaction.list_tables().unwrap();
@@ -67,9 +83,7 @@ proptest! {
             for new in batch {
                 list.extend(Some(new.clone()).filter(|new| !list.iter().any(|old| same(old, new))));
             }
-            while list.iter().map(|record| serde_json::to_vec(record).unwrap().len() as u64).sum::<u64>() > *max_bytes {
-                list.remove(0);
-            }
+            truncate(&mut list, *max_bytes);
             for wanted in steps.iter().flat_map(|(batch, ..)| batch) {
                 let found = store.activation(&wanted.namespace, &wanted.activation_id).unwrap();
                 prop_assert_eq!(found.map(|r| r.summary()), list.iter().find(|r| same(r, wanted)).map(|r| r.summary()));
