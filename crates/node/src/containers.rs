@@ -328,6 +328,7 @@ impl Containers {
             }
             None => (self.logbook().container(id.clone(), unmarked, limit_bytes), self.new_memory_use()),
         };
+        log.set_namespace(&entry.namespace);
         let grants = busy::Grants::default();
         let local = LocalContainer {
             grants: grants.clone(),

@@ -34,7 +34,7 @@ use embermesh_store::{ActivationRecord, ActivationStatus, Journal};
 use embermesh_types::action::Kind;
 use embermesh_types::name;
 use futures::future::BoxFuture;
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 use tracing::Instrument;
 
@@ -55,6 +55,7 @@ use crate::invoke::system::SystemActions;
 use crate::invoke::tick::{Watch, YIELDED};
 use crate::leases::{Leases, owner_answers};
 use crate::peers::membership::Membership;
+use crate::tenants::shared_room::Taken;
 use crate::tenants::{Tenant, Ticket};
 
 pub(crate) const LOST: &str = "The node that ran this activation was lost: whether it ran is not known.";
@@ -103,7 +104,7 @@ pub(crate) struct HangUp<'a> {
     pub(crate) activation: &'a Activation,
     pub(crate) rest: Option<Rest>,
     /// The room of large parameters, which a run keeps after its caller has left.
-    pub(crate) room: Option<OwnedSemaphorePermit>,
+    pub(crate) room: Option<Taken>,
 }
 
 enum Step {
@@ -241,7 +242,7 @@ impl Invoker {
         target: Target,
         mut call: Call,
         wait: Wait,
-        room: Option<OwnedSemaphorePermit>,
+        room: Option<Taken>,
         mut ticket: Option<Ticket>,
     ) -> Result<Invoked, InvokeError> {
         call.params = argument(&target, call.params)?;

@@ -1,5 +1,6 @@
 //! The namespaces that have limits. The core admits their calls; this part waits for its answer, and counts their connections.
 
+pub(crate) mod shared_room;
 pub(crate) mod wire;
 
 use std::collections::HashMap;

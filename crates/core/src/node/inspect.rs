@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use super::Node;
-use crate::container::Container;
+use crate::container::{Container, Lifecycle};
 use crate::ids::{ActionId, ActivationId, ContainerId, Fence, NodeId, RunId};
 use crate::output::IntentNotice;
 use crate::parts::held_leases::LeaseKey;
@@ -192,6 +192,15 @@ impl Node {
     /// Whether this node has an activation or a request of its own to see to.
     pub fn has_own_requests(&self) -> bool {
         !self.backlog.is_idle() || self.backlog.kept() > 0 || !self.requests.is_empty()
+    }
+
+    pub fn is_paused(&self, container: u64) -> bool {
+        self.pool.get(container).is_some_and(|container| container.state() == Lifecycle::Paused)
+    }
+
+    /// The number of that namespace's activations in the journal.
+    pub fn journaled_of(&self, namespace: &str) -> u64 {
+        self.backlog.kept_of(namespace)
     }
 
     /// Whether a request of that peer waits here for a slot.

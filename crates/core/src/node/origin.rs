@@ -50,7 +50,9 @@ impl Node {
         }
         let queued = action.queue.len();
         let more_bytes = if self.backlog.is_kept(id) { 0 } else { body_bytes };
-        if let Some(limit) = self.backlog.passed_limit(&action.queue, more_bytes, journaled, self.cfg()) {
+        if let Some(limit) =
+            self.backlog.passed_limit(name.namespace(), &action.queue, more_bytes, journaled, self.cfg())
+        {
             let retry_after_us = self.env.estimates.service(&name).unwrap_or(SECOND).max(LEAST_RETRY_AFTER_US);
             if queued == 0 {
                 self.touch(&name);
@@ -102,7 +104,7 @@ impl Node {
             Err(Refusal::Draining)
         } else {
             let full = Refusal::QueueFull { retry_after_us: SECOND, limit: QueueLimit::Calls };
-            self.sequences.admit(body_bytes, &self.env.cfg).ok_or(full)
+            self.sequences.admit(&action, body_bytes, &self.env.cfg).ok_or(full)
         };
         if answer.is_ok() {
             self.handle_body_kept(id, action, body_bytes);

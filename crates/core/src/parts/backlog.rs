@@ -14,6 +14,7 @@ use crate::input::Calls;
 use crate::output::Refusal;
 use crate::parts::PerAction;
 use crate::parts::waiters::Waiters;
+use crate::share::{Bound, Holdings};
 use crate::time::{Micros, Time};
 
 /// Times a body may fail to reach its container before the activation is given up.
@@ -26,6 +27,9 @@ pub(crate) struct Backlog {
     /// Journaled bodies. They count against `queue_bytes` like queued bodies.
     kept: BTreeMap<ActivationId, Kept>,
     kept_bytes: u64,
+    /// The queued and kept bytes of each namespace, and the number of its kept bodies.
+    held_bytes: Holdings,
+    kept_bodies: Holdings,
     /// Per action, the number of journaled activations that the driver has yet to submit.
     awaited: BTreeMap<ActionId, usize>,
 }
@@ -78,8 +82,9 @@ pub(crate) struct Search {
 }
 
 /// Bookkeeping for a journaled body.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Kept {
+    action: ActionId,
     bytes: u64,
     /// The last request that carried the body, once that request is answered.
     handed: Option<(NodeId, u64)>,
@@ -130,6 +135,10 @@ impl Backlog {
         self.kept.len()
     }
 
+    pub(crate) fn kept_of(&self, namespace: &str) -> u64 {
+        self.kept_bodies.of(namespace)
+    }
+
     pub(crate) fn is_aborted(&self, id: ActivationId) -> bool {
         self.kept.get(&id).is_some_and(|kept| kept.is_aborted)
     }
@@ -171,6 +180,7 @@ impl Backlog {
     /// The limit that another call of the action would pass.
     pub(crate) fn passed_limit(
         &self,
+        namespace: &str,
         queue: &Queue,
         more_bytes: u64,
         journaled: bool,
@@ -182,7 +192,8 @@ impl Backlog {
         // The last eighth is for actions that have little queued, so that no backlog shuts the others out.
         let passes = |used: u64, limit: u64| {
             let total = used.saturating_add(more_bytes);
-            total > limit || (total > limit - limit / 8 && self.has_queued_more_than(queue, limit / 64))
+            !Bound::within(limit).admits(total, || self.held_bytes.of(namespace))
+                || (total > limit - limit / 8 && self.has_queued_more_than(queue, limit / 64))
         };
         // Journaled activations may wait long, so they get only half of `queue_bytes`.
         let too_many = passes(self.queued_bytes.saturating_add(self.kept_bytes), cfg.queue_bytes)
@@ -207,7 +218,7 @@ impl Backlog {
         journaled: bool,
     ) -> Option<ActionId> {
         if journaled {
-            self.count_kept(id, activation.counted_bytes);
+            self.count_kept(id, &activation.action, activation.counted_bytes);
         }
         if self.is_kept(id) {
             activation.counted_bytes = 0;
@@ -239,6 +250,7 @@ impl Backlog {
         let activation = self.activations.get_mut(&id)?;
         actions.of(&activation.action)?.insert(activation.container.as_ref(), activation.seq, id);
         self.queued_bytes += activation.counted_bytes;
+        self.held_bytes.add(activation.action.namespace(), activation.counted_bytes);
         let name = activation.action.clone();
         self.renew_deadline(id, now, cfg).map(|(_, at)| (name, at))
     }
@@ -256,6 +268,7 @@ impl Backlog {
         let activation = self.activations.get_mut(&id)?;
         let gives_up_at = activation.gives_up_at.take()?;
         self.queued_bytes -= activation.counted_bytes;
+        self.held_bytes.remove(activation.action.namespace(), activation.counted_bytes);
         if let Some(queue) = actions.of(&activation.action) {
             queue.remove(activation.container.as_ref(), activation.seq);
         }
@@ -274,11 +287,12 @@ impl Backlog {
 
     /// The journal holds the body from now on. Returns the same as [`Self::add`].
     pub(crate) fn keep_body(&mut self, id: ActivationId, name: ActionId, bytes: u64) -> Option<ActionId> {
-        self.count_kept(id, bytes);
+        self.count_kept(id, &name, bytes);
         let Some(activation) = self.activations.get_mut(&id) else { return self.set_awaited(id, Some(name)) };
         let counted = std::mem::take(&mut activation.counted_bytes);
         if activation.is_queued() {
             self.queued_bytes -= counted;
+            self.held_bytes.remove(activation.action.namespace(), counted);
         }
         self.set_awaited(id, None)
     }
@@ -286,7 +300,9 @@ impl Backlog {
     /// Returns the same as [`Self::add`], and the request whose answer an owner has kept for this body.
     pub(crate) fn drop_body(&mut self, id: ActivationId) -> (Option<ActionId>, Option<(NodeId, u64)>) {
         let complete = self.set_awaited(id, None);
-        let kept = self.kept.remove(&id).unwrap_or_default();
+        let Some(kept) = self.kept.remove(&id) else { return (complete, None) };
+        self.kept_bodies.remove(kept.action.namespace(), 1);
+        self.held_bytes.remove(kept.action.namespace(), kept.bytes);
         self.kept_bytes -= kept.bytes;
         (complete, kept.handed)
     }
@@ -383,9 +399,14 @@ impl Backlog {
         Ok(())
     }
 
-    fn count_kept(&mut self, id: ActivationId, bytes: u64) {
-        let kept = self.kept.entry(id).or_default();
+    fn count_kept(&mut self, id: ActivationId, action: &ActionId, bytes: u64) {
+        let kept = self.kept.entry(id).or_insert_with(|| {
+            self.kept_bodies.add(action.namespace(), 1);
+            Kept { action: action.clone(), bytes: 0, handed: None, awaited: None, is_aborted: false }
+        });
         let before = std::mem::replace(&mut kept.bytes, bytes);
+        self.held_bytes.add(kept.action.namespace(), bytes);
+        self.held_bytes.remove(kept.action.namespace(), before);
         self.kept_bytes = (self.kept_bytes - before).saturating_add(bytes);
     }
 
@@ -431,5 +452,22 @@ impl Search {
     pub(crate) fn forget_denials(&mut self) {
         (self.denials, self.lost_us, self.peer_starts_since) = (0, 0, None);
         self.failed_starters.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn journaled_calls_that_wait_in_no_queue_leave_bytes_for_another_namespace() {
+        let cfg = Config { queue_bytes: 3200, ..Config::default() };
+        let mut backlog = Backlog::default();
+        backlog.keep_body(ActivationId(1), ActionId::new("lab", "retried"), 1500);
+        let limits =
+            ["lab", "shop"].map(|namespace| backlog.passed_limit(namespace, &Queue::default(), 10, true, &cfg));
+        assert_eq!(limits, [Some(QueueLimit::Bytes), None]);
+        backlog.drop_body(ActivationId(1));
+        assert_eq!(backlog, Backlog::default());
     }
 }

@@ -161,11 +161,11 @@ mod tests {
             tokio::spawn(
                 async move { client.write_all(&[&vec![0; bytes as usize], &b"\r\n0\r\n\r\n"[..]].concat()).await },
             );
-            let read = super::read(&mut request.body, &intake, &mut Booking::Open(&rooms)).await;
+            let read = super::read(&mut request.body, &intake, &mut Booking::Open(&rooms, "lab")).await;
             read.map(|body| body.len() as u64).map_err(|error| error.status().as_u16())
         };
         for is_chunked in [false, true] {
-            let mut other = Booking::Open(&rooms);
+            let mut other = Booking::Open(&rooms, "lab");
             other.take(2 * FREE_BYTES).await.unwrap();
             assert_eq!(sent(FREE_BYTES, is_chunked).await, Ok(FREE_BYTES));
             assert_eq!(sent(FREE_BYTES + 1, is_chunked).await, Err(503));

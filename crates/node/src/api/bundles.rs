@@ -1,7 +1,5 @@
 //! `…/bundles` and `…/pieces`: large code and images go up and down in pieces.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_host::data_dir::is_full;
@@ -9,9 +7,6 @@ use embermesh_store::CodeError;
 use embermesh_store::bundles::MAX_MANIFEST_BYTES;
 use embermesh_types::bundle::MAX_PIECE_BYTES;
 use http::StatusCode;
-use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::timeout;
 
 use super::Shared;
 use super::body::Intake;
@@ -20,10 +15,11 @@ use super::request::{Answer, Request, empty, json_large, with_body};
 use super::room::Booking;
 use crate::actions::registry::check_name;
 use crate::code::bundles::BundleError;
+use crate::tenants::shared_room::{SharedRoom, Taken};
 
-const TURNS: usize = 6;
+const TURNS: u32 = 6;
 /// So that one namespace's slow clients can't take all.
-const TURNS_OF_NAMESPACE: usize = 4;
+const TURNS_OF_NAMESPACE: u32 = 4;
 const TURN_WAIT: Duration = Duration::from_secs(60);
 /// A client's pieces share its link, so one of them may be silent for a while.
 const IDLE: Duration = Duration::from_secs(30);
@@ -32,10 +28,7 @@ const TOTAL: Duration = Duration::from_secs(600);
 const JSON_BYTES_PER_PIECE: usize = 100;
 
 /// Bounds the memory of the manifests and pieces that clients are sending or waiting for.
-pub(super) struct Turns {
-    all: Arc<Semaphore>,
-    of_namespaces: Mutex<BTreeMap<String, Arc<Semaphore>>>,
-}
+pub(super) struct Turns(SharedRoom);
 
 pub(super) async fn announce(front: Shared, mut request: Request) -> Answer {
     check_name("namespace", request.namespace()?)?;
@@ -86,19 +79,11 @@ pub(super) fn intake(what: &'static str, max_bytes: u64, advice: &'static str) -
 
 impl Turns {
     pub(super) fn new() -> Self {
-        Self { all: Arc::new(Semaphore::new(TURNS)), of_namespaces: Mutex::default() }
+        Self(SharedRoom::new(TURNS, TURNS_OF_NAMESPACE))
     }
 
-    pub(super) async fn take(&self, namespace: &str) -> Result<[OwnedSemaphorePermit; 2], ApiError> {
-        let (own, all) = (self.of(namespace), self.all.clone());
-        let both = async { Some([own.acquire_owned().await.ok()?, all.acquire_owned().await.ok()?]) };
-        timeout(TURN_WAIT, both).await.ok().flatten().ok_or(ApiError::UploadsBusy)
-    }
-
-    fn of(&self, namespace: &str) -> Arc<Semaphore> {
-        let mut all = self.of_namespaces.lock();
-        all.retain(|_, turns| Arc::strong_count(turns) > 1);
-        all.entry(namespace.to_owned()).or_insert_with(|| Arc::new(Semaphore::new(TURNS_OF_NAMESPACE))).clone()
+    pub(super) async fn take(&self, namespace: &str) -> Result<Taken, ApiError> {
+        self.0.take(namespace, 1, TURN_WAIT).await.ok_or(ApiError::UploadsBusy)
     }
 }
 

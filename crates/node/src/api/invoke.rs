@@ -41,7 +41,7 @@ pub(super) async fn invoke(front: Shared, mut request: Request) -> Answer {
     let intake = Intake::new(PARAMETERS, front.node.context.limits().json_bytes() as u64, ADVICE);
     let (ticket, mut booking) = match may_be_refused_unread(&front, &request) {
         true => Box::pin(admit_unread(&front, &namespace, &name, request.announced_bytes(), intake.max_bytes)).await?,
-        false => (None, Booking::Open(&front.state.rooms)),
+        false => (None, Booking::Open(&front.state.rooms, &namespace)),
     };
     let params = request.read_into(&intake, &mut booking).await?;
     let room = booking.into_room(params.len());
@@ -97,18 +97,18 @@ pub(super) fn may_be_refused_unread(front: &Shared, request: &Request) -> bool {
 /// Admits a call by the announced size of its body, and says how that body gets room.
 pub(super) async fn admit_unread<'f>(
     front: &'f Shared,
-    namespace: &str,
+    namespace: &'f str,
     name: &str,
     bytes: Option<u64>,
     max_bytes: u64,
 ) -> Result<(Option<Ticket>, Booking<'f>), ApiError> {
-    let open = Booking::Open(&front.state.rooms);
+    let open = Booking::Open(&front.state.rooms, namespace);
     Ok(match (front.node.actions.tenants().get(namespace), bytes) {
         (Some(tenant), Some(bytes)) if bytes <= max_bytes => {
             (Some(front.node.invoker.admit(tenant, name, bytes).await?), open)
         }
         (Some(tenant), None) => {
-            (None, tenant.body_turns().map_or(open, |turns| Booking::InTurn(&front.state.rooms, turns)))
+            (None, tenant.body_turns().map_or(open, |turns| Booking::InTurn(&front.state.rooms, namespace, turns)))
         }
         _ => (None, open),
     })

@@ -7,6 +7,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 use super::error::ApiError;
+use crate::tenants::shared_room::{SharedRoom, Taken};
 
 /// A body of this size needs no room: the number of connections bounds its memory.
 pub(super) const FREE_BYTES: u64 = 1 << 20;
@@ -18,7 +19,7 @@ const RESPONSE_PATIENCE: Duration = Duration::from_secs(5);
 /// One for the bodies of calls, from their first byte to the call's end, and one for responses on their way.
 #[derive(Debug)]
 pub(crate) struct Rooms {
-    calls: Arc<Semaphore>,
+    calls: SharedRoom,
     responses: Arc<Semaphore>,
     call_bytes: u64,
     response_bytes: u64,
@@ -29,11 +30,12 @@ pub(crate) struct Rooms {
 pub(super) enum Booking<'r> {
     /// The route has a bound of its own.
     Needless,
-    Open(&'r Rooms),
+    /// With the call's namespace.
+    Open(&'r Rooms, &'r str),
     /// A limit on bytes can't count a body of unknown size before it is read, so a namespace's large ones are read in turn.
-    InTurn(&'r Rooms, Arc<Semaphore>),
+    InTurn(&'r Rooms, &'r str, Arc<Semaphore>),
     Taken {
-        room: OwnedSemaphorePermit,
+        room: Taken,
         _turn: Option<OwnedSemaphorePermit>,
     },
 }
@@ -41,10 +43,11 @@ pub(super) enum Booking<'r> {
 impl Rooms {
     /// Journaled calls may fill half of the queue, and its last eighth is for small calls. Large calls get the rest.
     pub(crate) fn beside_queue(queue_bytes: u64) -> Self {
-        let sizes = [queue_bytes / 8 * 3, queue_bytes].map(|bytes| bytes.clamp(1, u32::MAX.into()));
-        let ([calls, responses], [call_bytes, response_bytes]) =
-            (sizes.map(|bytes| Arc::new(Semaphore::new(bytes as usize))), sizes);
-        Self { calls, responses, call_bytes, response_bytes }
+        let [call_bytes, response_bytes] =
+            [queue_bytes / 8 * 3, queue_bytes].map(|bytes| bytes.clamp(1, u32::MAX.into()));
+        // By default, what one namespace leaves holds the largest body.
+        let calls = SharedRoom::new(call_bytes as u32, (call_bytes - call_bytes / 8) as u32);
+        Self { calls, responses: Arc::new(Semaphore::new(response_bytes as usize)), call_bytes, response_bytes }
     }
 
     /// Holds room for a response that is being sent. Ends if there is none in time, because slow clients have it all.
@@ -62,26 +65,27 @@ async fn take(room: &Arc<Semaphore>, bytes: u64, patience: Duration) -> Option<O
 impl Booking<'_> {
     /// How many of `max_bytes` may be read without [`Booking::take`].
     pub(super) fn allows(&self, max_bytes: u64) -> u64 {
-        if matches!(self, Self::Open(_) | Self::InTurn(..)) { max_bytes.min(FREE_BYTES) } else { max_bytes }
+        if matches!(self, Self::Open(..) | Self::InTurn(..)) { max_bytes.min(FREE_BYTES) } else { max_bytes }
     }
 
-    /// Waits for room, once. `bytes` has to cover all that the body may become. A body that is larger than the room has it alone.
+    /// Waits for room, once. `bytes` has to cover all that the body may become.
     pub(super) async fn take(&mut self, bytes: u64) -> Result<(), ApiError> {
-        let (Self::Open(rooms) | Self::InTurn(rooms, _)) = *self else { return Ok(()) };
+        let (Self::Open(rooms, namespace) | Self::InTurn(rooms, namespace, _)) = *self else { return Ok(()) };
         let no_room = || ApiError::NoRoom { room_bytes: rooms.call_bytes };
         let _turn = match self {
-            Self::InTurn(_, turns) => Some(take(turns, 1, REQUEST_PATIENCE).await.ok_or_else(no_room)?),
+            Self::InTurn(.., turns) => Some(take(turns, 1, REQUEST_PATIENCE).await.ok_or_else(no_room)?),
             _ => None,
         };
-        let room = take(&rooms.calls, bytes.min(rooms.call_bytes), REQUEST_PATIENCE).await.ok_or_else(no_room)?;
+        let room = rooms.calls.take(namespace, bytes, REQUEST_PATIENCE).await.ok_or_else(no_room)?;
         *self = Self::Taken { room, _turn };
         Ok(())
     }
 
     /// The room for a call with parameters of `bytes`. Gives back what a body of unknown length has not needed.
-    pub(super) fn into_room(self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+    pub(super) fn into_room(self, bytes: usize) -> Option<Taken> {
         let Self::Taken { mut room, .. } = self else { return None };
-        room.split(bytes.min(room.num_permits()))
+        room.shrink_to(bytes);
+        Some(room)
     }
 }
 
@@ -96,16 +100,16 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_body_keeps_only_the_room_that_it_has_turned_out_to_need() {
         let rooms = Rooms::beside_queue(80);
-        let [mut chunked, mut next] = [Booking::Open(&rooms), Booking::Open(&rooms)];
+        let [mut chunked, mut next] = [Booking::Open(&rooms, "lab"), Booking::Open(&rooms, "lab")];
         assert!(chunked.take(100).await.is_ok() && next.take(1).await.is_err());
         let _room = chunked.into_room(10);
-        assert!(next.take(21).await.is_err() && next.take(20).await.is_ok());
+        assert!(next.take(18).await.is_err() && next.take(17).await.is_ok());
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_limited_namespace_has_room_for_one_body_of_unknown_size_at_a_time() {
         let (rooms, turns) = (Rooms::beside_queue(80), Arc::new(Semaphore::new(1)));
-        let [mut first, mut next] = [(); 2].map(|()| Booking::InTurn(&rooms, turns.clone()));
+        let [mut first, mut next] = [(); 2].map(|()| Booking::InTurn(&rooms, "lab", turns.clone()));
         assert!(first.take(10).await.is_ok() && next.take(10).await.is_err());
         let _room = first.into_room(10);
         assert!(next.take(10).await.is_ok());

@@ -121,7 +121,7 @@ async fn run(front: &Shared, request: &mut Request, url: WebUrl, target: Target)
         if class == Class::Json && !is_raw { limits.json_bytes() as u64 } else { limits.payload_max.bytes() };
     let (ticket, mut booking) = match may_be_refused_unread(front, request) {
         true => Box::pin(admit_unread(front, &url.namespace, &url.name, request.announced_bytes(), max_bytes)).await?,
-        false => (None, Booking::Open(&front.state.rooms)),
+        false => (None, Booking::Open(&front.state.rooms, &url.namespace)),
     };
     let body = match headers_only {
         true => Bytes::new(),

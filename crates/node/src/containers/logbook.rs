@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use embermesh_core::share::Holdings;
 use embermesh_engine::Runtime;
 use embermesh_engine::logs::{END_MARK, LogSink, Stream};
 use embermesh_host::clock::{log_stamp, wall_ms};
@@ -24,7 +25,7 @@ use tokio::time::Instant;
 
 use self::secret_mask::SecretMask;
 
-/// The maximum number of activations with buffered lines. The oldest are evicted first.
+/// The maximum number of activations with buffered lines.
 const MOST_ACTIVATIONS: usize = 10_000;
 /// The maximum size of all buffered lines.
 const MOST_TOTAL_BYTES: usize = 64 << 20;
@@ -63,6 +64,7 @@ struct Pages {
 
 #[derive(Debug, Default)]
 struct Page {
+    namespace: Arc<str>,
     lines: Vec<String>,
     bytes: usize,
     cut: usize,
@@ -90,6 +92,7 @@ impl LogBook {
         let state = Mutex::new(ContainerState { doubted: DOUBTED_RUNS, ..ContainerState::default() });
         Arc::new(ContainerLog {
             secrets: OnceLock::new(),
+            namespace: OnceLock::new(),
             book: self.clone(),
             id,
             unmarked,
@@ -100,7 +103,7 @@ impl LogBook {
 
     /// Keeps the lines of a peer's run until the peer fetches them.
     pub(crate) fn leave(&self, activation: &str, log: &Arc<ContainerLog>, own: Option<u32>) {
-        self.lock().page(activation).left = Some((Arc::downgrade(log), own));
+        self.lock().page(activation, log).left = Some((Arc::downgrade(log), own));
     }
 
     /// Removes and returns the lines of a peer's activation.
@@ -143,10 +146,10 @@ impl LogBook {
         self.lock().remove(activation).unwrap_or_default().into_lines(own)
     }
 
-    fn add(&self, activation: &str, line: String, limit_bytes: usize) {
+    fn add(&self, activation: &str, line: String, log: &ContainerLog) {
         let mut pages = self.lock();
-        let page = pages.page(activation);
-        if page.bytes + line.len() > limit_bytes {
+        let page = pages.page(activation, log);
+        if page.bytes + line.len() > log.limit_bytes.load(Ordering::Relaxed) {
             page.cut += 1;
             return;
         }
@@ -155,13 +158,15 @@ impl LogBook {
         if let Some(page) = pages.by_activation.get_mut(activation) {
             page.lines.push(line);
         }
-        pages.make_room();
+        if pages.bytes > MOST_TOTAL_BYTES {
+            pages.make_room(MOST_TOTAL_BYTES, |page| page.bytes);
+        }
     }
 
-    fn end(&self, activation: &str) {
+    fn end(&self, activation: &str, log: &ContainerLog) {
         let both = {
             let mut pages = self.lock();
-            let page = pages.page(activation);
+            let page = pages.page(activation, log);
             page.ended = page.ended.saturating_add(1);
             page.ended >= 2
         };
@@ -176,24 +181,26 @@ impl LogBook {
 }
 
 impl Pages {
-    fn page(&mut self, activation: &str) -> &mut Page {
+    fn page(&mut self, activation: &str, log: &ContainerLog) -> &mut Page {
         if !self.by_activation.contains_key(activation) {
             let now = Instant::now();
             while let Some((since, oldest)) = self.order.front()
-                && (self.by_activation.len() >= MOST_ACTIVATIONS
-                    || now - *since > self.kept
-                    || !self.by_activation.contains_key(oldest))
+                && (now - *since > self.kept || !self.by_activation.contains_key(oldest))
             {
                 let oldest = oldest.clone();
                 self.remove(&oldest);
                 self.order.pop_front();
+            }
+            if self.by_activation.len() >= MOST_ACTIVATIONS {
+                self.make_room(MOST_ACTIVATIONS, |_| 1);
             }
             if self.order.len() >= 2 * MOST_ACTIVATIONS {
                 self.order.retain(|(_, activation)| self.by_activation.contains_key(activation));
             }
             self.order.push_back((now, activation.to_owned()));
         }
-        self.by_activation.entry(activation.to_owned()).or_default()
+        let new = || Page { namespace: log.namespace.get().cloned().unwrap_or_default(), ..Page::default() };
+        self.by_activation.entry(activation.to_owned()).or_insert_with(new)
     }
 
     fn remove(&mut self, activation: &str) -> Option<Page> {
@@ -202,13 +209,24 @@ impl Pages {
         Some(page)
     }
 
-    /// Evicts the oldest pages until the buffer is within its size limit.
-    fn make_room(&mut self) {
-        while self.bytes > MOST_TOTAL_BYTES
-            && let Some((_, oldest)) = self.order.pop_front()
-        {
-            self.remove(&oldest);
-        }
+    /// Evicts the oldest pages of the namespaces that have more than their fair part of `most`, until a sixteenth is free.
+    fn make_room(&mut self, most: usize, size: fn(&Page) -> usize) {
+        let goal = most - most / 16;
+        let mut total: usize = self.by_activation.values().map(size).sum();
+        let mut holdings = Holdings::default();
+        self.by_activation.values().for_each(|page| holdings.add(&*page.namespace, size(page) as u64));
+        let share = holdings.fair_part(goal as u64);
+        self.order.retain(|(_, activation)| {
+            let Some(page) = self.by_activation.get(activation) else { return false };
+            if total <= goal || holdings.of(&*page.namespace) <= share {
+                return true;
+            }
+            total -= size(page);
+            holdings.remove(&*page.namespace, size(page) as u64);
+            self.bytes -= page.bytes;
+            self.by_activation.remove(activation);
+            false
+        });
     }
 }
 
@@ -262,6 +280,7 @@ pub(crate) struct ContainerLog {
     unmarked: Unmarked,
     limit_bytes: AtomicUsize,
     state: Mutex<ContainerState>,
+    namespace: OnceLock<Arc<str>>,
     secrets: OnceLock<SecretMask>,
 }
 
@@ -292,6 +311,10 @@ impl ContainerLog {
     /// For a stem cell that gets its action.
     pub(crate) fn set_limit(&self, bytes: usize) {
         self.limit_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_namespace(&self, namespace: &str) {
+        self.namespace.get_or_init(|| namespace.into());
     }
 
     pub(crate) fn mask<'a>(&self, secrets: impl Iterator<Item = &'a String>) {
@@ -424,7 +447,7 @@ impl LogSink for ContainerLog {
         let mut state = self.lock();
         // Third-party images write an end mark without an activation id.
         if activation.is_none() && text == END_MARK {
-            return state.running.iter().for_each(|running| self.book.end(running));
+            return state.running.iter().for_each(|running| self.book.end(running, self));
         }
         // Search from the newest, since lines usually arrive while their activation runs.
         let attributed = match activation {
@@ -436,11 +459,7 @@ impl LogSink for ContainerLog {
         }
         // Hold the lock, so that no line is added after the page has been collected.
         if let Some(activation) = attributed {
-            return self.book.add(
-                &activation,
-                format!("{stamp} {name}: {text}"),
-                self.limit_bytes.load(Ordering::Relaxed),
-            );
+            return self.book.add(&activation, format!("{stamp} {name}: {text}"), self);
         }
         let containers = activation.is_none() && (self.unmarked == Unmarked::Containers || !state.begun);
         let kept = if containers { &mut state.own } else { &mut state.any_runs };
@@ -450,7 +469,7 @@ impl LogSink for ContainerLog {
     fn end(&self, _: Stream, activation: &str) {
         let state = self.lock();
         if state.ran.iter().rev().any(|ran| ran == activation) {
-            self.book.end(activation);
+            self.book.end(activation, self);
         }
     }
 }

@@ -20,7 +20,7 @@ use embermesh_store::{ActivationRecord, ActivationStatus};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use prost::Message as _;
-use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 
 use super::invocation::InvokeError;
 use super::record::Ended;
@@ -31,6 +31,7 @@ use crate::containers::outcome::Outcome;
 use crate::context::{Context, Leaving};
 use crate::driver::{Assignment, StepOutput};
 use crate::peers::convert;
+use crate::tenants::shared_room::Taken;
 
 /// The longest backoff before an accepted activation retries a full queue.
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
@@ -244,7 +245,7 @@ impl Invoker {
         self: &Arc<Self>,
         activation: Arc<Activation>,
         rest: Rest,
-        room: Option<OwnedSemaphorePermit>,
+        room: Option<Taken>,
     ) -> Result<(), InvokeError> {
         let (reply, replied) = oneshot::channel();
         let invoker = self.clone();

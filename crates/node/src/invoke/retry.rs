@@ -10,6 +10,7 @@ use std::time::Duration;
 use embermesh_core::node::FORECAST_US;
 use embermesh_core::policy::VetoReason;
 use embermesh_core::retry::LONGEST_BACKOFF_MS;
+use embermesh_core::share::Bound;
 use embermesh_core::{ActivationId, Input};
 use embermesh_store::ActivationRecord;
 use embermesh_store::journal::AcceptedCall;
@@ -68,7 +69,7 @@ impl Invoker {
                 return None;
             }
         }
-        if pause_ms.take_if(|_| self.journal.pending() >= MOST_PENDING).is_some() {
+        if pause_ms.take_if(|_| !self.has_room(failed, MOST_PENDING)).is_some() {
             Arc::make_mut(record).annotations.add("retryError", TOO_MANY);
         }
         let (key, id) = if pause_ms.is_some() { retry } else { on_failure };
@@ -232,8 +233,13 @@ impl Invoker {
         ))
     }
 
+    fn has_room(&self, activation: &Activation, most_pending: usize) -> bool {
+        let held = || self.context.driver().look(|core| core.journaled_of(&activation.call.namespace));
+        Bound::beyond(most_pending as u64).admits(self.journal.pending() as u64 + 1, held)
+    }
+
     async fn owe(&self, next: Arc<Activation>) -> Result<Arc<Activation>, String> {
-        if self.journal.pending() >= 2 * MOST_PENDING {
+        if !self.has_room(&next, 2 * MOST_PENDING) {
             return Err(TOO_MANY.to_owned());
         }
         self.journal.set_pending(next.id, true);

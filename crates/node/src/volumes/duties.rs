@@ -8,21 +8,22 @@ use embermesh_core::output::IntentKind;
 use embermesh_core::volume::{Duty, Role};
 use embermesh_core::{Input, NodeId, Time};
 use embermesh_store::volumes::StoredVolume;
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
 use super::moving::undelivered;
 use super::{Error, VolumeKey, Volumes, new_id};
 use crate::containers::volumes::EXIT_PATIENCE;
+use crate::tenants::shared_room::SharedRoom;
 
 const LOOK_EVERY: Duration = Duration::from_secs(2);
-const COPIES_AT_ONCE: usize = 2;
+const COPIES_AT_ONCE: u32 = 3;
+const COPIES_OF_NAMESPACE: u32 = 2;
 /// How often a copy's node asks whether it is still needed.
 const ASK_EVERY: Duration = Duration::from_secs(600);
 
 impl Volumes {
     pub(crate) async fn tend(self: Arc<Self>) {
-        let copies = Arc::new(Semaphore::new(COPIES_AT_ONCE));
+        let copies = SharedRoom::new(COPIES_AT_ONCE, COPIES_OF_NAMESPACE);
         loop {
             timeout(LOOK_EVERY, self.changed.notified()).await.ok();
             let Ok(all) = self.all().await else { continue };
@@ -64,10 +65,10 @@ impl Volumes {
     }
 
     /// `None` if nothing is due.
-    fn begin_duty(self: &Arc<Self>, volume: &StoredVolume, copies: &Arc<Semaphore>) -> Option<()> {
+    fn begin_duty(self: &Arc<Self>, volume: &StoredVolume, copies: &SharedRoom) -> Option<()> {
         let duty = self.duty_of(volume)?;
         let job = self.tended(&volume.id, |it| it.job.clone()).try_lock_owned().ok()?;
-        let place = if duty == Duty::Copy { Some(copies.clone().try_acquire_owned().ok()?) } else { None };
+        let place = if duty == Duty::Copy { Some(copies.try_take_one(&volume.marker.namespace)?) } else { None };
         let is_holder_away =
             volume.title.copy.as_ref().is_some_and(|copy| !self.membership.peers().is_live(&copy.node));
         let is_due = self.tended(&volume.id, |it| match duty {

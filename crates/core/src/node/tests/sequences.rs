@@ -43,3 +43,13 @@ fn a_drain_waits_for_admitted_sequences_and_admits_only_promised_ones() {
     let dropped = |id| drained(&rig.step(Input::BodyDropped { activation: ActivationId(id) })).is_some();
     assert_eq!([1, 3].map(dropped), [false, true]);
 }
+
+#[test]
+fn the_sequences_of_one_namespace_leave_places_for_another() {
+    let mut rig = Rig::with(Config { queue_per_action: 16, ..Config::default() });
+    assert_eq!((1..99).take_while(|id| ask(&mut rig, *id, 0, false).is_ok()).count(), 16);
+    let action = ActionId::new("other", "sequence");
+    let out =
+        rig.step(Input::SequenceRequested { activation: ActivationId(99), action, body_bytes: 0, promised: false });
+    assert!(pick!(out, Output::SequenceAnswer(answer) => *answer).next().unwrap().is_ok());
+}

@@ -11,8 +11,8 @@ use std::time::Duration;
 use embermesh_core::{ActivationId, Epoch, NodeId};
 use embermesh_store::{ActivationFilter, ActivationRecord, ActivationSummary, MAX_LIST_BYTES, StoreError};
 use futures::stream::{self, StreamExt as _};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
-use tokio::time::{Instant, timeout};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
 use tonic::Status;
 
 use super::Records;
@@ -20,6 +20,7 @@ use super::local::{Found, Wanted};
 use super::merging::Merging;
 use crate::context::activation_id::Mark;
 use crate::peers::{Client, RecordSources};
+use crate::tenants::shared_room::{SharedRoom, Taken};
 
 /// How long a peer may take to begin its answer.
 const ANSWER: Duration = Duration::from_secs(2);
@@ -27,8 +28,8 @@ const ANSWER: Duration = Duration::from_secs(2);
 const HEAD_START: Duration = Duration::from_millis(500);
 /// Peers that are asked at once for one caller.
 const AT_ONCE: usize = 64;
-/// The limit of concurrent mesh-wide queries. Further callers wait for up to `ANSWER`.
-const CALLERS: usize = 16;
+/// The limit of one namespace's concurrent mesh-wide queries. Further callers wait for up to `ANSWER`.
+const CALLERS: u32 = 16;
 /// The limit of peers' queries that are served concurrently.
 const ANSWERS: usize = 64;
 /// The timeout for merging a list. A query that exceeds it reaches too far back.
@@ -39,7 +40,7 @@ const WHOLE_AT_ONCE: usize = 8;
 /// Concurrency limits that bound the load of record queries on this node and the mesh.
 #[derive(Debug)]
 pub(super) struct RecordTurns {
-    callers: Semaphore,
+    callers: SharedRoom,
     /// Searches for abandoned activations.
     abandoned: Semaphore,
     answers: Arc<Semaphore>,
@@ -48,17 +49,16 @@ pub(super) struct RecordTurns {
 impl Default for RecordTurns {
     fn default() -> Self {
         Self {
-            callers: Semaphore::new(CALLERS),
-            abandoned: Semaphore::new(CALLERS),
+            callers: SharedRoom::new(CALLERS + CALLERS / 4, CALLERS),
+            abandoned: Semaphore::new(CALLERS as usize),
             answers: Arc::new(Semaphore::new(ANSWERS)),
         }
     }
 }
 
 impl RecordTurns {
-    async fn for_caller(&self) -> Result<SemaphorePermit<'_>, RecordsError> {
-        let turn = timeout(ANSWER, self.callers.acquire()).await;
-        turn.ok().and_then(Result::ok).ok_or(RecordsError::Busy)
+    async fn for_caller(&self, namespace: &str) -> Result<Taken, RecordsError> {
+        self.callers.take(namespace, 1, ANSWER).await.ok_or(RecordsError::Busy)
     }
 
     pub(super) async fn for_peers(&self) -> Result<OwnedSemaphorePermit, Status> {
@@ -168,7 +168,7 @@ impl Records {
                 round = late;
                 round.append(&mut others);
                 if turn.is_none() && !round.is_empty() {
-                    turn = Some(self.turns.for_caller().await?);
+                    turn = Some(self.turns.for_caller(scope.namespace).await?);
                 }
             }
             unanswered = silent;
@@ -340,14 +340,11 @@ impl Records {
     }
 
     /// Returns a query permit, the nodes to query, and the nodes whose records are unavailable.
-    async fn places(
-        &self,
-        scope: Scope<'_>,
-    ) -> Result<(Option<SemaphorePermit<'_>>, Vec<Place>, Vec<NodeId>), RecordsError> {
+    async fn places(&self, scope: Scope<'_>) -> Result<(Option<Taken>, Vec<Place>, Vec<NodeId>), RecordsError> {
         if !scope.all_nodes {
             return Ok((None, vec![Place::Here], Vec::new()));
         }
-        let turn = self.turns.for_caller().await?;
+        let turn = self.turns.for_caller(scope.namespace).await?;
         let RecordSources { to_ask, silent } = self.record_sources().await;
         let peers = to_ask.into_iter().map(|(peer, epoch, client)| Place::Peer(peer, epoch, client));
         Ok((Some(turn), std::iter::once(Place::Here).chain(peers).collect(), silent))

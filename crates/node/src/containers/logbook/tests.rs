@@ -275,3 +275,20 @@ async fn the_first_lines_of_a_long_run_are_there_at_its_end() {
     let lines = log.take("long", Some(1)).await;
     assert_eq!(lines.iter().map(|line| text(line)).collect::<Vec<_>>(), ["stdout: at its beginning"]);
 }
+
+#[tokio::test]
+async fn in_a_full_book_the_namespace_that_prints_most_loses_its_lines() {
+    let (book, quiet) = container(1, 1000);
+    quiet.run_begins("job");
+    quiet.line(Stream::Stdout, None, "half done");
+    let loud = book.container("n1-1-2".into(), Unmarked::TheRuns, 2 << 20);
+    loud.set_namespace("lab");
+    for (runs, line) in [(70, "x".repeat(1 << 20)), (MOST_ACTIVATIONS, "x".to_owned())] {
+        for n in 0..runs {
+            loud.run_begins(&format!("{n} of {runs}"));
+            loud.line(Stream::Stdout, None, &line);
+        }
+        assert_eq!([book.peek("job", 0).len(), book.peek("0 of 70", 0).len()], [1, 0]);
+    }
+    assert!(book.lock().by_activation.len() <= MOST_ACTIVATIONS);
+}
