@@ -122,3 +122,21 @@ fn a_volume_begins_with_the_images_files_and_outlives_a_crash_and_a_drain() {
     );
     User::of(&mesh).types(0, "embermesh action delete web && embermesh volume delete web --yes");
 }
+
+#[test]
+#[ignore = "needs Docker and Python"]
+fn a_function_without_a_network_calls_an_image_of_its_namespace_until_that_has_written_too_much() {
+    let python = Image::build("python.sh", "siblings", &[]);
+    let program =
+        "import os\nos.environ['EMBERMESH_VOLUME'] = '/tmp'\n".to_owned() + include_str!("../services/server.py");
+    let image = python.running(&program, &[]);
+    let images = format!("{{python = \"{}\"}}", python.0);
+    let mesh =
+        DockerMesh::with(1, |node| node.set("EMBERMESH_DOCKER_IMAGES", &images).set("EMBERMESH_ENGINE_FILES", "8MiB"));
+    let user = User::of(&mesh);
+    user.saves("ask.py", crate::services::siblings::ASKS);
+    user.types(0, &format!("embermesh deploy web --no-upload --image {} && embermesh deploy ask.py", image.0));
+    expect_words(&user.types(0, "embermesh invoke ask -p path=/web"), &["169.254.77.3"]);
+    user.types(0, "embermesh invoke ask -p 'path=/web/count?bytes=20000000'");
+    until("the image has been ended", || user.types(0, "embermesh action logs web").contains("(engine.files)"));
+}

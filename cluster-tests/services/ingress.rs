@@ -165,3 +165,21 @@ fn certificates_are_chosen_by_name_and_can_be_added_and_renewed_without_a_restar
     make("a", "a.example");
     until("the renewed certificate is served", || serves("a", "a.example"));
 }
+
+#[test]
+#[ignore = "needs Python"]
+fn visitors_count_against_the_namespaces_connections_also_after_an_upgrade() {
+    let site = Site::start(Plan::nodes(1));
+    site.deploy("");
+    site.user.types(0, "embermesh limits set guest --connections 2");
+    let open = |path: &str, headers: &str| {
+        let mut stream = site.send(1, &format!("GET {path} HTTP/1.1\r\nHost: {HOST}\r\n{headers}\r\n"));
+        (read_until(&mut stream, "\r\n")[9..12].to_owned(), stream)
+    };
+    let upgraded = open("/upgrade", "Connection: Upgrade\r\nUpgrade: echo\r\n");
+    let idle = open("/", "");
+    assert_eq!([&upgraded.0, &idle.0, &open("/", "").0], ["101", "200", "429"]);
+    site.user.types(0, "embermesh action list");
+    drop(upgraded);
+    until("its seat is free", || open("/", "").0 == "200");
+}

@@ -12,6 +12,7 @@ mod programs;
 mod reports;
 mod requests;
 mod schedules;
+pub(crate) mod siblings;
 mod sleep;
 mod streams;
 mod switches;

@@ -123,6 +123,7 @@ class Handler(BaseHTTPRequestHandler):
             "headers": {name.lower(): value for name, value in self.headers.items()},
             "bytes": sum(map(len, self.body())),
             "instance": INSTANCE,
+            "client": self.client_address[0],
             "greeting": os.environ.get("GREETING"),
             "seen": seen[-100:],
             "hung_up": hung_up[-100:],

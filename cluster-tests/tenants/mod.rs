@@ -1,5 +1,6 @@
 //! Namespaces within their limits, and actions on the nodes where they belong.
 
+mod accidents;
 mod calls;
 mod commands;
 mod containers;

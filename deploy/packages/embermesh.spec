@@ -9,7 +9,7 @@ Release: 1
 Summary: Serverless functions on a mesh that shares its warm containers
 License: Apache-2.0
 AutoReqProv: no
-Recommends: python3, nodejs, passt
+Recommends: python3, nodejs
 
 %description
 Installing starts nothing: run `embermesh init` on the first host, and

@@ -60,6 +60,7 @@
 //! | [`estimates`], [`price`], [`policy`] | measured figures, and the decisions that users may replace |
 //! | [`history`] | what happened, as nodes tell it, and the invariants that judge it |
 //! | [`service`] | the bound on streams, and when a server's readiness is checked again |
+//! | [`files`] | which containers have written too much to a shared disk |
 //! | [`share`] | what a full queue keeps for the namespaces that hold little of it |
 //! | [`cause`] | why a call was cold or refused |
 //! | [`quota`], [`placement`], [`usage`] | limits in the whole mesh; labels of nodes; who used what |
@@ -81,6 +82,7 @@ pub mod config;
 pub mod container;
 pub mod copies;
 pub mod estimates;
+pub mod files;
 pub mod fitness;
 pub mod gossiped;
 pub mod history;

@@ -383,6 +383,9 @@ fn process_engine(config: &NodeConfig, data_dir: &DataDir) -> anyhow::Result<Pro
     let engine = ProcessEngine::new(process).context("the process engine can't run here")?;
     confinement::enforce(config, &engine)?;
     tracing::info!(isolation = %engine.isolation(), confined = engine.confines(), "containers are processes of this host");
+    if let Some(why) = engine.network_refused().filter(|_| is_secured(&config.node.data_dir)) {
+        tracing::warn!(why, "containers get no network of their own, so they reach all that this host does");
+    }
     if let Some(why) = engine.cgroups_refused() {
         tracing::info!(
             why,
@@ -412,7 +415,7 @@ async fn docker_engine(config: &NodeConfig, data_dir: &DataDir) -> anyhow::Resul
     };
     (docker.pull_timeout, docker.start_timeout) = (pull_timeout, start_timeout);
     docker.parallel_starts = config.engine.parallel_starts as usize;
-    (docker.network, docker.max_processes) = (network, pids.into());
+    (docker.network, docker.max_processes) = (network, pids.unwrap_or(config.engine.tasks).into());
     let engine = DockerEngine::connect(docker).await.context("the Docker engine can't be used")?;
     tracing::info!(socket = %config.docker.socket.display(), "containers run on the Docker engine");
     Ok(engine)

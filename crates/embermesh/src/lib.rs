@@ -34,7 +34,7 @@ use std::process::ExitCode;
 use cli::{AgentArgs, Cli, Command, DemoArgs, Format};
 use embermesh_core::policy::Policies;
 use embermesh_engine::docker;
-use embermesh_engine::service::warden;
+use embermesh_engine::network::warden;
 pub use embermesh_host::allocator::Allocator;
 
 /// Runs the command that the arguments of this process name.

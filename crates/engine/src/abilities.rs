@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use http::{Request, Response};
 
 use crate::archives::{Archives, CodeFolder};
+use crate::files::{Disks, Footprint};
 use crate::service::{Body, Work};
 use crate::{ContainerSpec, EngineError, Found, NeededImages, PagedOut, UploadedImage};
 
@@ -80,6 +81,19 @@ pub trait Growth: Send + Sync {
     /// and at least its allowance while it is stalled.
     /// `None` if no allowance can be enforced on it, so that it has to be charged its limit.
     fn held_mb(&self, id: &str) -> Option<u64>;
+}
+
+/// Measures the files that containers write outside their volumes.
+#[async_trait]
+pub trait Files: Send + Sync {
+    /// The disks that take such files. Blocks.
+    fn disks(&self) -> Disks;
+
+    /// `None` if the container has ended, or can't be measured.
+    async fn footprint(&self, id: &str) -> Option<Footprint>;
+
+    /// Ends the container as if it had died for that reason.
+    fn end(&self, id: &str, reason: String);
 }
 
 /// Keeps images, which come as bundles or from a registry.

@@ -7,8 +7,6 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-/// A limit in bytes that both versions take, and that no host reaches.
-pub(super) const NO_LIMIT: u64 = 1 << 60;
 /// By so much `memory.stat` may lag behind what a cgroup holds.
 const UNLISTED_BYTES: u64 = 1 << 20;
 
@@ -27,6 +25,7 @@ pub fn own_memory_limit() -> Option<u64> {
 pub(super) struct Placement {
     pub(super) memory_v1: Option<PathBuf>,
     pub(super) cpu_v1: Option<PathBuf>,
+    pub(super) pids_v1: Option<PathBuf>,
     /// In the v2 hierarchy. Beside v1 it has a freezer, but no memory controller.
     pub(super) unified: Option<PathBuf>,
 }
@@ -58,6 +57,7 @@ impl Placement {
         Self {
             memory_v1: v1("memory"),
             cpu_v1: v1("cpu"),
+            pids_v1: v1("pids"),
             unified: folder(&str::is_empty, &|kind, _| kind == "cgroup2"),
         }
     }
@@ -159,7 +159,11 @@ impl MemoryController {
         match self.version {
             // Linux before 5.8 takes at most 100.
             Version::V1 => set("memory.swappiness", 200).or_else(|_| set("memory.swappiness", 100)),
-            Version::V2 => set("memory.swap.max", limit_bytes),
+            Version::V2 => {
+                // zswap would keep the pages in memory. The file is there since Linux 5.19.
+                set("memory.zswap.max", 0).ok();
+                set("memory.swap.max", limit_bytes)
+            }
         }
     }
 
@@ -174,14 +178,6 @@ impl MemoryController {
                 outcome => outcome,
             },
             Version::V2 => write(&self.folder.join("memory.high"), rest),
-        }
-    }
-
-    /// The same for a cgroup that runs, in which a lowered limit could kill. V1 can then only be asked for all of it.
-    pub(super) fn reclaim_running(&self, bytes: u64, total: u64) -> io::Result<()> {
-        match self.version {
-            Version::V1 => write(&self.folder.join("memory.force_empty"), 0),
-            Version::V2 => self.reclaim(bytes, total),
         }
     }
 

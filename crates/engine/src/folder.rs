@@ -4,6 +4,8 @@
 //! ```text
 //! ROOT/ID/socket    where the proxy serves /init and /run
 //! ROOT/ID/api       where the agent serves its API to an action that may call it (Docker engine)
+//! ROOT/ID/siblings  where a function calls the services of its namespace (Docker engine)
+//! ROOT/ID/warden    where the warden of the container's network connects, once
 //! ROOT/ID/run/busy  where a service tells the agent that it is busy
 //! ROOT/ID/work      the action's own folder: cwd and HOME (process engine)
 //! ROOT/ID/work/tmp  TMPDIR
@@ -27,6 +29,7 @@ use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
+use crate::resident::in_memory;
 use crate::service::ServiceSpec;
 
 /// A disk with less free space counts as full.
@@ -39,8 +42,10 @@ const DISK_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 const MAKE_TRIES: u32 = 10;
 
 const BINDING: &str = ".binding";
-/// The name of the agent's socket in a container's folder.
+/// The names of the agent's sockets in a container's folder.
 pub(super) const API_SOCKET: &str = "api";
+pub(super) const WARDEN_SOCKET: &str = "warden";
+pub(super) const SIBLINGS_SOCKET: &str = "siblings";
 pub(super) const BUSY_SOCKET: &str = "busy";
 
 /// The folder of one container.
@@ -79,6 +84,11 @@ impl Roots {
 
     pub(super) fn usual(&self) -> &Path {
         &self.usual
+    }
+
+    /// A folder on each disk that may get containers' folders. Files in memory count against a container's limit instead.
+    pub(super) fn disks(&self) -> impl Iterator<Item = &Path> {
+        self.spare.parent().filter(|spare| in_memory(spare).is_none()).into_iter().chain([self.usual()])
     }
 
     /// Chooses the folder for a new container.
@@ -213,11 +223,11 @@ impl Folder {
         std::os::unix::fs::chown(&self.path, Some(owner.0), Some(owner.1))
     }
 
-    /// Listens on the agent's socket, which `owner` may connect to. Replaces the socket of an earlier incarnation.
-    pub(super) fn listen_for_api(&self, owner: (u32, u32)) -> io::Result<UnixListener> {
+    /// Listens on a socket of the agent, which `owner` may connect to. Replaces the socket of an earlier incarnation.
+    pub(super) fn listen(&self, name: &str, owner: (u32, u32)) -> io::Result<UnixListener> {
         // The folder's own path may be too long for a socket's address.
         let folder = fs::File::open(&self.path)?;
-        let socket = format!("/proc/self/fd/{}/{API_SOCKET}", folder.as_raw_fd());
+        let socket = format!("/proc/self/fd/{}/{name}", folder.as_raw_fd());
         fs::remove_file(&socket).ok();
         let listener = UnixListener::bind(&socket)?;
         // The container may have put a link there by now, which must not be followed.

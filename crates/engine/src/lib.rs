@@ -9,12 +9,15 @@ pub mod bundle;
 mod call;
 mod cgroup;
 pub mod docker;
+pub mod files;
 mod folder;
+mod host_swap;
 pub mod http;
 mod last_lines;
 pub mod logs;
 mod memory;
 mod memory_use;
+pub mod network;
 mod output_rate;
 pub mod process;
 mod processors;
@@ -25,7 +28,7 @@ mod swap_check;
 mod table;
 mod waking;
 
-pub use abilities::{Adoption, Growth, Images, Preparation, Services, Sleep};
+pub use abilities::{Adoption, Files, Growth, Images, Preparation, Services, Sleep};
 pub use cgroup::own_memory_limit;
 pub use processors::ProcessorTimes;
 
@@ -61,8 +64,11 @@ pub struct ContainerSpec {
     pub image: Option<String>,
     /// Runs in place of what `image` names.
     pub upload: Option<UploadedImage>,
-    /// Gives a function a network where it would have none, with the host's and link-local addresses that it may reach.
-    pub outbound: Option<Vec<ipnet::IpNet>>,
+    /// Gives a function a network where it would have none.
+    pub is_outbound: bool,
+    /// What may leave a network of its own.
+    pub rule: network::Rule,
+    pub guards: Guards,
     /// The stored size of the action's code.
     pub code_bytes: u64,
     /// Its code is a bundle, so its folder has to be on the disk of the [`Archives`](archives::Archives).
@@ -79,7 +85,25 @@ pub struct ContainerSpec {
     pub logs: Arc<dyn LogSink>,
     /// The API, if the action may call it. The engine relays it into containers that have no network.
     pub api: Option<Arc<dyn CallbackApi>>,
+    pub siblings: Option<Arc<dyn network::siblings::Siblings>>,
     pub service: Option<ServiceSpec>,
+}
+
+/// What keeps a container from its neighbours, beyond its memory limit. The default is none of it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Guards {
+    /// The most processes and threads together. Docker has its own setting.
+    pub tasks: Option<u64>,
+    /// A confined process gets a filter for system calls.
+    pub system_calls: bool,
+    /// A function follows the rule for the network, as a service does.
+    pub function_network: bool,
+    /// Requests reach a server in its own network from another address than localhost.
+    pub visitor_address: bool,
+    /// Its siblings are not offered on the host's loopback, where others could call them.
+    pub private_siblings: bool,
+    /// The image that it names must have come from a registry, by a pull of this agent.
+    pub pulled_image: bool,
 }
 
 impl ContainerSpec {
@@ -255,6 +279,11 @@ pub trait Engine: Send + Sync + 'static {
         None
     }
 
+    /// Why containers can't have networks of their own on this host, if they can't.
+    fn network_refused(&self) -> Option<String> {
+        None
+    }
+
     /// A warning if the engine is available but slow.
     fn slow(&self) -> Option<String> {
         None
@@ -283,6 +312,11 @@ pub trait Engine: Send + Sync + 'static {
 
     /// `None` if the engine can't hold a running container below its limit on any host.
     fn growth(&self) -> Option<&dyn Growth> {
+        None
+    }
+
+    /// `None` if containers write no files.
+    fn files(&self) -> Option<&dyn Files> {
         None
     }
 

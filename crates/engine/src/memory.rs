@@ -18,8 +18,6 @@ const MAX_SHARE: u32 = 200;
 const MAX_SHARE_WITH_SLEEPERS: u32 = 20;
 /// By so much the kernel's counters of a cgroup may differ from its total while cached files are dropped.
 const LAGGING_BYTES: u64 = 2 << 20;
-/// A network that is in swap is charged so much more, for the pages that its timers and arriving data bring back.
-const NETWORK_ROOM_BYTES: u64 = 2 << 20;
 
 /// One measurement, in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -32,32 +30,25 @@ pub(super) struct Held {
     pub(super) in_use: u64,
     /// The processes that exist only to serve this container: its supervisor or Docker's shim, and those of its network.
     pub(super) helper: u64,
-    /// The network's processes count here instead, if they have a cgroup that sleeps with the container's.
-    pub(super) network: Usage,
 }
 
 impl Held {
     pub(super) fn of(usage: Usage, helper: u64) -> Self {
         let Usage { held: inside, swapped, cache, in_use, .. } = usage;
-        Self { inside, swapped, cache, in_use, helper, network: Usage::default() }
+        Self { inside, swapped, cache, in_use, helper }
     }
 
     /// What the host has swapped out by itself is no sleep, and counts as memory.
     pub(super) fn without_sleep(self) -> Self {
-        let network = Usage { held: self.network.held + self.network.swapped, swapped: 0, ..self.network };
-        Self { inside: self.inside + self.swapped, swapped: 0, network, ..self }
+        Self { inside: self.inside + self.swapped, swapped: 0, ..self }
     }
 
     pub(super) fn swap_mb(self) -> u64 {
-        (self.swapped + self.network.swapped).div_ceil(1 << 20)
-    }
-
-    fn outside(self) -> u64 {
-        self.helper + self.network.held + if self.network.swapped > 0 { NETWORK_ROOM_BYTES } else { 0 }
+        self.swapped.div_ceil(1 << 20)
     }
 
     fn mb(self) -> u64 {
-        (self.inside + self.outside()).div_ceil(1 << 20).max(1)
+        (self.inside + self.helper).div_ceil(1 << 20).max(1)
     }
 }
 
@@ -74,13 +65,6 @@ pub(super) struct Charge {
     since: Pause,
 }
 
-/// The bytes by which a sleeper's cgroups have to shrink, to be as they were charged.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Excess {
-    pub(super) inside: u64,
-    pub(super) network: u64,
-}
-
 /// Tells one pause from the next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Pause(Instant);
@@ -90,7 +74,7 @@ impl Charge {
         let has_swap = held.swap_mb() > 0;
         // A sleeper's counters settle only after its last pages have been written.
         let mb = (held.mb() + u64::from(has_swap)).min(limit_mb);
-        let inside_bytes = (mb << 20) - if mb < limit_mb { held.outside() } else { 0 };
+        let inside_bytes = (mb << 20) - if mb < limit_mb { held.helper } else { 0 };
         let watched_bytes = has_swap.then_some(inside_bytes + held.cache);
         Self { mb, inside_bytes, watched_bytes, held, since: Pause(Instant::now()) }
     }
@@ -173,12 +157,8 @@ impl Account {
         self.lock().is_some_and(|charge| charge.watched_bytes.is_some())
     }
 
-    /// What a watched container holds beyond its charge. Fails with the reason to end it if its processes have got pages back.
-    pub(super) fn check_sleeper(
-        &self,
-        memory: &MemoryController,
-        network: Option<&MemoryController>,
-    ) -> Result<Option<Excess>, String> {
+    /// The bytes that a watched container holds beyond its charge. Fails with the reason to end it if its processes have got pages back.
+    pub(super) fn check_sleeper(&self, memory: &MemoryController) -> Result<Option<u64>, String> {
         let Some(Charge { inside_bytes, watched_bytes: Some(most), held, since, .. }) = *self.lock() else {
             return Ok(None);
         };
@@ -186,20 +166,11 @@ impl Account {
         let usage = (total > most.min(most_held)).then(|| memory.usage().ok()).flatten();
         // Its pages may have taken the place of cached files that the host has dropped.
         let grown = usage.filter(|usage| total > most || usage.held > most_held).unwrap_or_default();
-        let network = network.filter(|_| held.network.swapped > 0).and_then(|network| network.usage().ok());
-        let network = network.unwrap_or_default();
         if grown.in_use > held.in_use + LAGGING_BYTES {
             self.end_sleeper(since, "was the swap turned off?")?;
-        } else if network.in_use > held.network.in_use + NETWORK_ROOM_BYTES + LAGGING_BYTES {
-            self.end_sleeper(since, "did its network receive much, or was the swap turned off?")?;
         }
-        let unused = |usage: Usage| usage.pageable.saturating_sub(usage.in_use);
-        let read_ahead = unused(network).saturating_sub(unused(held.network));
-        let excess = Excess {
-            inside: grown.held.saturating_sub(held.inside) + grown.cache.saturating_sub(held.cache),
-            network: if read_ahead > LAGGING_BYTES { read_ahead } else { 0 },
-        };
-        Ok((excess.inside + excess.network > 0 && self.is_in(since)).then_some(excess))
+        let excess = grown.held.saturating_sub(held.inside) + grown.cache.saturating_sub(held.cache);
+        Ok((excess > 0 && self.is_in(since)).then_some(excess))
     }
 
     /// Fails with the reason to end the container, unless it has been resumed since that pause.
@@ -218,7 +189,7 @@ impl Account {
     pub(super) fn note(&self, held: Held) -> Held {
         let held = if self.has_slept.load(Ordering::Relaxed) { held } else { held.without_sleep() };
         self.used.set(held.mb(), held.swap_mb());
-        self.used.set_outside_bytes(held.without_sleep().outside());
+        self.used.set_outside_bytes(held.helper);
         held
     }
 
@@ -327,10 +298,10 @@ mod tests {
         let account = account();
         account.note_sleep();
         account.charge(Held { swapped: 6 << 20, cache: 5 << 20, in_use: 1 << 20, ..held(1024) });
-        let check = |mb| account.check_sleeper(&cgroup_with(mb).1, None);
+        let check = |mb| account.check_sleeper(&cgroup_with(mb).1);
         assert_eq!(check([1, 1, 5]), Ok(None));
         for cached_mb in [5, 0] {
-            assert_eq!(check([1, 5, cached_mb]), Ok(Some(Excess { inside: 5 << 20, network: 0 })));
+            assert_eq!(check([1, 5, cached_mb]), Ok(Some(5 << 20)));
             assert!(check([6, 0, cached_mb]).is_err_and(|why| why.contains("turned off")));
         }
         assert!(account.sample(|| Some(held(6 << 10))).is_ok());
@@ -344,7 +315,7 @@ mod tests {
         }
         account.note_sleep();
         account.charge(Held { swapped: 6 << 20, in_use: 1 << 20, ..held(1024) });
-        assert!(push_back(&account, &memory, None).is_err_and(|why| why.contains("full")));
+        assert!(push_back(&account, &memory).is_err_and(|why| why.contains("full")));
         let read = |file| fs::read_to_string(folder.path().join(file)).unwrap();
         assert_eq!(["memory.swappiness", "memory.limit_in_bytes"].map(read), ["0", "8388608"]);
     }
@@ -366,23 +337,9 @@ mod tests {
         let (account, (_folder, without_limit_file)) = (account(), cgroup_with([1, 5, 0]));
         account.note_sleep();
         account.charge(Held { swapped: 6 << 20, in_use: 1 << 20, ..held(1024) });
-        assert!(push_back(&account, &without_limit_file, None).is_err());
+        assert!(push_back(&account, &without_limit_file).is_err());
         account.release();
         assert!(account.check_verdict().is_err_and(|why| why.contains("its limit could not be restored")));
-    }
-
-    #[test]
-    fn a_sleepers_network_is_charged_what_it_keeps_in_memory_and_may_read_files_but_not_grow() {
-        let network = Usage { held: 1 << 20, pageable: 1 << 20, in_use: 1 << 20, swapped: 4 << 20, cache: 0 };
-        let account = account();
-        assert_eq!((account.charge(Held { network, ..held(512) }).mb, account.used.swap_mb()), (6, 0));
-        account.note_sleep();
-        assert_eq!((account.charge(Held { network, ..held(512) }).mb, account.used.swap_mb()), (5, 4));
-        let check = |mb| account.check_sleeper(&cgroup_with([1, 0, 0]).1, Some(&cgroup_with(mb).1));
-        assert_eq!(check([1, 0, 9]), Ok(None));
-        assert_eq!(check([3, 0, 0]), Ok(None));
-        assert_eq!(check([1, 3, 0]), Ok(Some(Excess { inside: 0, network: 3 << 20 })));
-        assert!(check([6, 0, 0]).is_err_and(|why| why.contains("its network")));
     }
 
     #[test]

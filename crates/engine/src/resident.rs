@@ -60,6 +60,10 @@ impl Resident {
     }
 }
 
+pub(super) fn threads_of(pids: &[i32]) -> u64 {
+    pids.iter().filter_map(|pid| value_of(&read(*pid, "status").ok()?, "Threads:")).sum()
+}
+
 fn read(pid: i32, file: &str) -> Result<String, ErrorKind> {
     let bytes = fs::read(format!("/proc/{pid}/{file}")).map_err(|error| error.kind())?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
@@ -88,7 +92,7 @@ pub(super) fn folder_bytes(folder: &Path, enough: u64) -> u64 {
     bytes
 }
 
-fn in_memory(path: &Path) -> Option<Statfs> {
+pub(super) fn in_memory(path: &Path) -> Option<Statfs> {
     statfs(path).ok().filter(|it| it.filesystem_type() == TMPFS_MAGIC)
 }
 

@@ -2,21 +2,12 @@
 //!
 //! - `server`: one program as the agent sees it: where it listens, whether it is ready, its requests.
 //! - `pool`: the connections to it; `received` tells a whole body from a broken one.
-//! - `listeners`: the listening sockets of a network.
-//! - `warden`: the process that holds a service's own network; `door` is the agent's way into that network.
-//! - `firewall`: what may leave that network; `pasta` connects it to the outside where Docker does not.
 
-pub(crate) mod door;
-mod firewall;
-mod listeners;
-mod pasta;
 mod pool;
 mod received;
-pub(crate) mod resolvers;
 pub(crate) mod server;
 #[cfg(test)]
 mod tests;
-pub mod warden;
 
 use std::fmt;
 use std::path::PathBuf;
@@ -25,11 +16,11 @@ use std::time::Duration;
 
 use embermesh_types::service::Service;
 use http::HeaderMap;
-use ipnet::IpNet;
 use tokio::net::UnixListener;
 use tokio::sync::mpsc;
 
 pub use self::received::Received;
+use crate::network::visitor;
 
 /// Begins a line in a service's output that says what its start is waiting for.
 pub const NOT_READY: &str = "embermesh: not ready yet: ";
@@ -40,7 +31,8 @@ pub(crate) const VOLUME_VARIABLE: &str = "EMBERMESH_VOLUME";
 /// The time between SIGTERM and SIGKILL.
 pub(crate) const GRACE: Duration = Duration::from_secs(10);
 /// Variables that a service has unless it sets them. gunicorn would take a paused worker for a hung one, and kill it.
-pub(crate) const USUAL_ENV: [(&str, &str); 2] = [("GUNICORN_CMD_ARGS", "--timeout=0"), ("PYTHONUNBUFFERED", "1")];
+pub(crate) const USUAL_ENV: [(&str, &str); 3] =
+    [("FORWARDED_ALLOW_IPS", visitor::PROXIES), ("GUNICORN_CMD_ARGS", "--timeout=0"), ("PYTHONUNBUFFERED", "1")];
 
 /// The body of a request or a response.
 pub type Body = http_body_util::combinators::UnsyncBoxBody<bytes::Bytes, BodyError>;
@@ -57,8 +49,6 @@ pub struct ServiceSpec {
     pub env: Vec<(String, String)>,
     /// Whether a command may listen on a port of the host, if it can't have a network of its own.
     pub may_use_host_network: bool,
-    /// The host's and link-local addresses to which it may connect from a network of its own.
-    pub reach: Vec<IpNet>,
     pub volume: Option<VolumeSpec>,
     /// Gets the socket that the program finds in `$EMBERMESH_BUSY`.
     pub busy: mpsc::Sender<UnixListener>,

@@ -5,7 +5,9 @@ mod bundles;
 mod busy;
 mod cells;
 mod checks;
+mod files;
 pub(crate) mod growth;
+mod guards;
 mod images;
 pub(crate) mod logbook;
 pub(crate) mod outcome;
@@ -31,6 +33,7 @@ use embermesh_core::input::{RunEnd, RunFailure};
 use embermesh_core::output::Removal;
 use embermesh_core::{ActionId, ContainerId, Input, NodeId, RunId};
 use embermesh_engine::archives::{Archives, CodeFolder};
+use embermesh_engine::network::siblings::Siblings;
 use embermesh_engine::service::ServiceSpec;
 use embermesh_engine::{CallbackApi, ContainerSpec, Engine, EngineError, EngineEvent, MemoryUse, Reply};
 use embermesh_host::blocking::aside_if_large;
@@ -84,6 +87,7 @@ pub(crate) struct LocalContainer {
     start: OnceLock<[Instant; 3]>,
     resumed_at: Mutex<Option<Instant>>,
     grants: busy::Grants,
+    files: Mutex<Option<files::Measured>>,
 }
 
 /// When a container's start ended, and its last resume. A request that arrived before has waited for that.
@@ -190,8 +194,9 @@ pub(crate) struct Containers {
     actions: Arc<Actions>,
     /// Makes the API keys of runs, in a secured mesh.
     authenticator: Option<Arc<Authenticator>>,
-    /// Weak, because the node that serves it owns this part.
+    /// Weak, because the node that serves them owns this part.
     api: Weak<dyn CallbackApi>,
+    siblings: Weak<dyn Siblings>,
     context: Arc<Context>,
 }
 
@@ -201,6 +206,7 @@ impl Containers {
         actions: Arc<Actions>,
         authenticator: Option<Arc<Authenticator>>,
         api: Weak<dyn CallbackApi>,
+        siblings: Weak<dyn Siblings>,
         context: Arc<Context>,
     ) -> Self {
         let logbook = Arc::new(LogBook::new(context.limits().longest_run()));
@@ -220,6 +226,7 @@ impl Containers {
             actions,
             authenticator,
             api,
+            siblings,
             context,
         }
     }
@@ -332,6 +339,7 @@ impl Containers {
         let grants = busy::Grants::default();
         let local = LocalContainer {
             grants: grants.clone(),
+            files: Mutex::default(),
             id: id.clone(),
             entry: entry.clone(),
             log: log.clone(),
@@ -360,7 +368,9 @@ impl Containers {
             runtime,
             image: program.image.clone(),
             upload: None,
-            outbound: (entry.is_outbound() && may_go_out).then(|| services.reach.clone()),
+            is_outbound: entry.is_outbound() && may_go_out,
+            rule: self.network_rule(runtime),
+            guards: self.guards(program.image.as_deref()),
             code_bytes: entry.code_bytes(),
             has_bundle: program.bundle.is_some(),
             memory_mb: entry.limits.memory,
@@ -370,9 +380,9 @@ impl Containers {
             max_result_bytes: self.context.limits().json_bytes(),
             logs,
             api: self.api.upgrade().filter(|_| entry.gets_api_key()),
+            siblings: self.siblings.upgrade(),
             service: program.service.clone().map(|settings| ServiceSpec {
                 may_use_host_network: settings.public || self.authenticator.is_none() || services.host_network,
-                reach: services.reach.clone(),
                 visitor: service_events::visitor_headers(entry),
                 env: Vec::new(),
                 volume: None,

@@ -8,6 +8,7 @@
 //! | `certificates` | the operator's certificates |
 //! | `head_filter`, `heads`, `client` | what is checked, removed and added in the heads |
 //! | `linger` | the rest of an upload that was answered early |
+//! | `siblings` | the requests of this node's containers to the services of their namespace |
 //! | `refusal` | the answers that the node gives itself |
 
 use std::sync::Arc;
@@ -20,13 +21,15 @@ use http::request::Parts;
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 
+use self::activity::Activity;
 use self::client::Client;
 use self::refusal::Refusal;
 use crate::actions::Actions;
 use crate::actions::registry::entity::Action;
 use crate::context::Context;
 use crate::security::api_keys::Authenticator;
-use crate::services::Services;
+use crate::services::seats::Seats;
+use crate::services::{Services, most_connections};
 
 mod activity;
 mod certificates;
@@ -37,6 +40,7 @@ mod heads;
 mod linger;
 mod listener;
 mod refusal;
+mod siblings;
 mod socket;
 
 pub(crate) use certificates::Certificates;
@@ -46,6 +50,7 @@ pub(crate) struct Ingress {
     /// `None` in an open mesh.
     authenticator: Option<Arc<Authenticator>>,
     actions: Arc<Actions>,
+    sibling_seats: Seats,
     services: Arc<Services>,
     context: Arc<Context>,
 }
@@ -58,10 +63,16 @@ impl Ingress {
         services: Arc<Services>,
         context: Arc<Context>,
     ) -> Self {
-        Self { certificates, authenticator, actions, services, context }
+        let sibling_seats = Seats::among(most_connections() / 4);
+        Self { certificates, authenticator, actions, sibling_seats, services, context }
     }
 
-    async fn answer(&self, request: Request<Incoming>, client: &Client) -> Result<Response<Body>, Refusal> {
+    async fn answer(
+        &self,
+        request: Request<Incoming>,
+        client: &Client,
+        activity: &Activity,
+    ) -> Result<Response<Body>, Refusal> {
         let (mut head, body) = request.into_parts();
         let authority = heads::check(&head)?;
         let body = linger::body_of(&head, body);
@@ -77,11 +88,26 @@ impl Ingress {
         if service.health.as_deref() == Some(head.uri.path()) && matches!(head.method, Method::GET | Method::HEAD) {
             return self.health(action);
         }
+        self.seat(&action.namespace, activity)?;
         heads::to_program(&mut head, &authority);
         client.describe(&mut head.headers, &authority, &self.context.config().listen.trusted_proxies);
+        self.pass_on(action, head, body).await
+    }
+
+    async fn pass_on(&self, action: &Arc<Action>, mut head: Parts, body: Body) -> Result<Response<Body>, Refusal> {
         let mut report = self.services.report(action, &mut head);
         let called = self.services.call(action, Request::from_parts(head, body), &mut report).await;
         heads::to_client(called.map_err(|error| Refusal::Call { error, id: report.id().clone() })?)
+    }
+
+    fn seat(&self, namespace: &str, activity: &Activity) -> Result<(), Refusal> {
+        let mut seat = activity.seat.lock();
+        if !seat.as_ref().is_some_and(|seat| seat.is_of(namespace)) {
+            let taken =
+                self.actions.tenants().get(namespace).map(|tenant| tenant.visitor_seat(self.actions.is_strict()));
+            *seat = taken.transpose().map_err(Refusal::Connections)?;
+        }
+        Ok(())
     }
 
     /// `owner` is the namespace of a private service.

@@ -20,6 +20,7 @@ use bytes::Bytes;
 use embermesh_core::output::IntentKind;
 use embermesh_core::{Epoch, NodeId, Time};
 use embermesh_engine::CallbackApi;
+use embermesh_engine::network::siblings::{Listener, Siblings};
 use embermesh_engine::service::Body;
 use embermesh_store::volumes::Marker;
 use embermesh_store::{ActivationFilter, ActivationRecord, ActivationSummary, Journal, StoreError};
@@ -45,6 +46,7 @@ use crate::containers::Containers;
 use crate::containers::outcome::Outcome;
 use crate::context::Context;
 use crate::events::{EventError, Events, Put, schedules};
+use crate::ingress::Ingress;
 use crate::invoke::invocation::{Call, InvokeError, Invoked, Wait};
 use crate::invoke::system::SystemActions;
 use crate::invoke::{Activation, Invoker};
@@ -65,6 +67,7 @@ pub use start::{Dependencies, StartError};
 pub struct Node(Arc<Parts>);
 
 struct Parts {
+    ingress: Arc<Ingress>,
     operations: Arc<Operations>,
     events: Arc<Events>,
     volumes: Arc<Volumes>,
@@ -303,6 +306,13 @@ impl Parts {
 impl CallbackApi for Parts {
     async fn serve(&self, listener: UnixListener) {
         api::callback::serve(self.backend(), listener).await;
+    }
+}
+
+#[async_trait]
+impl Siblings for Parts {
+    async fn serve_siblings(&self, namespace: &str, listener: Listener) {
+        self.ingress.serve_siblings(namespace.into(), listener).await;
     }
 }
 

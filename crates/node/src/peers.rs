@@ -65,7 +65,7 @@ pub(crate) const INSPECT: Duration = Duration::from_secs(2);
 /// How long the records of a node that left are reported as missing. The node may restart and bring them back.
 const COMES_BACK: Duration = Duration::from_secs(600);
 
-/// What a node gossips about itself. Only `new_mesh` may change while it runs.
+/// What a node gossips about itself. Only `new_mesh` and `strict_mesh` may change while it runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct About {
     #[serde(default)]
@@ -91,6 +91,8 @@ pub(crate) struct About {
     /// See [`mesh_age`].
     #[serde(default)]
     pub(crate) new_mesh: bool,
+    #[serde(default)]
+    pub(crate) strict_mesh: bool,
     #[serde(default)]
     pub(crate) has_bundles: bool,
 }

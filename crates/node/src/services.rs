@@ -16,7 +16,7 @@ mod pump;
 pub(crate) mod queue;
 mod relay;
 mod report;
-mod seats;
+pub(crate) mod seats;
 mod slot;
 mod sticky;
 pub(crate) mod tick;

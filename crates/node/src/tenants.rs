@@ -35,7 +35,9 @@ pub(crate) struct Tenants {
 pub(crate) struct Tenant {
     namespace: Namespace,
     most_connections: AtomicU64,
-    connections: AtomicU64,
+    /// Its open connections.
+    at_api: AtomicU64,
+    at_ingress: AtomicU64,
     refusals: CoreMutex<Pace>,
     limits_bytes: AtomicBool,
     body_turns: Arc<Semaphore>,
@@ -51,7 +53,10 @@ pub(crate) struct Ticket {
 }
 
 /// A connection counts against a namespace's limit until this is dropped.
-pub(crate) struct Seat(Arc<Tenant>);
+pub(crate) struct Seat {
+    tenant: Arc<Tenant>,
+    is_visitor: bool,
+}
 
 /// A request that a limit of its namespace has refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -112,11 +117,12 @@ impl Tenants {
             by_name.remove(&namespace);
         } else {
             let tenant = by_name.entry(namespace.clone()).or_insert_with(|| {
-                let (most_connections, connections) = Default::default();
+                let (most_connections, at_api, at_ingress) = Default::default();
                 Arc::new(Tenant {
                     namespace,
                     most_connections,
-                    connections,
+                    at_api,
+                    at_ingress,
                     refusals: self.context.driver().mutex(Pace::default()),
                     limits_bytes: AtomicBool::new(false),
                     body_turns: Arc::new(Semaphore::new(1)),
@@ -156,12 +162,28 @@ impl Tenant {
         }
     }
 
+    /// A connection to the API. Visitors don't count here, so that they can't lock the namespace's owners out.
     pub(crate) fn seat(self: Arc<Self>) -> Result<Seat, Box<Throttled>> {
+        let used = self.at_api.fetch_add(1, Relaxed);
+        let seat = Seat { tenant: self, is_visitor: false };
+        seat.tenant.check_connections(used).map(|()| seat)
+    }
+
+    /// A connection to the ingress.
+    pub(crate) fn visitor_seat(self: Arc<Self>, may_refuse: bool) -> Result<Seat, Box<Throttled>> {
+        let used = self.at_ingress.fetch_add(1, Relaxed) + self.at_api.load(Relaxed);
+        let seat = Seat { tenant: self, is_visitor: true };
+        if may_refuse {
+            seat.tenant.check_connections(used)?;
+        }
+        Ok(seat)
+    }
+
+    fn check_connections(&self, used: u64) -> Result<(), Box<Throttled>> {
         let most = self.most_connections.load(Relaxed);
-        let Err(used) = self.connections.fetch_update(Relaxed, Relaxed, |used| (used < most).then_some(used + 1))
-        else {
-            return Ok(Seat(self));
-        };
+        if used < most {
+            return Ok(());
+        }
         let throttle = Throttle { limit: Limit::Connections, most, used, retry_after_us: SECOND, reason: None };
         let refusal = Throttled { namespace: self.namespace.clone(), throttle };
         self.context.telemetry().refused(&self.namespace, "", Limit::Connections.name(), &refusal);
@@ -174,7 +196,7 @@ impl Tenant {
     }
 
     pub(crate) fn connections(&self) -> u64 {
-        self.connections.load(Relaxed)
+        self.at_api.load(Relaxed) + self.at_ingress.load(Relaxed)
     }
 }
 
@@ -197,19 +219,20 @@ impl Drop for Ticket {
 
 impl Seat {
     pub(crate) fn is_of(&self, namespace: &str) -> bool {
-        *self.0.namespace == *namespace
+        *self.tenant.namespace == *namespace
     }
 }
 
 impl std::fmt::Debug for Seat {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Seat").field(&self.0.namespace).finish()
+        f.debug_tuple("Seat").field(&self.tenant.namespace).finish()
     }
 }
 
 impl Drop for Seat {
     fn drop(&mut self) {
-        self.0.connections.fetch_sub(1, Relaxed);
+        let count = if self.is_visitor { &self.tenant.at_ingress } else { &self.tenant.at_api };
+        count.fetch_sub(1, Relaxed);
     }
 }
 

@@ -98,6 +98,9 @@ pub struct Container {
     /// What counts against its node's swap.
     #[serde(default)]
     pub swap_mb: u64,
+    /// What it has written outside its volume, once that has been measured.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub files_mb: Option<u64>,
     /// Why it is still here, in words.
     #[serde(default)]
     pub why: String,
@@ -243,6 +246,9 @@ pub struct Status {
     /// What the node has outlived and its operator should know, such as a damaged store or a change that has lost.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub incidents: Vec<Problem>,
+    /// What lets a container of this node harm its neighbours.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_guards: Vec<Problem>,
     /// Why the last `leave` was given up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leave_failed: Option<String>,

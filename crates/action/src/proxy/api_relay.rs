@@ -1,5 +1,5 @@
-//! Makes `__OW_API_HOST` work in a container that has no network: listens at that address, on the container's own
-//! loopback, and relays each connection to the agent's Unix socket.
+//! Makes `__OW_API_HOST` and `EMBERMESH_SERVICES` work in a container that has no network: listens at those addresses, on
+//! the container's own loopback, and relays each connection to a Unix socket of the agent.
 
 use std::io;
 use std::path::Path;
@@ -17,11 +17,14 @@ const MAX_CONNECTIONS: usize = 128;
 /// The pause after a failed accept, which is most likely for want of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Starts the relay, if these variables ask for one.
+/// Starts the relays that these variables ask for.
 pub(super) async fn start(variable: impl Fn(&str) -> Option<String>) -> io::Result<()> {
-    if let (Some(socket), Some(url)) = (variable(API_SOCKET_VARIABLE), variable("__OW_API_HOST")) {
-        let listener = TcpListener::bind(url.trim_start_matches("http://")).await?;
-        tokio::spawn(accept(listener, Path::new(&socket).into()));
+    for (socket, url) in [(API_SOCKET_VARIABLE, "__OW_API_HOST"), ("__EMBERMESH_SERVICES_SOCKET", "EMBERMESH_SERVICES")]
+    {
+        if let (Some(socket), Some(url)) = (variable(socket), variable(url)) {
+            let listener = TcpListener::bind(url.trim_start_matches("http://")).await?;
+            tokio::spawn(accept(listener, Path::new(&socket).into()));
+        }
     }
     Ok(())
 }

@@ -148,6 +148,7 @@ fn containers_table(containers: &[Container]) -> String {
             "MEMORY",
             "RUNS",
             "INTENT",
+            "FILES",
         ],
         containers.iter().map(|c| {
             vec![
@@ -163,6 +164,7 @@ fn containers_table(containers: &[Container]) -> String {
                 human_mb(c.memory_mb),
                 c.runs.to_string(),
                 c.intent.clone().unwrap_or_else(|| "-".to_owned()),
+                c.files_mb.map_or_else(|| "-".to_owned(), human_mb),
             ]
         }),
     )

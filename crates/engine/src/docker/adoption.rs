@@ -108,9 +108,11 @@ impl Shared {
         // The container enters the table here. If adoption fails, it is removed like any other container.
         let (container, leftover) = self.insert_leftover(spec, &found.id)?;
         if leftover.outbound != labels::outbound(spec) {
-            return Err(EngineError::Refused("docker.outbound or services.reach has changed since its start".into()));
+            return Err(EngineError::Refused(
+                "docker.outbound, services.reach or limits.strict has changed since its start".into(),
+            ));
         }
-        let runs = container.adopt(self, leftover.idle).await?;
+        let runs = container.adopt(self, spec, leftover.idle).await?;
         container.enforce_allowance(self, spec);
         Ok(runs)
     }

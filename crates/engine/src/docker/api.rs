@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::error::Error as _;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -117,14 +117,15 @@ impl Api {
     }
 
     /// Detects the kind of engine. Assumes a standard Docker installation if the query fails.
-    pub(super) async fn flavour(&self) -> Flavour {
+    /// With the folder in which the engine keeps its layers.
+    pub(super) async fn flavour(&self) -> (Flavour, Option<PathBuf>) {
         let filesystems = std::fs::read_to_string("/proc/filesystems").unwrap_or_default();
         let socket_owner = std::fs::metadata(&self.socket).map_or(0, |socket| socket.uid());
         let info = self.within(QUERY_TIMEOUT, self.docker.info()).await.unwrap_or_else(|error| {
             tracing::warn!(%error, "the engine's info query failed: assuming a standard Docker installation");
             SystemInfo::default()
         });
-        Flavour::of(&info, &filesystems, socket_owner)
+        (Flavour::of(&info, &filesystems, socket_owner), info.docker_root_dir.map(PathBuf::from))
     }
 
     pub(super) async fn within<T>(

@@ -10,6 +10,7 @@
 
 mod adopted;
 mod cell;
+mod files;
 mod freezer_state;
 mod growth;
 mod lines;
@@ -34,14 +35,14 @@ use tokio_util::sync::CancellationToken;
 use super::api::Failure;
 use super::engine::Shared;
 use super::meter::Meter;
-use super::spec;
+use super::{labels, spec};
 use crate::allowance::Allowance;
 use crate::folder::Folder;
 use crate::http::{Address, Answer, Client, Connecting};
 use crate::last_lines::{AFTER_EXIT, AFTER_FAILED_START, LastLines};
 use crate::memory::{Account, Held};
 use crate::service::server::Server;
-use crate::{CallbackApi, ContainerSpec, EngineError, Reply, call};
+use crate::{ContainerSpec, EngineError, Reply, call};
 use freezer_state::Freezer;
 use pausing::Pausing;
 
@@ -67,15 +68,14 @@ pub(super) struct Container {
     meter: OnceLock<Meter>,
     /// An image that serves TCP.
     custom_image: bool,
-    /// A function that has a network.
-    is_outbound: bool,
+    /// A function that has a network, and follows its rule.
+    has_firewall: bool,
     /// Only a service has one.
     pub(super) server: Option<Server>,
     warden_id: OnceLock<String>,
     concurrency: usize,
     max_answer_bytes: usize,
     pub(super) folder: Folder,
-    api: Option<Arc<dyn CallbackApi>>,
     is_cell: AtomicBool,
     /// The id of the image that it runs.
     image: OnceLock<String>,
@@ -95,6 +95,8 @@ pub(super) struct Container {
     /// The time of the last OOM kill that the engine reported for this container.
     out_of_memory: Mutex<Option<Instant>>,
     pub(super) removal: CancellationToken,
+    /// Cancelled when it has ended, or is left to the next incarnation.
+    gone: CancellationToken,
     /// The exit reason.
     ended: SetOnce<String>,
     last_lines: Arc<LastLines>,
@@ -110,13 +112,12 @@ impl Container {
             allowance_lack: OnceLock::new(),
             meter: OnceLock::new(),
             custom_image: spec.runtime.is_image(),
-            is_outbound: spec.outbound.is_some(),
+            has_firewall: labels::outbound(spec).is_some(),
             server: Server::of(spec),
             warden_id: OnceLock::new(),
             concurrency: spec.concurrency as usize,
             max_answer_bytes: call::max_answer_bytes(spec),
             folder,
-            api: spec.api.clone().filter(|_| !spec.runtime.is_image()),
             is_cell: spec.is_cell().into(),
             image: OnceLock::new(),
             starting: AsyncMutex::default(),
@@ -130,6 +131,7 @@ impl Container {
             corrections: Mutex::default(),
             out_of_memory: Mutex::default(),
             removal: CancellationToken::new(),
+            gone: CancellationToken::new(),
             ended: SetOnce::new(),
             last_lines: LastLines::new(spec),
         }
@@ -141,7 +143,7 @@ impl Container {
     }
 
     fn has_folder(&self) -> bool {
-        !self.custom_image || self.server.is_some()
+        !self.custom_image || self.server.is_some() || self.has_firewall
     }
 
     pub(super) fn has_ended(&self) -> bool {
@@ -292,6 +294,7 @@ impl Container {
     fn end(&self, reason: &str) -> bool {
         let first = self.ended.set(reason.to_owned()).is_ok();
         fence(Ordering::SeqCst);
+        self.gone.cancel();
         // Close the connections first. Another container that reuses the address could be mistaken for this one.
         if let Some(client) = self.client.get() {
             client.close();

@@ -1,7 +1,7 @@
 //! The Docker engine's `Engine` implementation.
 
 use std::net::IpAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -30,12 +30,13 @@ use super::labels::{self, Owner};
 use super::subnet::Subnet;
 use super::{DockerEngineConfig, Pull, meter, monitor, network, spec};
 use crate::archives::{Archives, CodeFolder};
+use crate::files::{self, Disks, Footprint};
 use crate::folder::{Folder, Needs, Roots};
 use crate::http::Connecting;
 use crate::service::{Body, Work};
 use crate::table::ContainerTable;
 use crate::{
-    Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Found, Growth, Images, NeededImages, PagedOut,
+    Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Files, Found, Growth, Images, NeededImages, PagedOut,
     Preparation, ProcessorTimes, Reply, Runtime, Services, Sleep, UploadedImage, sleep,
 };
 
@@ -60,6 +61,8 @@ pub(super) struct Shared {
     archives: Option<Arc<Archives>>,
     pub(super) api: Api,
     pub(super) flavour: Flavour,
+    /// A folder on the disk that takes what images write. An agent that can't see Docker's assumes its own disk.
+    pub(super) layers_disk: PathBuf,
     pub(super) isolation: Isolation,
     pub(super) owner: Owner,
     pub(super) images: ImageStore,
@@ -93,7 +96,7 @@ impl DockerEngine {
             )));
         }
         let api = Api::connect(&config.socket).await?;
-        let flavour = api.flavour().await;
+        let (flavour, layers) = api.flavour().await;
         if flavour.rootless && nix::unistd::geteuid().is_root() {
             return Err(EngineError::Refused(format!(
                 "the engine at {} is an ordinary user's, whose containers can't use this agent's folders: run the agent as \
@@ -104,6 +107,7 @@ impl DockerEngine {
         let shared = Arc::new(Shared {
             // SELinux labels a file for one container, so none can be shared.
             archives: Archives::beside(roots.usual(), config.unpack.filter(|_| !flavour.selinux)),
+            layers_disk: layers.filter(|folder| folder.is_dir()).unwrap_or_else(|| roots.usual().to_owned()),
             owner: Owner::new(&config),
             images: ImageStore::new(api.clone(), config.clone()),
             api,
@@ -260,6 +264,10 @@ impl Engine for DockerEngine {
         self.shared.stop.cancel();
     }
 
+    fn files(&self) -> Option<&dyn Files> {
+        Some(self)
+    }
+
     fn preparation(&self) -> Option<&dyn Preparation> {
         Some(self)
     }
@@ -328,6 +336,23 @@ impl Services for DockerEngine {
     async fn stop(&self, id: &str, may_thaw: bool) {
         if let Ok(container) = self.shared.table.get(id) {
             container.stop(&self.shared, may_thaw).await;
+        }
+    }
+}
+
+#[async_trait]
+impl Files for DockerEngine {
+    fn disks(&self) -> Disks {
+        files::disks_of(self.shared.roots.disks().chain([&*self.shared.layers_disk]))
+    }
+
+    async fn footprint(&self, id: &str) -> Option<Footprint> {
+        self.shared.table.get(id).ok()?.footprint(&self.shared).await
+    }
+
+    fn end(&self, id: &str, reason: String) {
+        if let Ok(container) = self.shared.table.get(id) {
+            container.died(&self.shared, &reason);
         }
     }
 }

@@ -88,7 +88,11 @@ impl ImageStore {
                 return match (&spec.upload, &spec.image) {
                     (Some(upload), _) => self.uploaded(upload).await.inspect(|_| self.uploads.note_use(upload)),
                     (None, Some(name)) => {
-                        self.named_by_action(name, [&spec.namespace, &spec.action, &spec.revision]).await
+                        let image = self.named_by_action(name, [&spec.namespace, &spec.action, &spec.revision]).await?;
+                        if spec.guards.pulled_image {
+                            self.check_is_public(name).await?;
+                        }
+                        Ok(image)
                     }
                     (None, None) => Err(EngineError::Refused("the action names no image".to_owned())),
                 };
@@ -165,6 +169,27 @@ impl ImageStore {
             _ => {}
         }
         Ok(image)
+    }
+
+    /// Fails unless a registry has given this agent the image. The agent has no login, so anybody could have pulled it.
+    async fn check_is_public(&self, name: &str) -> Result<(), EngineError> {
+        let Some(local) = self.inspect(name).await? else { return Ok(()) };
+        if self.tags.was_pulled(&local).await {
+            return Ok(());
+        }
+        let mut cause = String::new();
+        // A pull must not replace an image that was built here.
+        if self.config.pull != Pull::Never && (name.contains('@') || self.tags.may_have_moved(name, &local).await) {
+            let _turn = self.turn(name).await?;
+            match self.pull_now(name, REGISTRY_ANSWER).await {
+                Ok(()) => return Ok(()),
+                Err(failure) => cause = format!(" ({failure})"),
+            }
+        }
+        Err(EngineError::Refused(format!(
+            "image `{name}` is in this node's Docker, but the node has not pulled it{cause}: upload it with `embermesh \
+             deploy --image`, or have the operator add it to docker.local_images"
+        )))
     }
 
     /// Pulls a tag once for each revision. If that fails, the engine's image serves.

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use bollard::models::ContainerSummary;
 
 use super::DockerEngineConfig;
-use crate::ContainerSpec;
+use crate::{ContainerSpec, Runtime};
 
 const CLUSTER: &str = "embermesh.cluster";
 const NODE: &str = "embermesh.node";
@@ -90,7 +90,9 @@ impl Owner {
 
 /// The value of [`OUTBOUND`].
 pub(super) fn outbound(spec: &ContainerSpec) -> Option<String> {
-    spec.outbound.as_ref().map(|reach| serde_json::json!(reach).to_string())
+    let has_firewall = spec.is_outbound || spec.runtime == Runtime::Image && spec.guards.function_network;
+    let guests = if spec.rule.closes_guests { " without guests" } else { "" };
+    has_firewall.then(|| format!("{}{guests}", serde_json::json!(spec.rule.reach)))
 }
 
 /// Labels for a container that belongs to the cluster but to no agent.

@@ -54,6 +54,14 @@ impl Meter {
         listed.lines().filter_map(|pid| pid.parse().ok()).collect()
     }
 
+    /// The container's network namespace.
+    pub(super) fn network(&self) -> Option<fs::File> {
+        let pid = *self.processes().first()?;
+        let network = fs::File::open(format!("/proc/{pid}/ns/net")).ok()?;
+        // The pid may have gone to a process of the host meanwhile.
+        self.processes().contains(&pid).then_some(network)
+    }
+
     pub(super) fn brake(&self) -> io::Result<Brake> {
         Brake::new(&self.memory, self.unified.as_deref())
     }

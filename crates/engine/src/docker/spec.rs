@@ -9,7 +9,8 @@ use super::DockerEngineConfig;
 use super::flavour::Flavour;
 use super::labels::{Owner, cluster_labels};
 use crate::cgroup::cpu_shares;
-use crate::folder::{API_SOCKET, Folder};
+use crate::folder::{API_SOCKET, Folder, SIBLINGS_SOCKET};
+use crate::network::siblings;
 use crate::{ACTION_USER, ContainerSpec, Runtime};
 
 /// The runtime's path in Embermesh images.
@@ -81,6 +82,7 @@ pub(super) fn body(
     env.extend([PATH, "LANG=C.UTF-8", "HOME=/tmp", "TMPDIR=/tmp"].map(str::to_owned));
     env.push(format!("__EMBERMESH_CONTAINER={}", spec.id));
     env.push(format!("__EMBERMESH_MEMORY_MB={size}"));
+    env.push(format!("__EMBERMESH_SERVICES_SOCKET={SOCKET_FOLDER}/{SIBLINGS_SOCKET}"));
     env.push(format!("__EMBERMESH_NODE={}", config.node_id));
     ContainerCreateBody {
         user: Some(format!("{user}:{group}")),
@@ -198,6 +200,7 @@ pub(super) fn contract_env(config: &DockerEngineConfig, spec: &ContainerSpec) ->
         ],
         false => vec![format!("__OW_API_HOST={}", config.api_url)],
     };
+    env.push(format!("{}=http://{}", siblings::VARIABLE, siblings::address(None)));
     env.push(format!("__EMBERMESH_MAX_RESULT_BYTES={}", spec.max_result_bytes));
     if spec.concurrency > 1 {
         env.push("__OW_ALLOW_CONCURRENT=true".to_owned());

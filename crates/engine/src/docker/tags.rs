@@ -12,7 +12,7 @@ use parking_lot::{Mutex, MutexGuard};
 const TRIES: u8 = 3;
 /// Beyond this many revisions, all resolve their tags once more.
 const MOST_REVISIONS: usize = 10_000;
-/// The ids of the images that this agent has pulled into a containerd store, newest first, one a line.
+/// The ids of the images that this agent has pulled, newest first, one a line.
 const PULLED_FILE: &str = ".pulled-images";
 const MOST_PULLED: usize = 1000;
 
@@ -53,9 +53,13 @@ impl Tags {
         name.split_once('/').is_some_and(|(host, _)| host.contains(['.', ':'])) || self.pulled.lock().await.contains(id)
     }
 
+    pub(super) async fn was_pulled(&self, image: &ImageInspect) -> bool {
+        self.pulled.lock().await.iter().any(|id| Some(id) == image.id.as_ref())
+    }
+
     pub(super) async fn note_pull(&self, image: &ImageInspect) {
         let mut pulled = self.pulled.lock().await;
-        let Some(id) = containerd_id(image).filter(|id| !pulled.contains(id)) else { return };
+        let Some(id) = image.id.as_ref().filter(|id| !pulled.contains(id)) else { return };
         pulled.insert(0, id.clone());
         pulled.truncate(MOST_PULLED);
         let (file, text) = (self.pulled_file.clone(), pulled.join("\n"));

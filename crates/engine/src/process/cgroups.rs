@@ -1,11 +1,8 @@
 //! Gives each container a cgroup directly below the agent's own.
 //!
 //! The memory controller is that of v1 or v2, whichever has it. The freezer is always that of v2, which most hosts
-//! mount beside v1. Processes that v1 has frozen can't be killed, so they could outlive their agent. The CPU
-//! controller is used where the agent may.
-//!
-//! A service's network gets a memory cgroup beside its container's. It can so be paged out with the container, without
-//! counting against that one's limit.
+//! mount beside v1. Processes that v1 has frozen can't be killed, so they could outlive their agent. The
+//! controllers for the processor and for tasks are used where the agent may.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -19,7 +16,7 @@ use nix::unistd::{AccessFlags, access};
 
 use super::freeze::signal_all;
 use crate::allowance::Brake;
-use crate::cgroup::{MemoryController, NO_LIMIT, Placement, Version, cpu_shares, value_of, write};
+use crate::cgroup::{MemoryController, Placement, Version, cpu_shares, value_of, write};
 
 /// In v2, a cgroup whose children have a memory controller can't hold processes. The agent moves into this child.
 const AGENT: &str = "embermesh-agent";
@@ -54,14 +51,15 @@ impl Cgroups {
         let memory = placement.memory().ok_or_else(|| io::Error::other("no cgroup hierarchy is mounted"))?;
         if memory.version == Version::V2 {
             enable_memory_below(&memory.folder)?;
+            write(&memory.folder.join("cgroup.subtree_control"), "+pids").ok();
             enable_cpu_below(&memory.folder).ok();
         }
-        let [freezer, cpu_v1] = [placement.unified, placement.cpu_v1]
+        let [freezer, cpu_v1, pids_v1] = [placement.unified, placement.cpu_v1, placement.pids_v1]
             .map(|folder| folder.filter(|folder| access(folder, AccessFlags::W_OK).is_ok()));
         let folder = File::open(containers_folder)?;
         let identity = folder.metadata()?;
         let prefix = format!("embermesh-{:x}-{:x}-", identity.dev(), identity.ino());
-        let own = Cgroup { memory, freezer, cpu_v1 };
+        let own = Cgroup { memory, freezer, cpu_v1, pids_v1 };
         for folder in own.folders() {
             for entry in fs::read_dir(folder)?.flatten() {
                 if entry.file_name().to_string_lossy().starts_with(&prefix) {
@@ -83,6 +81,7 @@ impl Cgroups {
         let cgroup = Cgroup {
             memory: MemoryController { folder: self.own.memory.folder.join(&name), version: self.own.memory.version },
             freezer: self.own.freezer.as_ref().map(|folder| folder.join(&name)),
+            pids_v1: self.own.pids_v1.as_ref().map(|folder| folder.join(&name)),
             cpu_v1: self.own.cpu_v1.as_ref().map(|folder| folder.join(&name)),
         };
         let made = cgroup.folders().try_for_each(|folder| make(folder));
@@ -100,13 +99,14 @@ impl Cgroups {
     }
 }
 
-/// One container's cgroup, in up to three hierarchies.
+/// One container's cgroup, in up to four hierarchies.
 #[derive(Debug, Clone)]
 pub(super) struct Cgroup {
     pub(super) memory: MemoryController,
     /// The folder in the v2 hierarchy.
     freezer: Option<PathBuf>,
     cpu_v1: Option<PathBuf>,
+    pids_v1: Option<PathBuf>,
 }
 
 impl Cgroup {
@@ -117,16 +117,9 @@ impl Cgroup {
         self.folders().map(|folder| folder.join(file(folder))).collect()
     }
 
-    /// Makes the cgroup of this container's network, which is removed with this one.
-    pub(super) fn create_for_network(&self) -> io::Result<Self> {
-        let memory = MemoryController { folder: of_network(&self.memory.folder), version: self.memory.version };
-        make(&memory.folder).and_then(|()| memory.configure(NO_LIMIT))?;
-        // Only v2 has this file. With v1, the network shares the processor as the agent does.
-        if let Ok(weight) = fs::read_to_string(self.memory.folder.join("cpu.weight")) {
-            write(&memory.folder.join("cpu.weight"), weight).ok();
-        }
-        let freezer = (memory.version == Version::V2).then(|| memory.folder.clone());
-        Ok(Self { memory, freezer, cpu_v1: None })
+    /// Fails without a controller for tasks.
+    pub(super) fn limit_tasks(&self, most: u64) -> io::Result<()> {
+        write(&self.pids_v1.as_ref().unwrap_or(&self.memory.folder).join("pids.max"), most)
     }
 
     pub(super) fn brake(&self) -> io::Result<Brake> {
@@ -163,9 +156,13 @@ impl Cgroup {
     }
 
     fn folders(&self) -> impl Iterator<Item = &PathBuf> {
-        [&self.memory.folder]
-            .into_iter()
-            .chain(self.freezer.iter().chain(&self.cpu_v1).filter(|folder| **folder != self.memory.folder))
+        [&self.memory.folder].into_iter().chain(
+            self.freezer
+                .iter()
+                .chain(&self.cpu_v1)
+                .chain(&self.pids_v1)
+                .filter(|folder| **folder != self.memory.folder),
+        )
     }
 }
 
@@ -174,23 +171,12 @@ pub(super) fn join(entrance: &Path) -> io::Result<()> {
     write(entrance, 0)
 }
 
-/// Removes the cgroups of a container and of its network, and kills what is left in them.
-pub(super) fn remove(folder: &Path) -> io::Result<()> {
-    remove_one(folder).and(remove_one(&of_network(folder)))
-}
-
-fn of_network(folder: &Path) -> PathBuf {
-    let mut beside = folder.as_os_str().to_owned();
-    beside.push("-network");
-    beside.into()
-}
-
 fn make(folder: &Path) -> io::Result<()> {
     fs::create_dir(folder).map_err(|e| io::Error::new(e.kind(), format!("cannot make {}: {e}", folder.display())))
 }
 
-/// A missing cgroup counts as success.
-fn remove_one(folder: &Path) -> io::Result<()> {
+/// Kills what is left in the cgroup. A missing cgroup counts as success.
+pub(super) fn remove(folder: &Path) -> io::Result<()> {
     let deadline = Instant::now() + DEADLINE;
     loop {
         match fs::remove_dir(folder) {
@@ -261,10 +247,8 @@ mod tests {
         ] {
             fs::write(own.path().join(file), text).unwrap();
         }
-        let cgroups = Cgroups::below(
-            Placement { cpu_v1: None, memory_v1: None, unified: Some(own.path().to_owned()) },
-            own.path(),
-        );
+        let cgroups =
+            Cgroups::below(Placement { unified: Some(own.path().to_owned()), ..Placement::default() }, own.path());
         (own, cgroups)
     }
 
@@ -297,10 +281,7 @@ mod tests {
     fn only_the_cgroups_of_this_agents_earlier_incarnations_are_cleared() {
         let (own, folder) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let open = || {
-            Cgroups::below(
-                Placement { cpu_v1: None, memory_v1: Some(own.path().to_owned()), unified: None },
-                folder.path(),
-            )
+            Cgroups::below(Placement { memory_v1: Some(own.path().to_owned()), ..Placement::default() }, folder.path())
         };
         let names = [format!("{}n1-1-1", open().unwrap().prefix), "embermesh-0-0-n1-1-1".to_owned()];
         names.iter().for_each(|name| fs::create_dir(own.path().join(name)).unwrap());

@@ -1,4 +1,4 @@
-//! Keeps an action from the files, sockets and processes of its host. The network stays the host's.
+//! Keeps an action from the files, sockets and processes of its host.
 //!
 //! The first process of the container's PID namespace confines itself, and then becomes the proxy:
 //!
@@ -6,6 +6,7 @@
 //! 2. It gives up its capabilities. Under root it becomes an unprivileged user. Under any other user it was root of the
 //!    supervisor's user namespace, and becomes that user again in a nested one, which has no rights over the mounts.
 //! 3. Landlock cuts it off from the host's abstract Unix sockets, which have no file to hide (Linux 6.12 and newer).
+//! 4. It takes a filter for system calls (`system_calls`).
 
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt, chown, lchown};
 use std::path::{Path, PathBuf};
@@ -20,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use super::failure::Failure;
 use super::root_fs::RootFs;
 use super::supervisor::enter_user_namespace;
-use super::{Isolation, volume_link};
+use super::{Isolation, system_calls, volume_link};
 use crate::ACTION_USER;
 use crate::service::VolumeSpec;
 
@@ -38,6 +39,7 @@ pub(super) struct Confinement {
     pub(super) shown: Vec<PathBuf>,
     /// What stays out even if it lies among that.
     pub(super) hidden: Vec<PathBuf>,
+    pub(super) filters_calls: bool,
 }
 
 impl Confinement {
@@ -47,7 +49,15 @@ impl Confinement {
             true => (Isolation::PidNamespace, ACTION_USER),
             false => (Isolation::UserAndPidNamespace, (geteuid().as_raw(), getegid().as_raw())),
         };
-        Self { isolation, user, own_folders: None, volume: None, shown: Vec::new(), hidden: Vec::new() }
+        Self {
+            isolation,
+            user,
+            own_folders: None,
+            volume: None,
+            shown: Vec::new(),
+            hidden: Vec::new(),
+            filters_calls: false,
+        }
     }
 
     /// Lets the action write the volume's folders, and lock it.
@@ -95,6 +105,10 @@ impl Confinement {
         self.change_user().map_err(|error| Failure::of(format!("cannot become user {}", self.user.0), error))?;
         let restrict = || Ruleset::default().scope(Scope::AbstractUnixSocket)?.create()?.restrict_self();
         restrict().map_err(|error| format!("cannot apply Landlock: {error}"))?;
+        if self.filters_calls {
+            system_calls::filter()
+                .map_err(|error| format!("cannot filter system calls, as limits.strict asks: {error}"))?;
+        }
         Ok(())
     }
 

@@ -18,6 +18,7 @@ use bytes::Bytes;
 use http::{Request, Response};
 use nix::sys::signal::Signal;
 use parking_lot::Mutex;
+use tokio::net::TcpListener;
 use tokio::process::{Child, ChildStdin};
 use tokio::sync::{Notify, SetOnce, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -37,6 +38,7 @@ use crate::folder::Folder;
 use crate::http::{Address, Answer, Client, Connecting};
 use crate::last_lines::{AFTER_EXIT, AFTER_FAILED_START, LastLines};
 use crate::logs::Stream;
+use crate::network::siblings::{self, Listener};
 use crate::service::server::Server;
 use crate::service::{Body, GRACE};
 use crate::{ContainerSpec, EngineError, MemoryUse, Reply};
@@ -56,9 +58,12 @@ pub(super) struct Container {
     pub(super) folder: Folder,
     client: Client,
     used: Arc<MemoryUse>,
-    /// Only a service has these two.
+    /// Only a service has one.
     server: Option<Server>,
-    network: OnceLock<Network>,
+    /// A stem cell keeps this listener until it knows its namespace.
+    siblings: Mutex<Option<TcpListener>>,
+    /// Cancelled when no process is left.
+    gone: CancellationToken,
     /// The supervisor's stdin. Closing it makes the supervisor kill the container.
     stdin: Mutex<Option<ChildStdin>>,
     /// Set once the container accepts connections.
@@ -89,7 +94,8 @@ impl Container {
             folder,
             used: spec.memory_use.clone(),
             server: Server::of(spec),
-            network: OnceLock::new(),
+            siblings: Mutex::default(),
+            gone: CancellationToken::new(),
             stdin: Mutex::default(),
             control: OnceLock::new(),
             cgroup: OnceLock::new(),
@@ -175,10 +181,13 @@ impl Container {
         call::prepare(&self.client, &self.ended, spec, env.as_slice()).await
     }
 
-    /// No code of the action runs before this.
-    pub(super) fn enforce_allowance(&self, engine: &Shared, spec: &ContainerSpec) {
+    /// Gives the container what depends on its action. No code of the action runs before this.
+    pub(super) fn assign(&self, engine: &Shared, spec: &ContainerSpec) {
         if let Some(control) = self.control() {
             control.enforce_allowance(spec, engine.table.sender());
+        }
+        if let Some(listener) = self.siblings.lock().take_if(|_| !spec.is_cell()) {
+            siblings::spawn(spec, Listener::Tcp(listener), self.gone.clone());
         }
     }
 
@@ -277,16 +286,23 @@ pub(super) async fn run_lifecycle(
     spec: ContainerSpec,
     mut caller: oneshot::Sender<Result<(), EngineError>>,
 ) {
-    let limits = Limits::new(&spec, engine.config.max_processes, container.folder.path(), engine.confines);
+    let limits = Limits::new(
+        &spec,
+        spec.guards.tasks.unwrap_or(engine.config.max_processes),
+        container.folder.path(),
+        engine.confines,
+    );
     let (outcome, mut process) = match launch(&engine, &container, spec.clone()).await {
-        Ok(mut process) => (ready(&container, &mut process, limits, &mut caller).await, Some(process)),
+        Ok((mut process, network)) => {
+            (ready(&container, &mut process, network, limits, &mut caller).await, Some(process))
+        }
         Err(message) => (Err(message), None),
     };
     let failed_start = match outcome {
         // The caller gets the error after the cleanup.
         Err(message) => Some((caller, EngineError::Refused(message))),
         Ok(()) => {
-            container.enforce_allowance(&engine, &spec);
+            container.assign(&engine, &spec);
             drop(spec);
             if caller.send(Ok(())).is_ok()
                 && let Some(process) = &mut process
@@ -308,7 +324,11 @@ struct Process {
     _volume_link: Option<VolumeLink>,
 }
 
-async fn launch(engine: &Arc<Shared>, container: &Arc<Container>, spec: ContainerSpec) -> Result<Process, String> {
+async fn launch(
+    engine: &Arc<Shared>,
+    container: &Arc<Container>,
+    spec: ContainerSpec,
+) -> Result<(Process, Network), String> {
     let (engine, starting) = (engine.clone(), container.clone());
     let launched = tokio::task::spawn_blocking(move || {
         match engine.cgroups.as_ref().map(|cgroups| cgroups.create(&spec.id, spec.memory_mb)) {
@@ -316,16 +336,13 @@ async fn launch(engine: &Arc<Shared>, container: &Arc<Container>, spec: Containe
             Some(Err(error)) => tracing::warn!(container = %spec.id, %error, "a container runs without a cgroup"),
             None => {}
         }
-        if let Some((server, service)) = starting.server.as_ref().zip(spec.service.as_ref()) {
-            let network = Network::new(&engine.binary, service, starting.cgroup.get())?;
-            server.set_place(starting.network.get_or_init(|| network).place.clone());
-        }
         let volume = spec.service.as_ref().and_then(|service| service.volume.as_ref()).filter(|_| !engine.confines);
         let link = volume.map(VolumeLink::new).transpose()?;
-        launch::start(&engine, &spec, &starting.folder, starting.cgroup.get(), starting.network.get())
-            .map(|child| (child, link))
+        launch::start(&engine, &spec, &starting.folder, starting.cgroup.get())
+            .map(|(child, network)| (child, network, link))
     });
-    let (mut child, _volume_link) = launched.await.map_err(|error| format!("the launch was cancelled: {error}"))??;
+    let (mut child, network, _volume_link) =
+        launched.await.map_err(|error| format!("the launch was cancelled: {error}"))??;
     *container.stdin.lock() = child.stdin.take();
     if let (Some(stdout), Some(stderr)) = (child.stdout.take(), child.stderr.take()) {
         let outputs = || {
@@ -337,12 +354,13 @@ async fn launch(engine: &Arc<Shared>, container: &Arc<Container>, spec: Containe
         container.outputs.get_or_init(|| outputs);
     }
     let pid = child.id().ok_or("the container's supervisor has no process id")?.cast_signed();
-    Ok(Process { child, pid, all_exited: false, _volume_link })
+    Ok((Process { child, pid, all_exited: false, _volume_link }, network))
 }
 
 async fn ready(
     container: &Container,
     process: &mut Process,
+    network: Network,
     limits: Limits,
     caller: &mut oneshot::Sender<Result<(), EngineError>>,
 ) -> Result<(), String> {
@@ -365,8 +383,12 @@ async fn ready(
         }
         () = accepts => {}
     }
-    let (network, cgroup) = (container.network.get(), container.cgroup.get().cloned());
-    container.control.get_or_init(|| Control::new(process.pid, network, cgroup, limits));
+    let (place, siblings) = network.open().await.map_err(|error| format!("its network can't be set up: {error}"))?;
+    if let Some((server, place)) = container.server.as_ref().zip(place) {
+        server.set_place(place);
+    }
+    *container.siblings.lock() = siblings;
+    container.control.get_or_init(|| Control::new(process.pid, container.cgroup.get().cloned(), limits));
     Ok(())
 }
 
@@ -404,6 +426,7 @@ async fn clean_up(
     loop {
         let outcome = clean(container, process).await;
         container.ended.set("it was removed".to_owned()).ok();
+        container.gone.cancel();
         let failed = outcome.is_err();
         match &outcome {
             Ok(()) => engine.table.remove(&container.id),

@@ -11,10 +11,8 @@ use tokio::sync::mpsc::Sender;
 use super::cgroups::Cgroup;
 use super::freeze::{self, FreezeError};
 use super::members::{self, Scope};
-use super::network::Network;
 use crate::allowance::Allowance;
-use crate::cgroup::{MemoryController, Usage};
-use crate::memory::{Account, Excess, Held};
+use crate::memory::{Account, Held};
 use crate::resident::{self, Resident};
 use crate::waking::let_catch_up;
 use crate::{ContainerSpec, EngineError, EngineEvent, PagedOut, sleep};
@@ -22,9 +20,6 @@ use crate::{ContainerSpec, EngineError, EngineEvent, PagedOut, sleep};
 #[derive(Debug)]
 pub(super) struct Control {
     supervisor: i32,
-    /// The supervisor, and the processes that hold a service's network unless they are in the cgroup `network`.
-    helpers: Vec<i32>,
-    network: Option<MemoryController>,
     pub(super) scope: Scope,
     pub(super) cgroup: Option<Cgroup>,
     limits: Limits,
@@ -38,6 +33,8 @@ pub(super) struct Control {
 pub(super) struct Limits {
     account: Account,
     max_processes: u64,
+    /// The bound on tasks, unless the kernel enforces it.
+    sampled_tasks: Option<u64>,
     folder: PathBuf,
     /// A confined container has a root and a `/dev/shm` of its own.
     confined: bool,
@@ -45,7 +42,13 @@ pub(super) struct Limits {
 
 impl Limits {
     pub(super) fn new(spec: &ContainerSpec, max_processes: u64, folder: &Path, confined: bool) -> Self {
-        Self { account: Account::new(spec), max_processes, folder: folder.to_owned(), confined }
+        Self {
+            account: Account::new(spec),
+            max_processes,
+            sampled_tasks: spec.guards.tasks,
+            folder: folder.to_owned(),
+            confined,
+        }
     }
 }
 
@@ -67,16 +70,12 @@ pub(super) enum Activity {
 }
 
 impl Control {
-    pub(super) fn new(supervisor: i32, network: Option<&Network>, cgroup: Option<Cgroup>, limits: Limits) -> Self {
-        let warden = network.filter(|network| network.memory.is_none()).and_then(Network::warden);
-        let pasta = warden.and_then(members::walk).unwrap_or_default();
-        let helpers = [&[supervisor], warden.as_slice(), &pasta].concat();
-        let (network, scope) = (network.and_then(|network| network.memory.clone()), Scope::of(supervisor));
+    pub(super) fn new(supervisor: i32, cgroup: Option<Cgroup>, mut limits: Limits) -> Self {
+        // No code of the action has run yet.
+        limits.sampled_tasks.take_if(|most| cgroup.as_ref().is_some_and(|cgroup| cgroup.limit_tasks(*most).is_ok()));
         Self {
             supervisor,
-            helpers,
-            network,
-            scope,
+            scope: Scope::of(supervisor),
             cgroup,
             limits,
             allowance: Allowance::default(),
@@ -158,7 +157,7 @@ impl Control {
 
     pub(super) fn page_out(&self) -> Result<PagedOut, EngineError> {
         let cgroup = self.cgroup.as_ref().ok_or_else(|| EngineError::Refused("the container has no cgroup".into()))?;
-        sleep::page_out(&self.limits.account, &cgroup.memory, self.network.as_ref(), || self.held_in(cgroup))
+        sleep::page_out(&self.limits.account, &cgroup.memory, || self.held_in(cgroup))
     }
 
     /// Before a removal.
@@ -166,14 +165,14 @@ impl Control {
         self.limits.account.release();
     }
 
-    pub(super) fn check_sleeper(&self) -> Result<Option<Excess>, String> {
+    pub(super) fn check_sleeper(&self) -> Result<Option<u64>, String> {
         let Some(cgroup) = &self.cgroup else { return Ok(None) };
-        self.limits.account.check_sleeper(&cgroup.memory, self.network.as_ref())
+        self.limits.account.check_sleeper(&cgroup.memory)
     }
 
     pub(super) fn push_back(&self) -> Result<(), String> {
         let Some(cgroup) = &self.cgroup else { return Ok(()) };
-        sleep::push_back(&self.limits.account, &cgroup.memory, self.network.as_ref())
+        sleep::push_back(&self.limits.account, &cgroup.memory)
     }
 
     pub(super) fn resume(&self) -> io::Result<()> {
@@ -231,6 +230,12 @@ impl Control {
         if processes > most {
             return Err(format!("too many processes: {processes} over the limit of {most}"));
         }
+        if let Some(most) = self.limits.sampled_tasks {
+            let tasks = resident::threads_of(pids);
+            if tasks > most {
+                return Err(format!("too many threads: {tasks} over the limit of {most} (engine.tasks)"));
+            }
+        }
         // Processes that end during a measurement leave their shares to the others, which then count twice.
         self.check_memory(pids).or_else(|_| self.check_memory(pids))
     }
@@ -270,11 +275,10 @@ impl Control {
     }
 
     fn held_in(&self, cgroup: &Cgroup) -> Option<Held> {
-        let network = self.network.as_ref().map_or(Ok(Usage::default()), MemoryController::usage).ok()?;
-        Some(Held { network, ..Held::of(cgroup.memory.usage().ok()?, self.helper_bytes()) })
+        Some(Held::of(cgroup.memory.usage().ok()?, self.helper_bytes()))
     }
 
     fn helper_bytes(&self) -> u64 {
-        Resident::of(&self.helpers).private
+        Resident::of(&[self.supervisor]).private
     }
 }

@@ -24,13 +24,14 @@ use super::launch::{Binary, COMPILED_LAUNCHER};
 use super::{Isolation, ProcessEngineConfig, watcher};
 use crate::archives::{Archives, CodeFolder};
 use crate::cgroup::Placement;
+use crate::files::{self, Disks, Footprint};
 use crate::folder::{Needs, Roots};
 use crate::http::Connecting;
 use crate::service::{Body, Work};
 use crate::table::ContainerTable;
 use crate::{
-    ContainerSpec, Engine, EngineError, EngineEvent, Growth, PagedOut, Preparation, ProcessorTimes, Reply, Runtime,
-    Services, Sleep, sleep, swap_check,
+    ContainerSpec, Engine, EngineError, EngineEvent, Files, Growth, PagedOut, Preparation, ProcessorTimes, Reply,
+    Runtime, Services, Sleep, sleep, swap_check,
 };
 
 /// Runs containers as processes of this host.
@@ -54,6 +55,8 @@ pub(super) struct Shared {
     pub(super) isolation: Isolation,
     pub(super) confines: bool,
     pub(super) cgroups: Option<Cgroups>,
+    /// Why containers can't have networks of their own.
+    pub(super) network_refused: Option<String>,
     /// Whether containers are scheduled as batch processes.
     pub(super) batch: bool,
     pub(super) interpreters: Interpreters,
@@ -89,6 +92,8 @@ impl ProcessEngine {
             Ok(cgroups) => (cgroups, None),
             Err(error) => (None, Some(error.to_string())),
         };
+        let network_refused =
+            binary.check_network(isolation).map_err(|error| refused("probe networks with", &config.binary, &error))?;
         let batch = binary.may_schedule_as_batch();
         let (interpreters, table) = (Interpreters::new(), ContainerTable::new());
         let shared = Shared {
@@ -101,6 +106,7 @@ impl ProcessEngine {
             confines,
             cgroups,
             batch,
+            network_refused,
             interpreters,
             table,
             watching: Mutex::default(),
@@ -230,6 +236,14 @@ impl Engine for ProcessEngine {
         false
     }
 
+    fn network_refused(&self) -> Option<String> {
+        self.shared.network_refused.clone()
+    }
+
+    fn files(&self) -> Option<&dyn Files> {
+        Some(self)
+    }
+
     fn preparation(&self) -> Option<&dyn Preparation> {
         Some(self)
     }
@@ -259,7 +273,7 @@ impl Preparation for ProcessEngine {
         if !spec.is_cell() && !self.shared.roots.still_has_room(&spec.id, &container.folder, needs(spec)).await {
             return Err(EngineError::Refused("the container's folder has no room for the code".to_owned()));
         }
-        container.enforce_allowance(&self.shared, spec);
+        container.assign(&self.shared, spec);
         container.prepare(spec).await?;
         if spec.is_cell() {
             if let Ok(compiled) = tokio::fs::read(container.folder.work().join(COMPILED_LAUNCHER)).await {
@@ -302,6 +316,29 @@ impl Services for ProcessEngine {
     async fn stop(&self, id: &str, may_thaw: bool) {
         if let Ok(container) = self.shared.table.get(id) {
             container.stop(may_thaw).await;
+        }
+    }
+}
+
+#[async_trait]
+impl Files for ProcessEngine {
+    fn disks(&self) -> Disks {
+        files::disks_of(self.shared.roots.disks())
+    }
+
+    async fn footprint(&self, id: &str) -> Option<Footprint> {
+        let container = self.shared.table.get(id).ok()?;
+        let measure = move || {
+            let folder = container.folder.path();
+            let bytes = files::bytes_of(&[folder.to_owned()], &container.control()?.processes().ok()?);
+            Some(Footprint { device: files::device_of(folder)?, bytes })
+        };
+        tokio::task::spawn_blocking(measure).await.ok()?
+    }
+
+    fn end(&self, id: &str, reason: String) {
+        if let Ok(container) = self.shared.table.get(id) {
+            container.kill_over_limit(reason);
         }
     }
 }

@@ -41,7 +41,7 @@ impl Binary {
     }
 
     /// This program, which first joins the cgroup.
-    pub(super) fn program(&self, cgroup: Option<&Cgroup>) -> Command {
+    fn program(&self, cgroup: Option<&Cgroup>) -> Command {
         let mut command = Command::new(format!("/proc/self/fd/{}", self.0.as_raw_fd()));
         std::os::unix::process::CommandExt::arg0(&mut command, "embermesh");
         if cgroup.is_some() {
@@ -76,6 +76,11 @@ impl Binary {
             command.arg("--confine").arg(confinement.to_argument().map_err(io::Error::other)?);
         }
         Self::refusal_of(command.args(["--probe", isolation.as_str()]))
+    }
+
+    /// Returns the reason if containers with that isolation can't have networks of their own.
+    pub(super) fn check_network(&self, isolation: Isolation) -> io::Result<Option<String>> {
+        Self::refusal_of(self.command().args(["--probe-network", isolation.as_str()]))
     }
 
     /// Needs a check, because a seccomp filter such as systemd's `~@resources` kills a process that only tries.
@@ -125,8 +130,7 @@ pub(super) fn start(
     spec: &ContainerSpec,
     folder: &Folder,
     cgroup: Option<&Cgroup>,
-    network: Option<&Network>,
-) -> Result<tokio::process::Child, String> {
+) -> Result<(tokio::process::Child, Network), String> {
     let Shared { config, binary, isolation, .. } = engine;
     let interpreter = engine.interpreters.find(spec.runtime)?;
     let mut command = binary.command();
@@ -135,6 +139,7 @@ pub(super) fn start(
     let created = if engine.confines {
         let interpreters = engine.interpreters.used_by(spec.runtime);
         let mut confinement = confinement(engine, spec.runtime, &interpreters, folder);
+        confinement.filters_calls = spec.guards.system_calls;
         if let Some(volume) = volume {
             confinement.add_volume(volume).map_err(|error| format!("cannot give the container its volume: {error}"))?;
         }
@@ -152,15 +157,14 @@ pub(super) fn start(
         .and_then(|()| pass_on_launcher(engine, spec, &folder.work()))
         .map_err(|error| format!("cannot make the folder {}: {error}", folder.path().display()))?;
     let work = folder.work();
-    if let Some(warden) = network.and_then(Network::warden) {
-        command.args(["--network", &warden.to_string()]);
-    }
+    let network = Network::new(spec, engine.network_refused.as_deref(), folder, command.env_clear());
+    let network = network.map_err(|error| format!("the container gets no network: {error}"))?;
     command
         .args(engine.batch.then_some("--batch"))
         .args(["--isolation", isolation.as_str()])
         .args(cgroup_arguments(cgroup))
         .args(["--files", &spec.max_files(config.max_files).to_string()])
-        .args(["--processes", &config.max_processes.to_string()])
+        .args(["--processes", &spec.guards.tasks.unwrap_or(config.max_processes).to_string()])
         .arg("--")
         .arg("--socket")
         .arg(folder.socket())
@@ -173,7 +177,6 @@ pub(super) fn start(
     }
     command
         .current_dir(&work)
-        .env_clear()
         .env("PATH", path)
         .env("LANG", env::var_os("LANG").unwrap_or_else(|| "C.UTF-8".into()))
         .env("HOME", &work)
@@ -187,9 +190,8 @@ pub(super) fn start(
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
-    if let Some(network) = network {
-        command.envs(USUAL_ENV).env("PORT", network.place.port.to_string());
-        command.env(BUSY_VARIABLE, folder.run().join(BUSY_SOCKET));
+    if spec.service.is_some() {
+        command.envs(USUAL_ENV).env(BUSY_VARIABLE, folder.run().join(BUSY_SOCKET));
     }
     if let Some(volume) = volume {
         command.env("__EMBERMESH_VOLUME_LOCK", &volume.lock).env(VOLUME_VARIABLE, volume_link::path_of(volume));
@@ -198,7 +200,9 @@ pub(super) fn start(
         command.env("__OW_ALLOW_CONCURRENT", "true");
     }
     let mut command = tokio::process::Command::from(command);
-    spawn_retrying(|| command.spawn()).map_err(|error| format!("cannot start the container's supervisor: {error}"))
+    let child = spawn_retrying(|| command.spawn())
+        .map_err(|error| format!("cannot start the container's supervisor: {error}"))?;
+    Ok((child, network))
 }
 
 fn pass_on_launcher(engine: &Shared, spec: &ContainerSpec, work: &Path) -> io::Result<()> {

@@ -10,11 +10,11 @@
 //! - `launch`: starts its supervisor; `output` reads what it prints.
 //! - `supervisor`: the program between agent and container; owns the namespace, the limits and the teardown.
 //! - `failure`: the supervisor's exit status for a container that can't start.
-//! - `confinement`, `root_fs`: keep an action from the files, sockets and processes of the host.
+//! - `confinement`, `root_fs`, `system_calls`: keep an action from the files, sockets and processes of the host.
 //! - `members`, `freeze`: which processes are in a container; stopping, continuing, killing them.
 //! - `cgroups`: a cgroup for each container, where the host gives the agent one.
 //! - `control`: measures, pauses and resumes one container; `watcher` kills those that exceed their limits.
-//! - `network`: where a service's command listens.
+//! - `network`: a container's own network, or its ports on the host's.
 //! - `interpreters`: where Python and Node.js are.
 //!
 //! Containers don't outlive the agent. When the pipe closes for any reason, the supervisor kills the container and the
@@ -34,6 +34,7 @@ mod network;
 mod output;
 mod root_fs;
 pub mod supervisor;
+mod system_calls;
 mod volume_link;
 mod watcher;
 
@@ -59,7 +60,7 @@ pub struct ProcessEngineConfig {
     pub node_id: String,
     /// Where actions find this node's HTTP API.
     pub api_url: String,
-    /// Most processes in one container.
+    /// Most processes in a container that has no bound on its tasks.
     pub max_processes: u64,
     /// Most open files of one process.
     pub max_files: u64,

@@ -23,8 +23,8 @@ const STAGING: &str = "/proc/sys";
 const SYSTEM: &str = "/usr /bin /sbin /lib /lib32 /lib64 /nix/store /gnu/store /snap /home/linuxbrew/.linuxbrew \
                       /run/current-system/sw /var/lib/ca-certificates /sys/devices/system/cpu";
 /// What programs read in `/etc`. The rest may hold keys that the agent's user can read.
-const ETC: &str = "alternatives ca-certificates crypto-policies fonts gai.conf host.conf hosts ld.so.cache localtime \
-                   mime.types nsswitch.conf os-release pki/ca-trust pki/tls/cert.pem pki/tls/certs pki/tls/openssl.cnf \
+const ETC: &str = "alternatives ca-certificates chromium.d crypto-policies fonts gai.conf host.conf hosts ld.so.cache \
+                   localtime mime.types nsswitch.conf os-release pki/ca-trust pki/tls/cert.pem pki/tls/certs pki/tls/openssl.cnf \
                    protocols resolv.conf services ssl/ca-bundle.pem ssl/cert.pem ssl/certs ssl/openssl.cnf timezone";
 /// How the names of versioned folders in `/etc` begin, into which installed runtimes link.
 const ETC_PREFIXES: [&str; 2] = ["java", "python3"];

@@ -3,14 +3,16 @@
 //! The supervisor stays outside the container's PID namespace, process group and cgroup, so a pause does not stop
 //! it. It kills the container when its own stdin closes, which happens when the agent removes the container or exits.
 //!
-//! The supervisor is single-threaded. A multi-threaded process can't enter a user namespace, no thread can be created
-//! after entering a PID namespace, and the proxy's parent-death signal is tied to the spawning thread.
+//! The order of its steps matters. Only a process with one thread can enter a user namespace, and no thread can be created
+//! after entering a PID namespace, so the threads of a network begin in between. The main thread starts the proxy, whose
+//! parent-death signal is tied to it.
 //!
-//! Arguments: `[PLACE] [--batch] [--network PID] --isolation NAME --files N --processes N -- ARGUMENTS`; the last are for
-//! `__container`. `PLACE` is `[--cgroup FILE]… [--confine JSON]`. `[PLACE] --probe NAME` exits with 0 if this host allows
-//! that isolation and confinement, and `--probe-batch` if it allows batch scheduling.
+//! Arguments: `[PLACE] [--batch] [--network RULE] --isolation NAME --processes N -- ARGUMENTS`; the last are for
+//! `__container`. `PLACE` is `[--cgroup FILE]… [--confine JSON] [--files N]`. `[PLACE] --probe NAME` exits with 0 if this host
+//! allows that isolation and confinement, `--probe-network NAME` if it allows a network, and `--probe-batch` batch scheduling.
 //! `PLACE --enter ARGUMENTS` joins the cgroups, confines the process, and then runs this program with the arguments.
 
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, ExitCode, Stdio};
@@ -27,11 +29,14 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, getgid, getpid, getuid, setsid};
 use tokio::net::unix::pipe;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio_util::task::TaskTracker;
 
 use super::confinement::Confinement;
 use super::failure::{FAILED, Failure, REFUSED, is_refusal};
 use super::members::Scope;
-use super::{Isolation, cgroups, freeze, network, root_fs};
+use super::{Isolation, cgroups, freeze, root_fs};
+use crate::folder::WARDEN_SOCKET;
+use crate::network::{Rule, relay, warden};
 
 /// The subcommand that runs the supervisor.
 pub(super) const COMMAND: &str = "__supervise";
@@ -43,6 +48,8 @@ const BUSY_ATTEMPTS: u32 = 50;
 const BUSY_PAUSE: Duration = Duration::from_millis(10);
 const SWEEP_PASSES: u32 = 400;
 const SWEEP_PAUSE: Duration = Duration::from_millis(2);
+/// The time in which the relay may pass on what an ended container has sent.
+const LAST_UPLOADS: Duration = Duration::from_secs(1);
 const END_DEADLINE: Duration = Duration::from_secs(5);
 
 /// Runs one container to its end. `args` are those after `__supervise`. To be called before the process
@@ -51,6 +58,7 @@ pub fn supervise(args: impl Iterator<Item = String>) -> ExitCode {
     let outcome = match Task::parse(args) {
         Ok(Task::Check(isolation, place)) => check(isolation, &place).map(|()| 0),
         Ok(Task::CheckBatch) => schedule_as_batch().map(|()| 0).map_err(|error| Failure::of("SCHED_BATCH", error)),
+        Ok(Task::CheckNetwork(isolation)) => check_network(isolation).map(|()| 0),
         Ok(Task::Enter(place, args)) => enter(&place, &args),
         Ok(Task::Run(options)) => run(&options),
         Err(message) => Err(message.into()),
@@ -83,6 +91,7 @@ enum Task {
     Run(Options),
     Check(Isolation, Place),
     CheckBatch,
+    CheckNetwork(Isolation),
     Enter(Place, Vec<String>),
 }
 
@@ -93,6 +102,8 @@ struct Place {
     cgroups: Vec<String>,
     /// A [`Confinement`] as JSON.
     confinement: Option<String>,
+    /// The most open files of each process. The supervisor's relay needs more.
+    files: Option<u64>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -100,9 +111,8 @@ struct Options {
     isolation: Isolation,
     place: Place,
     batch: bool,
-    /// The pid of the warden whose network the container joins.
-    network: Option<u64>,
-    files: u64,
+    /// The [`Rule`] of its own network, as JSON.
+    network: Option<String>,
     processes: u64,
     container: Vec<String>,
 }
@@ -110,16 +120,15 @@ struct Options {
 impl Task {
     fn parse(mut args: impl Iterator<Item = String>) -> Result<Task, String> {
         let (mut isolation, mut place, mut batch) = (None, Place::default(), false);
-        let (mut files, mut processes, mut network) = (None, None, None);
+        let (mut processes, mut network) = (None, None);
         while let Some(name) = args.next() {
             if name == "--" {
-                let missing = || "an option is missing: --isolation, --files, --processes".to_owned();
+                let missing = || "an option is missing: --isolation, --processes".to_owned();
                 return Ok(Task::Run(Options {
                     isolation: isolation.ok_or_else(missing)?,
                     place,
                     batch,
                     network,
-                    files: files.ok_or_else(missing)?,
                     processes: processes.ok_or_else(missing)?,
                     container: args.collect(),
                 }));
@@ -139,10 +148,11 @@ impl Task {
             match name.as_str() {
                 "--isolation" => isolation = Some(value.parse()?),
                 "--probe" => return Ok(Task::Check(value.parse()?, place)),
+                "--probe-network" => return Ok(Task::CheckNetwork(value.parse()?)),
                 "--confine" => place.confinement = Some(value),
                 "--cgroup" => place.cgroups.push(value),
-                "--network" => network = Some(number()?),
-                "--files" => files = Some(number()?),
+                "--network" => network = Some(value),
+                "--files" => place.files = Some(number()?),
                 "--processes" => processes = Some(number()?),
                 _ => return Err(format!("unknown option {name}")),
             }
@@ -153,10 +163,17 @@ impl Task {
 
 fn run(options: &Options) -> Result<u8, Failure> {
     prepare(options)?;
-    if let Some(warden) = options.network {
-        network::join(warden).map_err(|error| Failure::of("cannot join the service's network", error))?;
+    isolate_user(options.isolation, options.place.confinement.is_some())?;
+    let uploads = TaskTracker::new();
+    if let Some(rule) = &options.network {
+        make_network(rule, uploads.clone())
+            .map_err(|error| Failure::of("cannot make the container's network", error))?;
     }
-    isolate(options.isolation, options.place.confinement.is_some())?;
+    // After the relay's thread has begun, which must not wait for a core.
+    if options.batch {
+        let _ = schedule_as_batch();
+    }
+    isolate_processes(options.isolation)?;
     if options.isolation == Isolation::UserAndPidNamespace {
         // The kernel counts this limit per user namespace, so here it covers only this container. Otherwise it would
         // cover all of the user's processes, and not apply to root. The engine's watcher enforces the limit in those
@@ -194,6 +211,8 @@ fn run(options: &Options) -> Result<u8, Failure> {
         if options.isolation == Isolation::ProcessGroup {
             sweep();
         }
+        uploads.close();
+        tokio::time::timeout(LAST_UPLOADS, uploads.wait()).await.ok();
         // The agent may be gone. If the container ended by itself, the agent still has to read the cause in the cgroup.
         if was_ended {
             for folder in options.place.cgroups.iter().filter_map(|entrance| Path::new(entrance).parent()) {
@@ -212,16 +231,12 @@ fn prepare(options: &Options) -> Result<(), String> {
     let _ = fs::write("/proc/self/oom_score_adj", OOM_SCORE);
     // Huge pages would round small heaps up, and the kernel would go on forming them in a paused container.
     let _ = prctl::set_thp_disable(true);
-    if options.batch {
-        let _ = schedule_as_batch();
-    }
     // Forbid setuid: an unprivileged agent could not stop another user's process.
     prctl::set_no_new_privs().map_err(|error| format!("cannot give up gaining privileges: {error}"))?;
     if options.isolation == Isolation::ProcessGroup {
         prctl::set_child_subreaper(true).map_err(|error| format!("cannot adopt orphans: {error}"))?;
     }
-    limit(Resource::RLIMIT_CORE, 0)?;
-    limit(Resource::RLIMIT_NOFILE, options.files)
+    limit(Resource::RLIMIT_CORE, 0)
 }
 
 /// A batch process has its usual share of the processor, but does not preempt others when it wakes. Otherwise each
@@ -238,23 +253,43 @@ fn limit(resource: Resource, value: u64) -> Result<(), String> {
     setrlimit(resource, value.min(hard), value.min(hard)).map_err(failed)
 }
 
-/// Takes effect for the processes that are started from now on.
-fn isolate(isolation: Isolation, confined: bool) -> Result<(), Failure> {
-    let context = format!("isolation {isolation} was refused");
-    match isolation {
-        Isolation::ProcessGroup => Ok(()),
-        Isolation::PidNamespace => unshare(CloneFlags::CLONE_NEWPID).map_err(|error| Failure::of(&context, error)),
-        Isolation::UserAndPidNamespace => {
-            // Only root of the namespace keeps its capabilities over `exec`, and confinement needs them for its mounts.
-            let ids = if confined { (0, 0) } else { (getuid().as_raw(), getgid().as_raw()) };
-            enter_user_namespace(ids).map_err(|error| Failure::of(&context, error))?;
-            unshare(CloneFlags::CLONE_NEWPID).map_err(|error| Failure::of(&context, error))
-        }
+fn isolate_user(isolation: Isolation, confined: bool) -> Result<(), Failure> {
+    if isolation != Isolation::UserAndPidNamespace {
+        return Ok(());
     }
+    // Only root of the namespace keeps its capabilities over `exec`, and confinement needs them for its mounts.
+    let ids = if confined { (0, 0) } else { (getuid().as_raw(), getgid().as_raw()) };
+    enter_user_namespace(ids).map_err(|error| Failure::of(format!("isolation {isolation} was refused"), error))
+}
+
+/// Takes effect for the processes that are started from now on.
+fn isolate_processes(isolation: Isolation) -> Result<(), Failure> {
+    if isolation == Isolation::ProcessGroup {
+        return Ok(());
+    }
+    unshare(CloneFlags::CLONE_NEWPID).map_err(|error| Failure::of(format!("isolation {isolation} was refused"), error))
+}
+
+fn make_network(rule: &str, uploads: TaskTracker) -> io::Result<()> {
+    relay::enter_new_network(serde_json::from_str(rule)?, uploads)?;
+    // From the container's `work` folder, whose whole path may be too long for a socket's address.
+    let agent = UnixStream::connect(Path::new("..").join(WARDEN_SOCKET))?;
+    thread::Builder::new().spawn(|| warden::serve(agent, Ok(()))).map(drop)
+}
+
+fn check_network(isolation: Isolation) -> Result<(), Failure> {
+    isolate_user(isolation, false)?;
+    relay::enter_new_network(Rule::default(), TaskTracker::new()).map_err(|error| {
+        // Kernels say in many ways that they lack a module.
+        let is_shortage = matches!(error.kind(), io::ErrorKind::OutOfMemory | io::ErrorKind::WouldBlock)
+            || matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOBUFS));
+        let status = if is_shortage { FAILED } else { REFUSED };
+        Failure { message: format!("the host refuses a network namespace: {error}"), status }
+    })
 }
 
 /// Enters a new user namespace, in which this process has the given ids. Its files still belong to the agent's user.
-pub(crate) fn enter_user_namespace((user, group): (u32, u32)) -> io::Result<()> {
+pub(super) fn enter_user_namespace((user, group): (u32, u32)) -> io::Result<()> {
     let (outer_user, outer_group) = (getuid(), getgid());
     unshare(CloneFlags::CLONE_NEWUSER)?;
     fs::write("/proc/self/setgroups", "deny")?;
@@ -264,7 +299,8 @@ pub(crate) fn enter_user_namespace((user, group): (u32, u32)) -> io::Result<()> 
 
 /// Tests an isolation by applying it to this disposable process.
 fn check(isolation: Isolation, place: &Place) -> Result<(), Failure> {
-    isolate(isolation, place.confinement.is_some())?;
+    isolate_user(isolation, place.confinement.is_some())?;
+    isolate_processes(isolation)?;
     if isolation == Isolation::ProcessGroup {
         return Ok(());
     }
@@ -290,6 +326,9 @@ fn first_process(place: &Place) -> Command {
             // A pipe of its own: an action could open the agent's for writing through /proc, and so outlive the agent.
             command.args(["--confine", confinement]).stdin(Stdio::piped());
         }
+        if let Some(files) = place.files {
+            command.args(["--files", &files.to_string()]);
+        }
         command.arg("--enter");
     }
     command
@@ -299,6 +338,9 @@ fn first_process(place: &Place) -> Command {
 fn enter(place: &Place, args: &[String]) -> Result<u8, Failure> {
     for entrance in &place.cgroups {
         cgroups::join(Path::new(entrance)).map_err(|error| Failure::of("cannot join the container's cgroup", error))?;
+    }
+    if let Some(files) = place.files {
+        limit(Resource::RLIMIT_NOFILE, files)?;
     }
     let mut program = OWN_BINARY;
     if let Some(json) = &place.confinement {
@@ -382,7 +424,7 @@ mod tests {
         let line = "--isolation process-group --cgroup a --cgroup b --files 2 --processes 3 -- --socket s --files 9";
         let Task::Run(options) = parse(line).unwrap() else { panic!("not a run") };
         assert_eq!((options.isolation, options.place.cgroups.join(" ")), (Isolation::ProcessGroup, "a b".to_owned()));
-        assert_eq!((options.files, options.processes), (2, 3));
+        assert_eq!((options.place.files, options.processes), (Some(2), 3));
         assert_eq!(options.container, ["--socket", "s", "--files", "9"]);
     }
 

@@ -15,10 +15,11 @@ use tokio::sync::SetOnce;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::door::Door;
 use super::pool::{Connection, Pool};
-use super::{Body, NOT_READY, listeners};
+use super::{Body, NOT_READY};
 use crate::logs::{LogSink, Stream};
+use crate::network::door::Door;
+use crate::network::{listeners, visitor};
 use crate::{ContainerSpec, EngineError, MemoryUse};
 
 /// Only a full backlog makes connecting slow.
@@ -33,6 +34,8 @@ const SILENCE: Duration = Duration::from_secs(3);
 pub(crate) struct Server {
     settings: Arc<Service>,
     visitor: HeaderMap,
+    /// See [`Guards::visitor_address`](crate::Guards::visitor_address).
+    has_visitor_address: bool,
     place: OnceLock<Place>,
     /// Set once the program is ready.
     address: SetOnce<SocketAddr>,
@@ -54,13 +57,19 @@ impl Server {
     pub(crate) fn of(spec: &ContainerSpec) -> Option<Self> {
         let service = spec.service.as_ref()?;
         let server = Self::new(service.settings.clone(), spec.concurrency as usize, spec.logs.clone());
-        Some(Self { visitor: service.visitor.clone(), used: spec.memory_use.clone(), ..server })
+        Some(Self {
+            visitor: service.visitor.clone(),
+            has_visitor_address: spec.guards.visitor_address,
+            used: spec.memory_use.clone(),
+            ..server
+        })
     }
 
     pub(super) fn new(settings: Arc<Service>, slots: usize, logs: Arc<dyn LogSink>) -> Self {
         Self {
             settings,
             visitor: HeaderMap::new(),
+            has_visitor_address: false,
             place: OnceLock::new(),
             address: SetOnce::new(),
             pool: Pool::new(slots),
@@ -230,7 +239,13 @@ impl Server {
     async fn connect(&self, place: &Place, address: SocketAddr) -> io::Result<Connection> {
         let connect = async {
             let stream = match place.door.clone() {
-                Some(door) => spawn_blocking(move || door.socket(address)).await??.connect(address).await?,
+                Some(door) => {
+                    let socket = spawn_blocking(move || door.socket(address)).await??;
+                    if self.has_visitor_address {
+                        visitor::bind(&socket, address)?;
+                    }
+                    socket.connect(address).await?
+                }
                 None => TcpStream::connect(address).await?,
             };
             stream.set_nodelay(true)?;

@@ -16,10 +16,11 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{SetOnce, watch};
 use tokio::time::timeout;
 
+use super::Body;
 use super::pool::{Connection, Pool};
 use super::server::{Place, Server};
-use super::{Body, listeners};
 use crate::logs::{LogSink, Stream};
+use crate::network::listeners;
 
 const SOON: Duration = Duration::from_secs(60);
 

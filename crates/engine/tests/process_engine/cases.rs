@@ -174,8 +174,8 @@ async fn its_environment_and_limits_are_its_own(bench: &Bench) {
     ] {
         assert_eq!(environment[name], value, "{name}");
     }
-    // These eight, PATH and LANG.
-    assert_eq!(environment.as_object().unwrap().len(), 10, "{environment}");
+    // These eight, PATH, LANG and EMBERMESH_SERVICES.
+    assert_eq!(environment.as_object().unwrap().len(), 11, "{environment}");
 
     let limits = bench.run(json!({"do": "limits"})).await;
     let line = |name: &str| limits.as_str().unwrap().lines().find(|line| line.starts_with(name)).unwrap().to_owned();

@@ -53,6 +53,8 @@ impl Default for EngineSection {
             charge: ChargePolicy::Use,
             cell_memory: None,
             parallel_starts: 4,
+            tasks: 1024,
+            files: None,
             confinement: ConfinementPolicy::Auto,
         }
     }
@@ -67,7 +69,8 @@ impl Default for DockerSection {
             start_timeout: Duration::from_secs(30),
             network: "embermesh".to_owned(),
             outbound: Vec::new(),
-            pids: 256,
+            pids: None,
+            local_images: Vec::new(),
             images: ImagesSection::default(),
         }
     }
@@ -126,6 +129,7 @@ impl Default for LimitsSection {
             bundle_max: None,
             payload_max: ByteSize::mib(8),
             actions_max: 100_000,
+            strict: None,
         }
     }
 }

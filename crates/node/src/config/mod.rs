@@ -165,6 +165,11 @@ pub struct EngineSection {
     pub cell_memory: Option<ByteSize>,
     /// The maximum number of concurrent container starts. Default 4.
     pub parallel_starts: u32,
+    /// The most processes and threads of one container together. Default 1024.
+    pub tasks: u32,
+    /// What one container may write outside its volume. Default a quarter of the file system.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub files: Option<ByteSize>,
     /// Whether the `process` engine keeps actions from the host's files, sockets and processes. Default `auto`.
     #[serde(deserialize_with = "values::word")]
     pub confinement: ConfinementPolicy,
@@ -209,12 +214,30 @@ pub struct DockerSection {
     /// The namespaces whose functions get a network if they ask for one, or `*` for all. Default none.
     #[serde(deserialize_with = "values::namespaces")]
     pub outbound: Vec<String>,
-    /// The maximum number of processes in one container. Default 256.
-    pub pids: u32,
+    /// Replaces `engine.tasks`. Default none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pids: Option<u32>,
+    /// The images in this node's Docker that actions of a secured mesh may name. Default none.
+    #[serde(deserialize_with = "values::images")]
+    pub local_images: Vec<String>,
     pub images: ImagesSection,
 }
 
 impl DockerSection {
+    /// A name without a tag covers all tags, and a `*` at its end any rest.
+    pub(crate) fn offers_local(&self, image: &str) -> bool {
+        self.local_images.iter().any(|allowed| match allowed.strip_suffix('*') {
+            // Docker takes the first digits of an id for a name.
+            Some(start) => {
+                start.is_empty() || image.starts_with(start) && !image.chars().all(|c| c.is_ascii_hexdigit())
+            }
+            None => {
+                let is_tag = |rest: &str| rest.is_empty() || rest.starts_with([':', '@']) && !rest.contains('/');
+                image.strip_prefix(allowed).is_some_and(is_tag) || allowed.strip_suffix(":latest") == Some(image)
+            }
+        })
+    }
+
     pub(crate) fn lets_out(&self, namespace: &str) -> bool {
         self.outbound.iter().any(|allowed| allowed == "*" || allowed == namespace)
     }
@@ -344,6 +367,9 @@ pub struct LimitsSection {
     pub payload_max: ByteSize,
     /// The maximum number of actions in the registry, including deleted ones. Default 100000.
     pub actions_max: u32,
+    /// Whether the bounds and refusals of version 0.5 apply. Default: only in a mesh that has never had an older node.
+    #[serde(deserialize_with = "values::optional_truth", skip_serializing_if = "Option::is_none")]
+    pub strict: Option<bool>,
 }
 
 /// What activation records and bundles may take of the disk.

@@ -189,7 +189,9 @@ fn the_docker_section_is_read_from_file_and_environment_and_checked() {
         ("docker.start_timeout", |c| c.docker.start_timeout = Duration::ZERO),
         ("docker.network", |c| c.docker.network = "a b".to_owned()),
         ("docker.images.native", |c| c.docker.images.native = Some(String::new())),
-        ("docker.pids", |c| c.docker.pids = 0),
+        ("docker.pids", |c| c.docker.pids = Some(0)),
+        ("engine.tasks", |c| c.engine.tasks = 0),
+        ("engine.files", |c| c.engine.files = Some(ByteSize(0))),
     ] {
         assert!(problems_of(change).contains(key), "{key}");
     }
@@ -403,4 +405,16 @@ fn without_a_figure_containers_get_three_quarters_of_the_host() {
     assert_eq!(share.bytes(), host::memory_bytes(EngineKind::Process, 0) / 4 * 3);
     let engine = EngineSection { memory: Some(ByteSize::mib(1)), ..EngineSection::default() };
     assert_eq!(engine.memory_or_share(), ByteSize::mib(1));
+}
+
+#[test]
+fn local_images_are_allowed_by_name_by_tag_or_by_their_beginning() {
+    let local_images = ["shop", "lab:1", "base:latest", "team/*", "db*"].map(str::to_owned).into();
+    let docker = DockerSection { local_images, ..DockerSection::default() };
+    for image in ["shop", "shop:3", "lab:1", "base", "team/api:2", "db-main"] {
+        assert!(docker.offers_local(image), "{image}");
+    }
+    for image in ["shop2", "shop:5000/other", "lab", "lab:12", "teams/api", "db07"] {
+        assert!(!docker.offers_local(image), "{image}");
+    }
 }

@@ -56,6 +56,13 @@ impl NodeConfig {
             format!("engine.memory {memory} is less than one container needs ({least}): give at least that, or 0 for a front door")
         });
         problems.at_least("engine.parallel_starts", u64::from(self.engine.parallel_starts), 1);
+        // Node.js alone begins with a dozen threads.
+        problems.at_least("engine.tasks", u64::from(self.engine.tasks), 32);
+        if let Some(files) = self.engine.files {
+            problems.unless(files >= ByteSize::mib(1), || {
+                format!("engine.files {files} would end every container: give a size such as 2GiB")
+            });
+        }
         problems.of_docker(&self.docker);
         // A remote DOCKER_HOST may be set for other tools. It is an error only if this node uses the Docker engine.
         let socket = self.docker.socket.to_string_lossy();
@@ -269,7 +276,7 @@ impl Problems {
     fn of_docker(&mut self, docker: &DockerSection) {
         self.positive("docker.pull_timeout", docker.pull_timeout);
         self.positive("docker.start_timeout", docker.start_timeout);
-        self.at_least("docker.pids", u64::from(docker.pids), 1);
+        self.at_least("docker.pids", docker.pids.map_or(1, u64::from), 1);
         self.unless(!docker.socket.as_os_str().is_empty(), || {
             "docker.socket is empty: give the Docker engine's Unix socket, mostly /var/run/docker.sock".to_owned()
         });

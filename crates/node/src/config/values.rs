@@ -152,6 +152,14 @@ pub(super) fn namespaces<'de, D: Deserializer<'de>>(deserializer: D) -> Result<V
     deserializer.deserialize_any(List("a list of namespaces such as [\"guest\"]", read))
 }
 
+pub(super) fn images<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+    let read = |text: &str| match text.trim() {
+        name if !name.is_empty() && !name.strip_suffix('*').unwrap_or(name).contains([' ', '*']) => Ok(name.to_owned()),
+        _ => Err(format!("`{text}` names no images: write e.g. shop:3, shop for all its tags, team/* or *")),
+    };
+    deserializer.deserialize_any(List("a list of images such as [\"shop:3\"]", read))
+}
+
 pub(super) fn networks<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<IpNet>, D::Error> {
     let read = |text: &str| {
         let network = text.trim().parse().or_else(|_| text.trim().parse().map(|one: IpAddr| one.to_canonical().into()));
@@ -162,6 +170,10 @@ pub(super) fn networks<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec
 
 pub(super) fn labels<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     deserializer.deserialize_any(List("a list of labels such as [\"gpu=a10\"]", labels::label))
+}
+
+pub(super) fn optional_truth<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<bool>, D::Error> {
+    truth(deserializer).map(Some)
 }
 
 pub(super) fn truth<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use embermesh_core::output::Removal;
 use embermesh_core::{CellKind, Input};
-use embermesh_engine::{ContainerSpec, MemoryUse, Runtime};
+use embermesh_engine::{ContainerSpec, Guards, MemoryUse, Runtime};
 use embermesh_types::action::Kind;
 use parking_lot::MutexGuard;
 use tokio::sync::SetOnce;
@@ -23,6 +23,7 @@ const REMOVE_AGAIN: Duration = Duration::from_millis(50);
 pub(super) struct Cell {
     pub(super) log: Arc<ContainerLog>,
     pub(super) memory_use: Arc<MemoryUse>,
+    pub(super) guards: Guards,
     /// Whether its start has succeeded.
     pub(super) is_up: SetOnce<bool>,
 }
@@ -40,7 +41,9 @@ impl Containers {
             runtime,
             image: None,
             upload: None,
-            outbound: None,
+            is_outbound: false,
+            rule: self.network_rule(runtime),
+            guards: cell.guards,
             code_bytes: 0,
             has_bundle: false,
             memory_mb,
@@ -50,6 +53,7 @@ impl Containers {
             max_result_bytes: self.context.limits().json_bytes(),
             logs: cell.log.clone(),
             api: None,
+            siblings: None,
             service: None,
         };
         tokio::spawn(async move {
@@ -90,7 +94,7 @@ impl Containers {
     pub(super) fn cell(&self, number: u64) -> Arc<Cell> {
         let new = || {
             let log = self.logbook.container(self.id_of(number), Unmarked::Containers, 0);
-            Arc::new(Cell { log, memory_use: self.new_memory_use(), is_up: SetOnce::new() })
+            Arc::new(Cell { log, memory_use: self.new_memory_use(), guards: self.guards(None), is_up: SetOnce::new() })
         };
         self.cells().entry(number).or_insert_with(new).clone()
     }

@@ -223,6 +223,9 @@ impl Containers {
             Some(cell) if !*cell.is_up.wait().await => {
                 Err((StartFailure::Busy, "its stem cell did not start".to_owned()))
             }
+            Some(cell) if cell.guards != spec.guards => {
+                Err((StartFailure::Busy, "its stem cell began before this node knew the mesh's age".to_owned()))
+            }
             Some(_) => self.prepare(spec).await.map_err(|error| (StartFailure::Busy, error.to_string())),
             None => match self.engine().start(spec.clone()).await {
                 Ok(()) => Ok(()),

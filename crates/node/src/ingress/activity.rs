@@ -11,13 +11,19 @@ use hyper::body::{Frame, SizeHint};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep_until};
 
+use crate::tenants::Seat;
+
 /// From accepting a connection until its first head is complete, with the TLS handshake.
 const FIRST_HEAD: Duration = Duration::from_secs(10);
 /// From one response until the next head is complete. Load balancers keep their connections for 60 s.
 const IDLE: Duration = Duration::from_secs(75);
 
 #[derive(Debug)]
-pub(super) struct Activity(Mutex<State>);
+pub(super) struct Activity {
+    state: Mutex<State>,
+    /// Counts the connection for the namespace of its last request.
+    pub(super) seat: Mutex<Option<Seat>>,
+}
 
 #[derive(Debug, Clone, Copy)]
 struct State {
@@ -29,7 +35,7 @@ struct State {
 }
 
 /// A request whose response has not ended.
-pub(super) struct Exchange(Arc<Activity>);
+pub(super) struct Exchange(pub(super) Arc<Activity>);
 
 /// A response's body, which keeps its exchange open.
 pub(super) struct Tracked {
@@ -39,7 +45,8 @@ pub(super) struct Tracked {
 
 impl Activity {
     pub(super) fn new() -> Arc<Self> {
-        Arc::new(Self(Mutex::new(State { open: 0, since: Instant::now(), is_used: false, needs_reset: false })))
+        let state = State { open: 0, since: Instant::now(), is_used: false, needs_reset: false };
+        Arc::new(Self { state: Mutex::new(state), seat: Mutex::default() })
     }
 
     pub(super) fn begin(self: &Arc<Self>) -> Exchange {
@@ -74,7 +81,7 @@ impl Activity {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock()
+        self.state.lock()
     }
 }
 

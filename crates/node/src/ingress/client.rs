@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use embermesh_engine::network::siblings;
 use http::header::FORWARDED;
 use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -24,6 +25,10 @@ impl Client {
         let address = from.to_canonical();
         let is_proxy = proxies.iter().any(|network| network.contains(&address));
         Self { address, is_remote: is_remote(from, to), is_proxy, has_tls: false }
+    }
+
+    pub(super) fn sibling(has_tls: bool) -> Self {
+        Self { address: siblings::CALLER, is_remote: true, is_proxy: false, has_tls }
     }
 
     /// Whether the caller is on this host.

@@ -18,7 +18,7 @@ use tokio_rustls::LazyConfigAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use super::Ingress;
-use super::activity::{Exchange, Tracked};
+use super::activity::{Activity, Exchange, Tracked};
 use super::client::Client;
 use super::head_filter::HeadFilter;
 use super::socket::Socket;
@@ -33,15 +33,32 @@ const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 /// How long a connection that has to close may go on with its exchanges.
 const CLOSING: Duration = Duration::from_secs(30);
 
+#[derive(Debug, Clone)]
+pub(super) enum Caller {
+    Visitor(Client),
+    /// A container of this namespace.
+    Sibling(Arc<str>),
+}
+
 impl Ingress {
-    /// Returns at an upgrade, which takes the socket along.
     pub(super) async fn converse(self: Arc<Self>, socket: Socket, closing: CancellationToken) -> Result<(), BodyError> {
         let activity = socket.activity.clone();
-        let mut has_to_close = pin!(closing.run_until_cancelled(activity.gone_quiet(self.longest_exchange())));
         let (stream, client) = tokio::select! {
             opened = Box::pin(self.open(socket)) => opened?,
-            _ = &mut has_to_close => return Ok(()),
+            _ = closing.run_until_cancelled(activity.gone_quiet(self.longest_exchange())) => return Ok(()),
         };
+        self.speak_http(stream, Caller::Visitor(client), activity, closing).await
+    }
+
+    /// Returns at an upgrade, which takes the socket along.
+    pub(super) async fn speak_http(
+        self: Arc<Self>,
+        stream: Box<dyn Stream>,
+        caller: Caller,
+        activity: Arc<Activity>,
+        closing: CancellationToken,
+    ) -> Result<(), BodyError> {
+        let has_to_close = closing.run_until_cancelled(activity.gone_quiet(self.longest_exchange()));
         let mut builder = Builder::new(TokioExecutor::new());
         builder.http1().max_buf_size(MAX_HEAD_BYTES as usize);
         builder
@@ -50,7 +67,7 @@ impl Ingress {
             .max_concurrent_streams(MOST_STREAMS)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(MOST_STREAMS * STREAM_WINDOW_BYTES);
-        let service = service_fn(|request| self.clone().exchange(request, client, activity.begin()));
+        let service = service_fn(|request| self.clone().exchange(request, caller.clone(), activity.begin()));
         let mut connection =
             pin!(builder.serve_connection_with_upgrades(TokioIo::new(HeadFilter::new(stream)), service));
         tokio::select! {
@@ -84,12 +101,16 @@ impl Ingress {
     async fn exchange(
         self: Arc<Self>,
         request: Request<Incoming>,
-        client: Client,
+        caller: Caller,
         exchange: Exchange,
     ) -> Result<Response<Tracked>, Infallible> {
         let (version, is_head) = (request.version(), request.method() == Method::HEAD);
-        let response = self.answer(request, &client).await.unwrap_or_else(|refusal| {
-            tracing::debug!(?client, %refusal, "the ingress refused a request");
+        let answer = match &caller {
+            Caller::Visitor(client) => self.answer(request, client, &exchange.0).await,
+            Caller::Sibling(namespace) => Box::pin(self.answer_sibling(request, namespace)).await,
+        };
+        let response = answer.unwrap_or_else(|refusal| {
+            tracing::debug!(?caller, %refusal, "the ingress refused a request");
             if let Some(reason) = refusal.reason() {
                 self.context.metrics().ingress_refused(reason);
             }

@@ -8,6 +8,7 @@ use http::{HeaderValue, Response, StatusCode, Version};
 use http_body_util::{BodyExt as _, Full};
 
 use crate::services;
+use crate::tenants::Throttled;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Refusal {
@@ -27,6 +28,13 @@ pub(super) enum Refusal {
     WrongKey,
     #[error("the key in `{KEY_HEADER}` lacks the right `invoke` in this service's namespace")]
     Denied,
+    #[error(transparent)]
+    Connections(Box<Throttled>),
+    #[error(
+        "namespace {namespace} has no service for `{}`: call $EMBERMESH_SERVICES/SERVICE/PATH",
+        shortened(path, 255)
+    )]
+    UnknownSibling { namespace: String, path: String },
     #[error("{0}")]
     Unhealthy(&'static str),
     #[error("the service answered with a `Transfer-Encoding` other than `chunked`: it has to use `Content-Encoding`")]
@@ -46,27 +54,31 @@ impl Refusal {
             Self::Call { error, .. } => {
                 error.retry_after().map(|after| (RETRY_AFTER, (after.as_secs_f64().ceil() as u64).max(1).into()))
             }
+            Self::Connections(_) => Some((RETRY_AFTER, 1.into())),
             _ => None,
         };
         response.headers_mut().extend(header);
         // What follows a malformed request can't be trusted, and a new connection may reach a node that is not draining.
-        if version < Version::HTTP_2 && matches!(self.status().as_u16(), 400 | 501 | 503) {
+        let closes = matches!(self.status().as_u16(), 400 | 501 | 503) || matches!(self, Self::Connections(_));
+        if version < Version::HTTP_2 && closes {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
         response
     }
 
-    /// As the metric shows it. Calls have metrics of their own, and a redirect or a health check's answer refuses nobody.
+    /// As the metric shows it. Calls and limits have metrics of their own, and a redirect or a health check's answer refuses nobody.
     pub(super) fn reason(&self) -> Option<&'static str> {
         Some(match self {
             Self::Malformed(_) => "malformed",
             Self::Unsupported(_) => "unsupported",
-            Self::UnknownHost(_) => "unknown_host",
+            Self::UnknownHost(_) | Self::UnknownSibling { .. } => "unknown_host",
             Self::Plaintext => "plaintext",
             Self::NoKey => "no_key",
             Self::WrongKey => "wrong_key",
             Self::Denied => "forbidden",
-            Self::Moved(_) | Self::Unhealthy(_) | Self::ResponseCoding | Self::Call { .. } => return None,
+            Self::Connections(_) | Self::Moved(_) | Self::Unhealthy(_) | Self::ResponseCoding | Self::Call { .. } => {
+                return None;
+            }
         })
     }
 
@@ -74,9 +86,10 @@ impl Refusal {
         match self {
             Self::Malformed(_) | Self::Plaintext => StatusCode::BAD_REQUEST,
             Self::Unsupported(_) => StatusCode::NOT_IMPLEMENTED,
-            Self::UnknownHost(_) => StatusCode::NOT_FOUND,
+            Self::UnknownHost(_) | Self::UnknownSibling { .. } => StatusCode::NOT_FOUND,
             Self::Moved(_) => StatusCode::PERMANENT_REDIRECT,
             Self::NoKey | Self::WrongKey => StatusCode::UNAUTHORIZED,
+            Self::Connections(_) => StatusCode::TOO_MANY_REQUESTS,
             Self::Denied => StatusCode::FORBIDDEN,
             Self::Unhealthy(_) => StatusCode::SERVICE_UNAVAILABLE,
             Self::ResponseCoding => StatusCode::BAD_GATEWAY,

@@ -1,6 +1,7 @@
 //! A client's socket. It keeps its place and its deadline for writes after an upgrade, too.
 
 use std::io::{self, IoSlice};
+use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -9,33 +10,32 @@ use std::time::Duration;
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Sleep, sleep};
 
 use super::activity::Activity;
 
-pub(super) struct Socket {
-    pub(super) stream: TcpStream,
+pub(super) struct Socket<S: AsFd = TcpStream> {
+    pub(super) stream: S,
     pub(super) activity: Arc<Activity>,
     /// How long a write may wait for the client to read.
     patience: Duration,
     stalled: Option<Pin<Box<Sleep>>>,
-    _place: OwnedSemaphorePermit,
+    _place: Box<dyn Send + Sync>,
 }
 
-impl Socket {
-    pub(super) fn new(stream: TcpStream, place: OwnedSemaphorePermit, patience: Duration) -> Self {
-        Self { stream, activity: Activity::new(), patience, stalled: None, _place: place }
+impl<S: AsFd> Socket<S> {
+    pub(super) fn new(stream: S, place: impl Send + Sync + 'static, patience: Duration) -> Self {
+        Self { stream, activity: Activity::new(), patience, stalled: None, _place: Box::new(place) }
     }
 }
 
-impl AsyncRead for Socket {
+impl<S: AsFd + AsyncRead + Unpin> AsyncRead for Socket<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_read(cx, buffer)
     }
 }
 
-impl AsyncWrite for Socket {
+impl<S: AsFd + AsyncWrite + Unpin> AsyncWrite for Socket<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
     }
@@ -68,7 +68,7 @@ impl AsyncWrite for Socket {
     }
 }
 
-impl Drop for Socket {
+impl<S: AsFd> Drop for Socket<S> {
     fn drop(&mut self) {
         if self.stalled.is_some() || self.activity.needs_reset() {
             SockRef::from(&self.stream).set_linger(Some(Duration::ZERO)).ok();

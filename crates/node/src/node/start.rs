@@ -229,8 +229,14 @@ impl Node {
                 context.clone(),
             ));
             let authenticator = security.authenticator().cloned();
-            let containers =
-                Arc::new(Containers::new(engine, actions.clone(), authenticator, parts.clone(), context.clone()));
+            let containers = Arc::new(Containers::new(
+                engine,
+                actions.clone(),
+                authenticator.clone(),
+                parts.clone(),
+                parts.clone(),
+                context.clone(),
+            ));
             let leases = Arc::new(Leases::new(
                 membership.clone(),
                 actions.clone(),
@@ -274,6 +280,8 @@ impl Node {
                 keyring.clone(),
                 context.clone(),
             ));
+            let ingress =
+                Arc::new(Ingress::new(certificates, authenticator, actions.clone(), services.clone(), context.clone()));
             let volumes =
                 Arc::new(Volumes::new(actions.clone(), containers.clone(), membership.clone(), context.clone()));
             let events = Arc::new(Events::new(
@@ -299,6 +307,7 @@ impl Node {
                 context.clone(),
             ));
             Parts {
+                ingress,
                 operations,
                 events,
                 volumes,
@@ -346,7 +355,7 @@ impl Node {
         lifecycle.until_stopped(parts.volumes.clone().tend());
         lifecycle.for_one_call(parts.volumes.clone().check_primaries(unchecked));
         if let Some(listener) = ingress_listener {
-            parts.open_ingress(listener, certificates);
+            lifecycle.track(vital(Box::pin(parts.ingress.clone().serve(listener))));
         }
         parts.invoker.recover(pending);
         lifecycle.until_stopped(parts.events.clone().keep_time());
@@ -381,18 +390,6 @@ impl Parts {
         }
     }
 
-    fn open_ingress(&self, listener: TcpListener, certificates: Option<Certificates>) {
-        let authenticator = self.security.authenticator().cloned();
-        let ingress = Ingress::new(
-            certificates,
-            authenticator,
-            self.actions.clone(),
-            self.services.clone(),
-            self.context.clone(),
-        );
-        self.context.lifecycle().track(vital(Box::pin(Arc::new(ingress).serve(listener))));
-    }
-
     fn spawn_maintenance(self: &Arc<Self>) {
         self.spawn(|parts| async move {
             loop {
@@ -416,6 +413,7 @@ impl Parts {
         self.spawn(|parts| async move { parts.containers.keep_bundles_measured().await });
         self.spawn(|parts| async move { parts.containers.keep_processors_measured().await });
         self.spawn(|parts| async move { parts.containers.keep_volumes_measured().await });
+        self.spawn(|parts| async move { parts.containers.keep_files_bounded().await });
         let operations = self.operations.clone();
         self.context.lifecycle().track(async move { vital(operations.keep_usage()).await });
         if self.context.telemetry().has_collector() {
@@ -444,11 +442,11 @@ impl Parts {
         self.membership.publish_adverts();
         self.spawn(|parts| async move {
             while let Some(event) = events.recv().await {
-                let was_new = parts.membership.age.is_new();
+                let marks = parts.membership.age.marks();
                 parts
                     .membership
                     .on_gossip(event, |peer, epoch, digest| parts.actions.on_registry_digest(peer, epoch, digest));
-                if was_new != parts.membership.age.is_new() {
+                if marks != parts.membership.age.marks() {
                     parts.publish_about();
                 }
             }
@@ -458,6 +456,7 @@ impl Parts {
 
     fn publish_about(&self) {
         let identity = self.context.identity();
+        let [new_mesh, strict_mesh] = self.membership.age.marks();
         self.membership.publish_about(&About {
             instance: identity.instance().to_owned(),
             api: identity.api_addr().to_string(),
@@ -469,7 +468,8 @@ impl Parts {
             has_hash_tree: true,
             has_services: true,
             has_bundles: true,
-            new_mesh: self.membership.age.is_new(),
+            new_mesh,
+            strict_mesh,
         });
     }
 

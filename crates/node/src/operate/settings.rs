@@ -26,10 +26,11 @@ impl Operations {
             }
         }
         // Older versions tell these defaults as settings.
-        let defaults = if self.membership.age.is_known_as_new() { ["the largest node's", "1h"] } else { ["512", "5m"] };
+        let defaults = if self.membership.is_new_mesh() { ["the largest node's", "1h"] } else { ["512", "5m"] };
         for (setting, default) in ["limits.memory_max_mb", "limits.timeout_max"].into_iter().zip(defaults) {
             settings.entry(setting.to_owned()).or_insert_with(|| default.to_owned());
         }
+        settings.insert("limits.strict".to_owned(), self.membership.is_strict().to_string());
         settings.retain(|setting, _| !OWN.contains(&setting.as_str()));
         (self.context.id().to_string(), settings)
     }

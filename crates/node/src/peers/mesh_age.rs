@@ -1,54 +1,73 @@
-//! Knows whether the mesh dates from version 0.3 or earlier. An upgrade must not raise what its tenants may take.
+//! Knows whether the mesh dates from an earlier version. An upgrade must neither raise what tenants may take, nor stop their apps.
 //!
-//! A data folder is marked at its first use, so those of older versions have no mark. Nodes gossip whether they have it,
-//! and one that hears of a peer without it gives up its own. So a mesh stays old when all its nodes have been replaced.
+//! A data folder gets two marks at its first use, one since version 0.4 and one since 0.5. Nodes gossip which they have, and
+//! one that hears of a peer without a mark gives up its own. So a mesh stays old when all its nodes have been replaced.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use embermesh_host::data_dir::{DataDir, DataDirError, remove_durably, write_durably};
 
+use super::About;
 use super::known_peers::saved_peers;
 use super::membership::Membership;
 use crate::config::{Ceilings, NodeConfig};
 
-const MARK: &str = "new-mesh";
-const MARK_TEXT: &str = "This mesh has the larger defaults of limits.memory_max_mb and limits.timeout_max.\n";
+/// The name and the text of each mark's file.
+const LARGE: [&str; 2] =
+    ["new-mesh", "This mesh has the larger defaults of limits.memory_max_mb and limits.timeout_max.\n"];
+const STRICT: [&str; 2] = ["strict-mesh", "In this mesh, limits.strict defaults to true.\n"];
 
 pub(crate) struct MeshAge {
-    mark: PathBuf,
-    is_new: AtomicBool,
+    large: Mark,
+    strict: Mark,
     /// False while a node has yet to hear from the mesh that it joins.
     is_known: AtomicBool,
+}
+
+struct Mark {
+    file: PathBuf,
+    is_set: AtomicBool,
 }
 
 impl MeshAge {
     /// Must come before the folder's first epoch.
     pub(crate) fn load(config: &NodeConfig, folder: &DataDir) -> Result<Self, DataDirError> {
-        let mark = folder.path().join(MARK);
-        let failed = |source| DataDirError::Io { path: mark.clone(), source };
-        if folder.is_unused() {
-            write_durably(&mark, MARK_TEXT.as_bytes()).map_err(failed)?;
-        }
-        let is_new = mark.try_exists().map_err(failed)?;
         let is_first = config.join.iter().all(|seed| seed.parse() == Ok(config.listen.advertised()));
         let is_known = is_first || !saved_peers(folder.path()).is_empty();
-        Ok(Self { mark, is_new: is_new.into(), is_known: is_known.into() })
+        Ok(Self { large: Mark::load(folder, LARGE)?, strict: Mark::load(folder, STRICT)?, is_known: is_known.into() })
     }
 
-    /// Whether no older node has been heard of.
-    pub(crate) fn is_new(&self) -> bool {
-        self.is_new.load(Ordering::Acquire)
+    /// Whether no node before version 0.4 has been heard of, and none before 0.5.
+    pub(crate) fn marks(&self) -> [bool; 2] {
+        [self.large.is_set(), self.strict.is_set()]
+    }
+}
+
+impl Mark {
+    fn load(folder: &DataDir, [name, text]: [&str; 2]) -> Result<Self, DataDirError> {
+        let file = folder.path().join(name);
+        let failed = |source| DataDirError::Io { path: file.clone(), source };
+        if folder.is_unused() {
+            write_durably(&file, text.as_bytes()).map_err(failed)?;
+        }
+        let is_set = file.try_exists().map_err(failed)?.into();
+        Ok(Self { file, is_set })
     }
 
-    pub(crate) fn is_known_as_new(&self) -> bool {
-        self.is_known.load(Ordering::Acquire) && self.is_new()
+    fn is_set(&self) -> bool {
+        self.is_set.load(Ordering::Acquire)
     }
 }
 
 impl Membership {
     pub(crate) fn is_new_mesh(&self) -> bool {
-        self.age.is_known_as_new()
+        self.age.is_known.load(Ordering::Acquire) && self.age.large.is_set()
+    }
+
+    /// A joining node is strict until it hears from its mesh, before which it has no actions.
+    pub(crate) fn is_strict(&self) -> bool {
+        self.context.config().limits.strict.unwrap_or_else(|| self.age.strict.is_set())
     }
 
     /// What an action may take where no setting says otherwise.
@@ -60,19 +79,28 @@ impl Membership {
         Ceilings::of_new_mesh(self.context.identity().memory_mb().max(of_peers.unwrap_or(0)))
     }
 
-    pub(super) fn on_mesh_age(&self, peer: &str, is_new: bool) {
-        if !is_new && self.age.is_new.swap(false, Ordering::AcqRel) {
-            tracing::info!(
-                peer,
-                "the mesh dates from an older version: limits.memory_max_mb and limits.timeout_max default to 512 and 5m"
-            );
-            let (mark, blocking) = (self.age.mark.clone(), self.context.lifecycle().blocking());
-            self.context.lifecycle().track(async move {
-                if let Ok(Err(error)) = blocking.run(move || remove_durably(&mark)).await {
-                    tracing::warn!(%error, "cannot remove `{MARK}` from the data folder");
-                }
-            });
+    pub(super) fn on_mesh_age(&self, peer: &str, about: &About) {
+        if !about.new_mesh {
+            self.give_up(&self.age.large, peer, "limits.memory_max_mb and limits.timeout_max default to 512 and 5m");
+        }
+        if !about.strict_mesh {
+            self.give_up(&self.age.strict, peer, "limits.strict defaults to false");
         }
         self.age.is_known.store(true, Ordering::Release);
+    }
+
+    fn give_up(&self, mark: &Mark, peer: &str, effect: &str) {
+        if !mark.is_set.swap(false, Ordering::AcqRel) {
+            return;
+        }
+        tracing::warn!(peer, "the mesh has had a node of an older version: {effect}");
+        let file = mark.file.clone();
+        let remove = move || {
+            if let Err(error) = remove_durably(&file) {
+                tracing::warn!(%error, "cannot remove {}", file.display());
+            }
+        };
+        let blocking = self.context.lifecycle().blocking();
+        self.context.lifecycle().track(async move { _ = blocking.run(remove).await });
     }
 }

@@ -9,10 +9,10 @@ use parking_lot::{Mutex, MutexGuard};
 const MOST_CONNECTIONS: u64 = 16_384;
 
 #[derive(Clone)]
-pub(super) struct Seats(Arc<Mutex<service::Seats>>);
+pub(crate) struct Seats(Arc<Mutex<service::Seats>>);
 
 /// One stream's. Dropping it frees it.
-pub(super) struct Seat {
+pub(crate) struct Seat {
     seats: Seats,
     namespace: String,
 }
@@ -25,11 +25,11 @@ pub(crate) fn most_connections() -> usize {
 }
 
 impl Seats {
-    pub(super) fn among(connections: usize) -> Self {
+    pub(crate) fn among(connections: usize) -> Self {
         Self(Arc::new(Mutex::new(service::Seats::among(connections))))
     }
 
-    pub(super) fn take(&self, namespace: &str) -> Option<Seat> {
+    pub(crate) fn take(&self, namespace: &str) -> Option<Seat> {
         self.lock().take(namespace).then(|| Seat { seats: self.clone(), namespace: namespace.to_owned() })
     }
 

@@ -53,6 +53,7 @@ fn container(container_id: &str, state: &str) -> Container {
         memory_mb: 256,
         asleep: false,
         swap_mb: 0,
+        files_mb: None,
         memory_used_mb: (state == "paused").then_some(9),
         runs: 1_204,
         intent: (state == "paused").then(|| format!("{container_id}-r1")),
@@ -133,9 +134,9 @@ async fn containers_as_table_and_json() {
     };
     let (table, json) = shown("containers --all-nodes", &view).await;
     insta::assert_snapshot!(table.answers, @r"
-    CONTAINER  NODE  ACTION       REVISION  STATE   BUSY  LEASED   IDLE  USED  MEMORY  RUNS  INTENT
-    n1-7-1     n1    guest/hello  3@n1      warm     1/4       2      -     -  256 MB  1204  -
-    n1-7-12    n1    guest/hello  3@n1      paused   0/4       2  12.3s  9 MB  256 MB  1204  n1-7-12-r1
+    CONTAINER  NODE  ACTION       REVISION  STATE   BUSY  LEASED   IDLE  USED  MEMORY  RUNS  INTENT      FILES
+    n1-7-1     n1    guest/hello  3@n1      warm     1/4       2      -     -  256 MB  1204  -               -
+    n1-7-12    n1    guest/hello  3@n1      paused   0/4       2  12.3s  9 MB  256 MB  1204  n1-7-12-r1      -
     ");
     insta::assert_snapshot!(table.remarks, @"n3 did not answer in time: its containers are missing here");
     insta::assert_snapshot!(json.answers, @r#"
@@ -319,6 +320,7 @@ async fn status_as_table_and_json() {
         peers_live: 2,
         problems: Vec::new(),
         incidents: Vec::new(),
+        missing_guards: Vec::new(),
         leave_failed: None,
         why_limits_are_charged: None,
         joining: vec!["127.0.0.1:7499".to_owned()],

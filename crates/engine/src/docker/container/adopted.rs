@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use embermesh_core::ContainerId;
 use serde::Deserialize;
+use tokio::net::{TcpSocket, UnixListener};
 use tokio::sync::Mutex as AsyncMutex;
 
 use super::freezer_state::Freezer;
@@ -18,9 +19,10 @@ use crate::docker::adoption::Leftover;
 use crate::docker::engine::Shared;
 use crate::docker::meter::Meter;
 use crate::docker::spec;
-use crate::folder::Folder;
+use crate::folder::{API_SOCKET, Folder, SIBLINGS_SOCKET};
 use crate::http::{Address, Client, Connecting};
-use crate::{CallbackApi, ContainerSpec, EngineError};
+use crate::network::siblings::{self, Listener};
+use crate::{ContainerSpec, EngineError};
 
 /// Timeout for a runtime's response to `/adopt`.
 const ADOPT: Duration = Duration::from_secs(2);
@@ -50,6 +52,7 @@ impl Container {
     pub(in crate::docker) async fn adopt(
         self: &Arc<Self>,
         engine: &Arc<Shared>,
+        spec: &ContainerSpec,
         was_idle: bool,
     ) -> Result<u32, EngineError> {
         if self.server.is_some() {
@@ -57,7 +60,7 @@ impl Container {
         }
         let id = self.docker_id().ok_or_else(|| EngineError::Unknown(self.id.to_string()))?;
         self.find_meter(engine, id).await;
-        self.connect(engine, id).await?;
+        self.connect(engine, id, spec).await?;
         let paused = self.adoption_pending.load(Ordering::Acquire);
         if paused && Freezer::of(&engine.api, id).await.is_some_and(|freezer| freezer.is_thawed()) {
             // A run may have started in the container.
@@ -124,7 +127,7 @@ impl Container {
     }
 
     /// Finds the container's address and creates its client.
-    pub(super) async fn connect(&self, engine: &Shared, id: &str) -> Result<(), EngineError> {
+    pub(super) async fn connect(&self, engine: &Shared, id: &str, spec: &ContainerSpec) -> Result<(), EngineError> {
         if self.server.is_some() {
             return Ok(());
         }
@@ -140,23 +143,39 @@ impl Container {
             Some(epoch) => client.of_epoch(epoch),
             None => client,
         });
-        self.serve_api(self.api.clone()).await
+        self.serve_callbacks(spec).await
     }
 
-    /// Serves the API in the container's folder until removal, if the action may call back.
-    pub(super) async fn serve_api(&self, api: Option<Arc<dyn CallbackApi>>) -> Result<(), EngineError> {
-        let Some(api) = api else { return Ok(()) };
-        let (folder, removal) = (self.folder.clone(), self.removal.clone());
-        let listener = tokio::task::spawn_blocking(move || folder.listen_for_api(spec::owner())).await;
-        let listener = listener.unwrap_or_else(|error| Err(error.into())).map_err(|error| {
-            EngineError::Refused(format!("cannot serve the API in {}: {error}", self.folder.path().display()))
-        })?;
-        tokio::spawn(async move { removal.run_until_cancelled(api.serve(listener)).await });
+    /// Serves a function's siblings, and the API if it may call that.
+    pub(super) async fn serve_callbacks(&self, spec: &ContainerSpec) -> Result<(), EngineError> {
+        if self.custom_image
+            && let Some(Ok(socket)) = self.in_network(TcpSocket::new_v4).await
+            && let Ok(listener) = siblings::listen(socket, siblings::address(None))
+        {
+            siblings::spawn(spec, Listener::Tcp(listener), self.gone.clone());
+        }
+        if self.custom_image || spec.is_cell() {
+            return Ok(());
+        }
+        siblings::spawn(spec, Listener::Unix(self.listen(SIBLINGS_SOCKET).await?), self.gone.clone());
+        if let Some(api) = spec.api.clone() {
+            let listener = self.listen(API_SOCKET).await?;
+            tokio::spawn(self.removal.clone().run_until_cancelled_owned(async move { api.serve(listener).await }));
+        }
         Ok(())
+    }
+
+    pub(super) async fn listen(&self, socket: &'static str) -> Result<UnixListener, EngineError> {
+        let folder = self.folder.clone();
+        let listener = tokio::task::spawn_blocking(move || folder.listen(socket, spec::owner())).await;
+        listener.unwrap_or_else(|error| Err(error.into())).map_err(|error| {
+            EngineError::Refused(format!("cannot listen on `{socket}` in {}: {error}", self.folder.path().display()))
+        })
     }
 
     /// Closes the connections and leaves the container in place.
     pub(in crate::docker) fn disconnect(&self) {
+        self.gone.cancel();
         if let Some(client) = self.client.get() {
             client.close();
         }

@@ -31,6 +31,6 @@ impl Container {
         let binding = serde_json::json!([format!("{}/{}", spec.namespace, spec.action), spec.revision]);
         let stored = tokio::fs::write(self.folder.binding(), binding.to_string()).await;
         stored.map_err(|error| EngineError::Refused(format!("the cell's binding can't be stored: {error}")))?;
-        self.serve_api(spec.api.clone()).await
+        self.serve_callbacks(spec).await
     }
 }

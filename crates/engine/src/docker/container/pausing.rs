@@ -105,7 +105,7 @@ impl Container {
         let paged = tokio::task::spawn_blocking(move || {
             let meter =
                 self.meter.get().ok_or_else(|| EngineError::Refused("the agent can't see its cgroup".into()))?;
-            crate::sleep::page_out(&self.account, &meter.memory, None, || meter.held())
+            crate::sleep::page_out(&self.account, &meter.memory, || meter.held())
         });
         paged.await.unwrap_or_else(|error| Err(EngineError::Indeterminate(error.to_string())))
     }
@@ -116,13 +116,13 @@ impl Container {
 
     pub(in super::super) fn check_sleeper(self: &Arc<Self>, engine: &Arc<Shared>) {
         let Some(meter) = self.meter.get() else { return };
-        match self.account.check_sleeper(&meter.memory, None) {
+        match self.account.check_sleeper(&meter.memory) {
             Ok(None) => {}
             Ok(Some(_)) => {
                 let (container, engine, memory) = (self.clone(), engine.clone(), meter.memory.clone());
                 // It may wait for the disk, which the caller's pass must not.
                 tokio::task::spawn_blocking(move || {
-                    if let Err(reason) = crate::sleep::push_back(&container.account, &memory, None) {
+                    if let Err(reason) = crate::sleep::push_back(&container.account, &memory) {
                         container.died(&engine, &reason);
                     }
                 });

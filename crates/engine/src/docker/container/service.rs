@@ -1,28 +1,30 @@
 //! A service's container. It joins the network of a second, small container, which runs its [`warden`].
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bollard::models::ContainerCreateBody;
 use bollard::query_parameters::KillContainerOptionsBuilder;
 use http::{Request, Response};
-use ipnet::IpNet;
+use tokio::net::UnixListener;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::Container;
+use super::outbound::{firewall_of, no_network};
 use crate::docker::api::{Failure, QUERY_TIMEOUT};
 use crate::docker::engine::Shared;
 use crate::docker::first_process;
 use crate::docker::spec::{self, Access};
-use crate::folder::{API_SOCKET, BUSY_SOCKET};
-use crate::service::door::{self, Door};
+use crate::folder::{BUSY_SOCKET, WARDEN_SOCKET};
+use crate::network::door::Door;
+use crate::network::firewall::Firewall;
+use crate::network::siblings::{self, Listener};
+use crate::network::warden::{self, Plan};
 use crate::service::server::Place;
-use crate::service::warden::{self, Uplink};
 use crate::service::{BUSY_VARIABLE, Body, GRACE, ServiceSpec, USUAL_ENV, USUAL_PORT, VOLUME_VARIABLE};
-use crate::{EngineError, Reply};
+use crate::{ContainerSpec, EngineError, Reply};
 
 const EXIT_POLL: Duration = Duration::from_millis(100);
 /// What servers need that begin as root, and then become another user.
@@ -33,6 +35,7 @@ impl Container {
     pub(super) async fn set_up_service(
         &self,
         engine: &Shared,
+        spec: &ContainerSpec,
         service: &ServiceSpec,
         body: &mut ContainerCreateBody,
     ) -> Result<(), Failure> {
@@ -43,10 +46,14 @@ impl Container {
         let port =
             service.settings.port.unwrap_or(if let [only] = Vec::from_iter(exposed)[..] { only } else { USUAL_PORT });
 
+        let siblings_address = siblings::address(Some(port));
         let host = body.host_config.get_or_insert_default();
         if self.warden_id.get().is_none() {
-            let door = Some(Arc::new(self.start_warden(engine, &service.reach, host.network_mode.take()).await?));
-            self.server.iter().for_each(|server| server.set_place(Place { port, door: door.clone() }));
+            let awaits_warden = self.start_warden(engine, firewall_of(spec).await?, host.network_mode.take()).await?;
+            let door = Arc::new(Door::accept(awaits_warden).await.map_err(no_network)?);
+            let listener = door.clone().listen(siblings_address).await.map_err(no_network)?;
+            siblings::spawn(spec, Listener::Tcp(listener), self.gone.clone());
+            self.server.iter().for_each(|server| server.set_place(Place { port, door: Some(door.clone()) }));
             let (folder, service) = (self.folder.clone(), service.clone());
             let listening = spawn_blocking(move || folder.listen_for_busy(&service))
                 .await
@@ -67,34 +74,29 @@ impl Container {
         env.extend(service.volume.iter().filter_map(|volume| Some((VOLUME_VARIABLE, volume.paths.first()?.as_str()))));
         let busy_socket = format!("{}/{BUSY_SOCKET}", spec::SOCKET_FOLDER);
         env.insert(BUSY_VARIABLE, &busy_socket);
+        let siblings_url = format!("http://{siblings_address}");
+        env.insert(siblings::VARIABLE, &siblings_url);
         body.env =
             Some(env.iter().map(|(name, value)| format!("{name}={value}")).chain([format!("PORT={port}")]).collect());
         Ok(())
     }
 
+    /// Returns the socket to which it will connect.
     pub(super) async fn start_warden(
         &self,
         engine: &Shared,
-        reach: &[IpNet],
+        firewall: Firewall,
         network: Option<String>,
-    ) -> Result<Door, Failure> {
-        let failed = |error: io::Error| Failure::Refused(format!("its network can't be set up: {error}"));
-        let image = engine.images.of_this_program().await.map_err(|error| failed(io::Error::other(error)))?;
-        let (folder, reach) = (self.folder.clone(), reach.to_vec());
-        let prepared = spawn_blocking(move || {
-            let uplink =
-                Uplink::Docker { socket: [spec::SOCKET_FOLDER, API_SOCKET].iter().collect(), user: spec::owner() };
-            Ok((folder.listen_for_api(spec::owner())?, warden::arguments(uplink, &reach)?))
-        });
-        let (listener, command) = prepared.await.unwrap_or_else(|error| Err(error.into())).map_err(failed)?;
+    ) -> Result<UnixListener, Failure> {
+        let image = engine.images.of_this_program().await.map_err(no_network)?;
+        let plan =
+            Plan { socket: [spec::SOCKET_FOLDER, WARDEN_SOCKET].iter().collect(), user: spec::owner(), firewall };
+        let command = [warden::COMMAND.to_owned(), serde_json::to_string(&plan).map_err(no_network)?];
+        let listener = self.listen(WARDEN_SOCKET).await.map_err(no_network)?;
         let body = spec::warden_body(&engine.config, engine.flavour, image, command.into(), &self.folder, network);
         let id = engine.api.create(&format!("{}-network", engine.owner.name(&self.id)), body).await?;
         engine.api.start(self.warden_id.get_or_init(|| id)).await?;
-        let open = async {
-            let stream = timeout(door::PATIENCE, listener.accept()).await??.0.into_std()?;
-            spawn_blocking(|| Door::open(stream)).await?
-        };
-        open.await.map_err(failed)
+        Ok(listener)
     }
 
     /// Returns when a service is ready. `None` for a function.

@@ -105,12 +105,14 @@ async fn create_and_start(
     tokio::spawn(read_lines(engine.api.clone(), container.clone(), output));
     unless_removed(container, async { Ok(()) }).await?;
     engine.api.start(&id).await.map_err(|failure| with_likely_cause(failure, container, &image))?;
-    if let Some(reach) = &spec.outbound {
-        Box::pin(container.install_firewall(engine, &id, reach)).await?;
-    }
     container.find_meter(engine, &id).await;
     container.enforce_allowance(engine, spec);
-    container.connect(engine, &id).await
+    // This comes first, since it says why a container has ended at once.
+    container.connect(engine, &id, spec).await?;
+    if container.has_firewall {
+        Box::pin(container.install_firewall(engine, &id, spec)).await?;
+    }
+    Ok(())
 }
 
 async fn create(
@@ -119,7 +121,7 @@ async fn create(
     spec: &ContainerSpec,
     image: &Image,
 ) -> Result<String, Failure> {
-    let network = match container.custom_image || container.is_outbound {
+    let network = match container.custom_image || container.has_firewall {
         true => Some(isolated_network(engine).await.map_err(|error| match error {
             EngineError::Away(text) => Failure::Unreachable(text),
             EngineError::Indeterminate(text) => Failure::Unknown(text),
@@ -130,7 +132,7 @@ async fn create(
     let mut body =
         spec::body(&engine.config, engine.flavour, &engine.owner, spec, image.name(), &container.folder, network);
     if let Some(service) = &spec.service {
-        Box::pin(container.set_up_service(engine, service, &mut body)).await?;
+        Box::pin(container.set_up_service(engine, spec, service, &mut body)).await?;
         if let Some(volume) = &service.volume {
             Box::pin(super::volume::mount(engine, volume, &mut body)).await?;
         }

@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use embermesh_engine::docker::{DockerEngineConfig, Pull};
-use embermesh_engine::{ContainerSpec, Engine, EngineError};
+use embermesh_engine::{ContainerSpec, Engine, EngineError, Guards};
 
 use super::Case;
 use crate::bench::{Bench, start, until};
@@ -16,6 +16,7 @@ cases![
     an_image_that_does_not_exist_is_named_with_what_to_try,
     a_missing_image_is_pulled_once_and_used_by_all_who_wait,
     a_new_revision_resolves_its_tag_once_and_starts_although_the_registry_fails,
+    a_guarded_action_runs_a_pulled_image_but_none_that_merely_lies_in_the_engine,
     images_that_are_slow_to_come_leave_a_place_to_other_starts,
     a_removed_image_is_made_again_and_a_full_image_store_is_told,
     an_image_without_a_runtime_is_told_as_that,
@@ -76,6 +77,16 @@ async fn a_new_revision_resolves_its_tag_once_and_starts_although_the_registry_f
     let impatient = bench.other(|config| config.pull_timeout = Duration::from_millis(100)).await.unwrap();
     asks_registry(&impatient, "3@n1").await;
     impatient.shutdown().await;
+    bench.remove_image(&registry.image()).await;
+}
+
+async fn a_guarded_action_runs_a_pulled_image_but_none_that_merely_lies_in_the_engine(bench: &Bench) {
+    let guards = Guards { pulled_image: true, function_network: true, ..Guards::default() };
+    let why = bench.refusal(ContainerSpec { guards, ..bench.stock("serves") }).await;
+    assert!(why.contains("docker.local_images"), "{why}");
+    let registry = Registry::start(&["/embermesh", "__stock", "serves"]).await;
+    start(&bench.engine, ContainerSpec { guards, ..bench.of_image("n1-1-8", &registry.image()) }).await.unwrap();
+    bench.engine.shutdown().await;
     bench.remove_image(&registry.image()).await;
 }
 

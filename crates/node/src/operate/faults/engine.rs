@@ -10,7 +10,7 @@ use bytes::Bytes;
 use embermesh_engine::archives::{Archives, CodeFolder};
 use embermesh_engine::service::{Body, Work};
 use embermesh_engine::{
-    Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Found, Growth, Images, NeededImages, PagedOut,
+    Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Files, Found, Growth, Images, NeededImages, PagedOut,
     Preparation, ProcessorTimes, Reply, Runtime, Services, Sleep, UploadedImage,
 };
 use embermesh_types::fault_api::Symptom;
@@ -110,6 +110,10 @@ impl Engine for FaultyEngine {
         self.inner.offers(runtime)
     }
 
+    fn network_refused(&self) -> Option<String> {
+        self.inner.network_refused()
+    }
+
     fn slow(&self) -> Option<String> {
         self.inner.slow()
     }
@@ -137,6 +141,10 @@ impl Engine for FaultyEngine {
     /// Passed through, since runs depend on it.
     fn growth(&self) -> Option<&dyn Growth> {
         self.inner.growth()
+    }
+
+    fn files(&self) -> Option<&dyn Files> {
+        self.inner.files()
     }
 
     fn images(&self) -> Option<&dyn Images> {

@@ -15,7 +15,7 @@ pub(super) fn all() -> Vec<(SocketAddr, u64)> {
 }
 
 /// Those that the processes hold. Fails if any other could get the connections to their `port`.
-pub(super) fn of(processes: impl Fn() -> Vec<i32>, port: u16) -> io::Result<Vec<SocketAddr>> {
+pub(crate) fn of(processes: impl Fn() -> Vec<i32>, port: u16) -> io::Result<Vec<SocketAddr>> {
     let all = all();
     let files = processes().into_iter().filter_map(|pid| fs::read_dir(format!("/proc/{pid}/fd")).ok()).flatten();
     let inode = |file: io::Result<fs::DirEntry>| {

@@ -1,19 +1,23 @@
-//! The agent's connection to a [`warden`](super::warden), and the only way into that one's network. All calls block.
+//! The agent's connection to a [`warden`](super::warden), and the only way into that one's network. Its questions block.
 
 use std::io::{self, BufRead, BufReader, IoSliceMut, Read, Write};
 use std::net::{Shutdown, SocketAddr};
 use std::os::fd::{AsRawFd, FromRawFd, RawFd};
 use std::os::unix::net::UnixStream;
+use std::sync::Arc;
 use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
 use parking_lot::Mutex;
-use tokio::net::TcpSocket;
+use tokio::net::{TcpListener, TcpSocket, UnixListener};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
 
+use super::siblings;
 use super::warden::{IPV4_SOCKET, IPV6_SOCKET, LISTENERS};
 
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+const PATIENCE: Duration = Duration::from_secs(30);
 const MAX_LINE_BYTES: u64 = 64 << 10;
 
 pub(crate) struct Door {
@@ -24,7 +28,17 @@ pub(crate) struct Door {
 
 impl Door {
     /// Waits until the warden has set its network up.
-    pub(crate) fn open(stream: UnixStream) -> io::Result<Self> {
+    pub(crate) async fn accept(socket: UnixListener) -> io::Result<Self> {
+        let stream = timeout(PATIENCE, socket.accept()).await??.0.into_std()?;
+        spawn_blocking(|| Self::open(stream)).await?
+    }
+
+    /// Listens in the warden's network.
+    pub(crate) async fn listen(self: Arc<Self>, address: SocketAddr) -> io::Result<TcpListener> {
+        siblings::listen(spawn_blocking(move || self.socket(address)).await??, address)
+    }
+
+    fn open(stream: UnixStream) -> io::Result<Self> {
         stream.set_nonblocking(false)?;
         stream.set_read_timeout(Some(PATIENCE))?;
         let door = Self { stream, turn: Mutex::default() };
@@ -33,17 +47,17 @@ impl Door {
     }
 
     /// A socket of the warden's network that can connect to `address`.
-    pub(super) fn socket(&self, address: SocketAddr) -> io::Result<TcpSocket> {
+    pub(crate) fn socket(&self, address: SocketAddr) -> io::Result<TcpSocket> {
         let socket = self.ask(if address.is_ipv4() { IPV4_SOCKET } else { IPV6_SOCKET }, Self::read_socket)?;
         socket.ok_or_else(|| io::Error::other("no socket can be opened"))
     }
 
-    pub(super) fn listeners(&self) -> io::Result<Vec<SocketAddr>> {
+    pub(crate) fn listeners(&self) -> io::Result<Vec<SocketAddr>> {
         self.ask(LISTENERS, Self::read_line)
     }
 
     /// Makes the warden exit.
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.stream.shutdown(Shutdown::Both).ok();
     }
 

@@ -1,0 +1,36 @@
+//! What a container has written: into its folder, or an image's writable layer and anonymous volumes.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bollard::query_parameters::InspectContainerOptions;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use super::Container;
+use crate::docker::engine::Shared;
+use crate::files::{self, Footprint};
+
+/// Docker reads all of the layer for its size.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+impl Container {
+    pub(in crate::docker) async fn footprint(self: Arc<Self>, engine: &Shared) -> Option<Footprint> {
+        let id = self.ready_id().ok()?;
+        let (disk, folders, layer_bytes) = if self.custom_image {
+            let inspected = engine.api.docker.inspect_container(id, Some(InspectContainerOptions { size: true }));
+            let inspected = timeout(PATIENCE, inspected).await.ok()?.ok()?;
+            // Only Docker's own volumes have a name.
+            let volumes = inspected.mounts.into_iter().flatten().filter_map(|mount| mount.name.and(mount.source));
+            (engine.layers_disk.clone(), volumes.map(PathBuf::from).collect(), inspected.size_rw.unwrap_or(0))
+        } else {
+            (self.folder.path().to_owned(), vec![self.folder.path().to_owned()], 0)
+        };
+        let measure = move || {
+            let bytes = files::bytes_of(&folders, &self.processes()) + u64::try_from(layer_bytes).unwrap_or(0);
+            Some(Footprint { device: files::device_of(&disk)?, bytes })
+        };
+        spawn_blocking(measure).await.ok()?
+    }
+}

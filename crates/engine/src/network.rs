@@ -1,0 +1,24 @@
+//! A container's own network. It takes no connection from outside, and one [`Rule`] says what may leave it.
+//!
+//! - `rule`: what a container may reach; `host` reads the routes on which that depends.
+//! - `relay`: makes the connections of the process engine's containers; `firewall` filters those of Docker's.
+//! - `warden`: hands out sockets of the network; `door` is the agent's side of that.
+//! - `listeners`: the listening sockets of a network.
+//! - `visitor`: the address from which requests reach a server.
+//! - `siblings`: where a container calls the services of its namespace.
+//! - `netlink`, `nftables`, `loopback`: the kernel's interfaces, so that neither the host nor an image needs a tool.
+
+pub(crate) mod door;
+pub(crate) mod firewall;
+mod host;
+pub(crate) mod listeners;
+mod loopback;
+mod netlink;
+mod nftables;
+pub(crate) mod relay;
+mod rule;
+pub mod siblings;
+pub(crate) mod visitor;
+pub mod warden;
+
+pub use rule::Rule;

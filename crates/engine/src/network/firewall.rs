@@ -1,0 +1,62 @@
+//! Enforces a [`Rule`] inside a network that Docker has connected to its bridge.
+
+use std::{fs, io};
+
+use serde::{Deserialize, Serialize};
+
+use super::host::{self, Host};
+use super::listeners::parse_ip;
+use super::netlink::{Encoded, Netlink};
+use super::nftables::{self as nft, ACK, SYN};
+use super::rule::{Clause, DNS_PORT};
+use super::{Rule, loopback};
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Firewall {
+    clauses: Vec<Clause>,
+    /// The only port that takes connections from the bridge.
+    served_port: Option<u16>,
+}
+
+impl Firewall {
+    /// To be called in the host's network. Blocks.
+    pub(crate) fn new(rule: &Rule, served_port: Option<u16>) -> io::Result<Self> {
+        Ok(Self { clauses: rule.clauses(&Host::read()?), served_port })
+    }
+
+    /// Filters what leaves this thread's network.
+    pub(crate) fn install(&self) -> io::Result<()> {
+        let mut rules = vec![[nft::meta(libc::NFT_META_OIF, &loopback::INDEX), nft::accept()].concat()];
+        rules.extend(
+            self.served_port.map(|port| [nft::tcp_flags(ACK, ACK), nft::source_port(port), nft::accept()].concat()),
+        );
+        rules.push([nft::tcp_flags(SYN | ACK, SYN | ACK), nft::discard()].concat());
+        // IPv6 finds its router by ICMP.
+        rules.push([nft::protocol(libc::IPPROTO_ICMPV6), nft::accept()].concat());
+        // A container's resolvers may differ from its host's.
+        let resolvers = host::resolvers().into_iter().map(|ip| Clause::port(ip.into(), DNS_PORT));
+        rules.extend(resolvers.chain(self.clauses.iter().copied()).chain(closed_gateway()).flat_map(rules_of));
+        let installed = Netlink::open(libc::NETLINK_NETFILTER)
+            .and_then(|netlink| nft::install(&netlink, libc::NF_INET_LOCAL_OUT, rules));
+        installed.map_err(|error| {
+            io::Error::other(format!("its firewall needs the kernel's nf_tables, which answers: {error}"))
+        })
+    }
+}
+
+fn rules_of(Clause { net, port, is_open }: Clause) -> Vec<Encoded> {
+    let verdict = if is_open { nft::accept() } else { nft::reject() };
+    let Some(port) = port else { return vec![[nft::destination(net), verdict].concat()] };
+    let rule = |protocol| {
+        [nft::destination(net), nft::protocol(protocol), nft::destination_port(port), verdict.clone()].concat()
+    };
+    vec![rule(libc::IPPROTO_TCP), rule(libc::IPPROTO_UDP)]
+}
+
+/// An agent that runs in a container does not see this address of the host.
+fn closed_gateway() -> Option<Clause> {
+    fs::read_to_string("/proc/thread-self/net/route").ok()?.lines().find_map(|route| {
+        let [_, "00000000", gateway, ..] = Vec::from_iter(route.split_ascii_whitespace())[..] else { return None };
+        Some(Clause::closed(parse_ip(gateway)?.into()))
+    })
+}

@@ -1,0 +1,87 @@
+//! The warden of a container's own network hands the agent unconnected sockets of that network, so no byte of a request
+//! passes through it. With Docker it is `__network` in a second container, and otherwise a thread of the supervisor.
+//!
+//! The warden first writes a line of JSON that says whether the network is up. Then it answers questions of one byte,
+//! and exits when the agent closes the connection or dies.
+
+use std::io::{self, IoSlice, Read, Write};
+use std::net::Ipv4Addr;
+use std::os::fd::AsRawFd;
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
+use nix::unistd::{setgid, setuid};
+use serde::{Deserialize, Serialize};
+use tokio::net::TcpSocket;
+
+use super::firewall::Firewall;
+use super::{listeners, relay, siblings, visitor};
+
+/// The subcommand that runs the warden.
+pub const COMMAND: &str = "__network";
+
+pub(super) const IPV4_SOCKET: u8 = b'4';
+pub(super) const IPV6_SOCKET: u8 = b'6';
+pub(super) const LISTENERS: u8 = b'l';
+const MOST_LISTENERS: usize = 1000;
+const DOCKERS_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
+
+/// The argument of `__network`, as JSON.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Plan {
+    /// The warden connects to this socket of the agent, as that user and group.
+    pub(crate) socket: PathBuf,
+    pub(crate) user: (u32, u32),
+    pub(crate) firewall: Firewall,
+}
+
+/// `args` are those after `__network`. To be called before the process has any other thread.
+pub fn run(mut args: impl Iterator<Item = String>) -> ExitCode {
+    match serde_json::from_str(&args.next().unwrap_or_default()).map_err(Into::into).and_then(keep) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("embermesh {COMMAND}: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn keep(Plan { socket, user: (user, group), firewall }: Plan) -> io::Result<()> {
+    let network = firewall.install().and_then(|()| visitor::add_routes());
+    setgid(group.into())?;
+    setuid(user.into())?;
+    serve(UnixStream::connect(socket)?, network)
+}
+
+/// Answers for this process's network. `set_up` is the outcome of making it.
+pub(crate) fn serve(mut agent: UnixStream, set_up: io::Result<()>) -> io::Result<()> {
+    write_line(&agent, &set_up.as_ref().map_err(ToString::to_string))?;
+    set_up?;
+    let mut question = [0];
+    while agent.read_exact(&mut question).is_ok() {
+        match question {
+            [IPV4_SOCKET] => write_socket(&agent, TcpSocket::new_v4().ok())?,
+            [IPV6_SOCKET] => write_socket(&agent, TcpSocket::new_v6().ok())?,
+            _ => {
+                let all = listeners::all().into_iter().map(|(address, _)| address);
+                let of_program =
+                    all.filter(|it| it.ip() != DOCKERS_RESOLVER && it.ip() != siblings::IP && it.port() != relay::PORT);
+                write_line(&agent, &Vec::from_iter(of_program.take(MOST_LISTENERS)))?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn write_line(mut agent: &UnixStream, value: &impl Serialize) -> io::Result<()> {
+    agent.write_all((serde_json::to_string(value)? + "\n").as_bytes())
+}
+
+fn write_socket(agent: &UnixStream, socket: Option<TcpSocket>) -> io::Result<()> {
+    let file = socket.as_ref().map(AsRawFd::as_raw_fd);
+    let control = [ControlMessage::ScmRights(file.as_slice())];
+    sendmsg::<()>(agent.as_raw_fd(), &[IoSlice::new(&[0])], &control, MsgFlags::empty(), None)?;
+    Ok(())
+}

@@ -1,0 +1,177 @@
+//! Measures the files of containers, and ends those that the core finds to have too many.
+//!
+//! A disk's free space is cheap to read, and a container's files are not. So they are measured when the former has fallen.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use embermesh_core::files::{Disk, Excess, Written};
+use embermesh_engine::Files;
+use embermesh_engine::files::{Disks, Footprint};
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use super::{Containers, LocalContainer};
+
+const DISK_PERIOD: Duration = Duration::from_millis(200);
+/// While no disk fills, the pause between a container's measurements is this long, or so many times as long as the last one took.
+const LEAST_PAUSE: Duration = Duration::from_secs(3);
+const PAUSE_FACTOR: u32 = 200;
+/// So that a container with very many files does not hide what the others write.
+const MEASURED_AT_ONCE: usize = 3;
+
+#[derive(Debug, Clone)]
+pub(super) struct Measured {
+    footprint: Footprint,
+    began: Instant,
+    took: Duration,
+    was_paused: bool,
+    /// Why it has to end.
+    excess: Option<String>,
+}
+
+#[derive(Debug, Default)]
+struct DiskHistory {
+    /// Since the disk last caused measurements.
+    most_free_bytes: u64,
+    /// The least that its containers have had since it last had room.
+    written_bytes: u64,
+}
+
+impl LocalContainer {
+    pub(crate) fn files_mb(&self) -> Option<u64> {
+        self.files.lock().as_ref().map(|measured| measured.footprint.bytes >> 20)
+    }
+
+    fn may_have_written(&self) -> bool {
+        self.files.lock().as_ref().is_none_or(|last| !last.was_paused || self.up_since().resume >= Some(last.began))
+    }
+
+    fn is_due(&self, disk_filled: Instant) -> bool {
+        self.files.lock().as_ref().is_none_or(|last| {
+            let pause =
+                if last.began < disk_filled { 2 * last.took } else { LEAST_PAUSE.max(PAUSE_FACTOR * last.took) };
+            last.began.elapsed() >= pause
+        })
+    }
+}
+
+impl Containers {
+    pub(crate) async fn keep_files_bounded(&self) {
+        let Some(files) = self.engine.files() else { return };
+        let turns = Semaphore::new(MEASURED_AT_ONCE);
+        let mut histories = BTreeMap::<u64, DiskHistory>::new();
+        let mut disk_filled = Instant::now();
+        let mut measurements = FuturesUnordered::new();
+        let mut under_way = BTreeSet::new();
+        loop {
+            let next = Instant::now() + DISK_PERIOD;
+            let mut writers = self.read().clone();
+            writers.retain(|_, local| local.may_have_written());
+            for (device, disk) in if writers.is_empty() { Disks::new() } else { self.disks().await } {
+                let most_free = &mut histories.entry(device).or_default().most_free_bytes;
+                *most_free = disk.free_bytes.max(*most_free);
+                if disk.has_filled(*most_free, self.files_bound(disk)) {
+                    *most_free = disk.free_bytes;
+                    disk_filled = Instant::now();
+                }
+            }
+            for (number, local) in writers {
+                if local.is_due(disk_filled) && under_way.insert(number) {
+                    measurements.push(self.measure_files(files, number, local, &turns));
+                }
+            }
+            let mut has_news = false;
+            while let Ok(Some(number)) = timeout_at(next, measurements.next()).await {
+                has_news |= under_way.remove(&number);
+            }
+            if has_news {
+                for (device, disk) in self.disks().await {
+                    self.judge_files(files, device, disk, histories.entry(device).or_default());
+                }
+            }
+            sleep_until(next).await;
+        }
+    }
+
+    /// A sentence for each container that has too many files.
+    pub(super) fn file_excesses(&self) -> Vec<String> {
+        let sentence = |local: &Arc<LocalContainer>| {
+            let excess = local.files.lock().as_ref()?.excess.clone()?;
+            Some(format!("container {} of {}/{}: {excess}", local.id, local.entry.namespace, local.entry.name))
+        };
+        self.read().values().filter_map(sentence).collect()
+    }
+
+    async fn disks(&self) -> Disks {
+        let engine = self.engine.clone();
+        self.context
+            .lifecycle()
+            .blocking()
+            .run(move || engine.files().map(Files::disks))
+            .await
+            .ok()
+            .flatten()
+            .unwrap_or_default()
+    }
+
+    fn files_bound(&self, disk: Disk) -> u64 {
+        self.context.config().engine.files.map_or(disk.usual_bound_bytes(), |size| size.bytes())
+    }
+
+    /// Returns the container's number.
+    async fn measure_files(
+        &self,
+        files: &dyn Files,
+        number: u64,
+        local: Arc<LocalContainer>,
+        turns: &Semaphore,
+    ) -> u64 {
+        let _turn = turns.acquire().await;
+        let began = Instant::now();
+        let was_paused = self.context.driver().look(|core| core.is_paused(number));
+        if let Some(footprint) = files.footprint(&local.id).await {
+            *local.files.lock() = Some(Measured { footprint, began, took: began.elapsed(), was_paused, excess: None });
+        }
+        number
+    }
+
+    fn judge_files(&self, files: &dyn Files, device: u64, mut disk: Disk, history: &mut DiskHistory) {
+        let all = self.read().clone();
+        let mut written = Vec::new();
+        for (container, local) in &all {
+            if let Some(measured) = local.files.lock().as_ref().filter(|measured| measured.footprint.device == device) {
+                written.push(Written {
+                    container: *container,
+                    namespace: &local.entry.namespace,
+                    bytes: measured.footprint.bytes,
+                });
+            }
+        }
+        let total = written.iter().map(|it| it.bytes).sum();
+        history.written_bytes = if disk.is_nearly_full() { history.written_bytes.min(total) } else { total };
+        let bound = self.files_bound(disk);
+        while let Some((Written { container, bytes, .. }, excess)) = disk.excess(bound, history.written_bytes, &written)
+        {
+            let mb = bytes.div_ceil(1 << 20);
+            let reason = match excess {
+                Excess::OverBound => {
+                    format!("its files take {mb} MiB, over the limit of {} MiB (engine.files)", bound >> 20)
+                }
+                Excess::FillsDisk => {
+                    format!("its files take {mb} MiB of a disk that is nearly full, and its namespace has most")
+                }
+            };
+            let local = &all[&container];
+            local.files.lock().iter_mut().for_each(|measured| measured.excess = Some(reason.clone()));
+            if self.actions.is_strict() {
+                files.end(&local.id, reason);
+            }
+            written.retain(|other| other.container != container);
+            disk.free_bytes += bytes;
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Says which guards a container gets on this node, and tells the operator which are missing.
+
+use embermesh_engine::network::Rule;
+use embermesh_engine::{Guards, Runtime};
+use embermesh_types::mesh_api::Problem;
+
+use super::Containers;
+use crate::config::address::connectable;
+
+impl Containers {
+    /// `image` is the one that the action names.
+    pub(super) fn guards(&self, image: Option<&str>) -> Guards {
+        let config = self.context.config();
+        let is_strict = self.actions.is_strict();
+        let is_secured = self.authenticator.is_some();
+        Guards {
+            tasks: is_strict.then_some(config.engine.tasks.into()),
+            system_calls: is_strict,
+            function_network: is_strict && is_secured,
+            visitor_address: is_strict,
+            private_siblings: is_secured,
+            pulled_image: is_strict && is_secured && image.is_some_and(|image| !config.docker.offers_local(image)),
+        }
+    }
+
+    pub(super) fn network_rule(&self, runtime: Runtime) -> Rule {
+        let config = self.context.config();
+        let identity = self.context.identity();
+        // Other machines reach this port too.
+        let mut node_ports = Vec::from_iter(config.listen.ingress.filter(|ingress| !ingress.ip().is_loopback()));
+        // `__OW_API_HOST`, which demands a key.
+        if self.authenticator.is_some() && !matches!(runtime, Runtime::Service | Runtime::ServiceImage) {
+            node_ports.extend([identity.api_addr(), connectable(config.listen.api)]);
+        }
+        Rule {
+            reach: config.services.reach.clone(),
+            node_ports,
+            closes_guests: self.actions.is_strict(),
+            mesh: Some(identity.mesh_addr().ip()),
+        }
+    }
+
+    pub(crate) fn missing_guards(&self) -> Vec<Problem> {
+        let config = self.context.config();
+        let mut missing = Vec::new();
+        let mut report = |found: String, mend: &str| missing.push(Problem { found, mend: mend.to_owned() });
+        let has_services =
+            || config.listen.ingress.is_some() || self.read().values().any(|it| it.entry.service().is_some());
+        if let Some(why) = self.engine.network_refused()
+            && (self.authenticator.is_some() || has_services())
+        {
+            report(
+                format!("containers get no network of their own, so they reach all that this host does: {why}"),
+                "see docs/network.md#what-a-host-needs, and restart the agent",
+            );
+        }
+        if self.actions.is_strict() {
+            return missing;
+        }
+        if config.limits.strict.is_none() {
+            report(
+                "this mesh has had a node before version 0.5, so it lacks the guards on files, threads, system calls, \
+                 networks, local images and connections at the ingress"
+                    .to_owned(),
+                "read what could stop an app in docs/security.md#strict-limits, then set limits.strict = true on every node",
+            );
+        }
+        for excess in self.file_excesses() {
+            report(excess, "have it delete files, or raise engine.files; limits.strict would end it");
+        }
+        missing
+    }
+}
