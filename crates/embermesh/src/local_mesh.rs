@@ -45,6 +45,7 @@ pub(crate) struct Setup {
     pub(crate) memory: String,
     /// Further arguments for every agent.
     pub(crate) args: Vec<OsString>,
+    pub(crate) env: Vec<(&'static str, OsString)>,
     /// Where each agent writes its history, as `ID.history`.
     pub(crate) histories: Option<PathBuf>,
     /// Where each agent writes its log, as `ID.log`. The default is the mesh's folder.
@@ -106,7 +107,7 @@ impl LocalMesh {
                 history: setup.histories.as_ref().map(|folder| folder.join(format!("{id}.history"))),
                 log: setup.logs.as_ref().map(|folder| folder.join(format!("{id}.log"))),
                 args: setup.args.clone(),
-                env: Vec::new(),
+                env: setup.env.clone(),
                 detached: setup.kept,
                 id,
             };

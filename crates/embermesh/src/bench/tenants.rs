@@ -23,24 +23,45 @@ const TURN: Duration = Duration::from_millis(250);
 #[derive(Clone, Copy)]
 struct Flood {
     name: &'static str,
-    main: &'static str,
+    program: Program,
     functions: u32,
     connections: u32,
     ms: u32,
     bytes: usize,
 }
 
-const CALLS: Flood = Flood { name: "calls", main: "sleep", functions: 1, connections: 64, ms: 0, bytes: 0 };
-const FLOODS: [Flood; 5] = [
+#[derive(Clone, Copy)]
+enum Program {
+    Builtin(&'static str),
+    /// A line for the shell, which runs at each call.
+    Shell(&'static str),
+}
+
+const CALLS: Flood =
+    Flood { name: "calls", program: Program::Builtin("sleep"), functions: 1, connections: 64, ms: 0, bytes: 0 };
+const FLOODS: [Flood; 8] = [
     CALLS,
     Flood { name: "starts", functions: 100, ..CALLS },
-    Flood { name: "busy loops", main: "cpu", ms: 500, ..CALLS },
+    Flood { name: "busy loops", program: Program::Builtin("cpu"), ms: 500, ..CALLS },
     Flood { name: "bytes", bytes: 4 << 20, connections: 16, ..CALLS },
     Flood { name: "connections", connections: 2_000, ..CALLS },
+    Flood {
+        name: "output",
+        program: Program::Shell("timeout 1 yes a line of a loop that has gone wrong >&2"),
+        ..CALLS
+    },
+    Flood {
+        name: "output to null",
+        program: Program::Shell("timeout 1 yes a line of a loop that has gone wrong > /dev/null"),
+        ..CALLS
+    },
+    Flood { name: "files", program: Program::Shell("head -c 8000000 /dev/zero > $(mktemp)"), ..CALLS },
 ];
 
 pub(super) fn setup() -> Setup {
-    Setup { name: "bench", nodes: 2, memory: "1024GiB".to_owned(), ..Setup::default() }
+    // The default would let the flood of files take a quarter of the user's disk.
+    let env = vec![("EMBERMESH_ENGINE_FILES", "256MiB".into())];
+    Setup { name: "bench", env, nodes: 2, memory: "1024GiB".to_owned(), ..Setup::default() }
 }
 
 pub(super) async fn run(mesh: &LocalMesh, args: &BenchArgs) -> anyhow::Result<Report> {
@@ -62,7 +83,7 @@ pub(super) async fn run(mesh: &LocalMesh, args: &BenchArgs) -> anyhow::Result<Re
     let client = client(Address::Tcp(node.api));
     let warm = async |namespace: &str, limits: &Value, function: u32| {
         node.set_limits(namespace, limits).await?;
-        create(node, namespace, function, "echo", 500).await?;
+        create(node, namespace, function, Program::Builtin("echo"), 500).await?;
         let target = Target { client: client.clone(), path: path(namespace, function) + BLOCKING, body: "{}".into() };
         target.call().await.map(|()| target).map_err(anyhow::Error::msg)
     };
@@ -80,7 +101,7 @@ pub(super) async fn run(mesh: &LocalMesh, args: &BenchArgs) -> anyhow::Result<Re
 /// The quiet calls alone are measured before each flood, so that they see the machine's changes of speed too.
 async fn beside_floods(mesh: &LocalMesh, load: Load) -> anyhow::Result<Vec<Row>> {
     let (node, apis) = (&mesh.nodes[0], mesh.nodes.iter().map(|node| node.api).collect::<Vec<_>>());
-    create(node, "quiet", 0, "sleep", 16).await?;
+    create(node, "quiet", 0, Program::Builtin("sleep"), 16).await?;
     let quiet = targets(&apis, "quiet", 1, &json!({"ms": QUIET_MS}));
     let call = async |number: u64| quiet[number as usize % quiet.len()].call().await;
     let short = Load { duration: load.duration / 3, ..load };
@@ -92,7 +113,7 @@ async fn beside_floods(mesh: &LocalMesh, load: Load) -> anyhow::Result<Vec<Row>>
             "queued_bytes": 5 << 20, "connections": 64});
         node.set_limits(&loud, &limits).await?;
         for function in 0..flood.functions {
-            create(node, &loud, function, flood.main, 4).await?;
+            create(node, &loud, function, flood.program, 4).await?;
         }
         alone.add(short.drive(&call).await, FLOODS.len() as u32);
         let flooding = flood.start(apis.clone(), loud.clone(), load.duration + short.duration);
@@ -136,8 +157,22 @@ fn targets(apis: &[SocketAddr], namespace: &str, functions: u32, parameters: &Va
         .collect()
 }
 
-async fn create(node: &LocalNode, namespace: &str, function: u32, main: &str, concurrency: u32) -> anyhow::Result<()> {
-    let action = json!({"exec": {"kind": "builtin:1", "main": main}, "limits": {"concurrency": concurrency}});
+async fn create(
+    node: &LocalNode,
+    namespace: &str,
+    function: u32,
+    program: Program,
+    concurrency: u32,
+) -> anyhow::Result<()> {
+    let action = match program {
+        Program::Builtin(main) => {
+            json!({"exec": {"kind": "builtin:1", "main": main}, "limits": {"concurrency": concurrency}})
+        }
+        Program::Shell(line) => {
+            let code = format!("#!/bin/sh\nwhile read -r _; do {line}; echo {{}} >&3; done\n");
+            json!({"exec": {"kind": "actionloop:1", "code": code}})
+        }
+    };
     node.client.send(Method::PUT, &path(namespace, function), Some(&action), DEADLINE).await?.ok()?;
     Ok(())
 }

@@ -68,6 +68,7 @@ pub async fn run_scenario(
     }
     std::fs::write(&settings, toml::to_string(&table)?).context("the report can't be written")?;
     let mut mesh = LocalMesh::new(Setup {
+        env: Vec::new(),
         name: "chaos",
         nodes: scenario.mesh.nodes,
         docker: scenario.mesh.engine == EngineKind::Docker,
