@@ -136,7 +136,7 @@ fn a_function_without_a_network_calls_an_image_of_its_namespace_until_that_has_w
     let user = User::of(&mesh);
     user.saves("ask.py", crate::services::siblings::ASKS);
     user.types(0, &format!("embermesh deploy web --no-upload --image {} && embermesh deploy ask.py", image.0));
-    expect_words(&user.types(0, "embermesh invoke ask -p path=/web"), &["169.254.77.3"]);
+    expect_words(&user.types(0, "embermesh invoke --result ask -p path=/web"), &["169.254.77.3"]);
     user.types(0, "embermesh invoke ask -p 'path=/web/count?bytes=20000000'");
     until("the image has been ended", || user.types(0, "embermesh action logs web").contains("(engine.files)"));
 }

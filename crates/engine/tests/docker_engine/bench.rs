@@ -72,6 +72,8 @@ impl Bench {
         if let Ok(folders) = std::fs::read_dir(&self.config.root) {
             left.extend(folders.map(|folder| folder.unwrap().path().display().to_string()));
         }
+        // It has to outlive the agent.
+        left.retain(|file| !file.ends_with(".pulled-images"));
         left
     }
 

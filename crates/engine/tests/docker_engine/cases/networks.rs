@@ -1,10 +1,12 @@
 //! Reachability of containers on a bridge.
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
 
 use bollard::models::NetworkCreateRequest;
 use bytes::Bytes;
-use embermesh_engine::{ContainerSpec, Engine, EngineError};
+use embermesh_engine::network::siblings::{Listener, Siblings};
+use embermesh_engine::{ContainerSpec, Engine, EngineError, Guards};
 use serde_json::json;
 
 use super::Case;
@@ -14,6 +16,7 @@ use crate::fixture::{LONG, ask, cases, refused};
 
 cases![
     an_image_of_the_users_serves_on_a_bridge_and_reaches_no_neighbour,
+    a_guarded_image_reaches_its_siblings_but_not_its_host,
     every_agent_refuses_callers_from_a_bridge_of_this_host,
     connections_to_a_container_are_closed_before_it_is_removed,
     a_network_that_connects_its_containers_is_refused,
@@ -40,6 +43,30 @@ async fn an_image_of_the_users_serves_on_a_bridge_and_reaches_no_neighbour(bench
         bench.engine.remove(&bench.id).await.unwrap();
         start(&bench.engine, bench.stock("serves")).await.unwrap();
         bench.echo().await;
+    }
+}
+
+#[derive(Debug)]
+struct SilentSiblings;
+
+#[async_trait::async_trait]
+impl Siblings for SilentSiblings {
+    async fn serve_siblings(&self, _: &str, _listener: Listener) {
+        std::future::pending().await
+    }
+}
+
+async fn a_guarded_image_reaches_its_siblings_but_not_its_host(bench: &Bench) {
+    for function_network in [false, true] {
+        let guards = Guards { function_network, ..Guards::default() };
+        let spec = ContainerSpec { guards, siblings: Some(Arc::new(SilentSiblings)), ..bench.stock("serves") };
+        start(&bench.engine, spec).await.unwrap();
+        let network = bench.inspect().await.network_settings.unwrap().networks.unwrap().into_values().next().unwrap();
+        let database = std::net::TcpListener::bind((network.gateway.unwrap(), 0)).unwrap();
+        let connects = async |to: &str| bench.run(json!({"do": "connect", "to": to})).await["connected"] == true;
+        assert_eq!(connects(&database.local_addr().unwrap().to_string()).await, !function_network);
+        assert_eq!(connects("127.0.0.77:3233").await, nix::unistd::geteuid().is_root());
+        bench.engine.remove(&bench.id).await.unwrap();
     }
 }
 
