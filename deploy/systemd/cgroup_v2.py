@@ -1,6 +1,7 @@
 """Runs in the guest of try-cgroup-v2.sh, as root, with two empty disks. The last one is slow to read."""
 
 import json
+import shutil
 import subprocess
 import time
 from collections.abc import Callable
@@ -36,6 +37,17 @@ time.sleep(30)
 held = os.urandom(20 << 20)
 open("index.html", "w").write(held[:8].hex())
 socketserver.TCPServer(("", int(os.environ["PORT"])), http.server.SimpleHTTPRequestHandler).serve_forever()
+"""
+GUARDED = """
+import ctypes, os, socket, threading, urllib.request
+def main(args):
+    sibling = urllib.request.urlopen(os.environ["EMBERMESH_SERVICES"] + "/site").status
+    errors = [socket.socket().connect_ex((ip, 3233)) for ip in ["127.0.0.1", "169.254.169.254"]]
+    try:
+        while threading.active_count() < 100:
+            threading.Thread(target=threading.Event().wait, daemon=True).start()
+    except RuntimeError:
+        return {"seen": [sibling, *errors, ctypes.CDLL(None).unshare(0)]}
 """
 APPS = ["a", "b", "c", "d", "e"]
 
@@ -141,6 +153,28 @@ def try_slow_swap() -> None:
     expect("by a new container", lambda: "the swap would take" in sh("journalctl -I -u embermesh"), 10)
 
 
+def try_guards() -> None:
+    print("== guards")
+    expect("AppArmor is on", lambda: sh("systemctl is-active apparmor") == "active\n")
+    sh("modprobe zram; echo 1G > /sys/block/zram0/disksize; mkswap /dev/zram0; swapon -p 100 /dev/zram0")
+    sh(f"rm -rf {DATA}; mkdir -m 700 {DATA} /tmp/site; touch /tmp/site/index.html")
+    (DATA / "agent.toml").write_text('[engine]\nswap = "900MiB"\ntasks = 64\n')
+    sh("embermesh init --mesh 127.0.0.1:7411 --api 127.0.0.1:3233")
+    expect("a secured agent runs", lambda: "are confined" in sh("embermesh doctor"), 120)
+    deploy = "embermesh deploy /tmp/site --run 'python3 -m http.server $PORT'"
+    expect("a private service starts", lambda: "started on" in sh(deploy))
+    Path("/tmp/guarded.py").write_text(GUARDED)
+    sh("embermesh deploy /tmp/guarded.py")
+    expect(
+        "a function reaches that and the API, but gets no metadata, namespace or hundredth thread",
+        lambda: "[200,0,113,-1]" in "".join(sh("embermesh invoke --result guarded").split()),
+    )
+    expect("nothing sleeps in zram", lambda: "zram" in sh("embermesh doctor"))
+    sh("swapon -p 200 /dev/vdb")
+    expect("a disk that comes first is used", lambda: "of swap are taken" in sh("embermesh doctor"))
+    sh("systemctl stop embermesh; swapoff --all")
+
+
 def page() -> bytes:
     with urlopen(Request("http://127.0.0.1:8000", headers={"Host": "web.guest.localhost"}), timeout=300) as answer:
         return bytes(answer.read())
@@ -150,25 +184,25 @@ def try_service() -> None:
     print("== a service")
     print(sh("sh -e /usr/local/bin/encrypt-swap.sh"))
     expect("the swap is encrypted", lambda: sh("lsblk -nro TYPE,MOUNTPOINT /dev/mapper/sleep") == "crypt [SWAP]\n")
-    # pasta needs a default route.
-    sh("ip link add a type veth peer name b; ip link set a up; ip link set b up; ip address add 10.9.0.1/24 dev a")
-    sh("ip route add default via 10.9.0.2; mkdir /tmp/web")
+    sh("mkdir /tmp/web")
     start("process")
     Path("/tmp/web/server.py").write_text(SERVER)
     sh("embermesh deploy /tmp/web --run 'exec python3 server.py' --memory 256 --timeout 300s")
     first = page()
-    expect("it has a network of its own", lambda: sh("pgrep -cf 'config[-]net'").strip() == "1")
     sh("embermesh action update large --memory 380; embermesh invoke large")
-    expect("it sleeps with that", lambda: any(it["charged_mb"] <= 10 for it in sleepers().values()), 30)
+    expect("it sleeps", lambda: any(it["charged_mb"] <= 10 for it in sleepers().values()), 30)
     expect("and wakes", lambda: page() == first)
     sh("systemctl stop embermesh; swapoff --all")
 
 
 print(sh("uname -r; stat -f -c %T /sys/fs/cgroup; ip link set lo up; mkswap -q /dev/vdb; mkswap -q /dev/vdc"))
-try_growth("process")
-try_engine("process")
-try_service()
-sh("systemctl start docker")
-try_growth("docker")
-try_engine("docker")
+if shutil.which("dockerd"):
+    try_growth("process")
+    try_engine("process")
+    try_service()
+    sh("systemctl start docker")
+    try_growth("docker")
+    try_engine("docker")
+# This comes last, since a member never starts as an open node again.
+try_guards()
 print("all hold")

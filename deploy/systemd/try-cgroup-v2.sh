@@ -1,22 +1,24 @@
 #!/usr/bin/env bash
-# Boots Debian 13 with systemd and cgroup v2 under qemu, and tries limits, stalls, sleep and a slow swap there
+# Boots Debian 13 with systemd, AppArmor and cgroup v2 under qemu, and tries limits, stalls, sleep and a slow swap there
 # with both engines. With the process engine it also tries OOM kills, and a service in the manual's encrypted swap.
 # The processor is emulated, so its timings say nothing. Needs root, qemu-system-x86 and debootstrap.
 #
 #   deploy/systemd/try-cgroup-v2.sh PROGRAM [FOLDER]
 #
 # FOLDER keeps the guest's files for the next run.
+# With SUITE=bookworm it boots Debian 12, and tries only a container's guards: its network, its tasks, and zram.
 set -euo pipefail
 program=$(realpath "${1:?give a build of embermesh}")
 here=$(dirname "$(realpath "$0")")
 work=$(mktemp -d -p /var/tmp)
 trap 'rm -rf "$work"' EXIT
+suite=${SUITE:-trixie}
 root=${2:-$work/root}
 
 if [ ! -e "$root/vmlinuz" ]; then
-    packages=systemd-sysv,udev,dbus,kmod,procps,iproute2,linux-image-cloud-amd64,python3,docker.io
-    packages+=,passt,cryptsetup,systemd-cryptsetup
-    debootstrap --variant=minbase --include=$packages trixie "$root" > /dev/null
+    packages=systemd-sysv,udev,dbus,kmod,procps,iproute2,linux-image-cloud-amd64,python3,apparmor
+    [ "$suite" = bookworm ] || packages+=,docker.io,cryptsetup,systemd-cryptsetup
+    debootstrap --variant=minbase --include=$packages "$suite" "$root" > /dev/null
 fi
 install "$program" "$root/usr/local/bin/embermesh"
 install "$here/cgroup_v2.py" "$here/../../cluster-tests/support/read_ahead.py" "$root/usr/local/bin/"
