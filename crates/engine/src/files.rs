@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use embermesh_core::files::Disk;
-use nix::sys::statvfs::statvfs;
+use nix::sys::statvfs::{Statvfs, statvfs};
 
 use crate::resident::in_memory;
 
@@ -26,10 +27,7 @@ pub(crate) fn disks_of<'a>(folders: impl IntoIterator<Item = &'a Path>) -> Disks
     let disk = |folder| {
         let stat = statvfs(folder).ok()?;
         let total_bytes = stat.blocks() * stat.fragment_size();
-        // Some file systems have no fixed number of inodes.
-        let by_inodes = total_bytes
-            .checked_div(stat.files())
-            .map_or(u64::MAX, |each| each.max(LEAST_FILE_BYTES).saturating_mul(stat.files_available()));
+        let by_inodes = bytes_per_inode(&stat).map_or(u64::MAX, |each| each.saturating_mul(stat.files_available()));
         let free_bytes = by_inodes.min(stat.blocks_available() * stat.fragment_size());
         (total_bytes > 0).then_some((device_of(folder)?, Disk { total_bytes, free_bytes }))
     };
@@ -58,10 +56,12 @@ pub(crate) fn bytes_of(folders: &[PathBuf], pids: &[i32]) -> u64 {
 
 /// Shared code does not count. It has a link outside the folder, or is older than that if the node has dropped its own link.
 fn bytes_below(top: &Path) -> u64 {
-    let made = top.metadata().and_then(|top| top.created()).ok();
+    // The clock may have been set back.
+    let made = top.metadata().and_then(|top| top.created()).ok().filter(|made| *made <= SystemTime::now());
     let is_older = |file: &Metadata| file.created().ok().zip(made).is_some_and(|(file, folder)| file < folder);
     let mut links_found = HashMap::new();
     let mut bytes = 0;
+    let mut inodes = 0;
     let mut folders = vec![top.to_owned()];
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(folder).into_iter().flatten().map_while(Result::ok) {
@@ -71,10 +71,17 @@ fn bytes_below(top: &Path) -> u64 {
                 || *links_found.entry(file.ino()).and_modify(|found| *found += 1).or_insert(1) == file.nlink();
             if !is_older(&file) && (file.is_dir() || file.nlink() == 1 || is_last_link()) {
                 bytes += size(&file);
+                inodes += 1;
             }
         }
     }
-    bytes
+    // Many small files count as their part of the disk's inodes.
+    bytes.max(inodes * statvfs(top).ok().and_then(|disk| bytes_per_inode(&disk)).unwrap_or(0))
+}
+
+/// `None` for a file system without a fixed number of inodes.
+fn bytes_per_inode(disk: &Statvfs) -> Option<u64> {
+    Some((disk.blocks() * disk.fragment_size()).checked_div(disk.files())?.max(LEAST_FILE_BYTES))
 }
 
 fn size(file: &Metadata) -> u64 {

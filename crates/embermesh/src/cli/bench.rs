@@ -60,7 +60,7 @@ pub(crate) enum Scenario {
     Reuse,
     /// 60 Python functions on three agents of 1 GiB, called with a skew at random nodes, 20 times a second
     Pressure,
-    /// A quiet namespace beside five floods of a limited one; warm calls with limits, and in 100 namespaces
+    /// A quiet namespace beside floods of a limited one; warm calls with limits, and in 100 namespaces
     Tenants,
     /// First calls of 50 Python and Node.js functions: singly, at once, and at once again after --duration
     First,

@@ -80,7 +80,7 @@ pub(crate) const OPTIONS: [(Limit, &str, Unit, &str); 13] = [
     (Limit::Memory, "memory", Unit::Megabytes, "Memory of the containers that are not paused, e.g. 4GiB"),
     (Limit::Weight, "weight", Unit::Count, "Its share of a full node's memory, from 1 to 1000; others have 1"),
     (Limit::QueuedBytes, "queued-bytes", Unit::Bytes, "Parameters of the calls that wait or run, at each node"),
-    (Limit::Connections, "connections", Unit::Count, "Connections to the API, at each node"),
+    (Limit::Connections, "connections", Unit::Count, "Connections to the API and the ingress, at each node"),
     (Limit::Actions, "actions", Unit::Count, "Actions, packages, triggers, rules and schedules"),
     (Limit::Code, "code", Unit::Bytes, "The code of all its actions, e.g. 500MiB"),
     (Limit::ActionMemory, "action-memory", Unit::Megabytes, "The largest --memory of an action"),

@@ -254,6 +254,11 @@ impl Container {
         self.report_end(engine, how.to_owned(), None);
     }
 
+    /// Like [`Container::died`], for one that still runs, so that no last lines are awaited.
+    pub(super) fn end_now(self: Arc<Self>, engine: Arc<Shared>, reason: String) {
+        tokio::spawn(async move { self.report(&engine, reason).await });
+    }
+
     fn report_end(self: &Arc<Self>, engine: &Arc<Shared>, how: String, code: Option<i64>) {
         if self.removal.is_cancelled() || self.has_ended() {
             return;
@@ -267,19 +272,23 @@ impl Container {
                 false => how,
             };
             let reason = format!("{how}{}", container.last_lines.error_suffix());
-            if !container.end(&reason) || !container.serving.load(Ordering::Acquire) {
-                // A failed start reports its own error.
-                return;
-            }
-            if let Some(server) = &container.server {
-                container.removal.run_until_cancelled(server.until_ready()).await;
-            }
-            tokio::select! {
-                biased;
-                () = container.removal.cancelled() => {}
-                () = engine.table.report_exit(&container.id, reason) => {}
-            }
+            container.report(&engine, reason).await;
         });
+    }
+
+    async fn report(&self, engine: &Shared, reason: String) {
+        if !self.end(&reason) || !self.serving.load(Ordering::Acquire) {
+            // A failed start reports its own error.
+            return;
+        }
+        if let Some(server) = &self.server {
+            self.removal.run_until_cancelled(server.until_ready()).await;
+        }
+        tokio::select! {
+            biased;
+            () = self.removal.cancelled() => {}
+            () = engine.table.report_exit(&self.id, reason) => {}
+        }
     }
 
     /// Reports exits from now on. Returns the reason of an earlier exit, which produced no event.

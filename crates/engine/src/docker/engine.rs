@@ -352,7 +352,7 @@ impl Files for DockerEngine {
 
     fn end(&self, id: &str, reason: String) {
         if let Ok(container) = self.shared.table.get(id) {
-            container.died(&self.shared, &reason);
+            container.end_now(self.shared.clone(), reason);
         }
     }
 }

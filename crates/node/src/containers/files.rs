@@ -38,7 +38,7 @@ struct DiskHistory {
     /// Since the disk last caused measurements.
     most_free_bytes: u64,
     /// The least that its containers have had since it last had room.
-    written_bytes: u64,
+    written_bytes: Option<u64>,
 }
 
 impl LocalContainer {
@@ -152,10 +152,10 @@ impl Containers {
             }
         }
         let total = written.iter().map(|it| it.bytes).sum();
-        history.written_bytes = if disk.is_nearly_full() { history.written_bytes.min(total) } else { total };
+        let before = history.written_bytes.filter(|_| disk.is_nearly_full()).unwrap_or(total).min(total);
+        history.written_bytes = Some(before);
         let bound = self.files_bound(disk);
-        while let Some((Written { container, bytes, .. }, excess)) = disk.excess(bound, history.written_bytes, &written)
-        {
+        while let Some((Written { container, bytes, .. }, excess)) = disk.excess(bound, before, &written) {
             let mb = bytes.div_ceil(1 << 20);
             let reason = match excess {
                 Excess::OverBound => {

@@ -32,7 +32,8 @@ const UNCONNECTED: [&str; 9] = [
 const NO_NETWORK: &str = "on the Docker engine a function has no network, unless it is deployed with `-a outbound=true` \
                           and the node's docker.outbound names its namespace";
 const REJECTED: [&str; 2] = ["no route to host", "ehostunreach"];
-const HOST_CLOSED: &str = "the host's and link-local addresses are closed, except those in the node's services.reach";
+const HOST_CLOSED: &str =
+    "the host, its other containers and link-local addresses are closed, except those in the node's services.reach";
 const MAX_ERROR_BYTES: usize = 64 << 10;
 
 impl Container {

@@ -6,12 +6,13 @@ use std::os::fd::AsRawFd;
 use std::pin::pin;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use nix::sys::socket::{MsgFlags, recv};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::task::coop::consume_budget;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::BUFFER;
@@ -44,6 +45,8 @@ pub(super) async fn both_ways(program: TcpStream, server: TcpStream, upload: Tas
     let (end, source, sink, back) = tokio::select! {
         end = &mut up => (end, &program, &server, down),
         end = &mut down => (end, &server, &program, up),
+        // Neither direction notices a program that has given up on a stalled server.
+        () = program.ready(Interest::ERROR).then(|_| sleep(LAST_BYTES)) => return,
     };
     let closes_back = match end {
         End::SourceBroke => false,
@@ -62,7 +65,14 @@ pub(super) async fn both_ways(program: TcpStream, server: TcpStream, upload: Tas
     };
     if closes_back {
         close_half(source);
+        timeout(LAST_BYTES, discard_input(source)).await.ok();
     }
+}
+
+/// Closing a socket with unread input would reset it, and lose what it has yet to send.
+async fn discard_input(stream: &TcpStream) {
+    let discard = || BUFFER.with_borrow_mut(|buffer| Ok(recv(stream.as_raw_fd(), buffer, MsgFlags::MSG_TRUNC)?));
+    while let Ok(1..) = stream.async_io(Interest::READABLE, discard).await {}
 }
 
 fn close_half(stream: &TcpStream) {
