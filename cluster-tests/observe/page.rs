@@ -177,3 +177,14 @@ fn on_a_phone_a_failing_service_shows_its_requests_its_output_and_what_is_deploy
     assert!(!page.text().contains("Invoke"));
     page.until("document.documentElement.scrollWidth <= 390");
 }
+
+#[test]
+#[ignore = "needs Chromium and Python"]
+fn a_service_shows_where_its_volume_is_and_the_age_of_its_copy() {
+    let site = Site::with_volume(Plan::nodes(2));
+    site.await_copy();
+    let mut page = page(&site.mesh);
+    page.press("td a", "guest/web (service)");
+    page.sees("MiB on n1; its copy on n2 is");
+    page.until(r"/is \d+ min old/.test(document.body.innerText)");
+}

@@ -24,7 +24,7 @@ ready = threading.Event(); threading.Thread(target=transfer, daemon=True).start(
 
 impl Site {
     /// Pauses the service, and waits for the copy that this causes.
-    pub(super) fn await_copy(&self) {
+    pub(crate) fn await_copy(&self) {
         let now_ms = wall_ms();
         self.user.types(0, &format!("embermesh pause --force {}", self.mesh[1].containers()[0]["container_id"]));
         until("a peer has a copy", || self.volume()["copy"]["as_of_ms"].as_u64() >= Some(now_ms));

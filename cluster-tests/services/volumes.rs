@@ -10,7 +10,7 @@ use crate::support::{Plan, expect_words, until};
 
 impl Site {
     /// Its count stands at 1.
-    pub(super) fn with_volume(plan: Plan) -> Self {
+    pub(crate) fn with_volume(plan: Plan) -> Self {
         let site = Self::start(plan);
         site.deploy("--volume");
         assert_eq!(site.about(1, "/count"), 1);
