@@ -50,7 +50,7 @@ fn tenants_refuses_no_call_of_the_quiet_namespace_beside_any_flood() {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     let rows = report["rows"].as_array().unwrap();
-    assert!(rows.len() == 10 && rows.iter().all(|row| row["failed"] == 0 && row["calls"] != 0), "{report}");
+    assert!(rows.len() == 13 && rows.iter().all(|row| row["failed"] == 0 && row["calls"] != 0), "{report}");
 }
 
 #[test]
