@@ -22,6 +22,10 @@ fn held_actions(mesh: &Mesh) -> [Gate; 2] {
     })
 }
 
+fn arrivals(gates: &[Gate]) -> u64 {
+    gates.iter().map(Gate::arrivals).sum()
+}
+
 fn accept(agent: &Agent, action: &str) -> String {
     text(&agent.post(&action_path(action), &json!({})).expect(202), "activationId")
 }
@@ -42,7 +46,7 @@ fn the_next_start_runs_an_interrupted_202_again_if_it_is_idempotent_and_else_cal
          'create chain --sequence again,again -a idempotent true' 'create single --sequence once'; do embermesh action $line; done",
     );
     let ids = ["again", "chain", "once", "single"].map(|action| accept(&mesh[1], action));
-    until("all run", || mesh[1].status()["running"] == 4);
+    until("all run", || arrivals(&gates) == 4);
     mesh.agent(1).stop();
     gates.iter().for_each(Gate::open);
     mesh.agent(1).restart();
@@ -57,7 +61,7 @@ fn the_origin_of_a_run_whose_owner_stops_runs_it_elsewhere_if_it_is_idempotent()
     let mut mesh = impatient(2).memory_of(2, "0").start();
     let gates = held_actions(&mesh);
     let ids = ["again", "once"].map(|action| accept(&mesh[2], action));
-    until("both run at the peer", || mesh[1].status()["running"] == 2);
+    until("both run at the peer", || arrivals(&gates) == 2);
     mesh.agent(1).stop();
     expect_indeterminate(&mesh[2].record(&ids[1]));
     gates.iter().for_each(Gate::open);
@@ -72,7 +76,7 @@ fn the_backup_of_a_stopped_node_goes_on_with_the_runs_that_the_stop_has_interrup
     let mut mesh = plan.start();
     let gates = held_actions(&mesh);
     let ids = ["again", "once"].map(|action| accept(&mesh[1], action));
-    until("both run", || mesh[1].status()["running"] == 2);
+    until("both run", || arrivals(&gates) == 2);
     mesh.agent(1).stop();
     gates.iter().for_each(Gate::open);
     let [again, once] = ids.map(|id| mesh[2].record(&id));
@@ -83,10 +87,10 @@ fn the_backup_of_a_stopped_node_goes_on_with_the_runs_that_the_stop_has_interrup
 #[test]
 fn a_caller_who_waits_is_told_of_the_stop() {
     let mut mesh = impatient(1).start();
-    let _gates = held_actions(&mesh);
+    let gates = held_actions(&mesh);
     let api = *mesh[1];
     let caller = thread::spawn(move || api.invoke("once", &json!({})));
-    until("it runs", || mesh[1].status()["running"] == 1);
+    until("it runs", || arrivals(&gates) == 1);
     mesh.agent(1).stop();
     let ran = caller.join().unwrap();
     expect_indeterminate(&ran.record);
@@ -96,9 +100,9 @@ fn a_caller_who_waits_is_told_of_the_stop() {
 #[test]
 fn a_forced_leave_records_the_202_that_it_interrupts() {
     let mut mesh = impatient(1).start();
-    let _gates = held_actions(&mesh);
+    let gates = held_actions(&mesh);
     let id = accept(&mesh[1], "again");
-    until("it runs", || mesh[1].status()["running"] == 1);
+    until("it runs", || arrivals(&gates) == 1);
     mesh[1].cli(&["leave", "--force"]);
     mesh.agent(1).expect_clean_end();
     mesh.agent(1).restart();

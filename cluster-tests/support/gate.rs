@@ -21,7 +21,8 @@ impl Gate {
         let script = format!(
             r#"#!/bin/sh
 while IFS= read -r line; do
-  until [ -e {} ]; do sleep 0.05; done
+  [ -e {0} ] || echo >> {0}-arrivals
+  until [ -e {0} ]; do sleep 0.05; done
   echo "{{\"container\":\"$__EMBERMESH_CONTAINER\",\"node\":\"$__EMBERMESH_NODE\"}}" >&3
 done
 "#,
@@ -34,6 +35,11 @@ done
 
     pub(crate) fn open(&self) {
         fs::write(&self.0, "").unwrap();
+    }
+
+    /// How many runs have found the gate shut. Unlike a node's `running`, this counts none that is still on its way.
+    pub(crate) fn arrivals(&self) -> u64 {
+        fs::metadata(self.0.with_extension("gate-arrivals")).map_or(0, |file| file.len())
     }
 
     pub(crate) fn shut(&self) {
