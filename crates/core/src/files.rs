@@ -14,6 +14,15 @@ pub struct Disk {
     pub free_bytes: u64,
 }
 
+/// What earlier readings of one disk have shown.
+#[derive(Debug, Default)]
+pub struct DiskHistory {
+    /// Since the disk last caused measurements.
+    most_free_bytes: u64,
+    /// The least that its containers have had since it last had room.
+    written_bytes: Option<u64>,
+}
+
 /// What one container has written.
 #[derive(Debug, Clone, Copy)]
 pub struct Written<'a> {
@@ -34,24 +43,50 @@ pub enum Excess {
     FillsDisk,
 }
 
+impl DiskHistory {
+    /// Whether so much was written to the disk that its containers have to be measured now.
+    pub fn has_filled(&mut self, disk: Disk, bound_bytes: u64) -> bool {
+        let fall = self.most_free_bytes.saturating_sub(disk.free_bytes);
+        let has_filled = fall > bound_bytes.min(disk.reserve_bytes()).min(disk.free_bytes) / 4;
+        if has_filled || fall == 0 {
+            self.most_free_bytes = disk.free_bytes;
+        }
+        has_filled
+    }
+
+    /// Those of the disk's containers that have to end.
+    pub fn excesses<'a>(
+        &mut self,
+        mut disk: Disk,
+        bound_bytes: u64,
+        mut all: Vec<Written<'a>>,
+    ) -> Vec<(Written<'a>, Excess)> {
+        let total = all.iter().map(|it| it.bytes).sum();
+        let before = self.written_bytes.filter(|_| disk.is_nearly_full()).unwrap_or(total).min(total);
+        self.written_bytes = Some(before);
+        let mut excesses = Vec::new();
+        while let Some((written, excess)) = disk.excess(bound_bytes, before, &all) {
+            all.retain(|other| other.container != written.container);
+            disk.free_bytes += written.bytes;
+            excesses.push((written, excess));
+        }
+        excesses
+    }
+}
+
 impl Disk {
     /// What one container may write, unless the operator has set that.
     pub fn usual_bound_bytes(self) -> u64 {
         self.total_bytes / 4
     }
 
-    /// Whether so much was written since the disk had `free_before` that its containers have to be measured now.
-    pub fn has_filled(self, free_before: u64, bound_bytes: u64) -> bool {
-        free_before.saturating_sub(self.free_bytes) > bound_bytes.min(self.reserve_bytes()).min(self.free_bytes) / 4
-    }
-
     /// Whether too little is free for the store and the neighbours.
-    pub fn is_nearly_full(self) -> bool {
+    fn is_nearly_full(self) -> bool {
         self.free_bytes < self.reserve_bytes()
     }
 
     /// The next container that has to end. All containers together had `bytes_before` when the disk last had room.
-    pub fn excess<'a>(self, bound_bytes: u64, bytes_before: u64, all: &[Written<'a>]) -> Option<(Written<'a>, Excess)> {
+    fn excess<'a>(self, bound_bytes: u64, bytes_before: u64, all: &[Written<'a>]) -> Option<(Written<'a>, Excess)> {
         let largest = *all.iter().max_by_key(|it| it.bytes)?;
         if largest.bytes > bound_bytes {
             return Some((largest, Excess::OverBound));
@@ -95,6 +130,16 @@ mod tests {
     fn on_a_nearly_full_disk_the_namespace_with_most_loses_its_largest_container() {
         let all = [("shop", 240), ("lab", 150), ("lab", 200)];
         assert_eq!([100, 99].map(|free| excess(free, &all)), [None, Some((2, Excess::FillsDisk))]);
+    }
+
+    #[test]
+    fn only_as_many_containers_end_as_make_room() {
+        let mut history = DiskHistory::default();
+        let mut ending = |free_bytes, bytes| {
+            let all = [1, 2].map(|container| Written { container, namespace: "lab", bytes });
+            history.excesses(Disk { total_bytes: 1000, free_bytes }, 250, all.into()).len()
+        };
+        assert_eq!([ending(400, 10), ending(20, 200)], [0, 1]);
     }
 
     #[test]

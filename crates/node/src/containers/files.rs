@@ -6,13 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use embermesh_core::files::{Disk, Excess, Written};
+use embermesh_core::files::{Disk, DiskHistory, Excess, Written};
 use embermesh_engine::Files;
 use embermesh_engine::files::{Disks, Footprint};
 use futures::StreamExt as _;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use super::{Containers, LocalContainer};
 
@@ -20,8 +21,11 @@ const DISK_PERIOD: Duration = Duration::from_millis(200);
 /// While no disk fills, the pause between a container's measurements is this long, or so many times as long as the last one took.
 const LEAST_PAUSE: Duration = Duration::from_secs(3);
 const PAUSE_FACTOR: u32 = 200;
+const MOST_PAUSE: Duration = Duration::from_secs(300);
 /// So that a container with very many files does not hide what the others write.
 const MEASURED_AT_ONCE: usize = 3;
+/// A measurement that takes longer, as on a hung disk, goes on without its turn.
+const LONGEST_TURN: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone)]
 pub(super) struct Measured {
@@ -33,12 +37,22 @@ pub(super) struct Measured {
     excess: Option<String>,
 }
 
-#[derive(Debug, Default)]
-struct DiskHistory {
-    /// Since the disk last caused measurements.
-    most_free_bytes: u64,
-    /// The least that its containers have had since it last had room.
-    written_bytes: Option<u64>,
+/// Reads the disks' free space. While a reading hangs, the last one stands for it, and no other begins.
+struct Gauge<'a> {
+    containers: &'a Containers,
+    reading: Option<BoxFuture<'a, Disks>>,
+    last: Disks,
+}
+
+impl Gauge<'_> {
+    async fn read(&mut self) -> Disks {
+        let reading = self.reading.get_or_insert_with(|| Box::pin(self.containers.disks()));
+        if let Ok(disks) = timeout(DISK_PERIOD, reading).await {
+            self.reading = None;
+            self.last = disks;
+        }
+        self.last.clone()
+    }
 }
 
 impl LocalContainer {
@@ -52,8 +66,11 @@ impl LocalContainer {
 
     fn is_due(&self, disk_filled: Instant) -> bool {
         self.files.lock().as_ref().is_none_or(|last| {
-            let pause =
-                if last.began < disk_filled { 2 * last.took } else { LEAST_PAUSE.max(PAUSE_FACTOR * last.took) };
+            let pause = if last.began < disk_filled {
+                2 * last.took
+            } else {
+                (PAUSE_FACTOR * last.took).clamp(LEAST_PAUSE, MOST_PAUSE)
+            };
             last.began.elapsed() >= pause
         })
     }
@@ -64,18 +81,15 @@ impl Containers {
         let Some(files) = self.engine.files() else { return };
         let turns = Semaphore::new(MEASURED_AT_ONCE);
         let mut histories = BTreeMap::<u64, DiskHistory>::new();
+        let mut gauge = Gauge { containers: self, reading: None, last: Disks::new() };
         let mut disk_filled = Instant::now();
         let mut measurements = FuturesUnordered::new();
         let mut under_way = BTreeSet::new();
         loop {
             let next = Instant::now() + DISK_PERIOD;
-            let mut writers = self.read().clone();
-            writers.retain(|_, local| local.may_have_written());
-            for (device, disk) in if writers.is_empty() { Disks::new() } else { self.disks().await } {
-                let most_free = &mut histories.entry(device).or_default().most_free_bytes;
-                *most_free = disk.free_bytes.max(*most_free);
-                if disk.has_filled(*most_free, self.files_bound(disk)) {
-                    *most_free = disk.free_bytes;
+            let writers = self.writers();
+            for (device, disk) in if writers.is_empty() { Disks::new() } else { gauge.read().await } {
+                if histories.entry(device).or_default().has_filled(disk, self.files_bound(disk)) {
                     disk_filled = Instant::now();
                 }
             }
@@ -89,7 +103,7 @@ impl Containers {
                 has_news |= under_way.remove(&number);
             }
             if has_news {
-                for (device, disk) in self.disks().await {
+                for (device, disk) in gauge.read().await {
                     self.judge_files(files, device, disk, histories.entry(device).or_default());
                 }
             }
@@ -104,6 +118,14 @@ impl Containers {
             Some(format!("container {} of {}/{}: {excess}", local.id, local.entry.namespace, local.entry.name))
         };
         self.read().values().filter_map(sentence).collect()
+    }
+
+    fn writers(&self) -> Vec<(u64, Arc<LocalContainer>)> {
+        let all = self.read();
+        all.iter()
+            .filter(|(_, local)| local.may_have_written())
+            .map(|(number, local)| (*number, local.clone()))
+            .collect()
     }
 
     async fn disks(&self) -> Disks {
@@ -130,16 +152,23 @@ impl Containers {
         local: Arc<LocalContainer>,
         turns: &Semaphore,
     ) -> u64 {
-        let _turn = turns.acquire().await;
+        let turn = turns.acquire().await;
         let began = Instant::now();
         let was_paused = self.context.driver().look(|core| core.is_paused(number));
-        if let Some(footprint) = files.footprint(&local.id).await {
+        let mut measurement = files.footprint(&local.id);
+        let in_turn = timeout(LONGEST_TURN, &mut measurement).await;
+        drop(turn);
+        let footprint = match in_turn {
+            Ok(footprint) => footprint,
+            Err(_) => measurement.await,
+        };
+        if let Some(footprint) = footprint {
             *local.files.lock() = Some(Measured { footprint, began, took: began.elapsed(), was_paused, excess: None });
         }
         number
     }
 
-    fn judge_files(&self, files: &dyn Files, device: u64, mut disk: Disk, history: &mut DiskHistory) {
+    fn judge_files(&self, files: &dyn Files, device: u64, disk: Disk, history: &mut DiskHistory) {
         let all = self.read().clone();
         let mut written = Vec::new();
         for (container, local) in &all {
@@ -151,11 +180,8 @@ impl Containers {
                 });
             }
         }
-        let total = written.iter().map(|it| it.bytes).sum();
-        let before = history.written_bytes.filter(|_| disk.is_nearly_full()).unwrap_or(total).min(total);
-        history.written_bytes = Some(before);
         let bound = self.files_bound(disk);
-        while let Some((Written { container, bytes, .. }, excess)) = disk.excess(bound, before, &written) {
+        for (Written { container, bytes, .. }, excess) in history.excesses(disk, bound, written) {
             let mb = bytes.div_ceil(1 << 20);
             let reason = match excess {
                 Excess::OverBound => {
@@ -170,8 +196,6 @@ impl Containers {
             if self.actions.is_strict() {
                 files.end(&local.id, reason);
             }
-            written.retain(|other| other.container != container);
-            disk.free_bytes += bytes;
         }
     }
 }
