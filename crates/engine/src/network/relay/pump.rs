@@ -42,11 +42,12 @@ pub(super) async fn both_ways(program: TcpStream, server: TcpStream, upload: Tas
         SockRef::from(stream).set_linger(Some(Duration::ZERO)).ok();
     }
     let (mut up, mut down) = (pin!(one_way(&program, &server)), pin!(one_way(&server, &program)));
+    // Neither direction notices a program that has given up on a stalled server.
+    let mut given_up = pin!(program.ready(Interest::ERROR).then(|_| sleep(LAST_BYTES)));
     let (end, source, sink, back) = tokio::select! {
         end = &mut up => (end, &program, &server, down),
         end = &mut down => (end, &server, &program, up),
-        // Neither direction notices a program that has given up on a stalled server.
-        () = program.ready(Interest::ERROR).then(|_| sleep(LAST_BYTES)) => return,
+        () = &mut given_up => return,
     };
     let closes_back = match end {
         End::SourceBroke => false,
@@ -60,6 +61,7 @@ pub(super) async fn both_ways(program: TcpStream, server: TcpStream, upload: Tas
                 end = back => end == End::Closed,
                 // Nobody reads from the source any more, so only this notices when it is gone for good.
                 _ = source.ready(Interest::ERROR) => false,
+                () = given_up => false,
             }
         }
     };
@@ -123,6 +125,20 @@ mod tests {
     async fn pair() -> (TcpStream, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         (TcpStream::connect(listener.local_addr().unwrap()).await.unwrap(), listener.accept().await.unwrap().0)
+    }
+
+    #[tokio::test]
+    async fn a_programs_reset_ends_the_connection_to_a_server_that_has_closed_its_half_and_reads_nothing() {
+        let ((mut program, inner), (mut server, outer)) = (pair().await, pair().await);
+        let pump = tokio::spawn(both_ways(inner, outer, TaskTracker::new().token()));
+        server.shutdown().await.unwrap();
+        assert_eq!(program.read(&mut [0]).await.unwrap(), 0);
+        let part = vec![0; 1 << 20];
+        while timeout(Duration::from_millis(200), program.write_all(&part)).await.is_ok() {}
+        SockRef::from(&program).set_linger(Some(Duration::ZERO)).unwrap();
+        drop(program);
+        tokio::time::pause();
+        timeout(3 * LAST_BYTES, pump).await.unwrap().unwrap();
     }
 
     #[tokio::test]
