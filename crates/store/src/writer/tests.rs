@@ -192,6 +192,18 @@ fn a_full_queue_drops_and_counts_but_never_waits() {
 }
 
 #[test]
+fn a_namespace_that_fills_the_queue_costs_another_no_record() {
+    let store = Flaky::new();
+    let writer = start(&store, |o| o.queue_records = 160);
+    let _held = store.hang.lock();
+    for number in 0..200 {
+        writer.record(&record("lab", "hello", number, 1_000));
+    }
+    writer.record(&record("shop", "hello", 200, 1_000));
+    assert_eq!((writer.stats().queued, writer.stats().dropped), (151, 50));
+}
+
+#[test]
 fn the_queue_is_bounded_in_bytes() {
     let store = Flaky::new();
     let writer = start(&store, |o| o.queue_bytes = 100_000);
