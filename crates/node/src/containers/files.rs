@@ -104,7 +104,13 @@ impl Containers {
             }
             if has_news {
                 for (device, disk) in gauge.read().await {
-                    self.judge_files(files, device, disk, histories.entry(device).or_default());
+                    self.judge_files(
+                        files,
+                        device,
+                        disk,
+                        gauge.reading.is_some(),
+                        histories.entry(device).or_default(),
+                    );
                 }
             }
             sleep_until(next).await;
@@ -168,7 +174,7 @@ impl Containers {
         number
     }
 
-    fn judge_files(&self, files: &dyn Files, device: u64, disk: Disk, history: &mut DiskHistory) {
+    fn judge_files(&self, files: &dyn Files, device: u64, disk: Disk, is_stale: bool, history: &mut DiskHistory) {
         let all = self.read().clone();
         let mut written = Vec::new();
         for (container, local) in &all {
@@ -187,6 +193,8 @@ impl Containers {
                 Excess::OverBound => {
                     format!("its files take {mb} MiB, over the limit of {} MiB (engine.files)", bound >> 20)
                 }
+                // The disk may have room again.
+                Excess::FillsDisk if is_stale => continue,
                 Excess::FillsDisk => {
                     format!("its files take {mb} MiB of a disk that is nearly full, and its namespace has most")
                 }
