@@ -91,7 +91,7 @@ fn expect_confinement(wrapper: &str, user: u32, strict: bool) {
     let control = run_action(hosts.host(1), wrapper, false, false);
     let confined = run_action(hosts.host(2), wrapper, true, strict);
     assert_eq!(confined["rights"], json!([user, 0, 1]));
-    assert_eq!(confined["devices"], "fd full null random shm stderr stdin stdout urandom zero");
+    assert_eq!(confined["devices"], "fd full null ptmx pts random shm stderr stdin stdout urandom zero");
     assert_eq!((&confined["writable"], &confined["inherited"]), (&json!(["/tmp"]), &Value::Null));
     assert_eq!(control["abstract"], true);
     // Landlock covers abstract sockets since its version 6, and a network of its own always.

@@ -29,10 +29,17 @@ const ETC: &str = "alternatives ca-certificates chromium.d crypto-policies fonts
 /// How the names of versioned folders in `/etc` begin, into which installed runtimes link.
 const ETC_PREFIXES: [&str; 2] = ["java", "python3"];
 const DEVICES: [&str; 5] = ["/dev/null", "/dev/zero", "/dev/full", "/dev/random", "/dev/urandom"];
-const DEVICE_LINKS: [(&str, &str); 4] =
-    [("/dev/fd", "/proc/self/fd"), ("/dev/stdin", "fd/0"), ("/dev/stdout", "fd/1"), ("/dev/stderr", "fd/2")];
+const DEVICE_LINKS: [(&str, &str); 5] = [
+    ("/dev/ptmx", "pts/ptmx"),
+    ("/dev/fd", "/proc/self/fd"),
+    ("/dev/stdin", "fd/0"),
+    ("/dev/stdout", "fd/1"),
+    ("/dev/stderr", "fd/2"),
+];
 /// As in Docker.
 const SHARED_MEMORY: &str = "mode=1777,size=64m";
+/// The container's own terminals. The host has 4,096 for all.
+const TERMINALS: &str = "newinstance,ptmxmode=666,max=64";
 const RESTRICTED: MsFlags = MsFlags::MS_NOSUID.union(MsFlags::MS_NODEV);
 const NONE: Option<&str> = None;
 
@@ -50,6 +57,7 @@ enum Entry {
     Link(PathBuf),
     Text(String),
     SharedMemory,
+    Terminals,
     Proc,
     Program,
 }
@@ -57,7 +65,12 @@ enum Entry {
 impl RootFs {
     /// What every container has.
     pub(super) fn new() -> Self {
-        let special = [("/proc", Entry::Proc), ("/dev/shm", Entry::SharedMemory), (PROGRAM, Entry::Program)];
+        let special = [
+            ("/proc", Entry::Proc),
+            ("/dev/shm", Entry::SharedMemory),
+            ("/dev/pts", Entry::Terminals),
+            (PROGRAM, Entry::Program),
+        ];
         let mut root = Self(special.map(|(path, entry)| (PathBuf::from(path), entry)).into());
         root.0.extend(DEVICES.map(|device| (device.into(), Entry::Writable(device.into()))));
         root.0.extend(DEVICE_LINKS.map(|(link, target)| (link.into(), Entry::Link(target.into()))));
@@ -171,6 +184,11 @@ impl Entry {
             Entry::Link(destination) => create_parent(target).and_then(|()| symlink(destination, target)),
             Entry::Text(text) => create_parent(target).and_then(|()| fs::write(target, text)),
             Entry::SharedMemory => mount_new("tmpfs", target, SHARED_MEMORY),
+            Entry::Terminals => {
+                fs::create_dir_all(target)?;
+                // Few programs need them, so a host that refuses this still confines.
+                mount(Some("devpts"), target, Some("devpts"), MsFlags::MS_NOSUID, Some(TERMINALS)).or(Ok(()))
+            }
             Entry::Proc => mount_new("proc", target, ""),
             Entry::Program => add_program(target),
         }
