@@ -39,7 +39,7 @@ pub(super) fn rewrite(from: impl Read, id: &str, labels: &[(&str, String)], to: 
         if !copied.contains_key(layer) {
             let (file, name) =
                 (next_file(&format!("the layer {layer:.71}"))?, format!("{unique}-{}.tar", copied.len()));
-            let bytes = file.size().saturating_add(END_OF_ARCHIVE.len() as u64);
+            let bytes = file.size().saturating_add((padding(file.size()).len() + END_OF_ARCHIVE.len()) as u64);
             let digest = append(to, &name, bytes, |to| copy_layer(file, layer, &mut files_left, to))?;
             copied.insert(layer.clone(), (name, digest));
         }
@@ -95,6 +95,8 @@ fn copy_layer(
     if copying.from.limit() > 0 || shown(copying.hash.clone().finish()) != wanted {
         return Err(malformed(&format!("it has other bytes in place of the layer {wanted:.71}")));
     }
+    // Some tools end a layer right after the bytes of its last file.
+    copying.put(padding(bytes))?;
     copying.put(&END_OF_ARCHIVE)?;
     Ok(shown(copying.hash.finish()))
 }
@@ -113,8 +115,13 @@ fn append<T>(
     header.set_cksum();
     to.write_all(header.as_bytes())?;
     let written = write(to)?;
-    to.write_all(&END_OF_ARCHIVE[..(bytes.wrapping_neg() % BLOCK) as usize])?;
+    to.write_all(padding(bytes))?;
     Ok(written)
+}
+
+/// Fills the last block of so many bytes.
+fn padding(bytes: u64) -> &'static [u8] {
+    &END_OF_ARCHIVE[..(bytes.wrapping_neg() % BLOCK) as usize]
 }
 
 /// Hashes and writes what is read through it.

@@ -113,3 +113,11 @@ fn a_layer_that_would_unpack_to_far_more_than_its_size_is_refused() {
     }
     check(tar_of(&[(XHeader, "x", b"8 a=\n\xff\n\n"), file, (Regular, &"long".repeat(50), &sparse)])).unwrap();
 }
+
+#[test]
+fn a_layer_that_ends_with_its_last_file_reaches_the_engine_in_whole_blocks() {
+    let whole = tar_of(&[(Regular, "file", b"text")]);
+    let bare = &whole[..512 + 4];
+    let written = rewritten(&config_of(&[bare]), &[(Regular, "layer", bare)]).unwrap();
+    assert!(String::from_utf8_lossy(&written).contains(&id_of(&whole)));
+}
