@@ -1,6 +1,8 @@
 //! What to try with a folder that has no entry point, going by the usual names of files.
 
 const LAMBDA: &str = "For a handler of AWS Lambda's, add a main.py with these lines:\n";
+const DOCKERFILE: &str = "\nFor its Dockerfile, build the image and deploy that, to nodes with --engine docker:\n
+docker build -t IMAGE FOLDER && embermesh deploy NAME --image IMAGE";
 const WEB_APP: &str = "A web app is deployed as a service:\n";
 
 /// A paragraph for the end of an error, or nothing. `has` tells whether a file is at the folder's top.
@@ -24,5 +26,6 @@ pub(super) fn entry_advice(has: impl Fn(&str) -> bool) -> String {
         ("server.js", service(&["node server.js"])),
         ("app.js", service(&["node app.js"])),
     ];
-    advice.into_iter().find(|(file, _)| has(file)).map(|(_, text)| text).unwrap_or_default()
+    let of_code = advice.into_iter().find(|(file, _)| has(file)).map(|(_, text)| text).unwrap_or_default();
+    of_code + if has("Dockerfile") { DOCKERFILE } else { "" }
 }

@@ -24,6 +24,8 @@ const EXIT_POLL: Duration = Duration::from_millis(10);
 /// Where `pip install --target` and a packed virtualenv have their scripts.
 const PYTHON_SCRIPTS: [&str; 2] = ["bin", "virtualenv/bin"];
 const MAX_SCRIPT_BYTES: u64 = 1 << 20;
+/// Linux before 5.1 reads no more of a `#!` line.
+const MAX_INTERPRETER_BYTES: usize = 125;
 const BUSY_VARIABLE: &str = "EMBERMESH_BUSY";
 const MAX_SOCKET_PATH_BYTES: usize = 107;
 
@@ -51,8 +53,15 @@ impl Service {
         // A link in the archive may lead to the host's scripts.
         let is_own =
             |path: &&PathBuf| path.ancestors().take_while(|path| *path != folder).all(|path| !path.is_symlink());
+        let python = folder.join("virtualenv/bin/python3");
+        if is_own(&&scripts[1]) && folder.join("virtualenv/lib").is_dir() && !python.exists() {
+            self.complete_virtualenv(&folder.join("virtualenv"), init).await;
+        }
+        let fits_first_line = |path: &&str| path.len() <= MAX_INTERPRETER_BYTES && !path.contains(char::is_whitespace);
+        let python =
+            python.to_str().filter(|path| fits_first_line(path) && python.exists()).unwrap_or("/usr/bin/env python3");
         for script in scripts.iter().filter(is_own).flat_map(|scripts| entries(scripts)) {
-            use_local_python(&script).map_err(|error| format!("cannot adapt {}: {error}", script.display()))?;
+            use_python(python, &script).map_err(|error| format!("cannot adapt {}: {error}", script.display()))?;
         }
         let packages = entries(&folder.join("virtualenv/lib")).map(|python| python.join("site-packages"));
         let mut python_path: Vec<_> = [folder.clone()].into_iter().chain(packages).collect();
@@ -77,6 +86,16 @@ impl Service {
         let watcher = tokio::spawn(async move { host.ended(&child.ended().await) });
         self.started.get_or_init(|| (group, watcher.abort_handle()));
         Ok(Initialised::default())
+    }
+
+    /// Programs find their data by `sys.prefix`, and start children without `PYTHONPATH`. If this fails, the command may still run.
+    async fn complete_virtualenv(&self, virtualenv: &Path, init: &InitRequest<'_>) {
+        let mut python = self.host.command(Path::new("python3"));
+        python.args(["-Ic", include_str!("../launchers/virtualenv.py")]).current_dir(virtualenv).stdin(Stdio::null());
+        python.envs(init.env().get_key_value("PATH"));
+        if let Ok(child) = self.host.children.spawn(python).await {
+            child.ended().await;
+        }
     }
 
     /// Returns the folder of the module that reads `.pth` files.
@@ -158,7 +177,7 @@ fn search_path(
 }
 
 /// pip writes the path of the installing machine's Python into each script.
-fn use_local_python(script: &Path) -> io::Result<()> {
+fn use_python(python: &str, script: &Path) -> io::Result<()> {
     if !script.symlink_metadata().is_ok_and(|file| file.is_file() && file.len() <= MAX_SCRIPT_BYTES) {
         return Ok(());
     }
@@ -167,7 +186,7 @@ fn use_local_python(script: &Path) -> io::Result<()> {
     // With a long path, the script begins in the shell, by lines that Python takes for a string.
     if first.starts_with("#!") && (first.contains("/python") || rest.starts_with("'''exec'")) {
         // This replaces the file, which other containers may share.
-        code::write_file(script, &format!("#!/usr/bin/env python3\n{rest}")).map_err(io::Error::other)?;
+        code::write_file(script, &format!("#!{python}\n{rest}")).map_err(io::Error::other)?;
         fs::set_permissions(script, fs::Permissions::from_mode(0o755))?;
     }
     Ok(())
