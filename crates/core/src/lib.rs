@@ -65,6 +65,7 @@
 //! | [`cause`] | why a call was cold or refused |
 //! | [`quota`], [`placement`], [`usage`] | limits in the whole mesh; labels of nodes; who used what |
 //! | [`api_keys`] | API keys and their rights |
+//! | [`certificates`] | when a certificate for a service is ordered, and by which node |
 //! | [`trust`] | members, tokens and replay windows of a secured mesh |
 //! | [`revisions`] | which of two changes of an entity wins |
 //! | [`copies`] | which nodes keep what the mesh must not lose |
@@ -78,6 +79,7 @@ pub mod api_keys;
 mod aside;
 mod capacity;
 pub mod cause;
+pub mod certificates;
 pub mod config;
 pub mod container;
 pub mod copies;
