@@ -22,6 +22,7 @@ tests:
       - {series: 'embermesh_volumes_uncopied', values: 0+0x30}
       - {series: 'embermesh_records_dropped_total', values: 3+0x30}
       - {series: 'embermesh_incidents', values: 0+0x30}
+      - {series: 'embermesh_tls_problems', values: 0+0x30}
       - {series: 'embermesh_certificate_expiry_timestamp_seconds{instance="open"}', values: 0+0x30}
       - {series: 'embermesh_certificate_expiry_timestamp_seconds', values: 6000000+0x30}
     promql_expr_test:
@@ -50,6 +51,7 @@ tests:
       - {series: 'embermesh_volumes_uncopied', values: 1+0x30}
       - {series: 'embermesh_records_dropped_total', values: 0+1x30}
       - {series: 'embermesh_incidents', values: 1+0x30}
+      - {series: 'embermesh_tls_problems', values: 1+0x30}
       - {series: 'embermesh_certificate_expiry_timestamp_seconds{instance="open"}', values: 0+0x30}
       - {series: 'embermesh_certificate_expiry_timestamp_seconds', values: 5000000+0x30}
     promql_expr_test:
@@ -70,3 +72,4 @@ tests:
           - {labels: '{alertname="EmbermeshRecordsDropped"}', value: 1}
           - {labels: '{alertname="EmbermeshIncident"}', value: 1}
           - {labels: '{alertname="EmbermeshCertificateExpires"}', value: 1}
+          - {labels: '{alertname="EmbermeshTlsProblem"}', value: 1}

@@ -68,3 +68,8 @@ groups:
         expr: (embermesh_certificate_expiry_timestamp_seconds > 0) - time() < 60 * 86400
         labels: {severity: warning}
         annotations: {summary: 'No issuer renews the certificate of {{ $labels.instance }}.'}
+      - alert: EmbermeshTlsProblem
+        expr: embermesh_tls_problems > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: 'A certificate that {{ $labels.instance }} serves expires soon, or is missing. Run `embermesh doctor` there.'}

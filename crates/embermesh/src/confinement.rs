@@ -23,7 +23,7 @@ pub(crate) fn secrets(config: &NodeConfig) -> Vec<PathBuf> {
     let NodeConfig { node, listen, docker, services, tracing, .. } = config;
     let keys = tracing.variables.key_files();
     let paths = [&node.data_dir, &docker.socket].into_iter().chain(&listen.tls_key).chain(&node.history);
-    paths.chain(&services.certificates).chain(&keys).flat_map(path::absolute).collect()
+    paths.chain(&services.key_folder()).chain(&keys).flat_map(path::absolute).collect()
 }
 
 /// Fails if the engine lacks a confinement that is required. Logs a warning if a secured node lacks it.

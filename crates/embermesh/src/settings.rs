@@ -174,6 +174,7 @@ fn removed_from(file: &Path, config: &NodeConfig) -> Vec<String> {
     Parts::of(&saved).removed(&Parts::of(config), &file.display().to_string())
 }
 
+const HTTPS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 443);
 /// Stands for an address that nobody has chosen. No node can listen there.
 const UNSET: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::BROADCAST), 0);
 
@@ -205,6 +206,10 @@ fn given_over(base: &NodeConfig, variables: &[(OsString, OsString)], args: &Agen
         config.listen.api = api.parse().with_context(|| format!("--api `{api}` is no address"))?;
     }
     config.listen.ingress = args.ingress.or(config.listen.ingress);
+    if let Some(authority) = args.acme {
+        config.services.acme = authority;
+        config.listen.ingress = config.listen.ingress.or(config.services.acme_directory().map(|_| HTTPS));
+    }
     config.listen.advertise = args.advertise.or(config.listen.advertise);
     config.listen.insecure |= args.insecure;
     config.engine.memory = args.memory.or(config.engine.memory);

@@ -5,7 +5,7 @@
 //! | `listener` | accepts connections, and bounds their number |
 //! | `connection` | one connection: TLS, HTTP/1.1 or HTTP/2, and its end |
 //! | `activity`, `socket` | notice that a client has gone quiet, or does not read |
-//! | `certificates` | the operator's certificates |
+//! | `access`, `session` | who may call a private service, and how browsers sign in |
 //! | `head_filter`, `heads`, `client` | what is checked, removed and added in the heads |
 //! | `linger` | the rest of an upload that was answered early |
 //! | `siblings` | the requests of this node's containers to the services of their namespace |
@@ -13,7 +13,6 @@
 
 use std::sync::Arc;
 
-use embermesh_core::api_keys::Right;
 use embermesh_core::node::Outage;
 use embermesh_engine::service::Body;
 use embermesh_types::service::KEY_HEADER;
@@ -21,18 +20,20 @@ use http::request::Parts;
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 
+use self::access::Visit;
 use self::activity::Activity;
 use self::client::Client;
 use self::refusal::Refusal;
 use crate::actions::Actions;
 use crate::actions::registry::entity::Action;
+use crate::certificates::Certificates;
 use crate::context::Context;
 use crate::security::api_keys::Authenticator;
 use crate::services::seats::Seats;
 use crate::services::{Services, most_connections};
 
+mod access;
 mod activity;
-mod certificates;
 mod client;
 mod connection;
 mod head_filter;
@@ -40,13 +41,12 @@ mod heads;
 mod linger;
 mod listener;
 mod refusal;
+mod session;
 mod siblings;
 mod socket;
 
-pub(crate) use certificates::Certificates;
-
 pub(crate) struct Ingress {
-    certificates: Option<Certificates>,
+    certificates: Arc<Certificates>,
     /// `None` in an open mesh.
     authenticator: Option<Arc<Authenticator>>,
     actions: Arc<Actions>,
@@ -57,7 +57,7 @@ pub(crate) struct Ingress {
 
 impl Ingress {
     pub(crate) fn new(
-        certificates: Option<Certificates>,
+        certificates: Arc<Certificates>,
         authenticator: Option<Arc<Authenticator>>,
         actions: Arc<Actions>,
         services: Arc<Services>,
@@ -81,17 +81,41 @@ impl Ingress {
         let Some((action, service)) = action.as_ref().and_then(|action| Some((action, action.service()?))) else {
             return Err(Refusal::UnknownHost(host));
         };
-        if client.is_exposed() && self.certificates.is_some() && !head.headers.contains_key(KEY_HEADER) {
-            return Err(Refusal::Moved(format!("https://{authority}{}", heads::target(&head))));
+        if let Some(proof) = self.certificates.http_proof(&host, head.uri.path()) {
+            return Ok(refusal::plain(StatusCode::OK, &proof));
         }
-        self.authorize(&head, client, Some(&*action.namespace).filter(|_| !service.public))?;
+        if client.is_exposed() && head.headers.contains_key(KEY_HEADER) {
+            return Err(Refusal::Plaintext);
+        }
+        if client.is_exposed() && self.certificates.demands_tls(&host) {
+            let is_on_80 = self.context.config().listen.ingress.is_some_and(|at| at.port() == 80);
+            let port = if is_on_80 && authority.port().is_none() { ":80" } else { "" };
+            return Err(Refusal::Moved(format!("https://{authority}{port}{}", heads::target(&head))));
+        }
+        let mut session = None;
+        if let Some(authenticator) = &self.authenticator {
+            let is_secure = client.uses_https(&head.headers);
+            let token = session::take_token(&mut head.headers, is_secure);
+            let visit = Visit { head: &head, authority: &authority, client, service: action, authenticator };
+            // A service that has become public meanwhile must not get the form either.
+            match head.uri.path() {
+                access::SIGN_IN => return Box::pin(visit.sign_in(body)).await,
+                access::SIGN_OUT => return visit.sign_out(),
+                _ if service.public => {}
+                _ => session = visit.admit(token.as_deref())?,
+            }
+        }
         if service.health.as_deref() == Some(head.uri.path()) && matches!(head.method, Method::GET | Method::HEAD) {
             return self.health(action);
         }
         self.seat(&action.namespace, activity)?;
         heads::to_program(&mut head, &authority);
         client.describe(&mut head.headers, &authority, &self.context.config().listen.trusted_proxies);
-        self.pass_on(action, head, body).await
+        let response = self.pass_on(action, head, body).await?;
+        Ok(match session {
+            Some(session) => session::guard(response, session, activity),
+            None => response,
+        })
     }
 
     async fn pass_on(&self, action: &Arc<Action>, mut head: Parts, body: Body) -> Result<Response<Body>, Refusal> {
@@ -108,18 +132,6 @@ impl Ingress {
             *seat = taken.transpose().map_err(Refusal::Connections)?;
         }
         Ok(())
-    }
-
-    /// `owner` is the namespace of a private service.
-    fn authorize(&self, head: &Parts, client: &Client, owner: Option<&str>) -> Result<(), Refusal> {
-        let key = head.headers.get(KEY_HEADER);
-        if key.is_some() && client.is_exposed() {
-            return Err(Refusal::Plaintext);
-        }
-        let Some((authenticator, owner)) = self.authenticator.as_ref().zip(owner) else { return Ok(()) };
-        let key = key.ok_or(Refusal::NoKey)?.to_str().unwrap_or_default();
-        let grant = authenticator.identify(key, client.is_local()).ok_or(Refusal::WrongKey)?.grant;
-        grant.check_right(Right::Invoke).and(grant.check_namespace(owner)).map_err(|_| Refusal::Denied)
     }
 
     /// A health check that reached the program would keep its container from ever being idle.

@@ -14,6 +14,7 @@
 //! | [`tenants`] | the namespaces that have limits |
 //! | `code` | the code of actions: its files, downloads and copies |
 //! | [`actions`] | actions and the other entities, known to every node |
+//! | `certificates` | those of services, from files or by ACME |
 //! | `containers` | this node's containers and their log lines |
 //! | `leases` | leases, intents and vetoes between nodes |
 //! | `activations` | records, and journal entries at a second node |
@@ -29,6 +30,7 @@
 pub mod actions;
 mod activations;
 pub mod api;
+mod certificates;
 mod code;
 pub mod config;
 mod containers;

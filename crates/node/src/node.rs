@@ -41,6 +41,7 @@ use crate::actions::{ActionError, Actions};
 use crate::activations::records::Records;
 use crate::activations::replication::Replication;
 use crate::api::{self, Backend};
+use crate::certificates::Certificates;
 use crate::config::NodeConfig;
 use crate::containers::Containers;
 use crate::containers::outcome::Outcome;
@@ -68,6 +69,7 @@ pub struct Node(Arc<Parts>);
 
 struct Parts {
     ingress: Arc<Ingress>,
+    certificates: Arc<Certificates>,
     operations: Arc<Operations>,
     events: Arc<Events>,
     volumes: Arc<Volumes>,

@@ -35,6 +35,7 @@ use self::usage::UsageBook;
 use crate::actions::Actions;
 use crate::activations::records::Records;
 use crate::activations::replication::Replication;
+use crate::certificates::Certificates;
 use crate::containers::Containers;
 use crate::context::Context;
 use crate::events::Events;
@@ -55,6 +56,7 @@ pub(crate) struct Operations {
     faults: Option<Arc<Faults>>,
     events: Arc<Events>,
     volumes: Arc<Volumes>,
+    certificates: Arc<Certificates>,
     actions: Arc<Actions>,
     containers: Arc<Containers>,
     records: Arc<Records>,
@@ -86,6 +88,7 @@ impl Operations {
         faults: Option<Arc<Faults>>,
         events: Arc<Events>,
         volumes: Arc<Volumes>,
+        certificates: Arc<Certificates>,
         actions: Arc<Actions>,
         containers: Arc<Containers>,
         records: Arc<Records>,
@@ -101,6 +104,7 @@ impl Operations {
             faults,
             events,
             volumes,
+            certificates,
             actions,
             containers,
             records,

@@ -95,6 +95,9 @@ pub(crate) struct About {
     pub(crate) strict_mesh: bool,
     #[serde(default)]
     pub(crate) has_bundles: bool,
+    /// It has ACME turned on.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) orders_certificates: bool,
 }
 
 #[derive(Debug, Clone)]

@@ -26,6 +26,8 @@ pub const PREFER_LABELS: &str = "prefer-labels";
 pub const NEEDS_MAJORITY: &str = "needs-majority";
 /// On the Docker engine, the function gets a network if `docker.outbound` names its namespace.
 pub const OUTBOUND: &str = "outbound";
+/// The project from which `deploy` has made a service. A change of it alone makes no new revision.
+pub const DEPLOYED_FROM: &str = "deployed-from";
 /// Maps environment variables to the secrets that they get.
 pub const SECRET_ENV: &str = "secret-env";
 /// The milliseconds that a container may take to load its code.

@@ -37,6 +37,12 @@ pub struct Deployed {
     /// Where the answering node serves a service. The first one works on that node's host.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub urls: Vec<String>,
+    /// The address on which that node's ingress listens.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ingress_addr: Option<std::net::SocketAddr>,
+    /// Whether it is a service whose callers need a key.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub private: bool,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]

@@ -24,6 +24,9 @@ pub struct Support {
     pub archs: BTreeSet<String>,
     /// The live nodes whose version runs no uploaded image.
     pub older: Vec<String>,
+    /// Whether the answering node knows `image_run`.
+    #[serde(default)]
+    pub commands: bool,
 }
 
 /// The part of an image's configuration that running it takes.

@@ -249,6 +249,9 @@ pub struct Status {
     /// What lets a container of this node harm its neighbours.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing_guards: Vec<Problem>,
+    /// The certificates for services and the API that expire soon, can't be read, or could not be ordered.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub certificate_problems: Vec<Problem>,
     /// Why the last `leave` was given up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leave_failed: Option<String>,

@@ -29,6 +29,9 @@ pub struct Service {
     /// The shell command that starts the server in the folder of its code. Without one, the action's image runs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub run: Option<String>,
+    /// What an image runs in place of its own command.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub image_run: Option<String>,
     /// Where the server listens in its container.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
@@ -59,8 +62,13 @@ pub struct Service {
 impl Service {
     pub fn check(&self) -> Result<(), String> {
         let is_command = |run: &str| !run.trim().is_empty() && run.len() <= MAX_COMMAND_BYTES && !run.contains('\0');
-        if !self.run.as_deref().is_none_or(is_command) {
+        if !self.run.iter().chain(&self.image_run).all(|run| is_command(run)) {
             return Err(format!("its command must have 1 to {MAX_COMMAND_BYTES} bytes, and no NUL"));
+        }
+        if self.run.is_some() && self.image_run.is_some() {
+            return Err(
+                "it has both `run` and `image_run`: give the first for code, or the second for an image".to_owned()
+            );
         }
         if self.port == Some(0) {
             return Err("its port is 0: give 1 to 65535".to_owned());
@@ -84,10 +92,24 @@ impl Service {
         self.ready.iter().chain(&self.health).try_for_each(|given| path(given).map(drop))
     }
 
+    /// The words of `image_run`. Many images have no shell, so only a command that needs one gets one.
+    pub fn image_command(&self, port: u16) -> Option<Vec<String>> {
+        let run = self.image_run.as_deref()?.trim();
+        let ends_name = |rest: &str| !rest.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_');
+        let mut line = run.strip_prefix("exec ").unwrap_or(run).replace("${PORT}", &port.to_string());
+        if line.split("$PORT").skip(1).all(ends_name) {
+            line = line.replace("$PORT", &port.to_string());
+        }
+        let begins_with_variable = line.split(' ').next().is_some_and(|first| first.contains('='));
+        let needs_shell = begins_with_variable || line.contains(|c| "$`|&;<>*~\n".contains(c));
+        let words = shlex::split(&line).filter(|_| line.starts_with('-') || !needs_shell);
+        Some(words.unwrap_or_else(|| ["/bin/sh", "-c", run].map(str::to_owned).into()))
+    }
+
     /// The settings that it has, by the names of their options.
     pub fn settings(&self) -> impl Iterator<Item = (&'static str, String)> + use<> {
         let all = [
-            ("run", self.run.clone()),
+            ("run", self.run.clone().or(self.image_run.clone())),
             ("port", self.port.map(|port| port.to_string())),
             ("host", Some(self.hosts.join(",")).filter(|hosts| !hosts.is_empty())),
             ("public", Some(self.public.to_string())),
@@ -157,6 +179,20 @@ mod tests {
         assert_eq!(host(" Shop.Example.org. ").as_deref(), Ok("shop.example.org"));
         for bad in ["", ".", "a..b", "*.a", "a:80", "http://a", "a/b", "-a.b", "bücher.de", &"a".repeat(64)] {
             assert!(host(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn an_images_command_gets_a_shell_only_if_it_needs_one() {
+        for (run, words) in [
+            ("exec /server 'a b' :$PORT", "/server,a b,:80"),
+            ("--listen=*:${PORT}", "--listen=*:80"),
+            ("a $PORTAL", "/bin/sh,-c,a $PORTAL"),
+            ("A=1 b", "/bin/sh,-c,A=1 b"),
+            ("a && b", "/bin/sh,-c,a && b"),
+        ] {
+            let service = Service { image_run: Some(run.to_owned()), ..Service::default() };
+            assert_eq!(service.image_command(80).unwrap_or_default().join(","), words);
         }
     }
 

@@ -47,6 +47,11 @@ pub(crate) struct AgentArgs {
     #[arg(long, value_name = "ADDR:PORT", value_parser = |text: &str| address::ip_and_port(text, address::INGRESS_PORT))]
     pub(crate) ingress: Option<SocketAddr>,
 
+    /// Order certificates for the hosts of services, and agree to the CA's terms: letsencrypt, letsencrypt-staging, the URL of an
+    /// ACME directory, or none. A node without an ingress gets one on 0.0.0.0:443
+    #[arg(long, value_name = "CA")]
+    pub(crate) acme: Option<String>,
+
     /// A node of the mesh to join; may be repeated. One that does not answer is tried again
     #[arg(long, value_name = "HOST:PORT", value_parser = values::peer, value_delimiter = ',')]
     pub(crate) join: Vec<String>,

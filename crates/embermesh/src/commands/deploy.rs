@@ -305,7 +305,7 @@ fn show(answer: Answer, file: Option<&str>, output: &mut Output<'_>) -> Result<E
         return Ok(Exit::Failure);
     }
     let answer = answer.ok()?;
-    let Deployed { action, outcome, current, warnings, urls } = answer.parse()?;
+    let Deployed { action, outcome, current, warnings, urls, .. } = answer.parse()?;
     let tried = current
         .tried_on
         .filter(|_| outcome != "unchanged")

@@ -1,7 +1,5 @@
 //! Tells users where this node serves a service.
 
-use std::net::{Ipv4Addr, Ipv6Addr};
-
 use super::Actions;
 use super::registry::entity::Action;
 
@@ -10,8 +8,11 @@ impl Actions {
     pub(crate) fn urls(&self, action: &Action) -> Vec<String> {
         let config = self.context.config();
         let Some(ingress) = config.listen.ingress else { return Vec::new() };
+        let has_certificates = config.services.certificates.is_some()
+            || config.services.acme_directory().is_some()
+            || self.membership.peers().find_map(|_, peer| peer.about.orders_certificates.then_some(())).is_some();
         let url = |host: String| {
-            let has_tls = config.services.certificates.is_some() && !host.ends_with(".localhost");
+            let has_tls = has_certificates && !host.ends_with(".localhost");
             match (if has_tls { "https" } else { "http" }, ingress.port()) {
                 (scheme @ "https", 443) | (scheme @ "http", 80) => format!("{scheme}://{host}"),
                 (scheme, port) => format!("{scheme}://{host}:{port}"),
@@ -23,14 +24,11 @@ impl Actions {
     /// Why a service has no URL here, or why one of them does not lead to it.
     pub(super) fn url_warnings(&self, action: &Action) -> Vec<String> {
         let (registry, hosts, node) = (self.registry(), action.hosts(), self.context.id());
-        let of_ingress = hosts.first().and_then(|own| match self.context.config().listen.ingress {
-            None => Some(format!(
-                "node {node} has no ingress: start its agent with `--ingress 127.0.0.1:8080`, and call http://{own}:8080"
-            )),
-            Some(at) if at.ip().is_unspecified() || at.ip() == Ipv4Addr::LOCALHOST || at.ip() == Ipv6Addr::LOCALHOST => None,
-            Some(at) => Some(format!(
-                "the ingress of node {node} does not listen on localhost: call it as in `curl -H 'Host: {own}' http://{at}`"
-            )),
+        let of_ingress = self.context.config().listen.ingress.is_none().then(|| {
+            format!(
+                "node {node} has no ingress, so it gives the service no URL: restart its agent with `--ingress 127.0.0.1:8080`. If \
+                 `init` or `join` made it, run `embermesh init --ingress 0.0.0.0:8080 && systemctl restart embermesh` on its host"
+            )
         });
         let lost = hosts
             .iter()

@@ -13,6 +13,7 @@ use super::body::{self, Intake};
 use super::error::ApiError;
 use super::nodes::member;
 use super::request::{Answer, Request, apart_if, empty, json};
+use crate::actions::registry::MESH_NAMESPACE;
 use crate::actions::registry::entity::{Package, Secret};
 use crate::peers::known_peers::is_alone;
 
@@ -45,7 +46,7 @@ pub(super) async fn entities(front: Shared, _request: Request) -> Answer {
             name: entry.shown_name().to_owned(),
         });
         let unconfirmed = entities.len() == 0 && !is_confirmed && !is_alone(front.node.context.config());
-        let secrets = front.node.actions.registry().all::<Secret>(|_| true).len();
+        let secrets = front.node.actions.registry().all::<Secret>(|secret| secret.namespace != MESH_NAMESPACE).len();
         let unshared =
             front.node.actions.registry().all::<Package>(|package| package.is_published() && !package.is_shared);
         let unshared = unshared.iter().map(|package| format!("/{}/{}", package.namespace, package.name)).collect();

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use embermesh_types::payload;
+use instant_acme::LetsEncrypt;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
@@ -57,15 +58,39 @@ pub struct NodeConfig {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ServicesSection {
-    /// A folder with pairs of `NAME.crt` and `NAME.key`, with which the ingress serves TLS. Default none.
+    /// The folder of certbot or lego, or one with pairs of `NAME.crt` and `NAME.key`, with which the ingress serves TLS. Default none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub certificates: Option<PathBuf>,
+    /// The CA at which this node orders certificates for the hosts of services: `letsencrypt`, `letsencrypt-staging`, or the
+    /// URL of an ACME directory. Default none.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub acme: String,
     /// Lets private services listen on a port of this host, if it can't give them a network. Default false.
     #[serde(deserialize_with = "values::truth")]
     pub host_network: bool,
     /// The host's and link-local addresses that services with a network of their own may connect to. Default none.
     #[serde(deserialize_with = "values::networks")]
     pub reach: Vec<IpNet>,
+}
+
+impl ServicesSection {
+    /// `None` if ACME is off.
+    pub fn acme_directory(&self) -> Option<&str> {
+        match self.acme.trim() {
+            "" | "none" => None,
+            "letsencrypt" => Some(LetsEncrypt::Production.url()),
+            "letsencrypt-staging" => Some(LetsEncrypt::Staging.url()),
+            url => Some(url),
+        }
+    }
+
+    /// The folder with the keys of `certificates`. Those in certbot's `live` are links into the `archive` beside it.
+    pub fn key_folder(&self) -> Option<PathBuf> {
+        let named = self.certificates.as_ref()?;
+        let real = named.canonicalize().unwrap_or_else(|_| named.clone());
+        let is_certbots = |top: &&Path| real.starts_with(top.join("live")) && top.join("archive").is_dir();
+        Some(real.ancestors().take(3).find(is_certbots).unwrap_or(named).to_owned())
+    }
 }
 
 /// Where the spans of calls go.

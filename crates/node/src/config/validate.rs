@@ -32,6 +32,11 @@ impl NodeConfig {
         problems.of_node(&self.node);
         problems.of_tracing(&self.tracing);
         problems.of_listen(&self.listen, embermesh_host::data_dir::is_secured(&self.node.data_dir));
+        if let Some(directory) = self.services.acme_directory() {
+            problems.unless(directory.parse::<http::Uri>().is_ok_and(|url| url.scheme_str() == Some("https")), || {
+                format!("services.acme `{directory}` is no CA: give letsencrypt, letsencrypt-staging, none, or the https:// URL of a directory")
+            });
+        }
         for address in &self.join {
             problems.unless(address::host_and_port(address, MESH_PORT).as_ref() == Ok(address), || {
                 format!("join: `{address}` is not HOST:PORT: give the mesh address of a node, such as 127.0.0.1:7411")

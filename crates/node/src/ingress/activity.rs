@@ -1,7 +1,7 @@
 //! Follows the exchanges of one connection, to find out when it has gone quiet.
 
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use hyper::body::{Frame, SizeHint};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep_until};
 
+use crate::security::api_keys::Session;
 use crate::tenants::Seat;
 
 /// From accepting a connection until its first head is complete, with the TLS handshake.
@@ -23,6 +24,8 @@ pub(super) struct Activity {
     state: Mutex<State>,
     /// Counts the connection for the namespace of its last request.
     pub(super) seat: Mutex<Option<Seat>>,
+    /// The sign-in with which the connection has become a WebSocket.
+    pub(super) upgraded_by: OnceLock<Session>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -46,7 +49,7 @@ pub(super) struct Tracked {
 impl Activity {
     pub(super) fn new() -> Arc<Self> {
         let state = State { open: 0, since: Instant::now(), is_used: false, needs_reset: false };
-        Arc::new(Self { state: Mutex::new(state), seat: Mutex::default() })
+        Arc::new(Self { state: Mutex::new(state), seat: Mutex::default(), upgraded_by: OnceLock::new() })
     }
 
     pub(super) fn begin(self: &Arc<Self>) -> Exchange {

@@ -41,6 +41,11 @@ impl Client {
         self.is_remote && !self.is_proxy && !self.has_tls
     }
 
+    /// Whether the caller itself has used TLS, as far as that is known.
+    pub(super) fn uses_https(&self, headers: &HeaderMap) -> bool {
+        self.has_tls || self.is_proxy && headers.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https")
+    }
+
     /// Adds to what a trusted proxy says of the caller, and replaces what anybody else says.
     pub(super) fn describe(&self, headers: &mut HeaderMap, authority: &Authority, proxies: &[IpNet]) {
         let is_believed = |name: &str| self.is_proxy && !name.contains(|c| c != '-' && ends_word(c));

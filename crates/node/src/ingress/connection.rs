@@ -89,11 +89,11 @@ impl Ingress {
         let proxies = &self.context.config().listen.trusted_proxies;
         let mut client = Client::new(stream.peer_addr()?.ip(), stream.local_addr()?.ip(), proxies);
         stream.peek(&mut first).await?;
-        let Some(certificates) = self.certificates.as_ref().filter(|_| first == [TLS_HANDSHAKE]) else {
+        if first != [TLS_HANDSHAKE] {
             return Ok((Box::new(socket), client));
-        };
+        }
         let begun = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), socket).await?;
-        let config = certificates.config(begun.client_hello().server_name()).ok_or(io::ErrorKind::NotFound)?;
+        let config = self.certificates.config(&begun.client_hello()).ok_or(io::ErrorKind::NotFound)?;
         client.has_tls = true;
         Ok((Box::new(begun.into_stream(config).await?), client))
     }

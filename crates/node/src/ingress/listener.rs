@@ -21,12 +21,7 @@ const LAST_WRITES: Duration = Duration::from_secs(3);
 impl Ingress {
     /// Closes the port as soon as the node begins to stop, because any client may safely repeat a refused connection elsewhere.
     pub(crate) async fn serve(self: Arc<Self>, listener: TcpListener) {
-        let (lifecycle, ingress) = (self.context.lifecycle(), self.clone());
-        lifecycle.until_stopped(async move {
-            if let Some(certificates) = &ingress.certificates {
-                certificates.follow_files().await;
-            }
-        });
+        let lifecycle = self.context.lifecycle();
         let (mut connections, closing) = (JoinSet::new(), CancellationToken::new());
         tokio::select! {
             () = lifecycle.shutdown_begun() => closing.cancel(),

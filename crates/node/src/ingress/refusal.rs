@@ -7,6 +7,7 @@ use http::header::{CACHE_CONTROL, CONNECTION, CONTENT_TYPE, LOCATION, RETRY_AFTE
 use http::{HeaderValue, Response, StatusCode, Version};
 use http_body_util::{BodyExt as _, Full};
 
+use super::access;
 use crate::services;
 use crate::tenants::Throttled;
 
@@ -24,6 +25,16 @@ pub(super) enum Refusal {
     Plaintext,
     #[error("this service is private: send an API key of its namespace in the header `{KEY_HEADER}`")]
     NoKey,
+    #[error(
+        "this service is private, and takes keys only by TLS, so send none here. For https:// it needs a --host, and this node \
+         --acme or services.certificates. Until then, call it on the node's own host"
+    )]
+    NoTls,
+    #[error("a page of another site may not use your sign-in")]
+    OtherSite,
+    /// A browser gets a form, which leads on to `target`.
+    #[error("{cause}")]
+    SignIn { cause: Box<Self>, target: String },
     #[error("the key in `{KEY_HEADER}` is mistyped, revoked or of another mesh")]
     WrongKey,
     #[error("the key in `{KEY_HEADER}` lacks the right `invoke` in this service's namespace")]
@@ -45,10 +56,13 @@ pub(super) enum Refusal {
 
 impl Refusal {
     pub(super) fn response(&self, version: Version) -> Response<Body> {
+        if let Self::SignIn { cause, target } = self {
+            return access::form(cause.response(version), cause, target);
+        }
         let mut response = plain(self.status(), &format!("embermesh: {self}"));
         let header = match self {
             Self::Moved(url) => HeaderValue::try_from(url).ok().map(|url| (LOCATION, url)),
-            Self::NoKey | Self::WrongKey => {
+            Self::NoKey | Self::NoTls | Self::WrongKey => {
                 Some((WWW_AUTHENTICATE, HeaderValue::from_static("Api-Key realm=\"Embermesh\"")))
             }
             Self::Call { error, .. } => {
@@ -73,9 +87,10 @@ impl Refusal {
             Self::Unsupported(_) => "unsupported",
             Self::UnknownHost(_) | Self::UnknownSibling { .. } => "unknown_host",
             Self::Plaintext => "plaintext",
-            Self::NoKey => "no_key",
+            Self::NoKey | Self::NoTls => "no_key",
+            Self::SignIn { cause, .. } => return cause.reason(),
             Self::WrongKey => "wrong_key",
-            Self::Denied => "forbidden",
+            Self::Denied | Self::OtherSite => "forbidden",
             Self::Connections(_) | Self::Moved(_) | Self::Unhealthy(_) | Self::ResponseCoding | Self::Call { .. } => {
                 return None;
             }
@@ -88,9 +103,10 @@ impl Refusal {
             Self::Unsupported(_) => StatusCode::NOT_IMPLEMENTED,
             Self::UnknownHost(_) | Self::UnknownSibling { .. } => StatusCode::NOT_FOUND,
             Self::Moved(_) => StatusCode::PERMANENT_REDIRECT,
-            Self::NoKey | Self::WrongKey => StatusCode::UNAUTHORIZED,
+            Self::NoTls | Self::NoKey | Self::WrongKey => StatusCode::UNAUTHORIZED,
+            Self::SignIn { cause, .. } => cause.status(),
             Self::Connections(_) => StatusCode::TOO_MANY_REQUESTS,
-            Self::Denied => StatusCode::FORBIDDEN,
+            Self::Denied | Self::OtherSite => StatusCode::FORBIDDEN,
             Self::Unhealthy(_) => StatusCode::SERVICE_UNAVAILABLE,
             Self::ResponseCoding => StatusCode::BAD_GATEWAY,
             Self::Call { error, .. } => error.status(),

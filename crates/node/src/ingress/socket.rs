@@ -27,10 +27,18 @@ impl<S: AsFd> Socket<S> {
     pub(super) fn new(stream: S, place: impl Send + Sync + 'static, patience: Duration) -> Self {
         Self { stream, activity: Activity::new(), patience, stalled: None, _place: Box::new(place) }
     }
+
+    fn check_session(&self) -> io::Result<()> {
+        match self.activity.upgraded_by.get() {
+            Some(session) if session.has_ended() => Err(io::ErrorKind::PermissionDenied.into()),
+            _ => Ok(()),
+        }
+    }
 }
 
 impl<S: AsFd + AsyncRead + Unpin> AsyncRead for Socket<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        self.check_session()?;
         Pin::new(&mut self.stream).poll_read(cx, buffer)
     }
 }
@@ -45,6 +53,7 @@ impl<S: AsFd + AsyncWrite + Unpin> AsyncWrite for Socket<S> {
         cx: &mut Context<'_>,
         pieces: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.check_session()?;
         let Self { stream, patience, stalled, .. } = self.get_mut();
         let written = Pin::new(stream).poll_write_vectored(cx, pieces);
         if written.is_ready() {

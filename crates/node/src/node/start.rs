@@ -29,6 +29,7 @@ use crate::activations::records::Records;
 use crate::activations::replication::cursors::Cursors;
 use crate::activations::replication::{self, Replication};
 use crate::api::{ApiCertificate, CertificateError};
+use crate::certificates::{Certificates, Folder};
 use crate::code::CodeFiles;
 use crate::config::NodeConfig;
 use crate::containers::growth::charges_use;
@@ -36,7 +37,7 @@ use crate::containers::{Containers, prices};
 use crate::context::{Context, Lifecycle, NodeIdentity};
 use crate::driver::Driver;
 use crate::events::Events;
-use crate::ingress::{Certificates, Ingress};
+use crate::ingress::Ingress;
 use crate::invoke::Invoker;
 use crate::leases::Leases;
 use crate::operate::Operations;
@@ -165,8 +166,8 @@ impl Node {
         };
         // The port may have been 0.
         config.listen.ingress = ingress_listener.as_ref().map(TcpListener::local_addr).transpose()?;
-        let certificates = match config.listen.ingress.and(config.services.certificates.as_ref()) {
-            Some(folder) => Some(Certificates::load(folder).await?),
+        let certificate_folder = match config.listen.ingress {
+            Some(_) => Folder::load(&config.services).await?,
             None => None,
         };
         let metrics = Metrics::new();
@@ -280,8 +281,15 @@ impl Node {
                 keyring.clone(),
                 context.clone(),
             ));
-            let ingress =
-                Arc::new(Ingress::new(certificates, authenticator, actions.clone(), services.clone(), context.clone()));
+            let certificates =
+                Arc::new(Certificates::new(certificate_folder, actions.clone(), membership.clone(), context.clone()));
+            let ingress = Arc::new(Ingress::new(
+                certificates.clone(),
+                authenticator,
+                actions.clone(),
+                services.clone(),
+                context.clone(),
+            ));
             let volumes =
                 Arc::new(Volumes::new(actions.clone(), containers.clone(), membership.clone(), context.clone()));
             let events = Arc::new(Events::new(
@@ -297,6 +305,7 @@ impl Node {
                 faults,
                 events.clone(),
                 volumes.clone(),
+                certificates.clone(),
                 actions.clone(),
                 containers.clone(),
                 records.clone(),
@@ -308,6 +317,7 @@ impl Node {
             ));
             Parts {
                 ingress,
+                certificates,
                 operations,
                 events,
                 volumes,
@@ -357,6 +367,8 @@ impl Node {
         if let Some(listener) = ingress_listener {
             lifecycle.track(vital(Box::pin(parts.ingress.clone().serve(listener))));
         }
+        lifecycle.until_stopped(parts.certificates.clone().follow_files());
+        lifecycle.until_stopped(parts.certificates.clone().keep_ordered());
         parts.invoker.recover(pending);
         lifecycle.until_stopped(parts.events.clone().keep_time());
         lifecycle.until_stopped(parts.events.clone().run_ticks());
@@ -468,6 +480,7 @@ impl Parts {
             has_hash_tree: true,
             has_services: true,
             has_bundles: true,
+            orders_certificates: self.context.config().services.acme_directory().is_some(),
             new_mesh,
             strict_mesh,
         });

@@ -33,22 +33,25 @@ impl Operations {
             Some(_) => ("updated", self.try_and_publish(draft, force).await?),
             None => ("created", self.try_and_publish(draft, force).await?),
         };
-        Ok(self.deployed(outcome, &entry, before.as_deref()))
+        Ok(self.deployed(outcome, &entry, before.as_deref()).await)
     }
 
     /// Deploys a draft that changes nothing, so that all containers get successors.
     pub(crate) async fn restart(self: &Arc<Self>, draft: Draft) -> Result<Deployed, ActionError> {
         let entry = self.try_and_publish(draft, false).await?;
-        Ok(self.deployed("restarted", &entry, None))
+        Ok(self.deployed("restarted", &entry, None).await)
     }
 
-    fn deployed(&self, outcome: &str, entry: &Arc<Action>, before: Option<&Action>) -> Deployed {
+    async fn deployed(&self, outcome: &str, entry: &Arc<Action>, before: Option<&Action>) -> Deployed {
+        let of_certificates = self.certificates.await_hosts_of(entry).await;
         Deployed {
             action: format!("{}/{}", entry.namespace, entry.name),
             outcome: outcome.to_owned(),
             current: entry.view(before),
-            warnings: self.actions.warnings(entry),
+            warnings: [self.actions.warnings(entry), of_certificates].concat(),
             urls: self.actions.urls(entry),
+            ingress_addr: entry.service().and(self.context.config().listen.ingress),
+            private: self.keyring.is_some() && entry.service().is_some_and(|service| !service.public),
         }
     }
 

@@ -199,6 +199,7 @@ impl Operations {
             problems: self.membership.problems(),
             incidents: self.incidents(),
             missing_guards: self.containers.missing_guards(),
+            certificate_problems: self.certificates.problems(),
             leave_failed: self.departure.failure(),
             containers: u32::try_from(containers).unwrap_or(u32::MAX),
             memory_mb: self.context.identity().memory_mb(),
@@ -276,6 +277,8 @@ impl Operations {
         gauges.running.set(status.running as f64);
         let now_ms = self.context.wall_ms();
         gauges.volumes_uncopied.set(status.volumes.iter().filter(|it| it.lacks_recent_copy(now_ms)).count() as f64);
+        gauges.tls_problems.set(status.certificate_problems.len() as f64);
+        gauges.tls_expiry.set((self.certificates.first_expiry_ms().unwrap_or(0) / 1000) as f64);
         gauges.owed.set(status.owed as f64);
         gauges.schedules.set(self.actions.registry().total_schedules() as f64);
         let cursors = &self.events.cursors;

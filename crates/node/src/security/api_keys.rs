@@ -3,6 +3,7 @@
 mod action_keys;
 mod authenticator;
 pub mod host_key;
+mod sessions;
 pub mod views;
 
 use std::io;
@@ -16,6 +17,7 @@ use super::guest::GUEST;
 
 pub(crate) use action_keys::ActionKey;
 pub(crate) use authenticator::{Authenticator, Caller, KeyKind};
+pub(crate) use sessions::Session;
 
 /// A key as its holder has it. It has no `Debug`, to keep it out of logs.
 pub(crate) struct PlainKey {

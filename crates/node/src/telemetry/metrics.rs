@@ -92,6 +92,8 @@ pub(crate) struct Gauges {
     pub(crate) queued: Gauge,
     pub(crate) running: Gauge,
     pub(crate) owed: Gauge,
+    pub(crate) tls_problems: Gauge,
+    pub(crate) tls_expiry: Gauge,
     pub(crate) volumes_uncopied: Gauge,
     pub(crate) volume_sent_bytes: Counter,
     pub(crate) journal_copies: Gauge,
@@ -216,6 +218,8 @@ impl Metrics {
             ),
             gauges: Gauges {
                 queued: r.register_gauge(&key("embermesh_queued_activations", "", ""), &META),
+                tls_problems: r.register_gauge(&key("embermesh_tls_problems", "", ""), &META),
+                tls_expiry: r.register_gauge(&key("embermesh_tls_expiry_timestamp_seconds", "", ""), &META),
                 volumes_uncopied: r.register_gauge(&key("embermesh_volumes_uncopied", "", ""), &META),
                 volume_sent_bytes: r.register_counter(&key("embermesh_volume_sent_bytes_total", "", ""), &META),
                 owed: r.register_gauge(&key("embermesh_owed_activations", "", ""), &META),
@@ -385,7 +389,9 @@ const COUNTERS: [(&str, &str); 30] = [
     ("embermesh_records_dropped_total", "Activation records that the store could not keep up with."),
 ];
 
-const GAUGES: [(&str, &str); 16] = [
+const GAUGES: [(&str, &str); 18] = [
+    ("embermesh_tls_problems", "Certificates for users that expire soon, can't be read, or could not be ordered."),
+    ("embermesh_tls_expiry_timestamp_seconds", "When the first certificate for users expires, or 0 without any."),
     ("embermesh_volumes_uncopied", "Volumes of services at this node without a copy of the last 15 minutes."),
     ("embermesh_incidents", "Panics, damage to the store and lost changes that `embermesh status` reports."),
     ("embermesh_schedules", "Schedules of the whole mesh."),

@@ -52,7 +52,7 @@ pub(super) async fn upload(
     is_service: bool,
     output: &mut Output<'_>,
 ) -> Result<Option<Uploaded>, CommandError> {
-    let Support { archs, older } = match client.get("/mesh/v1/image-support").await {
+    let Support { archs, older, .. } = match client.get("/mesh/v1/image-support").await {
         Err(error) if matches!(error.status(), Some(StatusCode::NOT_FOUND | StatusCode::FORBIDDEN)) => {
             return Ok(by_name(name, "this node's version takes no images", output));
         }

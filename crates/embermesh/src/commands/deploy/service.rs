@@ -45,6 +45,7 @@ pub(super) fn wanted(args: &DeployArgs, before: &Value) -> Result<Option<Service
     }
     let service = Service {
         volume,
+        image_run: old.image_run,
         run: given.run.or(old.run).filter(|_| settings.image.is_none()),
         port: given.port.unwrap_or(old.port),
         hosts: if given.host.is_empty() { old.hosts } else { given.host.into_iter().flatten().collect() },

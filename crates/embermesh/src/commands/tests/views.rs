@@ -321,6 +321,7 @@ async fn status_as_table_and_json() {
         problems: Vec::new(),
         incidents: Vec::new(),
         missing_guards: Vec::new(),
+        certificate_problems: Vec::new(),
         leave_failed: None,
         why_limits_are_charged: None,
         joining: vec!["127.0.0.1:7499".to_owned()],

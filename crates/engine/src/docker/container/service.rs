@@ -66,6 +66,11 @@ impl Container {
         host.cap_add = Some(CAPABILITIES.map(str::to_owned).into());
         // As with `docker run -d`, a program that reads its input finds the end.
         body.open_stdin = Some(false);
+        match service.settings.image_command(port) {
+            Some(options) if options.first().is_some_and(|first| first.starts_with('-')) => body.cmd = Some(options),
+            // With an entry point of its own, a container does not get the image's arguments.
+            command => body.entrypoint = command,
+        }
 
         let mut env = BTreeMap::from(USUAL_ENV);
         env.extend(image.env.iter().flatten().filter_map(|variable| variable.split_once('=')));

@@ -9,9 +9,9 @@ use embermesh_types::action::{Collection, EntryRevision};
 use embermesh_types::name::EntityName;
 use jiff::Timestamp;
 
-use super::Registry;
 use super::codec::{field, set_field};
 use super::entity::Entity;
+use super::{MESH_NAMESPACE, Registry};
 
 /// One of the entry's `further` fields.
 const ANCESTRY: &str = "ancestry";
@@ -36,6 +36,10 @@ struct Conflict {
 impl Conflicts {
     /// Compares two revisions of one entity.
     pub(super) fn check(&mut self, one: &Entity, other: &Entity) {
+        // No user has made these, or could repeat them.
+        if one.namespace == MESH_NAMESPACE {
+            return;
+        }
         let (loser, winner) = if one.revision < other.revision { (one, other) } else { (other, one) };
         if loser.is_deleted() && winner.is_deleted() || !ancestry(winner).has_missed(&Revision::from(&loser.revision)) {
             return;

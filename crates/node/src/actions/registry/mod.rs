@@ -56,6 +56,8 @@ pub(crate) use namespace_limits::check_limit;
 pub use references::{MAX_SEQUENCE_ACTIONS, ReferenceError};
 pub use referrers::{Referrer, Referrers, Role};
 
+/// The namespace of the mesh's own secrets. No key has it and no request can name it, since it stands for the caller's there.
+pub(crate) const MESH_NAMESPACE: &str = "_";
 /// A node that misses more deletions than this may bring the oldest of them back. It is no setting, because nodes that
 /// keep different tombstones never agree on a digest.
 const TOMBSTONES_MAX: usize = 50_000;

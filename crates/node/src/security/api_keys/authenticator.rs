@@ -28,7 +28,7 @@ pub(crate) enum KeyKind {
 }
 
 pub(crate) struct Authenticator {
-    trust: Arc<Trust>,
+    pub(super) trust: Arc<Trust>,
     host_id: String,
     host_hash: [u8; 32],
     pub(super) action_keys: ActionKeys,

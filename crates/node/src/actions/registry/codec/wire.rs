@@ -17,8 +17,8 @@ const ENVELOPE_KIND: &str = "entry:2";
 const GUARDED_KIND: &str = "entry:3";
 /// For an action with a bundle, which version 0.3 would start without its code, or from another image.
 const BUNDLE_KIND: &str = "entry:4";
-/// For a service with a volume, which version 0.4 would start without its folder.
-const VOLUME_KIND: &str = "entry:5";
+/// For a service with a volume or a command for its image, which version 0.4 would start without them.
+const SERVICE_KIND: &str = "entry:5";
 
 #[derive(Serialize, Deserialize)]
 struct Envelope<T> {
@@ -42,11 +42,13 @@ pub fn encode(entity: &Entity) -> Vec<u8> {
         Entity::Package(package) => package.borrows,
         _ => false,
     };
+    let has_image_run =
+        matches!(entity, Entity::Action(action) if action.service().is_some_and(|it| it.image_run.is_some()));
     // An image unpacks its archive itself, under nodes of any version.
     let is_unpacked_by_proxy = entry.archive && entry.kind != StoredKind::Action(Kind::Blackbox);
     let json = match is_unpacked_by_proxy || entry.parameters.iter().any(|parameter| parameter.init) {
-        _ if !entry.deleted && entity.volume().is_some() => {
-            serde_json::to_vec(&Envelope { kind: Json::of(VOLUME_KIND), entry })
+        _ if !entry.deleted && entity.volume().is_some() || has_image_run => {
+            serde_json::to_vec(&Envelope { kind: Json::of(SERVICE_KIND), entry })
         }
         // Older nodes skip this kind, but would find it malformed in an envelope that they know.
         _ if entry.kind == StoredKind::Action(Kind::Service) => serde_json::to_vec(entry),
@@ -63,7 +65,7 @@ pub fn encode(entity: &Entity) -> Vec<u8> {
 pub(crate) fn decode(json: &[u8]) -> Result<StoredEntry, DecodeError> {
     let Envelope::<Option<Json>> { kind, entry } = serde_json::from_slice(json)?;
     match (kind.as_str(), entry) {
-        (Some(ENVELOPE_KIND | GUARDED_KIND | BUNDLE_KIND | VOLUME_KIND), Some(entry)) => {
+        (Some(ENVELOPE_KIND | GUARDED_KIND | BUNDLE_KIND | SERVICE_KIND), Some(entry)) => {
             Ok(serde_json::from_str(entry.get())?)
         }
         (Some(_), _) if kind.read::<StoredKind>().is_none() => Err(DecodeError::Newer),
@@ -84,7 +86,7 @@ mod tests {
         for (field, value, kind) in [
             ("publish", json!(true), "python:3"),
             ("archive", json!(true), ENVELOPE_KIND),
-            ("service", json!({"volume": {}}), VOLUME_KIND),
+            ("service", json!({"volume": {}}), SERVICE_KIND),
             ("bundle", json!({"hash": "a", "bytes": 1}), BUNDLE_KIND),
             ("annotations", json!([{"key": "secret-env", "value": {"A": "a"}}]), GUARDED_KIND),
             ("parameters", json!([{"key": "A", "value": 1, "init": true}]), ENVELOPE_KIND),

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use embermesh_types::action::KeyValue;
+use embermesh_types::annotations::DEPLOYED_FROM;
 use embermesh_types::deploy_api::RevisionView;
 use serde_json::json;
 
@@ -37,7 +38,8 @@ impl Action {
             ("annotation", &before.annotations, &self.annotations),
         ] {
             let (old, new) = (by_key(old), by_key(new));
-            changes.extend(differing(&old, &new).map(|key| match (old.get(key), new.get(key)) {
+            let keys = differing(&old, &new).filter(|key| (noun, **key) != ("annotation", DEPLOYED_FROM));
+            changes.extend(keys.map(|key| match (old.get(key), new.get(key)) {
                 (None, _) => format!("{noun} {key} added"),
                 (_, None) => format!("{noun} {key} removed"),
                 _ => format!("{noun} {key}"),
