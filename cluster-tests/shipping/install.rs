@@ -48,12 +48,13 @@ fn npm_installs_the_dependencies_in_place_of_the_folders_own_modules() {
     user.saves("f/index.js", "exports.main = () => require('word');");
     user.types(0, "embermesh deploy f --install");
     assert_eq!(mesh[1].run("f", &json!({})).text("word"), "fresh");
+    expect_words(&user.types(1, "touch f/yarn.lock; embermesh deploy f"), &["npm does not follow yarn.lock"]);
     user.saves("f/package.json", "{");
-    expect_words(&user.types(1, "embermesh deploy f --install"), &["npm ended with", "nothing was changed"]);
+    expect_words(&user.types(1, "embermesh deploy f --exclude yarn.lock"), &["npm ended with", "nothing was changed"]);
 }
 
 /// Saves the package `common` with a build backend of its own, so that pip needs no index.
-fn save_python_package(user: &mut User) {
+pub(super) fn save_python_package(user: &mut User) {
     let backend = r#"import os, zipfile
 def build_wheel(folder, config_settings=None, metadata_directory=None):
     os.makedirs("build")
@@ -100,19 +101,21 @@ fn an_editable_package_is_shipped_and_stays_in_later_deployments_and_is_installe
 
 #[test]
 #[ignore = "needs Python with pip"]
-fn pyproject_toml_is_followed_and_a_lock_file_is_exported_by_its_tool_or_named() {
+fn pyproject_toml_is_followed_unless_pip_would_miss_its_sources() {
     let mesh = Mesh::of(1);
     let mut user = User::of(&mesh);
     save_python_package(&mut user);
     user.saves("f/main.py", "from shop import main");
     user.saves("f/src/shop.py", "import common\ndef main(args): return {'rate': common.RATE}");
-    user.saves("f/pylock.toml", "");
     user.saves(
         "f/pyproject.toml",
-        &format!("[project]\ndependencies = ['common @ file://{}/common']", user.home.display()),
+        &format!(
+            "[project]\nrequires-python = '<3'\ndependencies = ['common @ file://{}/common']",
+            user.home.display()
+        ),
     );
     for _ in 0..2 {
-        expect_words(&user.types(0, "embermesh deploy f --install"), &["pylock.toml is not followed"]);
+        expect_words(&user.types(0, "embermesh deploy f --install"), &["warning: pyproject.toml asks for Python <3"]);
     }
     assert_eq!(mesh[1].run("f", &json!({})).number("rate"), 7);
 
@@ -121,9 +124,6 @@ fn pyproject_toml_is_followed_and_a_lock_file_is_exported_by_its_tool_or_named()
         "[project]\ndependencies = ['common']\n[tool.uv.sources]\ncommon.path = '../common'",
     );
     expect_words(&user.types(1, "embermesh deploy f"), &["does not follow `tool.uv.sources`"]);
-    user.saves("bin/uv", "#!/bin/sh\ncat uv.lock");
-    user.saves("f/uv.lock", "-e ../common\n    # via f\n");
-    expect_words(&user.types(0, "chmod +x bin/uv; PATH=$HOME/bin:$PATH embermesh deploy f"), &["updated"]);
 }
 
 #[test]

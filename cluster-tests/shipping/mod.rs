@@ -3,6 +3,7 @@
 mod contexts;
 mod deploy;
 mod install;
+mod locks;
 mod packing;
 mod pieces;
 mod projects;

@@ -1,13 +1,19 @@
-//! `deploy --install`: runs the user's pip or npm for the platform of the nodes, into the user's cache. The modules are
+//! `deploy --install`: runs the user's pip, uv or npm for the platform of the nodes, into the user's cache. The modules are
 //! used again until a file changes that decided them.
 
 mod inputs;
 mod local;
+mod lock;
 mod npm;
 mod packages;
 mod pip;
 mod platform;
+mod poetry;
+mod pyproject;
+mod python;
 mod requirements;
+mod uv;
+mod virtualenv;
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -35,11 +41,29 @@ pub(super) enum Installer {
     Npm,
 }
 
+/// What the command line decides about an installation.
+#[derive(Debug)]
+pub(super) struct Terms {
+    layout: Layout,
+    /// Those that `--exclude` names exactly.
+    unwanted_locks: Vec<&'static str>,
+}
+
+/// Where Python's modules lie.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Layout {
+    /// Beside the code, for a function.
+    Flat,
+    /// For a service, whose programs may look for their scripts and data files.
+    Virtualenv,
+}
+
 /// One run of an installer.
 struct Job<'a> {
     project: PathBuf,
     excluded: &'a Patterns,
     platform: &'a Platform,
+    terms: &'a Terms,
     /// Where the modules go. It does not exist yet.
     target: PathBuf,
     /// An empty folder, which is removed afterwards.
@@ -51,6 +75,8 @@ struct Job<'a> {
 struct Record {
     inputs: Inputs,
     packages: Vec<LocalPackage>,
+    /// Then an edited package is not rebuilt by itself: uv is quick, and there may be no pip.
+    is_by_uv: bool,
     /// What the installer did not follow. Each deployment repeats it.
     warnings: Vec<String>,
     /// The entries and their bytes, which show whether somebody has cleaned a part of the cache.
@@ -63,7 +89,7 @@ impl Installer {
         let has = |name: &&str| folder.join(name).is_file();
         let starts = |words: &[&str]| hint.is_some_and(|hint| words.iter().any(|word| hint.starts_with(word)));
         let is_python = starts(&["python"]) || !is_service && ["__main__.py", "main__.py"].iter().any(has);
-        match (pip::MANIFESTS.iter().any(has), has(&npm::PACKAGE)) {
+        match (python::MANIFESTS.iter().any(has), has(&npm::PACKAGE)) {
             (_, true) if starts(&["node", "npm", "npx"]) => Some(Self::Npm),
             (true, has_package) if is_python || is_service || !has_package => Some(Self::Pip),
             (_, true) if !is_python => Some(Self::Npm),
@@ -81,7 +107,7 @@ impl Installer {
     /// Whether the folder asks for modules, and holds none.
     pub(super) fn is_missed(self, folder: &Path, own: &Listing) -> bool {
         let asks = match self {
-            Self::Pip => pip::has_dependencies(folder),
+            Self::Pip => python::has_dependencies(folder),
             Self::Npm => npm::has_dependencies(folder),
         };
         asks && !own.entries.iter().any(|entry| entry.is_module() || entry.name.ends_with(".dist-info"))
@@ -91,10 +117,11 @@ impl Installer {
         self,
         own: &Listing,
         platform: &Platform,
+        terms: &Terms,
         anew: bool,
         output: &mut Output<'_>,
     ) -> Result<Listing, CommandError> {
-        self.cached_or_new(own, platform, anew, output).await.map_err(|error| {
+        self.cached_or_new(own, platform, terms, anew, output).await.map_err(|error| {
             CommandError::Input(format!("the modules were not installed, and nothing was changed: {error}"))
         })
     }
@@ -102,9 +129,12 @@ impl Installer {
     /// Adds the modules to the folder's own entries, and tells the user what is packed.
     pub(super) fn join(self, folder: &str, own: &mut Listing, mut modules: Listing, output: &mut Output<'_>) {
         own.entries.retain(|entry| !Path::new(&*entry.name).starts_with(NODE_MODULES));
+        if modules.entries.iter().any(|entry| entry.name.starts_with("virtualenv/lib/python")) {
+            own.entries.retain(|entry| !Path::new(&*entry.name).starts_with(virtualenv::FOLDER));
+        }
         own.remarks(folder).iter().for_each(|remark| output.remark(remark));
         match self {
-            Self::Pip => pip::settle_clashes(own, &mut modules, output),
+            Self::Pip => python::settle_clashes(own, &mut modules, output),
             Self::Npm => npm::settle_clashes(own, &mut modules),
         }
         own.entries.append(&mut modules.entries);
@@ -114,14 +144,17 @@ impl Installer {
         self,
         own: &Listing,
         platform: &Platform,
+        terms: &Terms,
         anew: bool,
         output: &mut Output<'_>,
     ) -> io::Result<Listing> {
         let project = own.folder().to_owned();
-        let slot = Arc::new(Slot::take(&format!("{:?}", (self, &project, platform, self.variables())))?);
+        let key = (self, &project, platform, terms, self.variables());
+        let slot = Arc::new(Slot::take(&format!("{key:?}"))?);
         let (target, scratch) = (slot.folder().join("modules"), slot.folder().join("scratch"));
         let size = |modules: &Listing| (modules.entries.len(), modules.bytes());
-        let mut job = Job { project, excluded: &own.excluded, platform, target, scratch, record: Record::default() };
+        let mut job =
+            Job { project, excluded: &own.excluded, platform, terms, target, scratch, record: Record::default() };
         let mut is_installed = false;
         if let Some(record) = slot.record::<Record>().filter(|record| !anew && record.inputs.are_unchanged())
             && let Ok(modules) = Listing::of_modules(&job.target, slot.clone())
@@ -134,23 +167,26 @@ impl Installer {
             }
             job.record = record;
             slot.drop_record()?;
-            is_installed = Box::pin(pip::rebuild_edited(&mut job, output)).await?;
+            is_installed = !job.record.is_by_uv && Box::pin(pip::rebuild_edited(&mut job, output)).await?;
         }
         let ended = if is_installed { Ok(()) } else { self.install(&mut job, &slot, output).await };
         job.record.warn(output);
         ended?;
+        if self == Self::Pip && terms.layout == Layout::Virtualenv {
+            virtualenv::arrange(&job.target, &job.packages())?;
+        }
         let modules = Listing::of_modules(&job.target, slot.clone())?;
         slot.keep(&Record { size: size(&modules), ..job.record });
         Ok(modules)
     }
 
     async fn install(self, job: &mut Job<'_>, slot: &Slot, output: &mut Output<'_>) -> io::Result<()> {
-        output.remark(&format!("installing with {} for {}", self.name(), job.platform));
+        output.remark(&format!("installing the modules for {}", job.platform));
         slot.clear()?;
         job.record = Record::default();
         fs::create_dir_all(&job.scratch)?;
         let ended = match self {
-            Self::Pip => Box::pin(pip::install(job)).await,
+            Self::Pip => Box::pin(python::install(job)).await,
             Self::Npm => Box::pin(npm::install(job)).await,
         };
         ended.and(fs::remove_dir_all(&job.scratch))
@@ -167,7 +203,38 @@ impl Installer {
     }
 }
 
+impl Terms {
+    pub(super) fn new(is_service: bool, exclude: &[String]) -> Self {
+        let locks = lock::FILES.iter().map(|(name, _)| *name).chain(npm::OTHER_LOCKS);
+        Self {
+            layout: if is_service { Layout::Virtualenv } else { Layout::Flat },
+            unwanted_locks: locks.filter(|name| exclude.iter().any(|pattern| pattern == name)).collect(),
+        }
+    }
+}
+
+impl Job<'_> {
+    /// The folder of Python's packages.
+    fn packages(&self) -> PathBuf {
+        match self.terms.layout {
+            Layout::Flat => self.target.clone(),
+            Layout::Virtualenv => {
+                self.target.join(format!("{}/lib/python{}/site-packages", virtualenv::FOLDER, self.platform.series()))
+            }
+        }
+    }
+}
+
 impl Record {
+    /// Notes the folder or the archive of a local package.
+    fn note_package(&mut self, path: &Path) {
+        if path.is_dir() {
+            self.packages.push(LocalPackage::of(path));
+        } else {
+            self.inputs.note_path(path, &[]);
+        }
+    }
+
     fn warn(&self, output: &mut Output<'_>) {
         self.warnings.iter().for_each(|warning| output.remark(&format!("warning: {warning}")));
     }

@@ -5,7 +5,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::Deployment;
-use super::install::{Installer, Platform};
+use super::install::{Installer, Platform, Terms};
 use crate::cli::deploy::DeployArgs;
 use crate::commands::action::Before;
 use crate::commands::folder::{Form, Listing, unusable};
@@ -61,6 +61,7 @@ impl<'a> Deployment<'a> {
         let (folder, asked) = (Path::new(file), self.asks_to_install());
         let command =
             service.run.as_deref().or(before.exec["service"]["run"].as_str()).filter(|_| settings.kind.is_none());
+        let terms = Terms::new(command.is_some(), &pack.exclude);
         let hint = settings.kind.as_deref().or(command).or(before.exec["kind"].as_str());
         let found = [hint, None].into_iter().find_map(|hint| Installer::of(folder, hint, command.is_some()));
         if asked == Some(true) && found.is_none() {
@@ -85,7 +86,7 @@ impl<'a> Deployment<'a> {
             Some(known) => (known, false),
             None => (Platform::of_nodes(installer, self).await?, *reinstall),
         };
-        let modules = installer.modules(&listing, self.platform.insert(platform), anew, output).await?;
+        let modules = installer.modules(&listing, self.platform.insert(platform), &terms, anew, output).await?;
         if listing.entries.iter().any(|entry| entry.has_changed()) {
             listing = Listing::of(folder, pack).map_err(unusable)?;
         }

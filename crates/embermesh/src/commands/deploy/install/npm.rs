@@ -14,7 +14,7 @@ use super::{Job, Platform, run};
 use crate::commands::folder::{Form, Listing, NODE_MODULES, Patterns, apart, unreadable};
 
 const LOCKS: [&str; 2] = ["package-lock.json", "npm-shrinkwrap.json"];
-const OTHER_LOCKS: [&str; 4] = ["yarn.lock", "pnpm-lock.yaml", "bun.lock", "bun.lockb"];
+pub(super) const OTHER_LOCKS: [&str; 4] = ["yarn.lock", "pnpm-lock.yaml", "bun.lock", "bun.lockb"];
 const FOR_NPM: [&str; 3] = ["!/package*.json", "!/npm-shrinkwrap.json", "!/.npmrc"];
 /// Larger files, such as models, are copied only for scripts and as parts of local packages.
 const COPIED_BYTES: u64 = 16 << 20;
@@ -29,9 +29,13 @@ pub(super) async fn install(job: &mut Job<'_>) -> io::Result<()> {
     has(".npmrc");
     let is_locked = LOCKS.map(&mut has).contains(&true);
     for lock in Vec::from_iter(OTHER_LOCKS.into_iter().filter(|lock| has(lock))) {
-        job.record.warnings.push(format!(
-            "{lock} is not followed, so versions may differ: install with its tool, and deploy with --install=no"
-        ));
+        if !is_locked && !job.terms.unwanted_locks.contains(&lock) {
+            return Err(io::Error::other(format!(
+                "npm does not follow {lock}: install with its tool and deploy with --install=no, or take other versions with \
+                 `--exclude {lock}`"
+            )));
+        }
+        job.record.warnings.push(format!("{lock} is not followed, so versions may differ"));
     }
     let (project, scratch, to_copy) = (copy_of(&job.project, &job.scratch), job.scratch.clone(), packages.clone());
     // Scripts may build from sources that are not packed.
@@ -39,7 +43,7 @@ pub(super) async fn install(job: &mut Job<'_>) -> io::Result<()> {
     apart(move || copy(&to_copy, &excluded, &scratch)).await?;
     let copied = Listing::without(&project, Patterns::default(), false)?;
 
-    let is_foreign = !job.platform.is_this_machine().await;
+    let is_foreign = !job.platform.is_that_of("node".as_ref()).await;
     let npm = async |args: &[&str]| {
         let mut npm = Command::new("npm");
         npm.args(args)

@@ -9,7 +9,6 @@ use percent_encoding::percent_decode_str;
 
 use super::Job;
 use super::inputs::Input;
-use super::local::LocalPackage;
 use crate::commands::folder::unreadable;
 
 const MOST_NESTED: usize = 16;
@@ -39,6 +38,12 @@ pub(super) fn prepare(file: &Path, job: &mut Job<'_>) -> io::Result<PathBuf> {
     fs::write(&rewritten, lines.join("\n")).map(|()| rewritten)
 }
 
+/// One for each requirement or option.
+pub(super) fn lines(text: &str) -> Vec<String> {
+    let joined = Vec::from_iter(text.lines().map(without_comment)).join("\n").replace("\\\n", "");
+    joined.lines().map(str::trim).filter(|line| !line.is_empty()).map(str::to_owned).collect()
+}
+
 impl Reader<'_, '_> {
     fn read(&mut self, file: &Path, depth: usize) -> io::Result<()> {
         if depth > MOST_NESTED {
@@ -49,9 +54,8 @@ impl Reader<'_, '_> {
         }
         let bytes = fs::read(file).map_err(unreadable(file))?;
         let text = text::decode(bytes.clone()).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned());
-        let lines = Vec::from_iter(text.lines().map(without_comment)).join("\n").replace("\\\n", "");
-        for line in lines.lines().map(str::trim).filter(|line| !line.is_empty()) {
-            let line = self.expanded(line);
+        for line in lines(&text) {
+            let line = self.expanded(&line);
             let beside = |short, long| {
                 let path = file.with_file_name("").join(local_path(option(&line, short, long)?));
                 path.exists().then_some(path)
@@ -91,11 +95,7 @@ impl Reader<'_, '_> {
         let place = place.split(" --").flat_map(|place| place.split([';', '[', '#'])).next().unwrap_or(place).trim();
         let path = self.job.project.join(local_path(place));
         if place.contains(['/', '.', ':']) && path.exists() {
-            if path.is_dir() {
-                self.job.record.packages.push(LocalPackage::of(&path));
-            } else {
-                self.job.record.inputs.note(Input::File(path));
-            }
+            self.job.record.note_package(&path);
         }
         self.lines.push(line.to_owned());
     }
