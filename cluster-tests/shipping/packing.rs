@@ -88,3 +88,26 @@ fn after_any_number_of_watched_saves_a_rollback_goes_to_the_version_before_them(
     user.types(0, "embermesh action rollback f");
     assert_eq!(mesh[1].run("f", &json!({})).number("code"), 1);
 }
+
+#[test]
+fn nothing_private_is_packed_unsaid() {
+    let mesh = Mesh::of(1);
+    let user = User::of(&mesh);
+    for name in
+        "py/pyvenv.cfg c/conda-meta/a virtualenv/pyvenv.cfg .aws/config dump/a ../.config/embermesh/contexts.toml"
+            .split(' ')
+    {
+        user.saves(&format!("f/{name}"), "");
+    }
+    user.saves("f/notes", "-----BEGIN OPENSSH PRIVATE KEY-----");
+    user.saves("f/.dockerignore", "dump");
+    user.types(0, "ln -s ../.config/embermesh/contexts.toml f/link");
+    assert_eq!(listed(&user, "--follow-links"), ".aws/config .dockerignore dump/a notes virtualenv/pyvenv.cfg ");
+    expect_words(
+        &user.types(0, "embermesh deploy f --list"),
+        &["`notes`, `.aws/config` are packed", ".dockerignore ignores these, but they are packed: dump;"],
+    );
+    expect_words(&user.types(2, "embermesh deploy . --list"), &["home folder"]);
+    let said = user.types(0, "embermesh deploy . --list --allow-home --exclude '!contexts.toml'");
+    expect_words(&said, &["contexts.toml (keys of a mesh)"]);
+}

@@ -76,6 +76,10 @@ pub(crate) struct PackArgs {
     /// Pack the targets of links that lead out of the folder
     #[arg(long)]
     pub(crate) follow_links: bool,
+
+    /// Pack the folder even if it is your home folder
+    #[arg(long)]
+    pub(crate) allow_home: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Args)]

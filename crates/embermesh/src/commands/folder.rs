@@ -6,6 +6,7 @@ mod git;
 mod layers;
 mod listing;
 mod patterns;
+mod private;
 mod remarks;
 #[cfg(test)]
 mod tests;
@@ -25,6 +26,7 @@ use self::layers::Layers;
 pub(super) use self::listing::Listing;
 use self::listing::Root;
 pub(super) use self::patterns::Patterns;
+pub(super) use self::private::holds_home;
 use super::CommandError;
 use super::bundle::Bundle;
 use super::cache::Slot;

@@ -34,7 +34,7 @@ impl<'a> Source<'a> {
         }
         if *args != PackArgs::default() {
             return Err(CommandError::Usage(format!(
-                "--exclude and --follow-links need a folder, and `{file}` is none"
+                "--allow-home, --exclude and --follow-links need a folder, and `{file}` is none"
             )));
         }
         let name = file.to_owned();
@@ -85,6 +85,11 @@ pub(super) fn is_folder(file: &str) -> bool {
 }
 
 pub(super) fn listing_of(folder: &str, args: &PackArgs) -> Result<Listing, CommandError> {
+    if !args.allow_home && folder::holds_home(folder.as_ref()) {
+        return Err(CommandError::Usage(format!(
+            "`{folder}` holds your whole home folder, with its keys: give the project's folder, or --allow-home"
+        )));
+    }
     let listing = Listing::of(folder.as_ref(), args).map_err(unusable)?;
     if listing.files().next().is_none() {
         let remarks = listing.remarks(folder).join("\n");

@@ -15,6 +15,7 @@ pub(in crate::commands) fn ignored_by_git(listing: &Listing) -> impl Iterator<It
     let above = root.ancestors().take_while(|folder| folder.starts_with(top)).map(|folder| (folder, IGNORE_FILE));
     let above = above.chain([(top, ".git/info/exclude")]);
     let mut files = Vec::from_iter(above.map(|(folder, file)| (folder.to_owned(), read(&folder.join(file)))));
+    files.extend(ignore::gitignore::gitconfig_excludes_path().map(|of_user| (top.to_owned(), read(&of_user))));
     files.reverse();
     let (outer, mut ignored) = (files.len(), None::<&Entry>);
     listing.entries.iter().map(move |entry| {
@@ -35,6 +36,6 @@ pub(in crate::commands) fn ignored_by_git(listing: &Listing) -> impl Iterator<It
     })
 }
 
-fn read(file: &Path) -> Patterns {
+pub(super) fn read(file: &Path) -> Patterns {
     Patterns::default().and(text::read(file).unwrap_or_default().lines())
 }

@@ -4,7 +4,7 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
-use super::{Entry, Form, Patterns, unreadable};
+use super::{Entry, Form, Patterns, private, unreadable};
 use crate::cli::deploy::PackArgs;
 use crate::commands::cache::Slot;
 
@@ -100,13 +100,18 @@ impl Listing {
         let is_folder = about.is_dir() || about.is_symlink() && path.is_dir();
         match self.excluded.verdict(&name.to_string_lossy(), is_folder) {
             Some(true) => self.leave_out(name, ""),
+            None if is_folder && self.root.is_users() && private::is_environment(&path) => {
+                self.leave_out(name, " (a Python environment)")
+            }
             _ if about.is_symlink() => self.add_link(name, &path),
             _ => self.add_real(name, &about),
         }
     }
 
     fn add_real(&mut self, name: &Path, about: &fs::Metadata) -> io::Result<()> {
-        if about.is_dir() {
+        if self.root.is_users() && private::has_mesh_keys(&self.root.path.join(name), about) {
+            self.leave_out(name, " (keys of a mesh)")
+        } else if about.is_dir() {
             self.push(name, Form::Folder, 0)?;
             self.add_contents(name)
         } else if about.is_file() {
@@ -176,6 +181,10 @@ impl Listing {
 }
 
 impl Root {
+    fn is_users(&self) -> bool {
+        matches!(self.owner, Owner::User | Owner::Project)
+    }
+
     pub(super) fn has_modules(&self) -> bool {
         matches!(self.owner, Owner::Installer { .. })
     }
