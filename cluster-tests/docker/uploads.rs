@@ -91,3 +91,19 @@ fn a_function_keeps_its_upload_until_an_update_names_an_image_and_deploys_by_nam
     drop(mesh);
     docker(&["image", "inspect", &image.0]);
 }
+
+#[test]
+#[ignore = "needs Docker and Python"]
+fn a_command_replaces_that_of_an_image_until_it_is_taken_back() {
+    let python = Image::of_python_alone("run");
+    let image = build(&python, 1);
+    let mesh = DockerMesh::with(1, |node| node.arg("--ingress=127.0.0.1:0"));
+    let user = User::of(&mesh);
+    let visit = format!("curl -s -m 60 -H 'Host: shop.guest.localhost' {}", mesh[1].status()["ingress_addr"]);
+    user.saves("shop/embermesh-app.toml", &format!("image = '{}'\nrun = 'python3 -m http.server $PORT'", image.0));
+    expect_words(&user.types(0, &format!("embermesh deploy shop && {visit}")), &["Directory listing"]);
+    expect_words(
+        &user.types(0, &format!("rm -r shop; embermesh deploy shop --run none && {visit}")),
+        &[r#"{"build":1}"#],
+    );
+}

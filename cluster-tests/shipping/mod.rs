@@ -9,6 +9,7 @@ mod pieces;
 mod projects;
 mod removals;
 mod secrets;
+mod settings;
 pub(crate) mod unpacking;
 
 use crate::support::user::User;

@@ -2,6 +2,7 @@
 
 pub(crate) mod action;
 pub(crate) mod agent;
+pub(crate) mod app_file;
 pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod chaos;
@@ -27,7 +28,7 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::time::Duration;
 
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 use embermesh_core::ContainerId;
 use embermesh_core::ids::{IntentId, LeaseId};
@@ -72,13 +73,20 @@ pub(crate) struct Cli {
 impl Cli {
     /// Parses a command line. Also returns a note for the user if the line was ambiguous.
     pub(crate) fn read(words: impl IntoIterator<Item = OsString>) -> Result<(Self, Option<String>), clap::Error> {
-        let words: Vec<OsString> = words.into_iter().collect();
+        let mut words: Vec<OsString> = words.into_iter().collect();
         let mut root = Self::command();
         root.build();
-        let first = pairs::separated(&words, &root, pairs::Next::TheCommand)?;
+        let warnings = app_file::add_to(&mut words, &root)?;
+        let (mut cli, note) = Self::read_pairs(&words, &root)?;
+        cli.warnings.extend(warnings);
+        Ok((cli, note))
+    }
+
+    fn read_pairs(words: &[OsString], root: &clap::Command) -> Result<(Self, Option<String>), clap::Error> {
+        let first = pairs::separated(words, root, pairs::Next::TheCommand)?;
         let read = Self::parse_words(&first.words);
         let Some(doubtful) = first.doubtful.first() else { return Ok((read?, None)) };
-        let other = pairs::separated(&words, &root, pairs::Next::TheKey);
+        let other = pairs::separated(words, root, pairs::Next::TheKey);
         let other = other.and_then(|other| Self::parse_words(&other.words));
         match (read, other) {
             (Ok(cli), Ok(_)) if cli.command.has_its_file() => Ok((cli, None)),
@@ -101,11 +109,24 @@ impl Cli {
             ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
                 groups::with_headings(Self::command()).try_get_matches_from(words).err().unwrap_or(error)
             }
+            ErrorKind::InvalidSubcommand => with_inner_commands(error, &root, words),
             _ => error,
         })?;
         let cli = Self::from_arg_matches(&matches).map_err(|error| error.format(&mut root))?;
         Ok(Self { warnings: doubts::of_options(&root, &matches), ..cli })
     }
+}
+
+/// Suggests `action logs` for `logs`, in place of commands that are only spelled alike.
+fn with_inner_commands(mut error: clap::Error, root: &clap::Command, words: &[OsString]) -> clap::Error {
+    let typed = error.get(ContextKind::InvalidSubcommand).map(ToString::to_string).unwrap_or_default();
+    let is_at_top = words.iter().take_while(|word| **word != *typed).all(|word| root.find_subcommand(word).is_none());
+    let groups = root.get_subcommands().filter(|group| group.find_subcommand(&typed).is_some());
+    let inner = Vec::from_iter(groups.map(|group| format!("{} {typed}", group.get_name())));
+    if is_at_top && !inner.is_empty() {
+        error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(inner));
+    }
+    error
 }
 
 impl Command {

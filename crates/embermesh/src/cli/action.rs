@@ -189,6 +189,18 @@ pub(crate) struct SettingsArgs {
     /// Give it these secrets as environment variables, in place of those so far; or `none`. May be repeated
     #[arg(long, value_name = "[VARIABLE=]SECRET", value_delimiter = ',')]
     pub(crate) secret: Vec<String>,
+    /// A file with lines of KEY=VALUE, each of which counts as an --env. May be repeated
+    #[arg(long, value_name = "FILE", value_parser = values::path())]
+    pub(crate) env_file: Vec<PathBuf>,
+    /// A variable of the app's file, which --env-file and --env override
+    #[arg(long, num_args = 2, value_names = ["KEY", "VALUE"], allow_hyphen_values = true, hide = true)]
+    pub(crate) default_env: Vec<String>,
+    /// Set this variable, and keep the others. May be repeated
+    #[arg(long, num_args = 2, value_names = ["KEY", "VALUE"], allow_hyphen_values = true)]
+    pub(crate) set_env: Vec<String>,
+    /// Remove these variables, and keep the others
+    #[arg(long, value_name = "KEY,…", value_delimiter = ',')]
+    pub(crate) unset_env: Vec<String>,
     /// How long its code may take to load, from 1s to 10m [for a new action: 2m, or its timeout if that is longer]
     #[arg(long, value_name = "MS", value_parser = quantity::milliseconds)]
     pub(crate) start_timeout: Option<u64>,
@@ -203,7 +215,7 @@ pub(crate) struct SettingsArgs {
     pub(crate) on_failure: Option<String>,
     /// Make it a sequence: these actions run one after the other, each with the result of the one before
     #[arg(long, value_name = "ACTION,ACTION", value_delimiter = ',')]
-    #[arg(conflicts_with_all = ["file", "kind", "image", "main", "param", "param_file", "env", "secret"])]
+    #[arg(conflicts_with_all = ["file", "kind", "image", "main", "param", "param_file", "env", "env_file", "set_env", "secret"])]
     pub(crate) sequence: Vec<ActionName>,
 
     /// Give it a URL that anybody may call; callers can't override its parameters then

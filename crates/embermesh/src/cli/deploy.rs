@@ -1,5 +1,7 @@
 //! Options of `embermesh deploy`.
 
+use std::path::{Path, PathBuf};
+
 use clap::Args;
 use clap::builder::BoolishValueParser;
 use embermesh_types::service;
@@ -14,6 +16,9 @@ stay as they are, as with `action update`.
 
 With --run, or with --image and --port, the action is a service: an ordinary HTTP server, which
 every agent with --ingress serves by its host name. A new service has a --concurrency of 80.
+
+A folder's embermesh-app.toml may have these options, as in `memory = 512`. Inside such a folder,
+FILE|FOLDER may be left out.
 
 Examples:
   embermesh deploy hello.py
@@ -42,7 +47,7 @@ pub(crate) struct DeployArgs {
     #[arg(long, requires = "image")]
     pub(crate) no_upload: bool,
 
-    /// Add the project's modules, with your pip or npm. Later deployments do so too, until --install=no
+    /// Add the project's modules, with your pip, uv or npm. Later deployments do so too, until --install=no
     #[arg(long, value_name = "yes|no", num_args = 0..=1, require_equals = true, default_missing_value = "yes")]
     #[arg(value_parser = BoolishValueParser::new(), hide_possible_values = true, conflicts_with = "image")]
     pub(crate) install: Option<bool>,
@@ -86,8 +91,9 @@ pub(crate) struct PackArgs {
 #[command(next_help_heading = "Services")]
 #[group(conflicts_with_all = ["kind", "main"])]
 pub(crate) struct ServiceArgs {
-    /// The shell command that starts an HTTP server on $PORT, in the folder
-    #[arg(long, value_name = "COMMAND", conflicts_with = "image")]
+    /// The shell command that starts an HTTP server on $PORT, in the folder. For an image it replaces the entry point, or only
+    /// the arguments if it begins with `-`; `none` undoes that
+    #[arg(long, value_name = "COMMAND")]
     pub(crate) run: Option<String>,
     /// The port on which the server listens in its container; or `none`
     #[arg(long, value_parser = port_or_none)]
@@ -122,6 +128,20 @@ pub(crate) struct ServiceArgs {
     /// The most that the volume may hold [for a new one: 10GiB]
     #[arg(long, value_name = "SIZE", value_parser = embermesh_types::quantity::megabytes)]
     pub(crate) volume_size: Option<u64>,
+}
+
+impl PackArgs {
+    /// Also excludes those of the files that lie in the folder.
+    pub(crate) fn without(&self, files: &[PathBuf], folder: &str) -> Self {
+        let mut args = self.clone();
+        args.exclude.extend(files.iter().filter_map(|file| pattern_of(file, folder.as_ref())));
+        args
+    }
+}
+
+/// The pattern that excludes the file, if it lies in the folder.
+pub(super) fn pattern_of(file: &Path, folder: &Path) -> Option<String> {
+    Some(format!("/{}", file.canonicalize().ok()?.strip_prefix(folder.canonicalize().ok()?).ok()?.display()))
 }
 
 fn sticky(text: &str) -> Result<OrNone<bool>, String> {

@@ -126,7 +126,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-fn takes_pairs(option: &Arg) -> bool {
+pub(super) fn takes_pairs(option: &Arg) -> bool {
     option.get_num_args().is_some_and(|words| words.min_values() == 2)
 }
 

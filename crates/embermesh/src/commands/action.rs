@@ -58,9 +58,10 @@ pub(super) fn no_action_hint() -> String {
 async fn create(client: &Client, args: &CreateArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
     let settings = &args.settings;
     let mut change = Change::of(settings, output)?;
+    change.metadata.base_on(&Present::default());
     // Without a file or an image, clap requires `--sequence`.
     if let Some(file) = &args.file {
-        let source = Source::read(file, &args.pack, output).await?;
+        let source = Source::read(file, &args.pack.without(&settings.env_file, file), output).await?;
         change.upload_code(&Value::Null, source, settings, (client, &args.name), output).await?;
     } else if let Some(image) = &settings.image {
         change.exec = Some(code::image_exec(image, None, settings.main.as_deref())?);
@@ -88,9 +89,9 @@ async fn update(client: &Client, args: &UpdateArgs, output: &mut Output<'_>) -> 
     let before = before.hint_on(StatusCode::NOT_FOUND, no_action_hint)?;
     let (present, parts) = (before.parse::<Present>()?, before.parse::<Parts>()?);
     let before = before.parse::<Before>()?.exec;
-    change.metadata.keep_other_sort(&present);
+    change.metadata.base_on(&present);
     if let Some(file) = &args.file {
-        let source = Source::read(file, &args.pack, output).await?;
+        let source = Source::read(file, &args.pack.without(&settings.env_file, file), output).await?;
         change.upload_code(&before, source, settings, (client, &args.name), output).await?;
         change.set_installer(None, present.has_modules(), output);
     } else if changes_exec && before["service"].is_object() && settings.kind.is_none() {
@@ -243,7 +244,7 @@ pub(super) struct Change {
     #[serde(skip_serializing_if = "Map::is_empty")]
     limits: Map<String, Value>,
     #[serde(flatten)]
-    metadata: Metadata,
+    pub(super) metadata: Metadata,
     /// What was uploaded for it, and may have to be again.
     #[serde(skip)]
     bundle: Option<Bundle>,
@@ -259,6 +260,7 @@ impl Change {
         if let Some(secret) = &settings.web_secure {
             metadata.set_web_secret(secret);
         }
+        metadata.set_variables(settings)?;
         metadata.set_starts_and_retries(settings);
         metadata.set_secrets(&settings.secret);
         metadata.set_labels(REQUIRE_LABELS, &settings.require);
@@ -284,10 +286,13 @@ impl Change {
         match client.get(&format!("{}?inherit=false&code=false", path(name))).await {
             Ok(before) => {
                 let present = before.parse()?;
-                self.metadata.keep_other_sort(&present);
+                self.metadata.base_on(&present);
                 Ok(Before { has_modules: present.has_modules(), parts: before.parse()?, ..before.parse()? })
             }
-            Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(Before::default()),
+            Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => {
+                self.metadata.base_on(&Present::default());
+                Ok(Before::default())
+            }
             Err(error) => Err(error.into()),
         }
     }
@@ -340,6 +345,8 @@ pub(super) struct Before {
     /// `null` if there is no such action.
     #[serde(default)]
     pub(super) exec: Value,
+    #[serde(default)]
+    pub(super) annotations: Vec<KeyValue>,
     #[serde(skip)]
     pub(super) has_modules: bool,
     #[serde(skip)]

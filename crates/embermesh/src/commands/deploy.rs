@@ -2,7 +2,10 @@
 
 mod image;
 mod install;
+mod origin;
+mod procfile;
 mod project;
+mod reach;
 mod refusal;
 mod saves;
 mod service;
@@ -11,6 +14,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use embermesh_node::actions::registry::{Referrer, Role};
+use embermesh_types::annotations::DEPLOYED_FROM;
 use embermesh_types::deploy_api::{Deployed, History, Rollback};
 use embermesh_types::service::Service;
 use hyper::{Method, StatusCode};
@@ -21,12 +25,15 @@ use tokio::sync::OnceCell;
 use self::image::Uploaded;
 pub(super) use self::image::copy_upload;
 use self::install::{Installer, Platform};
+use self::origin::Origin;
+use self::reach::Reach;
 use self::refusal::Refusal;
 use self::saves::Saves;
 use super::action::{Before, Change};
 use super::source::Source;
 use super::{CommandError, Exit, bundle, code, progress, referrers};
 use crate::cli::action::RollbackArgs;
+use crate::cli::app_file::APP_FILE;
 use crate::cli::deploy::DeployArgs;
 use crate::cli::values::ActionName;
 use crate::client::{Answer, Client, encoded};
@@ -46,6 +53,8 @@ struct Deployment<'a> {
     /// A save under `--watch` does not upload the image again.
     image: OnceCell<Option<Uploaded>>,
     platform: Option<Platform>,
+    /// The command, if it comes from there.
+    of_procfile: Option<String>,
     /// The revision that this `--watch` has made last. The next takes its place in the history.
     own_revision: Option<String>,
 }
@@ -68,10 +77,19 @@ pub(super) async fn run(client: &Client, args: &DeployArgs, output: &mut Output<
 }
 
 async fn deploy_and_watch(client: &Client, args: &DeployArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
+    let args = &DeployArgs { pack: args.pack.without(&args.settings.env_file, &args.file), ..args.clone() };
     let name = args.name.clone().map_or_else(|| name_of(&args.file), Ok)?;
     let settings = Change::of(&args.settings, output)?;
-    let mut deployment =
-        Deployment { image: OnceCell::new(), client, args, name, settings, platform: None, own_revision: None };
+    let mut deployment = Deployment {
+        image: OnceCell::new(),
+        client,
+        args,
+        name,
+        settings,
+        platform: None,
+        of_procfile: None,
+        own_revision: None,
+    };
     if args.list {
         return deployment.list(output).await;
     }
@@ -82,6 +100,8 @@ async fn deploy_and_watch(client: &Client, args: &DeployArgs, output: &mut Outpu
         return deployment.deploy(output).await;
     }
     let mut saves = Saves::of(Path::new(&args.file), &args.pack)?;
+    let app_file = || std::fs::read(Path::new(&args.file).join(APP_FILE)).ok();
+    let in_effect = app_file();
     loop {
         match deployment.deploy(output).await {
             Err(error @ CommandError::Output(_)) => return Err(error),
@@ -90,6 +110,9 @@ async fn deploy_and_watch(client: &Client, args: &DeployArgs, output: &mut Outpu
         }
         output.remark(&format!("watching `{}`; Ctrl-C ends that", args.file));
         saves.next().await;
+        if app_file() != in_effect {
+            output.remark(&format!("warning: {APP_FILE} has changed, which counts once you repeat this command"));
+        }
     }
 }
 
@@ -131,7 +154,7 @@ pub(super) async fn rollback(
         async { client.send(Method::POST, &path("rollback", &name), Some(&Rollback { to, force }), patience).await };
     let answer = with_progress(sent, client, &name, false, output).await?;
     let deployed = answer.parse().ok();
-    let shown = show(answer, None, output);
+    let shown = show(answer, client, None, output).await;
     tell_losses(client, &name, &before, deployed, output).await;
     shown
 }
@@ -141,7 +164,7 @@ pub(super) async fn restart(client: &Client, name: &ActionName, output: &mut Out
     let patience = TRIAL + bundle::transfer_time(&present.parse::<Before>()?.exec) + client.deadline();
     let sent = async { client.send(Method::POST, &path("restart", name), None::<&()>, patience).await };
     let answer = with_progress(sent, client, name, false, output).await?;
-    show(answer, None, output)
+    show(answer, client, None, output).await
 }
 
 pub(super) fn path(route: &str, name: &ActionName) -> String {
@@ -164,8 +187,12 @@ impl Deployment<'_> {
     async fn attempt(&mut self, output: &mut Output<'_>) -> Result<Exit, CommandError> {
         let file = &self.args.file;
         let before = self.settings.clone().base_on_present(self.client, &self.name).await?;
-        let service = service::wanted(self.args, &before.exec)?;
+        self.of_procfile = procfile::command(self.args, &before, output)?;
+        let service = service::wanted(self.args, self.run(), &before.exec)?;
         if let Some(service) = &service {
+            if service.image_run.is_some() {
+                image::check_takes_commands(self.client).await?;
+            }
             let is_new = !before.exec["service"].is_object();
             super::volume::tell_of_earlier(self.client, &self.name, service.volume.as_ref(), is_new, output).await?;
         }
@@ -179,13 +206,14 @@ impl Deployment<'_> {
             Some(Service { run: None, .. }) => (None, None),
             _ => self.source(&before, output).await.map(|(source, installer)| (Some(source), installer))?,
         };
+        let origin = if service.is_some() && source.is_some() { self.origin(&before, output) } else { None };
         if let Some(source) = &mut source {
             let rehearse = |source| self.set_exec(&mut Change::default(), &before.exec, Some(source));
             source.upload(rehearse, self.client, &self.name.namespace, output).await?;
         } else if Path::new(file).exists() {
             output.remark(&format!("note: the service runs an image, so `{file}` is not uploaded"));
         }
-        let image = self.image(service.is_some(), output).await?;
+        let image = self.image(service.as_ref(), output).await?;
         // Installing and uploading may take minutes, in which somebody may have changed the action.
         let mut change = self.settings.clone();
         let before = change.base_on_present(self.client, &self.name).await?;
@@ -193,26 +221,50 @@ impl Deployment<'_> {
         if let Some((image, exec)) = image.zip(change.exec.as_mut()) {
             image.add_to(exec);
         }
+        origin.iter().for_each(|origin| change.metadata.annotate(DEPLOYED_FROM, origin));
         change.set_installer(installer.map(Installer::name), before.has_modules, output);
         let answer = with_progress(self.send(&change), self.client, &self.name, service.is_some(), output).await?;
         let deployed = answer.parse::<Deployed>().ok();
         if let Some(deployed) = deployed.as_ref().filter(|deployed| deployed.outcome != "unchanged") {
             self.own_revision = Some(deployed.current.revision.clone());
         }
-        let shown = show(answer, Some(file), output);
+        let shown = show(answer, self.client, Some(file), output).await;
         tell_losses(self.client, &self.name, &before, deployed, output).await;
         shown
     }
 
-    async fn image(&self, is_service: bool, output: &mut Output<'_>) -> Result<Option<&Uploaded>, CommandError> {
+    fn run(&self) -> Option<&str> {
+        self.args.service.run.as_deref().or(self.of_procfile.as_deref())
+    }
+
+    /// Warns if the service is another project's.
+    fn origin(&self, before: &Before, output: &mut Output<'_>) -> Option<Origin> {
+        let origin = Origin::of_folder(self.args.file.as_ref(), self.of_procfile.is_some())?;
+        if let Some(earlier) = Origin::of_action(before).filter(|earlier| earlier.project != origin.project) {
+            output.remark(&visible(&format!(
+                "warning: the service {name} was deployed from {}, and this is {}. If these are two projects, `embermesh action \
+                 rollback {name}` brings the first back, and --name keeps them apart",
+                earlier.project,
+                origin.project,
+                name = self.name
+            )));
+        }
+        Some(origin)
+    }
+
+    async fn image(
+        &self,
+        service: Option<&Service>,
+        output: &mut Output<'_>,
+    ) -> Result<Option<&Uploaded>, CommandError> {
         let Some(image) = self.args.settings.image.as_ref().filter(|_| !self.args.no_upload) else { return Ok(None) };
-        let upload = Box::pin(image::upload(self.client, &self.name.namespace, image, is_service, output));
+        let upload = Box::pin(image::upload(self.client, &self.name.namespace, image, service, output));
         Ok(self.image.get_or_try_init(|| upload).await?.as_ref())
     }
 
     fn set_exec(&self, change: &mut Change, before: &Value, source: Option<Source<'_>>) -> Result<(), CommandError> {
         let settings = &self.args.settings;
-        match (service::wanted(self.args, before)?, source) {
+        match (service::wanted(self.args, self.run(), before)?, source) {
             (None, Some(source)) => change.set_code(before, source, settings)?,
             (service, source) => {
                 change.exec = Some(code::service_exec(json!(service), settings.image.as_deref(), source)?);
@@ -294,7 +346,12 @@ fn name_of(file: &str) -> Result<ActionName, CommandError> {
     name.ok_or_else(|| CommandError::Usage(format!("`{file}` suggests no name for the action: give --name")))
 }
 
-fn show(answer: Answer, file: Option<&str>, output: &mut Output<'_>) -> Result<Exit, CommandError> {
+async fn show(
+    answer: Answer,
+    client: &Client,
+    file: Option<&str>,
+    output: &mut Output<'_>,
+) -> Result<Exit, CommandError> {
     if answer.status == StatusCode::UNPROCESSABLE_ENTITY {
         let Failure { error, logs } = answer.parse()?;
         // An interpreter also prints its error.
@@ -305,17 +362,20 @@ fn show(answer: Answer, file: Option<&str>, output: &mut Output<'_>) -> Result<E
         return Ok(Exit::Failure);
     }
     let answer = answer.ok()?;
-    let Deployed { action, outcome, current, warnings, urls, .. } = answer.parse()?;
+    let deployed = answer.parse()?;
+    let Reach { lines, notes } = Reach::of(&deployed, client).await;
+    let Deployed { action, outcome, current, warnings, .. } = deployed;
     let tried = current
         .tried_on
         .filter(|_| outcome != "unchanged")
         .map(|node| format!(", started on {node}"))
         .unwrap_or_default();
     let changes: String = current.changes.iter().map(|change| format!("\n  {}", visible(change))).collect();
-    let urls: String = urls.iter().map(|url| format!("\n{}", visible(url))).collect();
+    let urls: String = lines.iter().map(|url| format!("\n{}", visible(url))).collect();
     output.answer(&answer.body, || {
         format!("{outcome} action {action} (version {}{tried}){changes}{urls}", current.version)
     })?;
+    notes.iter().for_each(|note| output.remark(&format!("note: {note}")));
     warnings.iter().for_each(|warning| output.remark(&format!("warning: {warning}")));
     Ok(Exit::Ok)
 }

@@ -9,8 +9,8 @@ use embermesh_types::annotations::{
 use embermesh_types::json::Json;
 use serde::{Deserialize, Serialize};
 
-use super::CommandError;
 use super::parameters::Parameters;
+use super::{CommandError, env_file};
 use crate::cli::action::{MetadataArgs, SettingsArgs, Web};
 use crate::output::Output;
 
@@ -27,6 +27,9 @@ pub(super) struct Metadata {
     annotations: Vec<KeyValue>,
     #[serde(rename = "delAnnotations", skip_serializing_if = "Vec::is_empty")]
     dropped: Vec<&'static str>,
+    /// The variables that are set or removed one by one.
+    #[serde(skip)]
+    edits: BTreeMap<String, Option<String>>,
 }
 
 /// The parameters and annotations that an entity has itself, without those that it inherits.
@@ -45,18 +48,43 @@ impl Metadata {
             output.remark(&format!("note: {doubt}"));
         }
         let mut parameters = given.pairs()?;
-        let variable = |pair: &[String]| KeyValue { init: true, ..KeyValue::new(&pair[0], Json::of(&pair[1])) };
-        parameters.extend(args.env.chunks_exact(2).map(variable));
+        parameters.extend(args.env.chunks_exact(2).map(|pair| variable(&pair[0], &pair[1])));
         let replaces = args.param_file.is_some() || !parameters.is_empty();
-        Ok(Self { parameters: replaces.then_some(parameters), annotations: annotations.pairs()?, dropped: Vec::new() })
+        Ok(Self { parameters: replaces.then_some(parameters), annotations: annotations.pairs()?, ..Self::default() })
     }
 
-    /// The API has parameters and variables in one list. Keeps the sort of which none is given.
-    pub(super) fn keep_other_sort(&mut self, present: &Present) {
-        let Some(given) = self.parameters.as_mut().filter(|given| !given.is_empty()) else { return };
-        let stays = |old: &&KeyValue| given.iter().all(|new| new.init != old.init && new.key != old.key);
-        let kept: Vec<_> = present.parameters.iter().filter(stays).cloned().collect();
-        given.extend(kept);
+    /// Adds the variables of files below those of `--env`, and notes the changes of single ones.
+    pub(super) fn set_variables(&mut self, settings: &SettingsArgs) -> Result<(), CommandError> {
+        let mut of_files =
+            BTreeMap::from_iter(settings.default_env.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())));
+        for file in &settings.env_file {
+            of_files.extend(env_file::read(file)?);
+        }
+        of_files.retain(|key, _| self.parameters.iter().flatten().all(|given| given.key != *key));
+        for (key, value) in &of_files {
+            self.parameters.get_or_insert_default().push(variable(key, value));
+        }
+        self.edits.extend(settings.unset_env.iter().map(|key| (key.trim().to_owned(), None)));
+        self.edits.extend(settings.set_env.chunks_exact(2).map(|pair| (pair[0].clone(), Some(pair[1].clone()))));
+        Ok(())
+    }
+
+    /// The API has parameters and variables in one list. Keeps the sort of which none is given, and changes the single variables.
+    pub(super) fn base_on(&mut self, present: &Present) {
+        if let Some(given) = self.parameters.as_mut().filter(|given| !given.is_empty()) {
+            let stays = |old: &&KeyValue| given.iter().all(|new| new.init != old.init && new.key != old.key);
+            let kept: Vec<_> = present.parameters.iter().filter(stays).cloned().collect();
+            given.extend(kept);
+        }
+        for (key, value) in &self.edits {
+            let all = self.parameters.get_or_insert_with(|| present.parameters.clone());
+            all.retain(|old| old.key != *key || !old.init && value.is_none());
+            all.extend(value.as_ref().map(|value| variable(key, value)));
+        }
+    }
+
+    pub(super) fn annotate(&mut self, key: &str, value: &impl Serialize) {
+        self.annotations.push(KeyValue::new(key, Json::of(value)));
     }
 
     /// Sets the annotations that `wsk` sets for `--web`. They are prepended, so the user's own annotations override
@@ -108,7 +136,7 @@ impl Metadata {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.parameters.is_none() && self.annotations.is_empty()
+        self.parameters.is_none() && self.annotations.is_empty() && self.edits.is_empty()
     }
 }
 
@@ -116,6 +144,10 @@ impl Present {
     pub(super) fn has_modules(&self) -> bool {
         self.annotations.iter().any(|annotation| annotation.key == INSTALLED_BY)
     }
+}
+
+fn variable(key: &str, value: &str) -> KeyValue {
+    KeyValue { init: true, ..KeyValue::new(key, Json::of(value)) }
 }
 
 /// Parameters or annotations on one line.

@@ -13,6 +13,7 @@ mod connect;
 mod context;
 mod deploy;
 mod doctor;
+mod env_file;
 mod error;
 mod folder;
 mod in_hand;

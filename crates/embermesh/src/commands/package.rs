@@ -54,7 +54,7 @@ async fn update(client: &Client, args: &ChangeArgs, output: &mut Output<'_>) -> 
     }
     // Overwriting would create a package that does not exist.
     let before = client.get(&format!("{}?inherit=false", path(name))).await?;
-    metadata.keep_other_sort(&before.parse::<Present>()?);
+    metadata.base_on(&before.parse::<Present>()?);
     let path = format!("{}?overwrite=true", path(name));
     let change = Change { binding: None, publish: args.shared, metadata };
     let answer = client.send(Method::PUT, &path, Some(&change), client.deadline()).await?.ok()?;

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use embermesh_types::action::{KeyValue, Kind};
 use embermesh_types::annotations::{
-    FINAL, ON_FAILURE, PREFER_LABELS, PROVIDE_API_KEY, RAW_HTTP, REQUIRE_AUTH, REQUIRE_LABELS, SECRET_ENV, WEB_EXPORT,
-    is_truthy,
+    DEPLOYED_FROM, FINAL, ON_FAILURE, PREFER_LABELS, PROVIDE_API_KEY, RAW_HTTP, REQUIRE_AUTH, REQUIRE_LABELS,
+    SECRET_ENV, WEB_EXPORT, is_truthy,
 };
 use embermesh_types::json::Json;
 use serde::{Deserialize, Serialize};
@@ -144,6 +144,7 @@ impl Parts {
             SECRET_ENV | REQUIRE_LABELS | PREFER_LABELS | ON_FAILURE => self.add_field(key, value),
             // The loss of modules is told before the trial, which may fail for it.
             INSTALLED_BY => {}
+            DEPLOYED_FROM => {}
             switch if SWITCHES.contains(&switch) && !is_truthy(value) => {}
             _ => self.add(("annotation", None), key, key.clone()),
         }

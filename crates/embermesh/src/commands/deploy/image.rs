@@ -8,10 +8,12 @@ mod saved;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
+use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
 use embermesh_types::image::{Support, arch_of, architecture_of};
+use embermesh_types::service::Service;
 use hyper::StatusCode;
 use serde::Deserialize;
 use serde_json::Value;
@@ -42,6 +44,9 @@ struct Local {
     repo_digests: Option<Vec<String>>,
     metadata: Value,
     config: Value,
+    /// The option that chooses another variant than Docker would.
+    #[serde(skip)]
+    variant: Option<String>,
 }
 
 /// `None` if the nodes have to pull the image. The user has then been told why.
@@ -49,7 +54,7 @@ pub(super) async fn upload(
     client: &Client,
     namespace: &str,
     name: &str,
-    is_service: bool,
+    service: Option<&Service>,
     output: &mut Output<'_>,
 ) -> Result<Option<Uploaded>, CommandError> {
     let Support { archs, older, .. } = match client.get("/mesh/v1/image-support").await {
@@ -59,16 +64,18 @@ pub(super) async fn upload(
         answer => answer?.parse()?,
     };
     // Older nodes would lose sight of a function. They see no service anyway.
-    if !is_service && !older.is_empty() {
+    if service.is_none() && !older.is_empty() {
         return Ok(by_name(name, &format!("the version of {} takes no images", older.join(", ")), output));
     }
     let local = match Local::obtain(name, &archs, output).await {
         Ok(local) => local,
         Err(why) => return Ok(by_name(name, &why.to_string(), output)),
     };
-    for volume in BTreeMap::<String, Value>::deserialize(&local.config["Volumes"]).unwrap_or_default().keys() {
+    let kept = service.and_then(|service| service.volume.as_ref()).map_or(&[][..], |volume| &volume.paths);
+    let declared = BTreeMap::<String, Value>::deserialize(&local.config["Volumes"]).unwrap_or_default();
+    for volume in declared.keys().filter(|volume| !kept.iter().any(|path| Path::new(volume).starts_with(path))) {
         output.remark(&format!(
-            "warning: the image declares the volume {}, whose files are lost with each container: keep data elsewhere",
+            "warning: the image declares the volume {}, whose files are lost with each container: a service keeps them with --volume",
             visible(volume)
         ));
     }
@@ -93,6 +100,16 @@ pub(super) async fn upload(
     }
 }
 
+/// A node of 0.4 would drop the command in silence.
+pub(super) async fn check_takes_commands(client: &Client) -> Result<(), CommandError> {
+    if client.get("/mesh/v1/image-support").await?.parse::<Support>()?.commands {
+        return Ok(());
+    }
+    Err(CommandError::Conflict(
+        "this node's version takes no --run for an image: upgrade it, or ask another".to_owned(),
+    ))
+}
+
 /// Gives `exec` the upload of the `exec` in `from`, or none if that has none.
 pub(in crate::commands) fn copy_upload(from: &Value, exec: &mut Value) {
     let Some(exec) = exec.as_object_mut() else { return };
@@ -115,14 +132,14 @@ impl Local {
     async fn obtain(name: &str, archs: &BTreeSet<String>, output: &mut Output<'_>) -> io::Result<Self> {
         let arch = archs.get(std::env::consts::ARCH).or(archs.first());
         let arch = arch.ok_or_else(|| io::Error::other("no live node runs Docker"))?;
-        let platform = format!("--platform=linux/{}", architecture_of(arch));
+        let platform = platform_option(arch);
         docker(&["version"], Stdio::null(), QUERY).await?;
-        let local = match Self::inspect(name).await {
+        let local = match Self::inspect(name, None).await {
             Ok(local) if name.contains('@') || !local.was_pulled() => local,
             present => {
                 output.remark(&format!("note: pulling `{name}` with your Docker"));
                 match (docker(&["pull", &platform, "--", name], Stdio::null(), TRANSFER).await, present) {
-                    (Ok(_), _) => Self::inspect(name).await?,
+                    (Ok(_), _) => Self::inspect(name, None).await?,
                     (Err(error), Err(_)) => return Err(error),
                     (Err(error), Ok(local)) => {
                         output.remark(&format!("warning: your copy of `{name}` may be outdated: {error}"));
@@ -131,17 +148,28 @@ impl Local {
                 }
             }
         };
-        match local.architecture.as_str() {
-            // The containerd store names none for an image that it has only for another machine.
-            built_for if built_for.is_empty() || archs.contains(arch_of(built_for)) => Ok(local),
-            built_for => {
-                Err(io::Error::other(format!("yours is built for {built_for}, and the nodes need {platform}")))
+        if archs.contains(arch_of(&local.architecture)) {
+            return Ok(local);
+        }
+        // The containerd store keeps several variants under one name, and shows that of its own machine.
+        for arch in archs {
+            let option = platform_option(arch);
+            if Self::inspect(name, Some(&option)).await.is_ok_and(|variant| arch_of(&variant.architecture) == arch) {
+                return Ok(Self { variant: Some(option), ..local });
             }
+        }
+        match local.architecture.as_str() {
+            // That store names none for an image that it has only for another machine.
+            "" => Ok(local),
+            built_for => Err(io::Error::other(format!(
+                "yours is built for {built_for}, and the nodes need {platform}; Docker before 28.1 shows no second variant"
+            ))),
         }
     }
 
-    async fn inspect(name: &str) -> io::Result<Self> {
-        let [local] = serde_json::from_slice(&docker(&["image", "inspect", "--", name], Stdio::piped(), QUERY).await?)?;
+    async fn inspect(name: &str, variant: Option<&str>) -> io::Result<Self> {
+        let args = [&["image", "inspect"], variant.as_slice(), &["--", name]].concat();
+        let [local] = serde_json::from_slice(&docker(&args, Stdio::piped(), QUERY).await?)?;
         Ok(local)
     }
 
@@ -159,13 +187,18 @@ impl Local {
     async fn save(&self) -> io::Result<(Bundle, String, String)> {
         let (saved, mut upload) = (large_file()?, large_file()?);
         // By its id, because the tag may move meanwhile.
-        docker(&["save", &self.id], saved.try_clone()?.into(), TRANSFER).await?;
+        let args = [&["save"], self.variant.as_deref().as_slice(), &[&self.id]].concat();
+        docker(&args, saved.try_clone()?.into(), TRANSFER).await?;
         let repack = move || {
             let (id, config) = saved::repack(saved, &mut upload)?;
             Ok((Bundle::of_tar(upload)?, id, config.architecture))
         };
         apart(repack).await
     }
+}
+
+fn platform_option(arch: &str) -> String {
+    format!("--platform=linux/{}", architecture_of(arch))
 }
 
 fn by_name(name: &str, why: &str, output: &mut Output<'_>) -> Option<Uploaded> {

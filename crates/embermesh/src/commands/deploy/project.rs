@@ -4,8 +4,8 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use super::Deployment;
 use super::install::{Installer, Platform, Terms};
+use super::{Deployment, procfile};
 use crate::cli::deploy::DeployArgs;
 use crate::commands::action::Before;
 use crate::commands::folder::{Form, Listing, unusable};
@@ -39,6 +39,7 @@ impl<'a> Deployment<'a> {
             ));
             Before::default()
         });
+        self.of_procfile = procfile::command(self.args, &before, output)?;
         let (listing, _) = self.gather(&before, output).await?;
         let files = listing.entries.iter().filter(|entry| entry.form != Form::Folder);
         let json: Value = files.clone().map(|file| json!({"name": file.name, "bytes": file.bytes})).collect();
@@ -57,10 +58,9 @@ impl<'a> Deployment<'a> {
         before: &Before,
         output: &mut Output<'_>,
     ) -> Result<(Listing, Option<Installer>), CommandError> {
-        let DeployArgs { file, pack, settings, service, reinstall, .. } = self.args;
+        let DeployArgs { file, pack, settings, reinstall, .. } = self.args;
         let (folder, asked) = (Path::new(file), self.asks_to_install());
-        let command =
-            service.run.as_deref().or(before.exec["service"]["run"].as_str()).filter(|_| settings.kind.is_none());
+        let command = self.run().or(before.exec["service"]["run"].as_str()).filter(|_| settings.kind.is_none());
         let terms = Terms::new(command.is_some(), &pack.exclude);
         let hint = settings.kind.as_deref().or(command).or(before.exec["kind"].as_str());
         let found = [hint, None].into_iter().find_map(|hint| Installer::of(folder, hint, command.is_some()));

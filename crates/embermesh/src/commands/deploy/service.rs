@@ -10,13 +10,15 @@ use crate::cli::deploy::{DeployArgs, ServiceArgs};
 use crate::commands::{CommandError, code};
 
 /// The options over the settings in `before`, the action's present `exec`. `None` for a function.
-pub(super) fn wanted(args: &DeployArgs, before: &Value) -> Result<Option<Service>, CommandError> {
-    let DeployArgs { file, settings, service: given, .. } = args;
+/// `run` is the command of `--run` or of a Procfile.
+pub(super) fn wanted(args: &DeployArgs, run: Option<&str>, before: &Value) -> Result<Option<Service>, CommandError> {
+    let DeployArgs { file, settings, service, .. } = args;
+    let given = ServiceArgs { run: run.map(str::to_owned), ..service.clone() };
     let stays = settings.kind.is_none() && !code::is_builtin(file);
     let old = Service::deserialize(&before["service"]).ok().filter(|_| stays);
     // An image with code is a function.
     let is_new_image = may_be_meant(args, before) && !Path::new(file).exists();
-    if old.is_none() && *given == ServiceArgs::default() && !is_new_image {
+    if old.is_none() && given == ServiceArgs::default() && !is_new_image {
         return Ok(None);
     }
     if old.is_none() && given.run.is_none() && settings.image.is_none() {
@@ -34,7 +36,15 @@ pub(super) fn wanted(args: &DeployArgs, before: &Value) -> Result<Option<Service
     if let Some((option, _)) = for_functions.iter().find(|(_, is_given)| *is_given) {
         return Err(CommandError::Usage(format!("{option} is for functions, and this is a service: leave it out")));
     }
-    let (old, given) = (old.unwrap_or_default(), given.clone());
+    let is_for_image = |run: &str| run == "none" || run.starts_with('-');
+    // With code, a command makes the service of an image run that code instead.
+    let keeps_image =
+        before["image"].is_string() && old.is_some() && (run.is_none_or(is_for_image) || !Path::new(file).exists());
+    let old = old.unwrap_or_default();
+    let (run, image_run) = match settings.image.is_some() || keeps_image {
+        true => (None, given.run.or(old.image_run).filter(|run| run != "none")),
+        false => (given.run.or(old.run), None),
+    };
     let mut volume = old.volume;
     if let Some(paths) = given.volume {
         volume.get_or_insert_default().paths = paths;
@@ -45,8 +55,8 @@ pub(super) fn wanted(args: &DeployArgs, before: &Value) -> Result<Option<Service
     }
     let service = Service {
         volume,
-        image_run: old.image_run,
-        run: given.run.or(old.run).filter(|_| settings.image.is_none()),
+        run,
+        image_run,
         port: given.port.unwrap_or(old.port),
         hosts: if given.host.is_empty() { old.hosts } else { given.host.into_iter().flatten().collect() },
         public: given.public.unwrap_or(old.public),

@@ -1,0 +1,91 @@
+//! An app's settings in files: embermesh-app.toml, `--env-file` and a Procfile.
+
+use serde_json::json;
+
+use super::User;
+use crate::support::{Mesh, expect_words};
+
+const APP_FILE: &str = "f/embermesh-app.toml";
+
+#[test]
+#[ignore = "needs Python"]
+fn options_override_the_apps_file_and_one_variable_changes_by_itself() {
+    let mesh = Mesh::of(1);
+    let user = User::of(&mesh);
+    user.saves(
+        "f/main.py",
+        "import os\ndef main(args): return [*map(os.getenv, 'ABC'), args['n'], os.path.exists('vars')]",
+    );
+    user.saves("f/vars", "\u{feff}B=b\r\nexport C='c d'\r\n");
+    user.saves(
+        APP_FILE,
+        "\u{feff}name = 'shop'\r\nmemory = 128\r\nenv-file = 'vars'\r\nparam.n = '1'\r\n[env]\r\nA = 1\r\nB = 'old'",
+    );
+    for (line, said, seen) in [
+        ("cd f; embermesh deploy", "created", json!(["1", "b", "c d", "1", false])),
+        ("embermesh deploy f -m 192 --env A=2", "memory 128 → 192", json!(["2", "b", "c d", "1", false])),
+        ("embermesh action update shop --set-env B=3 --unset-env C", "variable C", json!(["2", "3", null, "1", false])),
+    ] {
+        expect_words(&user.types(0, line), &[said]);
+        assert_eq!(mesh[1].run("shop", &json!({})).result, seen, "{line}");
+    }
+}
+
+#[test]
+fn a_mistake_in_the_apps_file_is_named_with_that_file() {
+    let mesh = Mesh::of(1);
+    let user = User::of(&mesh);
+    for (text, code, words) in [
+        ("memroy = 1", 2, "did you mean `memory`"),
+        ("memory = 'much'", 2, "'much'"),
+        ("\nmemory = 1GiB", 2, "line 2"),
+        ("auth = 'a:b'", 2, "does not belong in a file"),
+        ("secret.A = 'b'", 2, "takes no values"),
+        ("[env]\npublic = false", 2, "move that line above [env]"),
+        ("env.DB_PASSWORD = 'a'", 0, "secret set DB_PASSWORD"),
+    ] {
+        user.saves(APP_FILE, text);
+        expect_words(&user.types(code, "embermesh deploy f --list"), &["embermesh-app.toml", words]);
+    }
+}
+
+#[test]
+fn a_command_that_is_typed_without_its_group_is_pointed_to() {
+    let mesh = Mesh::of(1);
+    for command in ["logs", "rollback", "list"] {
+        expect_words(&User::of(&mesh).types(2, &format!("embermesh {command} a")), &[&format!("'action {command}'")]);
+    }
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_procfile_gives_the_command_until_an_option_does() {
+    let mesh = Mesh::of(1);
+    let user = User::of(&mesh);
+    user.saves("f/Dockerfile", "FROM scratch");
+    expect_words(&user.types(2, "embermesh deploy f"), &["docker build"]);
+    user.saves("f/Procfile", "worker: true\r\nweb: python3 -m http.server $PORT\r\n");
+    expect_words(&user.types(0, "embermesh deploy f"), &["`worker` is not run", "created"]);
+    user.saves("f/Procfile", "web: ./start");
+    user.saves("f/start", "#!/bin/sh\r\n");
+    expect_words(&user.types(1, "chmod +x f/start; embermesh deploy f"), &["(CRLF): start"]);
+    let said = user.types(0, "embermesh deploy f --run 'exec python3 -m http.server $PORT' && embermesh deploy f");
+    expect_words(&said, &["unchanged"]);
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_folder_that_replaces_another_projects_service_gets_a_warning_and_a_second_clone_does_not() {
+    let mesh = Mesh::of(1);
+    let user = User::of(&mesh);
+    let deploy = |(clone, repository): (&str, &str)| {
+        user.saves(
+            &format!("{clone}/.git/config"),
+            &format!("[remote \"origin\"]\nurl = git@git.example:{repository}"),
+        );
+        user.saves(&format!("{clone}/web/index.html"), repository);
+        let said = user.types(0, &format!("embermesh deploy {clone}/web --run 'python3 -m http.server $PORT'"));
+        said.contains("was deployed from git.example/shop/web")
+    };
+    assert_eq!([("a", "shop"), ("b", "shop"), ("c", "blog")].map(deploy), [false, false, true]);
+}
