@@ -136,38 +136,6 @@ fn the_health_path_fails_after_a_failed_start_until_the_service_is_mended() {
 
 #[test]
 #[ignore = "needs Python"]
-fn certificates_are_chosen_by_name_and_can_be_added_and_renewed_without_a_restart() {
-    let folder = tempfile::tempdir().unwrap();
-    let tls = folder.path().to_str().unwrap();
-    let make = |file: &str, host: &str| {
-        let line = format!(
-            "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={file} \
-             -addext subjectAltName=DNS:{host} -keyout {file}.key -out {file}.crt"
-        );
-        let made = std::process::Command::new("openssl").args(line.split(' ')).current_dir(tls).output().unwrap();
-        assert!(made.status.success(), "{made:?}");
-    };
-    make("a", "a.example");
-    let site = Site::start(Plan::nodes(1).set("EMBERMESH_SERVICES_CERTIFICATES", tls));
-    expect_words(&site.deploy("--host a.example,www.b.example"), &["https://a.example:"]);
-    let serves = |file: &str, host: &str| {
-        let options =
-            format!("-s -m 60 -w %{{http_version}} --cacert {tls}/{file}.crt --connect-to ::{}", site.ingress(1));
-        let said = site.user.types(0, &format!("curl {options} https://{host} || true"));
-        said.contains("proto=https") && said.ends_with('2')
-    };
-    assert!(serves("a", "a.example"));
-    std::fs::write(folder.path().join("a.key"), "half").unwrap();
-    make("b", "*.b.example");
-    until("the new certificate is served", || serves("b", "www.b.example"));
-    until("the broken key is reported", || site.mesh[1].log().contains("a.key can't be used"));
-    assert!(serves("a", "a.example"));
-    make("a", "a.example");
-    until("the renewed certificate is served", || serves("a", "a.example"));
-}
-
-#[test]
-#[ignore = "needs Python"]
 fn visitors_count_against_the_namespaces_connections_also_after_an_upgrade() {
     let site = Site::start(Plan::nodes(1));
     site.deploy("");

@@ -1,6 +1,8 @@
 //! Services: ordinary HTTP servers behind the ingress of every node.
 
 mod access;
+mod acme;
+mod certificates;
 mod deploying;
 mod growth;
 mod healing;
@@ -13,6 +15,7 @@ mod reports;
 mod requests;
 mod schedules;
 pub(crate) mod siblings;
+mod sign_in;
 mod sleep;
 mod streams;
 mod switches;

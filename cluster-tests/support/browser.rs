@@ -10,9 +10,9 @@ use tempfile::TempDir;
 
 use super::{SOON, poll};
 
-/// It resolves no name, so it calls nobody but the test's own servers.
+/// It resolves no name outside `.localhost`, so it calls nobody but the test's own servers.
 const START: &str = "exec chromium --headless --no-sandbox --disable-gpu --no-proxy-server --disable-background-networking \
-    --host-resolver-rules='MAP * ~NOTFOUND, EXCLUDE 127.*' --user-data-dir=\"$0\" --remote-debugging-pipe 3<&0 4>&0";
+    --host-resolver-rules='MAP *.localhost 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.*' --user-data-dir=\"$0\" --remote-debugging-pipe 3<&0 4>&0";
 
 pub(crate) struct Browser {
     process: Child,
