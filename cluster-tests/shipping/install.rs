@@ -151,4 +151,9 @@ fn workspaces_packages_beside_the_folder_and_what_a_prepare_script_builds_are_sh
 
     user.saves("f/packages/api/package.json", r#"{"name": "api", "dependencies": {"prices": "*"}}"#);
     expect_words(&user.types(1, "embermesh deploy f/packages/api --install"), &["`prices` is another workspace"]);
+    user.saves("f/packages/api/package.json", r#"{"name": "api", "dependencies": {"acme": "*"}}"#);
+    expect_words(
+        &user.types(1, "embermesh deploy f/packages/api --install"),
+        &["the lock file of this workspace is in"],
+    );
 }

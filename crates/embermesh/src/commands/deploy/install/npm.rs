@@ -13,7 +13,7 @@ use super::packages::{self, Packages};
 use super::{Job, Platform, run};
 use crate::commands::folder::{Form, Listing, NODE_MODULES, Patterns, apart, unreadable};
 
-const LOCKS: [&str; 2] = ["package-lock.json", "npm-shrinkwrap.json"];
+pub(super) const LOCKS: [&str; 2] = ["package-lock.json", "npm-shrinkwrap.json"];
 pub(super) const OTHER_LOCKS: [&str; 4] = ["yarn.lock", "pnpm-lock.yaml", "bun.lock", "bun.lockb"];
 const FOR_NPM: [&str; 3] = ["!/package*.json", "!/npm-shrinkwrap.json", "!/.npmrc"];
 /// Larger files, such as models, are copied only for scripts and as parts of local packages.

@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::Record;
 use super::inputs::Input;
+use super::npm::{LOCKS, OTHER_LOCKS};
 use crate::commands::folder::NODE_MODULES;
 
 pub(super) const PACKAGE: &str = "package.json";
@@ -100,6 +101,8 @@ fn check_enclosing(project: &Path, record: &mut Record) -> io::Result<()> {
     let Some((root, siblings)) = above.find(|(_, all)| all.iter().any(|folder| folder == project)) else {
         return Ok(());
     };
+    let is_locked = |folder: &Path| LOCKS.iter().chain(&OTHER_LOCKS).any(|lock| folder.join(lock).exists());
+    let misses_lock = is_locked(root) && !is_locked(project);
     let (root, names) =
         (root.display(), Vec::from_iter(siblings.iter().map(|folder| manifest(folder)["name"].clone())));
     let package = manifest(project);
@@ -107,6 +110,11 @@ fn check_enclosing(project: &Path, record: &mut Record) -> io::Result<()> {
     if let Some((name, _)) = by_name.find(|(name, _)| names.contains(&(*name).into())) {
         return Err(io::Error::other(format!(
             "`{name}` is another workspace of `{root}`: deploy that folder, or make it a `file:` dependency"
+        )));
+    }
+    if misses_lock && dependencies(&package).any(|(_, version)| local_path(version).is_none()) {
+        return Err(io::Error::other(format!(
+            "the lock file of this workspace is in `{root}`: deploy that folder, or give this one its own"
         )));
     }
     record.warnings.push(format!("this is a workspace of `{root}`, whose lock file and dependencies are not followed"));
