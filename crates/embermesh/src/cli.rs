@@ -183,6 +183,7 @@ pub(crate) enum Format {
 }
 
 #[derive(Debug, Clone, Subcommand)]
+#[allow(clippy::large_enum_variant, reason = "a process has one")]
 pub(crate) enum Command {
     #[command(flatten)]
     Enrol(trust::EnrolCommand),

@@ -50,6 +50,7 @@ fn an_agent_without_options_leaves_all_of_them_to_its_configuration() {
         mesh,
         api,
         ingress,
+        acme,
         join,
         advertise,
         engine,
@@ -69,7 +70,7 @@ fn an_agent_without_options_leaves_all_of_them_to_its_configuration() {
         dedicated,
         policies: _,
     } = agent;
-    assert_eq!(ingress, None);
+    assert_eq!((ingress, acme), (None, None));
     assert!(label.is_empty() && dedicated.is_none());
     assert!(node_id.is_none() && data_dir.is_none() && mesh.is_none() && api.is_none() && join.is_empty());
     assert!(advertise.is_none() && engine.is_none() && memory.is_none() && config.is_none());
