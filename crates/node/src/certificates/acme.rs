@@ -19,7 +19,7 @@ use super::Certificates;
 use super::ca_client::CaClient;
 use super::certificate::Certificate;
 use super::records::{AccountKey, Challenge, Issued, Order};
-use crate::ActionError;
+use crate::actions::ActionError;
 use crate::verifier::PROVIDER;
 
 /// The CA offers this protocol alone when it checks a host by TLS (RFC 8737).
