@@ -40,7 +40,7 @@ fn what_a_service_cannot_be_or_do_is_refused_with_the_reason() {
     let user = User::of(&mesh);
     user.saves("web/server.py", SERVER);
     user.types(0, "embermesh action create web builtin:echo && embermesh action create old --sequence web");
-    expect_words(&user.types(0, &format!("{DEPLOY} --host a.example")), &["--ingress 127.0.0.1:8080", HOST]);
+    expect_words(&user.types(0, &format!("{DEPLOY} --host a.example")), &["--ingress 127.0.0.1:8080", "no URL"]);
     for (line, words) in [
         ("invoke web", "is a service"),
         ("invoke old", "is a service"),
