@@ -58,8 +58,11 @@ fn one_node_orders_what_all_serve_and_another_takes_over_when_it_is_killed_durin
     assert!(said.contains("https://a.example\n") && serves(second, "a.example", ca), "{said}");
     until("all serve it", || serves(first, "a.example", ca) && serves(front, "a.example", ca));
     assert_eq!(logged(ca, "Issued certificate"), 1);
-    front.sh("! (embermesh secret list; embermesh export -) | grep -a -e certificate -e PRIVATE");
-    front.sh("! grep -r 'PRIVATE KEY' embermesh --include '*.redb'");
+    let shown = front.sh("embermesh secret list; embermesh export");
+    assert!(!shown.contains("certificate.") && !shown.contains("PRIVATE KEY"), "{shown}");
+    let stored = || String::from_utf8_lossy(&fs::read(front.data_dir().join("store.redb")).unwrap()).into_owned();
+    until("it is stored", || stored().contains(".secret.certificate."));
+    assert!(!stored().contains("PRIVATE KEY"));
 
     // The CA's check hangs, which holds the order open.
     ca.sh("iptables -A OUTPUT -p tcp --dport 443 -j DROP");

@@ -7,7 +7,7 @@ use embermesh_core::certificates::Attempt;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::actions::registry::entity::Secret;
+use crate::actions::registry::entity::{Collected as _, Secret};
 use crate::actions::registry::{Change, MESH_NAMESPACE};
 use crate::actions::{ActionError, Actions};
 
@@ -75,7 +75,7 @@ impl Record for Issued {
 
 impl Records {
     pub(super) fn secret<R: Record>(&self, subject: &str) -> Option<Arc<Secret>> {
-        self.0.registry().get_as(MESH_NAMESPACE, &Secret::entry_name(&R::name(subject))).ok()
+        Secret::of(&self.0.registry().get_any(MESH_NAMESPACE, &Secret::entry_name(&R::name(subject)))?).cloned()
     }
 
     pub(super) fn get<R: Record>(&self, subject: &str) -> Option<R> {

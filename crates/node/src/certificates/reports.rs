@@ -52,16 +52,20 @@ impl Certificates {
     async fn await_host(&self, host: &str, deadline: Instant) -> Option<String> {
         let is_served = |it: Arc<Certificate>| it.has_name(host) && it.validity.until_ms > self.context.wall_ms();
         while self.is_for_acme(host) && !self.best(host).is_some_and(is_served) {
-            self.actions.registry().service_at(host)?;
+            let service = self.actions.registry().service_at(host)?;
             if self.orderers().is_empty() {
                 return self
                     .folder
                     .as_ref()
                     .map(|_| format!("services.certificates has no valid certificate for {host}"));
             }
-            // A first failure is soon followed by another node's order, or by the other challenge.
             let is_late = Instant::now() > deadline;
-            let order = self.records.get::<Order>(host).filter(|order| is_late || order.attempt.earlier_failures > 0);
+            // A failure is no news while the next order is about to begin.
+            let is_final = |Order { attempt, .. }: &Order| {
+                attempt.earlier_failures > 0
+                    && attempt.next_ms(service.updated_ms, &self.orderers()) > self.context.wall_ms()
+            };
+            let order = self.records.get(host).filter(|order| is_late || is_final(order));
             if let Some(Problem { found, mend }) = order.and_then(|order| self.failure(order)) {
                 return Some(format!("{found}; {mend}"));
             }
