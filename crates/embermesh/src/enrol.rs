@@ -122,7 +122,7 @@ fn start(Ready { settings, text, json }: Ready, args: &LaunchArgs, format: Forma
         Format::Table => drop(writeln!(io::stdout(), "{notice}")),
     }
     if running_on(&config.node.data_dir).is_some_and(|node| node.serving && !node.confined) {
-        eprintln!("warning: {UNCONFINED}: `embermesh doctor` gives the cause and the mend");
+        eprintln!("warning: {UNCONFINED}: `embermesh doctor` shows the cause and how to fix it");
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -265,7 +265,7 @@ impl Volumes {
 
     fn spec_of(&self, volume: &StoredVolume) -> Result<Arc<ActionSpec>, Error> {
         let undeployed =
-            || Error::Other("no service has it: deploy one with --volume, or delete the volume".to_owned());
+            || Error::Other("no service uses this volume: deploy one with --volume, or delete the volume".to_owned());
         Ok(self.actions.catalog().spec(&self.service_of(volume).ok_or_else(undeployed)?))
     }
 

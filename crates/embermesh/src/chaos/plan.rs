@@ -119,7 +119,7 @@ fn unavailable_because(fault: &Fault, scenario: &Scenario, stage: Stage) -> Opti
         Stage::Simulator => return None,
         _ if fault.needs_simulator() => "this `how` needs --simulate",
         Stage::RunningMesh if fault.makes_unavailable() || fault.is_container_fault() || fault.kind == Kind::Disk => {
-            "the run has no hold on the processes and disks of a running mesh"
+            "with --running, faults can't be injected into the nodes' processes, containers or disks"
         }
         _ if fault.is_container_fault() && !has_docker => {
             "containers can be killed or paused only if `mesh.engine` is \"docker\": use `how = \"stall\"`"

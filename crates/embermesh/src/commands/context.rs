@@ -71,7 +71,7 @@ pub(super) fn run(
     list(&after, output)?;
     for (variable, value) in [("EMBERMESH_API", &environment.api), ("EMBERMESH_CONTEXT", &environment.context)] {
         if value.as_ref().is_some_and(|value| !value.is_empty()) {
-            output.remark(&format!("note: while {variable} is set, it goes before the context in use"));
+            output.remark(&format!("note: while {variable} is set, it overrides the context in use"));
         }
     }
     Ok(Exit::Ok)

@@ -111,7 +111,7 @@ async fn deploy_and_watch(client: &Client, args: &DeployArgs, output: &mut Outpu
         output.remark(&format!("watching `{}`; Ctrl-C ends that", args.file));
         saves.next().await;
         if app_file() != in_effect {
-            output.remark(&format!("warning: {APP_FILE} has changed, which counts once you repeat this command"));
+            output.remark(&format!("warning: {APP_FILE} has changed: restart this command to apply the change"));
         }
     }
 }

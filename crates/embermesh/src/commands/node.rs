@@ -75,7 +75,7 @@ pub(super) async fn leave(
         if answers.0.iter().all(|(_, answer)| answer.is_ok()) {
             answers.0.extend(Answers::gather(own, "leave", ask).await.0);
         } else {
-            output.remark("the asked node stays, so that the command can be repeated; `forget` dead nodes first");
+            output.remark("some peers did not confirm, so the node you called stays in the mesh: `embermesh forget` any dead nodes, then repeat this command");
         }
         return answers.print(output, &["STATE"], |()| vec!["leaving".to_owned()]);
     }

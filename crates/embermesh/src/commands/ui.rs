@@ -113,7 +113,10 @@ impl Proxy {
             return Err((StatusCode::UNAUTHORIZED, "Run `embermesh ui` to sign in.".to_owned()));
         }
         if !is_for_page(&request.method, request.path()) {
-            return Err((StatusCode::FORBIDDEN, "The page has no use for this route.".to_owned()));
+            return Err((
+                StatusCode::FORBIDDEN,
+                "`embermesh ui` forwards only the API routes that its page uses.".to_owned(),
+            ));
         }
         let body = (!body.trim_ascii().is_empty()).then(|| serde_json::from_slice::<&RawValue>(&body)).transpose();
         let body = body.map_err(|error| (StatusCode::BAD_REQUEST, format!("The parameters are not JSON: {error}.")))?;

@@ -37,7 +37,8 @@ impl Actions {
 
     pub(crate) fn warnings(&self, entry: &Arc<Action>) -> Vec<String> {
         let handler = entry.on_failure().filter(|name| self.registry().get_called(&entry.namespace, name).is_none());
-        let unheard = handler.map(|name| format!("there is no action `{name}` to hear of its failures: create it"));
+        let unheard =
+            handler.map(|name| format!("there is no action `{name}`, which is set as its failure handler: create it"));
         if !entry.kind.has_containers() {
             return Vec::from_iter(unheard);
         }

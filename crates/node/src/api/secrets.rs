@@ -21,7 +21,9 @@ pub(super) async fn list(front: Shared, request: Request) -> Answer {
 }
 
 pub(super) async fn set(front: Shared, mut request: Request) -> Answer {
-    let body = request.read(&Intake::new("the secret", MAX_BODY_BYTES, "keep only a key to large data in it")).await?;
+    let body = request
+        .read(&Intake::new("the secret", MAX_BODY_BYTES, "store large data elsewhere, and only its access key here"))
+        .await?;
     // The parser's error may quote the value.
     let body: Value = serde_json::from_slice(&body).unwrap_or_default();
     let value =

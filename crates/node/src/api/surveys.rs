@@ -27,7 +27,9 @@ impl Surveys {
         let all = || self.0.lock();
         let own = all().entry(grant.namespace.clone()).or_insert_with(|| Arc::new(Instant::now().into())).clone();
         let busy = |_| {
-            OperatorError::Unavailable("too many requests of this namespace ask all nodes: try again later".to_owned())
+            OperatorError::Unavailable(
+                "this namespace has too many mesh-wide queries waiting: try again later".to_owned(),
+            )
         };
         let mut next = timeout(PATIENCE, own.lock_owned()).await.map_err(busy)?;
         sleep_until(*next).await;

@@ -196,7 +196,9 @@ impl Containers {
                 // The disk may have room again.
                 Excess::FillsDisk if is_stale => continue,
                 Excess::FillsDisk => {
-                    format!("its files take {mb} MiB of a disk that is nearly full, and its namespace has most")
+                    format!(
+                        "its files take {mb} MiB of a disk that is nearly full, and its namespace's containers use the most space there"
+                    )
                 }
             };
             let local = &all[&container];

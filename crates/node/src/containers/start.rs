@@ -165,7 +165,7 @@ impl Containers {
             .await?;
         let reply = self.engine().init(&id, body, longest).await.map_err(|e| match e {
             EngineError::Timeout(_) if local.memory_use.stalled() >= embermesh_engine::MOST_EXTENSION => {
-                (StartFailure::Busy, "Initialization waited in vain for the node's memory".to_owned())
+                (StartFailure::Busy, "Initialization timed out waiting for the node's memory to free up".to_owned())
             }
             EngineError::Timeout(limit) => (
                 StartFailure::Init,
@@ -223,9 +223,10 @@ impl Containers {
             Some(cell) if !*cell.is_up.wait().await => {
                 Err((StartFailure::Busy, "its stem cell did not start".to_owned()))
             }
-            Some(cell) if cell.guards != spec.guards => {
-                Err((StartFailure::Busy, "its stem cell began before this node knew the mesh's age".to_owned()))
-            }
+            Some(cell) if cell.guards != spec.guards => Err((
+                StartFailure::Busy,
+                "its pre-started container (stem cell) has outdated limits.strict guards; try again".to_owned(),
+            )),
             Some(_) => self.prepare(spec).await.map_err(|error| (StartFailure::Busy, error.to_string())),
             None => match self.engine().start(spec.clone()).await {
                 Ok(()) => Ok(()),

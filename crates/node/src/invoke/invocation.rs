@@ -141,7 +141,9 @@ fn lack_text(lack: Lack) -> Cow<'static, str> {
             )
             .into();
         }
-        Lack::Permit => "the node that counts its containers lent no permit in time (see `embermesh limits show`)",
+        Lack::Permit => {
+            "the node that enforces its mesh-wide limits did not allow another container in time (see `embermesh limits show`)"
+        }
         Lack::Placement => {
             "no live node has the labels and the processor that it needs, outside dedicated memory (see `embermesh members`)"
         }

@@ -21,7 +21,7 @@ impl Operations {
             );
         }
         if let Some(trouble) = writer.trouble() {
-            report("activation records are not kept as they should be".to_owned(), &trouble);
+            report("activation records could not be written, synced or removed recently".to_owned(), &trouble);
         }
         for lost in self.actions.registry().lost_changes(self.context.wall_ms()) {
             report(lost, "repeat the change that should hold");

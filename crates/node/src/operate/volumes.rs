@@ -101,7 +101,7 @@ impl Operations {
             }
             None => "no live node has a whole copy: bring a node back, or fill a new volume from a tar".to_owned(),
             Some(copy) if agreed.as_ref() != Some(&copy) => {
-                "the newest copy is another one: list it, and try again".to_owned()
+                "the confirmed copy is not the newest: see `embermesh volume list`, and try again".to_owned()
             }
             Some(copy) => {
                 self.volumes

@@ -38,7 +38,7 @@ impl Membership {
             }
             Probed::NotYet | Probed::Well | Probed::CannotConnect => (
                 format!("the link to {node} has failed lately"),
-                "wait until it has worked for some seconds".to_owned(),
+                "wait: this clears once the link has been stable for some seconds".to_owned(),
             ),
         };
         let (cause, (found, mend)) = match ailment {

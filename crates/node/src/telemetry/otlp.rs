@@ -108,7 +108,7 @@ impl Telemetry {
     pub(crate) async fn send_traces(&self, stopped: impl Future<Output = ()>) {
         let Some(to) = &self.traces.settings.destination else { return };
         // A wrong certificate must neither stop the node nor weaken the check of the collector.
-        let mut collector = Collector::new(to).map_err(|error| format!("{error}; mend that and restart the agent"));
+        let mut collector = Collector::new(to).map_err(|error| format!("{error}; fix that and restart the agent"));
         let protocol = if to.protocol == Protocol::Grpc { "grpc" } else { "http/protobuf" };
         match &collector {
             Ok(_) => {

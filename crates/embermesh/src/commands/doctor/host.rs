@@ -42,7 +42,7 @@ pub(super) async fn check(config: &NodeConfig, seen: Seen) -> Vec<Finding> {
     match config.engine.kind {
         EngineKind::Docker => findings.push(docker(&config.docker.socket).await),
         EngineKind::Process => findings.extend(process_engine(seen).unwrap_or_else(|error| {
-            vec![Finding::failed("engine", error.to_string(), "mend that cause, or use --engine docker")]
+            vec![Finding::failed("engine", error.to_string(), "fix that error, or use --engine docker")]
         })),
     }
     let shares = host_node::memory_shares();

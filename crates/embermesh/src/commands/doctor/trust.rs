@@ -14,7 +14,10 @@ pub(super) fn check(view: &TrustView, now_ms: u64) -> Vec<Finding> {
         Finding::warning("trust", "the mesh port is still open to anybody", mend)
     });
     let unlisted = (!view.open && !view.unlisted.is_empty()).then(|| {
-        let found = format!("unsigned actions are accepted until an issuer has those of {}", view.unlisted.join(", "));
+        let found = format!(
+            "unsigned actions are accepted until an issuer has recorded the existing unsigned actions of {}",
+            view.unlisted.join(", ")
+        );
         Finding::warning("trust", found, "start these nodes and the issuers, or eject those that are gone")
     });
     let issuers: Vec<_> = view.nodes.iter().filter(|node| node.role == "issuer").collect();
