@@ -1,6 +1,9 @@
 //! Checks the manual's links, and the parts of it that are rendered from the code.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+
+use crate::support::Plan;
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 const PROTOCOL: &str = include_str!("../docs/internals/protocol.md");
@@ -25,6 +28,18 @@ fn the_protocol_lists_the_invariants_as_the_code_states_them() {
     let after_header = PROTOCOL.split_once(HEADER).unwrap_or_default().1;
     let listed: String = after_header.split_inclusive('\n').take_while(|line| line.starts_with('|')).collect();
     assert!(listed == rows, "replace the table of invariants in docs/internals/protocol.md with:\n\n{HEADER}{rows}");
+}
+
+#[test]
+fn the_table_of_metrics_has_those_of_a_node_and_no_other() {
+    let scraped = String::from_utf8(Plan::nodes(1).start()[1].get("/metrics").body).unwrap();
+    let real = BTreeSet::from_iter(scraped.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()));
+    let page = prose(&Path::new(ROOT).join("docs/reference/metrics.md"));
+    let first_cells = page.iter().filter_map(|line| line.split('|').nth(1));
+    let listed =
+        first_cells.flat_map(|cell| cell.split(['`', '{'])).filter(|word| word.starts_with("embermesh_")).collect();
+    let differing = Vec::from_iter(real.symmetric_difference(&listed));
+    assert!(differing.is_empty(), "only the node or only the manual has {differing:?}");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 """Measures one busy app on three agents at default settings, beside enough servers always on behind HAProxy.
 
 Needs haproxy, gunicorn, uvicorn and an idle machine, and for the quotas root and cgroup v1.
-docs/performance.md explains the cases.
+docs/internals/benchmarks.md explains the cases.
 """
 
 import argparse

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Makes the tables of docs/performance.md for Python and Node.js, on a machine that does nothing else.
+"""Measures first and warm calls of Python and Node.js, on a machine that does nothing else.
 
 Needs wrk, nginx, node, and for this Python uvicorn, uvloop and httptools.
 """

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::support::{Agent, Mesh};
 
-/// For a debug build; docs/operations.md tells what a release build takes, which is much less.
+/// For a debug build. A release build takes much less.
 const MOST_MEMORY_KB: u64 = 128 << 10;
 /// Of one core, for a debug build that gossips more often than by default.
 const MOST_PERCENT: u32 = 20;

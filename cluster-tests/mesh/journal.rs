@@ -194,7 +194,7 @@ fn a_drain_under_load_fails_no_call_and_keeps_every_promise() {
     assert_eq!(begun, succeeded, "each ran once, and nothing else did");
 }
 
-/// As docs/operations.md says; the nodes' containers end with them.
+/// As docs/guides/upgrade.md says; the nodes' containers end with them.
 #[test]
 fn a_rolling_restart_of_all_nodes_under_load_fails_no_call_and_runs_each_once() {
     let mut mesh = Plan::nodes(3).memory("512MiB").set("EMBERMESH_PROTOCOL_DRAIN_DEADLINE", "20s").start();

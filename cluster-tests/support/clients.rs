@@ -35,7 +35,7 @@ impl Clients {
         Self { nodes: Mutex::new(nodes), turn: AtomicUsize::new(0), answered: Mutex::default() }
     }
 
-    /// Ends each node with `stop` and restarts it, as docs/operations.md describes. Meanwhile each client alternates
+    /// Ends each node with `stop` and restarts it, as docs/guides/upgrade.md describes. Meanwhile each client alternates
     /// blocking and non-blocking calls.
     pub(crate) fn rolling_restart(mesh: &mut Mesh, action: &str, params: &Value, stop: fn(&mut Agent)) -> Answered {
         let clients = Self::of(mesh);

@@ -23,7 +23,7 @@ fi
 install "$program" "$root/usr/local/bin/embermesh"
 install "$here/cgroup_v2.py" "$here/../../cluster-tests/support/read_ahead.py" "$root/usr/local/bin/"
 install -m 644 "$here/embermesh.service" "$root/etc/systemd/system/"
-sed -n 's/9GiB/1GiB/; s/sudo //gp' "$here/../../docs/sleep.md" > "$root/usr/local/bin/encrypt-swap.sh"
+sed -n 's/9GiB/1GiB/; s/sudo //gp' "$here/../../docs/reference/sleep.md" > "$root/usr/local/bin/encrypt-swap.sh"
 cat > "$root/etc/systemd/system/try.service" << 'UNIT'
 [Unit]
 Wants=basic.target

@@ -105,7 +105,7 @@ fn a_second_team_gets_its_node_as_the_guide_says_and_chaos_runs_beside_it() {
     let (first, second) = (hosts.host(1), hosts.host(2));
     let made = first.json(&["init"]);
     let [token, key, pin] = ["token", "api_key", "ca_pin"].map(|field| made[field].as_str().unwrap());
-    let guide = include_str!("../../../docs/tenants.md")
+    let guide = include_str!("../../../docs/guides/add-a-team.md")
         .replace("\\\n", "")
         .replace("10.0.0.1 EMBER1-…", &format!("{} {token}", first.ip));
     for (host, line) in guide.lines().filter_map(|line| line.split_once("$ ")) {

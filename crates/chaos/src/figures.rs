@@ -1,4 +1,4 @@
-//! What a run measured, in all and over time. docs/chaos.md defines the figures.
+//! What a run measured, in all and over time. docs/reference/chaos.md defines the figures.
 
 pub(crate) mod names;
 

@@ -12,7 +12,7 @@ pub struct Limits {
     pub require: Vec<String>,
 }
 
-/// docs/tenants.md describes each.
+/// docs/reference/tenants.md describes each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Limit {
     InvocationsPerMinute,

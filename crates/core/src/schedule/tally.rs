@@ -6,7 +6,7 @@ use super::Timetable;
 
 const MOST_DETAIL_CHARS: usize = 200;
 
-/// docs/events.md describes each.
+/// docs/reference/events.md describes each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
 pub enum Fate {

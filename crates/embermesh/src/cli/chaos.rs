@@ -64,7 +64,7 @@ Exits 1 when a promise is violated, and 5 when the run is inconclusive, as when 
 Ctrl-C stops the run and removes everything.
 
 Without root the disk fault is reported as left out.
-The scenario format is in /usr/share/doc/embermesh/docs/chaos.md.
+The scenario format is in /usr/share/doc/embermesh/docs/reference/chaos.md.
 
 Examples:
   embermesh chaos run --duration 30s

@@ -84,8 +84,9 @@ pub(super) async fn run(client: &Client, args: DoctorArgs, output: &mut Output<'
                     )));
                 }
                 if asked.is_none() {
-                    let found =
-                        format!("this user does not run {node_id} here: engine, rights and disk are not its own");
+                    let found = format!(
+                        "this user does not run {node_id} here: the engine, rights and disk checks describe this user and host, not that node"
+                    );
                     findings.push(Finding::warning("node", found, "run `embermesh doctor` as its user, on its host"));
                 }
                 (local, is_running) = (asked, true);
@@ -188,7 +189,7 @@ async fn ask_node(client: &Client, findings: &mut Vec<Finding>) -> Result<Status
     findings.extend(status.certificate_problems.iter().map(|it| Finding::warning("tls", &it.found, &it.mend)));
     findings.extend(status.leave_failed.iter().map(|why| Finding::warning("node", why, "`undrain` clears this")));
     findings.extend(status.why_limits_are_charged.iter().map(|why| {
-        let mend = "see docs/limits.md#what-charging-by-use-needs, or set engine.charge to `limit`";
+        let mend = "see docs/reference/memory.md#what-charging-by-use-needs, or set engine.charge to `limit`";
         Finding::warning("memory", format!("running containers are charged their whole limits: {why}"), mend)
     }));
     let Sleep { budget_mb, swap_mb, sleepers, problems, .. } = &status.sleep;

@@ -502,4 +502,6 @@ impl LimitsSection {
 }
 
 #[cfg(test)]
+mod manual;
+#[cfg(test)]
 mod tests;

@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStringExt as _;
 
 use super::*;
 
-fn from_file(text: &str) -> Result<NodeConfig, ConfigError> {
+pub(super) fn from_file(text: &str) -> Result<NodeConfig, ConfigError> {
     let mut file = tempfile::NamedTempFile::new().unwrap();
     file.write_all(text.as_bytes()).unwrap();
     NodeConfig::load(Some(file.path()), std::iter::empty())

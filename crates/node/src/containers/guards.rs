@@ -51,7 +51,7 @@ impl Containers {
         {
             report(
                 format!("containers get no network of their own, so they reach all that this host does: {why}"),
-                "see docs/network.md#what-a-host-needs, and restart the agent",
+                "see docs/reference/network.md#what-a-host-needs, and restart the agent",
             );
         }
         if self.actions.is_strict() {
@@ -62,11 +62,14 @@ impl Containers {
                 "this mesh has had a node before version 0.5, so it lacks the guards on files, threads, system calls, \
                  networks, local images and connections at the ingress"
                     .to_owned(),
-                "read what could stop an app in docs/security.md#strict-limits, then set limits.strict = true on every node",
+                "read what could stop an app in docs/guides/upgrade.md#strict-limits, then set limits.strict = true on every node",
             );
         }
         for excess in self.file_excesses() {
-            report(excess, "have it delete files, or raise engine.files; limits.strict would end it");
+            report(
+                excess,
+                "make the app delete files, or raise engine.files; with limits.strict = true the container would be stopped",
+            );
         }
         missing
     }

@@ -69,12 +69,15 @@ impl Containers {
         let lack =
             (budget_mb > 0).then(|| self.engine_sleep().and_then(|sleep| sleep.check_host(budget_mb)).err()).flatten();
         if let Some(why) = lack.map(|lack| lack.to_string()).or_else(|| self.sleep_failure.lock().clone()) {
-            report(format!("engine.swap is {budget_mb} MB, but {why}"), "see docs/sleep.md#what-a-host-needs");
+            report(
+                format!("engine.swap is {budget_mb} MB, but {why}"),
+                "see docs/reference/sleep.md#what-a-host-needs",
+            );
         }
         if view.lacks_writes {
             report(
-                "no container goes to sleep: the swap has had its writes".to_owned(),
-                "raise engine.swap_writes, if the disk bears it",
+                "no container goes to sleep: the daily write budget engine.swap_writes is used up for now".to_owned(),
+                "wait for the budget to refill, or raise engine.swap_writes (more writes wear an SSD faster)",
             );
         }
         if view.is_slow {
@@ -85,7 +88,7 @@ impl Containers {
         }
         if view.missed_us >= NOTABLE_US {
             let mend = match budget_mb {
-                0 => "set engine.swap: see docs/sleep.md",
+                0 => "set engine.swap: see docs/reference/sleep.md",
                 _ => "raise engine.swap, and the host's swap with it",
             };
             report(

@@ -1,4 +1,4 @@
-//! A secured mesh: identities, mutual TLS and sealed gossip (docs/security.md). The rules are in
+//! A secured mesh: identities, mutual TLS and sealed gossip (docs/reference/security.md). The rules are in
 //! [`embermesh_core::trust`]. This file has what operators ask of a running node.
 //!
 //! | file | what lives there |

@@ -409,26 +409,3 @@ const GAUGES: [(&str, &str); 18] = [
     ("embermesh_peers", "Live peers."),
     ("embermesh_certificate_expiry_timestamp_seconds", "When this node's certificate expires; 0 in an open mesh."),
 ];
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-
-    use super::*;
-
-    #[test]
-    fn every_metric_is_in_the_api_reference_and_in_the_operations_guide() {
-        let metrics = Metrics::new();
-        metrics.gauges.peers.set(1.0);
-        let exported = metrics.render();
-        let exported =
-            exported.lines().filter(|line| line.starts_with("# TYPE ")).map(|line| line.split(' ').nth(2).unwrap());
-        let described = COUNTERS.iter().map(|(name, _)| *name);
-        let names: std::collections::BTreeSet<&str> = exported.chain(described).collect();
-        assert!(names.contains("embermesh_peers") && names.contains("embermesh_owed_activations"), "{names:?}");
-        let reference = include_str!("../../../../docs/api.md");
-        let guide = include_str!("../../../../docs/operations.md");
-        let missing = |text: &'static str| names.iter().filter(|name| !text.contains(**name)).collect::<Vec<_>>();
-        assert_eq!((missing(reference), missing(guide)), (vec![], vec![]));
-    }
-}

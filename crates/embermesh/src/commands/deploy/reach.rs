@@ -50,7 +50,7 @@ impl Reach {
             format!("http://{}:8080 while this runs: ssh -N -L '8080:{at}' {node}", host_of(&local).unwrap_or_default())
         });
         self.notes.push(format!(
-            "for a URL that works everywhere, give --host a name that leads to {node}: see docs/https.md"
+            "for a URL that works everywhere, give --host a name that leads to {node}: see docs/reference/https.md"
         ));
     }
 }
