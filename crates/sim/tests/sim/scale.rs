@@ -125,7 +125,7 @@ fn two_nodes_that_contend_for_one_slot_share_it_at_first_and_then_have_one_each(
 #[test]
 fn stem_cells_shorten_the_waits_of_many_actions_cost_a_single_one_little_and_start_no_more_copies() {
     let zipf = Load::Zipf { actions: 2_000, calls_per_s: 10 };
-    // The last number bounds the waits with cells, in percent of those without. docs/internals/testing.md has the figures.
+    // The last number bounds the waits with cells, in percent of those without.
     let loads = [
         (Load::Steady { busy: 0.5 }, None, 40, 112),
         (Load::Steady { busy: 0.9 }, None, 40, 107),
