@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Measures agents at default settings beside the same servers always on behind HAProxy.
 
-Needs haproxy, 10 GB of memory and an idle machine, and for the containers' cgroups root and cgroup v1.
-docs/performance.md explains the phases and columns.
+Needs haproxy, 16 GB of memory, root, cgroup v1, and an idle machine without swap. It adds a swap file, and removes it.
+docs/internals/benchmarks.md explains the phases and columns.
 """
 
 import argparse
@@ -14,15 +14,16 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from random import Random
 from typing import NamedTuple
 
 from agent import PATIENCE_S
-from held_memory import peak_of
+from held_memory import containers_peak_mib, held_bytes, new_cgroup
 from hosting import AlwaysOn, App, Hosting, Mesh, deployed
+from sleep import SWAP_MB, swap_file
 from slow_starts import stopping
 from tables import print_table
 from visitors import GIVE_UP_S, Call, Outcome, Streams, arrivals, insist, one_each, play
@@ -32,9 +33,10 @@ SMALL_MB = 30
 # Nine tenths of the default limit.
 NEAR_LIMIT_MB = 230
 FITTING_APPS = [App(f"app{nth}", SMALL_MB, start_s=2) for nth in range(30)]
+MANY_APPS = [App(f"app{nth}", 100, start_s=2) for nth in range(60)]
 SLOW_S = 0.25
 JOINS = {"in time": 0, "too late": 1 / 3}
-WAITS = ["calls", "failed", "met a start", "otherwise slow", "p99 in ms", "waiting in s", "starts"]
+WAITS = ["calls", "failed", "met a start", "otherwise slow", "p50 in ms", "p99 in ms", "waiting in s", "starts"]
 
 
 class Bench(NamedTuple):
@@ -48,6 +50,49 @@ class Bench(NamedTuple):
 
     def fitting_pair(self) -> list[Hosting]:
         return [Mesh(self.program, self.folder, FITTING_APPS, [NODE_MIB] * 3), AlwaysOn(self.folder, FITTING_APPS)]
+
+
+def memory(bench: Bench) -> None:
+    """The same calls with room for all apps, with room for half of them, and with swap for the rest."""
+    short_mib = 3 * NODE_MIB
+    most_called = MANY_APPS[: short_mib // MANY_APPS[0].held_mb]
+    roomy = Mesh(bench.program, bench.folder, MANY_APPS, [3 * NODE_MIB] * 3)
+    short = Mesh(bench.program, bench.folder, MANY_APPS, [NODE_MIB] * 3)
+    sleeping = Mesh(bench.program, bench.folder, MANY_APPS, [NODE_MIB] * 3)
+    sleeping.settings["EMBERMESH_ENGINE_SWAP"] = f"{3 * NODE_MIB}MiB"
+    rows = weigh(bench, "all fit", {roomy: None, AlwaysOn(bench.folder, MANY_APPS): None})
+    rows += weigh(bench, "half fit", {short: None, AlwaysOn(bench.folder, most_called): None})
+    with swap_file(bench.folder, 2 * SWAP_MB):
+        rows += weigh(bench, "with swap", {sleeping: None, AlwaysOn(bench.folder, MANY_APPS): short_mib})
+    print_table(["`memory`", *WAITS, "peak in MiB"], rows)
+
+
+def weigh(bench: Bench, label: str, limits_mib: dict[Hosting, int | None]) -> list[list[str]]:
+    """Gives all processes of each hosting one cgroup, with its limit. A mesh needs none, since it limits itself."""
+    random = Random(bench.seed)
+    warm_up = zipf_calls(random, 4 * bench.seconds)
+    calls = zipf_calls(random, 6 * bench.seconds)
+
+    def measure(hosting: Hosting) -> list[str]:
+        play(hosting, warm_up)
+        hosting.forget_starts()
+        playing = threads.submit(play, hosting, calls)
+        peak = 0
+        while wait([playing], timeout=0.1).not_done:
+            peak = max(peak, held_bytes(hosting.cgroups[0]))
+        return [f"{label}: {hosting.label}", *waits(hosting, playing.result()), f"{peak >> 20:,}"]
+
+    with ExitStack() as stack:
+        for hosting, limit_mib in limits_mib.items():
+            hosting.cgroups = [stack.enter_context(new_cgroup(limit_mib))] * (1 + len(hosting.apps))
+        with deployed(*limits_mib), ThreadPoolExecutor(2 * len(limits_mib)) as threads:
+            return list(threads.map(measure, limits_mib))
+
+
+def zipf_calls(random: Random, seconds: float) -> list[Call]:
+    """The n-th app gets a call every n seconds, on average."""
+    ranked = enumerate(MANY_APPS, start=1)
+    return [call for n, app in ranked for call in arrivals(random, [app], per_s=1 / n, work_s=0.02, seconds=seconds)]
 
 
 def fit(bench: Bench) -> None:
@@ -109,13 +154,11 @@ def growth(bench: Bench) -> None:
         for label, load in loads.items():
             mesh.forget_starts()
             playing = threads.submit(play, mesh, load)
-            peak = peak_of(mesh.nodes[0].data, playing.done)
+            peak = containers_peak_mib(mesh.nodes[0].data, playing.done)
             outcomes = playing.result()
             took = f"{max(outcome.took_s for outcome in outcomes):.1f}"
-            held = [f"{mb:,}" for mb in peak] if peak else ["unknown"] * 2
-            rows.append([label, str(len(load)), failures(outcomes), str(mesh.starts().total()), took, *held])
-    peaks = [f"peak in MiB, of {NODE_MIB:,}", "with their networks"]
-    print_table(["`growth`", "calls", "failed", "starts", "s until all ended", *peaks], rows)
+            rows.append([label, str(len(load)), failures(outcomes), str(mesh.starts().total()), took, f"{peak:,}"])
+    print_table(["`growth`", "calls", "failed", "starts", "s until all ended", f"peak in MiB, of {NODE_MIB:,}"], rows)
 
 
 def join(bench: Bench) -> None:
@@ -193,6 +236,7 @@ def waits(hosting: Hosting, outcomes: Sequence[Outcome]) -> list[str]:
         failures(outcomes),
         str(sum(outcome.met_a_start for outcome in outcomes)),
         str(sum(it.waited_s > SLOW_S for it in outcomes if not it.failure and not it.met_a_start)),
+        f"{waited_s[len(waited_s) // 2] * 1000:,.1f}",
         f"{waited_s[len(waited_s) * 99 // 100] * 1000:,.0f}",
         f"{sum(waited_s):,.1f}",
         str(hosting.starts().total()),
@@ -212,12 +256,12 @@ def on_interrupt(*_: object) -> None:
 
 
 def main() -> None:
-    phases = {phase.__name__: phase for phase in (fit, restart, density, growth, join)}
+    phases = {phase.__name__: phase for phase in (memory, fit, restart, density, growth, join)}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("program", type=os.path.abspath, help="a release build of embermesh")
     parser.add_argument("--only", nargs="+", choices=phases, default=phases)
     parser.add_argument("--seed", type=int, default=1, help="of the load (default: 1)")
-    parser.add_argument("--seconds", type=int, default=15, help="of each load, times four in `join` (default: 15)")
+    parser.add_argument("--seconds", type=int, default=15, help="of each load, or a multiple (default: 15)")
     args = parser.parse_args()
     if args.seconds < 2:
         parser.error(f"--seconds must be at least 2, not {args.seconds}")

@@ -74,9 +74,9 @@ class Call(NamedTuple):
 
 
 @contextmanager
-def swap_file(folder: Path) -> Iterator[None]:
+def swap_file(folder: Path, budget_mb: int = SWAP_MB) -> Iterator[None]:
     file = str(folder / "swap")
-    subprocess.check_call(["fallocate", "--length", f"{SWAP_MB + 512}MiB", file])
+    subprocess.check_call(["fallocate", "--length", f"{budget_mb + 512}MiB", file])
     Path(file).chmod(0o600)
     subprocess.check_call(["mkswap", "--quiet", file])
     subprocess.check_call(["swapon", file])
