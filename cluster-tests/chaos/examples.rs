@@ -131,6 +131,12 @@ mod timed {
     }
 
     #[test]
+    fn a_flood_fills_the_pool_and_gives_way_to_the_other_team() {
+        let (_, findings, said) = example("full-pool");
+        assert!(findings.checks.iter().any(|check| check.name.starts_with("Q1_") && check.word() == "held"), "{said}");
+    }
+
+    #[test]
     fn limits_hold_while_their_home_is_killed() {
         let (_, findings, _) = example("limits");
         assert!(findings.checks.iter().any(|check| check.name.starts_with("P1_") && check.word() == "held"));

@@ -18,6 +18,8 @@ use crate::load;
 
 /// The memory limit of an action that names none.
 pub const MEMORY_MB: u64 = 128;
+/// What each container of a `memory` fault holds. With its headroom, a node charges it about [`MEMORY_MB`].
+const BALLAST_MB: u16 = 100;
 
 /// Everything about one run.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
@@ -385,6 +387,7 @@ impl Scenario {
             name: format!("{}{id}", load::BALLAST),
             namespace: Some(format!("{usual}-ballast")),
             runs_at: Some(id),
+            hold_mb: Some(BALLAST_MB),
             ..Action::default()
         };
         own.chain(self.node_ids().into_iter().filter(is_squeezed).map(ballast)).collect()

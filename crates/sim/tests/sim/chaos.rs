@@ -49,6 +49,21 @@ fn sleepers_save_cold_starts_and_break_no_promise_with_either_engine() {
 }
 
 #[test]
+fn the_containers_of_a_memory_fault_really_hold_its_memory() {
+    let scenario = "
+        duration = '8s'
+        mesh.nodes = 2
+        faults = [{kind = 'memory', at = '1s', for = '1s', nodes = ['n1'], memory = '128MiB'}]
+    ";
+    let (report, _) = play_scenario(None, &Scenario::parse(scenario).unwrap());
+    let history = fs::read_to_string(report.folder().join("history/n1.history")).unwrap();
+    let records = history.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
+    let charges = BTreeSet::from_iter(records.filter_map(|record| record["what"]["charged"]["charge_mb"].as_u64()));
+    // A running container is charged its limit of 128 MB here, and a paused one what it holds.
+    assert!(charges.range(100..128).next().is_some(), "{charges:?}");
+}
+
+#[test]
 fn within_the_protocols_assumptions_those_examples_break_nothing() {
     for (name, key, value) in [
         ("slow-clock", "faults.1.ppm", "-10000"),
