@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Makes the tables of docs/performance.md in one run. Needs wrk and nginx, and a machine that does nothing else."""
+"""Measures warm calls of functions beside nginx. Needs wrk and nginx, and a machine that does nothing else."""
 
 import argparse
 import getpass
