@@ -114,18 +114,42 @@ fn after_a_power_cut_at_any_sync_of_a_move_the_volume_is_whole_and_of_its_genera
     }
 }
 
+#[test]
+fn calls_that_strace_has_split_in_two_lines_are_replayed() {
+    let trace = r#"
+7 openat(AT_FDCWD<\x2f>, "\x2f\x66", O_RDWR|O_CREAT, 0666 <unfinished ...>
+)   = 3<\x2f\x66>
+8 +++ exited with 0 +++
+7 pwrite64(3<\x2f\x66>, "\x61", 1, 1 <unfinished ...>
+)   = 1
+7 ftruncate(3<\x2f\x66>, 3 <unfinished ...>
+)   = 0
+7 fdatasync(3<\x2f\x66> <unfinished ...>
+)   = 0
+"#;
+    let synced = Image::from([("/f".into(), Some(b"\0a\0".to_vec()))]);
+    assert!(cut(trace, Path::new("/"), &[]).contains_key(&synced));
+}
+
 fn strace(trace: &Path) -> Vec<String> {
     ["strace", "-Dfqzyxx", "-bexecve", "-s9999999", "-Ao", trace.to_str().unwrap(), "-e", CALLS]
         .map(str::to_owned)
         .into()
 }
 
-/// What a cut at each sync leaves under `root`, and how many of the answers with these words were sent by then.
 fn stop_and_cut(agent: &mut Agent, trace: &Path, root: &Path, words: &[&str]) -> BTreeMap<Image, usize> {
     let end = format!("{:<5} +++ exited", agent.pid());
     agent.stop();
     let trace = soon("strace has ended", || fs::read_to_string(trace).ok().filter(|trace| trace.contains(&end)));
+    let cuts = cut(&trace, root, words);
+    assert_eq!(BTreeSet::from_iter(cuts.values().copied()), BTreeSet::from_iter(0..=words.len()));
+    cuts
+}
 
+/// What a cut at each sync leaves under `root`, and how many of the answers with these words were sent by then.
+fn cut(trace: &str, root: &Path, words: &[&str]) -> BTreeMap<Image, usize> {
+    // Another thread's signal or exit splits a call in two lines. With `-z`, strace prints both when the call returns.
+    let trace = trace.replace(" <unfinished ...>\n", "");
     let (mut disk, mut promised, mut cuts) = (Disk::default(), 0, BTreeMap::new());
     for call in trace.lines().filter_map(Call::parse) {
         if call.name.ends_with("sync") {
@@ -137,7 +161,6 @@ fn stop_and_cut(agent: &mut Agent, trace: &Path, root: &Path, words: &[&str]) ->
         disk.replay(&call, root);
     }
     cuts.extend(disk.after_a_cut(root).map(|image| (image, promised)));
-    assert_eq!(BTreeSet::from_iter(cuts.values().copied()), BTreeSet::from_iter(0..=words.len()));
     cuts
 }
 
@@ -200,6 +223,7 @@ impl<'a> Call<'a> {
             text.split("\\x").filter_map(|digits| u8::from_str_radix(digits, 16).ok()).collect()
         };
         let name = line.split_once('(')?.0.split_whitespace().last()?;
+        assert!(line.contains(" = "), "this call lacks its result, so it can't be replayed: {line}");
         let file = line.rsplit_once('<').and_then(|(_, rest)| rest.split_once('>')).unwrap_or_default().0;
         let strings = line.split('"').skip(1).step_by(2).map(bytes).collect();
         Some(Self { name, line, strings, file: String::from_utf8(bytes(file)).ok()?.into() })
