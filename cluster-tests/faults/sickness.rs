@@ -125,7 +125,8 @@ fn with_one_broken_link_all_nodes_share_one_instance_through_a_peer() {
 #[test]
 #[ignore = "needs root"]
 fn a_starved_node_is_named_and_its_peers_do_without_it() {
-    let hosts = Hosts::new(3);
+    // A starved agent can't keep up with the tests' quicker gossip, so its report would come very late.
+    let hosts = Hosts::new(3).with_default_times();
     let all = members(&hosts);
     deploy_single(all[0]);
     let [sick, healthy @ ..] = owner_first(all);
@@ -140,7 +141,12 @@ fn a_starved_node_is_named_and_its_peers_do_without_it() {
             .iter()
             .any(|host| host.run(&["invoke", "single"]).status.success() && host.ok(&["containers"]).contains("single"))
     });
-    expect_words(&healthy[0].sh("! embermesh doctor"), &[&format!("{} gets less than 5 % of a processor", sick.name)]);
+    // A starved node may miss heartbeats, and counts as dead until its next one.
+    let finding = format!("{} gets less than 5 % of a processor", sick.name);
+    until("doctor fails and names it", || {
+        let doctor = healthy[0].run(&["doctor"]);
+        !doctor.status.success() && String::from_utf8_lossy(&doctor.stdout).contains(&finding)
+    });
     sick.sh("rm starves");
     all_recover(all, "single");
 }

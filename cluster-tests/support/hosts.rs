@@ -32,6 +32,8 @@ pub(crate) struct Host {
     pub(crate) home: PathBuf,
     /// The parent of the host's first process.
     holder: Child,
+    /// The variables that shorten the protocol's times.
+    times: &'static [(&'static str, &'static str)],
 }
 
 impl Hosts {
@@ -60,6 +62,11 @@ impl Hosts {
         Self { hosts: (1..=count).map(boot).collect(), place }
     }
 
+    pub(crate) fn with_default_times(mut self) -> Self {
+        self.hosts.iter_mut().for_each(|host| host.times = &[]);
+        self
+    }
+
     /// Counts from 1.
     pub(crate) fn host(&self, n: usize) -> &Host {
         &self.hosts[n - 1]
@@ -82,7 +89,7 @@ impl Host {
         let mut holder = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let said = BufReader::new(holder.stdout.take().unwrap()).lines().next();
         assert!(said.is_some(), "{name} did not boot");
-        Self { name, ip, home, holder }
+        Self { name, ip, home, holder, times: &TIMES }
     }
 
     /// Connects a new interface to a bridge in the test's namespace.
@@ -134,7 +141,7 @@ impl Host {
         command.arg(format!("--pid=/proc/{pid}/ns/pid_for_children"));
         command.args(["--", "env", "--chdir"]).arg(&self.home).arg(program).stdin(Stdio::null());
         let path = format!("{}:{}", BINARY.trim_end_matches("/embermesh"), std::env::var("PATH").unwrap());
-        command.env_clear().envs(TIMES).env("PATH", path);
+        command.env_clear().envs(self.times.iter().copied()).env("PATH", path);
         command.envs(["HOME", "XDG_STATE_HOME", "TMPDIR"].map(|name| (name, &self.home)));
         command
     }
