@@ -1,7 +1,7 @@
 //! Half-alive nodes in secured meshes, made sick by real firewalls, signals and files.
 
 use crate::secure::members;
-use crate::support::{Host, Hosts, expect_words, until};
+use crate::support::{Host, Hosts, SOON, expect_words, until, within};
 
 /// One container in the mesh, and limits far above what the tests use.
 fn deploy_single(at: &Host) {
@@ -33,7 +33,8 @@ fn get(host: &Host, path: &str) -> String {
 #[track_caller]
 fn finds(at: &Host, node: &Host, cause: &str) {
     let series = format!("embermesh_ailments{{node=\"{}\",cause=\"{cause}\"}} 1", node.name);
-    until(&format!("{} has {series}", at.name), || get(at, "/metrics").contains(&series));
+    // A starved node has to report itself, and other tests take part of the little time that it gets.
+    within(3 * SOON, &format!("{} has {series}", at.name), || get(at, "/metrics").contains(&series).then_some(()));
 }
 
 #[track_caller]
