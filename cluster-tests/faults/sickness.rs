@@ -34,7 +34,8 @@ fn get(host: &Host, path: &str) -> String {
 fn finds(at: &Host, node: &Host, cause: &str) {
     let series = format!("embermesh_ailments{{node=\"{}\",cause=\"{cause}\"}} 1", node.name);
     // A starved node has to report itself, and other tests take part of the little time that it gets.
-    within(3 * SOON, &format!("{} has {series}", at.name), || get(at, "/metrics").contains(&series).then_some(()));
+    let limit = if cause == "starved" { 3 * SOON } else { SOON };
+    within(limit, &format!("{} has {series}", at.name), || get(at, "/metrics").contains(&series).then_some(()));
 }
 
 #[track_caller]
