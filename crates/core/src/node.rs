@@ -137,7 +137,7 @@ use crate::parts::held_leases::HeldLeases;
 use crate::parts::lines::Lines;
 use crate::parts::own_adverts::OwnAdverts;
 use crate::parts::peer_view::PeerView;
-use crate::parts::pool::Pool;
+use crate::parts::pool::ContainerPool;
 use crate::parts::request_dedup::RequestDedup;
 use crate::parts::requests::Requests;
 use crate::parts::sequences::Sequences;
@@ -175,7 +175,7 @@ pub struct Node {
     now: Time,
     actions: Actions,
     backlog: Backlog,
-    pool: Pool,
+    pool: ContainerPool,
     held: HeldLeases,
     requests: Requests,
     answers: RequestDedup,
@@ -305,7 +305,7 @@ impl Node {
             now: Time::default(),
             actions: Actions::default(),
             backlog: Backlog::default(),
-            pool: Pool::default(),
+            pool: ContainerPool::default(),
             held: HeldLeases::default(),
             requests: Requests::default(),
             answers: RequestDedup::default(),

@@ -25,7 +25,7 @@ use crate::parts::claims::Claimed;
 use crate::parts::held_leases::Held;
 use crate::parts::lines::Line;
 use crate::parts::own_adverts::Published;
-use crate::parts::pool::{Containers, Pool};
+use crate::parts::pool::{ContainerPool, Containers};
 use crate::parts::requests::Asked;
 use crate::time::{Micros, Time};
 
@@ -96,12 +96,12 @@ impl Action {
     }
 
     /// Own containers of the action's newest revision, oldest first, with their numbers.
-    pub(super) fn current<'n>(&'n self, pool: &'n Pool) -> impl Iterator<Item = (u64, &'n Container)> {
+    pub(super) fn current<'n>(&'n self, pool: &'n ContainerPool) -> impl Iterator<Item = (u64, &'n Container)> {
         pool.of(&self.containers).filter(|(_, container)| container.revision == self.spec.revision)
     }
 
     /// The own containers of the newest revision that are not ending, oldest first.
-    pub(super) fn staying<'n>(&'n self, pool: &'n Pool) -> impl Iterator<Item = (u64, &'n Container)> {
+    pub(super) fn staying<'n>(&'n self, pool: &'n ContainerPool) -> impl Iterator<Item = (u64, &'n Container)> {
         self.current(pool).filter(|(_, container)| !container.is_ending())
     }
 
@@ -121,7 +121,7 @@ impl Action {
         self.queue.all().map(|(_, id)| *id).collect()
     }
 
-    pub(super) fn lacks_warmth(&self, pool: &Pool, now: Time) -> bool {
+    pub(super) fn lacks_warmth(&self, pool: &ContainerPool, now: Time) -> bool {
         let share = if self.trial == Some(Trial::Passed) { 0 } else { self.warmth.share };
         let wanted = share.max(self.forecast.keeps_one.into()).max(self.warmth.asked(now));
         wanted > 0 && !self.deleted && self.staying(pool).count() < wanted as usize

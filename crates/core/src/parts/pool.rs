@@ -14,7 +14,7 @@ use crate::time::{Micros, Time};
 use crate::usage::Usage;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Pool {
+pub(crate) struct ContainerPool {
     containers: BTreeMap<u64, Container>,
     /// Index of the containers that are not paused, have an open intent, or are being paged out.
     active: BTreeSet<u64>,
@@ -45,7 +45,7 @@ struct Counters {
     run: u64,
 }
 
-impl Pool {
+impl ContainerPool {
     pub(crate) fn get(&self, number: u64) -> Option<&Container> {
         self.containers.get(&number)
     }
@@ -363,7 +363,7 @@ fn is_active(container: &Container) -> bool {
     container.state() != Lifecycle::Paused || container.intent.is_some() || container.sleep.stage == Stage::PagingOut
 }
 
-impl Index<u64> for Pool {
+impl Index<u64> for ContainerPool {
     type Output = Container;
 
     fn index(&self, number: u64) -> &Container {

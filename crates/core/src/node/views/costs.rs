@@ -5,7 +5,7 @@ use crate::container::{Container, Lifecycle, STUCK_CALL_US};
 use crate::estimates::Estimates;
 use crate::ids::ActionId;
 use crate::node::action::{Action, Actions};
-use crate::parts::pool::Pool;
+use crate::parts::pool::ContainerPool;
 use crate::policy::holding_pays;
 use crate::price::{FIRST_START_US, MOST_START_US, Prices};
 use crate::time::{Micros, SECOND, Time};
@@ -22,7 +22,7 @@ pub(in crate::node) struct Costs<'n> {
     pub(in crate::node) now: Time,
     pub(in crate::node) cfg: &'n Config,
     pub(in crate::node) actions: &'n Actions,
-    pub(in crate::node) pool: &'n Pool,
+    pub(in crate::node) pool: &'n ContainerPool,
     pub(in crate::node) prices: &'n Prices,
     pub(in crate::node) estimates: &'n Estimates,
 }

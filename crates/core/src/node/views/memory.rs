@@ -20,7 +20,7 @@ use crate::output::{IntentKind, Room};
 use crate::parts::cells::Cells;
 use crate::parts::claims::{Claim, Claims, Outlook};
 use crate::parts::peer_view::PeerView;
-use crate::parts::pool::Pool;
+use crate::parts::pool::ContainerPool;
 use crate::parts::swap::Swap;
 use crate::policy::KeepAlive;
 use crate::quota::Quotas;
@@ -50,7 +50,7 @@ pub(in crate::node) struct Memory<'n> {
     pub(in crate::node) is_draining: bool,
     pub(in crate::node) costs: Costs<'n>,
     pub(in crate::node) actions: &'n Actions,
-    pub(in crate::node) pool: &'n Pool,
+    pub(in crate::node) pool: &'n ContainerPool,
     pub(in crate::node) cells: &'n Cells,
     pub(in crate::node) claims: &'n Claims,
     pub(in crate::node) swap: &'n Swap,
