@@ -1,114 +1,33 @@
 //! One node's protocol state, and the steps it takes.
 //!
-//! The state is in `parts`, and `views` answers questions about it. Each file below has the rules of one subject:
+//! The state is in `parts`, and `views` answers questions about it. The rules are sorted by subject:
 //!
-//! | file | subject |
+//! | module | subject |
 //! | --- | --- |
+//! | `leases` | slots that this node lends to peers, and those that it holds there |
+//! | `intents` | announcements of pauses and removals, and their vetoes |
+//! | `pool` | own containers: their starts, their memory, and which of them make room |
+//! | `calls` | own activations, and whether they wait, lease, resume or start |
+//! | `placement` | how many containers an action gets, and where |
+//! | `services` | streams, sessions, readiness and volumes |
+//! | `deployments` | trials and switches |
+//! | `membership` | peers, adverts, sick nodes and drains |
 //! | `action`, `actions` | what is kept for an action, and how it is learnt, revised and forgotten |
-//! | `origin` | own activations: queue, binding to a slot, refusal |
-//! | `acquire`, `choice` | the ladder: what each way to the next slot costs, and which is taken |
-//! | `reserve` | which peer to ask for a slot, and backoff after a denial |
-//! | `waiting` | the line of peers that wait here for a slot |
-//! | `visitors` | requests for the container that has their session |
-//! | `holder` | leases held at peers, answers to our requests |
-//! | `requests` | how requests to peers are opened and closed |
-//! | `owner` | Reserve, Run and Release of peers on own containers |
-//! | `streams` | runs of services that last, and when they are cut |
-//! | `engine` | own containers coming up, pausing, ending |
-//! | `adopt` | containers that survived from an earlier epoch |
-//! | `intents` | the owner's side of intents |
-//! | `vetoes` | the peers' side |
-//! | `prices` | how prices are measured, and passed between nodes |
-//! | `bundles` | starts that wait for large code |
-//! | `demand` | whether another container will have work |
-//! | `scaling` | the demand of all nodes, summed at an action's home |
-//! | `bottleneck` | whether more containers would add throughput |
-//! | `pacing`, `overflow` | how many of a container's slots are open, and who gets the others |
-//! | `healing` | containers of services that fail or hang |
-//! | `work` | the vetoes of programs that work between requests |
-//! | `switches` | updates of services that must never run twice |
-//! | `outages` | services that no node can serve just now |
-//! | `processors` | what follows from a saturated host |
-//! | `ahead` | starts for which no call waits at their node |
-//! | `forecast` | calls whose time is known |
-//! | `successors` | containers that serve through a drain until they are replaced |
-//! | `offers` | only copies that get a successor before they are evicted |
-//! | `claims` | starts and resumes that wait for memory or the engine |
-//! | `memory` | what containers are charged |
-//! | `growth` | allowances of running containers, and their stalls |
-//! | `reclaim` | which containers are paused or removed to make room |
-//! | `sleep` | page-outs of paused containers, and their wakes |
-//! | `turns` | busy containers that give way to a claim |
-//! | `starts` | whether an action may be started here, and its start |
-//! | `cells` | containers that are started ahead of their code |
-//! | `permits` | own containers within the limits of the whole mesh |
-//! | `placing` | actions that may not run here, or nowhere |
-//! | `min_warm` | containers that are started ahead and kept |
-//! | `trials` | containers of revisions that are not published yet |
-//! | `causes` | why a start was needed, or a call refused |
-//! | `home` | notices against herds of cold starts |
-//! | `peers` | membership, and what peers advertise |
-//! | `fitness` | the roles that a sick node loses |
-//! | `adverts` | what this node advertises, and in which gossip slot |
-//! | `drain` | ending work on this node |
-//! | `inspect` | what the node shows of itself |
-//! | `stay` | why a container is still here, in words |
+//! | `inspect`, `stay` | what the node shows of itself, and why a container is still here |
 
-mod acquire;
 mod action;
 mod actions;
-mod adopt;
-mod adverts;
-mod ahead;
-mod bottleneck;
-mod bundles;
-mod causes;
-mod cells;
-mod choice;
-mod claims;
-mod demand;
-mod drain;
-mod engine;
-mod fitness;
-mod forecast;
-mod growth;
-mod healing;
-mod holder;
-mod home;
+mod calls;
+mod deployments;
 mod inspect;
 mod intents;
-mod memory;
-mod min_warm;
-mod offers;
-mod origin;
-mod outages;
-mod overflow;
-mod owner;
-mod pacing;
-mod peers;
-mod permits;
-mod placing;
-mod planning;
-mod prices;
-mod processors;
-mod reclaim;
-mod requests;
-mod reserve;
-mod scaling;
-mod sleep;
-mod starts;
+mod leases;
+mod membership;
+mod placement;
+mod pool;
+mod services;
 mod stay;
-mod streams;
-mod successors;
-mod switches;
-mod trials;
-mod turns;
-mod vetoes;
 mod views;
-mod visitors;
-mod volumes;
-mod waiting;
-mod work;
 
 #[cfg(test)]
 mod tests;
@@ -155,17 +74,17 @@ use crate::time::Time;
 use crate::usage::Usage;
 
 use action::{Action, Actions};
-use drain::Drain;
-use home::HomeStep;
-use offers::Offers;
-use successors::Succession;
+use intents::offers::Offers;
+use membership::drain::Drain;
+use membership::successors::Succession;
+use placement::home::HomeStep;
 use views::{Costs, Hosts, Memory};
 
-pub use bottleneck::Bottleneck;
-pub use forecast::FORECAST_US;
 pub use inspect::{ContainerView, IntentView, LeaseView, UnfinishedView};
-pub use outages::Outage;
-pub use sleep::SleepView;
+pub use placement::bottleneck::Bottleneck;
+pub use placement::forecast::FORECAST_US;
+pub use pool::sleep::SleepView;
+pub use services::outages::Outage;
 
 /// The protocol state of one node.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

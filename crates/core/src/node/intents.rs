@@ -1,6 +1,16 @@
 //! The owner's side of intents: it wants to pause, page out or remove a container, and counts the peers' vetoes.
 //!
 //! Silence is not consent: safety rests on the owner's own table, looked at again in the step that commits.
+//!
+//! | file | subject |
+//! | --- | --- |
+//! | `vetoes` | the peers' side of an intent |
+//! | `offers` | only copies that get a successor before they are evicted |
+//! | `work` | the vetoes of programs that work between requests |
+
+pub(super) mod offers;
+mod vetoes;
+mod work;
 
 use std::collections::BTreeSet;
 

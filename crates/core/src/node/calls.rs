@@ -1,0 +1,13 @@
+//! The calls that arrive at this node, from their queue to a slot.
+//!
+//! | file | subject |
+//! | --- | --- |
+//! | `origin` | own activations: queue, binding to a slot, refusal |
+//! | `acquire` | the ladder: what each way to the next slot costs |
+//! | `choice` | which of those ways is taken |
+//! | `causes` | why a start was needed, or a call refused |
+
+pub(super) mod acquire;
+mod causes;
+mod choice;
+mod origin;

@@ -1,0 +1,447 @@
+//! Own activations: they wait in their action's queue until a slot is theirs, and are bound to it in one step.
+
+use std::sync::Arc;
+
+use crate::cause::QueueLimit;
+use crate::node::views::LONGEST_FETCH_US;
+use crate::node::{Node, Timer};
+
+use crate::history::{End, Fact};
+use crate::ids::{ActionId, ActionSpec, ActivationId, ContainerId, NodeId, RunId, StreamId};
+use crate::input::{Calls, RunEnd};
+use crate::mutations::{Mutation, on};
+use crate::output::{Attempt, Event, Output, Refusal, Served};
+use crate::parts::backlog::{Activation, Search};
+use crate::time::{MS, Micros, SECOND, Time};
+use crate::usage::Used;
+
+/// A caller who finds the queue full is told to wait for at least this long.
+const LEAST_RETRY_AFTER_US: Micros = 100 * MS;
+
+impl Node {
+    pub(in crate::node) fn handle_invoke(
+        &mut self,
+        id: ActivationId,
+        spec: Arc<ActionSpec>,
+        body_bytes: u64,
+        attempt: u32,
+        journaled: bool,
+        container: Option<ContainerId>,
+    ) {
+        if journaled && self.backlog.is_aborted(id) {
+            return self.turn_away(id, Refusal::Aborted, attempt);
+        }
+        let is_unowed = self.drain.is_some() && !self.finishes(id);
+        if is_unowed && !spec.constraints.is_service {
+            let refusal = self.drain_refusal(id);
+            return self.turn_away(id, refusal, attempt);
+        }
+        let name = spec.action.clone();
+        self.learn_spec(spec);
+        self.env.estimates.arrived(&name, self.now);
+        let Some(action) = self.actions.get(&name) else { return };
+        if action.deleted {
+            // The activation was accepted before its action was deleted, and is being resubmitted.
+            return self.turn_away(id, Refusal::Deleted, attempt);
+        }
+        if is_unowed && !self.forwards(action) {
+            self.touch(&name);
+            return self.turn_away(id, Refusal::Draining, attempt);
+        }
+        let queued = action.queue.len();
+        let more_bytes = if self.backlog.is_kept(id) { 0 } else { body_bytes };
+        if let Some(limit) =
+            self.backlog.passed_limit(name.namespace(), &action.queue, more_bytes, journaled, self.cfg())
+        {
+            let retry_after_us = self.env.estimates.service(&name).unwrap_or(SECOND).max(LEAST_RETRY_AFTER_US);
+            if queued == 0 {
+                self.touch(&name);
+            }
+            return self.turn_away(id, Refusal::QueueFull { retry_after_us, limit }, attempt);
+        }
+        // A blocking call is refused from its queue, which spares warm calls this look.
+        if journaled
+            && let Some(refusal) = self.hopeless(action)
+            && !self.backlog.is_kept(id)
+        {
+            self.touch(&name);
+            return self.turn_away(id, refusal, attempt);
+        }
+        let is_service = action.spec.constraints.is_service;
+        let mut activation =
+            Activation::new(name.clone(), self.next_arrival(), body_bytes, attempt, self.now, self.cfg());
+        activation.has_small_body &= !is_service;
+        activation.container.clone_from(&container);
+        if let Some(complete) = self.backlog.add(id, Box::new(activation), journaled) {
+            self.touch(&complete);
+        }
+        if is_service {
+            self.check_overdue(&name);
+        }
+        // A warm call needs neither a place in the queue nor a timer.
+        if let Some(wanted) = &container {
+            if !self.bind_visitor(id, &name, wanted) {
+                self.enqueue(id);
+            }
+        } else if queued == 0
+            && let Some(number) = self.idle_container(&name, |_| true)
+        {
+            self.bind_local(id, number);
+        } else if queued == 0
+            && let Some(lease) = self.usable_lease(&name, body_bytes)
+        {
+            self.bind_leased(id, lease);
+        } else {
+            self.enqueue(id);
+            self.serve_queue(&name);
+        }
+        self.touch(&name);
+    }
+
+    /// The driver runs an admitted sequence. Its kept body makes a drain wait for it.
+    pub(in crate::node) fn handle_sequence(
+        &mut self,
+        id: ActivationId,
+        action: ActionId,
+        body_bytes: u64,
+        promised: bool,
+    ) {
+        let answer = if self.drain.is_some() && !promised {
+            Err(Refusal::Draining)
+        } else {
+            let full = Refusal::QueueFull { retry_after_us: SECOND, limit: QueueLimit::Calls };
+            self.sequences.admit(&action, body_bytes, &self.env.cfg).ok_or(full)
+        };
+        if answer.is_ok() {
+            self.handle_body_kept(id, action, body_bytes);
+        }
+        self.emit(Output::SequenceAnswer(answer));
+    }
+
+    /// Refuses an activation without queueing it.
+    fn turn_away(&mut self, id: ActivationId, refusal: Refusal, attempt: u32) {
+        let maybe_ran = attempt > 0;
+        match refusal {
+            // These refusals are permanent, so a retry can't help.
+            Refusal::Deleted | Refusal::GivenUp | Refusal::Aborted if maybe_ran => {
+                self.emit(Output::Indeterminate { activation: id })
+            }
+            refusal => self.emit_refusal(id, refusal, maybe_ran, Vec::new()),
+        }
+    }
+
+    fn emit_refusal(&mut self, id: ActivationId, refusal: Refusal, maybe_ran: bool, failed_starters: Vec<NodeId>) {
+        if refusal == Refusal::GivenUp {
+            self.count_given_up();
+        }
+        self.emit(Output::Refuse { activation: id, refusal, maybe_ran, failed_starters });
+    }
+
+    pub(in crate::node) fn handle_body_kept(&mut self, id: ActivationId, action: ActionId, bytes: u64) {
+        if let Some(complete) = self.backlog.keep_body(id, action, bytes) {
+            self.touch(&complete);
+        }
+        if self.backlog.get(id).is_some_and(Activation::is_queued) {
+            self.arm_give_up(id);
+        }
+    }
+
+    pub(in crate::node) fn drop_body(&mut self, id: ActivationId) {
+        let (complete, handed) = self.backlog.drop_body(id);
+        if let Some(complete) = complete {
+            // A drain may have waited for it.
+            self.touch(&complete);
+        }
+        if let Some((to, number)) = handed {
+            self.requests.owner_may_forget(&to, number);
+        }
+    }
+
+    pub(in crate::node) fn handle_cancel(&mut self, id: ActivationId) {
+        let Some(activation) = self.backlog.cancel(id) else { return };
+        if activation.is_queued() && activation.maybe_ran {
+            self.refuse(id, Refusal::Cancelled);
+        } else if activation.is_queued() {
+            self.dequeue(id);
+            self.backlog.remove(id);
+            self.record(|_| Fact::Ended { activation: id, end: End::Dropped });
+        }
+    }
+
+    /// Refuses the chosen activations that wait. One that is on its way is refused if it comes back.
+    pub(in crate::node) fn handle_abort(&mut self, namespace: &str, calls: &Calls) {
+        let (waiting, awaited) = self.backlog.abort(namespace, calls);
+        waiting.iter().for_each(|id| self.refuse(*id, Refusal::Aborted));
+        let runs = match calls {
+            Calls::One(id) => self.runs_of(namespace, *id).collect(),
+            Calls::Backlog(_) => Vec::new(),
+        };
+        self.emit(Output::Aborted { waiting: waiting.len() as u64, awaited, runs });
+    }
+
+    /// Ends an own activation that got a response, successful or not. Returns `None` for a peer's activation.
+    pub(in crate::node) fn answered(&mut self, id: ActivationId) -> Option<ActionId> {
+        let ended = self.backlog.remove(id)?;
+        self.record(|_| Fact::Ended { activation: id, end: End::Answered });
+        Some(ended.action)
+    }
+
+    /// Ends an activation that was withdrawn before dispatch.
+    pub(in crate::node) fn withdrawn(&mut self, id: ActivationId) {
+        if let Some(name) = self.backlog.withdraw(id) {
+            self.record(|_| Fact::Ended { activation: id, end: End::Withdrawn });
+            self.touch(&name);
+        }
+    }
+
+    /// Binds queued activations to free slots: own containers first, then leases already held, then closed slots.
+    pub(in crate::node) fn serve_queue(&mut self, name: &ActionId) {
+        while let Some(id) = self.actions.get(name).and_then(|a| a.queue.values().next().copied()) {
+            if let Some(number) = self.idle_container(name, |_| true) {
+                self.bind_local(id, number);
+            } else if let Some(lease) = self.backlog.get(id).and_then(|first| self.usable_lease(name, first.body_bytes))
+            {
+                self.bind_leased(id, lease);
+            } else if let Some(first) = self.backlog.get(id)
+                && let Some(overflow) = self.overflow(name, self.now.since(first.waits_since))
+            {
+                self.bind_local(id, overflow.container);
+            } else {
+                break;
+            }
+        }
+    }
+
+    pub(in crate::node) fn bind_local(&mut self, id: ActivationId, number: u64) {
+        self.dequeue(id);
+        let run = self.pool.next_run();
+        let now = self.now;
+        self.note_use(number);
+        self.free_open_slots(number, 1);
+        let Some(container) = self.pool.get_mut(number) else { return };
+        // The first run after a start or a resume is the one that paid for it.
+        let fresh = container.fresh.take();
+        let served = fresh.unwrap_or(Served::Local);
+        let cold = if served == Served::Cold { container.cold_cause.clone() } else { None };
+        container.start_own(run, id, fresh, now);
+        let attempt = self.backlog.get(id).map_or(0, |a| a.attempt);
+        let action = container.action.clone();
+        let revision = container.revision.clone();
+        self.record(|_| {
+            let attempt = Attempt { activation: id, attempt };
+            Fact::RunBegan { run, container: number, attempt, action, revision, lease: None }
+        });
+        self.emit(Output::RunLocal { activation: id, run, container: number, attempt, served, cold });
+    }
+
+    pub(in crate::node) fn handle_run_finished(&mut self, number: u64, run: RunId, end: RunEnd) {
+        self.forget_stream(StreamId::Local { container: number, run });
+        // Timers of this step may have changed the outlook of claims, on which it depends whether to give way.
+        if self.env.memory_moved {
+            self.serve_claims();
+        }
+        let now = self.now;
+        let Some(container) = self.pool.get_mut(number).filter(|c| c.runs().contains_key(&run)) else {
+            return self.voided_run_finished(run, end);
+        };
+        let name = container.action.clone();
+        if let Some(ran) = container.runs().get(&run)
+            && let Some(holder) = ran.holder.0.clone()
+        {
+            let used = Used::of_run(container.memory_mb, container.slots, now.since(ran.started_at));
+            self.env.usage.lent.entry(holder).or_default().add(used);
+        }
+        match end {
+            RunEnd::Answered | RunEnd::Spoiled => {
+                let Some(ended) = container.end_run(run, now) else { return };
+                let is_first = container.runs_ended == 1;
+                let vetoes = std::mem::take(&mut container.vetoed_by.0);
+                if !ended.is_stream {
+                    if !ended.has_failed() {
+                        self.note_served(number);
+                    }
+                    self.learn_from_run(number, &ended);
+                    self.env.estimates.served(&name, now.since(ended.started_at));
+                }
+                self.measure_wake(number, (!ended.is_stream).then(|| now.since(ended.started_at)));
+                if is_first {
+                    self.measure(number, None);
+                }
+                for (peer, reason) in vetoes {
+                    self.note(Event::VetoFollowed { container: number, peer, reason });
+                }
+                self.answered(ended.activation);
+                match end {
+                    RunEnd::Spoiled => self.retire_for_good(number),
+                    _ => self.offer_turn(number),
+                }
+            }
+            RunEnd::Withdrawn => {
+                let Some(withdrawn) = container.withdraw_run(run, now) else { return };
+                self.withdrawn(withdrawn.activation);
+            }
+            RunEnd::NeverStarted => {
+                let Some(ended) = container.end_run(run, now) else { return };
+                self.requeue_never_started(ended.activation);
+                // The container takes no new runs, but those in flight may still finish.
+                self.retire_for_good(number);
+            }
+            // The run may still be executing in the container, so its slot is never freed.
+            RunEnd::TimedOut | RunEnd::Lost => {
+                let Some(ended) = container.overdue(run) else { return };
+                let activation = ended.activation;
+                let took = now.since(ended.started_at);
+                self.env.estimates.served(&name, took);
+                self.answered(activation);
+                if !on(Mutation::BusyLeaked) {
+                    self.retire(number);
+                }
+            }
+        }
+        self.slot_freed(number);
+    }
+
+    /// Handles the end of a run whose container had already failed or been removed. Only the activation is affected.
+    fn voided_run_finished(&mut self, run: RunId, end: RunEnd) {
+        let Some(id) = self.pool.end_voided(run) else { return };
+        match end {
+            RunEnd::NeverStarted => self.requeue_never_started(id),
+            RunEnd::Withdrawn => self.withdrawn(id),
+            RunEnd::Answered | RunEnd::Spoiled | RunEnd::TimedOut | RunEnd::Lost => {
+                if let Some(action) = self.answered(id) {
+                    self.touch(&action);
+                }
+            }
+        }
+    }
+
+    /// The body provably never left: the activation returns to its old place.
+    pub(in crate::node) fn requeue_never_started(&mut self, id: ActivationId) {
+        if self.backlog.note_never_started(id) {
+            self.came_back(id);
+        } else {
+            self.refuse(id, Refusal::StartFailed);
+        }
+    }
+
+    /// Requeues an activation that certainly did not run at its target. Notifies the driver, because the journal may
+    /// have noted the dispatch.
+    pub(in crate::node) fn came_back(&mut self, id: ActivationId) {
+        if self.backlog.get(id).is_some() {
+            self.emit(Output::CameBack { activation: id });
+            self.requeue(id);
+        }
+    }
+
+    /// Returns an activation to its old queue position, or refuses it if it may wait no longer.
+    pub(in crate::node) fn requeue(&mut self, id: ActivationId) {
+        let Some(activation) = self.backlog.get(id) else { return };
+        if let Some(refusal) = activation.cancelled {
+            self.refuse(id, refusal);
+        } else if self.now.since(activation.waits_since) >= self.backlog.patience_us(id, self.cfg()) {
+            self.refuse_for_lack(id);
+        } else if self.drain.is_some() && !self.finishes(id) {
+            let refusal = self.drain_refusal(id);
+            self.refuse(id, refusal);
+        } else if self.actions.get(&activation.action).is_some_and(|a| a.deleted) {
+            self.refuse(id, Refusal::Deleted);
+        } else {
+            self.enqueue(id);
+        }
+    }
+
+    /// Ends an activation that has not run or whose outcome is unknown. Its task is always notified, because the task
+    /// waits even after the caller has left.
+    pub(in crate::node) fn refuse(&mut self, id: ActivationId, refusal: Refusal) {
+        self.dequeue(id);
+        let Some(activation) = self.backlog.remove(id) else { return };
+        if refusal == Refusal::StartFailed {
+            self.note_failed_start(&activation.action);
+        }
+        if activation.maybe_ran {
+            self.emit(Output::Indeterminate { activation: id });
+        } else {
+            self.emit_refusal(id, refusal, false, activation.search.failed_starters.into_iter().collect());
+        }
+        self.touch(&activation.action);
+    }
+
+    /// Refuses an activation that has waited in vain.
+    pub(in crate::node) fn refuse_for_lack(&mut self, id: ActivationId) {
+        if let Some(activation) = self.backlog.get(id) {
+            self.refuse(id, self.no_capacity(&activation.action));
+        }
+    }
+
+    /// Refuses the action's queued activations. Journaled ones are included only if `promised_too`.
+    pub(in crate::node) fn refuse_queue(&mut self, name: &ActionId, refusal: Refusal, promised_too: bool) {
+        let Some(action) = self.actions.get(name) else { return };
+        for id in action.queue.values().copied().collect::<Vec<_>>() {
+            if promised_too || !self.backlog.is_kept(id) {
+                self.refuse(id, refusal);
+            }
+        }
+    }
+
+    /// Refuses the activations that have waited since `since` or longer, except journaled ones.
+    pub(in crate::node) fn refuse_waiting_since(&mut self, name: &ActionId, since: Time) {
+        let Some(action) = self.actions.get(name) else { return };
+        for id in action.queue.values().copied().collect::<Vec<_>>() {
+            let late = self.backlog.get(id).is_some_and(|a| a.waits_since <= since);
+            if late && !self.backlog.is_kept(id) {
+                self.refuse_for_lack(id);
+            }
+        }
+    }
+
+    pub(in crate::node) fn give_up(&mut self, id: ActivationId) {
+        let patience_us = self.backlog.patience_us(id, self.cfg());
+        let Some(activation) = self.backlog.get(id).filter(|a| a.is_queued()) else { return };
+        let name = activation.action.clone();
+        if self.now.since(activation.waits_since) >= patience_us && !self.outwaits_start(id, &name) {
+            return self.refuse_for_lack(id);
+        }
+        // Peers that refused it may have what it needs by now.
+        self.backlog.search_mut(id).into_iter().for_each(Search::forget_denials);
+        self.arm_give_up(id);
+        self.touch(&name);
+    }
+
+    /// Lets an activation wait for one more start timeout if its code is loading, here or at a peer. A bundle may take many.
+    fn outwaits_start(&mut self, id: ActivationId, name: &ActionId) -> bool {
+        let Some(action) = self.actions.get(name) else { return false };
+        let is_large = !action.spec.constraints.bundles.is_empty();
+        let loads = action.switch.is_some()
+            || action.staying(&self.pool).any(|(_, container)| container.is_starting())
+            || self.owners(action).any(|(_, advert)| advert.starting > 0);
+        let for_us = action.spec.start_timeout_us;
+        let most_us = if is_large { LONGEST_FETCH_US } else { 0 };
+        let waits = loads
+            && (is_large || action.spec.constraints.is_single() || self.costs().is_slow(action))
+            && self.backlog.extend_patience(id, for_us, most_us);
+        if waits {
+            self.record(|_| Fact::AwaitsStart { activation: id, for_us });
+        }
+        waits
+    }
+
+    pub(in crate::node) fn dequeue(&mut self, id: ActivationId) {
+        if let Some(at) = self.backlog.dequeue(id, &mut self.actions) {
+            self.disarm(Some(at), Timer::GiveUp(id));
+        }
+    }
+
+    fn enqueue(&mut self, id: ActivationId) {
+        if let Some((name, at)) = self.backlog.enqueue(id, self.now, &self.env.cfg, &mut self.actions) {
+            self.arm(at, Timer::GiveUp(id));
+            self.touch(&name);
+        }
+    }
+
+    fn arm_give_up(&mut self, id: ActivationId) {
+        if let Some((before, at)) = self.backlog.renew_deadline(id, self.now, &self.env.cfg) {
+            self.disarm(before, Timer::GiveUp(id));
+            self.arm(at, Timer::GiveUp(id));
+        }
+    }
+}

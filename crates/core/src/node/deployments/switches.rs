@@ -1,0 +1,152 @@
+//! A *switch* updates a service that must never run twice. Its trial starts only when the old container has gone.
+//!
+//! ```text
+//! the old container retires ──► it has gone ──► the trial starts ─┬─► it is published, and takes the requests
+//!                                                                 └─► it fails and has gone: the old revision starts
+//! ```
+//!
+//! Meanwhile this node keeps the service's permit and advertises a start, so the requests of all nodes wait here.
+//!
+//! A *hold* is a switch without a trial. It lasts until the driver ends it, or the service belongs to another node.
+
+use std::sync::Arc;
+
+use crate::container::Lifecycle;
+use crate::ids::{ActionId, ActionSpec, NodeId};
+use crate::node::{Action, Node};
+use crate::output::{EndCause, TrialLapse};
+use crate::time::{Micros, SECOND, Time};
+
+/// How long the old container may take to go, beside the timeout of its last requests and the grace of a busy program.
+const EXIT_US: Micros = 30 * SECOND;
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(in crate::node) struct Switch {
+    /// `None` in a hold.
+    trial: Option<ActionId>,
+    had_container: bool,
+    /// The trial lapses unless the old container has gone by then.
+    exit_by: Time,
+}
+
+impl Node {
+    /// The longest that a switch waits for the container of that revision to go.
+    pub fn exit_patience_us(&self, old: &ActionSpec) -> Micros {
+        old.timeout_us.saturating_add(self.cfg().stream_grace_us + EXIT_US)
+    }
+
+    /// Where a switch is made. There is no second choice, since that could run beside the first.
+    pub fn switch_node(&self, old: &ActionSpec, new: &ActionSpec) -> Option<NodeId> {
+        let nodes = self.trial_nodes(new);
+        // The advert of a revision that has just been deployed may still be on its way.
+        let has_tried_old = old.constraints.tried_on.clone().filter(|node| nodes.contains(node));
+        self.owner_for_switch(old, new).or(has_tried_old).or(nodes.into_iter().next())
+    }
+
+    pub(in crate::node) fn handle_switch(&mut self, old: Arc<ActionSpec>, new: &ActionSpec) {
+        let name = old.action.clone();
+        let trial = name.on_trial(&new.revision);
+        // A request may have started the old revision at a peer while the code was fetched.
+        let is_misplaced = self.owner_for_switch(&old, new).is_some_and(|owner| owner != self.id);
+        self.learn_spec(old);
+        self.touch(&name);
+        self.handle_trial(new, 0);
+        if is_misplaced || !self.begin_switch(&name, Some(trial.clone())) {
+            self.lapse_trial(&trial, TrialLapse::Overtaken);
+        }
+    }
+
+    pub fn holds(&self, name: &ActionId) -> bool {
+        self.actions.get(name).and_then(|action| action.switch.as_ref()).is_some_and(|switch| switch.trial.is_none())
+    }
+
+    pub(in crate::node) fn handle_hold(&mut self, spec: Arc<ActionSpec>) {
+        let name = spec.action.clone();
+        self.learn_spec(spec);
+        self.touch(&name);
+        self.begin_switch(&name, None);
+    }
+
+    pub(in crate::node) fn end_hold(&mut self, name: &ActionId) {
+        if self.holds(name) {
+            self.end_switch(name);
+        }
+    }
+
+    /// Returns false if another is under way.
+    fn begin_switch(&mut self, name: &ActionId, trial: Option<ActionId>) -> bool {
+        let Some(action) = self.actions.get(name).filter(|action| action.switch.is_none()) else { return false };
+        let exit_by = self.now + self.exit_patience_us(&action.spec);
+        let cause = if trial.is_some() { EndCause::Outdated } else { EndCause::VolumeNeeded };
+        let Some(action) = self.actions.get_mut(name) else { return false };
+        action.switch = Some(Switch { trial, had_container: !action.containers.is_empty(), exit_by });
+        for number in Vec::from_iter(action.containers.iter().copied()) {
+            self.note_end_cause(number, cause);
+            // This may be the start that hangs, and that the update mends.
+            if cause == EndCause::Outdated && self.pool[number].state() == Lifecycle::Initializing {
+                self.fail_container(number);
+            }
+        }
+        self.revoke_all(name, |_| true);
+        self.recount(name);
+        true
+    }
+
+    /// Whether a switch keeps the action, or the trial, from starting a container.
+    pub(in crate::node) fn awaits_switch(&self, action: &Action) -> bool {
+        action.switch.is_some() || (action.trial.is_some() && self.awaited_exit(&action.spec.action).is_some())
+    }
+
+    /// Whether the action is a trial, for whose container a switch holds a permit.
+    pub(in crate::node) fn inherits_permit(&self, action: &Action) -> bool {
+        let trial = &action.spec.action;
+        let holds = |old: &Action| {
+            old.spec.constraints.is_single() && old.switch.as_ref().is_some_and(|it| it.trial.as_ref() == Some(trial))
+        };
+        action.trial.is_some() && self.actions.get(&trial.published()).is_some_and(holds)
+    }
+
+    /// The service has been deleted, or has got another revision than that of the trial.
+    pub(in crate::node) fn abandon_switch(&mut self, name: &ActionId) {
+        let Some(action) = self.actions.get(name) else { return };
+        let Some(switch) = &action.switch else { return };
+        match switch.trial.clone() {
+            Some(trial) if self.trials.has(&trial) => self.lapse_trial(&trial, TrialLapse::Overtaken),
+            Some(trial) => self.end_trial(&trial),
+            None if self.hosts().belongs_here(&action.spec) => {}
+            None => self.actions.change(name, |action| action.switch = None),
+        }
+    }
+
+    /// Until when the trial waits for the old container, if it still does.
+    pub(in crate::node) fn awaited_exit(&self, trial: &ActionId) -> Option<Time> {
+        let old = self.actions.get(&trial.published()).filter(|old| !old.containers.is_empty())?;
+        old.switch.as_ref().filter(|switch| switch.trial.as_ref() == Some(trial)).map(|switch| switch.exit_by)
+    }
+
+    /// A container of the service or of its trial has gone, or the trial has ended.
+    pub(in crate::node) fn review_switch(&mut self, name: &ActionId) {
+        let name = name.published();
+        let Some(Switch { trial: Some(trial), .. }) = self.actions.get(&name).and_then(|it| it.switch.clone()) else {
+            return;
+        };
+        if self.actions.get(&trial).is_some_and(|it| !it.deleted || !it.containers.is_empty()) {
+            return self.touch(&trial);
+        }
+        self.end_switch(&name);
+    }
+
+    fn end_switch(&mut self, name: &ActionId) {
+        let Some(switch) = self.actions.get_mut(name).and_then(|action| action.switch.take()) else { return };
+        self.recount(name);
+        self.want_containers(name, switch.had_container.into());
+    }
+
+    /// A node that has the old container and may run the new one; this node if that is one.
+    fn owner_for_switch(&self, old: &ActionSpec, new: &ActionSpec) -> Option<NodeId> {
+        let own = self.actions.get(&old.action).filter(|it| !it.containers.is_empty() || it.switch.is_some());
+        let peers = self.peers.owners(old.action_hash()).map(|(peer, _)| peer);
+        let nodes = self.trial_nodes(new);
+        own.map(|_| &self.id).into_iter().chain(peers).find(|node| nodes.contains(node)).cloned()
+    }
+}

@@ -1,0 +1,253 @@
+//! Trials: a container of a revision is started before that revision is published, while the older one serves.
+//!
+//! A trial is an action of its own that keeps one container warm, so it claims memory and permits like any other. No call
+//! can name it. When its revision is published, the container moves to the real action.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::container::Lifecycle;
+use crate::ids::{ActionId, ActionSpec, NodeId};
+use crate::input::{Advice, StartFailure};
+use crate::node::views::HostRank;
+use crate::node::{Action, Node, Timer};
+use crate::output::{Output, TrialLapse};
+use crate::parts::peer_view::Peer;
+use crate::time::{MS, Micros, SECOND};
+
+/// The time for a start, beside the timeout for loading its code.
+const START_US: Micros = 60 * SECOND;
+/// Whether a trial holds calls up depends on queues, claims and adverts, so it is looked at again and again.
+const LOOK_EVERY_US: Micros = 100 * MS;
+/// How long a container waits for its revision to be published. The code's copies are made meanwhile.
+const HOLD_US: Micros = 40 * SECOND;
+/// The container waits longer for the copy of a bundle, as if that went at this rate.
+const COPY_BYTES_PER_US: u64 = 10;
+/// The most containers in use that get a successor in one deployment.
+const MOST_SUCCESSORS: usize = 256;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(in crate::node) enum Trial {
+    Open,
+    /// The trial's container has started, and is not replaced.
+    Passed,
+}
+
+impl Node {
+    /// Whether a trial should give its place back: calls of its action have waited for it for half of their patience, and no
+    /// container is in sight for them.
+    fn is_held_up(&self, trial: &ActionId) -> bool {
+        let Some((_, tried)) = self.actions.get(trial).and_then(|action| action.staying(&self.pool).next()) else {
+            return false;
+        };
+        let Some(action) = self.actions.get(&trial.published()).filter(|it| it.switch.is_none()) else { return false };
+        let queued = self.backlog.first_in(&action.queue).map(|first| first.waits_since);
+        let since = self.claims.of(&action.spec.action, &action.claims).map(|claim| claim.asked_at).chain(queued).min();
+        let serves = action
+            .current(&self.pool)
+            .any(|(_, container)| container.takes_work() || self.costs().is_under_way(container));
+        since.is_some_and(|since| {
+            self.now.since(since.max(tried.created_at + tried.head_start_us.0)) >= self.cfg().max_memory_wait_us / 2
+        }) && !serves
+            && !self.runs_at_peers(action)
+    }
+
+    /// How long the container of a trial may take to come up, for an action with that start timeout.
+    pub fn trial_patience_us(&self, timeout_us: Micros) -> Micros {
+        (self.cfg().max_memory_wait_us + START_US).saturating_add(timeout_us)
+    }
+
+    /// The nodes that may try a revision, the best first.
+    pub fn trial_nodes(&self, spec: &ActionSpec) -> Vec<NodeId> {
+        let wishes = self.wishes(spec);
+        let peers = self.peers.serving().filter_map(|(name, peer)| Some((name, peer.profile.as_deref()?, peer.room)));
+        let own = self.drain.is_none().then(|| (&self.id, self.profile(), self.room()));
+        let nodes =
+            peers.chain(own).filter(|(name, profile, _)| profile.fits(wishes) && !self.hosts().shuns(name, spec));
+        let ranked = nodes.map(|(name, profile, room)| {
+            let is_own = *name == self.id;
+            // No call waits for a trial. Its code is here, and peers may get their copies of a bundle only afterwards.
+            let is_near = is_own && !spec.constraints.bundles.is_empty();
+            // A trial waits for room, so its labels count in a full mesh too.
+            let preference = profile.preference(wishes);
+            let rank = HostRank { preference, is_near, ..self.hosts().rank(name, spec, room.fit(spec.memory_mb)) };
+            (rank, room.ready_mb, name)
+        });
+        let mut nodes = Vec::from_iter(HostRank::compare_room(ranked));
+        nodes.sort_by_key(|(rank, name)| Reverse((*rank, **name == self.id)));
+        nodes.into_iter().map(|(_, name)| name.clone()).collect()
+    }
+
+    pub(in crate::node) fn handle_trial(&mut self, spec: &ActionSpec, containers: u32) {
+        let trial = spec.action.on_trial(&spec.revision);
+        let mut spec = ActionSpec { action: trial.clone(), ..spec.clone() };
+        spec.constraints.min_warm = 1;
+        spec.constraints.instances = None;
+        spec.constraints.tried_on = None;
+        let copy_us = spec.constraints.bundles.iter().map(|bundle| bundle.bytes / COPY_BYTES_PER_US).sum::<u64>();
+        let peers_us = if containers > 0 { spec.start_timeout_us } else { 0 };
+        let hold_us = (HOLD_US + copy_us).saturating_add(peers_us);
+        self.trials.begin(trial.clone(), self.trial_patience_us(spec.start_timeout_us), hold_us, self.now);
+        self.arm(self.now + LOOK_EVERY_US, Timer::Trial(trial.clone()));
+        self.learn_spec(Arc::new(spec));
+        self.actions.change(&trial, |action| action.trial = Some(Trial::Open));
+        self.share_out_warmth(&trial);
+        if containers > 1 {
+            self.want_containers(&trial, containers);
+        }
+    }
+
+    /// Ends a trial whose container has failed to start, unless another start may yet show that its code loads.
+    pub(in crate::node) fn fail_trial(&mut self, trial: &ActionId, container: u64, failure: StartFailure) {
+        let has_sibling = self.actions.get(trial).is_some_and(|action| action.staying(&self.pool).next().is_some());
+        let is_decisive = match failure {
+            StartFailure::Init => true,
+            StartFailure::Busy => false,
+            StartFailure::Engine | StartFailure::Away | StartFailure::Unfit => !has_sibling,
+        };
+        if is_decisive && self.trials.has(trial) {
+            self.emit(Output::TrialFailed { trial: trial.clone(), container });
+            self.end_trial(trial);
+        }
+    }
+
+    /// Ends a trial's wait once its code has loaded, and none of its containers is still starting.
+    pub(in crate::node) fn pass_trial(&mut self, trial: &ActionId) {
+        let is_done = |a: &Action| {
+            a.trial == Some(Trial::Passed)
+                && !a.staying(&self.pool).any(|(_, c)| c.is_starting())
+                && !self.claims.of(trial, &a.claims).any(|claim| claim.outlook.is_coming())
+        };
+        if let Some(hold_us) = self.trials.hold_us(trial)
+            && self.actions.get(trial).is_some_and(is_done)
+        {
+            self.trials.end(trial);
+            self.arm(self.now + hold_us, Timer::TrialHold(trial.clone()));
+            self.emit(Output::TrialPassed { trial: trial.clone() });
+        }
+    }
+
+    /// How many containers of a new revision each node starts before it is published, if `tried_on` makes the trial. They
+    /// succeed those that are in use or that `min_warm` asks for, as far as there is room beside them.
+    pub fn trial_plan(
+        &self,
+        old: Option<&ActionSpec>,
+        new: &Arc<ActionSpec>,
+        tried_on: &NodeId,
+    ) -> BTreeMap<NodeId, u32> {
+        let mut plan = BTreeMap::from([(tried_on.clone(), 1)]);
+        let next = Action::new(new.clone(), new.action_hash());
+        let Some(old) = old else { return plan };
+        if !self.costs().gets_successors(&next) || new.constraints.instances.is_some() {
+            return plan;
+        }
+        let own = self
+            .actions
+            .get(&old.action)
+            .map_or(0, |action| action.current(&self.pool).filter(|(_, c)| c.takes_work()).count());
+        let in_use = self.peers.owners(old.action_hash()).map(|(_, advert)| advert.warm as usize).sum::<usize>() + own;
+        // An older node keeps a trial's container only if the trial was its own.
+        let shares = self.hosts().warm_shares(&next, true).into_iter();
+        for (node, share) in shares.filter(|(node, _)| self.peers.get(node).is_none_or(Peer::starts_ahead)) {
+            plan.insert(node.clone(), share);
+        }
+        let unused_mb = |node: &NodeId| match self.peers.get(node) {
+            Some(peer) if peer.starts_ahead() => peer.room.unused_mb,
+            Some(_) => 0,
+            None => self.room().unused_mb,
+        };
+        let nodes = Vec::from_iter(
+            self.trial_nodes(new).into_iter().map(|node| (unused_mb(&node) / new.memory_mb.max(1), node)),
+        );
+        for _ in plan.values().sum::<u32>() as usize..in_use.min(MOST_SUCCESSORS) {
+            let planned = |node| plan.get(node).copied().unwrap_or(0);
+            let with_room = nodes.iter().filter(|(most, node)| u64::from(planned(node)) < *most);
+            let Some((_, node)) = with_room.min_by_key(|(_, node)| planned(node)) else { break };
+            *plan.entry(node.clone()).or_default() += 1;
+        }
+        plan
+    }
+
+    pub(in crate::node) fn trial_due(&mut self, trial: &ActionId) {
+        self.pass_trial(trial);
+        if !self.trials.has(trial) {
+            return;
+        }
+        let lapse = if let Some(exit_by) = self.awaited_exit(trial) {
+            self.trials.renew(trial, self.now);
+            (self.now >= exit_by).then_some(TrialLapse::NoExit)
+        } else if self.is_held_up(trial) {
+            Some(TrialLapse::RoomNeeded)
+        } else {
+            self.trials.missed(trial, self.now, self.cfg())
+        };
+        match lapse {
+            Some(lapse) => self.lapse_trial(trial, lapse),
+            None => self.arm(self.now + LOOK_EVERY_US, Timer::Trial(trial.clone())),
+        }
+    }
+
+    /// Ends a trial that has not shown whether its code loads.
+    pub(in crate::node) fn lapse_trial(&mut self, trial: &ActionId, lapse: TrialLapse) {
+        if self.trials.has(trial) {
+            self.emit(Output::TrialLapsed { trial: trial.clone(), lapse });
+            self.end_trial(trial);
+        }
+    }
+
+    /// Ends a trial and its containers. Code that still loads is not waited for.
+    pub(in crate::node) fn end_trial(&mut self, trial: &ActionId) {
+        self.trials.end(trial);
+        self.disarm_all(&Timer::TrialHold(trial.clone()));
+        self.end_action(trial);
+        let containers = self.actions.get(trial).into_iter().flat_map(|action| action.current(&self.pool));
+        let loading = containers.filter(|(_, container)| container.state() == Lifecycle::Initializing);
+        for number in Vec::from_iter(loading.map(|(number, _)| number)) {
+            self.fail_container(number);
+        }
+        self.review_switch(trial);
+        self.emit(Output::TrialEnded { trial: trial.clone() });
+    }
+
+    /// Gives an action the containers in which this node has tried its newest revision.
+    pub(in crate::node) fn promote_trial(&mut self, name: &ActionId) {
+        let Some(spec) = self.actions.get(name).map(|action| &action.spec) else { return };
+        if spec.constraints.tried_on.is_none() {
+            return;
+        }
+        let trial = name.on_trial(&spec.revision);
+        let state = if keeps_trial(spec) { self.actions.get(&trial) } else { None };
+        for number in
+            Vec::from_iter(state.into_iter().flat_map(|state| state.staying(&self.pool)).map(|(number, _)| number))
+        {
+            self.pool.promote(number, name, &mut self.actions);
+            self.recount(&trial);
+            self.reassess(number);
+            self.arm_idle(number);
+        }
+        self.end_action(&trial);
+        self.recount(name);
+        self.review_switch(name);
+    }
+
+    /// Sends the first calls to the peer that has tried the revision, because its advert arrives after the revision.
+    pub(in crate::node) fn follow_trial(&mut self, name: &ActionId) {
+        let Some(action) = self.actions.get(name) else { return };
+        let Some(node) = action.spec.constraints.tried_on.clone() else { return };
+        let is_news = self.peers.owners(action.hash).next().is_none();
+        if is_news
+            && keeps_trial(&action.spec)
+            && let Some(peer) = self.peers.get(&node)
+        {
+            self.take_advice(name, Advice::ReserveAt { epoch: peer.epoch, peer: node });
+        } else {
+            self.touch(name);
+        }
+    }
+}
+
+/// A trial's container has no permit as one of several `instances`. A switch holds the only one for it.
+fn keeps_trial(spec: &ActionSpec) -> bool {
+    spec.constraints.instances.is_none() || spec.constraints.is_single()
+}

@@ -1,0 +1,219 @@
+//! The program's veto. A service is *busy* while it holds a connection to `$EMBERMESH_BUSY`, and *working* while it uses the
+//! processor without a request. Decision 0035 gives the reasons.
+//!
+//! | against | busy | working |
+//! | --- | --- | --- |
+//! | idleness | no round opens | the same |
+//! | memory | only a waiting call overrules it; it then claims memory to resume | the same, but it resumes only into free memory |
+//! | an update or a drain | it retires, and stays until a deadline | no effect |
+
+use crate::container::{Cause, Container, Lifecycle};
+use crate::history::Fact;
+use crate::ids::IntentId;
+use crate::node::{Node, Timer};
+use crate::output::{EndCause, Event, Output};
+use crate::policy::VetoReason;
+use crate::time::{Micros, SECOND, Time};
+
+/// An overruled program stays paused for at least this long, so that two which need the same memory take turns.
+const LEAST_PAUSE_US: Micros = 5 * SECOND;
+
+impl Node {
+    pub(in crate::node) fn handle_busy_began(&mut self, number: u64) {
+        let Some(container) = self.pool.get_mut(number) else { return };
+        container.work.0.connections += 1;
+        let container = &self.pool[number];
+        let is_overruled = container.intent.as_ref().is_some_and(|it| it.cause.insists() || it.cause.asks_heir());
+        if container.veto(self.now, self.cfg()).is_some() && !is_overruled {
+            self.note_use(number);
+        }
+        self.note_work(number);
+        self.grant_busy(number);
+        self.review_exit(number);
+        self.arm_idle(number);
+    }
+
+    pub(in crate::node) fn handle_busy_ended(&mut self, number: u64) {
+        let has_vetoed = self.pool.get(number).is_some_and(|container| container.veto(self.now, self.cfg()).is_some());
+        let Some(container) = self.pool.get_mut(number) else { return };
+        let work = &mut container.work.0;
+        work.connections = work.connections.saturating_sub(1);
+        if work.connections > 0 {
+            return;
+        }
+        work.held_until = Time::default();
+        // Beyond the bound, short jobs must not keep it awake either.
+        if has_vetoed && container.state() == Lifecycle::Warm {
+            container.idle_since = self.now;
+        }
+        self.note_work(number);
+        self.arm_idle(number);
+        self.end_if_retired(number);
+    }
+
+    /// The container has been idle for long enough. Returns whether its program keeps it.
+    pub(in crate::node) fn vetoes_idleness(&mut self, number: u64) -> bool {
+        let container = &self.pool[number];
+        let Some(reason) = container.veto(self.now, self.cfg()) else { return false };
+        let held_until = container.work.0.bound(self.cfg()).min(self.now + self.cfg().max_hold_us.max(SECOND));
+        self.note(Event::ProgramVetoed { container: number, action: container.action.clone(), reason });
+        self.pool.get_mut(number).into_iter().for_each(|container| container.work.0.held_until = held_until);
+        self.note_work(number);
+        self.arm_idle(number);
+        true
+    }
+
+    /// An operator has opened a round, in which the program votes like a peer.
+    pub(in crate::node) fn veto_for_program(&mut self, intent: &IntentId) {
+        let Some(container) = self.pool.get(intent.container.number) else { return };
+        if container.intent.as_ref().is_some_and(|open| !open.last_word)
+            && let Some(reason) = container.veto(self.now, self.cfg())
+        {
+            self.on_veto(self.id.clone(), intent.container.clone(), intent.round, 0, reason);
+        }
+    }
+
+    /// A pause commits. One for memory leaves a service the rest of its grace, in which it may have work that shows in no way.
+    pub(in crate::node) fn interrupt_work(&mut self, number: u64, cause: Cause) {
+        self.note_if_overruled(number);
+        let grace_us = self.cfg().pause_after_us(self.pool[number].slots);
+        let Some(container) = self.pool.get_mut(number).filter(|container| container.is_service) else { return };
+        let left_us = (container.idle_since + grace_us).since(self.now);
+        let is_owed = cause.is_urgent() && container.runs_started > 0;
+        container.work.0.is_halted = matches!(cause, Cause::Operator | Cause::Force);
+        container.work.0.owed_us = if is_owed { left_us } else { 0 };
+    }
+
+    pub(in crate::node) fn note_if_overruled(&mut self, number: u64) {
+        let container = &self.pool[number];
+        let busy = (container.work.0.connections > 0).then_some(VetoReason::Busy);
+        if let Some(reason) = busy.or(container.veto(self.now, self.cfg())) {
+            self.note(Event::ProgramOverruled { container: number, action: container.action.clone(), reason });
+        }
+    }
+
+    /// A resume has ended.
+    pub(in crate::node) fn continue_work(&mut self, number: u64) {
+        let grace_us = self.cfg().pause_after_us(self.pool[number].slots);
+        let Some(container) = self.pool.get_mut(number) else { return };
+        if std::mem::take(&mut container.work.0.wants_resume) {
+            container.idle_since = self.now - grace_us.saturating_sub(container.work.0.owed_us.max(SECOND));
+            container.fresh = None;
+        }
+        self.grant_busy(number);
+    }
+
+    /// Called in each probe period.
+    pub(in crate::node) fn review_work(&mut self) {
+        let retiring = self.pool.active().filter(|(_, container)| container.work.0.ends_at.is_some());
+        for number in Vec::from_iter(retiring.map(|(number, _)| number)) {
+            self.review_exit(number);
+            self.end_if_retired(number);
+        }
+        let paused = self.pool.paused().filter(|(_, container)| container.is_service);
+        for number in Vec::from_iter(paused.map(|(number, _)| number)) {
+            let wants_resume = self.should_resume(&self.pool[number]);
+            let Some(container) = self.pool.get_mut(number) else { continue };
+            container.work.0.wants_resume = wants_resume;
+            let name = container.action.clone();
+            if wants_resume && self.actions.get(&name).is_some_and(|action| action.claims.count() == 0) {
+                self.claim(&name);
+            }
+        }
+    }
+
+    /// Sets until when a retiring container's busy program keeps it, and tells the program. That moment only comes closer.
+    pub(in crate::node) fn review_exit(&mut self, number: u64) {
+        let is_kept = |c: &&Container| c.state() == Lifecycle::Retiring && c.work.0.connections > 0 && !c.is_frozen;
+        let Some(container) = self.pool.get(number).filter(is_kept) else { return };
+        let ends_at = self.now + self.time_to_finish_us(container);
+        if container.work.0.ends_at.is_some_and(|before| before <= ends_at) {
+            return;
+        }
+        if container.work.0.ends_at.is_none() && self.now < ends_at {
+            self.note(Event::ProgramVetoed {
+                container: number,
+                action: container.action.clone(),
+                reason: VetoReason::Busy,
+            });
+        }
+        self.pool.get_mut(number).into_iter().for_each(|container| container.work.0.ends_at = Some(ends_at));
+        if self.now < ends_at {
+            self.arm(ends_at, Timer::WorkEnd(number));
+        }
+        self.note_work(number);
+        self.grant_busy(number);
+    }
+
+    /// An operator waits no longer for the program of a retiring container.
+    pub(in crate::node) fn end_work(&mut self, number: u64) {
+        let intent = IntentId { container: self.container_id(number), round: self.pool[number].rounds.last() };
+        self.emit(Output::IntentAnswer { container: number, answer: Ok(intent) });
+        self.pool.get_mut(number).into_iter().for_each(|container| container.work.0.ends_at = Some(self.now));
+        self.end_if_retired(number);
+    }
+
+    pub(in crate::node) fn is_finishing_work(&self, container: &Container) -> bool {
+        container.work.0.connections > 0 && container.work.0.ends_at.is_some_and(|at| self.now < at)
+    }
+
+    fn time_to_finish_us(&self, container: &Container) -> Micros {
+        if !matches!(
+            self.end_cause(container),
+            EndCause::Outdated | EndCause::SecretChanged | EndCause::Drained | EndCause::VolumeNeeded
+        ) {
+            return 0;
+        }
+        let most_us = if self.is_in_the_way(container) { self.cfg().stream_grace_us } else { self.cfg().max_work_us };
+        if self.drain.is_none() {
+            return most_us;
+        }
+        // A drain keeps a third of its time for the removals.
+        most_us.min(self.drain_deadline().map_or(0, |at| at.since(self.now) / 3 * 2))
+    }
+
+    fn should_resume(&self, container: &Container) -> bool {
+        let Some(action) = self.actions.get(&container.action) else { return false };
+        let work = &container.work.0;
+        let is_due = (container.since + LEAST_PAUSE_US..work.bound(self.cfg())).contains(&self.now);
+        if !is_due || work.is_halted || container.state() != Lifecycle::Paused || self.drain.is_some() {
+            return false;
+        }
+        let watermark_mb = self.claims.watermark(self.cfg().memory_mb, self.now).map_or(0, |(mb, _)| mb);
+        let rise_mb = container.resumed_mb() - container.charge_mb;
+        let has_room = |spare_mb: u64| {
+            let needed_mb = (rise_mb + spare_mb).max(container.memory_mb - container.charge_mb);
+            self.claims.queued().is_empty() && self.memory().free_mb() >= needed_mb
+        };
+        match container.veto(self.now, self.cfg()) {
+            Some(VetoReason::Busy) => true,
+            Some(_) => has_room(0),
+            // Below the watermark it would be paused again at once, and a permit would cost a sibling its own.
+            None => {
+                work.owed_us > 0
+                    && !container.is_asleep()
+                    && has_room(watermark_mb)
+                    && !self.quotas.counts_memory(&action.spec)
+            }
+        }
+    }
+
+    /// A container that is frozen, or about to be, gets its grant after the resume. A run may wait for it, though.
+    pub(in crate::node) fn grant_busy(&mut self, number: u64) {
+        let container = &self.pool[number];
+        let is_awake = container.is_starting() || matches!(container.state(), Lifecycle::Warm | Lifecycle::Retiring);
+        let is_overruled = container.unused() && container.intent.as_ref().is_some_and(|intent| intent.cause.insists());
+        if is_awake && !is_overruled && !container.is_frozen && container.work.0.connections > 0 {
+            let ends_in_us = container.work.0.ends_at.map(|at| at.since(self.now));
+            self.emit(Output::GrantBusy { container: number, ends_in_us });
+        }
+    }
+
+    /// Work restarts the count of cancelled rounds, as a run does.
+    fn note_work(&mut self, number: u64) {
+        let work = &self.pool[number].work.0;
+        let busy_until = (work.connections > 0).then(|| work.ends_at.unwrap_or(work.bound(self.cfg())));
+        self.pool.get_mut(number).into_iter().for_each(|container| container.rounds.used());
+        self.record(|_| Fact::Works { container: number, busy_until });
+    }
+}

@@ -1,0 +1,415 @@
+//! The holder's side: leases held at peers, and the outcomes of this node's requests.
+//!
+//! A holder counts from its *first* send of a request, whichever answer arrives, and stops using the lease at
+//! ttl − margin. It never touches a container: every run goes through the owner.
+
+use crate::history::Fact;
+use crate::ids::{ActionId, ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId, StreamId};
+use crate::input::RemoteEnd;
+use crate::message::{Granted, Recall, Release, Run};
+use crate::node::{Node, Timer};
+use crate::output::{Attempt, Denial, Event, Output, RunRefusal, SendRun};
+use crate::parts::held_leases::{HeldLease, LeaseKey};
+use crate::parts::requests::{OutRequest, OutReserve, OutRun};
+use crate::time::{Micros, SECOND, Time};
+use crate::usage::Used;
+
+/// No profile makes a run's origin wait longer than this beyond the timeout.
+const MOST_CALL_EXTENSION_US: Micros = 3_600 * SECOND;
+
+/// What is left of the request that carried a run.
+struct Sent {
+    at: Time,
+    unsure: bool,
+    is_stream: bool,
+}
+
+impl Node {
+    /// A held lease that has a free slot now, for a body of that size.
+    pub(in crate::node) fn usable_lease(&self, name: &ActionId, body_bytes: u64) -> Option<LeaseKey> {
+        let action = self.actions.get(name)?;
+        let usable = self
+            .held
+            .usable(&action.held, &action.spec.revision, self.now, |owner| self.peers.takes(owner, body_bytes));
+        usable.min_by_key(|key| self.env.estimates.rtt(&key.owner)).cloned()
+    }
+
+    /// Tells the history of a change of the lease's slots or end.
+    fn record_belief(&mut self, key: &LeaseKey) {
+        if self.env.step.is_some()
+            && let Some(lease) = self.held.get(key)
+        {
+            let container = lease.container.clone();
+            let slots = lease.believed_slots();
+            let belief = Fact::Believes { container, fence: key.fence, slots, until: lease.expires_at };
+            self.record(|_| belief);
+        }
+    }
+
+    /// How long a run with that timeout may take at an owner, which may be this node.
+    pub fn longest_run_us(&self, owner: &NodeId, timeout_us: Micros) -> Micros {
+        let profile = self.peers.get(owner).and_then(|peer| peer.profile.as_deref()).unwrap_or(self.profile());
+        timeout_us.saturating_add(profile.call_extension_us.min(MOST_CALL_EXTENSION_US))
+    }
+
+    pub(in crate::node) fn bind_leased(&mut self, id: ActivationId, key: LeaseKey) {
+        self.dequeue(id);
+        let Some(activation) = self.backlog.get(id) else { return };
+        let attempt = activation.attempt;
+        let name = activation.action.clone();
+        let Some(action) = self.actions.get(&name) else { return };
+        let timeout_us = self.longest_run_us(&key.owner, action.spec.timeout_us);
+        let visitors = activation.container.as_ref().and_then(|wanted| action.queue.visitors().get(wanted));
+        let waiting = (action.queue.len() + visitors.map_or(0, |visitors| visitors.len())) as u32;
+        let is_service = action.spec.constraints.is_service;
+        let (request, open_from) = self.next_request(&key.owner);
+        let number = request.number;
+        let Some((lease, served, cold)) = self.held.begin_run(&key, waiting, &mut self.actions) else { return };
+        let message = Run {
+            request,
+            owner_epoch: key.fence.epoch,
+            open_from,
+            container: lease.container.clone(),
+            fence: key.fence,
+            action: name,
+            revision: lease.revision.clone(),
+            keep: lease.slots,
+            attempt: Attempt { activation: id, attempt },
+        };
+        let send = SendRun { to: key.owner.clone(), message, timeout_us, served, cold };
+        self.record(|_| Fact::Asked { to: send.to.clone(), owner_epoch: send.owner_epoch });
+        self.emit(Output::SendRun(send.clone()));
+        self.requests.add_run(send, key, self.now, &mut self.actions);
+        if is_service {
+            self.requests.forbid_retry(number);
+        }
+    }
+
+    pub(in crate::node) fn on_granted(&mut self, request: &RequestId, granted: Granted) {
+        let Granted { container, fence, slots, ttl_us, reused } = granted;
+        if request.epoch != self.epoch {
+            return;
+        }
+        let Some(OutRequest::Reserve(reserve)) = self.requests.get(request.number) else { return };
+        if reserve.granted {
+            return;
+        }
+        if fence.epoch != reserve.send.owner_epoch || container.owner != reserve.send.to {
+            // The grant does not match the request, so the outcome at the owner is unknown.
+            self.requests.forbid_retry(request.number);
+            return self.on_reserve_failed(request, false);
+        }
+        let key = LeaseKey { owner: reserve.send.to.clone(), fence };
+        let name = reserve.send.action.clone();
+        let reserve = reserve.clone();
+        let slots = slots.min(reserve.send.slots);
+        let with_run = reserve.run.is_some();
+        let sent_at = reserve.sent_at;
+        let recalled = reserve.early_recalls.contains(&fence);
+        let expires_at = (sent_at + ttl_us.min(self.cfg().ttl_us)) - self.cfg().margin_us;
+        let current = self.peers.get(&key.owner).is_some_and(|p| p.epoch == fence.epoch);
+        self.learn_from_grant(&reserve.send, slots);
+        self.measure_round_trip(&reserve);
+        if with_run {
+            self.requests.note_grant(request.number, key.clone(), &mut self.actions);
+        } else {
+            self.close_request(request.number);
+        }
+        if slots == 0 || !current || (self.now >= expires_at && !with_run) {
+            self.back_off(&reserve, None);
+            return self.touch(&name);
+        }
+        let Some(action) = self.actions.get_mut(&name) else { return };
+        let asked = action.start_asked.0.take_if(|asked| asked.peer == key.owner);
+        let cold = if reused { None } else { asked.map(|asked| asked.cause) };
+        let lease = HeldLease::new(&reserve.send, container.clone(), slots, expires_at, cold.clone());
+        self.held.add(key.clone(), lease, &mut action.held);
+        if let Some(cause) = cold {
+            self.note(Event::ColdStart { action: name.clone(), at: key.owner.clone(), cause });
+        }
+        self.note(Event::LeaseHeld { owner: key.owner.clone(), container: container.clone(), fence, slots });
+        self.arm(expires_at, Timer::HeldEnd(key.owner.clone(), fence));
+        self.record_belief(&key);
+        match reserve.send.container {
+            Some(number) if number == container.number => self.serve_visitors(&name, u64::MAX),
+            // An older owner can't be asked for one container.
+            Some(number) => self.dismiss_visitors(&name, &ContainerId { number, ..container }),
+            None => {}
+        }
+        self.serve_queue(&name);
+        if recalled {
+            self.release_held(&key.owner, fence);
+        }
+        // What the queue no longer needs goes back at once.
+        self.give_back(&key);
+        self.touch(&name);
+    }
+
+    /// Measures the round trip, if the answer to this Reserve waited for nothing else.
+    fn measure_round_trip(&mut self, reserve: &OutReserve) {
+        if reserve.send.wait_us == 0 && reserve.tries == 1 && self.left_at_once(reserve) {
+            self.env.estimates.round_trip(&reserve.send.to, self.now.since(reserve.sent_at));
+        }
+    }
+
+    pub(in crate::node) fn on_denied(&mut self, request: &RequestId, denial: Denial) {
+        if request.epoch != self.epoch {
+            return;
+        }
+        let Some(OutRequest::Reserve(reserve)) = self.requests.get(request.number) else { return };
+        if reserve.granted {
+            // Another epoch denied a retry, so the outcome of the granted run is unknown.
+            return self.on_run_answered(request, RemoteEnd::Unknown);
+        }
+        let reserve = reserve.clone();
+        self.close_request(request.number);
+        let name = reserve.send.action.clone();
+        self.measure_round_trip(&reserve);
+        // Handle the attached activation first, so that no later path loses it.
+        if let Some(id) = reserve.run {
+            // Another epoch, or an owner that has closed the number, can't know whether an earlier copy ran.
+            if reserve.unsure && matches!(denial, Denial::WrongEpoch | Denial::StaleRequest) {
+                self.indeterminate(id);
+            } else {
+                self.came_back(id);
+            }
+        }
+        self.back_off(&reserve, Some(denial));
+        self.touch(&name);
+    }
+
+    pub(in crate::node) fn on_reserve_failed(&mut self, request: &RequestId, never_sent: bool) {
+        if request.epoch != self.epoch {
+            return;
+        }
+        let Some(OutRequest::Reserve(reserve)) = self.requests.get(request.number) else { return };
+        if reserve.granted {
+            // The grant came and the run's answer did not.
+            return self.on_run_answered(request, RemoteEnd::Unknown);
+        }
+        self.fitness.suspect(&reserve.send.to);
+        let unsure = reserve.unsure || !never_sent;
+        let reserve = reserve.clone();
+        if unsure && let Some(again) = self.requests.retry(request.number, self.now) {
+            return self.emit(again);
+        }
+        self.close_request(request.number);
+        let name = reserve.send.action.clone();
+        self.back_off(&reserve, None);
+        match reserve.run {
+            Some(id) if unsure => self.indeterminate(id),
+            Some(id) => self.came_back(id),
+            None => {}
+        }
+        self.touch(&name);
+    }
+
+    /// The origin takes the activation back, and has not sent the request: nothing is wrong with the peer.
+    pub(in crate::node) fn on_reserve_withdrawn(&mut self, request: &RequestId) {
+        if request.epoch != self.epoch {
+            return;
+        }
+        let Some(OutRequest::Reserve(reserve)) = self.requests.get(request.number) else { return };
+        let reserve = reserve.clone();
+        let name = reserve.send.action.clone();
+        self.drop_request(request.number);
+        if let Some(id) = reserve.run {
+            self.withdrawn(id);
+        }
+        self.touch(&name);
+    }
+
+    pub(in crate::node) fn on_run_answered(&mut self, request: &RequestId, end: RemoteEnd) {
+        if request.epoch != self.epoch {
+            return;
+        }
+        if end == RemoteEnd::Unknown
+            && let Some(again) = self.requests.retry(request.number, self.now)
+        {
+            return self.emit(again);
+        }
+        match self.requests.get(request.number) {
+            Some(OutRequest::Reserve(reserve)) if reserve.granted => {
+                let Some(key) = reserve.lease.clone() else { return };
+                let Some(id) = reserve.run else { return };
+                let sent_at = reserve.sent_at;
+                let action = reserve.send.action.clone();
+                let unsure = reserve.unsure;
+                self.close_request(request.number);
+                self.run_ended(id, &key, &action, Sent { at: sent_at, unsure, is_stream: false }, end);
+            }
+            Some(OutRequest::Run(run)) => {
+                let OutRun { sent_at, unsure, is_stream, send: SendRun { served, .. }, .. } = **run;
+                let id = run.send.attempt.activation;
+                let key = run.lease.clone();
+                let action = run.send.action.clone();
+                if end == RemoteEnd::Withdrawn {
+                    self.drop_request(request.number);
+                    self.held.note_unsent(&key, served);
+                } else {
+                    self.close_request(request.number);
+                }
+                if is_stream {
+                    self.held.end_stream(&key);
+                    self.forget_stream(StreamId::Leased { request: request.number });
+                }
+                self.run_ended(id, &key, &action, Sent { at: sent_at, unsure, is_stream }, end);
+            }
+            // A run's result arrived without a grant. Treat the outcome as unknown.
+            Some(OutRequest::Reserve(_)) => self.on_reserve_failed(request, false),
+            None => {}
+        }
+    }
+
+    fn run_ended(&mut self, id: ActivationId, key: &LeaseKey, name: &ActionId, sent: Sent, end: RemoteEnd) {
+        let Sent { at: sent_at, unsure, is_stream } = sent;
+        let margin = self.cfg().margin_us;
+        let ttl = self.cfg().ttl_us;
+        let now = self.now;
+        self.held.end_run(key, &mut self.actions);
+        // Renewal counts from the send: the owner counts from the acceptance, which came later.
+        if let RemoteEnd::Answered { renewed_us: renewed_us @ 1.., .. } = end
+            && let Some((before, at)) = self.held.renew(key, (sent_at + renewed_us.min(ttl)) - margin)
+        {
+            if before <= now {
+                // The expiry timer fired while the run was in flight.
+                self.arm(at, Timer::HeldEnd(key.owner.clone(), key.fence));
+            }
+            self.record_belief(key);
+        }
+        // A service's caller who hangs up leaves the end unknown.
+        if let Some(spec) = self.actions.get(name).map(|action| &action.spec)
+            && (matches!(end, RemoteEnd::Answered { .. }) || end == RemoteEnd::Unknown && spec.constraints.is_service)
+        {
+            let used = Used::of_run(spec.memory_mb, spec.concurrency, now.since(sent_at));
+            self.env.usage.borrowed.entry(key.owner.clone()).or_default().add(used);
+        }
+        match end {
+            RemoteEnd::Answered { transit_us, .. } => {
+                if !is_stream {
+                    let lost_us = self.env.estimates.served_by_peer(name, now.since(sent_at), transit_us, now);
+                    self.note_transit(name, lost_us);
+                }
+                self.answered(id);
+            }
+            RemoteEnd::Refused(refusal) => {
+                // Whatever the reason, the lease is not what this node believes it to be.
+                self.lose_lease(key);
+                if unsure && matches!(refusal, RunRefusal::WrongEpoch | RunRefusal::StaleRequest) {
+                    self.indeterminate(id);
+                } else if refusal == RunRefusal::NotStarted {
+                    self.requeue_never_started(id);
+                } else {
+                    self.came_back(id);
+                }
+            }
+            RemoteEnd::NeverSent if !unsure => {
+                self.lose_lease(key);
+                self.came_back(id);
+            }
+            RemoteEnd::Withdrawn if !unsure => self.withdrawn(id),
+            RemoteEnd::NeverSent | RemoteEnd::Withdrawn | RemoteEnd::Unknown => {
+                self.fitness.suspect(&key.owner);
+                self.lose_lease(key);
+                self.indeterminate(id);
+            }
+        }
+        let done = self.held.get(key).is_some_and(|l| l.running == 0 && now >= l.expires_at);
+        if done {
+            self.drop_held(key);
+        } else if self.held.get(key).is_some_and(|l| l.recalled) {
+            self.give_back(key);
+        }
+        self.touch(name);
+    }
+
+    /// Handles an unknown outcome: reports it as indeterminate, or retries an idempotent action.
+    fn indeterminate(&mut self, id: ActivationId) {
+        let Some(activation) = self.backlog.get(id) else { return };
+        let idempotent = self.actions.get(&activation.action).is_some_and(|a| a.spec.idempotent);
+        if self.backlog.note_unknown(id, idempotent, self.now) {
+            self.requeue(id);
+        } else {
+            self.refuse_for_lack(id);
+        }
+    }
+
+    pub(in crate::node) fn on_recall(&mut self, Recall { owner, owner_epoch, fence }: Recall) {
+        if fence.epoch != owner_epoch {
+            return;
+        }
+        let key = LeaseKey { owner, fence };
+        if self.held.get(&key).is_some() {
+            return self.release_held(&key.owner, fence);
+        }
+        // A recall may be faster than the grant that it is for.
+        self.requests.note_early_recall(&key.owner, fence);
+    }
+
+    /// Sends no more runs on a held lease, and gives its slots back as their runs end.
+    pub(in crate::node) fn release_held(&mut self, owner: &NodeId, fence: Fence) {
+        let key = LeaseKey { owner: owner.clone(), fence };
+        if let Some(name) = self.held.recall(&key) {
+            self.give_back(&key);
+            self.touch(&name);
+        }
+    }
+
+    /// Gives the slots back that no run uses; with none in use the lease is over.
+    pub(in crate::node) fn give_back(&mut self, key: &LeaseKey) {
+        if let Some(lease) = self.held.shrink(key, &mut self.actions) {
+            let container = lease.container.clone();
+            let keep = lease.running;
+            let release =
+                Release { holder: self.id.clone(), holder_epoch: self.epoch, container, fence: key.fence, keep };
+            self.record_belief(key);
+            self.emit(Output::SendRelease { to: key.owner.clone(), release });
+        }
+        if self.held.get(key).is_some_and(|l| l.running == 0) {
+            self.drop_held(key);
+        }
+    }
+
+    pub(in crate::node) fn held_end(&mut self, owner: NodeId, fence: Fence) {
+        let key = LeaseKey { owner, fence };
+        let Some(lease) = self.held.get(&key) else { return };
+        if self.now < lease.expires_at {
+            // Renewed since: runs move no timer.
+            let at = lease.expires_at;
+            return self.arm(at, Timer::HeldEnd(key.owner, key.fence));
+        }
+        let name = lease.action.clone();
+        if lease.running == 0 {
+            self.drop_held(&key);
+        }
+        self.touch(&name);
+    }
+
+    /// The owner does not know the lease any more: nothing more is sent on it.
+    fn lose_lease(&mut self, key: &LeaseKey) {
+        if self.held.lose(key, self.now) {
+            self.record_belief(key);
+            self.note(Event::LeaseLost { owner: key.owner.clone(), fence: key.fence });
+        }
+    }
+
+    fn drop_held(&mut self, key: &LeaseKey) {
+        let Some(lease) = self.held.remove(key, &mut self.actions) else { return };
+        if lease.believed_slots() > 0 {
+            let container = lease.container;
+            let until = lease.expires_at;
+            self.record(|_| Fact::Believes { container, fence: key.fence, slots: 0, until });
+        }
+        self.touch(&lease.action);
+    }
+
+    /// A peer came back under a newer epoch: what it granted before is void.
+    pub(in crate::node) fn void_held_of(&mut self, peer: &NodeId, before: Epoch) {
+        for key in self.held.granted_before(peer, before) {
+            self.lose_lease(&key);
+            if self.held.get(&key).is_some_and(|l| l.running == 0) {
+                self.drop_held(&key);
+            }
+        }
+    }
+}

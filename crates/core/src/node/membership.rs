@@ -1,0 +1,15 @@
+//! What this node knows of its peers and tells them, and how it leaves.
+//!
+//! | file | subject |
+//! | --- | --- |
+//! | `peers` | membership, and what peers advertise |
+//! | `adverts` | what this node advertises, and in which gossip slot |
+//! | `fitness` | the roles that a sick node loses |
+//! | `drain` | ending work on this node |
+//! | `successors` | containers that serve through a drain until they are replaced |
+
+mod adverts;
+pub(super) mod drain;
+mod fitness;
+mod peers;
+pub(super) mod successors;

@@ -1,0 +1,200 @@
+//! Whether more containers would add throughput. While calls wait, an owner compares its run times before and after the mesh's
+//! containers have grown in number. If runs have slowed in step, something that they share is the limit, and it advertises a cap.
+
+use std::collections::BTreeSet;
+
+use crate::container::{Container, Lifecycle};
+use crate::ids::ActionId;
+use crate::node::{Action, Node};
+use crate::time::{Micros, SECOND, Time};
+
+/// The runs that are judged together.
+const BATCH: usize = 8;
+/// A cap allows so many percent of the containers that are known to be of use.
+const STEP_PERCENT: u64 = 150;
+/// Runs are as quick as before within so many percent.
+const SAME_PERCENT: u64 = 120;
+/// If throughput has fallen below this many percent, the runs are different ones.
+const UNLIKE_PERCENT: u64 = 25;
+/// All is forgotten when no call has waited for so long.
+const FORGETS_US: Micros = 10 * SECOND;
+/// After so long a cap rises by a step, in case the runs have just become heavier. Each further try waits longer.
+const FIRST_RETRY_US: Micros = 15 * SECOND;
+const RETRY_FACTOR: u64 = 8;
+/// No start is held back once no run has ended for so long beyond its usual time. The runs may be long, or wait
+/// for the queued calls.
+const STUCK_US: Micros = 3 * SECOND;
+
+/// Why no more containers of an action start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Bottleneck {
+    /// Those of this node's host.
+    Processors,
+    /// Something that all containers share.
+    Shared,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(in crate::node) struct Throughput {
+    waited_at: Option<Time>,
+    times_us: Vec<Micros>,
+    /// The number of containers, and since when it has been about that.
+    level: u64,
+    level_since: Time,
+    /// The most containers that are known to be of use.
+    useful: Option<Batch>,
+    /// Set while there is a cap.
+    retry: Option<Retry>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Batch {
+    containers: u64,
+    median_us: Micros,
+    slowest_us: Micros,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Retry {
+    at: Time,
+    after_us: Micros,
+}
+
+impl Node {
+    /// Of the actions that have running containers here.
+    pub fn bottlenecks(&self) -> Vec<(ActionId, Bottleneck)> {
+        let names = BTreeSet::from_iter(self.pool.active().map(|(_, container)| &container.action));
+        names.into_iter().filter_map(|name| Some((name.clone(), self.bottleneck(name)?))).collect()
+    }
+
+    fn bottleneck(&self, name: &ActionId) -> Option<Bottleneck> {
+        let action = self.actions.get(name)?;
+        if self.lacks_processors(action) {
+            return Some(Bottleneck::Processors);
+        }
+        self.lowest_cap(action).map(|_| Bottleneck::Shared)
+    }
+
+    /// Under a cap only the home adds containers, since it alone can count them in time. But its answer starts none at a peer
+    /// if that needs a permit.
+    pub(in crate::node) fn leaves_starts_to_home(&self, action: &Action) -> bool {
+        let Some(cap) = self.lowest_cap(action) else { return false };
+        let own = action.staying(&self.pool).count() as u32 + action.claims.count();
+        !self.quotas.is_limited(&action.spec)
+            || self.owners(action).map(|(_, advert)| advert.containers()).fold(own, u32::saturating_add) >= cap
+    }
+
+    /// Whether a resume would add no throughput. An earlier overload may have left many paused containers.
+    pub(in crate::node) fn has_all_that_help(&self, action: &Action) -> bool {
+        let is_awake = |c: &Container| c.takes_work() || c.state() == Lifecycle::Resuming;
+        let own = action.current(&self.pool).filter(|(_, container)| is_awake(container)).count() as u32;
+        let all = || self.owners(action).map(|(_, advert)| advert.warm).fold(own, u32::saturating_add);
+        (own > 0 && self.lacks_processors(action)) || self.lowest_cap(action).is_some_and(|cap| all() >= cap)
+    }
+
+    pub(in crate::node) fn lowest_cap(&self, action: &Action) -> Option<u32> {
+        self.owners(action).map(|(_, advert)| advert.cap).chain([self.cap(action)]).filter(|cap| *cap > 0).min()
+    }
+
+    /// See [`Advert::cap`](crate::output::Advert::cap).
+    pub(in crate::node) fn cap(&self, action: &Action) -> u32 {
+        let throughput @ Throughput { useful: Some(useful), retry: Some(_), .. } = &action.throughput.0 else {
+            return 0;
+        };
+        if throughput.is_current(self.now) && self.makes_progress(action) { useful.next_step() as u32 } else { 0 }
+    }
+
+    pub(in crate::node) fn makes_progress(&self, action: &Action) -> bool {
+        let within_us = STUCK_US + self.costs().run_us(action);
+        action.current(&self.pool).any(|(_, c)| c.runs_ended > 0 && self.now.since(c.pace.0.ended_at) < within_us)
+    }
+
+    /// An own run has taken so long, without its wait inside the container.
+    pub(in crate::node) fn sample_throughput(&mut self, name: &ActionId, work_us: Micros) {
+        let now = self.now;
+        let Some(action) = self.actions.get(name).filter(|action| action.throughput.0.is_current(now)) else { return };
+        // That run's own container counts too.
+        let own =
+            action.current(&self.pool).filter(|(_, c)| c.takes_work() && (!c.unused() || c.pace.0.ended_at == now));
+        let containers =
+            self.owners(action).map(|(_, advert)| advert.warm).fold(own.count() as u32, u32::saturating_add);
+        self.actions
+            .change(name, |action| action.throughput.0.add(work_us, containers.clamp(1, u16::MAX.into()).into(), now));
+    }
+}
+
+impl Bottleneck {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Processors => "processors",
+            Self::Shared => "shared",
+        }
+    }
+}
+
+impl Throughput {
+    pub(in crate::node) fn note_waiting(&mut self, now: Time) {
+        if !self.is_current(now) {
+            *self = Self::default();
+        }
+        self.waited_at = Some(now);
+    }
+
+    fn is_current(&self, now: Time) -> bool {
+        self.waited_at.is_some_and(|at| now.since(at) < FORGETS_US)
+    }
+
+    fn add(&mut self, work_us: Micros, containers: u64, now: Time) {
+        if 100 * containers.max(self.level) > SAME_PERCENT * containers.min(self.level) + 100 {
+            self.level = containers;
+            self.level_since = now;
+        }
+        self.times_us.push(work_us);
+        if self.times_us.len() == BATCH {
+            self.times_us.sort_unstable();
+            self.judge(
+                Batch { containers, median_us: self.times_us[(BATCH - 1) / 2], slowest_us: self.times_us[BATCH - 1] },
+                now,
+            );
+            self.times_us.clear();
+        }
+    }
+
+    fn judge(&mut self, batch: Batch, now: Time) {
+        let useful = self.useful.get_or_insert(batch);
+        let slowdown_percent = (100 * batch.median_us / useful.median_us).max(1);
+        let throughput_percent = 100 * (100 * batch.containers / useful.containers) / slowdown_percent;
+        let has_grown = batch.containers >= useful.next_step();
+        // Less may be chance, since runs vary by themselves.
+        let has_slowed = slowdown_percent > SAME_PERCENT && batch.median_us > useful.slowest_us;
+        if has_grown && has_slowed {
+            self.retry.get_or_insert(Retry::after(FIRST_RETRY_US, now));
+        }
+        // Runs that began among fewer containers flatter the present ones.
+        if now.since(self.level_since) < 2 * batch.median_us {
+            return;
+        }
+        let due = self.retry.filter(|retry| now >= retry.at);
+        if throughput_percent < UNLIKE_PERCENT || (!has_slowed && (has_grown || due.is_some())) {
+            self.retry = None;
+            *useful = batch;
+        } else if let Some(retry) = due {
+            self.retry = Some(Retry::after(RETRY_FACTOR * retry.after_us, now));
+            *useful = batch;
+        } else if throughput_percent >= STEP_PERCENT {
+            *useful = batch;
+        }
+    }
+}
+
+impl Batch {
+    fn next_step(self) -> u64 {
+        (self.containers * STEP_PERCENT).div_ceil(100)
+    }
+}
+
+impl Retry {
+    fn after(after_us: Micros, now: Time) -> Self {
+        Self { at: now + after_us, after_us }
+    }
+}

@@ -1,0 +1,147 @@
+//! Prevents herds of cold starts. Gossip is slower than a start, so a node tells an action's *home* before it starts
+//! what may be the first container. The home knows who else is starting one. Its advice is only a hint.
+
+use crate::ids::{ActionHash, ActionId, NodeId};
+use crate::input::Advice;
+use crate::message::Notice;
+use crate::node::leases::reserve::Lead;
+use crate::node::views::overdue_after;
+use crate::node::{Node, Timer};
+use crate::output::{Advert, Event, Output};
+use crate::parts::peer_view::Peer;
+use crate::time::{MS, Micros, SECOND, Time};
+
+/// The shortest wait for a home's advice.
+const LEAST_PATIENCE_US: Micros = 100 * MS;
+/// The longest wait for a home's advice, unless two round trips take longer.
+const MOST_PATIENCE_US: Micros = 500 * MS;
+/// A home remembers a notice for at most this long. Gossip shows a longer start by itself.
+const LONGEST_NOTICE_US: Micros = 10 * SECOND;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(in crate::node) enum HomeStep {
+    Unasked,
+    /// The node waits for advice until then.
+    Asked {
+        until: Time,
+    },
+    /// The node may start containers without asking until then.
+    Cleared {
+        until: Time,
+    },
+}
+
+impl Node {
+    /// Starts a container, or first asks the home if no copy is known.
+    pub(in crate::node) fn start_or_ask_home(&mut self, name: &ActionId) -> bool {
+        let Some(action) = self.actions.get(name) else { return false };
+        let here = !action.containers.is_empty() || !action.held.is_empty() || action.claims.count() > 0;
+        // A slow start is worth the question even if copies are known: they may be retiring, or busy for other nodes too.
+        let known = if self.costs().is_slow(action) {
+            action.staying(&self.pool).next().is_some() || action.claims.count() > 0
+        } else {
+            here || self.owners(action).any(|(_, advert)| advert.has_copy())
+        };
+        if known || self.live_peers() == 0 || matches!(action.home, HomeStep::Cleared { .. }) {
+            return self.claim(name);
+        } else if action.home != HomeStep::Unasked {
+            return false;
+        }
+        let hash = action.hash;
+        let start_us = self.costs().start_us(action);
+        let notice = Notice {
+            from: self.id.clone(),
+            from_epoch: self.epoch,
+            hash,
+            queued: action.queue.len() as u32,
+            slots: action.spec.concurrency,
+            start_us,
+            service_us: self.costs().run_us(action),
+        };
+        let home = self.home_of(hash, |_| true);
+        if home == self.id {
+            let advice = self.notices.advise(notice, notice_lasts_us(start_us), self.now);
+            self.follow(name, advice);
+        } else {
+            // A busy home answers late, and a short wait costs less than a needless start.
+            let half_us = if self.costs().is_priced(action) { start_us / 2 } else { Micros::MAX };
+            let patience_us = half_us.clamp(LEAST_PATIENCE_US, MOST_PATIENCE_US).max(2 * self.env.estimates.rtt(&home));
+            self.set_home(name, HomeStep::Asked { until: self.now + patience_us });
+            self.note(Event::HomeAsked { home: home.clone(), action: name.clone() });
+            self.emit(Output::SendNotice { to: home, notice });
+        }
+        true
+    }
+
+    /// The first node in rendezvous order that is fit, of this one and the peers that `can` do the job.
+    pub(in crate::node) fn home_of(&self, hash: ActionHash, can: impl Fn(&Peer) -> bool) -> NodeId {
+        let nodes = self.peers.serving().filter(|(_, peer)| can(peer)).map(|(name, _)| name).chain([&self.id]);
+        let nodes = nodes.filter(|node| !self.verdicts().is_starved(node));
+        nodes.max_by_key(|node| (hash.weight(node), *node)).unwrap_or(&self.id).clone()
+    }
+
+    /// A peer has got the action's first container, while the start of one here still waits for its turn or for memory.
+    /// The ladder chooses again, unless others count on that start, or the backlog needs both.
+    pub(in crate::node) fn drop_first_start(&mut self, name: &ActionId) {
+        let Some(action) = self.actions.get(name).filter(|action| action.claims.count() > 0) else { return };
+        let is_promised = !action.waiting.is_empty() || action.lacks_warmth(&self.pool, self.now);
+        if action.containers.is_empty() && !is_promised && self.peer_will_do(action) {
+            self.drop_claims_of(name);
+        }
+    }
+
+    pub(in crate::node) fn on_notice(&mut self, notice: Notice) {
+        let to = notice.from.clone();
+        let hash = notice.hash;
+        let start_us = notice.start_us;
+        let advice = self.notices.advise(notice, notice_lasts_us(start_us), self.now);
+        self.emit(Output::AnswerNotice { to, hash, advice });
+    }
+
+    pub(in crate::node) fn on_advice(&mut self, hash: ActionHash, advice: Advice) {
+        if let Some(action) =
+            self.actions.with_hash(hash).filter(|action| matches!(action.home, HomeStep::Asked { .. }))
+        {
+            self.follow(&action.spec.action.clone(), advice);
+        }
+    }
+
+    pub(in crate::node) fn home_silent(&mut self, name: &ActionId) {
+        match self.actions.get(name).map(|action| action.home) {
+            Some(HomeStep::Asked { until }) if until <= self.now => self.follow(name, Advice::Start),
+            Some(HomeStep::Cleared { until }) if until <= self.now => self.set_home(name, HomeStep::Unasked),
+            _ => {}
+        }
+    }
+
+    fn follow(&mut self, name: &ActionId, advice: Advice) {
+        if let Advice::ReserveAt { peer, .. } = &advice {
+            self.note(Event::HomeSaidReserve { action: name.clone(), at: peer.clone() });
+        }
+        self.take_advice(name, advice);
+    }
+
+    pub(in crate::node) fn take_advice(&mut self, name: &ActionId, advice: Advice) {
+        let Some(start_us) = self.actions.get(name).map(|action| self.costs().start_us(action)) else { return };
+        // Long enough to wait in vain at the other node, and then to start here without asking again.
+        let until = self.now + notice_lasts_us(start_us) + self.cfg().max_wait_us + SECOND;
+        self.set_home(name, HomeStep::Cleared { until });
+        if let (Advice::ReserveAt { peer, epoch }, Some(action)) = (advice, self.actions.get_mut(name)) {
+            let advert = Advert { starting: 1, ..Advert::default() };
+            action.lead = Some(Lead { owner: peer, epoch, advert });
+        }
+    }
+
+    fn set_home(&mut self, name: &ActionId, step: HomeStep) {
+        let Some(action) = self.actions.get_mut(name) else { return };
+        action.home = step;
+        if let HomeStep::Asked { until } | HomeStep::Cleared { until } = step {
+            self.arm(until, Timer::HomeSilent(name.clone()));
+        }
+        self.touch(name);
+    }
+}
+
+fn notice_lasts_us(start_us: Micros) -> Micros {
+    overdue_after(start_us).min(LONGEST_NOTICE_US)
+}

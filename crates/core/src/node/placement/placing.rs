@@ -1,0 +1,152 @@
+//! What becomes of actions that may not run here, or nowhere; see [`crate::placement`].
+
+use std::sync::Arc;
+
+use crate::cause::Lack;
+use crate::container::Container;
+use crate::ids::{ActionId, ActionSpec, Epoch, NodeId};
+use crate::node::{Action, Node};
+use crate::output::{Denial, IntentKind, Refusal};
+use crate::parts::peer_view::Peer;
+use crate::placement::{Profile, Wishes};
+use crate::quota::{Amount, least_idle_us};
+use crate::time::SECOND;
+
+impl Node {
+    pub fn profile(&self) -> &Profile {
+        &self.env.profile
+    }
+
+    /// The profiles of this node and of the live peers. A peer of an older version has none.
+    pub fn profiles(&self) -> impl Iterator<Item = (&NodeId, Option<&Profile>)> {
+        self.hosts().profiles()
+    }
+
+    pub fn wishes<'a>(&'a self, spec: &'a ActionSpec) -> Wishes<'a> {
+        self.hosts().wishes(spec)
+    }
+
+    pub(in crate::node) fn on_profile(&mut self, name: &NodeId, epoch: Epoch, profile: Arc<Profile>) {
+        if self.peers.on_profile(name, epoch, profile) {
+            if !self.verdicts().lost.contains(name) {
+                self.quotas.on_live(name, epoch);
+            }
+            self.follow_fitness();
+            self.members_changed();
+        }
+    }
+
+    /// Looks again at the actions whose place depends on the other nodes.
+    pub(in crate::node) fn members_changed(&mut self) {
+        let depends = |action: &Action| action.spec.constraints.needs_majority || action.spec.constraints.min_warm > 0;
+        let names: Vec<_> = self.actions.iter().filter(|(_, action)| depends(action)).map(|(n, _)| n.clone()).collect();
+        names.iter().for_each(|name| self.place_again(name));
+    }
+
+    /// Retires the action's containers if it may no longer run here, and finds out how many this node keeps warm.
+    pub(in crate::node) fn place_again(&mut self, name: &ActionId) {
+        if self.actions.get(name).is_some_and(|action| !self.hosts().belongs_here(&action.spec)) {
+            self.revoke_all(name, |_| true);
+            self.deny_all_waiting(name, Denial::NoCapacity);
+        }
+        self.share_out_warmth(name);
+        self.touch(name);
+    }
+
+    /// Set if the first activation in the queue can't run here, and is too large for all peers that may host its action.
+    pub(in crate::node) fn lack_of_newer_peer(&self, action: &Action) -> Option<Lack> {
+        let first = self.backlog.first_in(&action.queue).filter(|first| !first.has_small_body)?;
+        if (self.hosts().belongs_here(&action.spec) && !self.is_unfit(&first.action))
+            || self.worth_waiting(&first.action)
+        {
+            return None;
+        }
+        // A call that was promised waits for a newer peer that is away, or that gossip has yet to show.
+        let is_promised = self.backlog.is_kept(*action.queue.values().next()?);
+        if is_promised && self.quotas.is_joining() {
+            return None;
+        }
+        let peers = self.peers.iter().filter(|(name, _)| is_promised || self.peers.is_serving(name));
+        let hosts = peers.filter(|(_, peer)| self.hosts().may_host(peer, action));
+        let most_bytes = hosts.map(|(_, peer)| peer.most_body_bytes.unwrap_or(u64::MAX)).max()?;
+        (most_bytes < first.body_bytes).then_some(Lack::NewerPeer { most_bytes })
+    }
+
+    /// Why no wait would get a call of the action a slot.
+    pub(in crate::node) fn hopeless(&self, action: &Action) -> Option<Refusal> {
+        let lack = match self.forbidding_limit(action) {
+            Some((limit, most)) => Lack::Limit { limit, most },
+            None if self.quotas.is_joining() || self.hosts().belongs_here(&action.spec) => return None,
+            None if self.hosts().lacks_majority(&action.spec) => Lack::Majority,
+            None => self.lack_of_nodes(action)?,
+        };
+        Some(Refusal::NoCapacity { retry_after_us: SECOND, lack })
+    }
+
+    fn lack_of_nodes(&self, action: &Action) -> Option<Lack> {
+        // No other node takes over from one that drains with a volume.
+        let counts = |name| action.spec.constraints.volume_label.is_none() || self.peers.is_serving(name);
+        if self.peers.live().any(|(name, peer)| counts(name) && self.hosts().may_host(peer, action)) {
+            return None;
+        }
+        if self.wishes(&action.spec).required().next().is_some() || !self.is_too_large(&action.spec.action) {
+            return Some(Lack::Placement);
+        }
+        // A node without the memory is a front door, whose calls wait for the nodes behind it to come back.
+        let may_come = self.peers.is_empty()
+            || self.peers.iter().any(|(_, peer)| self.hosts().may_host(peer, action))
+            || self.quotas.members().peers().any(|member| self.peers.get(member).is_none());
+        let is_too_small =
+            |peer: &Peer| peer.profile.as_ref().is_some_and(|profile| profile.memory_mb < action.spec.memory_mb);
+        if may_come {
+            None
+        } else if self.peers.iter().all(|(_, peer)| is_too_small(peer)) {
+            Some(Lack::LargeNode)
+        } else {
+            Some(Lack::Placement)
+        }
+    }
+
+    /// Lets the claims go on that fit into the memory outside this node's dedicated share, and makes room there for the next.
+    pub(in crate::node) fn serve_outside_share(&mut self) {
+        let is_outside = |node: &Node, name: &ActionId| node.open_mb(name).is_some();
+        loop {
+            let starves = |name| self.actions.get(name).is_some_and(|action| self.starves(action));
+            let line = self.claims.outside_share().iter().enumerate();
+            let Some((at, claim)) = line.min_by_key(|(_, claim)| (!starves(&claim.action), claim.asked_at)) else {
+                return;
+            };
+            let claimed_mb = self
+                .claims
+                .queued()
+                .iter()
+                .filter(|c| c.grows.is_none() && is_outside(self, &c.action))
+                .map(|c| c.memory_mb)
+                .sum();
+            let running = self.pool.active().filter(|(_, container)| is_outside(self, &container.action));
+            let used = running
+                .map(|(_, c)| self.amount_of(c, IntentKind::Pause))
+                .fold(Amount::in_use(claimed_mb), Amount::plus);
+            let short_mb =
+                (used.held + claim.memory_mb).saturating_sub(self.open_mb(&claim.action).unwrap_or(u64::MAX));
+            if short_mb == 0 {
+                let claim = self.claims.take_outside_share(at);
+                self.queue_claim(claim);
+                continue;
+            }
+            if short_mb > used.leaving {
+                let least_idle_us = least_idle_us(starves(&claim.action), self.now.since(claim.asked_at), self.cfg());
+                let least_idle_us = least_idle_us.max((short_mb <= used.held - used.kept).into());
+                let victim =
+                    self.victim(IntentKind::Pause, |container: &Container| is_outside(self, &container.action));
+                self.give_way(victim, IntentKind::Pause, least_idle_us);
+            }
+            return self.arm_claims(self.now + self.cfg().decide_interval_us);
+        }
+    }
+
+    pub(in crate::node) fn open_mb(&self, name: &ActionId) -> Option<u64> {
+        self.profile().dedication.as_ref()?;
+        self.profile().open_mb(self.wishes(&self.actions.get(name)?.spec))
+    }
+}

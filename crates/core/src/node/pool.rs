@@ -1,0 +1,31 @@
+//! The rules of the `ContainerPool`: how own containers start, are charged, and make room.
+//!
+//! | file | subject |
+//! | --- | --- |
+//! | `starts` | whether an action may be started here, and its start |
+//! | `engine` | own containers coming up, pausing, ending |
+//! | `adopt` | containers that survived from an earlier epoch |
+//! | `cells` | containers that are started ahead of their code |
+//! | `bundles` | starts that wait for large code |
+//! | `permits` | own containers within the limits of the whole mesh |
+//! | `claims` | starts and resumes that wait for memory or the engine |
+//! | `planning` | the outlook of each claim |
+//! | `memory` | what containers are charged |
+//! | `growth` | allowances of running containers, and their stalls |
+//! | `reclaim` | which containers are paused or removed to make room |
+//! | `sleep` | page-outs of paused containers, and their wakes |
+//! | `turns` | busy containers that give way to a claim |
+
+mod adopt;
+mod bundles;
+mod cells;
+mod claims;
+mod engine;
+mod growth;
+mod memory;
+mod permits;
+mod planning;
+mod reclaim;
+pub(super) mod sleep;
+mod starts;
+mod turns;

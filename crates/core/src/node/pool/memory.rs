@@ -1,0 +1,90 @@
+//! Keeps the charges and values of own containers up to date. `views::memory` says how much can be freed.
+//!
+//! A container is charged its allowance (see `growth`), except while it is paused: then the engine keeps it within what it holds.
+
+use crate::container::{Container, Lifecycle};
+use crate::history::Fact;
+use crate::ids::ActionId;
+use crate::node::{Node, Timer};
+use crate::output::{Output, Room};
+use crate::policy::KeepView;
+use crate::time::{Micros, SECOND};
+
+/// A container counts as in use for so long after its last visitor, who may be reading a page.
+const VISIT_US: Micros = 300 * SECOND;
+
+impl Node {
+    /// What peers are told of this node's memory and processors.
+    pub fn room(&self) -> Room {
+        Room { pressure: self.env.processors.pressure, ..self.memory().room_for(None) }
+    }
+
+    pub(in crate::node) fn add_container(&mut self, number: u64, mut container: Container) {
+        let name = container.action.clone();
+        if let Some(constraints) = self.actions.get(&name).map(|action| &action.spec.constraints) {
+            container.is_service = constraints.is_service;
+            container.never_pauses = constraints.never_pauses;
+        }
+        self.record(|_| Fact::Made {
+            container: number,
+            action: container.action.published(),
+            revision: container.revision.clone(),
+            slots: container.slots,
+            memory_mb: container.memory_mb,
+            paused_mb: (container.charge_mb < container.memory_mb).then_some(container.charge_mb),
+        });
+        self.pool.add(number, container, &mut self.actions);
+        self.note_wanted(&name);
+        self.recount(&name);
+    }
+
+    /// Changes a container's charge. The caller has checked that a rise fits.
+    pub(in crate::node) fn charge(&mut self, number: u64, charge_mb: u64) {
+        if self.pool.charge(number, charge_mb, self.now) {
+            self.record(|_| Fact::Charged { container: number, charge_mb });
+        }
+    }
+
+    /// Brings a changed container's value and the quotas up to date.
+    pub(in crate::node) fn reassess(&mut self, number: u64) {
+        let Some(container) = self.pool.get(number) else { return };
+        let name = container.action.clone();
+        if container.state() == Lifecycle::Paused
+            && let Some(view) = self.memory().keep_view(number)
+        {
+            // No other copy has its sessions.
+            let view = KeepView { last_copy: view.last_copy || container.has_sessions(self.now), ..view };
+            // A container that has been called often would be started again and again.
+            let is_costly = view.last_copy
+                && view.start_us >= self.cfg().slow_start_us
+                && !self.memory().may_sleep_at_once(container);
+            let starts = if is_costly { 1 + view.runs.max(1).ilog2() } else { 0 };
+            let is_lost = !self.memory().may_sleep_at_once(container) && !container.is_mostly_in_swap();
+            let visited_until = container.visited_at.0.map_or(container.idle_since, |at| at + VISIT_US);
+            let used_until = visited_until.max(container.idle_since + self.env.keep.in_use_us(&view));
+            let in_use_until = if is_lost { used_until } else { container.idle_since };
+            self.pool.rank(number, self.env.keep.value(&view), view.start_us * u64::from(starts), in_use_until);
+        }
+        self.recount(&name);
+    }
+
+    pub(in crate::node) fn report_usage(&mut self) {
+        let mut usage = std::mem::take(&mut self.env.usage);
+        self.pool.read_meters(&mut usage, self.now);
+        self.emit(Output::Usage(Box::new(usage)));
+    }
+
+    /// A copy of the action came or went, here or at a peer. Own paused containers may be spare now, or the last.
+    pub(in crate::node) fn copies_changed(&mut self, name: &ActionId) {
+        let Some(action) = self.actions.get(name) else { return };
+        let is_expected = action.forecast.next().is_some();
+        let paused = action.current(&self.pool).filter(|(_, c)| c.state() == Lifecycle::Paused || c.never_pauses);
+        for number in paused.map(|(number, _)| number).collect::<Vec<_>>() {
+            self.reassess(number);
+            self.arm_idle(number);
+        }
+        if is_expected {
+            self.arm(self.now + 1, Timer::Forecast(name.clone()));
+        }
+    }
+}

@@ -1,0 +1,347 @@
+//! Keeps own containers within the limits of their actions and namespaces. A claim that a limit counts needs a permit of the
+//! namespace's home first; see [`crate::quota`].
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use crate::container::{Cause, Container, Lifecycle, STUCK_CALL_US};
+use crate::history::Fact;
+use crate::ids::ActionId;
+use crate::node::views::Usage;
+use crate::node::{Action, Node, Timer};
+use crate::output::{IntentKind, Output};
+use crate::parts::claims::Claim;
+use crate::quota::{Amount, Body, Decision, Holding, Limit, Limits, Need, Offers, Resource};
+use crate::time::{Micros, Time};
+
+/// A container that could give way to a limit.
+#[derive(Clone, Copy)]
+pub(in crate::node) struct Victim {
+    number: u64,
+    /// How long the container has been idle: 0 if it is busy or wanted.
+    idle_us: Micros,
+}
+
+/// The victim with the greatest rank gives way. The order of the fields is the rule.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct VictimRank {
+    idle_us: Micros,
+    has_no_streams: bool,
+    turn_ends: Reverse<Time>,
+}
+
+/// A container that may be given up to get below a cap. The least goes first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Sheddable {
+    is_used: bool,
+    idle_since: Time,
+    number: u64,
+    kept: u64,
+}
+
+impl Node {
+    pub(in crate::node) fn handle_limits(&mut self, namespace: &str, limits: Arc<Limits>) {
+        self.quotas.set_limits(namespace, limits);
+        for name in self.actions.in_namespace(namespace) {
+            self.quotas.want(&name, None);
+            self.recount(&name);
+            self.place_again(&name);
+        }
+    }
+
+    /// Carries out what the quotas have decided.
+    pub(in crate::node) fn settle_quotas(&mut self) {
+        while let Some(decision) = self.quotas.decide() {
+            match decision {
+                Decision::Send { to, message } => {
+                    if matches!(message.body, Body::Grant(_)) {
+                        self.record(|_| Fact::Lent { namespace: message.namespace.to_string(), to: to.clone() });
+                    }
+                    if to == self.id {
+                        self.quotas.on_message(message);
+                    } else {
+                        self.emit(Output::SendQuota { to, message: Box::new(message) });
+                    }
+                }
+                Decision::Admission { call, throttle } => self.emit(Output::Admission { call, throttle }),
+                Decision::Report { namespace } => self.report(&namespace),
+                Decision::Permit { action, need, limits } => self.use_permit(&action, need, limits),
+                Decision::Shed { namespace, resource, cap } => self.shed(&namespace, &resource, cap),
+                Decision::GiveWay { namespace, order } => {
+                    let kind = if order.resource == Resource::Memory { IntentKind::Pause } else { IntentKind::Remove };
+                    let victim = self.victim(kind, |container| container.action.namespace() == &*namespace);
+                    self.give_way(victim, kind, order.least_idle_us);
+                }
+                Decision::Lapsed { namespace } => self.lapse(&namespace),
+            }
+        }
+        if let Some(at) = self.quotas.next_deadline().filter(|at| self.quotas_at.is_none_or(|armed| *at < armed)) {
+            self.quotas_at = Some(at);
+            self.arm(at, Timer::Quotas);
+        }
+    }
+
+    pub(in crate::node) fn quotas_due(&mut self) {
+        self.quotas_at.take_if(|at| *at <= self.now);
+        self.quotas.fire_due();
+        self.settle_quotas();
+    }
+
+    /// The permit that the action's next claim needs, if any.
+    pub(in crate::node) fn need_of(&self, action: &Action) -> Option<Need> {
+        let is_called = self.actions.calls_waiting(&action.spec.action) > 0 || self.memory().awaited_paused(action) > 0;
+        let starts = !is_called || !self.memory().has_unclaimed_paused(action);
+        let memory_mb = action.spec.memory_mb;
+        let instances = action.spec.constraints.instances;
+        let is_counted = self.quotas.counts_memory(&action.spec)
+            || (starts && self.quotas.counts_containers(&action.spec) && !self.inherits_permit(action));
+        is_counted.then(|| Need { memory_mb, starts, starves: self.starves(action), instances })
+    }
+
+    pub(in crate::node) fn may_want(&self, action: &Action, need: Need) -> bool {
+        let may_start = || self.may_start(&action.spec.action) && !self.has_all_instances(action);
+        self.may_claim(action) && (!need.starts || may_start())
+    }
+
+    /// Whether calls wait for an action of which no container is known to serve, or visitors for a resume.
+    pub(in crate::node) fn starves(&self, action: &Action) -> bool {
+        let serves =
+            |c: &Container| c.takes_work() || (self.costs().is_under_way(c) && c.state() != Lifecycle::Pausing);
+        let here = action.claims.count() > 0 || action.current(&self.pool).any(|(_, container)| serves(container));
+        (self.actions.calls_waiting(&action.spec.action) > 0 && !here && !self.runs_at_peers(action))
+            || self.memory().awaited_paused(action) > action.claims.count() as usize
+    }
+
+    /// Whether a claim of the action waits for a permit, or for memory outside a dedicated share.
+    pub(in crate::node) fn is_held_back(&self, name: &ActionId) -> bool {
+        self.quotas.wanted_since(name).is_some() || self.claims.outside_share().iter().any(|claim| claim.adds_to(name))
+    }
+
+    /// Whether a permit was asked for so lately that it can be expected.
+    pub(in crate::node) fn expects_permit(&self, name: &ActionId) -> bool {
+        let is_recent = |since| self.now.since(since) < self.cfg().decide_interval_us;
+        self.quotas.wanted_since(name).is_some_and(is_recent) && self.quotas.obstacle(name).is_none()
+    }
+
+    /// Whether the action has all its `instances`, as far as gossip shows. That spares the home a question.
+    pub(in crate::node) fn has_all_instances(&self, action: &Action) -> bool {
+        action.switch.is_some()
+            || action.spec.constraints.instances.is_some_and(|most| {
+                let at_peers =
+                    self.owners(action).flat_map(|(_, advert)| [advert.warm, advert.paused, advert.starting]);
+                action.staying(&self.pool).count() as u64 + at_peers.map(u64::from).sum::<u64>() >= most
+            })
+    }
+
+    /// Whether peers have to share this node's containers of the action, because a limit or a bottleneck allows no more.
+    pub(in crate::node) fn is_capped(&self, action: &Action) -> bool {
+        (self.has_all_instances(action)
+            || self.quotas.obstacle(&action.spec.action).is_some()
+            || self.lowest_cap(action).is_some())
+            && action.staying(&self.pool).next().is_some()
+    }
+
+    /// A limit of the namespace that allows not even one container of the action.
+    pub(in crate::node) fn forbidding_limit(&self, action: &Action) -> Option<(Limit, u64)> {
+        [(Resource::Containers, 1), (Resource::Memory, action.spec.memory_mb)].into_iter().find_map(
+            |(resource, needed)| {
+                let most = self.quotas.most(action.spec.action.namespace(), &resource)?;
+                (most < needed).then(|| (resource.limit(), most))
+            },
+        )
+    }
+
+    /// Tells the quotas what the action's containers and claims take. Has to follow each change of them.
+    pub(in crate::node) fn recount(&mut self, name: &ActionId) {
+        let mut holding = Holding::default();
+        if let Some(action) = self.actions.get(name).filter(|action| self.quotas.is_limited(&action.spec)) {
+            let own = || self.pool.of(&action.containers).map(|(_, c)| c);
+            let claims = || self.claims.all().filter(|claim| claim.action == *name);
+            if self.quotas.counts_containers(&action.spec) && !self.inherits_permit(action) {
+                let claimed = Amount::in_use(claims().filter(|claim| claim.may_start).count() as u64);
+                holding.containers = own().map(|c| self.amount_of(c, IntentKind::Remove)).fold(claimed, Amount::plus);
+                if action.switch.is_some() && action.spec.constraints.is_single() {
+                    holding.containers = Amount::in_use(1);
+                }
+            }
+            if self.quotas.counts_memory(&action.spec) {
+                let claimed = Amount::in_use(claims().map(|claim| claim.memory_mb).sum());
+                holding.memory = own().map(|c| self.amount_of(c, IntentKind::Pause)).fold(claimed, Amount::plus);
+            }
+            holding.instances = action.spec.constraints.instances;
+        }
+        self.quotas.hold(name, holding);
+    }
+
+    /// One hung engine must not keep a permit from all other nodes.
+    pub(in crate::node) fn recount_when_stuck(&mut self, number: u64) {
+        let name = &self.pool[number].action;
+        if self.actions.get(name).is_some_and(|action| self.quotas.is_limited(&action.spec)) {
+            self.arm(self.now + STUCK_CALL_US, Timer::Recount(name.clone()));
+        }
+    }
+
+    /// What a pause or a removal of the container would free: its running memory, or its place.
+    pub(in crate::node) fn amount_of(&self, container: &Container, freed_by: IntentKind) -> Amount {
+        let is_memory = freed_by == IntentKind::Pause;
+        let held = if container.is_stuck(self.now) {
+            0
+        } else if !is_memory {
+            1
+        } else if container.state() == Lifecycle::Paused {
+            0
+        } else {
+            container.booked_mb() - container.exit_mb
+        };
+        let gives_way =
+            container.gives_way() && container.intent.as_ref().is_some_and(|intent| intent.kind >= freed_by);
+        if container.is_ending() || gives_way || (is_memory && container.state() == Lifecycle::Pausing) {
+            Amount { held, kept: 0, leaving: if container.unused() { held } else { 0 } }
+        } else {
+            Amount::in_use(held)
+        }
+    }
+
+    fn report(&mut self, namespace: &str) {
+        for name in self.quotas.wanting(namespace) {
+            let need = self
+                .actions
+                .get(&name)
+                .and_then(|action| self.need_of(action).filter(|need| self.may_want(action, *need)));
+            self.quotas.want(&name, need);
+            if need.is_none() {
+                self.touch(&name);
+            }
+        }
+        let offer = |resource, kind| {
+            self.quotas.most(namespace, &resource)?;
+            self.victim(kind, |container| container.action.namespace() == namespace).map(|victim| victim.idle_us)
+        };
+        let offers = Offers {
+            remove: offer(Resource::Containers, IntentKind::Remove),
+            pause: offer(Resource::Memory, IntentKind::Pause),
+        };
+        self.quotas.report(namespace, offers);
+    }
+
+    fn use_permit(&mut self, name: &ActionId, need: Need, limits: Vec<(Resource, u64)>) {
+        self.touch(name);
+        if let Some(action) = self.actions.get(name).filter(|action| self.may_claim(action)) {
+            let limits = limits.into_iter().map(|(resource, most)| (resource.limit(), most)).collect();
+            self.add_claim(Claim { may_start: need.starts, limits, ..self.claims.draft(&action.spec, self.now) });
+        }
+    }
+
+    /// A claim was met with that container.
+    pub(in crate::node) fn record_permit(&mut self, claim: &Claim, container: u64, is_resumed: bool) {
+        for (limit, most) in claim.limits.iter().filter(|(limit, _)| !is_resumed || *limit == Limit::Memory) {
+            self.record(|_| Fact::Counted {
+                container,
+                of: match limit {
+                    Limit::Instances => format!("instances of {}", claim.action),
+                    _ => format!("{} of {}", limit.name(), claim.action.namespace()),
+                },
+                amount: if *limit == Limit::Memory { claim.memory_mb } else { 1 },
+                most: *most,
+            });
+        }
+    }
+
+    /// The container that should give way next. Those with streams go last.
+    pub(in crate::node) fn victim(&self, kind: IntentKind, among: impl Fn(&Container) -> bool) -> Option<Victim> {
+        let offer = |(number, container): (u64, &Container)| {
+            let is_free = container.intent.as_ref().is_none_or(|intent| intent.cause == Cause::Idle);
+            if !is_free || !among(container) {
+                return None;
+            }
+            let is_wanted = self.actions.calls_waiting(&container.action) > 0
+                || container.veto(self.now, self.cfg()).is_some()
+                || (kind == IntentKind::Remove && self.memory().is_kept_warm(number));
+            match self.memory().usage(container) {
+                Usage::Idle | Usage::Paused if !is_wanted => {
+                    Some(Victim { number, idle_us: self.now.since(container.idle_since) + 1 })
+                }
+                _ => (self.now >= container.turn_ends).then_some(Victim { number, idle_us: 0 }),
+            }
+        };
+        let warm = self.pool.active().filter(|(_, container)| container.state() == Lifecycle::Warm).filter_map(offer);
+        let rank = |victim: &Victim| {
+            let container = &self.pool[victim.number];
+            VictimRank {
+                idle_us: victim.idle_us,
+                has_no_streams: container.streams() == 0,
+                turn_ends: Reverse(container.turn_ends),
+            }
+        };
+        if kind != IntentKind::Remove {
+            return warm.max_by_key(rank);
+        }
+        let paused = self.pool.paused().filter_map(offer);
+        let mut idle = paused.clone().filter(|victim| victim.idle_us > 0);
+        let spare = idle.clone().find(|victim| !self.pool[victim.number].has_sessions(self.now));
+        spare.or_else(|| idle.next()).or_else(|| warm.chain(paused).max_by_key(rank))
+    }
+
+    pub(in crate::node) fn give_way(&mut self, victim: Option<Victim>, kind: IntentKind, least_idle_us: Micros) {
+        if let Some(Victim { number, idle_us }) = victim
+            && idle_us >= least_idle_us
+        {
+            self.claims.gave_way_to_limit(&self.pool[number].action, self.now);
+            self.open_urgent(number, kind, Cause::Limit);
+        }
+    }
+
+    /// Gives up claims, and then containers, until no more than `cap` is kept. Busy containers go last.
+    fn shed(&mut self, namespace: &str, resource: &Resource, cap: u64) {
+        let names = match resource {
+            Resource::Instances(name) => vec![ActionId::new(namespace, name)],
+            _ => self.actions.in_namespace(namespace),
+        };
+        names.iter().for_each(|name| self.drop_claims_of(name));
+        let kind = if *resource == Resource::Memory { IntentKind::Pause } else { IntentKind::Remove };
+        let own = names.iter().filter_map(|name| self.actions.get(name)).flat_map(|action| action.containers.iter());
+        let own = own.filter_map(|number| Some((self.pool.get(*number)?, *number)));
+        let mut own = Vec::from_iter(own.map(|(c, number)| Sheddable {
+            is_used: !c.unused(),
+            idle_since: c.idle_since,
+            number,
+            kept: self.amount_of(c, kind).kept,
+        }));
+        own.sort_unstable();
+        let mut excess = self.quotas.kept(namespace, resource).saturating_sub(cap);
+        for Sheddable { number, kept, .. } in own {
+            if excess > 0 && kept > 0 {
+                excess = excess.saturating_sub(kept);
+                self.revoke(number);
+            }
+        }
+    }
+
+    fn lapse(&mut self, namespace: &str) {
+        for name in self.actions.in_namespace(namespace) {
+            let Some(action) = self.actions.get(&name).filter(|action| self.quotas.is_limited(&action.spec)) else {
+                continue;
+            };
+            let paused_too = self.quotas.counts_containers(&action.spec);
+            self.revoke_all(&name, |container| paused_too || container.state() != Lifecycle::Paused);
+        }
+    }
+
+    /// Drops the action's claims, and retires the chosen containers.
+    pub(in crate::node) fn revoke_all(&mut self, name: &ActionId, which: impl Fn(&Container) -> bool) {
+        self.drop_claims_of(name);
+        let own = self.actions.get(name).into_iter().flat_map(|action| action.containers.iter()).copied();
+        for number in own.filter(|number| self.pool.get(*number).is_some_and(&which)).collect::<Vec<_>>() {
+            self.revoke(number);
+        }
+    }
+
+    /// Retires a container now, or as soon as the engine is done with it.
+    fn revoke(&mut self, number: u64) {
+        if let Some(container) = self.pool.get_mut(number) {
+            container.is_revoked = true;
+        }
+        self.retire(number);
+        self.reassess(number);
+    }
+}

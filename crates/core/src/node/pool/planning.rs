@@ -1,0 +1,162 @@
+//! One pass over the queue of claims, which gives each its outlook. Memory that is on its way to a claim is reserved for
+//! it, and a claim that has no prospect holds up no other.
+
+use std::collections::BTreeMap;
+
+use super::reclaim::Plan;
+use crate::ids::CellKind;
+use crate::node::views::{Holdings, Memory, Need, Survey};
+use crate::node::{Action, Node};
+use crate::parts::claims::{Claim, Outlook};
+
+/// A start is put off for a peer's container for at most this many times its own length.
+const STARTS_DEFERRED: u64 = 2;
+/// It is put off for at most this much of `max_memory_wait`, which leaves the time to make room.
+const DEFERRED_PERCENT: u64 = 80;
+
+pub(in crate::node) enum Next {
+    /// The claim at this place can be met now, with this paused container or a new one.
+    Meet {
+        at: usize,
+        paused: Option<u64>,
+    },
+    Wait(Plan),
+}
+
+/// The node's memory, and what the claims so far have reserved of it.
+struct Pass {
+    survey: Survey,
+    holdings: Holdings,
+    plan: Plan,
+    /// What these claims will add to the charges.
+    charged_mb: u64,
+    /// The most that one of their containers may then grow.
+    gap_mb: u64,
+    /// What the containers hold that they will resume.
+    pinned_mb: u64,
+    /// What they will get from runs that end. Later claims need not leave it free.
+    from_runs_mb: u64,
+}
+
+impl Node {
+    /// Stops at the first claim that can be met now.
+    pub(in crate::node) fn plan(&mut self) -> Next {
+        let mut pass = Pass::new(self.memory());
+        let starts_yield = self.claims.starts_yield(self.now);
+        let has_copy = |action: &Action| action.current(&self.pool).any(|(_, container)| container.state().is_copy());
+        self.claims.sort(|claim| {
+            pass.holdings.place_of(claim, starts_yield && !self.actions.get(&claim.action).is_some_and(has_copy))
+        });
+        let mut starts = self.cfg().parallel_starts.saturating_sub(self.pool.starting());
+        let mut wakes = self.memory().free_wakes();
+        let mut earlier = BTreeMap::new();
+        for at in 0..self.claims.queued().len() {
+            let memory = self.memory();
+            let claim = &self.claims.queued()[at];
+            let nth = earlier.entry(claim.action.clone()).or_insert(0);
+            let need = memory.need_of(claim, *nth, &pass.survey);
+            *nth += usize::from(claim.grows.is_none());
+            let is_start = claim.grows.is_none() && need.paused.is_none();
+            if is_start && self.may_defer_to_peer(claim) && memory.is_crowded_by(&need, &pass.survey) {
+                self.claims.expect(at, Outlook::Unknown, need.charge_mb);
+                continue;
+            }
+            let is_wake = need.paused.is_some_and(|number| self.pool[number].is_asleep());
+            let may_begin = if is_start { starts > 0 && self.may_start(&claim.action) } else { !is_wake || wakes > 0 };
+            let kind = if is_start { self.actions.get(&claim.action).and_then(|a| a.spec.cell_kind()) } else { None };
+            if may_begin && pass.total_mb(&need, need.reserve.now_mb) - pass.from_runs_mb <= memory.vacant_mb(kind) {
+                return Next::Meet { at, paused: need.paused };
+            }
+            let mut outlook = pass.outlook(memory, claim, &need);
+            if may_begin && outlook != Outlook::Unknown {
+                starts -= usize::from(is_start);
+                wakes -= usize::from(is_wake);
+                pass.plan.first.get_or_insert(at);
+                pass.reserve(memory, claim, &need, kind, outlook);
+            } else if outlook == Outlook::Unknown && (starts_yield || memory.awaits_start(claim, &pass.holdings)) {
+                outlook = pass.outlook_far_back(memory, claim, &need);
+            }
+            self.claims.expect(at, outlook, need.charge_mb);
+        }
+        Next::Wait(pass.plan)
+    }
+
+    /// Whether a start that would crowd this node is put off, because a peer's container will do for its calls. That
+    /// container may wait behind a start itself. If each such wait caused another start, the mesh would never settle.
+    fn may_defer_to_peer(&self, claim: &Claim) -> bool {
+        let Some(action) = self.actions.get(&claim.action) else { return false };
+        let most_us = self.cfg().max_memory_wait_us * DEFERRED_PERCENT / 100;
+        self.now.since(claim.counts_from) < (STARTS_DEFERRED * self.costs().start_us(action)).min(most_us)
+            && self.peer_will_do(action)
+    }
+
+    /// Whether a peer has a container that could work the waiting calls off in less time than a start takes.
+    pub(in crate::node) fn peer_will_do(&self, action: &Action) -> bool {
+        let calls = self.actions.calls_waiting(&action.spec.action) as u64;
+        calls > 0
+            && (calls + 1) * self.costs().run_us(action) < self.costs().start_us(action)
+            && self.owners(action).next().is_some()
+    }
+}
+
+impl Pass {
+    fn new(memory: Memory<'_>) -> Self {
+        Self {
+            survey: memory.survey(),
+            holdings: memory.holdings(),
+            plan: Plan::default(),
+            charged_mb: 0,
+            gap_mb: 0,
+            pinned_mb: 0,
+            from_runs_mb: 0,
+        }
+    }
+
+    /// What has to be free for the claims so far and one more, if other containers need that reserve.
+    fn total_mb(&self, need: &Need, reserve_mb: u64) -> u64 {
+        self.charged_mb + need.free_mb(reserve_mb.max(self.gap_mb))
+    }
+
+    /// The same once room has been made. An idle container that never pauses keeps its reserve, unless it has to go itself.
+    fn later_total_mb(&self, need: &Need) -> u64 {
+        let most_mb = self.survey.unused_mb.saturating_sub(self.pinned_mb + need.held_mb);
+        most_mb.clamp(self.total_mb(need, need.reserve.unused_mb), self.total_mb(need, need.reserve.ready_mb))
+    }
+
+    /// How much of that only busy containers can give.
+    fn short_mb(&self, need: &Need) -> u64 {
+        (self.later_total_mb(need) + self.pinned_mb + need.held_mb).saturating_sub(self.survey.unused_mb)
+    }
+
+    fn outlook(&self, memory: Memory<'_>, claim: &Claim, need: &Need) -> Outlook {
+        let total_mb = self.later_total_mb(need);
+        let outlook_of = |mb| memory.outlook(claim, mb, self.pinned_mb + need.held_mb, &self.survey, &self.holdings);
+        let outlook = outlook_of(total_mb - self.from_runs_mb);
+        let awaits_further_runs = !outlook.is_coming() && self.from_runs_mb > 0 && self.short_mb(need) > 0;
+        if awaits_further_runs { outlook_of(total_mb) } else { outlook }
+    }
+
+    /// For a claim that is far back in a queue that moves. No memory is kept for it yet.
+    fn outlook_far_back(&self, memory: Memory<'_>, claim: &Claim, need: &Need) -> Outlook {
+        let alone_mb = need.free_mb(need.reserve.unused_mb);
+        let alone = memory.outlook(claim, alone_mb, need.held_mb, &self.survey, &self.holdings);
+        alone.wait_us().map_or(Outlook::Unknown, Outlook::AfterRuns)
+    }
+
+    fn reserve(&mut self, memory: Memory<'_>, claim: &Claim, need: &Need, kind: Option<CellKind>, outlook: Outlook) {
+        let charged_mb = self.charged_mb + need.charge_mb - need.held_mb;
+        self.plan.pause_for_mb = self.total_mb(need, need.reserve.now_mb);
+        if outlook.is_coming() {
+            self.plan.remove_for_mb = self.total_mb(need, need.reserve.ready_mb) - self.from_runs_mb;
+            let cell = memory.cells.of(kind).find(|cell| !self.plan.pinned.contains(cell));
+            self.plan.pinned.extend(need.paused.or(cell));
+        } else if let short_mb @ 1.. = self.short_mb(need)
+            && let Some((_, freed_mb)) = memory.runs_free(claim, short_mb, &self.holdings)
+        {
+            self.from_runs_mb = freed_mb.min(charged_mb);
+        }
+        self.charged_mb = charged_mb;
+        self.gap_mb = self.gap_mb.max(need.gap_mb);
+        self.pinned_mb += need.held_mb;
+    }
+}

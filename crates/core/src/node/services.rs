@@ -1,0 +1,19 @@
+//! What servers need beyond functions.
+//!
+//! | file | subject |
+//! | --- | --- |
+//! | `streams` | runs of services that last, and when they are cut |
+//! | `visitors` | requests for the container that has their session |
+//! | `pacing` | how many of a container's slots are open |
+//! | `overflow` | who gets the closed ones |
+//! | `healing` | containers of services that fail or hang |
+//! | `outages` | services that no node can serve just now |
+//! | `volumes` | which peers get a volume, or its copy |
+
+pub(super) mod healing;
+pub(super) mod outages;
+pub(super) mod overflow;
+mod pacing;
+mod streams;
+mod visitors;
+mod volumes;

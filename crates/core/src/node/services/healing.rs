@@ -1,0 +1,221 @@
+//! Checks the containers of services, and replaces those that stay unready. Decision 0034 gives the reasons.
+//!
+//! ```text
+//!        a request fails or is overdue,      three checks fail,         a container here passes a check,
+//!        or it has a path to ask             or one meets silence       and this one then fails another
+//! well ───────────────────────────► checked ──────────────────► unready ───────────────────────────────► retiring
+//!   ▲                                  │                           │ a successor starts
+//!   └──────────────────────────────────┴───────────────────────────┘
+//!                              it passes a check
+//! ```
+
+use std::collections::BTreeSet;
+
+use crate::container::{Container, Lifecycle, Relapse, Standing};
+use crate::fitness::Check;
+use crate::ids::{ActionId, RunId};
+use crate::input::{Readiness, RunFailure};
+use crate::mutations::{Mutation, on};
+use crate::node::{Action, Node};
+use crate::output::{Event, Output};
+use crate::time::{Micros, SECOND, Time};
+
+/// The pause between two successors doubles within these bounds, so that a database which is down causes few starts.
+const FIRST_REST_US: Micros = 5 * SECOND;
+const LONGEST_REST_US: Micros = 300 * SECOND;
+/// A container that answers, and beside which no successor can start, gets so long to recover.
+const RECOVERY_US: Micros = 30 * SECOND;
+/// The same if others are unready too, which hints at a cause that they share.
+const SHARED_RECOVERY_US: Micros = 120 * SECOND;
+
+/// The starts of an action at this node, as far as they concern its unready containers.
+#[derive(Debug, Clone, Copy, Default)]
+pub(in crate::node) struct Replacements {
+    pub(in crate::node) started_at: Time,
+    rest_us: Micros,
+    rests_until: Time,
+}
+
+impl Node {
+    /// Called in each probe period. A check is no use of a container, so it keeps none awake.
+    pub(in crate::node) fn check_services(&mut self) {
+        let services = self.pool.active().filter(|(_, container)| container.is_service && container.takes_work());
+        for name in BTreeSet::from_iter(services.map(|(_, container)| container.action.clone())) {
+            let Some(action) = self.actions.get(&name) else { continue };
+            let has_unready = action.staying(&self.pool).any(|(_, c)| c.takes_work() && c.is_unready());
+            let is_in_use =
+                |c: &Container| !c.runs().is_empty() || self.now.since(c.idle_since) < self.probe_period_us();
+            let is_due = |c: &Container| {
+                has_unready
+                    || c.is_suspect(self.now)
+                    || (action.spec.constraints.has_ready_path && c.runs_started > 0 && is_in_use(c))
+            };
+            let due = action.current(&self.pool).filter(|(_, c)| c.takes_work() && is_due(c));
+            let due = Vec::from_iter(due.map(|(number, _)| number));
+            let is_calm = action.current(&self.pool).all(|(_, container)| !container.is_failing());
+            due.iter().for_each(|number| self.begin_check(*number));
+            if !due.is_empty() || !is_calm {
+                self.limits_due(&name);
+            }
+        }
+    }
+
+    /// A request has come. It should avoid the containers whose answers are overdue, until they have answered a check.
+    pub(in crate::node) fn check_overdue(&mut self, name: &ActionId) {
+        let Some(action) = self.actions.get(name).filter(|action| action.spec.constraints.is_service) else { return };
+        let is_newly_overdue = |c: &Container| {
+            c.is_overdue(self.now)
+                && c.takes_work()
+                && c.pace.0.latest.is_telling()
+                && c.vitals.0.standing == Standing::Well
+        };
+        let overdue = action.current(&self.pool).filter(|(_, container)| is_newly_overdue(container));
+        for number in Vec::from_iter(overdue.map(|(number, _)| number)) {
+            self.begin_check(number);
+            self.review_limits(name);
+        }
+    }
+
+    pub(in crate::node) fn handle_run_failed(&mut self, number: u64, run: RunId, failure: RunFailure) {
+        let Some(container) = self.pool.get_mut(number) else { return };
+        container.note_failed(run, failure, self.now);
+        self.follow_vitals(number);
+    }
+
+    pub(in crate::node) fn note_served(&mut self, number: u64) {
+        if let Some(container) = self.pool.get_mut(number).filter(|container| container.is_service) {
+            container.note_served(self.now);
+            self.follow_vitals(number);
+        }
+    }
+
+    pub(in crate::node) fn handle_readiness(&mut self, number: u64, outcome: Readiness) {
+        let Some(container) = self.pool.get_mut(number) else { return };
+        container.vitals.0.is_being_checked = false;
+        let name = container.action.clone();
+        // A frozen program could not answer.
+        let was_awake = container.state() == Lifecycle::Warm && container.since <= container.vitals.0.checked_at;
+        if was_awake && outcome != Readiness::Unknown {
+            let was_unready = container.is_unready();
+            container.note_check(outcome, self.now);
+            if container.is_unready() {
+                if !was_unready {
+                    self.note(Event::ContainerUnready { container: number, action: name.clone() });
+                }
+                self.replace(number);
+            }
+        }
+        self.limits_due(&name);
+    }
+
+    /// Nobody is ejected while all containers fail, so that callers get the program's own errors.
+    pub(in crate::node) fn standing(&self, action: &Action, container: &Container) -> Standing {
+        let deserved = container.deserved_standing(self.now);
+        if deserved == Standing::Well {
+            return deserved;
+        }
+        // A mere doubt must not wake or start another container.
+        let needs_free_slot = deserved == Standing::Doubted;
+        let stands_in = |c: &Container| {
+            let is_there = if needs_free_slot { c.open_idle() > 0 } else { !c.is_starting() };
+            is_there && c.deserved_standing(self.now) == Standing::Well
+        };
+        let has_stand_in = action.staying(&self.pool).any(|(_, other)| stands_in(other))
+            || self.owners(action).any(|(_, advert)| {
+                advert.warm.saturating_add(advert.paused) > advert.failing
+                    && (!needs_free_slot || advert.free_bucket > 0)
+            });
+        if has_stand_in { deserved } else { Standing::Well }
+    }
+
+    fn follow_vitals(&mut self, number: u64) {
+        let container = &self.pool[number];
+        if container.is_failing() || container.vitals.0.standing != Standing::Well {
+            self.review_limits(&container.action.clone());
+        }
+    }
+
+    /// When the last check began that one of the service's ready containers here has passed.
+    fn last_pass(&self, name: &ActionId) -> Time {
+        let own = self.actions.get(name).into_iter().flat_map(|action| action.staying(&self.pool));
+        own.filter(|(_, c)| !c.is_unready()).map(|(_, c)| c.vitals.0.passed_at).max().unwrap_or_default()
+    }
+
+    fn begin_check(&mut self, number: u64) {
+        let Some(passed_at) = self.pool.get(number).map(|container| self.last_pass(&container.action)) else { return };
+        let Some(container) = self.pool.get_mut(number) else { return };
+        if !container.is_stalled() && !std::mem::replace(&mut container.vitals.0.is_being_checked, true) {
+            container.vitals.0.checked_at = self.now;
+            container.vitals.0.others_passed_at = passed_at;
+            self.emit(Output::Check(Check::Readiness(number)));
+        }
+    }
+
+    /// Retires an unready container if that can help, or else starts the successor that will show whether it can.
+    fn replace(&mut self, number: u64) {
+        let container = &self.pool[number];
+        let name = container.action.clone();
+        let Some((action, relapse)) = self.actions.get(&name).zip(container.vitals.0.relapse) else { return };
+        let others = || action.staying(&self.pool).map(|(_, other)| other).filter(|other| !other.is_unready());
+        // A silent check has failed until its end, and any other perhaps only at its beginning.
+        let passed_at = if relapse.is_mute { self.last_pass(&name) } else { container.vitals.0.others_passed_at };
+        let is_unlike_others = passed_at >= relapse.since && others().next().is_some();
+        // Until then it may be working on a request.
+        let quiet_us = container.unheard_us(self.now).min(self.now.since(container.vitals.0.streamed_at));
+        let may_go = !relapse.is_mute || quiet_us >= action.spec.timeout_us;
+        if may_go && (is_unlike_others || self.blocks_its_successor(action, relapse)) {
+            return self.give_up_container(number);
+        }
+        let lacks_witness = !is_unlike_others && !others().any(|other| other.is_starting() || other.takes_work());
+        if lacks_witness || others().count() < action.warmth.share as usize {
+            self.ask_for_successor(number, &name);
+        }
+    }
+
+    /// Whether a silent container should retire instead of its pause, which would keep its timeout from passing.
+    pub(in crate::node) fn is_not_worth_pausing(&self, number: u64) -> bool {
+        let container = &self.pool[number];
+        let relapse = container.vitals.0.relapse.filter(|relapse| relapse.is_mute);
+        relapse.zip(self.actions.get(&container.action)).is_some_and(|(relapse, action)| {
+            action.staying(&self.pool).any(|(_, other)| other.vitals.0.passed_at >= relapse.since)
+        })
+    }
+
+    pub(in crate::node) fn give_up_container(&mut self, number: u64) {
+        if on(Mutation::UnreadyStays) {
+            return;
+        }
+        self.note(Event::ContainerReplaced { container: number, action: self.pool[number].action.clone() });
+        self.retire_for_good(number);
+    }
+
+    /// Whether no successor can start beside an unready container, and it has had its time to recover.
+    fn blocks_its_successor(&self, action: &Action, relapse: Relapse) -> bool {
+        let is_in_vain = |asked_at| {
+            action.replacements.0.started_at < asked_at && self.now.since(asked_at) >= self.cfg().max_memory_wait_us
+        };
+        let is_the_only_one = action.staying(&self.pool).filter(|(_, container)| container.is_unready()).count() == 1
+            && self.owners(action).all(|(_, advert)| advert.unready == 0);
+        let recovery_us = if is_the_only_one { RECOVERY_US } else { SHARED_RECOVERY_US };
+        (self.has_all_instances(action) || relapse.successor_asked_at.is_some_and(is_in_vain))
+            && (relapse.is_mute || self.now.since(relapse.since) >= recovery_us)
+    }
+
+    fn ask_for_successor(&mut self, number: u64, name: &ActionId) {
+        let now = self.now;
+        let Some(action) = self.actions.get_mut(name) else { return };
+        let replacements = &mut action.replacements.0;
+        if now < replacements.rests_until {
+            return;
+        }
+        let is_repeated = now.since(replacements.rests_until) < LONGEST_REST_US;
+        replacements.rest_us =
+            if is_repeated { 2 * replacements.rest_us } else { 0 }.clamp(FIRST_REST_US, LONGEST_REST_US);
+        replacements.rests_until = now + replacements.rest_us;
+        let containers = action.staying(&self.pool).count() as u32 + 1;
+        if let Some(relapse) = self.pool.get_mut(number).and_then(|container| container.vitals.0.relapse.as_mut()) {
+            relapse.successor_asked_at.get_or_insert(now);
+        }
+        self.want_containers(name, containers);
+    }
+}

@@ -1,0 +1,97 @@
+//! Services that no node can serve just now: their starts fail, or all their containers are unready.
+//!
+//! Nodes gossip their failed starts. Until some node has a container again, requests wait only briefly for the next start.
+
+use std::sync::Arc;
+
+use crate::ids::{ActionHash, ActionId, ActionSpec, Epoch, NodeId};
+use crate::node::Node;
+use crate::output::{Advert, Refusal};
+use crate::time::{Micros, SECOND};
+
+/// After a failed start, a request waits for this long plus so many of the service's usual starts.
+const LEAST_PATIENCE_US: Micros = 5 * SECOND;
+const STARTS_WAITED: u64 = 2;
+/// A load balancer sends no request to a service that is down, so its health checks cause a start this often.
+const RETRY_EVERY_US: Micros = 30 * SECOND;
+
+/// Why a service is down.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outage {
+    /// All its containers are awake, and fail their checks.
+    Unready,
+    /// It has no container, and its last start has failed. For a retry, the driver asks for a slot and gives it back.
+    FailsToStart { is_retry_due: bool },
+}
+
+impl Node {
+    pub fn outage(&self, spec: &ActionSpec) -> Option<Outage> {
+        let hash = spec.action_hash();
+        if self.fails_to_start(hash) {
+            let last_call = self.env.estimates.gap(&spec.action).map(|(_, last)| last);
+            let is_retry_due = last_call.is_none_or(|at| self.now.since(at) >= RETRY_EVERY_US)
+                && self.actions.calls_waiting(&spec.action) == 0
+                && self.adverts_of(hash).all(|advert| advert.starting == 0);
+            return Some(Outage::FailsToStart { is_retry_due });
+        }
+        let mut copies = self.adverts_of(hash).filter(Advert::has_copy);
+        let is_unready =
+            self.has_copy(hash) && copies.all(|advert| advert.paused == 0 && advert.unready >= advert.warm);
+        is_unready.then_some(Outage::Unready)
+    }
+
+    /// The revisions of services whose last start has failed, as this node gossips them.
+    pub fn failed_starts(&self) -> impl Iterator<Item = ActionHash> {
+        self.env.failed_starts.own()
+    }
+
+    pub(in crate::node) fn note_failed_start(&mut self, name: &ActionId) {
+        if let Some(action) = self.actions.get(name).filter(|a| a.spec.constraints.is_service && a.trial.is_none()) {
+            self.env.failed_starts.note(action.hash, self.now);
+        }
+    }
+
+    pub(in crate::node) fn on_failed_starts(&mut self, peer: NodeId, epoch: Epoch, hashes: Arc<[ActionHash]>) {
+        if self.peers.is_heard(&peer, epoch) {
+            self.env.failed_starts.on_report(peer, epoch, hashes);
+        }
+    }
+
+    /// Called in each probe period.
+    pub(in crate::node) fn review_failed_starts(&mut self) {
+        self.env.failed_starts.expire(self.now, |peer, epoch| self.peers.is_heard(peer, epoch));
+        for hash in Vec::from_iter(self.failed_starts().filter(|hash| self.has_copy(*hash))) {
+            self.env.failed_starts.forget(hash);
+        }
+    }
+
+    /// Refuses the requests that a successful start would have served by now. The start goes on without them.
+    pub(in crate::node) fn refuse_if_starts_fail(&mut self, name: &ActionId) {
+        let Some(action) = self.actions.get(name).filter(|action| self.fails_to_start(action.hash)) else { return };
+        // Without a start, they wait for memory or a permit, and that is the cause to tell.
+        if self.adverts_of(action.hash).all(|advert| advert.starting == 0) {
+            return;
+        }
+        let start_us = self.env.prices.get(action.price_key).map_or(0, |price| price.start_us);
+        let patience_us = LEAST_PATIENCE_US + STARTS_WAITED * start_us;
+        let is_late = |id: &_| self.backlog.get(*id).is_some_and(|it| self.now.since(it.waits_since) >= patience_us);
+        let late = action.queue.values().copied().take_while(is_late);
+        for id in Vec::from_iter(late.filter(|id| !self.backlog.is_kept(*id))) {
+            self.refuse(id, Refusal::InitFailed);
+        }
+    }
+
+    fn fails_to_start(&self, hash: ActionHash) -> bool {
+        self.env.failed_starts.has(hash) && !self.has_copy(hash)
+    }
+
+    fn has_copy(&self, hash: ActionHash) -> bool {
+        self.adverts_of(hash).any(|advert| advert.has_copy())
+    }
+
+    /// Those of the live peers, and this node's own.
+    fn adverts_of(&self, hash: ActionHash) -> impl Iterator<Item = Advert> {
+        let own = self.actions.with_hash(hash).map(|action| self.advert_for(action));
+        self.peers.owners(hash).filter(|(peer, _)| self.peers.is_live(peer)).map(|(_, advert)| advert).chain(own)
+    }
+}

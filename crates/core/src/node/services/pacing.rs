@@ -1,0 +1,136 @@
+//! Sets how many slots of each own container are open: its capacity, or none while others answer much sooner or better.
+
+use crate::capacity::{Latest, SHORTEST_US};
+use crate::container::{Container, Run, Standing};
+use crate::ids::ActionId;
+use crate::node::{Action, Node, Timer};
+use crate::price::Sample;
+use crate::time::{MS, Micros, SECOND, Time};
+
+/// An outlier's quickest recent run takes so many times as long as the slowest of most other containers.
+const OUTLIER_FACTOR: u64 = 2;
+/// An outlier rests for so many times its run, within these bounds, and then gets one run to show itself.
+const RUNS_RESTED: u64 = 20;
+const LEAST_REST_US: Micros = 2 * SECOND;
+const LONGEST_REST_US: Micros = 30 * SECOND;
+/// A container that has hardly run after so long is assumed to be quick, so that the one that gets all runs is compared.
+const UNTRIED_US: Micros = 5 * SECOND;
+
+impl Node {
+    /// The run has just been answered, and was no stream.
+    pub(in crate::node) fn learn_from_run(&mut self, number: u64, run: &Run) {
+        let Some(container) = self.pool.get_mut(number) else { return };
+        let before = container.capacity();
+        let Some(work_us) = container.learn_from(run, self.now) else { return };
+        let has_new_capacity = container.capacity() != before;
+        if work_us >= SHORTEST_US {
+            self.sample_throughput(&self.pool[number].action.clone(), work_us);
+        }
+        self.follow_pace(number, has_new_capacity);
+    }
+
+    fn follow_pace(&mut self, number: u64, has_new_capacity: bool) {
+        let container = &self.pool[number];
+        let pace = &container.pace.0;
+        let is_due = pace.is_outlier || self.now.since(pace.reviewed_at) >= self.cfg().decide_interval_us;
+        if container.slots == 1 || !(has_new_capacity || is_due) || self.is_outdated(number) {
+            return;
+        }
+        let name = container.action.clone();
+        let run_us = pace.mean.value().unwrap_or(0);
+        // A peer's quote may have replaced the price, and an older peer knows no capacities.
+        let is_unpriced = pace.capacity.is_own()
+            && container.capacity().is_some()
+            && self.actions.get(&name).is_some_and(|action| self.costs().capacity(action).is_none());
+        if has_new_capacity || is_unpriced {
+            self.add_sample(name.price_key(), Sample::Capacity { slots: container.capacity().unwrap_or(0), run_us });
+        } else if container.capacity().is_some() && pace.latest.is_telling() && !pace.is_outlier {
+            self.add_sample(name.price_key(), Sample::Work(run_us));
+        }
+        self.review_limits(&name);
+    }
+
+    pub(in crate::node) fn limits_due(&mut self, name: &ActionId) {
+        self.review_limits(name);
+        self.touch(name);
+    }
+
+    pub(in crate::node) fn review_limits(&mut self, name: &ActionId) {
+        let Some(action) = self.actions.get(name) else { return };
+        let capacity = self.costs().capacity(action);
+        let usual_us = self.usual_run_us(action);
+        let now = self.now;
+        let standings =
+            action.current(&self.pool).map(|(number, container)| (number, self.standing(action, container)));
+        for (number, standing) in Vec::from_iter(standings) {
+            let Some(container) = self.pool.get_mut(number) else { continue };
+            container.vitals.0.standing = standing;
+            let pace = &mut container.pace.0;
+            pace.reviewed_at = now;
+            pace.capacity.inherit(capacity);
+            let quickest_us = pace.latest.iter().take(Latest::TELLING).min().unwrap_or(0);
+            pace.is_outlier = pace.latest.is_telling() && usual_us.is_some_and(|us| quickest_us > OUTLIER_FACTOR * us);
+            let rest_us = (RUNS_RESTED * quickest_us).clamp(LEAST_REST_US, LONGEST_REST_US);
+            let rests_until = pace.relieved_until.max(if pace.is_outlier { pace.ended_at + rest_us } else { Time(0) });
+            pace.limit = if now < rests_until || matches!(standing, Standing::Doubted | Standing::Ejected) {
+                Some(0)
+            } else if pace.is_outlier || standing == Standing::OnProbation {
+                Some(1)
+            } else {
+                pace.capacity.thinned_to(now).or(pace.capacity.slots())
+            };
+            if now < rests_until {
+                // On whole seconds, so that there is one timer.
+                self.arm(now.next_beat(SECOND), Timer::Limits(name.clone()));
+            }
+            if self.pool[number].takes_work() && !self.pool[number].leases().is_empty() {
+                self.close_leased_slots(number);
+                // That may have ended its last lease.
+                self.arm_idle(number);
+            }
+        }
+    }
+
+    /// Takes back the idle leased slots that are not open.
+    pub(in crate::node) fn close_leased_slots(&mut self, number: u64) {
+        if let Some(closed @ 1..) = self.pool.get(number).map(Container::closed_slots) {
+            self.free_slots(number, closed);
+        }
+    }
+
+    /// See [`Advert::run_ms`](crate::output::Advert::run_ms).
+    pub(in crate::node) fn advertised_run_ms(&self, action: &Action) -> u32 {
+        if action.spec.concurrency == 1 {
+            return 0;
+        }
+        let warm = action.current(&self.pool).filter(|(_, container)| container.takes_work());
+        warm.filter_map(|(_, container)| self.run_ms(container)).max().unwrap_or(0)
+    }
+
+    /// The time within which half of the mesh's warm containers have ended their recent runs. So at most half are outliers.
+    fn usual_run_us(&self, action: &Action) -> Option<Micros> {
+        let warm = action.current(&self.pool).filter(|(_, container)| container.slots > 1 && container.takes_work());
+        let own = warm.map(|(_, container)| (self.run_ms(container), 1));
+        let of_peers = self.owners(action).map(|(_, a)| ((a.run_ms > 0).then_some(a.run_ms), u64::from(a.warm)));
+        let mut all = Vec::from_iter(own.chain(of_peers));
+        all.sort_unstable_by_key(|(run_ms, _)| run_ms.unwrap_or(u32::MAX));
+        let mut left = all.iter().map(|(_, containers)| containers).sum::<u64>().div_ceil(2);
+        let (run_ms, _) = all.into_iter().find(|(_, containers)| {
+            left = left.saturating_sub(*containers);
+            left == 0
+        })?;
+        Some(u64::from(run_ms?) * MS)
+    }
+
+    fn run_ms(&self, container: &Container) -> Option<u32> {
+        let latest = &container.pace.0.latest;
+        let slowest_us = latest.iter().fold(SHORTEST_US, Micros::max).max(container.silent_us(self.now));
+        (latest.is_telling() || self.is_untried(container)).then(|| (slowest_us / MS).next_power_of_two() as u32)
+    }
+
+    pub(in crate::node) fn is_untried(&self, container: &Container) -> bool {
+        container.slots > 1
+            && container.runs_started < Latest::TELLING as u64
+            && self.now.since(container.since) >= UNTRIED_US
+    }
+}

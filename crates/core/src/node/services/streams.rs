@@ -1,0 +1,168 @@
+//! Streams: runs of a service that last as long as their caller likes, such as WebSockets.
+//!
+//! A stream keeps its slot like any run, but no queue counts on that slot, and its duration is no sample of the run time.
+//! Origin and owner each cut it when it is idle or old, or after a grace when they need it to end. A transfer that makes
+//! progress gets one grace after another, as long as nobody waits for its end.
+
+use crate::container::{Container, Lifecycle};
+use crate::history::Fact;
+use crate::ids::{ActivationId, StreamId};
+use crate::mutations::{Mutation, on};
+use crate::node::{Node, Timer};
+use crate::output::{Cut, Output};
+use crate::time::Time;
+
+/// A grace is shortened at random by up to half, in this many steps.
+const SCATTER_STEPS: u64 = 1_000;
+/// A transfer makes progress if it has moved within so many graces. Buffers hide a slow reader's progress for long.
+const GRACES_OF_PROGRESS: u64 = 3;
+
+impl Node {
+    pub(in crate::node) fn handle_streamed(&mut self, id: StreamId, is_transfer: bool) {
+        if let StreamId::Local { container, .. } = id {
+            self.pool.get_mut(container).into_iter().for_each(|container| container.vitals.0.streamed_at = self.now);
+        }
+        if self.streams.note_move(id, is_transfer, self.now) {
+            return;
+        }
+        let Some(activation) = self.mark_stream(id) else { return };
+        if self.backlog.get(activation).is_some() {
+            self.record(|_| Fact::Streams { activation });
+        }
+        if let (StreamId::Local { container, .. }, false) = (id, is_transfer) {
+            self.note_served(container);
+        }
+        self.streams.add(id, is_transfer, self.now);
+        self.review_stream(id);
+    }
+
+    fn mark_stream(&mut self, id: StreamId) -> Option<ActivationId> {
+        match id {
+            StreamId::Local { container, run } => {
+                // The run of a container that has failed still needs its limits.
+                let Some(activation) = self.pool.get_mut(container).and_then(|c| c.begin_stream(run)) else {
+                    return self.pool.voided_activation(run);
+                };
+                self.record(|_| Fact::RunStreams { container, run });
+                self.env.memory_moved = true;
+                self.touch_container(container);
+                Some(activation)
+            }
+            StreamId::Leased { request } => {
+                let run = self.requests.begin_stream(request)?;
+                self.held.begin_stream(&run.lease);
+                let name = run.send.action.clone();
+                let activation = run.send.attempt.activation;
+                self.touch(&name);
+                Some(activation)
+            }
+        }
+    }
+
+    pub(in crate::node) fn forget_stream(&mut self, id: StreamId) {
+        let timer = self.streams.remove(id);
+        self.disarm(timer, Timer::Stream(id));
+    }
+
+    /// The container has begun to retire or to give way, or gives way no more.
+    pub(in crate::node) fn review_streams_in(&mut self, container: u64) {
+        let Some(runs) = self.pool.get(container).filter(|c| c.streams() > 0).map(Container::runs) else { return };
+        for run in Vec::from_iter(runs.iter().filter(|(_, run)| run.is_stream).map(|(id, _)| *id)) {
+            self.review_stream(StreamId::Local { container, run });
+        }
+    }
+
+    /// A drain has begun or ended.
+    pub(in crate::node) fn review_streams(&mut self) {
+        Vec::from_iter(self.streams.ids()).into_iter().for_each(|id| self.review_stream(id));
+    }
+
+    fn review_stream(&mut self, id: StreamId) {
+        let has_to_end = match id {
+            StreamId::Local { container, .. } => self.pool.get(container).is_none_or(sheds_streams),
+            StreamId::Leased { .. } => self.drain.is_some(),
+        };
+        let grace_ends = has_to_end.then(|| if self.blocks_service(id) { self.now } else { self.end_of_grace() });
+        self.streams.set_grace(id, grace_ends);
+        self.stream_due(id);
+    }
+
+    /// Whether the stream is in the one container of its service, which retires. A grace would be an outage.
+    fn blocks_service(&self, id: StreamId) -> bool {
+        let StreamId::Local { container, .. } = id else { return false };
+        let retiring = self.pool.get(container).filter(|container| container.state() == Lifecycle::Retiring);
+        let action = retiring.and_then(|container| self.actions.get(&container.action));
+        action.is_some_and(|action| action.switch.is_some() || action.spec.constraints.is_single())
+    }
+
+    /// When a grace that begins now ends. The ends are scattered, so that the callers do not all come back at once.
+    /// A drain keeps a third of its time for the removals.
+    fn end_of_grace(&mut self) -> Time {
+        let left_us = self.drain_deadline().filter(|at| *at > self.now).map(|at| at.since(self.now) / 3 * 2);
+        let grace_us = self.cfg().stream_grace_us.min(left_us.unwrap_or(u64::MAX));
+        let step_us = grace_us / (2 * SCATTER_STEPS);
+        self.now + (grace_us - step_us * self.random(SCATTER_STEPS as usize) as u64)
+    }
+
+    pub(in crate::node) fn stream_due(&mut self, id: StreamId) {
+        let Some((at, why)) = self.streams.end(id, self.cfg()) else { return };
+        if at <= self.now && why == Cut::Grace && self.may_finish(id) {
+            if let StreamId::Local { container, run } = id {
+                self.record(|_| Fact::RunStreams { container, run });
+            }
+            self.streams.set_grace(id, None);
+            return self.review_stream(id);
+        }
+        if at <= self.now {
+            self.forget_stream(id);
+            return self.emit(Output::CutStream { stream: id, why });
+        }
+        let before = self.streams.set_timer(id, at);
+        self.disarm(before, Timer::Stream(id));
+        self.arm(at, Timer::Stream(id));
+    }
+
+    /// Whether a stream whose grace is over gets another.
+    fn may_finish(&self, id: StreamId) -> bool {
+        let grace_us = self.cfg().stream_grace_us;
+        let has_time =
+            self.drain.is_none() || self.drain_deadline().is_some_and(|at| at.since(self.now) > 2 * grace_us);
+        let holds_up_others = match id {
+            StreamId::Local { container, .. } => self.pool.get(container).is_none_or(|it| self.is_in_the_way(it)),
+            StreamId::Leased { .. } => false,
+        };
+        let moves = self.streams.is_transfer_that_moved(id, self.now - GRACES_OF_PROGRESS * grace_us);
+        grace_us > 0 && moves && has_time && !holds_up_others
+    }
+
+    /// Whether somebody waits for the memory or the instance of a container that has to go.
+    pub(in crate::node) fn is_in_the_way(&self, container: &Container) -> bool {
+        container.state() != Lifecycle::Retiring
+            || self.claims.queued().iter().any(|claim| claim.memory_mb > self.memory().survey().unused_mb)
+            || self.actions.get(&container.action).is_none_or(|action| {
+                action.deleted
+                    || action.switch.is_some()
+                    || action.spec.constraints.instances.is_some()
+                    || self.is_held_back(&container.action)
+            })
+    }
+
+    /// Other containers are asked for their turn when a run ends, which a stream may never do.
+    pub(in crate::node) fn offer_turns_of_streams(&mut self) {
+        let streaming = self.pool.active().filter(|(_, container)| container.streams() > 0);
+        Vec::from_iter(streaming.map(|(number, _)| number)).into_iter().for_each(|number| self.offer_turn(number));
+    }
+
+    /// Whether so much memory comes free at the end of a grace, for streams, a busy program or after a SIGTERM. Claims outwait that.
+    pub(in crate::node) fn awaits_grace(&self, needed_mb: u64) -> bool {
+        let has_grace = |c: &Container| {
+            (c.streams() > 0 && sheds_streams(c)) || c.is_exiting(self.now) || self.is_finishing_work(c)
+        };
+        let freed_mb: u64 = self.pool.active().filter(|(_, c)| has_grace(c)).map(|(_, c)| c.charge_mb).sum();
+        freed_mb > 0 && needed_mb <= self.memory().survey().unused_mb + freed_mb
+    }
+}
+
+fn sheds_streams(container: &Container) -> bool {
+    (container.state() != Lifecycle::Warm || container.gives_way()) && !on(Mutation::StreamOutlastsGrace)
+}
