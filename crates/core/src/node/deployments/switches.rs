@@ -30,6 +30,13 @@ pub(in crate::node) struct Switch {
 }
 
 impl Node {
+    /// The revision whose container has to stop before `new` is tried, if any. `published` is the driver's, since the core
+    /// knows only the actions that are in use here.
+    pub fn switches_from(&self, published: Option<Arc<ActionSpec>>, new: &ActionSpec) -> Option<Arc<ActionSpec>> {
+        let in_use = self.actions.get(&new.action).filter(|action| !action.deleted).map(|action| action.spec.clone());
+        published.or(in_use).filter(|old| old.constraints.is_service && new.constraints.is_single())
+    }
+
     /// The longest that a switch waits for the container of that revision to go.
     pub fn exit_patience_us(&self, old: &ActionSpec) -> Micros {
         old.timeout_us.saturating_add(self.cfg().stream_grace_us + EXIT_US)
@@ -43,7 +50,20 @@ impl Node {
         self.owner_for_switch(old, new).or(has_tried_old).or(nodes.into_iter().next())
     }
 
-    pub(in crate::node) fn handle_switch(&mut self, old: Arc<ActionSpec>, new: &ActionSpec) {
+    /// Begins a switch where one is needed, whichever input the driver has chosen.
+    pub(in crate::node) fn handle_deployment(
+        &mut self,
+        published: Option<Arc<ActionSpec>>,
+        new: &ActionSpec,
+        containers: u32,
+    ) {
+        match self.switches_from(published, new) {
+            Some(old) => self.handle_switch(old, new),
+            None => self.handle_trial(new, containers),
+        }
+    }
+
+    fn handle_switch(&mut self, old: Arc<ActionSpec>, new: &ActionSpec) {
         let name = old.action.clone();
         let trial = name.on_trial(&new.revision);
         // A request may have started the old revision at a peer while the code was fetched.

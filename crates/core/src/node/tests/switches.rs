@@ -54,3 +54,10 @@ fn a_hold_neither_begins_during_a_switch_nor_ends_it() {
     assert!(!removes(&rig.step(Input::HoldBegan { spec: service(80) }), container) && !rig.node.holds(&action));
     assert_eq!(starts(&rig.step(Input::HoldEnded { action })), 0);
 }
+
+#[test]
+fn a_plain_trial_of_a_single_instance_becomes_a_switch() {
+    let (mut rig, _, container) = Rig::new().with_warm(service(80));
+    let out = rig.step(Input::TrialBegan { spec: version(90, Some(1)), containers: 0 });
+    assert_eq!((removes(&out, container), starts(&out)), (true, 0));
+}
