@@ -1,6 +1,14 @@
 //! The Embermesh protocol: leases on slots of warm containers, intents to pause or remove them, and where
 //! an activation runs. One state machine without I/O, clock or randomness.
 //!
+//! Read these five files first:
+//!
+//! 1. `parts/pool.rs` has the `ContainerPool`: a node's own containers, and their memory.
+//! 2. `node/leases/owner.rs` shows how an owner grants a lease, and accepts runs on it.
+//! 3. `node/leases/holder.rs` shows how a peer uses that lease, and when it stops.
+//! 4. `node/intents.rs` shows how an owner announces a pause or a removal, and commits it.
+//! 5. `node/intents/vetoes.rs` shows when a peer objects.
+//!
 //! One entrance, one exit: [`Node::handle`] takes what happened and pushes what is to be done, and
 //! [`Node::next_deadline`] tells when to come back at the latest. Whoever drives it (the agent, a simulation,
 //! a model checker) carries the outputs out and reports each result as a further input, so that nothing is
