@@ -1,6 +1,7 @@
 //! Services are charged what they use.
 
 use std::net::TcpStream;
+use std::time::{Duration, Instant};
 
 use super::{SERVER, Site, read_until};
 use crate::mesh::growth::{start_hog, take_the_reserve, with_short_stalls};
@@ -29,7 +30,9 @@ fn a_stalled_request_outlasts_its_timeout_until_a_neighbours_stream_has_given_wa
     deploy(&site, "hog", "--memory 256");
     let _keeps_hog_running = get(&site, "hog", "/events?every=600");
     get(&site, "hog", "/take?mb=200");
-    get(&site, "web", "/take?mb=100");
+    let began = Instant::now();
+    get(&site, "web", "/take?mb=200");
+    assert!(began.elapsed() > Duration::from_secs(5), "the request was not stalled beyond its timeout");
 }
 
 #[test]
