@@ -17,7 +17,7 @@ impl Evidence {
             "G3_views_converge",
             "after the last fault, every node is soon ready and knows every other",
         );
-        self.in_time(violations, self.run.converged_ms.or(self.run.healed_ms))
+        self.in_time(violations, "agreeing on the members", self.run.converged_ms.or(self.run.healed_ms))
     }
 
     pub(super) fn actions_are_served(&self) -> Check {
@@ -28,7 +28,7 @@ impl Evidence {
         }
         let is_late = self.run.healed_ms.is_none_or(|ms| ms > self.healing_due_ms());
         if !is_late || !self.probes_met_backlog() {
-            return self.in_time(violations, self.run.healed_ms);
+            return self.in_time(violations, "healing", self.run.healed_ms);
         }
         if self.faults.is_empty() {
             return violations.unless(false, BACKLOG, String::new());
@@ -74,24 +74,26 @@ impl Evidence {
         self.run.faults_ended_ms.saturating_add(self.scenario.expect.healed_within.as_ms())
     }
 
-    fn in_time(&self, mut violations: Violations, reached_ms: Option<u64>) -> Check {
+    fn in_time(&self, mut violations: Violations, stage: &str, reached_ms: Option<u64>) -> Check {
         let due_ms = self.healing_due_ms();
         let healing = self.run.faults_ended_ms..reached_ms.unwrap_or(self.run.calls_ended_ms);
         let took_ms = healing.end.saturating_sub(healing.start);
+        let never = format!("the mesh never healed: {}", self.run.not_healed.join("; "));
         match reached_ms {
-            None => {
-                let what = format!("the mesh never healed: {}", self.run.not_healed.join("; "));
-                violations.add_late(Some(due_ms), self.overload(healing), what);
-            }
+            None => violations.add_late(Some(due_ms), self.overload(healing), never),
             Some(reached_ms) if reached_ms > due_ms => {
                 let covers_miss = self.host_ms(healing.clone(), Sample::is_overloaded) >= reached_ms - due_ms;
                 let excuse = if covers_miss { Some(OVERLOAD) } else { self.overload(healing) };
-                let what = format!("healing took {took_ms} ms, the limit is {}", self.scenario.expect.healed_within);
+                let mut what =
+                    format!("{stage} took {took_ms} ms, the limit is {}", self.scenario.expect.healed_within);
+                if self.run.healed_ms.is_none() {
+                    what += &format!("; {never}");
+                }
                 violations.add_late(Some(due_ms), excuse, what);
             }
             Some(_) => {}
         }
-        violations.check(format!("healed {took_ms} ms after the last fault"))
+        violations.check(format!("{stage} took {took_ms} ms after the last fault"))
     }
 }
 
@@ -126,6 +128,17 @@ mod tests {
             evidence.run.calls_ended_ms = 60_000;
             evidence.run.converged_ms = converged_ms;
             assert_eq!(evidence.views_converge().word(), word, "{seconds:?}, {converged_ms:?}");
+        }
+    }
+
+    #[test]
+    fn a_mesh_whose_views_converge_is_not_said_to_have_healed_while_an_action_starves() {
+        for converged_ms in [1_000, 22_331] {
+            let mut evidence = overloaded(0..0);
+            evidence.run.converged_ms = Some(converged_ms);
+            evidence.run.not_healed = vec!["no call of a1 succeeds at n2".to_owned()];
+            let said = format!("{:?}", [evidence.views_converge(), evidence.actions_are_served()]);
+            assert!(said.contains("never healed: no call of a1") && !said.contains("healing took"), "{said}");
         }
     }
 
