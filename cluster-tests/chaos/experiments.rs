@@ -45,6 +45,23 @@ fn a_broken_run_shrinks_to_the_fault_that_it_needs() {
 }
 
 #[test]
+fn an_inconclusive_run_does_not_show_that_a_fault_is_needed() {
+    let tool = Tool::new();
+    // Without the wipe no 202 is lost, but the backlog outlasts the run.
+    let scenario = "
+        duration = '10s'
+        mesh.nodes = 2
+        workload = {rate = 2, blocking = 0, actions = [{name = 'job', ms = [10000, 10000], instances = 1, called_at = ['n1']}]}
+        faults = [{kind = 'wipe', at = '9s', for = '1s', nodes = ['n1']}]
+    ";
+    tool.file("mine.toml", scenario);
+    tool.says(1, "run --scenario mine.toml --simulate --report broken");
+    let said = tool.says(0, "shrink broken");
+    expect_words(&said, &["run 1: 0 faults in 10s", "this run shows nothing", "not all of them may be needed"]);
+    assert!(tool.path("shrunk/run-1/checks.json").exists());
+}
+
+#[test]
 fn a_wrong_key_or_value_is_refused_before_the_first_run() {
     let tool = Tool::new();
     for (values, words) in [

@@ -1,6 +1,9 @@
 //! `embermesh chaos shrink`: repeats a broken run with ever fewer faults.
 
-use std::fs;
+use std::process::{self, Command};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, Instant};
+use std::{fs, io, thread};
 
 use embermesh_chaos::checks::By;
 use embermesh_chaos::evidence::{SCENARIO, Stage};
@@ -17,6 +20,7 @@ use crate::commands::{CommandError, Exit};
 use crate::output::Output;
 
 const MOST_TRIES: u32 = 60;
+const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 
 pub(crate) fn run(args: &ShrinkArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
     let Findings { evidence, checks, .. } = Findings::of(&args.broken).map_err(failed)?;
@@ -31,39 +35,76 @@ pub(crate) fn run(args: &ShrinkArgs, output: &mut Output<'_>) -> Result<Exit, Co
     let (mut smallest, mut runs) = (args.broken.clone(), 0);
     let file = report.folder().join(SCENARIO);
     fs::copy(smallest.join(SCENARIO), &file).map_err(failed)?;
+    // The sets of faults that were neither seen to break the promise, nor to keep it.
+    let mut undecided = Vec::new();
     let fails = |faults: &[Fault]| {
         let scenario = Scenario { faults: faults.to_vec(), ..evidence.scenario.clone() };
-        for _ in 0..if simulates { 1 } else { args.repeat } {
+        // A simulated run would end the same way again.
+        let (needed_passes, most_runs) = if simulates { (1, 1) } else { (args.repeat, args.repeat.saturating_mul(2)) };
+        let mut passes = 0;
+        for _ in 0..most_runs {
             runs += 1;
             let folder = report.folder().join(format!("run-{runs}"));
-            let ended = trial::command(&scenario, simulates, &folder)?.output();
-            let trial = trial::outcome(scenario.seed, &folder, ended)?;
-            let breaks = trial.violated.contains(promise);
-            let verdict = match breaks {
-                true => "breaks",
-                false if trial.inconclusive.is_empty() => "holds",
-                false => "does not break, in an inconclusive run",
-            };
-            output.remark(&format!("with {} faults {promise} {verdict}", faults.len()));
-            if breaks {
+            output.remark(&format!("run {runs}: {} faults in {}", faults.len(), scenario.duration));
+            let command = trial::command(&scenario, simulates, &folder)?;
+            let trial = trial::outcome(scenario.seed, &folder, run_aloud(command, output))?;
+            if trial.violated.contains(promise) {
+                output.remark(&format!("  {promise} breaks"));
                 fs::copy(folder.join(SCENARIO), &file).map_err(failed)?;
                 smallest = folder;
                 return Ok(true);
             }
+            if let Some(check) = trial.inconclusive.first() {
+                output.remark(&format!(
+                    "  `{check}` is inconclusive, so this run shows nothing: see {}",
+                    folder.display()
+                ));
+                continue;
+            }
+            output.remark(&format!("  {promise} does not break"));
             fs::remove_dir_all(folder).ok();
+            passes += 1;
+            if passes == needed_passes {
+                undecided.retain(|tried| tried != faults);
+                return Ok(false);
+            }
         }
+        undecided.push(scenario.faults);
         Ok::<_, CommandError>(false)
     };
     let (faults, tries) = shrink(evidence.scenario.faults.clone(), MOST_TRIES, fails)?;
+    let is_inconclusive =
+        undecided.iter().any(|tried| tried.len() < faults.len() && tried.iter().all(|fault| faults.contains(fault)));
 
-    let json = json!({"promise": promise, "faults": faults, "report": smallest.display().to_string()});
+    let json = json!({
+        "promise": promise,
+        "faults": faults,
+        "report": smallest.display().to_string(),
+        "inconclusive": is_inconclusive,
+    });
     output.answer(json.to_string().as_bytes(), || {
         let head = format!("{promise} breaks with {} of the {} faults", faults.len(), evidence.scenario.faults.len());
         faults.iter().fold(head, |text, fault| format!("{text}\n  at {}: {fault}", fault.at))
     })?;
+    if is_inconclusive {
+        output.remark("warning: runs with fewer of these faults were inconclusive, so not all of them may be needed");
+    }
     if tries == MOST_TRIES {
         output.remark(&format!("note: that is after {MOST_TRIES} tries; shrink the report again for more"));
     }
     output.remark(&format!("scenario: {}, report: {}", file.display(), smallest.display()));
     Ok(Exit::Ok)
+}
+
+/// Waits for a run, which may take minutes, and says that it goes on.
+fn run_aloud(mut command: Command, output: &mut Output<'_>) -> io::Result<process::Output> {
+    let began = Instant::now();
+    let (sender, ended) = mpsc::sync_channel(1);
+    thread::spawn(move || sender.send(command.output()));
+    loop {
+        match ended.recv_timeout(PROGRESS_EVERY) {
+            Err(RecvTimeoutError::Timeout) => output.remark(&format!("  running for {} s", began.elapsed().as_secs())),
+            ended => return ended.map_err(io::Error::other)?,
+        }
+    }
 }
