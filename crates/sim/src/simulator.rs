@@ -6,8 +6,7 @@
 //! | `plan` | the plan drawn from a seed: nodes, clocks, calls, faults |
 //! | `features` | the plan's limits, schedule and stem cells |
 //! | `ticks` | makes and judges that schedule |
-//! | `service`, `single` | the plan's service, and the check that its one instance never runs twice |
-//! | `streams` | the calls of any service |
+//! | `streams` | the plan's service, and the calls of any service |
 //! | `runner` | executes a plan and runs the final checks |
 //! | `scenario` | plays a chaos scenario instead, and leaves a report's evidence |
 //! | `nemesis` | injects the faults of both |
@@ -30,8 +29,6 @@ mod observer;
 mod plan;
 mod runner;
 mod scenario;
-mod service;
-mod single;
 mod store;
 mod streams;
 mod ticks;

@@ -15,10 +15,11 @@ use embermesh_chaos::scenario::{Action, Scenario};
 use embermesh_chaos::schedule;
 use embermesh_chaos::timetable::{Timetable, Turn};
 use embermesh_node::actions::registry::{ActionChange, Change, LIMITS_ENTRY, LimitsChange, Metadata};
-use embermesh_node::config::{ByteSize, ChargePolicy, EngineKind};
+use embermesh_node::config::{ByteSize, EngineKind};
 use embermesh_node::telemetry::history;
 use embermesh_types::action::{KeyValue, Kind};
 use embermesh_types::event_api::{ScheduleBody, ScheduleView};
+use embermesh_types::volume::Volume;
 use serde_json::json;
 
 use self::callers::Callers;
@@ -214,7 +215,7 @@ fn setting(scenario: &Scenario) -> Result<Setting, String> {
         actions: Vec::new(),
         latency_ms: 2,
         adopts: mesh.engine == EngineKind::Docker,
-        charges_use: config.engine.charge == ChargePolicy::Use,
+        charges_use: false,
         secured: mesh.secured,
         frozen: None,
     })
@@ -242,7 +243,10 @@ fn entries(scenario: &Scenario) -> Vec<(String, String, Change)> {
             },
             ..ActionChange::default()
         };
-        let change = if action.is_service() { as_service(change, action.volume.is_some()) } else { change };
+        let mut change = if action.is_service() { as_service(change) } else { change };
+        if let Some(service) = &mut change.service {
+            service.volume = action.volume.map(|_| Volume { paths: vec!["/data".to_owned()], ..Volume::default() });
+        }
         (action.namespace().to_owned(), action.name, change.into())
     };
     (!work.limits.is_empty()).then_some(limits).into_iter().chain(scenario.actions().into_iter().map(entry)).collect()

@@ -9,6 +9,5 @@ mod quota;
 mod scale;
 mod scenarios;
 mod schedule;
-mod seeds;
 mod simulation;
 mod volume;

@@ -1,12 +1,13 @@
 //! Ring 2: the deterministic simulator, as its program plays it. Each seed has a process of its own.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
-use embermesh_sim::simulator::{Mode, Options, Plan, Summary, run_plan};
+use embermesh_sim::simulator::{Campaign, Mode, Options, Plan, Summary, run_plan};
 
-use crate::seeds::{PROGRAM, all_hold};
+const PROGRAM: &str = env!("CARGO_BIN_EXE_embermesh-sim");
 
 /// Coverage goals: each of these events must occur in some seed. Otherwise the seeds could pass and prove nothing.
 const REACHED: &[&str] = &[
@@ -102,21 +103,6 @@ const REACHED: &[&str] = &[
     "tick: overlap",
     "tick: refused",
     "tick: success",
-    // Growth, services, volumes and deployments.
-    "fault: server close",
-    "fault: server error",
-    "fault: server hang",
-    "stalled container raised",
-    "stream cut by its owner",
-    "switch: failed",
-    "switch: published",
-    "switch: refused",
-    "trial: failed",
-    "trial: published",
-    "trial: refused",
-    "volume moved",
-    "volume not moved",
-    "write acknowledged",
 ];
 
 #[test]
@@ -182,6 +168,23 @@ fn seeds_with_streams_keep_every_invariant_and_each_kind_of_reader_meets_each_en
 fn unreached(safety_seeds: u64, liveness_seeds: u64) -> Vec<&'static str> {
     let played = [all_hold(Mode::Safety, 0..safety_seeds), all_hold(Mode::Liveness, 0..liveness_seeds)];
     REACHED.iter().copied().filter(|what| played.iter().all(|summary| !summary.counts.contains_key(*what))).collect()
+}
+
+fn all_hold(mode: Mode, seeds: Range<u64>) -> Summary {
+    let campaign = Campaign {
+        program: PathBuf::from(PROGRAM),
+        mode,
+        nodes: None,
+        length: Duration::from_secs(12),
+        jobs: std::thread::available_parallelism().map_or(1, usize::from),
+        enough: 3,
+        mutation: None,
+    };
+    let summary = campaign.run(seeds, None, |_, _, _| {}).unwrap();
+    let failed = summary.failures.iter().map(|(seed, why)| format!("{why}\n{}\n", campaign.reproduction(*seed, None)));
+    assert!(summary.failures.is_empty(), "{}", failed.collect::<String>());
+    println!("{mode:?}: {} seeds, {:.0} times real time in one process", summary.seeds, summary.speed());
+    summary
 }
 
 /// An hour-long plan has this many actions. The test does not play all of it.
