@@ -26,6 +26,6 @@ pub mod volume;
 #[macro_export]
 macro_rules! release {
     () => {
-        "0.5.0"
+        "0.6.0"
     };
 }
