@@ -46,9 +46,10 @@ impl Containers {
     /// The present revision, if its container has to stop before this one is tried.
     pub(crate) fn switches_from(&self, entry: &Arc<Action>) -> Option<Arc<ActionSpec>> {
         let catalog = self.actions.catalog();
-        let present = self.actions.registry().get_any(&entry.namespace, &entry.name)?;
-        let old = catalog.spec(Action::of(&present)?);
-        (old.constraints.is_service && catalog.spec(entry).constraints.is_single()).then_some(old)
+        let published = self.actions.registry().get_any(&entry.namespace, &entry.name);
+        let published = published.as_ref().and_then(Action::of).map(|action| catalog.spec(action));
+        let new = catalog.spec(entry);
+        self.context.driver().look(|core| core.switches_from(published, &new))
     }
 
     /// The longest that [`Self::try_revision`] takes.
@@ -69,13 +70,13 @@ impl Containers {
         let verdict = self.trials.add(&trial, entry.clone())?;
         // A trial that is dropped before the core knows it would stay in the table.
         let unbegun = Unbegun { containers: &self, trial: &trial };
-        let code = if self.switches_from(&entry).is_some() {
+        let _code = if self.switches_from(&entry).is_some() {
             Some(Box::pin(self.fetch_ahead(&trial, &entry)).await.map_err(|(_, why)| why)?)
         } else {
             None
         };
         std::mem::forget(unbegun);
-        self.context.step(match code.as_ref().and(self.switches_from(&entry)) {
+        self.context.step(match self.switches_from(&entry) {
             Some(old) => Input::SwitchBegan { old, new: spec },
             None => Input::TrialBegan { spec, containers },
         });

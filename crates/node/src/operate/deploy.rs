@@ -70,10 +70,9 @@ impl Operations {
     }
 
     /// Returns the node on which the code has loaded, once the successors are ready or the start timeout has passed.
-    async fn try_somewhere(&self, entry: &Action, before: Option<&Arc<Action>>) -> Result<NodeId, ActionError> {
+    async fn try_somewhere(&self, entry: &Arc<Action>, before: Option<&Arc<Action>>) -> Result<NodeId, ActionError> {
         self.containers.measure_bundles(entry).await;
-        // The catalog keeps what it is shown, and a draft that lives on would keep its code.
-        let (entry, catalog) = (&Arc::new(entry.clone()), self.actions.catalog());
+        let catalog = self.actions.catalog();
         let (spec, old) = (catalog.spec(entry), before.map(|before| catalog.spec(before)));
         if self.containers.switches_from(entry).is_some() {
             // Nobody is served from the trial until the publication, which waits for these copies.

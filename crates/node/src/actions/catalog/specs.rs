@@ -1,7 +1,7 @@
 //! Caches the core's view of each action revision, since every warm activation needs it.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use embermesh_core::placement::{Bundle, Constraints};
 use embermesh_core::{ActionId, ActionSpec, NodeId, Revision};
@@ -15,11 +15,12 @@ use crate::actions::registry::entity::Action;
 
 const MOST_SPECS: usize = 10_000;
 
-/// Keyed by the address of the registry entry. The cache holds the entry, so that address can't be reused.
+/// Keyed by the address of the registry entry. A weak reference keeps that address from being reused, and lets a
+/// draft and its code go.
 #[derive(Debug, Default)]
 pub(super) struct Specs(RwLock<HashMap<usize, Known, FixedState>>);
 
-type Known = (Arc<Action>, Arc<ActionSpec>);
+type Known = (Weak<Action>, Arc<ActionSpec>);
 
 impl Specs {
     pub(super) fn get(&self, entry: &Arc<Action>) -> Arc<ActionSpec> {
@@ -62,12 +63,12 @@ impl Specs {
             let mut specs = self.0.write();
             if specs.len().is_power_of_two() {
                 // Evict the revisions that the registry no longer holds.
-                specs.retain(|_, (entry, _)| Arc::strong_count(entry) > 1);
+                specs.retain(|_, (entry, _)| entry.strong_count() > 0);
             }
             if specs.len() >= MOST_SPECS {
                 specs.clear();
             }
-            specs.insert(key, (entry.clone(), spec.clone()));
+            specs.insert(key, (Arc::downgrade(entry), spec.clone()));
             spec
         })
     }
@@ -84,6 +85,13 @@ mod tests {
 
     fn revision(counter: u64) -> Arc<Action> {
         parsed(&json!({"revision": {"counter": counter, "node_id": "n1"}}))
+    }
+
+    #[test]
+    fn a_draft_that_was_shown_to_the_cache_is_not_kept_alive() {
+        let (specs, draft) = (Specs::default(), revision(1));
+        specs.get(&draft);
+        assert_eq!(Arc::strong_count(&draft), 1);
     }
 
     #[test]
