@@ -116,6 +116,8 @@ pub enum Mutation {
     UnreadyStays,
     /// Journaled work is sent to an owner without asking whether that still answers.
     OwnerUnasked,
+    /// A switch starts its trial if gossip shows no old container, without asking the home.
+    SwitchWithoutPermit,
     /// A node starts a service on a volume that it has given away.
     GiverStillStarts,
     /// An heir takes a volume of which it has no copy.
@@ -205,6 +207,9 @@ impl Mutation {
 
     /// Those in the dispatch of journaled work, which show when an owner goes silent.
     pub const DISPATCH: [Mutation; 1] = [Mutation::OwnerUnasked];
+
+    /// Those in deployments, which the seeds of the simulator show.
+    pub const DEPLOYMENT: [Mutation; 1] = [Mutation::SwitchWithoutPermit];
 }
 
 #[cfg(feature = "mutations")]
@@ -237,6 +242,7 @@ mod switch {
             &Mutation::PROXY,
             &Mutation::DRIVER,
             &Mutation::DISPATCH,
+            &Mutation::DEPLOYMENT,
         ]
         .concat();
         let known = all.iter().find(|mutation| format!("{mutation:?}") == name);

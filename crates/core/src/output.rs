@@ -281,6 +281,8 @@ pub enum TrialLapse {
     Overtaken,
     #[error("the old container did not stop")]
     NoExit,
+    #[error("the old container may still run at another node, or the namespace is at its limit of containers")]
+    NoPermit,
     #[error("memory or the namespace's limits left no room for {:?}", Duration::from_micros(*within_us))]
     NoRoom { within_us: Micros },
     #[error("the container did not start within {:?}", Duration::from_micros(*within_us))]

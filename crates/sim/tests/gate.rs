@@ -1,7 +1,7 @@
 //! The mutation gate: plants each known bug in production code in turn, and requires the checkers to catch it. The
 //! other tests show that the unchanged code passes. Bugs in the driver need a real node: see `crates/node/tests/gate`.
 //!
-//! `cargo test -p embermesh-sim --features mutations --test gate -- --nocapture` prints the table.
+//! `cargo test --workspace --test gate -- --nocapture` prints the table.
 #![allow(clippy::unwrap_used)]
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -81,6 +81,7 @@ fn broken_by(mutation: Mutation) -> &'static [&'static str] {
         Mutation::LoserDropsUncopied => &["A5_accepted_has_one_outcome"],
         Mutation::PromisedBeforeDisk | Mutation::JoinedRunsAgain | Mutation::RemovalForgotten => &[],
         Mutation::HeartbeatIsEnough | Mutation::NeverRelays | Mutation::OwnerUnasked => &[],
+        Mutation::SwitchWithoutPermit => &[],
         Mutation::BrokenServerUnnoticed | Mutation::UnreadyStays | Mutation::MakesMissingFolder => &[],
         Mutation::HangUpUnnoticed
         | Mutation::SilentOriginKept

@@ -5,7 +5,8 @@
 //!                                                                 └─► it fails and has gone: the old revision starts
 //! ```
 //!
-//! Meanwhile this node keeps the service's permit and advertises a start, so the requests of all nodes wait here.
+//! Meanwhile this node keeps the service's permit and advertises a start, so the requests of all nodes wait here. A node
+//! without the old container first asks the home for that permit, since gossip may not show a peer's container yet.
 //!
 //! A *hold* is a switch without a trial. It lasts until the driver ends it, or the service belongs to another node.
 
@@ -13,8 +14,10 @@ use std::sync::Arc;
 
 use crate::container::Lifecycle;
 use crate::ids::{ActionId, ActionSpec, NodeId};
+use crate::mutations::{Mutation, on};
 use crate::node::{Action, Node};
 use crate::output::{EndCause, TrialLapse};
+use crate::quota::{Limit, Need};
 use crate::time::{Micros, SECOND, Time};
 
 /// How long the old container may take to go, beside the timeout of its last requests and the grace of a busy program.
@@ -25,8 +28,21 @@ pub(in crate::node) struct Switch {
     /// `None` in a hold.
     trial: Option<ActionId>,
     had_container: bool,
-    /// The trial lapses unless the old container has gone by then.
+    lacks_permit: bool,
+    /// The trial lapses unless the old container has gone by then, and the permit has come.
     exit_by: Time,
+}
+
+impl Action {
+    /// The permit that its switch waits for. The trial asks for its own memory.
+    pub(in crate::node) fn need_of_switch(&self) -> Option<Need> {
+        let need = Need { memory_mb: 0, starts: true, starves: true, instances: Some(1) };
+        self.switch.as_ref()?.lacks_permit.then_some(need)
+    }
+
+    pub(in crate::node) fn switch_holds_permit(&self) -> bool {
+        self.spec.constraints.is_single() && self.switch.as_ref().is_some_and(|switch| !switch.lacks_permit)
+    }
 }
 
 impl Node {
@@ -74,6 +90,38 @@ impl Node {
         if is_misplaced || !self.begin_switch(&name, Some(trial.clone())) {
             self.lapse_trial(&trial, TrialLapse::Overtaken);
         }
+        self.seek_switch_permit(&trial);
+    }
+
+    /// Asks for the permit that the trial's switch lacks, until it comes or gossip shows who has it.
+    pub(super) fn seek_switch_permit(&mut self, trial: &ActionId) {
+        let Some((old, _)) = self.switch_of(trial) else { return };
+        let Some((need, new)) = old.need_of_switch().zip(self.actions.get(trial)) else { return };
+        let name = trial.published();
+        if self.quotas.wanted_since(&name).is_none() {
+            return self.quotas.want(&name, Some(need));
+        }
+        if !matches!(self.quotas.obstacle(&name), Some((Limit::Instances, _))) {
+            return;
+        }
+        // The container of a draining peer goes by itself.
+        let Some((owner, _)) = self.peers.owners(old.hash).find(|(peer, _)| self.peers.is_serving(peer)) else {
+            return;
+        };
+        if self.trial_nodes(&new.spec).contains(owner) {
+            self.lapse_trial(trial, TrialLapse::Overtaken);
+        } else {
+            // That peer can't make the switch, and keeps its container until the new revision is published.
+            self.permit_switch(&name);
+        }
+    }
+
+    pub(in crate::node) fn permit_switch(&mut self, name: &ActionId) {
+        let Some(switch) = self.actions.get_mut(name).and_then(|action| action.switch.as_mut()) else { return };
+        switch.lacks_permit = false;
+        self.quotas.want(name, None);
+        self.recount(name);
+        self.review_switch(name);
     }
 
     pub fn holds(&self, name: &ActionId) -> bool {
@@ -98,8 +146,11 @@ impl Node {
         let Some(action) = self.actions.get(name).filter(|action| action.switch.is_none()) else { return false };
         let exit_by = self.now + self.exit_patience_us(&action.spec);
         let cause = if trial.is_some() { EndCause::Outdated } else { EndCause::VolumeNeeded };
+        let needs_permit = trial.is_some() && action.spec.constraints.is_single() && !on(Mutation::SwitchWithoutPermit);
+        // A container that is stuck has given its permit back.
+        let lacks_permit = needs_permit && self.pool.of(&action.containers).all(|(_, it)| it.is_stuck(self.now));
         let Some(action) = self.actions.get_mut(name) else { return false };
-        action.switch = Some(Switch { trial, had_container: !action.containers.is_empty(), exit_by });
+        action.switch = Some(Switch { trial, had_container: !action.containers.is_empty(), lacks_permit, exit_by });
         for number in Vec::from_iter(action.containers.iter().copied()) {
             self.note_end_cause(number, cause);
             // This may be the start that hangs, and that the update mends.
@@ -119,11 +170,7 @@ impl Node {
 
     /// Whether the action is a trial, for whose container a switch holds a permit.
     pub(in crate::node) fn inherits_permit(&self, action: &Action) -> bool {
-        let trial = &action.spec.action;
-        let holds = |old: &Action| {
-            old.spec.constraints.is_single() && old.switch.as_ref().is_some_and(|it| it.trial.as_ref() == Some(trial))
-        };
-        action.trial.is_some() && self.actions.get(&trial.published()).is_some_and(holds)
+        action.trial.is_some() && self.switch_of(&action.spec.action).is_some_and(|(old, _)| old.switch_holds_permit())
     }
 
     /// The service has been deleted, or has got another revision than that of the trial.
@@ -138,10 +185,19 @@ impl Node {
         }
     }
 
-    /// Until when the trial waits for the old container, if it still does.
-    pub(in crate::node) fn awaited_exit(&self, trial: &ActionId) -> Option<Time> {
-        let old = self.actions.get(&trial.published()).filter(|old| !old.containers.is_empty())?;
-        old.switch.as_ref().filter(|switch| switch.trial.as_ref() == Some(trial)).map(|switch| switch.exit_by)
+    /// Until when the trial waits for the old container or its permit, if it still does, and how it lapses then.
+    pub(in crate::node) fn awaited_exit(&self, trial: &ActionId) -> Option<(Time, TrialLapse)> {
+        let (old, switch) = self.switch_of(trial)?;
+        if !old.containers.is_empty() {
+            return Some((switch.exit_by, TrialLapse::NoExit));
+        }
+        switch.lacks_permit.then_some((switch.exit_by, TrialLapse::NoPermit))
+    }
+
+    /// The service that switches to this trial.
+    fn switch_of(&self, trial: &ActionId) -> Option<(&Action, &Switch)> {
+        let old = self.actions.get(&trial.published())?;
+        old.switch.as_ref().filter(|switch| switch.trial.as_ref() == Some(trial)).map(|switch| (old, switch))
     }
 
     /// A container of the service or of its trial has gone, or the trial has ended.
@@ -158,6 +214,7 @@ impl Node {
 
     fn end_switch(&mut self, name: &ActionId) {
         let Some(switch) = self.actions.get_mut(name).and_then(|action| action.switch.take()) else { return };
+        self.quotas.want(name, None);
         self.recount(name);
         self.want_containers(name, switch.had_container.into());
     }

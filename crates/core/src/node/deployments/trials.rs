@@ -171,12 +171,13 @@ impl Node {
 
     pub(in crate::node) fn trial_due(&mut self, trial: &ActionId) {
         self.pass_trial(trial);
+        self.seek_switch_permit(trial);
         if !self.trials.has(trial) {
             return;
         }
-        let lapse = if let Some(exit_by) = self.awaited_exit(trial) {
+        let lapse = if let Some((exit_by, lapse)) = self.awaited_exit(trial) {
             self.trials.renew(trial, self.now);
-            (self.now >= exit_by).then_some(TrialLapse::NoExit)
+            (self.now >= exit_by).then_some(lapse)
         } else if self.is_held_up(trial) {
             Some(TrialLapse::RoomNeeded)
         } else {

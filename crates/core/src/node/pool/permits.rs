@@ -160,7 +160,7 @@ impl Node {
             if self.quotas.counts_containers(&action.spec) && !self.inherits_permit(action) {
                 let claimed = Amount::in_use(claims().filter(|claim| claim.may_start).count() as u64);
                 holding.containers = own().map(|c| self.amount_of(c, IntentKind::Remove)).fold(claimed, Amount::plus);
-                if action.switch.is_some() && action.spec.constraints.is_single() {
+                if action.switch_holds_permit() {
                     holding.containers = Amount::in_use(1);
                 }
             }
@@ -204,10 +204,9 @@ impl Node {
 
     fn report(&mut self, namespace: &str) {
         for name in self.quotas.wanting(namespace) {
-            let need = self
-                .actions
-                .get(&name)
-                .and_then(|action| self.need_of(action).filter(|need| self.may_want(action, *need)));
+            let need = self.actions.get(&name).and_then(|action| {
+                action.need_of_switch().or_else(|| self.need_of(action).filter(|need| self.may_want(action, *need)))
+            });
             self.quotas.want(&name, need);
             if need.is_none() {
                 self.touch(&name);
@@ -226,6 +225,9 @@ impl Node {
 
     fn use_permit(&mut self, name: &ActionId, need: Need, limits: Vec<(Resource, u64)>) {
         self.touch(name);
+        if self.actions.get(name).and_then(Action::need_of_switch) == Some(need) {
+            return self.permit_switch(name);
+        }
         if let Some(action) = self.actions.get(name).filter(|action| self.may_claim(action)) {
             let limits = limits.into_iter().map(|(resource, most)| (resource.limit(), most)).collect();
             self.add_claim(Claim { may_start: need.starts, limits, ..self.claims.draft(&action.spec, self.now) });

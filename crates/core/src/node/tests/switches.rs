@@ -1,6 +1,9 @@
 //! Updates of a service that must never run twice.
 
 use super::*;
+use crate::output::TrialLapse;
+use crate::placement::Profile;
+use crate::quota::{Allowance, Body, Grant, Message, Resource};
 
 fn version(counter: u64, instances: Option<u64>) -> Arc<ActionSpec> {
     let revision = Revision { counter, node: NodeId::new("n1") };
@@ -60,4 +63,75 @@ fn a_plain_trial_of_a_single_instance_becomes_a_switch() {
     let (mut rig, _, container) = Rig::new().with_warm(service(80));
     let out = rig.step(Input::TrialBegan { spec: version(90, Some(1)), containers: 0 });
     assert_eq!((removes(&out, container), starts(&out)), (true, 0));
+}
+
+/// A switch at a node that has no container of the service, and knows of none.
+struct Unpermitted {
+    rig: Rig,
+    home: NodeId,
+    report: u64,
+}
+
+impl Unpermitted {
+    fn new() -> Self {
+        let mut rig = Rig::new();
+        // One of these peers is the home.
+        for peer in ["n2", "n3", "n4", "n5"] {
+            rig.peer(peer);
+            rig.step(Input::PeerProfile { peer: NodeId::new(peer), epoch: Epoch(1), profile: Arc::default() });
+        }
+        let out = rig.step(Input::SwitchBegan { old: version(80, Some(1)), new: version(90, Some(1)) });
+        assert_eq!(starts(&out), 0);
+        let (home, message) = pick!(&out, Output::SendQuota { to, message } => (to.clone(), message)).last().unwrap();
+        let Body::Report(report) = &message.body else { panic!("{message:?}") };
+        Self { rig, home, report: report.number }
+    }
+
+    fn answer(&mut self, is_granted: bool) -> Vec<Output> {
+        let service = service(80).action.clone();
+        let allowance = Allowance { most: 1, total: 1, cap: 1, ..Allowance::default() };
+        let body = Body::Grant(Grant {
+            report: (Epoch(1), self.report),
+            ttl_us: 10 * SECOND,
+            allowances: [(Resource::Instances(service.name().into()), allowance)].into(),
+            granted: Vec::from_iter(is_granted.then(|| service.name().into())),
+            give_way: None,
+        });
+        let message = Message { namespace: service.namespace().into(), from: self.home.clone(), epoch: Epoch(1), body };
+        self.rig.step(Input::QuotaReceived(Box::new(message)))
+    }
+
+    /// The permit is taken, and then gossip shows the container at a peer with so much memory.
+    fn finds_owner(mut self, memory_mb: u64) -> Vec<Output> {
+        assert_eq!(starts(&self.answer(false)) + starts(&self.rig.pass(SECOND)), 0);
+        let profile = Arc::new(Profile { memory_mb, ..Profile::default() });
+        self.rig.step(Input::PeerProfile { peer: NodeId::new("n2"), epoch: Epoch(1), profile });
+        self.rig.advert("n2", &version(80, Some(1)), FREE);
+        self.rig.pass(SECOND)
+    }
+}
+
+#[test]
+fn a_switch_without_the_old_container_starts_once_the_home_lends_the_permit() {
+    assert_eq!(starts(&Unpermitted::new().answer(true)), 1);
+}
+
+#[test]
+fn a_switch_lapses_if_a_peer_turns_out_to_run_the_service() {
+    let out = Unpermitted::new().finds_owner(4096);
+    assert_eq!((lapses(&out), starts(&out)), (true, 0));
+}
+
+#[test]
+fn a_service_can_leave_a_node_that_is_too_small_for_its_new_revision() {
+    let out = Unpermitted::new().finds_owner(1);
+    assert_eq!((lapses(&out), starts(&out)), (false, 1));
+}
+
+#[test]
+fn a_switch_whose_permit_never_comes_lapses_and_says_so() {
+    let mut rig = Unpermitted::new().rig;
+    let out = rig.pass(rig.node.exit_patience_us(&service(80)) + SECOND);
+    assert!(out.iter().any(|output| matches!(output, Output::TrialLapsed { lapse: TrialLapse::NoPermit, .. })));
+    assert_eq!(starts(&out), 0);
 }
