@@ -160,6 +160,20 @@ impl Node {
         Box::pin(self.0.actions.put(namespace, name, change, code, overwrite))
     }
 
+    /// Deploys a new revision with a trial or a switch, even if `change` changes nothing.
+    pub fn deploy<'a>(
+        &'a self,
+        namespace: &'a str,
+        name: &'a str,
+        change: ActionChange,
+    ) -> BoxFuture<'a, Result<(), ActionError>> {
+        Box::pin(async move {
+            self.0.actions.look_up_at_peers(namespace, name).await;
+            let draft = self.0.actions.draft(namespace, name, change, None).await?;
+            self.0.operations.restart(draft).await.map(drop)
+        })
+    }
+
     /// Makes an empty volume here, for a service that is to name it.
     pub fn create_volume(&self, marker: Marker) -> BoxFuture<'_, Result<Place, OperatorError>> {
         Box::pin(async move { Ok(self.0.volumes.create(marker).await?) })

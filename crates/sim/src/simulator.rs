@@ -6,7 +6,8 @@
 //! | `plan` | the plan drawn from a seed: nodes, clocks, calls, faults |
 //! | `features` | the plan's limits, schedule and stem cells |
 //! | `ticks` | makes and judges that schedule |
-//! | `streams` | the plan's service, and the calls of any service |
+//! | `service`, `single` | the plan's service, and the check that its one instance never runs twice |
+//! | `streams` | the calls of any service |
 //! | `runner` | executes a plan and runs the final checks |
 //! | `scenario` | plays a chaos scenario instead, and leaves a report's evidence |
 //! | `nemesis` | injects the faults of both |
@@ -29,6 +30,8 @@ mod observer;
 mod plan;
 mod runner;
 mod scenario;
+mod service;
+mod single;
 mod store;
 mod streams;
 mod ticks;

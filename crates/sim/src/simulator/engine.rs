@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +12,7 @@ use embermesh_chaos::counter;
 use embermesh_chaos::evidence::Note;
 use embermesh_chaos::stream::Script;
 use embermesh_engine::archives::{Archives, CodeFolder};
-use embermesh_engine::service::{Body, Work};
+use embermesh_engine::service::{Body, VolumeSpec, Work};
 use embermesh_engine::{
     Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Found, Growth, PagedOut, Preparation, Reply, Runtime,
     Services, Sleep,
@@ -34,8 +33,10 @@ use crate::rng::Rng;
 
 /// How often a call polls a stalled engine.
 const POLL_EVERY: Duration = Duration::from_millis(5);
-/// Every so many calls, one takes half of its container's limit while it runs.
-const GROWING_CALLS: u64 = 4;
+/// The code of a revision with this variable does not load.
+pub(super) const BROKEN: &str = "broken";
+/// A node gives the permit back if a removal takes 10 s by its own clock.
+const STUCK_AFTER: Duration = Duration::from_millis(9_900);
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 const EVENT_BACKLOG: usize = 256;
 /// The slowdown factor of a slow engine.
@@ -114,7 +115,19 @@ struct Container {
     runs: Vec<Run>,
     /// Each open request to a service has a receiver, by which it sees the container end.
     requests: watch::Sender<()>,
-    volume: Option<PathBuf>,
+    volume: Option<VolumeSpec>,
+    /// A service gets its variables at its creation, and a function with its code.
+    is_broken: bool,
+    has_outlived_agent: bool,
+    /// When its agent first asked for its removal.
+    doomed_at: Option<Duration>,
+}
+
+/// A container of an action or of its trial.
+pub(super) struct Instance {
+    pub(super) id: String,
+    /// It has outlived its agent, or its removal is stuck, so no permit counts it.
+    pub(super) is_out_of_control: bool,
 }
 
 #[derive(Debug)]
@@ -157,6 +170,9 @@ pub struct Parameters {
     pub work_ms: u64,
     #[serde(default)]
     pub fate: Fate,
+    /// The run takes half of its container's limit.
+    #[serde(default)]
+    pub grows: bool,
 }
 
 /// How a run fares in its container.
@@ -210,6 +226,16 @@ impl SimulatedEngine {
         self.table().containers.keys().cloned().collect()
     }
 
+    pub(super) fn instances(&self, action: &str) -> Vec<Instance> {
+        let table = self.table();
+        let instance = |(id, container): (&String, &Container)| Instance {
+            id: id.clone(),
+            is_out_of_control: container.has_outlived_agent
+                || container.doomed_at.is_some_and(|at| table.now >= at + STUCK_AFTER),
+        };
+        table.containers.iter().filter(|(_, container)| container.action == action).map(instance).collect()
+    }
+
     pub(super) fn set_mode(&self, mode: EngineMode) {
         self.table().mode = mode;
     }
@@ -260,6 +286,7 @@ impl SimulatedEngine {
         }
         for container in table.containers.values_mut() {
             container.runs.iter_mut().for_each(|run| run.caller = None);
+            container.has_outlived_agent = true;
         }
     }
 
@@ -342,7 +369,7 @@ impl SimulatedEngine {
 
 impl Container {
     fn held_mb(&self) -> u64 {
-        let grows = self.runs.iter().any(|run| run.body.value.call % GROWING_CALLS == 1);
+        let grows = self.runs.iter().any(|run| run.body.value.grows);
         let wanted_mb = self.paused_mb + if grows { self.kind.1 / 2 } else { 0 };
         wanted_mb.min(self.allowance_mb.unwrap_or(u64::MAX))
     }
@@ -385,6 +412,11 @@ impl Table {
         self.containers.get(id).is_some_and(|container| container.action.is_empty())
     }
 
+    /// Like Docker's engine, removes the containers of earlier agents that have the volume.
+    fn release(&mut self, volume: &str) {
+        self.containers.retain(|_, c| !c.has_outlived_agent || c.volume.as_ref().is_none_or(|it| it.id != volume));
+    }
+
     /// Ends a container and all its runs.
     fn end(&mut self, id: &str) {
         let Some(container) = self.containers.remove(id) else { return };
@@ -414,6 +446,9 @@ impl Engine for SimulatedEngine {
         let taken = self.take_call(20, 180).await?;
         if taken.done {
             let mut table = self.table();
+            if let Some(volume) = spec.service.as_ref().and_then(|service| service.volume.as_ref()) {
+                table.release(&volume.id);
+            }
             table.started += 1;
             let container = Container {
                 namespace: spec.namespace,
@@ -429,7 +464,13 @@ impl Engine for SimulatedEngine {
                 paused: false,
                 runs: Vec::new(),
                 requests: watch::Sender::default(),
-                volume: spec.service.and_then(|service| service.volume?.folders.pop()),
+                is_broken: spec
+                    .service
+                    .as_ref()
+                    .is_some_and(|service| service.env.iter().any(|(name, _)| name == BROKEN)),
+                volume: spec.service.and_then(|service| service.volume),
+                has_outlived_agent: false,
+                doomed_at: None,
             };
             if table.containers.insert(spec.id.to_string(), container).is_some() {
                 self.observer.fail(format!("R6_removed_is_final: {} was started twice", spec.id));
@@ -449,7 +490,7 @@ impl Engine for SimulatedEngine {
             let mut table = self.table();
             table.mode != EngineMode::Healthy && table.random.chance(INIT_FAILURE_PERCENT)
         };
-        if unwilling {
+        if unwilling || given(BROKEN).is_some() || self.table().containers.get(id).is_some_and(|c| c.is_broken) {
             self.observer.note("init refused by its container");
             return Ok(Reply { status: 502, ..reply(&json!({"error": "not with this code"})) });
         }
@@ -498,6 +539,8 @@ impl Engine for SimulatedEngine {
     }
 
     async fn remove(&self, id: &str) -> Result<(), EngineError> {
+        let now = self.table().now;
+        self.change(id, |c| c.doomed_at = c.doomed_at.or(Some(now))).ok();
         let taken = self.take_call(5, 40).await?;
         if taken.done {
             if self.table().is_cell(id) {
@@ -573,8 +616,8 @@ impl Services for SimulatedEngine {
     async fn request(&self, id: &str, request: Request<Body>) -> Result<Response<Body>, EngineError> {
         let table = self.table();
         let container = table.containers.get(id).ok_or_else(|| EngineError::Unknown(id.to_owned()))?;
-        if let Some(volume) = &container.volume {
-            return Ok(counter::response(volume, id));
+        if let Some(folder) = container.volume.as_ref().and_then(|volume| volume.folders.last()) {
+            return Ok(counter::response(folder, id));
         }
         let script =
             Script::of_path(request.uri().path()).ok_or_else(|| EngineError::Refused("no script".to_owned()))?;
@@ -593,7 +636,8 @@ impl Services for SimulatedEngine {
         Ok(())
     }
 
-    async fn release_volume(&self, _: &str) -> Result<(), EngineError> {
+    async fn release_volume(&self, volume: &str) -> Result<(), EngineError> {
+        self.table().release(volume);
         Ok(())
     }
 
@@ -681,7 +725,10 @@ impl Adoption for SimulatedEngine {
         let mut table = self.table();
         let container = table.containers.remove(&found.id).ok_or_else(|| EngineError::Unknown(found.id.clone()))?;
         let runs = container.runs.len();
-        table.containers.insert(spec.id.to_string(), Container { allowance_mb: spec.allowance_mb, ..container });
+        table.containers.insert(
+            spec.id.to_string(),
+            Container { allowance_mb: spec.allowance_mb, has_outlived_agent: false, ..container },
+        );
         self.observer.note(if runs > 0 { "adopted with runs in it" } else { "adopted" });
         Ok(u32::try_from(runs).unwrap_or(u32::MAX))
     }

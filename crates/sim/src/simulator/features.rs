@@ -13,7 +13,7 @@ use serde_json::json;
 
 use super::plan::{ActionSetting, Mode, Options, Setting};
 use super::runner::NAMESPACE;
-use super::streams::Service;
+use super::service::Service;
 use crate::rng::Rng;
 
 /// The first seeds of safety mode draw no features. Planted bugs are sought in them, and limits make leases rarer.

@@ -52,6 +52,12 @@ impl Nemesis {
         self.down[node] || world.is_paused(node) || world.node(node).is_none()
     }
 
+    /// Whether an active fault may keep a living node from its peers.
+    pub(super) fn splits_mesh(&self) -> bool {
+        let splits = |kind| matches!(kind, Kind::Partition | Kind::Stop | Kind::Sick | Kind::Loss | Kind::Message);
+        self.active.iter().any(|active| splits(active.fault.kind))
+    }
+
     pub(super) fn begin(&mut self, world: &mut World, fault: Fault) {
         let mut active = Active { from: world.elapsed(), hit: Vec::new(), has_hit_traffic: false, broken: None, fault };
         if active.fault.on.is_none() {

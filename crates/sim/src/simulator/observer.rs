@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
+use embermesh_chaos::counter::Acknowledgement;
 use embermesh_chaos::evidence::{Note, Outcome};
 use embermesh_chaos::schedule::TICK;
 use embermesh_chaos::stream::{Ending, Script};
@@ -50,6 +51,8 @@ struct State {
     refused_once: BTreeSet<u64>,
     /// Accepted asynchronous activations, each with its call and node.
     promised: BTreeMap<ActivationId, (u64, usize)>,
+    /// The counts that the service with a volume has answered.
+    acknowledged: BTreeSet<u64>,
     /// Nodes that stand still, and since when.
     paused: BTreeMap<String, Duration>,
     collected: Option<Collected>,
@@ -72,6 +75,8 @@ struct Called {
     refused: bool,
     ended: bool,
     given_up: bool,
+    /// The highest count that was acknowledged before the call.
+    count_before: u64,
 }
 
 /// All that happened, a line each.
@@ -95,6 +100,7 @@ impl Observer {
             ticks: BTreeSet::new(),
             refused_once: BTreeSet::new(),
             promised: BTreeMap::new(),
+            acknowledged: BTreeSet::new(),
             paused: BTreeMap::new(),
             collected: None,
         })))
@@ -153,7 +159,9 @@ impl Observer {
     }
 
     pub(super) fn calls(&self, call: u64, at: usize, idempotent: bool) {
-        self.state().calls.insert(call, Called { at, idempotent, ..Called::default() });
+        let mut state = self.state();
+        let count_before = state.acknowledged.last().copied().unwrap_or(0);
+        state.calls.insert(call, Called { at, idempotent, count_before, ..Called::default() });
     }
 
     pub(super) fn is_first_refusal(&self, call: u64) -> bool {
@@ -243,7 +251,10 @@ impl Observer {
     pub(super) fn stream_ended(&self, Script { n, reader, .. }: Script, (outcome, said): Ending) {
         let mut state = self.state();
         state.line(&format!("call {n} ends: {outcome:?} {said}"));
-        state.count(&format!("stream: {reader:?}, {outcome:?}"));
+        match Acknowledgement::parse(&said) {
+            Some(Acknowledgement { count, .. }) => state.acknowledge(n, count),
+            None => state.count(&format!("stream: {reader:?}, {outcome:?}")),
+        }
         let called = state.calls.entry(n).or_default();
         (called.ended, called.refused) = (true, outcome == Outcome::Refused);
         let broken = match outcome {
@@ -380,6 +391,14 @@ impl State {
     fn judged(&mut self, judged: Result<(), Violation>) {
         if let Err(violation) = judged {
             self.fail(format!("{}: {}", violation.invariant, violation.what));
+        }
+    }
+
+    fn acknowledge(&mut self, call: u64, count: u64) {
+        self.count("write acknowledged");
+        let is_new = self.acknowledged.insert(count);
+        if !is_new || self.calls.get(&call).is_some_and(|called| count < called.count_before) {
+            self.fail(format!("V2_no_acknowledged_write_lost: call {call} is counted as {count}, which came before"));
         }
     }
 

@@ -15,7 +15,7 @@ use embermesh_node::config::{JournalSection, LimitsSection, ProtocolSection};
 use super::engine::Fate;
 use super::features::Features;
 use super::host::name_of;
-use super::streams::Service;
+use super::service::Service;
 use crate::azure::Shape;
 use crate::rng::Rng;
 
@@ -105,8 +105,27 @@ pub struct Event {
 
 #[derive(Debug, Clone)]
 pub enum Op {
-    Call { node: usize, action: usize, wait: Waiting, work_ms: u64, fate: Fate },
-    Stream { node: usize, ms: u64, reader: Reader },
+    Call {
+        node: usize,
+        action: usize,
+        wait: Waiting,
+        work_ms: u64,
+        fate: Fate,
+    },
+    Stream {
+        node: usize,
+        ms: u64,
+        reader: Reader,
+    },
+    /// Without an action, of the service. A broken revision fails its trial.
+    Deploy {
+        node: usize,
+        action: Option<usize>,
+        is_broken: bool,
+    },
+    MoveVolume {
+        to: usize,
+    },
     Fault(Box<Fault>),
 }
 
@@ -132,6 +151,7 @@ impl Plan {
         events.extend(faults(&mut random, &setting, length_ms));
         let (service, streams) = Service::draw(options, &mut setting).unzip();
         events.extend(streams.into_iter().flatten());
+        events.extend(deployments(options, &events));
         events.extend(sickness(options, nodes, length_ms));
         events.sort_by_key(|event| event.at_ms);
         let kept = |number: &usize| options.only.as_ref().is_none_or(|only| only.contains(number));
@@ -164,7 +184,7 @@ impl Setting {
             actions: actions(random),
             latency_ms: random.within(1, 8),
             adopts: random.chance(50),
-            charges_use: Rng::new(options.seed, "charges").chance(30),
+            charges_use: Rng::new(options.seed, "charges").chance(70),
             // Cryptography makes a seed about three times slower in a debug build.
             secured: options.seed % 25 == 7,
             frozen,
@@ -286,6 +306,22 @@ fn faults(random: &mut Rng, setting: &Setting, length_ms: u64) -> Vec<Event> {
         let drawn = fault(random, setting, at_ms).into_iter();
         events.extend(drawn.map(|fault| Event { at_ms: fault.at.as_ms(), what: Op::Fault(fault.into()) }));
     }
+}
+
+/// Functions are deployed beside some of their calls.
+fn deployments(options: &Options, events: &[Event]) -> Vec<Event> {
+    if Features::are_left_out(options) {
+        return Vec::new();
+    }
+    let mut random = Rng::new(options.seed, "deployments");
+    let beside = |event: &Event| match event.what {
+        Op::Call { node, action, .. } if random.chance(1) => Some(Event {
+            at_ms: event.at_ms,
+            what: Op::Deploy { node, action: Some(action), is_broken: random.chance(25) },
+        }),
+        _ => None,
+    };
+    events.iter().filter_map(beside).collect()
 }
 
 /// In some seeds a node is sick for long enough to be put aside, and meanwhile meets the other faults.

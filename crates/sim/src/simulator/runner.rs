@@ -9,21 +9,24 @@ use embermesh_chaos::stream::Script;
 use embermesh_core::container::Lifecycle;
 use embermesh_core::{Node as Core, Time};
 use embermesh_node::Node;
-use embermesh_node::actions::registry::Change;
+use embermesh_node::actions::ActionError;
+use embermesh_node::actions::registry::{ActionChange, Change, Metadata};
 use embermesh_node::invoke::invocation::{Call, Wait};
 use embermesh_store::ActivationRecord;
 use embermesh_store::volumes::Marker;
+use embermesh_types::action::KeyValue;
 use serde_json::json;
 
 use super::adverts::Adverts;
-use super::engine::{Fate, Parameters};
+use super::engine::{BROKEN, Parameters};
 use super::features::code_for;
 use super::host::name_of;
 use super::nemesis::Nemesis;
 use super::plan::{ActionSetting, Mode, NodeSetting, Op, Plan, Setting, Waiting};
+use super::single::SingleInstance;
 use super::ticks::Ticks;
 use super::world::{Missed, World};
-use super::{Outcome, libc_overrides, streams};
+use super::{Outcome, libc_overrides, service, streams};
 
 pub const NAMESPACE: &str = "guest";
 /// The time allowed for all nodes to join and receive all actions.
@@ -36,12 +39,15 @@ const PATIENCE: Duration = Duration::from_secs(120);
 const NEXT_TRY: Duration = Duration::from_secs(30);
 /// How often to check whether the mesh has settled.
 const SETTLED_EVERY: Duration = Duration::from_millis(100);
+/// One of so many calls outgrows its container's allowance.
+const GROWING_CALLS: usize = 4;
 
 struct Runner {
     world: World,
     plan: Plan,
     nemesis: Nemesis,
     ticks: Option<Ticks>,
+    single: Option<SingleInstance>,
     /// The first number that no event or call has.
     next: usize,
     calls: u64,
@@ -68,6 +74,7 @@ impl Runner {
             world,
             plan,
             ticks: None,
+            single: None,
             calls: 0,
         }
     }
@@ -99,6 +106,9 @@ impl Runner {
         let namespaces = BTreeSet::from([NAMESPACE, self.namespace_of_service()].map(str::to_owned));
         self.nemesis = Nemesis::new(&self.world, Vec::from_iter(namespaces));
         let ready = self.world.elapsed();
+        let permit_ttl = self.plan.setting.protocol.permit_ttl;
+        self.single =
+            self.plan.features.service.as_ref().and_then(|service| SingleInstance::of(service, permit_ttl, ready));
         self.world.observer().trace("the mesh is ready");
         let mut events = std::mem::take(&mut self.plan.events).into_iter().peekable();
         let mut next_check = ready;
@@ -108,7 +118,7 @@ impl Runner {
             while let Some((number, event)) = events.next_if(|(_, event)| event.at_ms <= now_ms) {
                 self.event(number, event.what);
             }
-            self.world.step()?;
+            self.step(self.nemesis.splits_mesh())?;
             if self.world.elapsed() >= next_check {
                 next_check += CHECK_EVERY;
                 self.check()?;
@@ -118,6 +128,11 @@ impl Runner {
             Mode::Safety => Ok(()),
             Mode::Liveness => self.settle(),
         }
+    }
+
+    fn step(&mut self, is_split: bool) -> Result<(), Missed> {
+        self.world.step()?;
+        self.single.as_mut().map_or(Ok(()), |single| single.check(&self.world, is_split))
     }
 
     /// Reports the plan's settings, which no event shows, to the observer.
@@ -139,9 +154,17 @@ impl Runner {
         match op {
             Op::Call { node, action, wait, work_ms, fate } => {
                 let name = self.plan.setting.actions[action].name.clone();
-                self.call(node, action, wait, Parameters { call: number as u64 + 1, action: name, work_ms, fate });
+                let grows = number.is_multiple_of(GROWING_CALLS);
+                self.call(
+                    node,
+                    action,
+                    wait,
+                    Parameters { call: number as u64 + 1, action: name, work_ms, fate, grows },
+                );
             }
             Op::Stream { node, ms, reader } => self.stream(node, Script { n: number as u64 + 1, ms, reader }),
+            Op::Deploy { node, action, is_broken } => self.deploy(node, action, is_broken),
+            Op::MoveVolume { to } => self.move_volume(to),
             Op::Fault(fault) => {
                 let Fault { kind, how, way, .. } = *fault;
                 self.world.observer().trace(&format!("FAULT {number}: {fault}"));
@@ -215,7 +238,46 @@ impl Runner {
             script.reader
         ));
         self.world.begin(node, async move |own| {
-            observer.stream_ended(script, streams::call(&own, namespace, streams::NAME, script).await);
+            observer.stream_ended(script, streams::call(&own, namespace, service::NAME, script).await);
+        });
+    }
+
+    fn deploy(&self, node: usize, action: Option<usize>, is_broken: bool) {
+        if self.nemesis.is_away(&self.world, node) {
+            return;
+        }
+        let (namespace, name) = match action {
+            Some(action) => (NAMESPACE, self.plan.setting.actions[action].name.clone()),
+            None => (self.namespace_of_service(), service::NAME.to_owned()),
+        };
+        let way = if action.is_none() && self.single.is_some() { "switch" } else { "trial" };
+        let parameters = is_broken.then(|| vec![KeyValue { init: true, ..KeyValue::new(BROKEN, json!("1")) }]);
+        let change =
+            ActionChange { metadata: Metadata { parameters, ..Metadata::default() }, ..ActionChange::default() };
+        let observer = self.world.observer().clone();
+        observer.trace(&format!("{} deploys {name} with a {way}", name_of(node)));
+        self.world.begin(node, async move |own| {
+            let deployed = own.deploy(namespace, &name, change).await;
+            observer.trace(&format!("the {way} of {name} from {} ends: {deployed:?}", own.id()));
+            match deployed {
+                Ok(()) if is_broken => observer.fail(format!("a broken revision is published: that of {name}")),
+                Ok(()) => observer.note(&format!("{way}: published")),
+                Err(ActionError::TrialFailed { .. }) => observer.note(&format!("{way}: failed")),
+                Err(_) => observer.note(&format!("{way}: refused")),
+            }
+        });
+    }
+
+    fn move_volume(&self, to: usize) {
+        if self.nemesis.is_away(&self.world, to) {
+            return;
+        }
+        let observer = self.world.observer().clone();
+        let namespace = self.namespace_of_service();
+        observer.trace(&format!("{} asks for the volume", name_of(to)));
+        self.world.begin(to, async move |own| {
+            let has_moved = streams::fetch_volume(&own, namespace, service::NAME).await.is_some();
+            observer.note(if has_moved { "volume moved" } else { "volume not moved" });
         });
     }
 
@@ -283,7 +345,7 @@ impl Runner {
         let mut uncalled: Vec<usize> = (0..self.world.nodes()).collect();
         let mut adverts = Adverts::default();
         loop {
-            self.world.step()?;
+            self.step(self.plan.setting.frozen.is_some())?;
             if self.world.elapsed() < next_check {
                 continue;
             }
@@ -316,7 +378,8 @@ impl Runner {
         }
         if let Some(action) = node.checked_rem(self.plan.setting.actions.len()) {
             let name = self.plan.setting.actions[action].name.clone();
-            let parameters = Parameters { call: self.next as u64 + 1, action: name, work_ms: 10, fate: Fate::Answers };
+            let parameters =
+                Parameters { call: self.next as u64 + 1, action: name, work_ms: 10, ..Parameters::default() };
             self.next += 1;
             self.call(node, action, Waiting::ToTheEnd, parameters);
         }

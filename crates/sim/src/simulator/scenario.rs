@@ -19,7 +19,6 @@ use embermesh_node::config::{ByteSize, EngineKind};
 use embermesh_node::telemetry::history;
 use embermesh_types::action::{KeyValue, Kind};
 use embermesh_types::event_api::{ScheduleBody, ScheduleView};
-use embermesh_types::volume::Volume;
 use serde_json::json;
 
 use self::callers::Callers;
@@ -215,7 +214,7 @@ fn setting(scenario: &Scenario) -> Result<Setting, String> {
         actions: Vec::new(),
         latency_ms: 2,
         adopts: mesh.engine == EngineKind::Docker,
-        charges_use: false,
+        charges_use: true,
         secured: mesh.secured,
         frozen: None,
     })
@@ -243,10 +242,7 @@ fn entries(scenario: &Scenario) -> Vec<(String, String, Change)> {
             },
             ..ActionChange::default()
         };
-        let mut change = if action.is_service() { as_service(change) } else { change };
-        if let Some(service) = &mut change.service {
-            service.volume = action.volume.map(|_| Volume { paths: vec!["/data".to_owned()], ..Volume::default() });
-        }
+        let change = if action.is_service() { as_service(change, action.volume.is_some()) } else { change };
         (action.namespace().to_owned(), action.name, change.into())
     };
     (!work.limits.is_empty()).then_some(limits).into_iter().chain(scenario.actions().into_iter().map(entry)).collect()

@@ -59,7 +59,7 @@ fn the_containers_of_a_memory_fault_really_hold_its_memory() {
     let history = fs::read_to_string(report.folder().join("history/n1.history")).unwrap();
     let records = history.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
     let charges = BTreeSet::from_iter(records.filter_map(|record| record["what"]["charged"]["charge_mb"].as_u64()));
-    // A running container is charged its limit of 128 MB here, and a paused one what it holds.
+    // A paused container is charged what it holds.
     assert!(charges.range(100..128).next().is_some(), "{charges:?}");
 }
 
@@ -218,9 +218,9 @@ fn the_figures_of_a_trace_of_three_calls_are_those_that_the_settings_give() {
     ] {
         assert_eq!(figures.get(name), Some(value), "{name}");
     }
-    // It is paused for half a second.
+    // It holds 8 MB, and has 12 MB of headroom except in its pause of half a second.
     assert!(
-        (115.0..120.0).contains(&figures.get("memory_mb").unwrap())
+        (19.0..19.6).contains(&figures.get("memory_mb").unwrap())
             && (2000.0..2010.0).contains(&figures.get("p99_ms").unwrap()),
         "{figures:?}"
     );
