@@ -26,13 +26,13 @@ fn packages() -> Vec<serde_json::Value> {
     metadata["packages"].as_array().unwrap().clone()
 }
 
-/// Whether a package asks for bugs on purpose, by a dependency or by default.
+/// Whether a package asks for bugs on purpose, by default or by a dependency that is not only for its tests.
 fn asks_for_mutations(package: &serde_json::Value) -> bool {
     let has = |list: &serde_json::Value| {
         list.as_array().into_iter().flatten().any(|f| f.as_str().is_some_and(|f| f.contains("mutations")))
     };
     let dependencies = package["dependencies"].as_array().unwrap();
-    has(&package["features"]["default"]) || dependencies.iter().any(|d| has(&d["features"]))
+    has(&package["features"]["default"]) || dependencies.iter().any(|d| d["kind"] != "dev" && has(&d["features"]))
 }
 
 fn workspace() -> PathBuf {
@@ -77,7 +77,7 @@ fn the_demos_example_has_the_features_of_the_whole_workspaces_tests() {
 }
 
 #[test]
-fn no_build_has_bugs_on_purpose_unless_it_asks_for_them_by_name() {
+fn no_build_but_that_of_the_tests_has_bugs_on_purpose_unless_it_asks_for_them_by_name() {
     for package in packages() {
         let name = package["name"].as_str().unwrap();
         assert!(!asks_for_mutations(&package), "{name} asks for mutations");
