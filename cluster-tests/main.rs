@@ -1,13 +1,11 @@
-//! Tests of the whole program, in one binary: it is linked once, and its tests wait side by side.
+//! Tests of the whole program, in one binary: it is linked once, and its tests wait side by side. `.ci/run` runs them.
 #![allow(clippy::unwrap_used)]
 
 mod bad_input;
 mod chaos;
 mod demo;
-mod dependencies;
 mod deploy;
 mod docker;
-mod docs;
 mod events;
 mod examples;
 mod faults;
@@ -18,6 +16,6 @@ mod openwhisk;
 mod secure;
 mod services;
 mod shipping;
-#[allow(dead_code, unused_imports, reason = "the nemesis uses parts of it")]
+#[allow(dead_code, unused_imports, reason = "each target uses its own part of it")]
 mod support;
 mod tenants;

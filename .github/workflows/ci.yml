@@ -1,4 +1,4 @@
-# Runs .ci/run, which has all the checks. This file only prepares the machine.
+# Runs .ci/run for each change, and .ci/deep each night. This file only prepares the machine.
 name: CI
 
 on:
@@ -6,12 +6,14 @@ on:
     branches: [main]
   pull_request:
   workflow_dispatch:
+  schedule:
+    - cron: "17 2 * * *"
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
@@ -21,7 +23,10 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        parts: [lint, unit sim, cluster, docker timed]
+        command: >-
+          ${{ fromJSON(github.event_name == 'schedule'
+          && '["deep lint sim", "deep planted", "deep cluster timed", "deep fresh"]'
+          || '["run lint", "run unit tiers sim", "run cluster", "run docker timed"]') }}
     steps:
       - uses: actions/checkout@v4
         with:
@@ -55,4 +60,4 @@ jobs:
           sudo --set-home env
           "PATH=$RUNNER_TEMP/micromamba:$HOME/.cargo/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
           "RUSTUP_HOME=$HOME/.rustup"
-          .ci/run ${{ matrix.parts }} --skip mesh::sleep::a_swap_that_is_slow --skip mesh::sleep::a_swap_that_slows_down
+          .ci/${{ matrix.command }} --skip a_swap_that_is_slow --skip a_swap_that_slows_down

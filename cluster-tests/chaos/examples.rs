@@ -34,38 +34,9 @@ fn a_clock_beyond_its_bound_breaks_l1b_and_l3_which_histories_of_several_hosts_c
 }
 
 #[test]
-fn a_window_shorter_than_the_delay_loses_warmth() {
-    expect_words(&example("late-veto").2, &["n2 vetoes round", "as committed", "a veto was sent and not counted"]);
-}
-
-#[test]
 fn a_volume_loses_no_write_while_nodes_die_at_each_step_of_its_moves() {
     let (_, findings, said) = example("volumes");
     assert!(findings.checks.iter().any(|check| check.name.starts_with("V2_") && check.word() == "held"), "{said}");
-}
-
-#[test]
-fn a_lost_disk_with_one_copy_loses_202s() {
-    expect_words(&example("lost-disk").2, &["with a 202", "lose the data folder", "has no record", "the only copy"]);
-}
-
-#[test]
-fn streams_that_lose_their_callers_and_containers_free_their_slots_and_never_look_whole() {
-    let (_, findings, said) = example("streams");
-    for promise in ["L9_", "A6_"] {
-        assert!(
-            findings.checks.iter().any(|check| check.name.starts_with(promise) && check.word() == "held"),
-            "{said}"
-        );
-    }
-}
-
-#[test]
-#[ignore = "needs root, and a host without swap"]
-fn sleepers_break_no_promise_while_an_engine_stalls_and_a_node_is_killed() {
-    let _swap = Swap::of(1024);
-    let (_, findings, said) = example("sleepers");
-    assert!(findings.figures.totals.iter().any(|it| it.name == "page_outs" && it.value > Some(0.0)), "{said}");
 }
 
 /// Runs it, and expects exactly the violations that it names.
@@ -92,53 +63,100 @@ mod timed {
     fn the_starter_scenario_kills_its_node_and_its_progress_says_so() {
         expect_words(&example("starter").2, &["struck at n2: kill n2", "3 of 3 faults struck"]);
     }
+}
+
+mod deep {
+    use super::*;
 
     #[test]
-    fn a_bad_network_and_a_fast_clock_fail_no_call() {
-        assert_eq!(example("bad-network").1.evidence.faults.len(), 3);
+    fn a_window_shorter_than_the_delay_loses_warmth() {
+        expect_words(&example("late-veto").2, &["n2 vetoes round", "as committed", "a veto was sent and not counted"]);
     }
 
     #[test]
-    fn requests_that_come_twice_or_lose_their_replies_run_once() {
-        let (_, findings, _) = example("lost-replies");
-        for situation in ["a granted request came again", "a run's request came again"] {
-            assert!(findings.checks.iter().any(|check| check.met.get(situation) > Some(&0)), "{situation}");
+    fn a_lost_disk_with_one_copy_loses_202s() {
+        expect_words(
+            &example("lost-disk").2,
+            &["with a 202", "lose the data folder", "has no record", "the only copy"],
+        );
+    }
+
+    #[test]
+    fn streams_that_lose_their_callers_and_containers_free_their_slots_and_never_look_whole() {
+        let (_, findings, said) = example("streams");
+        for promise in ["L9_", "A6_"] {
+            assert!(
+                findings.checks.iter().any(|check| check.name.starts_with(promise) && check.word() == "held"),
+                "{said}"
+            );
         }
     }
 
     #[test]
-    fn an_owner_that_is_killed_at_a_grant_has_not_replied() {
-        let (tool, findings, _) = example("moments");
-        assert!(findings.evidence.faults.iter().all(|fault| !fault.nodes.is_empty()), "{:?}", findings.evidence.faults);
-        let [owner, holders @ ..] = ["n1", "n2", "n3"]
-            .map(|id| fs::read_to_string(tool.path(&format!("report/history/{id}.history"))).unwrap());
-        let before = owner.lines().take_while(|line| !line.contains("is killed between a grant"));
-        let grant: Value =
-            serde_json::from_str(before.filter(|line| line.contains("\"granted\"")).last().unwrap()).unwrap();
-        let fence = &grant["what"]["granted"]["fence"];
-        let is_known = |text: &String| {
-            text.contains(&format!("{{\"epoch\":{},\"counter\":{}}}", fence["epoch"], fence["counter"]))
-        };
-        assert!(is_known(&owner) && !holders.iter().any(is_known), "{grant}");
+    #[ignore = "needs root, and a host without swap"]
+    fn sleepers_break_no_promise_while_an_engine_stalls_and_a_node_is_killed() {
+        let _swap = Swap::of(1024);
+        let (_, findings, said) = example("sleepers");
+        assert!(findings.figures.totals.iter().any(|it| it.name == "page_outs" && it.value > Some(0.0)), "{said}");
     }
 
-    #[test]
-    fn servers_that_fail_hang_or_close_their_connections_are_avoided_and_replaced() {
-        let (_, findings, said) = example("broken-servers");
-        for promise in ["H2_", "H3_"] {
-            assert!(findings.checks.iter().any(|it| it.name.starts_with(promise) && it.word() == "held"), "{said}");
+    mod timed {
+        use super::*;
+
+        #[test]
+        fn a_bad_network_and_a_fast_clock_fail_no_call() {
+            assert_eq!(example("bad-network").1.evidence.faults.len(), 3);
         }
-    }
 
-    #[test]
-    fn a_flood_fills_the_pool_and_gives_way_to_the_other_team() {
-        let (_, findings, said) = example("full-pool");
-        assert!(findings.checks.iter().any(|check| check.name.starts_with("Q1_") && check.word() == "held"), "{said}");
-    }
+        #[test]
+        fn requests_that_come_twice_or_lose_their_replies_run_once() {
+            let (_, findings, _) = example("lost-replies");
+            for situation in ["a granted request came again", "a run's request came again"] {
+                assert!(findings.checks.iter().any(|check| check.met.get(situation) > Some(&0)), "{situation}");
+            }
+        }
 
-    #[test]
-    fn limits_hold_while_their_home_is_killed() {
-        let (_, findings, _) = example("limits");
-        assert!(findings.checks.iter().any(|check| check.name.starts_with("P1_") && check.word() == "held"));
+        #[test]
+        fn an_owner_that_is_killed_at_a_grant_has_not_replied() {
+            let (tool, findings, _) = example("moments");
+            assert!(
+                findings.evidence.faults.iter().all(|fault| !fault.nodes.is_empty()),
+                "{:?}",
+                findings.evidence.faults
+            );
+            let [owner, holders @ ..] = ["n1", "n2", "n3"]
+                .map(|id| fs::read_to_string(tool.path(&format!("report/history/{id}.history"))).unwrap());
+            let before = owner.lines().take_while(|line| !line.contains("is killed between a grant"));
+            let grant: Value =
+                serde_json::from_str(before.filter(|line| line.contains("\"granted\"")).last().unwrap()).unwrap();
+            let fence = &grant["what"]["granted"]["fence"];
+            let is_known = |text: &String| {
+                text.contains(&format!("{{\"epoch\":{},\"counter\":{}}}", fence["epoch"], fence["counter"]))
+            };
+            assert!(is_known(&owner) && !holders.iter().any(is_known), "{grant}");
+        }
+
+        #[test]
+        fn servers_that_fail_hang_or_close_their_connections_are_avoided_and_replaced() {
+            let (_, findings, said) = example("broken-servers");
+            for promise in ["H2_", "H3_"] {
+                assert!(findings.checks.iter().any(|it| it.name.starts_with(promise) && it.word() == "held"), "{said}");
+            }
+        }
+
+        #[test]
+        fn a_flood_fills_the_pool_and_gives_way_to_the_other_team() {
+            let (_, findings, said) = example("full-pool");
+            assert!(
+                findings.checks.iter().any(|check| check.name.starts_with("Q1_") && check.word() == "held"),
+                "{said}"
+            );
+        }
+
+        #[test]
+        fn limits_hold_while_their_home_is_killed() {
+            let (_, findings, _) = example("limits");
+            assert!(findings.checks.iter().any(|check| check.name.starts_with("P1_") && check.word() == "held"));
+        }
     }
 }

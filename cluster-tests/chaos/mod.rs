@@ -6,7 +6,10 @@ mod examples;
 mod experiments;
 mod own_things;
 mod reports;
-mod timed;
 mod tool;
 mod unprivileged;
 mod verdicts;
+
+mod deep {
+    mod timed;
+}

@@ -4,8 +4,8 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-use super::copies::tells_its_node;
 use crate::support::api::action_path;
+use crate::support::api::tells_its_node;
 use crate::support::{Agent, Mesh, until};
 
 const SPACES: &str = "/api/v1/namespaces";

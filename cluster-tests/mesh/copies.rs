@@ -2,8 +2,9 @@
 
 use std::fs;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
+use crate::support::api::tells_its_node;
 use crate::support::{Mesh, until};
 
 const COPIES: usize = 3;
@@ -59,10 +60,4 @@ fn code_files(mesh: &Mesh, number: usize) -> Vec<String> {
     let files = fs::read_dir(mesh[number].data_dir().join("code")).into_iter().flatten();
     let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
     names.filter(|name| !name.contains('.')).collect()
-}
-
-/// An action with code of its own.
-pub(crate) fn tells_its_node(number: usize) -> Value {
-    let script = "#!/bin/sh\nwhile read -r line; do echo \"{\\\"node\\\":\\\"$__EMBERMESH_NODE\\\"}\" >&3; done\n";
-    json!({"exec": {"kind": "actionloop:1", "code": format!("{script}# {number}\n"), "binary": false}})
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use serde_json::json;
 
-use super::journal::accept;
+use crate::support::api::accept;
 use crate::support::api::{action_path, blocking};
 use crate::support::disk::Disk;
 use crate::support::{Answer, Place, Plan, SOON, Settings, Start as _, healed, soon, state, until, within};

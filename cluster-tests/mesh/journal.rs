@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::support::api::{action_path, annotation, blocking, text};
+use crate::support::api::{accept, action_path, annotation, blocking, text};
 use crate::support::{Agent, Clients, Mesh, Place, Plan, Settings, Start as _, at_once, expect_words, until};
 
 #[test]
@@ -261,12 +261,6 @@ fn second_is_small(plan: Plan) -> (Mesh, PathBuf, PathBuf) {
     let (ran, gate) = (mesh.place.file("ran"), mesh.place.file("gate"));
     create_noting(&mesh[1], &ran, &wait_for(&gate));
     (mesh, ran, gate)
-}
-
-/// Its activation id.
-#[track_caller]
-pub(crate) fn accept(agent: &Agent, action: &str, params: &Value) -> String {
-    text(&agent.post(&action_path(action), params).expect(202), "activationId")
 }
 
 /// All records of an action, whole.

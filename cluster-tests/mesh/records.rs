@@ -53,7 +53,7 @@ fn a_page_of_whole_records_that_ends_early_says_where_the_next_begins() {
     mesh[1].create_builtin("large", "echo", 1);
     let params = json!({"text": "x".repeat(1_000_000)});
     for _ in 0..RECORDS {
-        mesh[1].record(&super::journal::accept(&mesh[1], "large", &params));
+        mesh[1].record(&crate::support::api::accept(&mesh[1], "large", &params));
     }
     let page = |skip: &str| mesh[1].get(&format!("/api/v1/namespaces/_/activations?docs=true&limit=0&skip={skip}"));
     let first = page("0");

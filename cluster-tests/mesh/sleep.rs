@@ -133,45 +133,6 @@ fn a_sleeper_whose_pages_the_kernel_reads_ahead_sleeps_on_as_a_process_and_in_do
 }
 
 #[test]
-#[ignore = "needs root, and a host without swap"]
-fn a_swap_that_is_full_costs_warmth_and_no_call() {
-    let _swap = Swap::of(130);
-    let mesh = Plan::nodes(1).each(with_budget("1GiB")).start();
-    create(&mesh[1], 1_000);
-    assert_ne!(round(&mesh[1]), round(&mesh[1]));
-    assert!(mesh[1].log().contains("swap is full"), "{}", mesh[1].log());
-    expect_words(
-        &User::of(&mesh).types(0, "embermesh doctor || true"),
-        &["engine.swap is 1024 MB, but this host has only 129 MB"],
-    );
-}
-
-#[test]
-#[ignore = "needs root, cgroup v1, and a host without swap"]
-fn a_swap_that_is_slow_costs_warmth_and_no_call() {
-    let swap = Swap::of(1024);
-    let mesh = Plan::nodes(1).each(with_budget("1GiB")).set("EMBERMESH_PROTOCOL_MAX_MEMORY_WAIT", "5s").start();
-    swap.throttle("write", 4 << 20).unwrap();
-    create(&mesh[1], 1_000);
-    round(&mesh[1]);
-    expect_words(&problems(&mesh[1]), &["the swap was too slow"]);
-}
-
-#[test]
-#[ignore = "needs root, Python, cgroup v1, and a host without swap"]
-fn a_swap_that_slows_down_costs_a_sleepers_warmth_and_not_its_next_call_and_one_stall_costs_neither() {
-    let swap = Swap::of(1024);
-    let mesh = Plan::nodes(1).each(with_budget("1GiB")).start();
-    put_to_sleep(&mesh[1], &["stalls", "reads"]);
-    let stalled = swap.with_stall(Duration::from_secs(2), || mesh[1].run("stalls", &json!({"mb": 0})));
-    assert_eq!(stalled.annotation("woken"), true, "{}", mesh[1].log());
-    // All of it would take 100 s, and a run may take 60.
-    swap.throttle("read", 1 << 20).unwrap();
-    assert_eq!(mesh[1].run("reads", &json!({"mb": 0})).annotation("woken"), Value::Null);
-    expect_words(&mesh[1].log(), &["a sleeper could not be woken", "the swap would take"]);
-}
-
-#[test]
 #[ignore = "needs root, Python, and a host without swap"]
 fn a_woken_container_has_its_memory_whole_and_meets_its_limit_with_what_is_still_in_swap() {
     let _swap = Swap::of(1024);
@@ -223,4 +184,47 @@ fn without_a_budget_doctor_says_what_evictions_have_cost() {
         &User::of(&mesh).types(0, "embermesh doctor || true"),
         &["that sleep would have saved", "set engine.swap"],
     );
+}
+
+mod deep {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs root, and a host without swap"]
+    fn a_swap_that_is_full_costs_warmth_and_no_call() {
+        let _swap = Swap::of(130);
+        let mesh = Plan::nodes(1).each(with_budget("1GiB")).start();
+        create(&mesh[1], 1_000);
+        assert_ne!(round(&mesh[1]), round(&mesh[1]));
+        assert!(mesh[1].log().contains("swap is full"), "{}", mesh[1].log());
+        expect_words(
+            &User::of(&mesh).types(0, "embermesh doctor || true"),
+            &["engine.swap is 1024 MB, but this host has only 129 MB"],
+        );
+    }
+
+    #[test]
+    #[ignore = "needs root, cgroup v1, and a host without swap"]
+    fn a_swap_that_is_slow_costs_warmth_and_no_call() {
+        let swap = Swap::of(1024);
+        let mesh = Plan::nodes(1).each(with_budget("1GiB")).set("EMBERMESH_PROTOCOL_MAX_MEMORY_WAIT", "5s").start();
+        swap.throttle("write", 4 << 20).unwrap();
+        create(&mesh[1], 1_000);
+        round(&mesh[1]);
+        expect_words(&problems(&mesh[1]), &["the swap was too slow"]);
+    }
+
+    #[test]
+    #[ignore = "needs root, Python, cgroup v1, and a host without swap"]
+    fn a_swap_that_slows_down_costs_a_sleepers_warmth_and_not_its_next_call_and_one_stall_costs_neither() {
+        let swap = Swap::of(1024);
+        let mesh = Plan::nodes(1).each(with_budget("1GiB")).start();
+        put_to_sleep(&mesh[1], &["stalls", "reads"]);
+        let stalled = swap.with_stall(Duration::from_secs(2), || mesh[1].run("stalls", &json!({"mb": 0})));
+        assert_eq!(stalled.annotation("woken"), true, "{}", mesh[1].log());
+        // All of it would take 100 s, and a run may take 60.
+        swap.throttle("read", 1 << 20).unwrap();
+        assert_eq!(mesh[1].run("reads", &json!({"mb": 0})).annotation("woken"), Value::Null);
+        expect_words(&mesh[1].log(), &["a sleeper could not be woken", "the swap would take"]);
+    }
 }

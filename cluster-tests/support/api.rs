@@ -335,3 +335,15 @@ pub(crate) fn text(value: &Value, field: &str) -> String {
 fn list(value: &Value, field: &str) -> Vec<Value> {
     value[field].as_array().cloned().unwrap_or_else(|| panic!("no list `{field}` in {value}"))
 }
+
+/// An action with code of its own.
+pub(crate) fn tells_its_node(number: usize) -> Value {
+    let script = "#!/bin/sh\nwhile read -r line; do echo \"{\\\"node\\\":\\\"$__EMBERMESH_NODE\\\"}\" >&3; done\n";
+    json!({"exec": {"kind": "actionloop:1", "code": format!("{script}# {number}\n"), "binary": false}})
+}
+
+/// Makes a call without waiting for it, and returns its activation id.
+#[track_caller]
+pub(crate) fn accept(agent: &Api, action: &str, params: &Value) -> String {
+    text(&agent.post(&action_path(action), params).expect(202), "activationId")
+}

@@ -46,9 +46,9 @@ pub(crate) use place::Place;
 /// The default deadline. It allows for a machine and a Docker engine that are busy with other tests.
 pub(crate) const SOON: Duration = Duration::from_secs(60);
 
-/// Whether the test has a quiet machine. `.ci/run` gives one to the tests in modules named `timed`; `cargo test` can't.
+/// Whether the test has a quiet machine. CI gives one to the tests in modules named `timed`; `cargo test` can't.
 pub(crate) fn is_quiet() -> bool {
-    std::env::var("NEXTEST_PROFILE").is_ok_and(|profile| profile == "timed")
+    std::env::var("NEXTEST_PROFILE").is_ok_and(|profile| profile.ends_with("timed"))
 }
 
 /// What the machine may add to a duration that a test bounds. Beside other tests it stands still for seconds at times.

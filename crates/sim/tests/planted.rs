@@ -1,6 +1,6 @@
 //! Whole nodes with planted bugs: the simulator must catch them and shrink the failing plans.
 //!
-//! `cargo test -p embermesh-sim --features mutations --test planted -- --nocapture` prints what was seen after how many
+//! `cargo test --workspace --test planted -- --nocapture` prints what was seen after how many
 //! seeds, as a table. Bugs that need rarer orders of events are the gate's (tests/gate.rs).
 #![allow(clippy::unwrap_used)]
 

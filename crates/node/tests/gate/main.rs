@@ -1,7 +1,7 @@
 //! The half of the mutation gate that needs a real node. It plants each driver bug in turn, and the check ("ring") for
 //! that bug must catch it. The unchanged code must pass every check. The other half is `crates/sim/tests/gate.rs`.
 //!
-//! `cargo test --workspace --features embermesh-node/mutations,embermesh-sim/mutations --test gate -- --nocapture`
+//! `cargo test --workspace --test gate -- --nocapture`
 //! prints both tables.
 #![allow(clippy::unwrap_used)]
 

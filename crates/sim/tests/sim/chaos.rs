@@ -88,12 +88,6 @@ fn healthy_nodes_serve_beside_each_kind_of_sick_node() {
     serve_beside_sick_nodes(0..1);
 }
 
-#[test]
-#[ignore = "slow: .ci/run runs it"]
-fn healthy_nodes_serve_beside_sick_nodes_in_more_seeds() {
-    serve_beside_sick_nodes(1..6);
-}
-
 fn serve_beside_sick_nodes(seeds: Range<u64>) {
     for seed in seeds {
         let mut calm = Scenario::calm(Span::ms(110_000), seed);
@@ -239,4 +233,13 @@ fn stalled_readers_delay_no_lease_veto_or_other_stream() {
 
 fn play(name: &str, changes: &[(&str, &str)]) -> (Report, Findings) {
     play_with(None, name, changes)
+}
+
+mod deep {
+    use super::*;
+
+    #[test]
+    fn healthy_nodes_serve_beside_sick_nodes_in_more_seeds() {
+        serve_beside_sick_nodes(1..6);
+    }
 }

@@ -9,5 +9,6 @@ mod quota;
 mod scale;
 mod scenarios;
 mod schedule;
+mod seeds;
 mod simulation;
 mod volume;

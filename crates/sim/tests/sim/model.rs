@@ -16,15 +16,6 @@ fn every_path_of_the_quick_configurations_keeps_every_invariant_and_ends_where_a
 }
 
 #[test]
-#[ignore = "takes minutes: .ci/run runs it"]
-fn every_path_of_the_other_small_and_prompt_configurations_does_so_too() {
-    let (mut others, quick) = ([Setting::prompt(), Setting::small()].concat(), quick());
-    others.retain(|setting| quick.iter().all(|quick| quick.name != setting.name));
-    assert_eq!(others.len() + quick.len(), 39, "docs/internals/testing.md gives their number");
-    walk_all_paths(others);
-}
-
-#[test]
 fn every_path_with_streams_does_so_too() {
     walk_all_paths(Setting::with_streams());
 }
@@ -72,14 +63,6 @@ fn walk_all_paths(settings: Vec<Setting>) {
 #[test]
 fn the_reductions_explore_fewer_states_and_reach_the_same_goals() {
     compare_reductions(Setting::small().into_iter().take(3));
-}
-
-#[test]
-#[ignore = "takes minutes: .ci/run runs it"]
-fn the_reductions_reach_the_same_goals_under_each_kind_of_fault() {
-    // One fault of most kinds, and two peers. The other configurations take longer and exercise no further rule.
-    let small = Setting::small().into_iter().take(8).skip(3).filter(|setting| setting.faults.lose < 2);
-    compare_reductions(small.chain(Setting::prompt().into_iter().take(6)));
 }
 
 fn compare_reductions(settings: impl Iterator<Item = Setting>) {
@@ -157,4 +140,23 @@ fn failure_of(setting: Setting, most_states: usize, threads: usize) -> Option<St
     }
     let missing = report.missing;
     (!missing.is_empty()).then(|| format!("{name}: never reached {missing:?}, so it proves nothing"))
+}
+
+mod deep {
+    use super::*;
+
+    #[test]
+    fn every_path_of_the_other_small_and_prompt_configurations_does_so_too() {
+        let (mut others, quick) = ([Setting::prompt(), Setting::small()].concat(), quick());
+        others.retain(|setting| quick.iter().all(|quick| quick.name != setting.name));
+        assert_eq!(others.len() + quick.len(), 39, "docs/internals/testing.md gives their number");
+        walk_all_paths(others);
+    }
+
+    #[test]
+    fn the_reductions_reach_the_same_goals_under_each_kind_of_fault() {
+        // One fault of most kinds, and two peers. The other configurations take longer and exercise no further rule.
+        let small = Setting::small().into_iter().take(8).skip(3).filter(|setting| setting.faults.lose < 2);
+        compare_reductions(small.chain(Setting::prompt().into_iter().take(6)));
+    }
 }

@@ -67,21 +67,6 @@ fn within(nodes: usize, load: Load, seeds: u64, most_started: f64) -> Comparison
 }
 
 #[test]
-fn poisson_calls_cost_little_more_than_in_a_perfect_pool() {
-    for nodes in [2, 10] {
-        for busy in [0.1, 0.5, 0.9] {
-            within(nodes, Load::Steady { busy }, 40, 1.2);
-        }
-    }
-}
-
-#[test]
-fn a_load_in_the_shape_of_azures_costs_little_more_than_in_a_perfect_pool() {
-    let Comparison { mesh, pool, .. } = within(5, azure(5), 8, 1.1);
-    assert!(mesh.waited_ms(500) <= pool.waited_ms(500) + 1.0, "more than two round trips");
-}
-
-#[test]
 fn a_herd_that_fits_into_one_container_starts_one() {
     within(10, Load::Herd { calls: 100, slots: 100, start_us: 300_000 }, 4, 1.0);
 }
@@ -123,38 +108,6 @@ fn two_nodes_that_contend_for_one_slot_share_it_at_first_and_then_have_one_each(
 }
 
 #[test]
-fn stem_cells_shorten_the_waits_of_many_actions_cost_a_single_one_little_and_start_no_more_copies() {
-    let zipf = Load::Zipf { actions: 2_000, calls_per_s: 10 };
-    // The last number bounds the waits with cells, in percent of those without.
-    let loads = [
-        (Load::Steady { busy: 0.5 }, None, 40, 112),
-        (Load::Steady { busy: 0.9 }, None, 40, 107),
-        (azure(5), None, 4, 90),
-        (zipf, Some(1_024), 2, 65),
-    ];
-    for (load, memory_mb, seeds, most_percent) in loads {
-        let [without, with] = [false, true].map(|has_cells| {
-            let setting = |seed| Setting {
-                load,
-                memory_mb,
-                has_cells,
-                packs_gossip: false,
-                warm_up_s: 0,
-                seconds: 120,
-                ..Setting::new(5, 0, seed)
-            };
-            let reports = (1..=seeds).map(|seed| run(&setting(seed)));
-            reports.fold([0; 3], |[started, waited_us, refused], report| {
-                [started + report.started, waited_us + report.waited_us.iter().sum::<u64>(), refused + report.refused]
-            })
-        });
-        println!("{load}: starts, waits in µs and refusals are {with:?} with cells, {without:?} without");
-        assert!(with[0] * 100 <= without[0] * 103 && with[2] == 0, "{load}");
-        assert!(with[1] * 100 <= without[1] * most_percent, "{load}");
-    }
-}
-
-#[test]
 fn three_nodes_meet_a_rush_about_as_well_as_one_with_all_the_memory() {
     for start_us in [2_000_000, 20_000_000] {
         let [mesh, one] = [Sharing::Mesh, Sharing::PerfectPool].map(|sharing| Runs::rush(sharing, start_us, 1..9));
@@ -164,21 +117,12 @@ fn three_nodes_meet_a_rush_about_as_well_as_one_with_all_the_memory() {
 }
 
 #[test]
-#[ignore = "needs time"]
-fn callers_wait_half_as_long_through_a_rolling_restart_as_behind_a_load_balancer() {
-    let [mesh, hash, round_robin] = [Sharing::Mesh, Sharing::Hash, Sharing::Nothing]
-        .map(|sharing| Runs::hour(sharing, true, 0.5, 1..2).waited_s(Some(Part::Restart)));
-    assert!(mesh <= 0.5 * hash.min(round_robin), "{mesh} s beside {hash} s and {round_robin} s");
-}
-
-#[test]
 fn offers_save_two_fifths_of_the_waiting_on_unequal_nodes_of_which_one_joins_late() {
     let [with, without] = [true, false].map(|vetoes| Runs::late_node(vetoes, 1..9).waited_s(None));
     assert!(with <= 0.6 * without, "{with} s beside {without} s");
 }
 
 #[test]
-#[ignore = "needs time"]
 fn a_load_that_fits_settles_after_any_upset_whether_use_or_limits_are_charged() {
     for seed in 0..24 {
         for charges_use in [true, false] {
@@ -251,5 +195,67 @@ fn three_nodes_meet_a_moderate_rush_as_well_as_one_whether_starts_are_quick_or_s
         let app = App { clients: Clients::PerSecond(2.0), work: Work::Even(1_000_000), start_us, ..FUNCTION };
         let [mesh, one] = [Sharing::Mesh, Sharing::PerfectPool].map(|sharing| app.waited_s(sharing, 1..25));
         assert!(mesh <= (1.2 * one).max(one + 2.0), "starts of {start_us} µs: {mesh} s beside {one} s");
+    }
+}
+
+mod deep {
+    use super::*;
+
+    #[test]
+    fn stem_cells_shorten_the_waits_of_many_actions_cost_a_single_one_little_and_start_no_more_copies() {
+        let zipf = Load::Zipf { actions: 2_000, calls_per_s: 10 };
+        // The last number bounds the waits with cells, in percent of those without.
+        let loads = [
+            (Load::Steady { busy: 0.5 }, None, 40, 112),
+            (Load::Steady { busy: 0.9 }, None, 40, 107),
+            (azure(5), None, 4, 90),
+            (zipf, Some(1_024), 2, 65),
+        ];
+        for (load, memory_mb, seeds, most_percent) in loads {
+            let [without, with] = [false, true].map(|has_cells| {
+                let setting = |seed| Setting {
+                    load,
+                    memory_mb,
+                    has_cells,
+                    packs_gossip: false,
+                    warm_up_s: 0,
+                    seconds: 120,
+                    ..Setting::new(5, 0, seed)
+                };
+                let reports = (1..=seeds).map(|seed| run(&setting(seed)));
+                reports.fold([0; 3], |[started, waited_us, refused], report| {
+                    [
+                        started + report.started,
+                        waited_us + report.waited_us.iter().sum::<u64>(),
+                        refused + report.refused,
+                    ]
+                })
+            });
+            println!("{load}: starts, waits in µs and refusals are {with:?} with cells, {without:?} without");
+            assert!(with[0] * 100 <= without[0] * 103 && with[2] == 0, "{load}");
+            assert!(with[1] * 100 <= without[1] * most_percent, "{load}");
+        }
+    }
+
+    #[test]
+    fn poisson_calls_cost_little_more_than_in_a_perfect_pool() {
+        for nodes in [2, 10] {
+            for busy in [0.1, 0.5, 0.9] {
+                within(nodes, Load::Steady { busy }, 40, 1.2);
+            }
+        }
+    }
+
+    #[test]
+    fn callers_wait_half_as_long_through_a_rolling_restart_as_behind_a_load_balancer() {
+        let [mesh, hash, round_robin] = [Sharing::Mesh, Sharing::Hash, Sharing::Nothing]
+            .map(|sharing| Runs::hour(sharing, true, 0.5, 1..2).waited_s(Some(Part::Restart)));
+        assert!(mesh <= 0.5 * hash.min(round_robin), "{mesh} s beside {hash} s and {round_robin} s");
+    }
+
+    #[test]
+    fn a_load_in_the_shape_of_azures_costs_little_more_than_in_a_perfect_pool() {
+        let Comparison { mesh, pool, .. } = within(5, azure(5), 8, 1.1);
+        assert!(mesh.waited_ms(500) <= pool.waited_ms(500) + 1.0, "more than two round trips");
     }
 }

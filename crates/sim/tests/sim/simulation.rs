@@ -1,13 +1,12 @@
 //! Ring 2: the deterministic simulator, as its program plays it. Each seed has a process of its own.
 
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
-use embermesh_sim::simulator::{Campaign, Mode, Options, Plan, Summary, run_plan};
+use embermesh_sim::simulator::{Mode, Options, Plan, Summary, run_plan};
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_embermesh-sim");
+use crate::seeds::{PROGRAM, all_hold};
 
 /// Coverage goals: each of these events must occur in some seed. Otherwise the seeds could pass and prove nothing.
 const REACHED: &[&str] = &[
@@ -103,18 +102,26 @@ const REACHED: &[&str] = &[
     "tick: overlap",
     "tick: refused",
     "tick: success",
+    // Growth, services, volumes and deployments.
+    "fault: server close",
+    "fault: server error",
+    "fault: server hang",
+    "stalled container raised",
+    "stream cut by its owner",
+    "switch: failed",
+    "switch: published",
+    "switch: refused",
+    "trial: failed",
+    "trial: published",
+    "trial: refused",
+    "volume moved",
+    "volume not moved",
+    "write acknowledged",
 ];
 
 #[test]
 fn processes_that_play_the_same_seed_at_once_write_the_same_trace_byte_for_byte() {
     compare_traces(2, &[("7", "safety"), ("11", "liveness")]);
-}
-
-#[test]
-#[ignore = "slow: .ci/run runs it"]
-fn five_processes_at_once_write_the_same_trace_too() {
-    // Seed 44 has limits, a schedule and stem cells, and seed 200 has streams.
-    compare_traces(5, &[("7", "safety"), ("11", "liveness"), ("44", "safety"), ("200", "safety")]);
 }
 
 fn compare_traces(processes: usize, seeds: &[(&str, &str)]) {
@@ -140,17 +147,17 @@ fn compare_traces(processes: usize, seeds: &[(&str, &str)]) {
     assert!(end(begin("8", "safety", "other")) != std::fs::read(folder.path().join("safety-7-1")).unwrap());
 }
 
+/// Add each seed that fails, once its bug is mended.
+#[test]
+fn seeds_that_have_failed_keep_every_invariant() {
+    all_hold(Mode::Safety, [57]);
+    all_hold(Mode::Liveness, [6, 57, 62, 72, 107, 132, 137, 141, 10_105, 10_965, 1_000_025, 1_000_584, 1_000_735]);
+}
+
 #[test]
 fn seeds_keep_every_invariant_and_reach_nine_tenths_of_the_protocol() {
     let missing = unreached(28, 12);
     assert!(missing.len() <= REACHED.len() / 10, "never happened: {missing:?}");
-}
-
-#[test]
-#[ignore = "takes minutes: .ci/run runs it"]
-fn two_hundred_seeds_keep_every_invariant_and_reach_every_part_of_the_protocol() {
-    let missing = unreached(140, 60);
-    assert!(missing.is_empty(), "never happened: {missing:?}");
 }
 
 /// Liveness mode makes all checks of safety mode too, and lasts long enough for L9.
@@ -168,23 +175,6 @@ fn seeds_with_streams_keep_every_invariant_and_each_kind_of_reader_meets_each_en
 fn unreached(safety_seeds: u64, liveness_seeds: u64) -> Vec<&'static str> {
     let played = [all_hold(Mode::Safety, 0..safety_seeds), all_hold(Mode::Liveness, 0..liveness_seeds)];
     REACHED.iter().copied().filter(|what| played.iter().all(|summary| !summary.counts.contains_key(*what))).collect()
-}
-
-fn all_hold(mode: Mode, seeds: Range<u64>) -> Summary {
-    let campaign = Campaign {
-        program: PathBuf::from(PROGRAM),
-        mode,
-        nodes: None,
-        length: Duration::from_secs(12),
-        jobs: std::thread::available_parallelism().map_or(1, usize::from),
-        enough: 3,
-        mutation: None,
-    };
-    let summary = campaign.run(seeds, None, |_, _, _| {}).unwrap();
-    let failed = summary.failures.iter().map(|(seed, why)| format!("{why}\n{}\n", campaign.reproduction(*seed, None)));
-    assert!(summary.failures.is_empty(), "{}", failed.collect::<String>());
-    println!("{mode:?}: {} seeds, {:.0} times real time in one process", summary.seeds, summary.speed());
-    summary
 }
 
 /// An hour-long plan has this many actions. The test does not play all of it.
@@ -247,4 +237,20 @@ fn what_it_can_t_play_is_an_error_that_says_what_to_give_instead() {
 
 fn sim(arguments: &[&str]) -> Output {
     Command::new(PROGRAM).args(arguments).output().unwrap()
+}
+
+mod deep {
+    use super::*;
+
+    #[test]
+    fn five_processes_at_once_write_the_same_trace_too() {
+        // Seed 44 has limits, a schedule and stem cells, and seed 200 has streams.
+        compare_traces(5, &[("7", "safety"), ("11", "liveness"), ("44", "safety"), ("200", "safety")]);
+    }
+
+    #[test]
+    fn two_hundred_seeds_keep_every_invariant_and_reach_every_part_of_the_protocol() {
+        let missing = unreached(140, 60);
+        assert!(missing.is_empty(), "never happened: {missing:?}");
+    }
 }

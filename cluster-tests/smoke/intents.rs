@@ -7,8 +7,8 @@ use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 use serde_json::json;
 
-use super::journal::accept;
 use crate::support::agent::BINARY;
+use crate::support::api::accept;
 use crate::support::faults::heal;
 use crate::support::window::await_veto;
 use crate::support::{

@@ -2,7 +2,7 @@
 
 use embermesh_chaos::report::Findings;
 
-use super::tool::{Tool, heal_bound, verdicts};
+use crate::chaos::tool::{Tool, heal_bound, verdicts};
 
 #[test]
 fn five_agents_under_all_faults_keep_every_promise_and_heal() {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::copies::tells_its_node;
+use crate::support::api::tells_its_node;
 use crate::support::{Mesh, Plan, at_once, distinct, expect_words, until};
 
 #[test]

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use crate::support::Plan;
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
-const PROTOCOL: &str = include_str!("../docs/internals/protocol.md");
-const LIST: &str = include_str!("../crates/core/src/history/invariants.rs");
+const PROTOCOL: &str = include_str!("../../docs/internals/protocol.md");
+const LIST: &str = include_str!("../../crates/core/src/history/invariants.rs");
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../core/src/history/invariants");
 const HEADER: &str = "| invariant | statement |\n| --- | --- |\n";
 

@@ -1,0 +1,83 @@
+# Installs what the tests need, on Debian and as root. .ci/steps.sh reads this file.
+
+export PATH=$PATH:$PWD/target/prometheus/usr/bin:$PWD/target/lint/nextest/bin:$PWD/target/lint/locks/tools
+
+docker_answers() { timeout 10 docker version > /dev/null 2>&1; }
+
+# Starts Docker or fails.
+docker_engine() {
+    docker_answers && return
+    if ! command -v dockerd > /dev/null || ! command -v docker > /dev/null; then
+        apt-get update -q > /dev/null
+        DEBIAN_FRONTEND=noninteractive apt-get install -yq --no-install-recommends docker.io iptables > /dev/null
+        # On newer Debian the client is a package of its own.
+        command -v docker > /dev/null || DEBIAN_FRONTEND=noninteractive apt-get install -yq docker-cli > /dev/null
+    fi
+    service docker start > /dev/null 2>&1 || true
+    for second in $(seq 1 60); do
+        docker_answers && return
+        if [ "$second" = 10 ]; then
+            # For hosts without a service manager. A second dockerd exits at once.
+            dockerd > /tmp/dockerd.log 2>&1 &
+        fi
+        sleep 1
+    done
+    echo 'error: no Docker engine answers after a minute; see /tmp/dockerd.log or `service docker status`' >&2
+    exit 1
+}
+
+# unpack PACKAGE: puts its files in target/PACKAGE. Installing it would start a service, or give every action a module.
+unpack() (
+    mkdir -p "target/$1" && cd "target/$1"
+    apt-get update -q > /dev/null
+    apt-get download -q -o APT::Sandbox::User=root "$1" > /dev/null
+    dpkg-deb --extract "$1"_*.deb .
+)
+
+nextest_tool() {
+    command -v cargo-nextest > /dev/null && return
+    if command -v micromamba > /dev/null; then
+        micromamba create --yes --quiet --prefix "$PWD/target/lint/nextest" --channel conda-forge cargo-nextest=0.9.132 > /dev/null
+    else
+        cargo install --quiet --locked --debug --root target/lint/nextest cargo-nextest@0.9.132
+    fi
+}
+
+# Only uv and Poetry come on the path, without their Python.
+lock_tools() {
+    python3 -m venv target/lint/locks
+    target/lint/locks/bin/pip install --quiet uv==0.14.0 poetry==2.5.4
+    mkdir target/lint/locks/tools
+    ln -s ../bin/uv ../bin/poetry target/lint/locks/tools
+}
+
+# Installs the programs that the tests call.
+test_tools() {
+    local missing=()
+    command -v promtool > /dev/null && command -v prometheus > /dev/null || unpack prometheus
+    [ -d target/node-ws/usr ] || unpack node-ws
+    [ -d target/python3-markdown/usr ] || unpack python3-markdown
+    command -v ip > /dev/null || missing+=(iproute2)
+    command -v iptables > /dev/null || missing+=(iptables)
+    command -v tcpdump > /dev/null || missing+=(tcpdump)
+    command -v curl > /dev/null || missing+=(curl)
+    command -v openssl > /dev/null || missing+=(openssl)
+    command -v nsenter > /dev/null || missing+=(util-linux)
+    command -v faketime > /dev/null || missing+=(faketime)
+    command -v mkfs.ext4 > /dev/null || missing+=(e2fsprogs)
+    command -v chromium > /dev/null || missing+=(chromium)
+    command -v pebble > /dev/null || missing+=(pebble)
+    command -v tmux > /dev/null || missing+=(tmux)
+    command -v strace > /dev/null || missing+=(strace)
+    [ -x /usr/bin/python3 ] || missing+=(python3)
+    [ -d /usr/lib/python3/dist-packages/requests ] || missing+=(python3-requests)
+    [ -x /usr/bin/node ] || missing+=(nodejs)
+    command -v npm > /dev/null || missing+=(npm)
+    python3 -m pip --version > /dev/null 2>&1 || missing+=(python3-pip)
+    python3 -m ensurepip --version > /dev/null 2>&1 || missing+=(python3-venv)
+    if [ ${#missing[@]} != 0 ]; then
+        apt-get update -q > /dev/null
+        DEBIAN_FRONTEND=noninteractive apt-get install -yq --no-install-recommends "${missing[@]}" > /dev/null
+    fi
+    [ -d target/lint/locks/tools ] || lock_tools
+}
