@@ -20,6 +20,9 @@ use crate::output::{EndCause, TrialLapse};
 use crate::quota::{Limit, Need};
 use crate::time::{Micros, SECOND, Time};
 
+/// Nobody is served while the new container waits for its revision, which never comes if the trial's verdict is lost. The
+/// code's copies were made before the switch.
+const PUBLICATION_US: Micros = 10 * SECOND;
 /// How long the old container may take to go, beside the timeout of its last requests and the grace of a busy program.
 const EXIT_US: Micros = 30 * SECOND;
 
@@ -86,7 +89,7 @@ impl Node {
         let is_misplaced = self.owner_for_switch(&old, new).is_some_and(|owner| owner != self.id);
         self.learn_spec(old);
         self.touch(&name);
-        self.handle_trial(new, 0);
+        self.begin_trial(new, 0, PUBLICATION_US);
         if is_misplaced || !self.begin_switch(&name, Some(trial.clone())) {
             self.lapse_trial(&trial, TrialLapse::Overtaken);
         }

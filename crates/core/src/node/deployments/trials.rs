@@ -80,14 +80,18 @@ impl Node {
     }
 
     pub(in crate::node) fn handle_trial(&mut self, spec: &ActionSpec, containers: u32) {
+        let copy_us = spec.constraints.bundles.iter().map(|bundle| bundle.bytes / COPY_BYTES_PER_US).sum::<u64>();
+        let peers_us = if containers > 0 { spec.start_timeout_us } else { 0 };
+        self.begin_trial(spec, containers, (HOLD_US + copy_us).saturating_add(peers_us));
+    }
+
+    /// Once the trial has passed, its containers wait `hold_us` for their revision to be published.
+    pub(super) fn begin_trial(&mut self, spec: &ActionSpec, containers: u32, hold_us: Micros) {
         let trial = spec.action.on_trial(&spec.revision);
         let mut spec = ActionSpec { action: trial.clone(), ..spec.clone() };
         spec.constraints.min_warm = 1;
         spec.constraints.instances = None;
         spec.constraints.tried_on = None;
-        let copy_us = spec.constraints.bundles.iter().map(|bundle| bundle.bytes / COPY_BYTES_PER_US).sum::<u64>();
-        let peers_us = if containers > 0 { spec.start_timeout_us } else { 0 };
-        let hold_us = (HOLD_US + copy_us).saturating_add(peers_us);
         self.trials.begin(trial.clone(), self.trial_patience_us(spec.start_timeout_us), hold_us, self.now);
         self.arm(self.now + LOOK_EVERY_US, Timer::Trial(trial.clone()));
         self.learn_spec(Arc::new(spec));

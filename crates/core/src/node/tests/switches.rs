@@ -27,6 +27,15 @@ fn switching() -> (Rig, u64) {
 }
 
 #[test]
+fn the_old_revision_returns_after_ten_seconds_if_the_verdict_is_lost() {
+    let (mut rig, container) = switching();
+    rig.step(Input::ContainerReady { container });
+    assert!(!removes(&rig.pass(9 * SECOND), container));
+    assert!(removes(&rig.pass(2 * SECOND), container));
+    assert_eq!(starts(&rig.step(Input::RemoveEnded { container })), 1);
+}
+
+#[test]
 fn a_second_switch_lapses_and_starts_nothing() {
     let (mut rig, _) = switching();
     let out = rig.step(Input::SwitchBegan { old: service(80), new: version(91, Some(1)) });
