@@ -7,8 +7,8 @@ use embermesh_sim::simulator::{Campaign, Mode, Summary};
 
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_embermesh-sim");
 
-pub(crate) fn all_hold(mode: Mode, seeds: impl IntoIterator<Item = u64, IntoIter: Send>) -> Summary {
-    let campaign = Campaign {
+pub(crate) fn campaign(mode: Mode) -> Campaign {
+    Campaign {
         program: PathBuf::from(PROGRAM),
         mode,
         nodes: None,
@@ -16,7 +16,11 @@ pub(crate) fn all_hold(mode: Mode, seeds: impl IntoIterator<Item = u64, IntoIter
         jobs: std::thread::available_parallelism().map_or(1, usize::from),
         enough: 3,
         mutation: None,
-    };
+    }
+}
+
+pub(crate) fn all_hold(mode: Mode, seeds: impl IntoIterator<Item = u64, IntoIter: Send>) -> Summary {
+    let campaign = campaign(mode);
     let summary = campaign.run(seeds.into_iter(), None, |_, _, _| {}).unwrap();
     let failed = summary.failures.iter().map(|(seed, why)| format!("{why}\n{}\n", campaign.reproduction(*seed, None)));
     assert!(summary.failures.is_empty(), "{}", failed.collect::<String>());

@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
-use embermesh_sim::simulator::{Mode, Options, Plan, Summary, run_plan};
+use embermesh_sim::simulator::{Campaign, Mode, Options, Plan, Summary, run_plan};
 
-use crate::seeds::{PROGRAM, all_hold};
+use crate::seeds::{PROGRAM, all_hold, campaign};
 
 /// Coverage goals: each of these events must occur in some seed. Otherwise the seeds could pass and prove nothing.
 const REACHED: &[&str] = &[
@@ -156,8 +156,17 @@ fn seeds_that_have_failed_keep_every_invariant() {
 
 #[test]
 fn seeds_keep_every_invariant_and_reach_nine_tenths_of_the_protocol() {
-    let missing = unreached(28, 12);
+    // The later seeds reach the rare goals.
+    let missing = unreached((0..16).chain([115, 130, 139]), (0..8).chain([100, 125, 129, 130]));
     assert!(missing.len() <= REACHED.len() / 10, "never happened: {missing:?}");
+}
+
+#[test]
+fn seeds_see_a_single_instance_run_twice_if_a_switch_asks_for_no_permit() {
+    let planted = Campaign { mutation: Some("SwitchWithoutPermit".to_owned()), enough: 1, ..campaign(Mode::Safety) };
+    // The search ends at the first seed that shows it.
+    let Summary { failures, .. } = planted.run(103..1_000, None, |_, _, _| {}).unwrap();
+    assert!(failures.values().any(|violation| violation.starts_with("P5_")), "{failures:?}");
 }
 
 /// Liveness mode makes all checks of safety mode too, and lasts long enough for L9.
@@ -172,8 +181,11 @@ fn seeds_with_streams_keep_every_invariant_and_each_kind_of_reader_meets_each_en
     assert!(counts.contains_key("stream cut by its owner"), "{counts:?}");
 }
 
-fn unreached(safety_seeds: u64, liveness_seeds: u64) -> Vec<&'static str> {
-    let played = [all_hold(Mode::Safety, 0..safety_seeds), all_hold(Mode::Liveness, 0..liveness_seeds)];
+fn unreached(
+    safety: impl Iterator<Item = u64> + Send,
+    liveness: impl Iterator<Item = u64> + Send,
+) -> Vec<&'static str> {
+    let played = [all_hold(Mode::Safety, safety), all_hold(Mode::Liveness, liveness)];
     REACHED.iter().copied().filter(|what| played.iter().all(|summary| !summary.counts.contains_key(*what))).collect()
 }
 
@@ -244,13 +256,13 @@ mod deep {
 
     #[test]
     fn five_processes_at_once_write_the_same_trace_too() {
-        // Seed 44 has limits, a schedule and stem cells, and seed 200 has streams.
-        compare_traces(5, &[("7", "safety"), ("11", "liveness"), ("44", "safety"), ("200", "safety")]);
+        // Seed 44 has limits, a schedule, stem cells and streams, and seed 112 has a volume.
+        compare_traces(5, &[("7", "safety"), ("11", "liveness"), ("44", "safety"), ("112", "liveness")]);
     }
 
     #[test]
     fn two_hundred_seeds_keep_every_invariant_and_reach_every_part_of_the_protocol() {
-        let missing = unreached(140, 60);
+        let missing = unreached(0..140, 0..60);
         assert!(missing.is_empty(), "never happened: {missing:?}");
     }
 }
