@@ -140,3 +140,20 @@ fn a_function_without_a_network_calls_an_image_of_its_namespace_until_that_has_w
     user.types(0, "embermesh invoke ask -p 'path=/web/count?bytes=20000000'");
     until("the image has been ended", || user.types(0, "embermesh action logs web").contains("(engine.files)"));
 }
+
+#[test]
+#[ignore = "needs Docker and Python"]
+fn files_below_a_volume_are_kept_when_a_later_image_declares_volumes_there() {
+    let python = Image::of_python_alone("declares");
+    let prelude = "import os\nos.makedirs('/data/db', exist_ok=True)\nos.environ['EMBERMESH_VOLUME'] = '/data/db'\n";
+    let program = prelude.to_owned() + include_str!("../services/server.py");
+    let plain = python.running(&program, &[]);
+    let declaring = plain.running(&program, &["--volume=/data/db", "--volume=/data/new/logs"]);
+    let mesh = DockerMesh::with(1, |node| node.arg("--ingress=127.0.0.1:0"));
+    let user = User::of(&mesh);
+    let count = format!("curl -s -m 60 -H 'Host: web.guest.localhost' {}/count", mesh[1].status()["ingress_addr"]);
+    for (image, expected) in [(&plain, "1"), (&declaring, "2"), (&plain, "3")] {
+        user.types(0, &format!("embermesh deploy web --no-upload --image {} --volume /data", image.0));
+        assert_eq!(user.types(0, &count), expected);
+    }
+}

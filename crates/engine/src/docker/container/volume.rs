@@ -1,25 +1,33 @@
 //! Gives an image the folders of its volume.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
 use std::io;
-use std::path::Path;
+use std::path::{Component, Path, PathBuf};
 
 use bollard::models::{
     ContainerCreateBody, HostConfig, Mount, MountTypeEnum, MountVolumeOptions, MountVolumeOptionsDriverConfig,
 };
 use embermesh_host::data_dir::{create_folder_durably, sync_folder_of};
 use embermesh_host::remove_tree::remove_tree;
+use nix::unistd::{AccessFlags, access, syncfs};
 use tokio::fs;
 use tokio::task::spawn_blocking;
 
-use crate::docker::api::Failure;
+use crate::docker::api::{Failure, QUERY_TIMEOUT};
 use crate::docker::engine::Shared;
 use crate::docker::labels::cluster_labels;
 use crate::service::VolumeSpec;
 
 /// On each container that has a volume, with its id.
 const LABEL: &str = "embermesh.volume";
+
+/// Where a mount has its files: in one of the volume's folders on the host, or below it.
+#[derive(Clone)]
+struct Source {
+    top: PathBuf,
+    below: PathBuf,
+}
 
 /// Removes the containers that have the volume, since they outlive a crashed agent.
 pub(in super::super) async fn release(engine: &Shared, volume: &str) -> Result<(), Failure> {
@@ -34,39 +42,104 @@ pub(in super::super) async fn release(engine: &Shared, volume: &str) -> Result<(
 pub(super) async fn mount(engine: &Shared, volume: &VolumeSpec, body: &mut ContainerCreateBody) -> Result<(), Failure> {
     release(engine, &volume.id).await?;
     body.labels.get_or_insert_default().insert(LABEL.to_owned(), volume.id.clone());
-    for (folder, path) in volume.folders.iter().zip(&volume.paths) {
-        if is_empty(folder).await {
-            // A copy that breaks off must not pass for data.
-            let scratch = folder.with_extension("filling");
-            on_disk(&scratch, |scratch| remove_tree(scratch).and_then(|()| create_folder_durably(scratch, 0o755)))
-                .await?;
-            fill(engine, &volume.id, body.image.clone(), &scratch, path).await?;
-            on_disk(&scratch, put_in_place).await?;
+    let image = engine.api.docker.inspect_image(body.image.as_deref().unwrap_or_default());
+    let declared = engine.api.within(QUERY_TIMEOUT, image).await?.config.and_then(|config| config.volumes);
+    for (path, source) in sources(volume, &declared.unwrap_or_default()) {
+        let path = path.display().to_string();
+        let folder = source.folder();
+        if on_disk(&path, &source, Source::prepare).await? && is_empty(&folder).await {
+            on_disk(&path, &source, Source::clear_scratch).await?;
+            fill(engine, &volume.id, body.image.clone(), &source.scratch(), &path).await?;
+            on_disk(&path, &source, Source::put_scratch_in_place).await?;
         }
         let host = body.host_config.get_or_insert_default();
         if engine.flavour.selinux {
             host.binds.get_or_insert_default().push(format!("{}:{path}:rw,Z", folder.display()));
         } else {
             let source = Some(folder.display().to_string());
-            let mount =
-                Mount { typ: Some(MountTypeEnum::BIND), source, target: Some(path.clone()), ..Mount::default() };
+            let mount = Mount { typ: Some(MountTypeEnum::BIND), source, target: Some(path), ..Mount::default() };
             host.mounts.get_or_insert_default().push(mount);
         }
     }
     Ok(())
 }
 
-async fn on_disk(folder: &Path, work: fn(&Path) -> io::Result<()>) -> Result<(), Failure> {
-    let folder = folder.to_owned();
-    let done = spawn_blocking(move || work(&folder)).await.unwrap_or_else(|error| Err(error.into()));
-    done.map_err(|error| Failure::Refused(format!("its volume can't get the image's files: {error}")))
+/// The mounts by their paths in the container. Over each `VOLUME` of the image that has none, Docker would lay a folder
+/// that is deleted with the container.
+fn sources(volume: &VolumeSpec, declared: &[String]) -> BTreeMap<PathBuf, Source> {
+    let source_of = |path: &Path| {
+        let above = volume.paths.iter().zip(&volume.folders).filter(|(own, _)| path.starts_with(own));
+        let (own, top) = above.max_by_key(|(own, _)| own.len())?;
+        Some(Source { top: top.clone(), below: path.strip_prefix(own).ok()?.to_owned() })
+    };
+    let paths = volume.paths.iter().chain(declared).map(|path| cleaned(path));
+    paths.filter_map(|path| source_of(&path).map(|source| (path, source))).collect()
 }
 
-/// A rename replaces only an empty folder.
-fn put_in_place(scratch: &Path) -> io::Result<()> {
-    nix::unistd::syncfs(File::open(scratch.parent().unwrap_or(scratch))?)?;
-    std::fs::rename(scratch, scratch.with_extension(""))?;
-    sync_folder_of(scratch)
+/// The absolute path without `.` and `..`.
+fn cleaned(path: &str) -> PathBuf {
+    let mut cleaned = PathBuf::from("/");
+    for part in Path::new(path).components() {
+        match part {
+            Component::Normal(name) => cleaned.push(name),
+            Component::ParentDir => _ = cleaned.pop(),
+            _ => {}
+        }
+    }
+    cleaned
+}
+
+impl Source {
+    fn folder(&self) -> PathBuf {
+        self.top.iter().chain(&self.below).collect()
+    }
+
+    /// The image's files arrive here, since a copy that breaks off must not pass for data.
+    fn scratch(&self) -> PathBuf {
+        self.top.with_extension("filling")
+    }
+
+    /// Makes the missing folders, and returns whether this agent may replace the last. The program may have left a link
+    /// here, which would lead Docker to the host's files. It can't add one now, since no container has the volume.
+    fn prepare(&self) -> io::Result<bool> {
+        let mut folder = self.top.clone();
+        for name in &self.below {
+            folder.push(name);
+            match folder.symlink_metadata() {
+                Ok(found) if found.is_dir() => {}
+                Ok(_) => {
+                    return Err(io::Error::other(format!(
+                        "the image declares it as a VOLUME, but `{}` is a file or a link: take an image without that line",
+                        name.display()
+                    )));
+                }
+                Err(_) => create_folder_durably(&folder, 0o755)?,
+            }
+        }
+        Ok(folder.parent().is_some_and(|parent| access(parent, AccessFlags::W_OK).is_ok()))
+    }
+
+    fn clear_scratch(&self) -> io::Result<()> {
+        remove_tree(&self.scratch())?;
+        create_folder_durably(&self.scratch(), 0o755)
+    }
+
+    /// A rename replaces only an empty folder.
+    fn put_scratch_in_place(&self) -> io::Result<()> {
+        syncfs(File::open(self.top.parent().unwrap_or(&self.top))?)?;
+        std::fs::rename(self.scratch(), self.folder())?;
+        sync_folder_of(&self.folder())
+    }
+}
+
+async fn on_disk<T: Send + 'static>(
+    path: &str,
+    source: &Source,
+    work: fn(&Source) -> io::Result<T>,
+) -> Result<T, Failure> {
+    let source = source.clone();
+    let done = spawn_blocking(move || work(&source)).await.unwrap_or_else(|error| Err(error.into()));
+    done.map_err(|error| Failure::Refused(format!("its volume can't keep {path}: {error}")))
 }
 
 async fn is_empty(folder: &Path) -> bool {
@@ -100,4 +173,32 @@ async fn fill(engine: &Shared, id: &str, image: Option<String>, folder: &Path, p
         other => other,
     })?;
     engine.api.remove(&container).await
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    #[test]
+    fn each_declared_path_below_the_volume_lies_in_its_nearest_folder_however_it_is_spelled() {
+        let volume = VolumeSpec {
+            id: String::new(),
+            lock: PathBuf::new(),
+            folders: vec!["/0".into(), "/1".into()],
+            paths: vec!["/data".into(), "/data/b".into()],
+        };
+        let declared = ["/data/", "data//a/.", "/data/b/c", "/data/../etc", "/database"].map(str::to_owned);
+        let folders = Vec::from_iter(sources(&volume, &declared).values().map(Source::folder));
+        assert_eq!(folders, ["/0", "/0/a", "/1", "/1/c"].map(PathBuf::from));
+    }
+
+    #[test]
+    fn a_link_in_the_volume_is_never_mounted() {
+        let top = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink(top.path(), top.path().join("link")).unwrap();
+        let is_taken = |below: &str| Source { top: top.path().into(), below: below.into() }.prepare().is_ok();
+        assert_eq!(["a/b", "link", "link/a"].map(is_taken), [true, false, false]);
+    }
 }
