@@ -171,3 +171,34 @@ fn a_tar_that_was_saved_through_a_peer_brings_the_files_of_that_moment_back() {
     site.under_load(2, &format!("embermesh volume fill web web.tgz --yes --api {api}"));
     assert_eq!(site.about(2, "/count"), 5_000_002);
 }
+
+#[test]
+#[ignore = "needs Python"]
+fn a_variable_names_the_volume_wherever_it_is_typed() {
+    let site = Site::start(Plan::nodes(1));
+    site.user.saves("vars", "GREETING=${EMBERMESH_VOLUME}/b");
+    site.deploy("--volume");
+    let volume = site.curl(1, 0, "/volume");
+    for (options, name) in [
+        ("--env 'GREETING=$EMBERMESH_VOLUME/a'", "a"),
+        ("--env-file vars", "b"),
+        ("--set-env 'GREETING=$EMBERMESH_VOLUME/c'", "c"),
+    ] {
+        site.deploy("--annotation expand-volume false");
+        assert!(!site.deploy(options).contains("plain text"));
+        assert_eq!(site.about(1, "/")["greeting"], format!("{volume}/{name}"));
+    }
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_reference_that_stays_plain_text_is_pointed_out() {
+    let site = Site::start(Plan::nodes(1));
+    let said = site.deploy("--env 'GREETING=$EMBERMESH_VOLUME' --env 'BIND=:$PORT' --env 'WORD=pa$$word'");
+    expect_words(&said, &["GREETING gets `$EMBERMESH_VOLUME`", "with --volume", "BIND gets `$PORT`"]);
+    assert!(!said.contains("WORD gets"), "{said}");
+    // An earlier release has stored its values without the annotation.
+    expect_words(&site.deploy("--volume --annotation expand-volume false"), &["Set it again"]);
+    assert_eq!(site.about(1, "/")["greeting"], "$EMBERMESH_VOLUME");
+    expect_words(&site.user.types(0, "echo '$EMBERMESH_VOLUME' | embermesh secret set A"), &["as plain text"]);
+}

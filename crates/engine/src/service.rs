@@ -15,19 +15,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_types::service::Service;
+pub(crate) use embermesh_types::variables::VOLUME as VOLUME_VARIABLE;
 use http::HeaderMap;
 use tokio::net::UnixListener;
 use tokio::sync::mpsc;
 
 pub use self::received::Received;
 use crate::network::visitor;
+use crate::process::volume_link;
 
 /// Begins a line in a service's output that says what its start is waiting for.
 pub const NOT_READY: &str = "embermesh: not ready yet: ";
 /// `$PORT` in a network of its own, unless the service or its image names another.
 pub(crate) const USUAL_PORT: u16 = 8080;
 pub(crate) const BUSY_VARIABLE: &str = "EMBERMESH_BUSY";
-pub(crate) const VOLUME_VARIABLE: &str = "EMBERMESH_VOLUME";
 /// The time between SIGTERM and SIGKILL.
 pub(crate) const GRACE: Duration = Duration::from_secs(10);
 /// Variables that a service has unless it sets them. gunicorn would take a paused worker for a hung one, and kill it.
@@ -64,6 +65,13 @@ pub struct VolumeSpec {
     pub folders: Vec<PathBuf>,
     /// Where an image has each of them.
     pub paths: Vec<String>,
+}
+
+impl VolumeSpec {
+    /// `$EMBERMESH_VOLUME`.
+    pub fn path_in_container(&self) -> String {
+        self.paths.first().cloned().unwrap_or_else(|| volume_link::path_of(self).display().to_string())
+    }
 }
 
 impl fmt::Debug for ServiceSpec {

@@ -39,6 +39,7 @@ pub(crate) mod parameters;
 pub mod registry;
 pub(crate) mod target;
 mod urls;
+pub(crate) mod variables;
 mod warnings;
 
 /// The timeout for pushing a change to a peer. Peers that miss the push learn of the change through gossip.

@@ -30,6 +30,8 @@ pub const OUTBOUND: &str = "outbound";
 pub const DEPLOYED_FROM: &str = "deployed-from";
 /// Maps environment variables to the secrets that they get.
 pub const SECRET_ENV: &str = "secret-env";
+/// `$EMBERMESH_VOLUME` is replaced in the values of the service's variables. Without it, stored values stay plain text.
+pub const EXPAND_VOLUME: &str = "expand-volume";
 /// The milliseconds that a container may take to load its code.
 pub const START_TIMEOUT: &str = "start-timeout";
 /// How often a failed run that nobody waits for is repeated.

@@ -20,6 +20,7 @@ pub mod service;
 pub mod tenant_api;
 pub mod text;
 pub mod trace;
+pub mod variables;
 pub mod volume;
 
 /// The release's number, as a literal. It is not the crates' version: the workspace's `Cargo.toml` says why.

@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 
 use embermesh_types::action::KeyValue;
 use embermesh_types::annotations::{
-    FINAL, ON_FAILURE, RAW_HTTP, REQUIRE_AUTH, RETRIES, RETRY_BACKOFF, SECRET_ENV, START_TIMEOUT, WEB_EXPORT,
+    EXPAND_VOLUME, FINAL, ON_FAILURE, RAW_HTTP, REQUIRE_AUTH, RETRIES, RETRY_BACKOFF, SECRET_ENV, START_TIMEOUT,
+    WEB_EXPORT,
 };
 use embermesh_types::json::Json;
+use embermesh_types::variables::names_volume;
 use serde::{Deserialize, Serialize};
 
 use super::parameters::Parameters;
@@ -66,6 +68,11 @@ impl Metadata {
         }
         self.edits.extend(settings.unset_env.iter().map(|key| (key.trim().to_owned(), None)));
         self.edits.extend(settings.set_env.chunks_exact(2).map(|pair| (pair[0].clone(), Some(pair[1].clone()))));
+        let given = self.parameters.iter().flatten().filter(|it| it.init).map(|it| it.value.to_text());
+        if given.chain(self.edits.values().flatten().cloned()).any(|value| names_volume(&value)) {
+            // The user's own annotations override it.
+            self.annotations.insert(0, KeyValue::new(EXPAND_VOLUME, Json::of(&true)));
+        }
         Ok(())
     }
 

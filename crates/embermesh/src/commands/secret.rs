@@ -5,6 +5,7 @@ use std::os::fd::AsFd as _;
 
 use embermesh_types::deploy_api::{SECRET_MAX_BYTES, SecretView, Secrets};
 use embermesh_types::text;
+use embermesh_types::variables::names_volume;
 use hyper::Method;
 use nix::poll::{PollFd, PollFlags, poll};
 use ratatui::termion::input::TermRead as _;
@@ -29,6 +30,9 @@ pub(super) async fn run(
             let path = path_of(&args)?;
             let value =
                 read_value(&args.name).map_err(|why| CommandError::Input(format!("the secret was not set: {why}")))?;
+            if names_volume(&value) {
+                output.remark("warning: a secret gets `$EMBERMESH_VOLUME` as plain text: give that path with --env");
+            }
             let all: Secrets = client.get(&self::path(&args.place.namespace)).await?.parse()?;
             let set_at = all.secrets.iter().find(|it| it.name == args.name).map(|it| utc(it.updated_ms));
             let answer =

@@ -35,7 +35,7 @@ mod output;
 mod root_fs;
 pub mod supervisor;
 mod system_calls;
-mod volume_link;
+pub(crate) mod volume_link;
 mod watcher;
 
 use std::fmt;

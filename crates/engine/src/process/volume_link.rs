@@ -22,7 +22,7 @@ pub(super) struct VolumeLink {
 }
 
 /// `$EMBERMESH_VOLUME`.
-pub(super) fn path_of(volume: &VolumeSpec) -> PathBuf {
+pub(crate) fn path_of(volume: &VolumeSpec) -> PathBuf {
     folder_of(volume).join(LINK).join(volume.folders.first().and_then(|folder| folder.file_name()).unwrap_or_default())
 }
 

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use embermesh_core::placement::{Profile, Wishes};
 use embermesh_types::annotations::REQUIRE_LABELS;
-use embermesh_types::labels;
+use embermesh_types::{labels, name};
 
 use super::registry::ActionChange;
-use super::{ActionError, Actions};
+use super::{ActionError, Actions, variables};
 use crate::actions::registry::entity::Action;
 use crate::peers::About;
 
@@ -36,6 +36,12 @@ impl Actions {
     }
 
     pub(crate) fn warnings(&self, entry: &Arc<Action>) -> Vec<String> {
+        let package = name::split(&entry.name).0.and_then(|name| self.registry().get_as(&entry.namespace, name).ok());
+        [self.obstacles(entry), variables::warnings(entry, package.as_deref())].concat()
+    }
+
+    /// What the mesh lacks for the action.
+    pub(crate) fn obstacles(&self, entry: &Arc<Action>) -> Vec<String> {
         let handler = entry.on_failure().filter(|name| self.registry().get_called(&entry.namespace, name).is_none());
         let unheard =
             handler.map(|name| format!("there is no action `{name}`, which is set as its failure handler: create it"));

@@ -11,8 +11,7 @@ use embermesh_types::json::{ObjectWriter, Template};
 use embermesh_types::name;
 use serde::{Serialize, Serializer};
 
-use crate::actions::parameters;
-use crate::actions::registry::entity::{Action, Package};
+use crate::actions::registry::entity::Action;
 
 #[derive(Serialize)]
 struct Init<'a> {
@@ -44,8 +43,7 @@ impl Serialize for Code<'_> {
 /// The body of `/init`. Source text is sent as it is, anything else as base64.
 pub(crate) fn init_body(
     action: &Action,
-    package: Option<&Package>,
-    secrets: &BTreeMap<String, String>,
+    variables: &BTreeMap<String, String>,
     code: Option<&[u8]>,
     unpacked: Option<Unpacked>,
     api_key: Option<&str>,
@@ -67,7 +65,7 @@ pub(crate) fn init_body(
         binary: matches!(code, Code::Base64(_)),
         code,
         unpacked,
-        env: environment(action, package, secrets, api_key, deadline_ms),
+        env: environment(action, variables, api_key, deadline_ms),
     };
     body.member("value", &init);
     body.finish()
@@ -75,17 +73,11 @@ pub(crate) fn init_body(
 
 pub(super) fn environment<'a>(
     action: &'a Action,
-    package: Option<&'a Package>,
-    secrets: &'a BTreeMap<String, String>,
+    variables: &'a BTreeMap<String, String>,
     api_key: Option<&str>,
     deadline_ms: u64,
 ) -> BTreeMap<&'a str, String> {
-    let bound = parameters::overlay(
-        package.into_iter().flat_map(|package| package.parameters.iter()).chain(action.parameters.iter()),
-    );
-    let init = bound.into_iter().filter(|parameter| parameter.init);
-    let mut env: BTreeMap<_, _> = init.map(|parameter| (parameter.key.as_str(), parameter.value.to_text())).collect();
-    env.extend(secrets.iter().map(|(variable, value)| (variable.as_str(), value.clone())));
+    let mut env = BTreeMap::from_iter(variables.iter().map(|(name, value)| (name.as_str(), value.clone())));
     env.extend([
         ("__OW_NAMESPACE", action.namespace.clone()),
         ("__OW_ACTION_NAME", format!("/{}/{}", action.namespace, action.name)),
@@ -144,7 +136,7 @@ mod tests {
     #[test]
     fn an_image_is_told_the_name_of_the_usual_function() {
         for (kind, told) in [("blackbox", "main"), ("python:3", "")] {
-            let body = init_body(&action(kind), None, &BTreeMap::new(), None, None, None, 1);
+            let body = init_body(&action(kind), &BTreeMap::new(), None, None, None, 1);
             assert_eq!(serde_json::from_slice::<Value>(&body).unwrap()["value"]["main"], told, "{kind}");
         }
     }

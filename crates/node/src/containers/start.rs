@@ -21,6 +21,7 @@ use super::outcome::{init_error, with_memory_advice};
 use super::runtime_request::{environment, init_body};
 use super::{Containers, SHUTTING_DOWN, is_shutting_down};
 use crate::actions::registry::entity::{Action, Collected as _, Package};
+use crate::actions::variables;
 use crate::code::Unavailable;
 
 /// How long a start waits for code from peers, while it holds up others. The download goes on for the next one.
@@ -128,13 +129,14 @@ impl Containers {
         let mut spec = self.register_container(container, &entry, program, allowance_mb);
         let id = spec.id.clone();
         let bundle = if entry.has_bundle() { self.bring_bundles(container, &entry, &mut spec).await? } else { None };
-        if let Some(service) = spec.service.as_mut().filter(|_| program.image.is_some()) {
-            service.env = self.environment_of_image(container, &entry).await?;
-        }
         let archive = archive_of(&entry);
         let mut code = if archive.is_some() { None } else { self.code_of(action, &entry).await? };
         if let Some((service, volume)) = spec.service.as_mut().zip(entry.volume()) {
             service.volume = Some(Box::pin(self.mount_volume(container, &entry, &volume)).await?);
+        }
+        let volume = spec.service.as_ref().and_then(|service| Some(service.volume.as_ref()?.path_in_container()));
+        if let Some(service) = spec.service.as_mut().filter(|_| program.image.is_some()) {
+            service.env = self.environment_of_image(container, &entry, volume.as_deref()).await?;
         }
         self.bring_up(&spec, cell).await?;
         if !self.read().contains_key(&container) {
@@ -159,9 +161,16 @@ impl Containers {
         let key = self.key_of(&entry);
         let local = self.get(container).ok_or_else(given_up)?;
         let failed = |error: String| (StartFailure::Init, local.log.masked(&error));
-        let secrets = self.masked_secrets(container, &entry).await?;
+        let variables = self.variables(container, &entry, volume.as_deref()).await?;
         let body = self
-            .prepare_init(entry.clone(), secrets, code, unpacked, key.as_ref().map(|key| key.text.clone()), deadline_ms)
+            .prepare_init(
+                entry.clone(),
+                variables,
+                code,
+                unpacked,
+                key.as_ref().map(|key| key.text.clone()),
+                deadline_ms,
+            )
             .await?;
         let reply = self.engine().init(&id, body, longest).await.map_err(|e| match e {
             EngineError::Timeout(_) if local.memory_use.stalled() >= embermesh_engine::MOST_EXTENSION => {
@@ -188,12 +197,19 @@ impl Containers {
         Ok(())
     }
 
-    /// The action's secrets, which are masked in the container's output from now on.
-    async fn masked_secrets(&self, container: u64, action: &Action) -> Result<BTreeMap<String, String>, Failure> {
+    /// The action's variables with its secrets, which are masked in the container's output from now on.
+    async fn variables(
+        &self,
+        container: u64,
+        action: &Action,
+        volume: Option<&str>,
+    ) -> Result<BTreeMap<String, String>, Failure> {
         let secrets = self.actions.secrets_of(action).await;
         let secrets = secrets.map_err(|error| (StartFailure::Init, format!("Initialization has failed: {error}")))?;
         self.get(container).ok_or_else(given_up)?.log.mask(secrets.values());
-        Ok(secrets)
+        let mut variables = variables::of(action, self.package_of(action).await.as_deref(), volume);
+        variables.extend(secrets);
+        Ok(variables)
     }
 
     async fn package_of(&self, action: &Action) -> Option<Arc<Package>> {
@@ -201,10 +217,14 @@ impl Containers {
     }
 
     /// A service's image has no `/init` that could bring its variables.
-    async fn environment_of_image(&self, container: u64, action: &Action) -> Result<Vec<(String, String)>, Failure> {
-        let (secrets, package) = (self.masked_secrets(container, action).await?, self.package_of(action).await);
-        let env =
-            environment(action, package.as_deref(), &secrets, None, self.context.wall_ms() + action.start_timeout_ms());
+    async fn environment_of_image(
+        &self,
+        container: u64,
+        action: &Action,
+        volume: Option<&str>,
+    ) -> Result<Vec<(String, String)>, Failure> {
+        let variables = self.variables(container, action, volume).await?;
+        let env = environment(action, &variables, None, self.context.wall_ms() + action.start_timeout_ms());
         // Docker's error would quote the value.
         if let Some((name, _)) =
             env.iter().find(|(name, value)| name.is_empty() || name.contains(['=', '\0']) || value.contains('\0'))
@@ -282,16 +302,13 @@ impl Containers {
     async fn prepare_init(
         &self,
         action: Arc<Action>,
-        secrets: BTreeMap<String, String>,
+        variables: BTreeMap<String, String>,
         code: Option<Vec<u8>>,
         unpacked: Option<Unpacked>,
         api_key: Option<String>,
         deadline_ms: u64,
     ) -> Result<Bytes, Failure> {
-        let package = self.package_of(&action).await;
-        let encode = move || {
-            init_body(&action, package.as_deref(), &secrets, code.as_deref(), unpacked, api_key.as_deref(), deadline_ms)
-        };
+        let encode = move || init_body(&action, &variables, code.as_deref(), unpacked, api_key.as_deref(), deadline_ms);
         self.context
             .lifecycle()
             .blocking()

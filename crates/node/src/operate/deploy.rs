@@ -94,7 +94,7 @@ impl Operations {
         let tried = async {
             let mut obstacles = match entry.service() {
                 Some(_) => Vec::from_iter(self.actions.fits_nowhere(entry)),
-                None => self.actions.warnings(entry),
+                None => self.actions.obstacles(entry),
             };
             for node in nodes.into_iter().take(MOST_NODES) {
                 match planned.get(&node).cloned().unwrap_or_else(|| trial(&node)).await {
