@@ -41,6 +41,7 @@ fn a_service_needs_a_granted_domain_and_its_callers_a_key_of_its_namespace_unles
     }
     for said in [call(laptop, "https", &own), call(node, "http", &own)] {
         assert!(said.contains("Basic YWRhOnB3") && !said.contains(&own), "{said}");
+        expect_words(&said, &["cache-control: private"]);
     }
     node.sh(&format!("{deploy} --public"));
     expect_words(&call(laptop, "https", ""), &[" 200 "]);
@@ -78,4 +79,15 @@ fn a_domain_outlasts_limits_clear_and_is_closed_to_the_namespace_that_has_its_pa
         limits(line);
         assert_eq!(statuses(), ["200", status], "{line}");
     }
+}
+
+#[test]
+#[ignore = "needs curl"]
+fn no_shared_cache_may_keep_the_answer_of_a_web_action_that_has_a_secret() {
+    let site = Site::start(Plan::nodes(1));
+    site.user.types(0, "embermesh action create w builtin:echo --web true");
+    let call = "curl -fsSi -m 60 -H 'X-Require-Whisk-Auth: word' $(embermesh action get w --url).json";
+    assert!(!site.user.types(0, call).contains("cache-control"));
+    site.user.types(0, "embermesh action update w --web-secure word");
+    expect_words(&site.user.types(0, call), &["cache-control: private"]);
 }

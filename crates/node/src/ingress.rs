@@ -29,6 +29,7 @@ use crate::actions::registry::entity::Action;
 use crate::certificates::Certificates;
 use crate::context::Context;
 use crate::security::api_keys::Authenticator;
+use crate::security::caches;
 use crate::services::seats::Seats;
 use crate::services::{Services, most_connections};
 
@@ -111,7 +112,10 @@ impl Ingress {
         self.seat(&action.namespace, activity)?;
         heads::to_program(&mut head, &authority);
         client.describe(&mut head.headers, &authority, &self.context.config().listen.trusted_proxies);
-        let response = self.pass_on(action, head, body).await?;
+        let mut response = self.pass_on(action, head, body).await?;
+        if self.authenticator.is_some() && !service.public {
+            caches::make_private(response.headers_mut());
+        }
         Ok(match session {
             Some(session) => session::guard(response, session, activity),
             None => response,

@@ -1,6 +1,7 @@
 //! What a node of a secured mesh checks peers and users with: [`trust`] between nodes, and [`api_keys`] of users.
 
 pub mod api_keys;
+pub(crate) mod caches;
 pub(crate) mod guest;
 pub(crate) mod peer_authorization;
 pub mod trust;

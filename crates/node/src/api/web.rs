@@ -24,6 +24,7 @@ use super::router::refusal;
 use super::{Shared, content, unsupported};
 use crate::actions::target::Target;
 use crate::invoke::invocation::{Call, Invoked, Wait};
+use crate::security::caches;
 use crate::security::guest::GUEST;
 
 mod argument;
@@ -111,6 +112,7 @@ async fn run(front: &Shared, request: &mut Request, url: WebUrl, target: Target)
             }
         })?;
     }
+    let is_private = auth::is_required(&target.action);
     let is_raw = target.action.has_flag(RAW_HTTP);
     let class =
         request.headers().get("content-type").and_then(MediaType::parse).as_ref().map_or(Class::Binary, Class::of);
@@ -169,6 +171,11 @@ async fn run(front: &Shared, request: &mut Request, url: WebUrl, target: Target)
     let mut response = response.unwrap_or_else(|error| ApiError::from(error).response(request.transaction()));
     if headers_only {
         response.body = Content::Full(Bytes::new());
+    }
+    if is_private {
+        let mut headers = std::mem::take(&mut response.headers).to_map();
+        caches::make_private(&mut headers);
+        response.headers.extend(&headers);
     }
     Ok(of_activation(response, &activation_id))
 }

@@ -5,7 +5,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use embermesh_engine::service::{Body, BodyError};
-use http::header::{CACHE_CONTROL, COOKIE};
+use http::header::COOKIE;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use http_body_util::BodyExt as _;
 use hyper::body::{Frame, SizeHint};
@@ -55,14 +55,12 @@ pub(super) fn take_token(headers: &mut HeaderMap, is_secure: bool) -> Option<Str
     token
 }
 
-/// Keeps the response out of shared caches, and breaks it off once the session has ended.
-pub(super) fn guard(mut response: Response<Body>, session: Session, activity: &Activity) -> Response<Body> {
+/// Breaks the response off once the session has ended.
+pub(super) fn guard(response: Response<Body>, session: Session, activity: &Activity) -> Response<Body> {
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         activity.upgraded_by.get_or_init(|| session);
         return response;
     }
-    response.headers_mut().append(CACHE_CONTROL, HeaderValue::from_static("private"));
-    join_lines(response.headers_mut(), CACHE_CONTROL, b", ");
     response.map(|body| UntilRevoked { body, session }.boxed_unsync())
 }
 

@@ -31,6 +31,10 @@ pub(super) fn has_api_key(headers: &Headers) -> bool {
     parts.is_some_and(|(id, secret)| uuid::Uuid::try_parse(id).is_ok() && secret.len() == 64)
 }
 
+pub(super) fn is_required(action: &Action) -> bool {
+    action.annotation(REQUIRE_AUTH).is_some_and(|required| required.get() != "false")
+}
+
 /// Enforces the annotation. `true` requires a valid API key. A string or number is the secret that the caller must
 /// send. `null`, an array or an object rejects every caller.
 pub(super) fn check(action: &Action, headers: &Headers, user: Option<&str>) -> Result<(), WebError> {
