@@ -89,3 +89,16 @@ fn a_folder_that_replaces_another_projects_service_gets_a_warning_and_a_second_c
     };
     assert_eq!([("a", "shop"), ("b", "shop"), ("c", "blog")].map(deploy), [false, false, true]);
 }
+
+#[test]
+#[ignore = "needs Python"]
+fn the_apps_file_is_packed_only_if_it_is_asked_for() {
+    let mesh = Mesh::of(1);
+    let user = User::of(&mesh);
+    user.saves("f/main.py", "import os\ndef main(args): return [os.path.exists('embermesh-app.toml')]");
+    user.saves(APP_FILE, "env.A = 1");
+    for (options, is_packed) in [("", false), ("--exclude '!embermesh-app.toml'", true)] {
+        user.types(0, &format!("embermesh deploy f {options}"));
+        assert_eq!(mesh[1].run("f", &json!({})).result, json!([is_packed]));
+    }
+}

@@ -6,6 +6,7 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use crate::cli::app_file::APP_FILE;
 use crate::cli::deploy::PackArgs;
 use crate::commands::CommandError;
 use crate::commands::folder::{Entry, Form, Listing, Patterns, ignored_by_git};
@@ -68,7 +69,8 @@ impl<'a> Saves<'a> {
             Form::File { executable: true, .. } => true,
             _ => ignored.is_none() || built.cover(&entry.name, false),
         });
-        Some(Entry::fingerprint(work.map(|(entry, _)| entry)))
+        let packed = Entry::fingerprint(work.map(|(entry, _)| entry));
+        Some(BuildHasherDefault::<DefaultHasher>::new().hash_one((packed, fs::read(self.path.join(APP_FILE)).ok())))
     }
 }
 
@@ -85,7 +87,7 @@ mod tests {
         fs::write(folder.path().join(".embermeshignore"), "notes\n!model").unwrap();
         let saves = Saves::of(folder.path(), &args).unwrap();
         for (names, is_save) in [
-            ("main.py lib/data.json dist/app.json model/weights", true),
+            ("main.py lib/data.json dist/app.json model/weights embermesh-app.toml", true),
             ("main.py~ .main.py.swo .#main.py .idea/workspace.xml app.log db.sqlite3-wal uploads/a notes", false),
         ] {
             for file in names.split(' ').map(|name| folder.path().join(name)) {

@@ -11,9 +11,9 @@ use self::rule::Rule;
 use super::unreadable;
 
 pub(super) const IGNORE_FILE: &str = ".embermeshignore";
-/// Version control, caches, local environments, and what editors write beside a file.
+/// Version control, caches, local environments, what editors write beside a file, and our own settings.
 const LEFT_OUT: &str = ".git .hg .svn __pycache__ .cache .mypy_cache .pytest_cache .ruff_cache .npm .tox .venv \
-    .DS_Store .*.sw[n-px] [#]*# .#* *~ *.kate-swp *___jb_???___ /.embermeshignore";
+    .DS_Store .*.sw[n-px] [#]*# .#* *~ *.kate-swp *___jb_???___ /.embermeshignore embermesh-app.toml";
 
 #[derive(Clone, Default)]
 pub(in crate::commands) struct Patterns(Vec<Rule>);
