@@ -12,18 +12,18 @@ use crate::support::{Browser, Host, Hosts, SOON, expect_words, until};
 const INGRESS: &str = "--ingress 0.0.0.0:80";
 
 /// Starts a mesh with the service `web`, and returns a visitor's key.
-fn start(node: &Host) -> String {
+fn start(node: &Host, grant: &str) -> String {
     node.sh(&format!("mkdir web; embermesh init {INGRESS}"));
     fs::write(node.home.join("web/server.py"), SERVER).unwrap();
-    expect_words(&node.sh(&format!("{DEPLOY} 2>&1")), &["the service is private", "key create guest --rights invoke"]);
-    node.sh("embermesh key create guest --rights invoke").trim().to_owned()
+    expect_words(&node.sh(&format!("{DEPLOY} 2>&1")), &["the service is private", "key create guest --visit web"]);
+    node.sh(&format!("embermesh key create guest {grant}")).trim().to_owned()
 }
 
 #[test]
 #[ignore = "needs root, Python and Chromium"]
 fn a_browser_signs_in_once_and_comes_to_the_page_that_it_had_asked_for() {
     let hosts = Hosts::new(1);
-    let key = start(hosts.host(1));
+    let key = start(hosts.host(1), "--visit web");
     let mut shell = hosts.host(1).command("sh");
     shell.env_remove("TMPDIR");
     let mut browser = Browser::start(shell);
@@ -45,7 +45,7 @@ fn a_browser_signs_in_once_and_comes_to_the_page_that_it_had_asked_for() {
 fn a_sign_in_holds_at_every_node_for_the_pages_of_one_service_until_its_key_is_revoked() {
     let hosts = Hosts::new(2);
     let [first, second] = hosts.all() else { panic!() };
-    let key = start(first);
+    let key = start(first, "--rights invoke");
     let (id, secret) = key.split_once(':').unwrap();
     first.sh(&format!("{DEPLOY} --name other"));
     second.sh(&format!("{} {INGRESS}", first.sh("embermesh token | head -n 1").trim()));
@@ -98,4 +98,24 @@ fn another_machine_is_told_a_way_that_works_from_there() {
     fs::write(laptop.home.join("web/server.py"), SERVER).unwrap();
     expect_words(&laptop.sh(&deploy), &["ssh -N -L"]);
     expect_words(&laptop.sh(&format!("{deploy} --public | tail -n 1 | sh")), &["for=10.9.0.2"]);
+}
+
+#[test]
+#[ignore = "needs root and Python"]
+fn a_visitors_key_opens_its_services_and_nothing_else() {
+    let hosts = Hosts::new(1);
+    let node = hosts.host(1);
+    let key = start(node, "--visit 'wiki, web'");
+    node.sh(&format!("{DEPLOY} --name other"));
+    expect_words(&node.sh("embermesh key list"), &["visit wiki,web"]);
+    let api = format!("https://{}:3233", node.ip);
+    for (url, status) in [
+        (HOST, "200"),
+        ("other.guest.localhost", "403"),
+        (&format!("{api}/api/v1/namespaces/guest/activations"), "401"),
+        (&format!("{api}/metrics"), "401"),
+    ] {
+        let call = format!("curl -sSk -m 60 -o body -w %{{http_code}} -u {key} -H 'X-Embermesh-Key: {key}' {url}");
+        assert_eq!(node.sh(&call), status, "{url}");
+    }
 }

@@ -25,6 +25,7 @@ pub enum Right {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Grant {
+    /// A visitor's grant has `NAMESPACE/SERVICE,…` here, which is no namespace. Older members would drop a further field.
     pub namespace: String,
     pub rights: BTreeSet<Right>,
 }
@@ -32,7 +33,7 @@ pub struct Grant {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct ApiKey {
-    /// SHA-256 of the secret.
+    /// Of the secret.
     pub hash: [u8; 32],
     pub grant: Arc<Grant>,
     pub comment: String,
@@ -101,6 +102,32 @@ impl FromStr for Right {
 impl Grant {
     pub fn new(namespace: impl Into<String>, rights: impl IntoIterator<Item = Right>) -> Self {
         Self { namespace: namespace.into(), rights: rights.into_iter().collect() }
+    }
+
+    /// The grant to visit these services, and to do nothing else.
+    pub fn of_visitor(namespace: &str, services: &[String]) -> Self {
+        Self::new(format!("{namespace}/{}", services.join(",")), [])
+    }
+
+    pub fn is_visitor(&self) -> bool {
+        self.services().next().is_some()
+    }
+
+    /// The services of a visitor's grant.
+    pub fn services(&self) -> impl Iterator<Item = &str> {
+        self.namespace.split_once('/').into_iter().flat_map(|(_, services)| services.split(','))
+    }
+
+    /// The namespace for which the key was made, which gives a visitor no access to it.
+    pub fn issued_for(&self) -> &str {
+        self.namespace.split_once('/').map_or(&self.namespace, |(namespace, _)| namespace)
+    }
+
+    pub fn may_visit(&self, namespace: &str, service: &str) -> bool {
+        if self.is_visitor() {
+            return self.issued_for() == namespace && self.services().any(|own| own == service);
+        }
+        self.check_right(Right::Invoke).and(self.check_namespace(namespace)).is_ok()
     }
 
     pub fn administers(&self) -> bool {
@@ -179,6 +206,14 @@ mod tests {
     fn key(byte: u8) -> ApiKey {
         let grant = Grant::new("shop", [Right::Invoke]).into();
         ApiKey { hash: [byte; 32], grant, comment: String::new(), created_ms: 1, node: "n1".to_owned() }
+    }
+
+    #[test]
+    fn a_visitor_may_visit_only_the_named_services_of_one_namespace() {
+        let grant = Grant::of_visitor("shop", &["web".to_owned(), "tools/wiki".to_owned()]);
+        let services = [("shop", "web"), ("shop", "tools/wiki"), ("shop", "wiki"), ("lab", "web")];
+        assert_eq!(services.map(|(namespace, name)| grant.may_visit(namespace, name)), [true, true, false, false]);
+        assert!(grant.check_namespace("shop").is_err() && grant.check_right(Right::Invoke).is_err());
     }
 
     fn merged(into: &ApiKeys, other: &ApiKeys) -> ApiKeys {

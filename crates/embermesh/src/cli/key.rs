@@ -10,11 +10,12 @@ Rights:
   invoke      invoke the namespace's actions
   write       change its actions and packages, and read their code and parameters
   administer  everything, in every namespace, and the mesh's commands
-Every key reads its namespace's lists and activation records, and the metrics.
+Every key without --visit reads its namespace's lists and activation records, and the metrics.
 
 Examples:
   embermesh key create shop --comment 'for Ada'
   embermesh key create shop --rights invoke
+  embermesh key create shop --visit board,wiki
   embermesh key create monitoring --read-only";
 
 #[derive(Debug, Clone, Subcommand)]
@@ -33,6 +34,10 @@ pub(crate) enum KeyCommand {
         /// Give the key none of the rights
         #[arg(long, conflicts_with = "rights")]
         read_only: bool,
+
+        /// Let the key visit these private services, and do nothing else
+        #[arg(long, value_name = "SERVICE,…", value_delimiter = ',', conflicts_with_all = ["rights", "read_only"])]
+        visit: Vec<String>,
 
         /// A note for `key list`, such as who has the key
         #[arg(long, value_name = "TEXT")]

@@ -20,9 +20,10 @@ pub(super) async fn run(
     output: &mut Output<'_>,
 ) -> Result<Exit, CommandError> {
     match command {
-        KeyCommand::Create { namespace, rights, read_only, comment } => {
-            let rights = rights.into_iter().filter(|_| !read_only).collect();
-            create(client, &KeyRequest { namespace, rights, comment: comment.unwrap_or_default() }, output).await
+        KeyCommand::Create { namespace, rights, read_only, visit, comment } => {
+            let rights = rights.into_iter().filter(|_| !read_only && visit.is_empty()).collect();
+            let visit = visit.iter().map(|name| name.trim().to_owned()).collect();
+            create(client, &KeyRequest { namespace, rights, visit, comment: comment.unwrap_or_default() }, output).await
         }
         KeyCommand::List => list(client, output).await,
         KeyCommand::Revoke { id } => {
@@ -43,8 +44,12 @@ async fn create(client: &Client, request: &KeyRequest, output: &mut Output<'_>) 
     let CreatedKey { view, key, ca_pin, unconfirmed } = answer.parse()?;
     output.answer(&answer.body, || key)?;
     output.remark(&format!("This key of `{}` ({}) is shown only now. To use it:", view.namespace, rights(&view)));
-    let ca = ca_pin.map(|pin| format!(" EMBERMESH_CA={pin}")).unwrap_or_default();
-    output.remark(&format!("  export EMBERMESH_API=HOST EMBERMESH_AUTH=KEY{ca}"));
+    if view.visit.is_empty() {
+        let ca = ca_pin.map(|pin| format!(" EMBERMESH_CA={pin}")).unwrap_or_default();
+        output.remark(&format!("  export EMBERMESH_API=HOST EMBERMESH_AUTH=KEY{ca}"));
+    } else {
+        output.remark("  paste it into the form of the service, or send it as X-Embermesh-Key");
+    }
     if !unconfirmed.is_empty() {
         output.remark(&format!("note: {} did not confirm the key, and will learn it later", unconfirmed.join(", ")));
     }
@@ -83,6 +88,9 @@ async fn revoke(
 }
 
 fn rights(key: &KeyView) -> String {
+    if !key.visit.is_empty() {
+        return format!("visit {}", key.visit.join(","));
+    }
     let names: Vec<_> = key.rights.iter().map(|right| right.as_str()).collect();
     if names.is_empty() { "read-only".to_owned() } else { names.join(",") }
 }

@@ -123,7 +123,8 @@ impl AccessError {
             Self::Plaintext => "If this request carried an API key, the network could read it: revoke it.",
             Self::NoKey { .. } => "Send an API key as Basic authentication; `embermesh key create` makes one.",
             Self::WrongKey { .. } => {
-                "The key is mistyped, revoked or of another mesh. An action's key works only while the action runs."
+                "The key is mistyped, revoked or of another mesh. An action's key works only while the action runs, \
+                 and a visitor's key only at its services."
             }
             Self::Denied(denied) => return denied.to_string(),
             Self::NotHost => "Run this command on the node's own host, as the agent's user and without an API key.",

@@ -1,8 +1,9 @@
 //! `/mesh/v1/keys`, and `/ca.pem` for the clients that use the keys.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use embermesh_core::api_keys::{ApiKeys, Grant, KeyError};
+use embermesh_core::api_keys::{ApiKeys, Grant, KeyError, Right};
 use embermesh_host::detached::Detached;
 use http::StatusCode;
 
@@ -17,6 +18,8 @@ use crate::security::api_keys::{KeyKind, PlainKey};
 use crate::security::trust::{Trust, Unconfirmed};
 
 const MAX_COMMENT_BYTES: usize = 100;
+/// Of the names of a visitor's services together. Members exchange all keys in one message.
+const MAX_VISIT_BYTES: usize = 256;
 
 pub(super) async fn list(front: Shared, _request: Request) -> Answer {
     let mut keys: Vec<_> = secured(&front)?.api_keys().iter().map(|(id, key)| KeyView::of(id, key)).collect();
@@ -26,13 +29,13 @@ pub(super) async fn list(front: Shared, _request: Request) -> Answer {
 
 pub(super) async fn create(front: Shared, request: Request) -> Answer {
     let (trust, creator) = (secured(&front)?, request.caller()?.clone());
-    let KeyRequest { namespace, rights, comment } = read(request).await?;
+    let KeyRequest { namespace, rights, visit, comment } = read(request).await?;
     check_name("namespace", &namespace)?;
     if comment.len() > MAX_COMMENT_BYTES {
         let why = format!("the comment has {} bytes: shorten it to {MAX_COMMENT_BYTES}", comment.len());
         return Err(OperatorError::BadRequest(why).into());
     }
-    let grant = Grant::new(real_namespace(&namespace, &creator.grant.namespace), rights);
+    let grant = grant_of(real_namespace(&namespace, &creator.grant.namespace), rights, &visit)?;
     let plain = PlainKey::random().map_err(|error| OperatorError::Unavailable(error.to_string()))?;
     let (id, key) = (
         plain.id.clone(),
@@ -60,6 +63,25 @@ pub(super) async fn revoke(front: Shared, request: Request) -> Answer {
 
 pub(super) async fn ca(front: Shared, _request: Request) -> Answer {
     Ok(with_body(StatusCode::OK, "application/x-pem-file", secured(&front)?.ca_pem()))
+}
+
+fn grant_of(namespace: &str, rights: BTreeSet<Right>, visit: &[String]) -> Result<Grant, ApiError> {
+    if visit.is_empty() {
+        return Ok(Grant::new(namespace, rights));
+    }
+    if !rights.is_empty() {
+        return Err(
+            OperatorError::BadRequest("a key with `visit` has no rights: leave `rights` empty".to_owned()).into()
+        );
+    }
+    if visit.join(",").len() > MAX_VISIT_BYTES {
+        let why = format!("the names of the services have over {MAX_VISIT_BYTES} bytes: make several keys");
+        return Err(OperatorError::BadRequest(why).into());
+    }
+    for part in visit.iter().flat_map(|name| name.splitn(2, '/')) {
+        check_name("service", part)?;
+    }
+    Ok(Grant::of_visitor(namespace, visit))
 }
 
 /// Detached, so that the peers get the change even if the client hangs up.

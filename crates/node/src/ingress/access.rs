@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use embermesh_core::api_keys::Right;
 use embermesh_engine::service::Body;
 use embermesh_types::service::KEY_HEADER;
 use http::header::{ACCEPT, CONTENT_SECURITY_POLICY, CONTENT_TYPE, LOCATION, ORIGIN, SET_COOKIE};
@@ -48,7 +47,8 @@ impl Visit<'_> {
             return Err(Refusal::NoTls);
         }
         if let Some(key) = self.head.headers.get(KEY_HEADER) {
-            let caller = self.authenticator.identify(key.to_str().unwrap_or_default(), self.client.is_local());
+            let caller =
+                self.authenticator.identify_at_ingress(key.to_str().unwrap_or_default(), self.client.is_local());
             return self.check(&caller.ok_or(Refusal::WrongKey)?).map(|()| None);
         }
         let session = token.and_then(|token| Session::open(token, &self.scope(), self.authenticator));
@@ -69,14 +69,14 @@ impl Visit<'_> {
             (true, false) => {}
         }
         let key = key_in_form(body).await.unwrap_or_default();
-        let checked = match self.authenticator.identify(&key, false) {
+        let checked = match self.authenticator.identify_at_ingress(&key, false) {
             None => Err(Refusal::WrongKey),
             // Administrators must not get used to pasting their keys into the pages of other teams.
-            Some(caller) if caller.grant.namespace != self.service.namespace => Err(Refusal::Denied),
-            Some(caller) => self.check(&caller),
+            Some(caller) if caller.grant.issued_for() != self.service.namespace => Err(Refusal::Denied),
+            Some(caller) => self.check(&caller).map(|()| caller),
         };
-        checked.map_err(|refusal| self.with_form(refusal, target.clone()))?;
-        self.set_cookie(Session::token(&key, &self.scope()).as_deref(), target)
+        let caller = checked.map_err(|refusal| self.with_form(refusal, target.clone()))?;
+        self.set_cookie(Session::token(&key, &caller, &self.scope()).as_deref(), target)
     }
 
     pub(super) fn sign_out(&self) -> Result<Response<Body>, Refusal> {
@@ -100,10 +100,7 @@ impl Visit<'_> {
     }
 
     fn check(&self, Caller { grant, .. }: &Caller) -> Result<(), Refusal> {
-        grant
-            .check_right(Right::Invoke)
-            .and(grant.check_namespace(&self.service.namespace))
-            .map_err(|_| Refusal::Denied)
+        if grant.may_visit(&self.service.namespace, &self.service.name) { Ok(()) } else { Err(Refusal::Denied) }
     }
 
     fn scope(&self) -> String {
@@ -135,10 +132,8 @@ impl Visit<'_> {
 pub(super) fn form(mut response: Response<Body>, cause: &Refusal, target: &str) -> Response<Body> {
     let message = match cause {
         Refusal::WrongKey => "That key is mistyped, revoked or of another mesh.",
-        Refusal::Denied => {
-            "That key is of another namespace than this service, or lacks the right <code>invoke</code>."
-        }
-        _ => "Paste your key. An administrator makes one with <code>embermesh key create</code>.",
+        Refusal::Denied => "That key is not for this service.",
+        _ => "Paste your key. An administrator makes one with <code>embermesh key create --visit</code>.",
     };
     let action = format!("{SIGN_IN}?{}", utf8_percent_encode(target, NON_ALPHANUMERIC));
     let page = include_str!("sign_in.html").replace("{message}", message).replace("{action}", &action);

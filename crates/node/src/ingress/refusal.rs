@@ -37,7 +37,7 @@ pub(super) enum Refusal {
     SignIn { cause: Box<Self>, target: String },
     #[error("the key in `{KEY_HEADER}` is mistyped, revoked or of another mesh")]
     WrongKey,
-    #[error("the key in `{KEY_HEADER}` lacks the right `invoke` in this service's namespace")]
+    #[error("the key in `{KEY_HEADER}` is for other services, or lacks the right `invoke` in this service's namespace")]
     Denied,
     #[error(transparent)]
     Connections(Box<Throttled>),

@@ -47,7 +47,7 @@ impl PlainKey {
 
     /// What the mesh keeps of this key.
     pub(crate) fn hashed(&self, grant: Grant, comment: String, node: &str, created_ms: u64) -> ApiKey {
-        ApiKey { hash: sha256(&self.secret), grant: grant.into(), comment, created_ms, node: node.to_owned() }
+        ApiKey { hash: hash_for(&grant, &self.secret), grant: grant.into(), comment, created_ms, node: node.to_owned() }
     }
 }
 
@@ -58,6 +58,11 @@ pub fn first(node: &str, now_ms: u64) -> io::Result<(ApiKeys, String)> {
     let key = plain.hashed(Grant::new(GUEST, Right::ALL), "made by init".to_owned(), node, now_ms);
     keys.add(plain.id.clone(), key).map_err(io::Error::other)?;
     Ok((keys, plain.text()))
+}
+
+/// A visitor's key has another hash function, so that no node accepts it which does not know of its limits.
+fn hash_for(grant: &Grant, secret: &str) -> [u8; 32] {
+    if grant.is_visitor() { blake3::hash(secret.as_bytes()).into() } else { sha256(secret) }
 }
 
 /// A random secret of 256 bits needs neither a salt nor a slow hash.

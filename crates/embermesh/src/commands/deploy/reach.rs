@@ -24,10 +24,10 @@ impl Reach {
             reach.replace_local_urls(ingress, node, deployed.private);
         }
         if deployed.private {
-            let namespace = deployed.action.split('/').next().unwrap_or_default();
+            let (namespace, name) = deployed.action.split_once('/').unwrap_or_default();
             reach.notes.push(format!(
                 "the service is private: a browser asks for a key, and other callers send it as X-Embermesh-Key. `embermesh key \
-                 create {namespace} --rights invoke` makes one; --public needs none"
+                 create {namespace} --visit {name}` makes one; --public needs none"
             ));
         }
         reach

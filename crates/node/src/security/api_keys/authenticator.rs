@@ -1,4 +1,4 @@
-//! Finds out who holds a key, with at most one SHA-256 and no allocation.
+//! Finds out who holds a key, with at most one hash and no allocation.
 
 use std::path::Path;
 use std::sync::{Arc, LazyLock};
@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use super::action_keys::ActionKeys;
 use super::host_key::{self, HostKeyError};
-use super::sha256;
+use super::{hash_for, sha256};
 use crate::security::guest::GUEST;
 use crate::security::trust::Trust;
 
@@ -60,14 +60,18 @@ impl Authenticator {
 
     /// The keys of the host and of actions count only on a connection that `is_local`.
     pub(crate) fn identify(&self, key: &str, is_local: bool) -> Option<Caller> {
+        self.identify_at_ingress(key, is_local).filter(|caller| !caller.grant.is_visitor())
+    }
+
+    /// Also accepts the keys of visitors.
+    pub(crate) fn identify_at_ingress(&self, key: &str, is_local: bool) -> Option<Caller> {
         let (id, secret) = key.split_once(':')?;
-        // The timing of this comparison can reveal only the hash.
-        let has_hash = |hash| sha256(secret) == hash;
+        // The timing of these comparisons can reveal only the hash.
         if is_local && id == self.host_id {
-            return has_hash(self.host_hash).then(Caller::host);
+            return (sha256(secret) == self.host_hash).then(Caller::host);
         }
         match self.trust.api_keys().get(id) {
-            Some(key) if has_hash(key.hash) => {
+            Some(key) if hash_for(&key.grant, secret) == key.hash => {
                 Some(Caller { grant: key.grant.clone(), kind: KeyKind::User(id.parse().ok()?) })
             }
             None if is_local => Some(Caller { grant: self.action_keys.check(id, secret)?, kind: KeyKind::Action }),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use embermesh_host::aead::{Aead, NONCE_BYTES};
 use uuid::Uuid;
 
-use super::{Authenticator, Caller, KeyKind, PlainKey, sha256};
+use super::{Authenticator, Caller, KeyKind, PlainKey, hash_for};
 
 /// A browser's sign-in, which lasts as long as its key.
 #[derive(Debug, Clone)]
@@ -19,10 +19,10 @@ pub(crate) struct Session {
 
 impl Session {
     /// The token opens only for the same `scope`.
-    pub(crate) fn token(key: &str, scope: &str) -> Option<String> {
+    pub(crate) fn token(key: &str, caller: &Caller, scope: &str) -> Option<String> {
         let PlainKey { id, secret } = PlainKey::parse(key)?;
         let mut text = hex::decode(&secret).ok()?;
-        let tag = cipher(&sha256(&secret), scope).seal(&[0; NONCE_BYTES], &[], &mut text);
+        let tag = cipher(&hash_for(&caller.grant, &secret), scope).seal(&[0; NONCE_BYTES], &[], &mut text);
         Some(format!("{id}.{}{}", hex::encode(tag), hex::encode(text)))
     }
 
@@ -33,7 +33,10 @@ impl Session {
         let (tag, text) = sealed.split_first_chunk_mut()?;
         let secret = cipher(&hash, scope).open(&[0; NONCE_BYTES], &[], text, tag)?;
         let key = PlainKey::new(Uuid::parse_str(id).ok()?, secret.try_into().ok()?);
-        Some(Self { caller: authenticator.identify(&key.text(), false)?, authenticator: authenticator.clone() })
+        Some(Self {
+            caller: authenticator.identify_at_ingress(&key.text(), false)?,
+            authenticator: authenticator.clone(),
+        })
     }
 
     pub(crate) fn has_ended(&self) -> bool {

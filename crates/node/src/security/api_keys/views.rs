@@ -10,6 +10,9 @@ use serde::{Deserialize, Serialize};
 pub struct KeyRequest {
     pub namespace: String,
     pub rights: BTreeSet<Right>,
+    /// The services that the key may visit, if it may do nothing else.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub visit: Vec<String>,
     #[serde(default)]
     pub comment: String,
 }
@@ -19,6 +22,9 @@ pub struct KeyView {
     pub id: String,
     pub namespace: String,
     pub rights: BTreeSet<Right>,
+    /// The services that the key may visit, if it may do nothing else.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub visit: Vec<String>,
     pub comment: String,
     /// Unix time, milliseconds.
     pub created_at_ms: u64,
@@ -54,7 +60,8 @@ impl KeyView {
     pub(crate) fn of(id: &str, key: &ApiKey) -> Self {
         Self {
             id: id.to_owned(),
-            namespace: key.grant.namespace.clone(),
+            namespace: key.grant.issued_for().to_owned(),
+            visit: key.grant.services().map(str::to_owned).collect(),
             rights: key.grant.rights.clone(),
             comment: key.comment.clone(),
             created_at_ms: key.created_ms,
