@@ -130,6 +130,16 @@ fn a_private_service_answers_its_own_namespace_without_a_key_and_takes_nobody_fo
     node.sh("embermesh deploy web --name front --run 'curl -f $EMBERMESH_SERVICES/web && exec python3 server.py'");
 }
 
+#[test]
+#[ignore = "needs root"]
+fn a_service_finds_its_address_on_an_interface_that_has_a_carrier() {
+    let hosts = Hosts::new(1);
+    let node = hosts.host(1);
+    let call = set_up(node);
+    node.sh("embermesh deploy web --run 'GREETING=$(hostname -I; ip link show eth0) python3 server.py'");
+    expect_words(&node.sh(&call), &["192.0.0.2", "LOWER_UP"]);
+}
+
 #[track_caller]
 fn result(node: &Host, arguments: &str) -> Value {
     serde_json::from_str(&node.sh(&format!("embermesh invoke --result {arguments}"))).unwrap()

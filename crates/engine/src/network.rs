@@ -6,13 +6,13 @@
 //! - `listeners`: the listening sockets of a network.
 //! - `visitor`: the address from which requests reach a server.
 //! - `siblings`: where a container calls the services of its namespace.
-//! - `netlink`, `nftables`, `loopback`: the kernel's interfaces, so that neither the host nor an image needs a tool.
+//! - `netlink`, `nftables`, `interfaces`: the kernel's interfaces, so that neither the host nor an image needs a tool.
 
 pub(crate) mod door;
 pub(crate) mod firewall;
 mod host;
+mod interfaces;
 pub(crate) mod listeners;
-mod loopback;
 mod netlink;
 mod nftables;
 pub(crate) mod relay;

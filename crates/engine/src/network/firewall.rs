@@ -9,7 +9,7 @@ use super::listeners::parse_ip;
 use super::netlink::{Encoded, Netlink};
 use super::nftables::{self as nft, ACK, SYN};
 use super::rule::{Clause, DNS_PORT};
-use super::{Rule, loopback};
+use super::{Rule, interfaces};
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Firewall {
@@ -26,7 +26,7 @@ impl Firewall {
 
     /// Filters what leaves this thread's network.
     pub(crate) fn install(&self) -> io::Result<()> {
-        let mut rules = vec![[nft::meta(libc::NFT_META_OIF, &loopback::INDEX), nft::accept()].concat()];
+        let mut rules = vec![[nft::meta(libc::NFT_META_OIF, &interfaces::LOOPBACK), nft::accept()].concat()];
         rules.extend(
             self.served_port.map(|port| [nft::tcp_flags(ACK, ACK), nft::source_port(port), nft::accept()].concat()),
         );

@@ -5,7 +5,7 @@
 //! program ── loopback ── transparent socket ── relay thread ── socket ── server
 //! ```
 //!
-//! The network has no interface but its loopback, so nothing leaves it in another way. The kernel speaks TCP on both
+//! No interface leads out of the network, so nothing leaves it in another way. The kernel speaks TCP on both
 //! sides, and the relay only copies bytes.
 //!
 //! - `capture`: sets the network up, so that its traffic comes to the relay.

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use nix::sys::socket::{setsockopt, sockopt};
 use tokio::net::TcpSocket;
 
-use super::loopback;
+use super::interfaces;
 
 pub(super) const IPV4: IpAddr = IpAddr::V4(Ipv4Addr::new(169, 254, 77, 3));
 pub(super) const IPV6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd65, 0x6d62, 0x6572, 0, 0, 0, 0, 3));
@@ -16,8 +16,8 @@ pub(crate) const PROXIES: &str = "169.254.77.3,::ffff:169.254.77.3,fd65:6d62:657
 /// Lets the sockets of this thread's network have these addresses.
 pub(super) fn add_routes() -> io::Result<()> {
     // The network may have no IPv6.
-    loopback::add_route(IPV6.into(), libc::RTN_LOCAL).ok();
-    loopback::add_route(IPV4.into(), libc::RTN_LOCAL)
+    interfaces::add_route(IPV6.into(), libc::RTN_LOCAL).ok();
+    interfaces::add_route(IPV4.into(), libc::RTN_LOCAL)
 }
 
 pub(crate) fn bind(socket: &TcpSocket, server: SocketAddr) -> io::Result<()> {

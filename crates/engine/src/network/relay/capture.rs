@@ -20,7 +20,7 @@ use crate::network::host::Host;
 use crate::network::netlink::{Encoded, Netlink, attribute, message, messages, value_of};
 use crate::network::nftables::{self as nft, ACK, SYN};
 use crate::network::rule::Clause;
-use crate::network::{loopback, visitor};
+use crate::network::{interfaces, visitor};
 
 const BACKLOG: i32 = 4096;
 /// The host pays for what waits at the relay's end of a connection. The loopback is fast with little.
@@ -53,10 +53,12 @@ impl Capture {
         let has_ipv6 = !ipv6_routes.is_empty() || of_hosts_loopback.iter().any(SocketAddr::is_ipv6);
         let own: &[IpAddr] = if has_ipv6 { &[OWN_IPV4, OWN_IPV6] } else { &[OWN_IPV4] };
 
-        loopback::bring_up()?;
-        own.iter().try_for_each(|ip| loopback::add_address(*ip))?;
-        loopback::add_route(IpNet::default(), libc::RTN_UNICAST)?;
-        ipv6_routes.into_iter().try_for_each(|to| loopback::add_route(to, libc::RTN_LOCAL))?;
+        interfaces::bring_up(c"lo")?;
+        own.iter().try_for_each(|ip| interfaces::add_address(interfaces::LOOPBACK, *ip))?;
+        // The network works without it, on a kernel that lacks the modules.
+        interfaces::add_ethernet(OWN_IPV4).ok();
+        interfaces::add_route(IpNet::default(), libc::RTN_UNICAST)?;
+        ipv6_routes.into_iter().try_for_each(|to| interfaces::add_route(to, libc::RTN_LOCAL))?;
         visitor::add_routes()?;
         allow_low_ports_and_ping();
         let families = own.iter().map(|ip| Family::open(*ip)).collect::<io::Result<_>>()?;
