@@ -140,6 +140,27 @@ fn a_service_finds_its_address_on_an_interface_that_has_a_carrier() {
     expect_words(&node.sh(&call), &["192.0.0.2", "LOWER_UP"]);
 }
 
+#[test]
+#[ignore = "needs root"]
+fn in_an_upgraded_mesh_a_command_finds_the_host_on_each_port_of_localhost_that_is_not_its_own() {
+    let hosts = Hosts::new(1);
+    let node = hosts.host(1);
+    let call = set_up(node);
+    node.sh("for port in 5432 6379 8080; do GREETING=host PORT=$port python3 web/server.py > log 2>&1 & done");
+    until("the host's servers listen", || node.sh("ss -Hltnp | grep -c python3 || true").trim() == "3");
+    let script = r#"GREETING=own PORT=6379 python3 server.py &
+        until ss -Hltn | grep -q 6379; do sleep 0.1; done
+        ask() { curl -s localhost:$1 | grep -Po 'greeting": "\K\w+' || echo refused; }
+        GREETING=$(for port in 5432 6379 8080 9; do ask $port; done | xargs) exec python3 server.py"#;
+    fs::write(node.home.join("web/run.sh"), script).unwrap();
+    node.sh("embermesh deploy web --public --run 'exec sh run.sh'");
+    expect_words(&node.sh(&call), &["refused own refused refused"]);
+
+    node.stop();
+    node.start_with("rm embermesh/strict-mesh; embermesh agent");
+    expect_words(&node.sh(&call), &["host own refused refused"]);
+}
+
 #[track_caller]
 fn result(node: &Host, arguments: &str) -> Value {
     serde_json::from_str(&node.sh(&format!("embermesh invoke --result {arguments}"))).unwrap()

@@ -358,7 +358,6 @@ impl Containers {
             Some(_) => self.service_logs.sink(ActionId::new(&entry.namespace, &entry.name), id.clone(), log),
             None => log,
         };
-        let services = &self.context.config().services;
         let may_go_out = self.context.config().docker.lets_out(&entry.namespace);
         ContainerSpec {
             id,
@@ -369,7 +368,7 @@ impl Containers {
             image: program.image.clone(),
             upload: None,
             is_outbound: entry.is_outbound() && may_go_out,
-            rule: self.network_rule(runtime),
+            rule: self.network_rule(runtime, program.service.as_deref()),
             guards: self.guards(program.image.as_deref()),
             code_bytes: entry.code_bytes(),
             has_bundle: program.bundle.is_some(),
@@ -382,7 +381,7 @@ impl Containers {
             api: self.api.upgrade().filter(|_| entry.gets_api_key()),
             siblings: self.siblings.upgrade(),
             service: program.service.clone().map(|settings| ServiceSpec {
-                may_use_host_network: settings.public || self.authenticator.is_none() || services.host_network,
+                may_use_host_network: self.may_use_host_network(&settings),
                 visitor: service_events::visitor_headers(entry),
                 env: Vec::new(),
                 volume: None,

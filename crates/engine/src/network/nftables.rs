@@ -10,6 +10,7 @@ use super::netlink::{Encoded, Netlink, attribute, family, message, nested, octet
 
 pub(super) const SYN: u8 = 0x02;
 pub(super) const ACK: u8 = 0x10;
+const NFT_SOCKET_TRANSPARENT: c_int = 0;
 /// Of the table and of its chain.
 const NAME: &[u8] = b"embermesh\0";
 /// A transaction has to fit into the socket's buffer.
@@ -63,6 +64,11 @@ pub(super) fn tcp_flags(set: u8, among: u8) -> Encoded {
 
 pub(super) fn meta(key: c_int, value: &[u8]) -> Encoded {
     [expression("meta", &[number(1, NFT_REG_1), number(2, key)]), equals(value)].concat()
+}
+
+/// Matches a packet for which this network has a socket that is not transparent.
+pub(super) fn has_ordinary_socket() -> Encoded {
+    [expression("socket", &[number(1, NFT_SOCKET_TRANSPARENT), number(2, NFT_REG_1)]), equals(&[0])].concat()
 }
 
 pub(super) fn accept() -> Encoded {

@@ -87,7 +87,7 @@ pub(crate) fn enter_new_network(rule: Rule, uploads: TaskTracker) -> io::Result<
     })?;
     unshare(CloneFlags::CLONE_NEWNET)?;
     let _registers_sockets = handle.enter();
-    let capture = Capture::set_up(&host, &clauses)?;
+    let capture = Capture::set_up(&host, &rule, &clauses)?;
     let relay = Relay {
         rule,
         clauses: Mutex::new((clauses, Instant::now())),

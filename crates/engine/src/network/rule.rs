@@ -13,6 +13,7 @@ const CLOSED: &str = "0.0.0.0/8 127.0.0.0/8 169.254.0.0/16 224.0.0.0/4 255.255.2
                       168.63.129.16/32 ::/127 ::ffff:0:0/96 fe80::/10 ff00::/8 fd00:ec2::/32 fd20:ce::254/128";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Rule {
     /// The operator's exceptions.
     pub reach: Vec<IpNet>,
@@ -22,6 +23,10 @@ pub struct Rule {
     pub closes_guests: bool,
     /// The address at which peers reach the host.
     pub mesh: Option<IpAddr>,
+    /// The container reaches all that its host does. A port of localhost on which it does not listen itself is the host's.
+    pub opens_host: bool,
+    /// A service's `$PORT`, which never leads to the host. Otherwise a dead server's requests would go there.
+    pub own_port: Option<u16>,
 }
 
 /// The first clause that covers an address decides. An address that none covers is open.
@@ -44,6 +49,9 @@ impl Rule {
             }
         }
         clauses.extend(self.reach.iter().map(|net| Clause { net: *net, port: None, is_open: true }));
+        if self.opens_host {
+            return clauses;
+        }
         clauses.extend(CLOSED.split_whitespace().flat_map(str::parse).map(Clause::closed));
         // Docker's settings may name a resolver on the host.
         clauses.extend(

@@ -11,7 +11,7 @@ use tokio::net::{TcpListener, TcpSocket, UnixListener};
 use crate::ContainerSpec;
 use crate::folder::{Folder, WARDEN_SOCKET};
 use crate::network::door::Door;
-use crate::network::siblings;
+use crate::network::{Rule, siblings};
 use crate::service::server::Place;
 use crate::service::{ServiceSpec, USUAL_PORT};
 
@@ -35,9 +35,9 @@ impl Network {
         command: &mut Command,
     ) -> io::Result<Self> {
         let network = if refused.is_none() && (spec.service.is_some() || spec.guards.function_network) {
-            command.arg("--network").arg(serde_json::to_string(&spec.rule)?);
             let awaits_warden = folder.listen(WARDEN_SOCKET, (geteuid().as_raw(), getegid().as_raw()))?;
             let port = spec.service.as_ref().map(|service| service.settings.port.unwrap_or(USUAL_PORT));
+            command.arg("--network").arg(serde_json::to_string(&Rule { own_port: port, ..spec.rule.clone() })?);
             Self { port, kind: Kind::Own { awaits_warden } }
         } else {
             let listen_on_host = || siblings::listen(TcpSocket::new_v4()?, (siblings::IP, 0).into());

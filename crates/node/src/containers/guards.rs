@@ -3,6 +3,7 @@
 use embermesh_engine::network::Rule;
 use embermesh_engine::{Guards, Runtime};
 use embermesh_types::mesh_api::Problem;
+use embermesh_types::service::Service;
 
 use super::Containers;
 use crate::config::address::connectable;
@@ -23,7 +24,11 @@ impl Containers {
         }
     }
 
-    pub(super) fn network_rule(&self, runtime: Runtime) -> Rule {
+    pub(super) fn may_use_host_network(&self, service: &Service) -> bool {
+        service.public || self.authenticator.is_none() || self.context.config().services.host_network
+    }
+
+    pub(super) fn network_rule(&self, runtime: Runtime, service: Option<&Service>) -> Rule {
         let config = self.context.config();
         let identity = self.context.identity();
         // Other machines reach this port too.
@@ -37,6 +42,11 @@ impl Containers {
             node_ports,
             closes_guests: self.actions.is_strict(),
             mesh: Some(identity.mesh_addr().ip()),
+            // Version 0.4 ran these commands in the host's network, unless the host had pasta.
+            opens_host: !self.actions.is_strict()
+                && runtime == Runtime::Service
+                && service.is_some_and(|service| self.may_use_host_network(service)),
+            own_port: None,
         }
     }
 

@@ -19,7 +19,7 @@ use crate::ACTION_USER;
 use crate::network::host::Host;
 use crate::network::netlink::{Encoded, Netlink, attribute, message, messages, value_of};
 use crate::network::nftables::{self as nft, ACK, SYN};
-use crate::network::rule::Clause;
+use crate::network::rule::{Clause, Rule};
 use crate::network::{interfaces, visitor};
 
 const BACKLOG: i32 = 4096;
@@ -43,7 +43,7 @@ pub(super) struct Family {
 }
 
 impl Capture {
-    pub(super) fn set_up(host: &Host, clauses: &[Clause]) -> io::Result<Self> {
+    pub(super) fn set_up(host: &Host, rule: &Rule, clauses: &[Clause]) -> io::Result<Self> {
         // Such as the port of systemd-resolved, which programs seek on their own loopback.
         let open_ports = clauses.iter().filter_map(|clause| Some(SocketAddr::new(clause.net.addr(), clause.port?)));
         let of_hosts_loopback = Vec::from_iter(open_ports.filter(|port| port.ip().is_loopback()));
@@ -62,7 +62,10 @@ impl Capture {
         visitor::add_routes()?;
         allow_low_ports_and_ping();
         let families = own.iter().map(|ip| Family::open(*ip)).collect::<io::Result<_>>()?;
-        let held = install(rules(own, &of_hosts_loopback)).map_err(|error| {
+        let install_for = |rule| install(rules(own, &of_hosts_loopback, rule));
+        // Only `opens_host` needs the module nft_socket.
+        let closed = Rule::default();
+        let held = install_for(rule).or_else(|_| install_for(&closed)).map_err(|error| {
             io::Error::new(
                 error.kind(),
                 format!("the kernel needs nf_tables, nft_tproxy, nft_log and nfnetlink_log: {error}"),
@@ -125,7 +128,7 @@ fn allow_low_ports_and_ping() {
     allow_ping(ACTION_USER.1.max(getgid().as_raw())).or_else(|_| allow_ping(getgid().as_raw())).ok();
 }
 
-fn rules(own: &[IpAddr], of_hosts_loopback: &[SocketAddr]) -> Vec<Encoded> {
+fn rules(own: &[IpAddr], of_hosts_loopback: &[SocketAddr], rule: &Rule) -> Vec<Encoded> {
     let hold = [nft::log(), nft::discard()].concat();
     // The relay marks a SYN that it lets pass.
     let mut capture =
@@ -141,6 +144,14 @@ fn rules(own: &[IpAddr], of_hosts_loopback: &[SocketAddr]) -> Vec<Encoded> {
         rules.extend(capture.iter().map(|rule| [&is_for_it[..], rule].concat()));
     }
     let loopback = ["127.0.0.0/8", "::1/128"].into_iter().flat_map(str::parse);
+    if rule.opens_host {
+        let stays_inside =
+            Vec::from_iter(rule.own_port.map(nft::destination_port).into_iter().chain([nft::has_ordinary_socket()]));
+        for net in loopback.clone().filter(|net: &IpNet| net.addr().is_ipv4() || own.contains(&OWN_IPV6)) {
+            rules.extend(stays_inside.iter().map(|it| [nft::destination(net), it.clone(), nft::accept()].concat()));
+            rules.extend(capture.iter().map(|it| [nft::destination(net), it.clone()].concat()));
+        }
+    }
     let inside = loopback.chain([OWN_IPV4, visitor::IPV4, OWN_IPV6, visitor::IPV6].map(IpNet::from));
     rules.extend(inside.map(|net| [nft::destination(net), nft::accept()].concat()));
     rules.extend(capture);
