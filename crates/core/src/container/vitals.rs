@@ -48,6 +48,8 @@ pub(crate) struct Relapse {
     /// It answered nothing during the last one.
     pub(crate) is_mute: bool,
     pub(crate) successor_asked_at: Option<Time>,
+    /// When it last served a request all the same.
+    pub(crate) served_at: Option<Time>,
 }
 
 /// Which new requests a container gets, while others can take them.
@@ -133,6 +135,9 @@ impl Container {
 
     pub(crate) fn note_served(&mut self, now: Time) {
         self.vitals.0.failed_runs = 0;
+        if let Some(relapse) = &mut self.vitals.0.relapse {
+            relapse.served_at = Some(now);
+        }
         self.note_heard(now);
     }
 
@@ -178,6 +183,7 @@ impl Container {
             refusals: 0,
             is_mute: false,
             successor_asked_at: None,
+            served_at: None,
         })
     }
 }

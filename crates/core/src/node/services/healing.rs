@@ -27,6 +27,8 @@ const LONGEST_REST_US: Micros = 300 * SECOND;
 const RECOVERY_US: Micros = 30 * SECOND;
 /// The same if others are unready too, which hints at a cause that they share.
 const SHARED_RECOVERY_US: Micros = 120 * SECOND;
+/// The same from each request that it serves. Its successor might fail the same check, and then nobody would be served.
+const SERVING_RECOVERY_US: Micros = 600 * SECOND;
 
 /// The starts of an action at this node, as far as they concern its unready containers.
 #[derive(Debug, Clone, Copy, Default)]
@@ -197,8 +199,9 @@ impl Node {
         let is_the_only_one = action.staying(&self.pool).filter(|(_, container)| container.is_unready()).count() == 1
             && self.owners(action).all(|(_, advert)| advert.unready == 0);
         let recovery_us = if is_the_only_one { RECOVERY_US } else { SHARED_RECOVERY_US };
+        let still_serves = relapse.served_at.is_some_and(|at| self.now.since(at) < SERVING_RECOVERY_US);
         (self.has_all_instances(action) || relapse.successor_asked_at.is_some_and(is_in_vain))
-            && (relapse.is_mute || self.now.since(relapse.since) >= recovery_us)
+            && (relapse.is_mute || (self.now.since(relapse.since) >= recovery_us && !still_serves))
     }
 
     fn ask_for_successor(&mut self, number: u64, name: &ActionId) {

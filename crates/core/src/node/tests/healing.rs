@@ -127,6 +127,18 @@ fn without_room_for_a_successor_an_unready_container_goes_after_half_a_minute() 
 }
 
 #[test]
+fn the_only_container_stays_while_it_serves_some_requests() {
+    let (mut rig, spec, container) = Rig::with(Config { memory_mb: 256, ..Config::default() }).with_errors();
+    rig.periods(3, container, Readiness::Refused);
+    for id in 1..=4 {
+        let (_, run) = ran(&rig.invoke(id, &spec)).unwrap();
+        rig.finish(container, run, RunEnd::Answered);
+        assert!(!removes(&rig.periods(100, container, Readiness::Refused), container));
+    }
+    assert!(removes(&rig.periods(201, container, Readiness::Refused), container));
+}
+
+#[test]
 fn a_hung_container_whose_callers_give_up_gets_a_successor_at_once_and_goes_after_its_timeout() {
     let (mut rig, spec, container) = Rig::new().with_warm(checked());
     rig.fail_requests(&spec, container, RunFailure::Abandoned);
