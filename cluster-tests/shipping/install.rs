@@ -48,7 +48,13 @@ fn npm_installs_the_dependencies_in_place_of_the_folders_own_modules() {
     user.saves("f/index.js", "exports.main = () => require('word');");
     user.types(0, "embermesh deploy f --install");
     assert_eq!(mesh[1].run("f", &json!({})).text("word"), "fresh");
-    expect_words(&user.types(1, "touch f/yarn.lock; embermesh deploy f"), &["npm does not follow yarn.lock"]);
+    expect_words(&user.types(0, "touch f/yarn.lock; embermesh deploy f"), &["yarn.lock is not followed"]);
+    user.saves("f/yarn.lock", "\"@own/a@1\":\n  resolved \"https://ada:pw@own.example/@own/a/-/a-1.tgz#0\"\n");
+    expect_words(
+        &user.types(1, "embermesh deploy f"),
+        &["yarn.lock", "a stranger's packages for those of own.example"],
+    );
+    user.types(0, r"printf '\n@own:registry=https://own.example/' >> f/.npmrc; embermesh deploy f");
     user.saves("f/package.json", "{");
     expect_words(&user.types(1, "embermesh deploy f --exclude yarn.lock"), &["npm ended with", "nothing was changed"]);
 }

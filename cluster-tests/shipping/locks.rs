@@ -83,3 +83,35 @@ fn an_installed_program_starts_only_because_it_finds_its_data_and_its_scripts_as
         user.types(0, &format!("cd f; UV_DEFAULT_INDEX={private} uv run embermesh deploy . --run 'acme $PORT'"));
     expect_words(&by_uv, &["installing", "started on n1"]);
 }
+
+#[test]
+#[ignore = "needs Python with pip, and uv"]
+fn a_lock_of_public_packages_that_cannot_be_followed_refuses_nothing() {
+    let mesh = Mesh::of(1);
+    let mut user = User::of(&mesh);
+    let _server = serve_indexes(&mut user);
+    user.saves("f/pyproject.toml", PROJECT);
+    for (lock, line) in [
+        ("pdm.lock", "PATH=${PATH%%:*}:/usr/bin"),
+        ("pylock.toml", "sed -i s/3.8/3.99/ f/pyproject.toml;"),
+        ("uv.lock", "sed -i s/3.99/3.8/ f/pyproject.toml; echo acme > f/requirements.txt;"),
+    ] {
+        user.saves(&format!("f/{lock}"), "name = \"acme\"");
+        let said = user.types(0, &format!("{line} embermesh deploy f --install && rm f/{lock}"));
+        expect_words(&said, &[&format!("{lock} is not followed")]);
+    }
+}
+
+#[test]
+#[ignore = "needs Python with pip, and uv"]
+fn no_lock_overrides_the_version_that_a_requirements_txt_asks_for() {
+    let mesh = Mesh::of(1);
+    let mut user = User::of(&mesh);
+    let (_server, private) = serve_indexes(&mut user);
+    user.variables.push(("UV_DEFAULT_INDEX".into(), private.clone()));
+    user.saves("f/pyproject.toml", PROJECT);
+    user.saves("f/requirements.txt", "acme>=2");
+    expect_words(&user.types(1, "cd f; uv lock; embermesh deploy . --install"), &["asks for `acme>=2`, which uv.lock"]);
+    user.saves("f/requirements.txt", &format!("--index-url {private}\nacme"));
+    expect_words(&user.types(0, "embermesh deploy f --install"), &["uv.lock is not followed"]);
+}

@@ -11,7 +11,9 @@ mod platform;
 mod poetry;
 mod pyproject;
 mod python;
+mod registries;
 mod requirements;
+mod unmet;
 mod uv;
 mod virtualenv;
 

@@ -1,8 +1,9 @@
-//! Installs what a Python project's lock file names, from its sources and with its hashes, or refuses.
+//! Installs what a Python project's lock file names, from its sources and with its hashes. Where that can't be done, another
+//! list decides, unless a stranger's package could come in that way.
 //!
 //! uv installs for any platform. The other tools install only for this machine, so pip gets their list, and resolves nothing.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io;
 use std::path::PathBuf;
 
@@ -12,7 +13,8 @@ use tokio::process::Command;
 use super::inputs::Input;
 use super::pyproject::{PYPROJECT, Pyproject, workspace_of};
 use super::python::REQUIREMENTS;
-use super::{Job, pip, poetry, requirements, run, uv};
+use super::requirements::{self, name_in_index, normalized};
+use super::{Job, pip, poetry, run, unmet, uv};
 use crate::commands::folder::unreadable;
 
 /// The first that a project has counts.
@@ -69,61 +71,124 @@ impl Format {
 }
 
 impl Lock {
-    /// Warns of each list that is not followed.
-    pub(super) fn deciding(project: &Pyproject, job: &mut Job<'_>) -> io::Result<Option<Self>> {
+    /// Installs the modules if a lock decides them, and returns whether one does. Warns of each list that is not followed.
+    pub(super) async fn follow(project: &Pyproject, job: &mut Job<'_>) -> io::Result<bool> {
         let all = Self::all(job)?;
-        let mut names = Vec::from_iter(all.iter().map(|lock| lock.name));
-        let listed = text::read(&job.project.join(REQUIREMENTS)).ok();
-        names.extend(listed.is_some().then_some(REQUIREMENTS));
-        let may_decide = |lock: &Self| {
+        let listed = text::read(&job.project.join(REQUIREMENTS)).ok().map(|text| requirements::lines(&text));
+        let may_decide = |lock: &&Self| {
             let is_wanted = !job.terms.unwanted_locks.contains(&lock.name);
             match &listed {
-                Some(listed) => is_wanted && !lock.yields_to(listed, project),
-                None => is_wanted || lock.has_own_sources(),
+                Some(lines) => is_wanted && (!lock.may_yield_to(lines, project) || lock.may_give(lines, project)),
+                None => (is_wanted && lock.has_tool) || lock.has_own_sources(),
             }
         };
-        let chosen = all.into_iter().filter(may_decide).min_by_key(|lock| (!lock.has_own_sources(), !lock.has_tool));
-        let followed = chosen.as_ref().map(|lock| lock.name).or(listed.map(|_| REQUIREMENTS)).unwrap_or(PYPROJECT);
-        names.retain(|name| *name != followed);
-        job.record
-            .warnings
-            .extend(names.iter().map(|name| format!("{name} is not followed: the modules are those of {followed}")));
-        Ok(chosen)
+        let mut chosen = all.iter().filter(may_decide).min_by_key(|lock| (!lock.has_own_sources(), !lock.has_tool));
+        if let Some(lock) = chosen {
+            let has_decided = lock.install_or_yield(listed.as_deref(), project, job).await?;
+            chosen = has_decided.then_some(lock);
+        }
+        let requirements = listed.map(|_| REQUIREMENTS);
+        let followed = chosen.map(|lock| lock.name).or(requirements).unwrap_or(PYPROJECT);
+        for name in all.iter().map(|lock| lock.name).chain(requirements).filter(|name| *name != followed) {
+            job.record.warnings.push(format!("{name} is not followed: the modules are those of {followed}"));
+        }
+        Ok(chosen.is_some())
     }
 
-    pub(super) async fn install(&self, project: &Pyproject, job: &mut Job<'_>) -> io::Result<()> {
-        let Self { name, format, folder, .. } = self;
-        if !self.has_tool {
-            let tool = format.tool();
+    /// Returns `false`, and leaves nothing installed, if another list has to decide. `listed` are the lines of a requirements.txt.
+    async fn install_or_yield(
+        &self,
+        listed: Option<&[String]>,
+        project: &Pyproject,
+        job: &mut Job<'_>,
+    ) -> io::Result<bool> {
+        let may_yield = listed.is_some_and(|lines| self.may_yield_to(lines, project));
+        let is_public = self.is_public(project);
+        // A lock lacks the packages that only other versions need.
+        let is_for_other_python = project.excludes(&job.platform.version).is_some();
+        let exported = if is_for_other_python {
+            Err(io::Error::other(format!(
+                "{} is not for the nodes' Python: allow that and lock again, or deploy an image",
+                self.name
+            )))
+        } else {
+            self.export(project, job).await
+        };
+        match exported {
+            Ok(exported) => self.install(&exported, project, job).await?,
+            Err(_) if may_yield || (is_public && self.format == Format::Standard) => return Ok(false),
+            // An old uv knows no other export.
+            Err(_) if is_public && (is_for_other_python || self.format == Format::Uv) => {
+                self.install_versions(project, job).await?
+            }
+            Err(error) => return Err(error),
+        }
+        let Some(line) = unmet::first(listed.unwrap_or_default(), &job.packages()) else { return Ok(true) };
+        if !may_yield {
             return Err(io::Error::other(format!(
-                "only {tool} can follow {name}, and it is not on PATH: install it, or export a {REQUIREMENTS} with hashes"
+                "{REQUIREMENTS} asks for `{line}`, which {} does not give, and pip might take a stranger's packages for those \
+                 of the lock's sources: make the two agree, or name your index in {REQUIREMENTS}",
+                self.name
             )));
         }
-        let listed = match format {
+        fs::remove_dir_all(job.packages())?;
+        fs::create_dir(job.packages())?;
+        job.record.packages.clear();
+        job.record.is_by_uv = false;
+        Ok(false)
+    }
+
+    /// The lock in the form of PEP 751 if uv installs it, and otherwise as requirements.
+    async fn export(&self, project: &Pyproject, job: &Job<'_>) -> io::Result<String> {
+        if !self.has_tool {
+            return Err(io::Error::other(format!(
+                "only {} can follow {}, and it is not on PATH: install it, or export a {REQUIREMENTS} with hashes",
+                self.format.tool(),
+                self.name
+            )));
+        }
+        match self.format {
             Format::Uv => {
                 let own = if project.has_commands() { "" } else { " --no-emit-project" };
                 let member = project.name().map(|name| format!(" --package {name}")).unwrap_or_default();
-                let standard =
-                    self.ask(&format!("export --locked --no-dev --format pylock.toml{own}{member}"), job).await?;
-                return uv::install(&standard, folder, job).await;
+                self.ask(&format!("export --locked --no-dev --format pylock.toml{own}{member}"), job).await
             }
-            Format::Standard => {
-                uv::install(&self.text, folder, job).await?;
-                String::new()
-            }
+            Format::Standard => Ok(self.text.clone()),
             Format::Poetry => match poetry::requirements(&self.text) {
-                Some(listed) if !poetry::has_export(folder).await => {
-                    self.ask("check --lock", job).await.map(|_| listed)?
+                Some(listed) if !poetry::has_export(&self.folder).await => {
+                    self.ask("check --lock", job).await.map(|_| listed)
                 }
-                _ => self.ask("export --with-credentials", job).await.map_err(poetry::with_advice)?,
+                _ => self.ask("export --with-credentials", job).await.map_err(poetry::with_advice),
             },
-            Format::Pdm => self.ask("export --prod", job).await?,
-            Format::Pipenv => self.ask("requirements --hash", job).await?,
+            Format::Pdm => self.ask("export --prod", job).await,
+            Format::Pipenv => self.ask("requirements --hash", job).await,
+        }
+    }
+
+    async fn install(&self, exported: &str, project: &Pyproject, job: &mut Job<'_>) -> io::Result<()> {
+        match self.format {
+            Format::Uv => uv::install(exported, &self.folder, job).await,
+            Format::Standard => {
+                uv::install(exported, &self.folder, job).await?;
+                self.install_listed("", project, job).await
+            }
+            Format::Poetry if self.has_own_sources() => {
+                self.install_listed(exported, project, job).await.map_err(poetry::with_advice)
+            }
+            _ => self.install_listed(exported, project, job).await,
+        }
+    }
+
+    /// pip gets the locked versions without their hashes, so it can add what the lock lacks.
+    async fn install_versions(&self, project: &Pyproject, job: &mut Job<'_>) -> io::Result<()> {
+        let exported = match self.format {
+            Format::Uv => self.ask("export --locked --no-dev --no-emit-project", job).await?,
+            _ => self.export(project, job).await?,
         };
-        self.install_listed(&listed, project, job).await.map_err(|error| match format {
-            Format::Poetry if self.has_own_sources() => poetry::with_advice(error),
-            _ => error,
-        })
+        job.record.warnings.push(format!("only the versions of {} are followed, and not its hashes", self.name));
+        let lines = requirements::lines(&exported);
+        let versions = lines.iter().filter_map(|line| line.split("--hash").next());
+        pip::install_lines(&Vec::from_iter(versions.chain(project.has_commands().then_some("."))), job).await
     }
 
     /// pip takes requirements with hashes only by themselves.
@@ -133,7 +198,7 @@ impl Lock {
         let (options, packages): (Vec<_>, Vec<_>) = lines.iter().map(String::as_str).partition(is_option);
         let (hashed, mut others): (Vec<_>, Vec<_>) = packages.into_iter().partition(|line| line.contains("--hash"));
         if let Some(name) = others.iter().find_map(|line| name_in_index(line))
-            && (self.has_own_sources() || project.other_origin().is_some())
+            && !self.is_public(project)
         {
             return Err(io::Error::other(format!(
                 "{} has no hash for `{name}`, so pip might take it from another index: lock it again with hashes",
@@ -172,20 +237,28 @@ impl Lock {
             || hosts.any(|rest| !PUBLIC_HOSTS.iter().any(|host| rest.starts_with(host)))
     }
 
-    /// A requirements.txt counts where the lock can't give what it lists, unless a stranger's package could come in that way.
-    fn yields_to(&self, listed: &str, project: &Pyproject) -> bool {
-        let normal = |text: &str| text.to_ascii_lowercase().replace(['_', '.'], "-");
-        let locked = normal(&self.text);
-        let optional = Vec::from_iter(project.optional_dependencies().filter_map(name_in_index).map(normal));
-        let is_given = |line: &String| match name_in_index(line).map(normal) {
+    fn is_public(&self, project: &Pyproject) -> bool {
+        !self.has_own_sources() && project.other_origin().is_none()
+    }
+
+    /// Whether no stranger's package can come in by these requirements.
+    fn may_yield_to(&self, lines: &[String], project: &Pyproject) -> bool {
+        let replaces_index =
+            |line: &str| ["-i", "--index-url", "--no-index"].iter().any(|option| line.starts_with(option));
+        // With one hash, pip demands one for every package.
+        self.is_public(project) || lines.iter().any(|line| line.contains("--hash") || replaces_index(line))
+    }
+
+    /// Whether it is worth installing the lock for these requirements. Only pip can judge their extras and markers.
+    fn may_give(&self, lines: &[String], project: &Pyproject) -> bool {
+        let locked = normalized(&self.text);
+        let optional = Vec::from_iter(project.optional_dependencies().filter_map(name_in_index).map(normalized));
+        let is_given = |line: &String| match name_in_index(line).map(normalized) {
+            Some(_) if line.contains(['[', ';']) && self.is_public(project) => false,
             Some(name) => locked.contains(&format!("\"{name}\"")) && !optional.contains(&name),
             None => line == "-e .",
         };
-        let lines = requirements::lines(listed);
-        // With one hash, pip demands one for every package.
-        let has_hashes = lines.iter().any(|line| line.contains("--hash"));
-        let is_safe = has_hashes || !self.has_own_sources() && project.other_origin().is_none();
-        is_safe && !(self.has_tool && lines.iter().all(is_given))
+        self.has_tool && lines.iter().all(is_given)
     }
 
     /// Returns what the lock's tool prints.
@@ -197,10 +270,4 @@ impl Lock {
         run(&mut command, &format!("`{tool} {args}`"), File::create(&file)?).await?;
         text::read(&file)
     }
-}
-
-/// `None` for an option, a path or a URL.
-fn name_in_index(line: &str) -> Option<&str> {
-    let is_named = line.starts_with(char::is_alphanumeric) && !line.contains(['/', '@']);
-    line.split(|c: char| !c.is_alphanumeric() && !"-_.".contains(c)).next().filter(|_| is_named)
 }

@@ -10,7 +10,7 @@ use tokio::process::Command;
 
 pub(super) use super::packages::PACKAGE;
 use super::packages::{self, Packages};
-use super::{Job, Platform, run};
+use super::{Job, Platform, registries, run};
 use crate::commands::folder::{Form, Listing, NODE_MODULES, Patterns, apart, unreadable};
 
 pub(super) const LOCKS: [&str; 2] = ["package-lock.json", "npm-shrinkwrap.json"];
@@ -28,12 +28,10 @@ pub(super) async fn install(job: &mut Job<'_>) -> io::Result<()> {
     let mut has = |name: &str| job.record.inputs.note_path(&job.project.join(name), &[]);
     has(".npmrc");
     let is_locked = LOCKS.map(&mut has).contains(&true);
+    let mut unfollowed = Vec::from_iter(packages.enclosing_lock.clone());
     for lock in Vec::from_iter(OTHER_LOCKS.into_iter().filter(|lock| has(lock))) {
         if !is_locked && !job.terms.unwanted_locks.contains(&lock) {
-            return Err(io::Error::other(format!(
-                "npm does not follow {lock}: install with its tool and deploy with --install=no, or take other versions with \
-                 `--exclude {lock}`"
-            )));
+            unfollowed.push(job.project.join(lock));
         }
         job.record.warnings.push(format!("{lock} is not followed, so versions may differ"));
     }
@@ -41,6 +39,9 @@ pub(super) async fn install(job: &mut Job<'_>) -> io::Result<()> {
     // Scripts may build from sources that are not packed.
     let excluded = if packages.have_scripts { Patterns::standard() } else { job.excluded.clone().and(FOR_NPM) };
     apart(move || copy(&to_copy, &excluded, &scratch)).await?;
+    for lock in unfollowed {
+        registries::check(&lock, &project, job).await?;
+    }
     let copied = Listing::without(&project, Patterns::default(), false)?;
 
     let is_foreign = !job.platform.is_that_of("node".as_ref()).await;

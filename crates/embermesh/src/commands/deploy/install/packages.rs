@@ -26,6 +26,8 @@ pub(super) struct Packages {
     /// The folders and archives of `file:` dependencies, which npm copies.
     pub(super) local: Vec<PathBuf>,
     pub(super) have_scripts: bool,
+    /// The lock of the repository, if the project is one of its workspaces and has none of its own.
+    pub(super) enclosing_lock: Option<PathBuf>,
 }
 
 impl Packages {
@@ -37,7 +39,7 @@ impl Packages {
                 outside.display()
             )));
         }
-        check_enclosing(project, record)?;
+        let enclosing_lock = check_enclosing(project, record)?;
         let (mut local, mut unread) = (Vec::new(), own.clone());
         while let Some(folder) = unread.pop() {
             record.inputs.note_path(&folder.join(PACKAGE), &[]);
@@ -53,7 +55,7 @@ impl Packages {
         if have_scripts {
             record.inputs.note_path(project, &[NODE_MODULES]);
         }
-        Ok(Self { own, local, have_scripts })
+        Ok(Self { own, local, have_scripts, enclosing_lock })
     }
 }
 
@@ -96,13 +98,15 @@ fn workspaces(project: &Path, record: &mut Record) -> Vec<PathBuf> {
 }
 
 /// The project may itself be a workspace. npm would then look for its siblings in the registry, and find a stranger's.
-fn check_enclosing(project: &Path, record: &mut Record) -> io::Result<()> {
+/// Returns the lock that npm would need, and won't see.
+fn check_enclosing(project: &Path, record: &mut Record) -> io::Result<Option<PathBuf>> {
     let mut above = project.ancestors().skip(1).map(|root| (root, workspaces(root, record)));
     let Some((root, siblings)) = above.find(|(_, all)| all.iter().any(|folder| folder == project)) else {
-        return Ok(());
+        return Ok(None);
     };
-    let is_locked = |folder: &Path| LOCKS.iter().chain(&OTHER_LOCKS).any(|lock| folder.join(lock).exists());
-    let misses_lock = is_locked(root) && !is_locked(project);
+    let lock_of =
+        |folder: &Path| LOCKS.iter().chain(&OTHER_LOCKS).map(|name| folder.join(name)).find(|lock| lock.exists());
+    let missed_lock = lock_of(root).filter(|_| lock_of(project).is_none());
     let (root, names) =
         (root.display(), Vec::from_iter(siblings.iter().map(|folder| manifest(folder)["name"].clone())));
     let package = manifest(project);
@@ -112,13 +116,8 @@ fn check_enclosing(project: &Path, record: &mut Record) -> io::Result<()> {
             "`{name}` is another workspace of `{root}`: deploy that folder, or make it a `file:` dependency"
         )));
     }
-    if misses_lock && dependencies(&package).any(|(_, version)| local_path(version).is_none()) {
-        return Err(io::Error::other(format!(
-            "the lock file of this workspace is in `{root}`: deploy that folder, or give this one its own"
-        )));
-    }
     record.warnings.push(format!("this is a workspace of `{root}`, whose lock file and dependencies are not followed"));
-    Ok(())
+    Ok(missed_lock.filter(|_| dependencies(&package).any(|(_, version)| local_path(version).is_none())))
 }
 
 /// Their names and versions.

@@ -16,6 +16,12 @@ pub(super) async fn install(file: &Path, job: &mut Job<'_>) -> io::Result<()> {
     pip(job, &["-r"], &file, &job.packages()).await
 }
 
+pub(super) async fn install_lines(lines: &[&str], job: &mut Job<'_>) -> io::Result<()> {
+    let file = job.scratch.join("requirements.txt");
+    fs::write(&file, lines.join("\n"))?;
+    install(&file, job).await
+}
+
 /// Adds these requirements, and nothing else.
 pub(super) async fn add(lines: &[&str], job: &mut Job<'_>) -> io::Result<()> {
     let file = job.scratch.join("locked.txt");

@@ -126,7 +126,7 @@ pub(super) fn texts(list: &Value) -> impl Iterator<Item = &str> {
 }
 
 /// Reads PEP 440, and Poetry's forms. What can't be read allows all.
-fn allows(wanted: &str, version: &str) -> bool {
+pub(super) fn allows(wanted: &str, version: &str) -> bool {
     wanted.split("||").map(str::trim).any(|range| {
         let range = match range.strip_prefix('~').filter(|rest| !rest.starts_with('=')) {
             Some(least) if least.matches('.').count() < 2 => format!("=={least}.*"),

@@ -26,17 +26,12 @@ pub(super) async fn install(job: &mut Job<'_>) -> io::Result<()> {
     let [has_requirements, ..] = MANIFESTS.map(|name| job.record.inputs.note_path(&job.project.join(name), &[]));
     job.record.inputs.note_path(&job.project.join(UV_SETTINGS), &[]);
     let project = Pyproject::of(&job.project)?;
-    let lock = Lock::deciding(&project, job)?;
     if let Some(wanted) = project.excludes(&job.platform.version) {
-        let conflict = format!("{PYPROJECT} asks for Python {wanted}, and the nodes have {}", job.platform.version);
-        // A lock lacks the packages that only other versions need.
-        if lock.is_some() {
-            return Err(io::Error::other(format!("{conflict}: allow that and lock again, or deploy an image")));
-        }
-        job.record.warnings.push(conflict);
+        job.record
+            .warnings
+            .push(format!("{PYPROJECT} asks for Python {wanted}, and the nodes have {}", job.platform.version));
     }
-    if let Some(lock) = lock {
-        lock.install(&project, job).await?;
+    if Lock::follow(&project, job).await? {
         add_sources(&project, job)?;
     } else if has_requirements {
         let unused = project.other_origin().or((!project.dependencies().is_empty()).then(|| PYPROJECT.to_owned()));
@@ -87,9 +82,7 @@ async fn install_unlocked(project: &Pyproject, job: &mut Job<'_>) -> io::Result<
              or have a lock file and its tool"
         )));
     }
-    let file = job.scratch.join(REQUIREMENTS);
-    fs::write(&file, lines.join("\n"))?;
-    pip::install(&file, job).await
+    pip::install_lines(&lines, job).await
 }
 
 /// Lets the folder's `src` be imported, unless the project is installed.

@@ -44,6 +44,17 @@ pub(super) fn lines(text: &str) -> Vec<String> {
     joined.lines().map(str::trim).filter(|line| !line.is_empty()).map(str::to_owned).collect()
 }
 
+/// `None` for an option, a path or a URL.
+pub(super) fn name_in_index(line: &str) -> Option<&str> {
+    let is_named = line.starts_with(char::is_alphanumeric) && !line.contains(['/', '@']);
+    line.split(|c: char| !c.is_alphanumeric() && !"-_.".contains(c)).next().filter(|_| is_named)
+}
+
+/// The form in which the names of packages are compared.
+pub(super) fn normalized(name: &str) -> String {
+    name.to_ascii_lowercase().replace(['_', '.'], "-")
+}
+
 impl Reader<'_, '_> {
     fn read(&mut self, file: &Path, depth: usize) -> io::Result<()> {
         if depth > MOST_NESTED {

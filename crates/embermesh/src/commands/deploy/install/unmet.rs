@@ -1,0 +1,38 @@
+//! Compares the packages of a lock with what a requirements.txt asks for.
+
+use std::path::Path;
+
+use super::local::paths_in;
+use super::pyproject::allows;
+use super::requirements::{name_in_index, normalized};
+
+/// The first requirement whose package is missing in the folder, or has another version. Those with markers are not judged.
+pub(super) fn first<'a>(lines: &'a [String], packages: &Path) -> Option<&'a str> {
+    let installed = Vec::from_iter(paths_in(packages).filter_map(|path| {
+        let (name, version) = path.file_name()?.to_str()?.strip_suffix(".dist-info")?.rsplit_once('-')?;
+        Some((normalized(name), version.to_owned()))
+    }));
+    let is_unmet = |line: &&String| {
+        let Some(name) = name_in_index(line).filter(|_| !line.contains(';')) else { return false };
+        let range = line[name.len()..].rsplit(']').next().unwrap_or_default();
+        let range = range.split("--").next().unwrap_or_default().trim_matches([' ', '(', ')']);
+        !installed.iter().any(|(found, version)| *found == normalized(name) && allows(range, version))
+    };
+    lines.iter().find(is_unmet).map(String::as_str)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    #[test]
+    fn a_requirement_is_met_by_a_package_of_its_name_and_range() {
+        let packages = tempfile::tempdir().unwrap();
+        std::fs::create_dir(packages.path().join("my_web-1.2.dist-info")).unwrap();
+        let is_met = |line: &str| first(&[line.to_owned()], packages.path()).is_none();
+        assert_eq!(["My.Web", "my-web[a] >=1, <2", "my-web==1.2 --hash=a:b", "-e ."].map(is_met), [true; 4]);
+        assert_eq!(["my-web==1.3", "my-web (<1)", "web"].map(is_met), [false; 3]);
+    }
+}
