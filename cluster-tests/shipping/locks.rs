@@ -115,3 +115,15 @@ fn no_lock_overrides_the_version_that_a_requirements_txt_asks_for() {
     user.saves("f/requirements.txt", &format!("--index-url {private}\nacme"));
     expect_words(&user.types(0, "embermesh deploy f --install"), &["uv.lock is not followed"]);
 }
+
+#[test]
+#[ignore = "needs Python with pip"]
+fn markers_are_judged_for_the_nodes_python_and_not_the_users() {
+    let mesh = Mesh::of(1);
+    let mut user = User::of(&mesh);
+    let _server = serve_indexes(&mut user);
+    user.saves("newer/sitecustomize.py", "import platform\nplatform.python_version = lambda: '3.99.0'");
+    user.saves("f/requirements.txt", "acme; python_full_version < '3.99'\nmissing; python_full_version >= '3.99'");
+    user.types(0, "PYTHONPATH=$PWD/newer embermesh deploy f --install");
+    assert_eq!(mesh[1].run("f", &json!({})).text("origin"), "public");
+}

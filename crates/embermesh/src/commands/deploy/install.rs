@@ -36,6 +36,8 @@ use crate::commands::folder::{Listing, NODE_MODULES, Patterns};
 use crate::output::Output;
 
 const PATIENCE: Duration = Duration::from_secs(30 * 60);
+/// Raise it when the same project would get other modules, so that those in the cache are not used.
+const RULES: u32 = 2;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Installer {
@@ -151,7 +153,7 @@ impl Installer {
         output: &mut Output<'_>,
     ) -> io::Result<Listing> {
         let project = own.folder().to_owned();
-        let key = (self, &project, platform, terms, self.variables());
+        let key = (RULES, self, &project, platform, terms, self.variables());
         let slot = Arc::new(Slot::take(&format!("{key:?}"))?);
         let (target, scratch) = (slot.folder().join("modules"), slot.folder().join("scratch"));
         let size = |modules: &Listing| (modules.entries.len(), modules.bytes());

@@ -54,9 +54,8 @@ pub(super) async fn rebuild_edited(job: &mut Job<'_>, output: &mut Output<'_>) -
 async fn pip(job: &Job<'_>, options: &[&str], wanted: &Path, target: &Path) -> io::Result<()> {
     let python = python_with_pip(&job.project).await?;
     let mut pip = Command::new(&python);
-    pip.args(
-        "-m pip install --quiet --no-compile --no-user --no-warn-conflicts --disable-pip-version-check".split(' '),
-    );
+    pip.args(["-c", include_str!("pip_for_node.py"), &job.platform.version, &job.platform.processor]);
+    pip.args("install --quiet --no-compile --no-user --no-warn-conflicts --disable-pip-version-check".split(' '));
     pip.args(options).arg(wanted).arg("--target").arg(target).current_dir(&job.project);
     // These settings are about the user's own environment, which is not touched.
     pip.envs([("PIP_ROOT_USER_ACTION", "ignore"), ("PIP_USER", "0"), ("PIP_REQUIRE_VIRTUALENV", "0")]);
