@@ -110,7 +110,8 @@ fn no_lock_overrides_the_version_that_a_requirements_txt_asks_for() {
     let (_server, private) = serve_indexes(&mut user);
     user.variables.push(("UV_DEFAULT_INDEX".into(), private.clone()));
     user.saves("f/pyproject.toml", PROJECT);
-    user.saves("f/requirements.txt", "acme>=2");
+    user.saves("f/base.txt", "acme>=2");
+    user.saves("f/requirements.txt", &format!("-i ${{PIP_INDEX_URL}}\n--extra-index-url {private}\n-r base.txt"));
     expect_words(&user.types(1, "cd f; uv lock; embermesh deploy . --install"), &["asks for `acme>=2`, which uv.lock"]);
     user.saves("f/requirements.txt", &format!("--index-url {private}\nacme"));
     expect_words(&user.types(0, "embermesh deploy f --install"), &["uv.lock is not followed"]);

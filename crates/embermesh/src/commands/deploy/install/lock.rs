@@ -5,7 +5,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use embermesh_types::text;
 use tokio::process::Command;
@@ -13,7 +13,7 @@ use tokio::process::Command;
 use super::inputs::Input;
 use super::pyproject::{PYPROJECT, Pyproject, workspace_of};
 use super::python::REQUIREMENTS;
-use super::requirements::{self, name_in_index, normalized};
+use super::requirements::{self, extras, name_in_index, normalized};
 use super::{Job, pip, poetry, run, unmet, uv};
 use crate::commands::folder::unreadable;
 
@@ -74,7 +74,7 @@ impl Lock {
     /// Installs the modules if a lock decides them, and returns whether one does. Warns of each list that is not followed.
     pub(super) async fn follow(project: &Pyproject, job: &mut Job<'_>) -> io::Result<bool> {
         let all = Self::all(job)?;
-        let listed = text::read(&job.project.join(REQUIREMENTS)).ok().map(|text| requirements::lines(&text));
+        let listed = requirements::with_included(&job.project.join(REQUIREMENTS), job);
         let may_decide = |lock: &&Self| {
             let is_wanted = !job.terms.unwanted_locks.contains(&lock.name);
             match &listed {
@@ -116,11 +116,10 @@ impl Lock {
         };
         match exported {
             Ok(exported) => self.install(&exported, project, job).await?,
-            Err(_) if may_yield || (is_public && self.format == Format::Standard) => return Ok(false),
-            // An old uv knows no other export.
-            Err(_) if is_public && (is_for_other_python || self.format == Format::Uv) => {
-                self.install_versions(project, job).await?
+            Err(_) if is_public && !may_yield && self.format == Format::Uv => {
+                return self.install_versions(project, job).await;
             }
+            Err(_) if is_public || may_yield => return Ok(false),
             Err(error) => return Err(error),
         }
         let Some(line) = unmet::first(listed.unwrap_or_default(), &job.packages()) else { return Ok(true) };
@@ -150,7 +149,7 @@ impl Lock {
         match self.format {
             Format::Uv => {
                 let own = if project.has_commands() { "" } else { " --no-emit-project" };
-                let member = project.name().map(|name| format!(" --package {name}")).unwrap_or_default();
+                let member = member_option(project);
                 self.ask(&format!("export --locked --no-dev --format pylock.toml{own}{member}"), job).await
             }
             Format::Standard => Ok(self.text.clone()),
@@ -179,16 +178,14 @@ impl Lock {
         }
     }
 
-    /// pip gets the locked versions without their hashes, so it can add what the lock lacks.
-    async fn install_versions(&self, project: &Pyproject, job: &mut Job<'_>) -> io::Result<()> {
-        let exported = match self.format {
-            Format::Uv => self.ask("export --locked --no-dev --no-emit-project", job).await?,
-            _ => self.export(project, job).await?,
-        };
+    /// For an old uv, or another Python: pip gets the versions without their hashes, so it can add what the lock lacks.
+    /// Returns `false` if uv exports none.
+    async fn install_versions(&self, project: &Pyproject, job: &mut Job<'_>) -> io::Result<bool> {
+        let args = format!("export --locked --no-dev --no-hashes --no-emit-project{}", member_option(project));
+        let Ok(exported) = self.ask(&args, job).await else { return Ok(false) };
         job.record.warnings.push(format!("only the versions of {} are followed, and not its hashes", self.name));
-        let lines = requirements::lines(&exported);
-        let versions = lines.iter().filter_map(|line| line.split("--hash").next());
-        pip::install_lines(&Vec::from_iter(versions.chain(project.has_commands().then_some("."))), job).await
+        pip::install_lines(&Vec::from_iter(exported.lines().chain(project.has_commands().then_some("."))), job).await?;
+        Ok(true)
     }
 
     /// pip takes requirements with hashes only by themselves.
@@ -243,20 +240,23 @@ impl Lock {
 
     /// Whether no stranger's package can come in by these requirements.
     fn may_yield_to(&self, lines: &[String], project: &Pyproject) -> bool {
-        let replaces_index =
-            |line: &str| ["-i", "--index-url", "--no-index"].iter().any(|option| line.starts_with(option));
+        let has_option = |option| lines.iter().any(|line| line.starts_with(option));
+        let names_public = lines.iter().any(|line| PUBLIC_HOSTS.iter().any(|host| line.contains(host)));
+        let has_only_own_index = ["-i", "--index-url", "--no-index"].into_iter().any(has_option)
+            && !has_option("--extra-index-url")
+            && !names_public;
         // With one hash, pip demands one for every package.
-        self.is_public(project) || lines.iter().any(|line| line.contains("--hash") || replaces_index(line))
+        self.is_public(project) || has_only_own_index || lines.iter().any(|line| line.contains("--hash"))
     }
 
-    /// Whether it is worth installing the lock for these requirements. Only pip can judge their extras and markers.
+    /// Whether it is worth installing the lock for these requirements.
     fn may_give(&self, lines: &[String], project: &Pyproject) -> bool {
         let locked = normalized(&self.text);
         let optional = Vec::from_iter(project.optional_dependencies().filter_map(name_in_index).map(normalized));
         let is_given = |line: &String| match name_in_index(line).map(normalized) {
-            Some(_) if line.contains(['[', ';']) && self.is_public(project) => false,
+            Some(_) if !extras(line).all(|extra| locked.contains(&format!("\"{}\"", normalized(extra)))) => false,
             Some(name) => locked.contains(&format!("\"{name}\"")) && !optional.contains(&name),
-            None => line == "-e .",
+            None => Path::new(line) == Path::new("."),
         };
         self.has_tool && lines.iter().all(is_given)
     }
@@ -270,4 +270,9 @@ impl Lock {
         run(&mut command, &format!("`{tool} {args}`"), File::create(&file)?).await?;
         text::read(&file)
     }
+}
+
+/// Tells uv which member of a workspace is meant.
+fn member_option(project: &Pyproject) -> String {
+    project.name().map(|name| format!(" --package {name}")).unwrap_or_default()
 }

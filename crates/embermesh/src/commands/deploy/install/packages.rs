@@ -121,7 +121,7 @@ fn check_enclosing(project: &Path, record: &mut Record) -> io::Result<Option<Pat
 }
 
 /// Their names and versions.
-fn dependencies(package: &Value) -> impl Iterator<Item = (&str, &str)> {
+pub(super) fn dependencies(package: &Value) -> impl Iterator<Item = (&str, &str)> {
     let all = DEPENDENCIES.iter().filter_map(|sort| package[sort].as_object()).flatten();
     all.filter_map(|(name, version)| Some((name.as_str(), version.as_str()?)))
 }

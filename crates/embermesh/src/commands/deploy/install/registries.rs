@@ -7,7 +7,7 @@ use std::path::Path;
 use serde_json::{Map, Value};
 use tokio::process::Command;
 
-use super::packages::PACKAGE;
+use super::packages::{dependencies, manifest};
 use super::{Job, run};
 
 /// Where the tools of Node.js are told of registries.
@@ -18,7 +18,8 @@ const PUBLIC: [&str; 2] = ["registry.npmjs.org", "registry.yarnpkg.com"];
 pub(super) async fn check(lock: &Path, copy: &Path, job: &mut Job<'_>) -> io::Result<()> {
     let mut known = of_npm(copy, job).await?;
     known.extend(PUBLIC.map(str::to_owned));
-    known.extend(urls(&read(&copy.join(PACKAGE))).map(str::to_owned));
+    known.extend(dependencies(&manifest(copy)).flat_map(|(_, version)| urls(version)).map(str::to_owned));
+    known.retain(|url| !url.is_empty());
     for file in SETTINGS.iter().map(|name| lock.with_file_name(name)).chain([lock.to_owned()]) {
         if file == job.project.join(".npmrc") || !job.record.inputs.note_path(&file, &[]) {
             continue;

@@ -38,6 +38,16 @@ pub(super) fn prepare(file: &Path, job: &mut Job<'_>) -> io::Result<PathBuf> {
     fs::write(&rewritten, lines.join("\n")).map(|()| rewritten)
 }
 
+/// The file's lines, with those of the files that it includes. `None` if it can't be read.
+pub(super) fn with_included(file: &Path, job: &mut Job<'_>) -> Option<Vec<String>> {
+    // Its local packages count only if pip gets the file.
+    let packages = job.record.packages.len();
+    let mut reader = Reader { job, lines: Vec::new(), has_editable: false };
+    let lines = reader.read(file, 0).ok().map(|()| reader.lines);
+    job.record.packages.truncate(packages);
+    lines
+}
+
 /// One for each requirement or option.
 pub(super) fn lines(text: &str) -> Vec<String> {
     let joined = Vec::from_iter(text.lines().map(without_comment)).join("\n").replace("\\\n", "");
@@ -48,6 +58,10 @@ pub(super) fn lines(text: &str) -> Vec<String> {
 pub(super) fn name_in_index(line: &str) -> Option<&str> {
     let is_named = line.starts_with(char::is_alphanumeric) && !line.contains(['/', '@']);
     line.split(|c: char| !c.is_alphanumeric() && !"-_.".contains(c)).next().filter(|_| is_named)
+}
+
+pub(super) fn extras(line: &str) -> impl Iterator<Item = &str> {
+    line.split(['[', ']']).nth(1).into_iter().flat_map(|list| list.split(',')).map(str::trim)
 }
 
 /// The form in which the names of packages are compared.

@@ -6,17 +6,23 @@ use super::local::paths_in;
 use super::pyproject::allows;
 use super::requirements::{name_in_index, normalized};
 
-/// The first requirement whose package is missing in the folder, or has another version. Those with markers are not judged.
+/// The first requirement whose package is missing in the folder, or has another version.
+/// One with a marker may be missing, or one of several versions.
 pub(super) fn first<'a>(lines: &'a [String], packages: &Path) -> Option<&'a str> {
     let installed = Vec::from_iter(paths_in(packages).filter_map(|path| {
         let (name, version) = path.file_name()?.to_str()?.strip_suffix(".dist-info")?.rsplit_once('-')?;
         Some((normalized(name), version.to_owned()))
     }));
     let is_unmet = |line: &&String| {
-        let Some(name) = name_in_index(line).filter(|_| !line.contains(';')) else { return false };
+        let Some(name) = name_in_index(line) else { return false };
+        let (line, marker) = line.split_once(';').unwrap_or((line, ""));
         let range = line[name.len()..].rsplit(']').next().unwrap_or_default();
         let range = range.split("--").next().unwrap_or_default().trim_matches([' ', '(', ')']);
-        !installed.iter().any(|(found, version)| *found == normalized(name) && allows(range, version))
+        let is_listed_once = lines.iter().filter(|other| name_in_index(other) == Some(name)).count() == 1;
+        match installed.iter().find(|(found, _)| *found == normalized(name)) {
+            Some((_, version)) => !allows(range, version) && (marker.is_empty() || is_listed_once),
+            None => marker.is_empty(),
+        }
     };
     lines.iter().find(is_unmet).map(String::as_str)
 }
