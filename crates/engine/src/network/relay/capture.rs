@@ -4,7 +4,7 @@
 //! that opens a connection, or has another protocol, is *held*: the kernel drops it, and gives the relay a copy.
 
 use std::fs;
-use std::io::{self, Read as _};
+use std::io::{self, Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
@@ -14,7 +14,7 @@ use socket2::{Domain, SockRef, Socket, Type};
 use tokio::io::Interest;
 use tokio::net::{TcpListener, UdpSocket};
 
-use super::{BUFFER, OWN_IPV4, OWN_IPV6, PORT};
+use super::{BUFFER, GATEWAY, OWN_IPV4, OWN_IPV6, PORT};
 use crate::ACTION_USER;
 use crate::network::host::Host;
 use crate::network::netlink::{Encoded, Netlink, attribute, message, messages, value_of};
@@ -62,10 +62,16 @@ impl Capture {
         visitor::add_routes()?;
         allow_low_ports_and_ping();
         let families = own.iter().map(|ip| Family::open(*ip)).collect::<io::Result<_>>()?;
-        let install_for = |rule| install(rules(own, &of_hosts_loopback, rule));
-        // Only `opens_host` needs the module nft_socket.
-        let closed = Rule::default();
-        let held = install_for(rule).or_else(|_| install_for(&closed)).map_err(|error| {
+        let install_for = |rule: &Rule| install(rules(own, &of_hosts_loopback, rule));
+        let without_localhost = |_| {
+            let held = install_for(&Rule::default())?;
+            writeln!(
+                io::stderr(),
+                "embermesh: the kernel lacks nft_socket, so the host's localhost is only at {GATEWAY}"
+            )?;
+            io::Result::Ok(held)
+        };
+        let held = install_for(rule).or_else(without_localhost).map_err(|error| {
             io::Error::new(
                 error.kind(),
                 format!("the kernel needs nf_tables, nft_tproxy, nft_log and nfnetlink_log: {error}"),
