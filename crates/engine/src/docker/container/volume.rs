@@ -139,7 +139,10 @@ async fn on_disk<T: Send + 'static>(
 ) -> Result<T, Failure> {
     let source = source.clone();
     let done = spawn_blocking(move || work(&source)).await.unwrap_or_else(|error| Err(error.into()));
-    done.map_err(|error| Failure::Refused(format!("its volume can't keep {path}: {error}")))
+    done.map_err(|error| {
+        let advice = if error.kind() == io::ErrorKind::PermissionDenied { "; run the agent as root" } else { "" };
+        Failure::Refused(format!("its volume can't keep {path}: {error}{advice}"))
+    })
 }
 
 async fn is_empty(folder: &Path) -> bool {
