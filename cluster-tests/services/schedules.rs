@@ -37,8 +37,8 @@ fn a_tick_is_the_request_that_the_parameters_describe_and_its_fate_follows_the_r
     let result = |id: &str| node.record(id)["response"]["result"].take();
     let about: Value = serde_json::from_str(result(&last.activation_id)["body"].as_str().unwrap()).unwrap();
     assert_eq!((&about["line"], &about["bytes"]), (&"PUT /a?b=c HTTP/1.1".into(), &7.into()));
-    let headers = ["host", "content-type", "x-embermesh-tick"].map(|name| &about["headers"][name]);
-    assert_eq!(headers, ["a.example", "application/json", &last.at]);
+    let headers = ["host", "x-forwarded-proto", "content-type", "x-embermesh-tick"].map(|name| &about["headers"][name]);
+    assert_eq!(headers, ["a.example", "https", "application/json", &last.at]);
 
     for (line, fate, words) in [
         ("schedule update job -p path=/moved", Fate::Failed, "answered 302"),

@@ -382,7 +382,7 @@ impl Containers {
             siblings: self.siblings.upgrade(),
             service: program.service.clone().map(|settings| ServiceSpec {
                 may_use_host_network: self.may_use_host_network(&settings),
-                visitor: service_events::visitor_headers(entry),
+                visitor: entry.visitor_headers(),
                 env: Vec::new(),
                 volume: None,
                 busy: self.serve_busy_socket(container, &grants),

@@ -7,11 +7,9 @@ use embermesh_core::input::Readiness;
 use embermesh_core::output::{EndCause, Event};
 use embermesh_core::{ActionId, Input};
 use embermesh_engine::EngineError;
-use http::{HeaderMap, HeaderName, HeaderValue};
 use tokio::time::timeout;
 
 use super::{Containers, LocalContainer};
-use crate::actions::registry::entity::Action;
 
 const CHECK_PATIENCE: Duration = Duration::from_secs(10);
 /// How long an engine may take to report a death.
@@ -83,19 +81,4 @@ impl Containers {
         let service = ActionId::new(&local.entry.namespace, &local.entry.name);
         self.service_logs.add(service, &local.id, &format!("embermesh: {text}"));
     }
-}
-
-/// The headers that the ingress would add for a visitor. A program on a domain may redirect all that did not come by TLS.
-pub(super) fn visitor_headers(service: &Action) -> HeaderMap {
-    let host = service.usual_host();
-    let scheme = if host.ends_with(".localhost") { "http" } else { "https" };
-    let headers = [
-        ("host", host.as_str()),
-        ("accept", "*/*"),
-        ("x-forwarded-for", "127.0.0.1"),
-        ("x-forwarded-host", host.as_str()),
-        ("x-forwarded-proto", scheme),
-    ];
-    let header = |(name, value)| Some((HeaderName::from_static(name), HeaderValue::from_str(value).ok()?));
-    headers.into_iter().filter_map(header).collect()
 }

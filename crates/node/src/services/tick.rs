@@ -7,7 +7,7 @@ use embermesh_store::ActivationStatus;
 use embermesh_types::json::Json;
 use embermesh_types::service;
 use embermesh_types::text::shortened;
-use http::header::{CONTENT_LENGTH, CONTENT_TYPE, HOST};
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE, USER_AGENT};
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
 use serde_json::json;
@@ -102,9 +102,12 @@ pub(crate) fn request_of(action: &Action, params: &[u8]) -> Result<Request<Body>
         .extension(Journaled)
         .method(method.as_str())
         .uri(service::path(&text("path", "/"))?)
-        .header(HOST, action.usual_host())
+        .header(USER_AGENT, "embermesh-schedule")
         .header(TIME_HEADER, text(TIME, ""))
         .header(CONTENT_LENGTH, body.len());
+    for (name, value) in &action.visitor_headers() {
+        request = request.header(name, value);
+    }
     if let Some(given) = params.get("body") {
         let is_text = given.get().starts_with('"');
         request = request.header(CONTENT_TYPE, if is_text { "text/plain; charset=utf-8" } else { "application/json" });

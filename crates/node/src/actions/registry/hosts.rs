@@ -8,6 +8,7 @@ use std::iter::successors;
 use std::sync::Arc;
 
 use embermesh_types::service::{is_host_label, is_in_domain};
+use http::{HeaderMap, HeaderName, HeaderValue};
 
 use super::entity::{Action, Collected as _, Entity, NamespaceLimits};
 use super::known::Known;
@@ -60,6 +61,23 @@ impl Action {
     /// The host in the node's own requests. Programs that check the host know the first one that they declare.
     pub(crate) fn usual_host(&self) -> String {
         self.hosts().into_iter().take(2).next_back().unwrap_or_default()
+    }
+
+    /// What makes a request of the node look like a visitor's. A program on a domain may redirect all that did not come by TLS.
+    pub(crate) fn visitor_headers(&self) -> HeaderMap {
+        let host = self.usual_host();
+        let scheme = if host.ends_with(".localhost") { "http" } else { "https" };
+        let headers = [
+            ("host", host.as_str()),
+            ("accept", "*/*"),
+            ("forwarded", &format!("for=127.0.0.1;host=\"{host}\";proto={scheme}")),
+            ("x-forwarded-for", "127.0.0.1"),
+            ("x-forwarded-host", host.as_str()),
+            ("x-forwarded-proto", scheme),
+            ("x-real-ip", "127.0.0.1"),
+        ];
+        let header = |(name, value)| Some((HeaderName::from_static(name), HeaderValue::from_str(value).ok()?));
+        headers.into_iter().filter_map(header).collect()
     }
 
     fn declared_hosts(&self) -> &[String] {
