@@ -42,6 +42,7 @@ use self::report::Report;
 use self::seats::Seats;
 pub(crate) use self::seats::most_connections;
 use self::slot::{Slot, opens_stream};
+pub(crate) use self::sticky::SiblingCookie;
 use self::sticky::Tokens;
 use self::upload::Upload;
 use crate::actions::Actions;

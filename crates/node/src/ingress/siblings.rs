@@ -22,6 +22,7 @@ use super::{Ingress, heads, linger};
 use crate::actions::registry::entity::{Action, Collected as _};
 use crate::api::ACCEPT_PAUSE;
 use crate::peers::net::Stream;
+use crate::services::SiblingCookie;
 
 impl Ingress {
     pub(crate) async fn serve_siblings(self: &Arc<Self>, namespace: Arc<str>, listener: Listener) {
@@ -60,7 +61,10 @@ impl Ingress {
         heads::to_program(&mut head, &host);
         // A program on a domain may redirect all that did not come by TLS.
         Client::sibling(!host.as_str().ends_with(".localhost")).describe(&mut head.headers, &host, &[]);
+        let cookie = SiblingCookie::of(&action.name);
+        cookie.rename_in_request(&mut head.headers);
         let mut response = self.pass_on(&action, head, body).await?;
+        cookie.rename_in_response(response.headers_mut());
         if let Some(location) =
             response.headers().get(LOCATION).and_then(|location| with_prefix(location, &host, prefix))
         {

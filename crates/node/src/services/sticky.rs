@@ -22,7 +22,7 @@ pub(super) struct Tokens {
 impl Tokens {
     /// Removes them from the headers, whose cookies are in one line.
     pub(super) fn take(headers: &mut HeaderMap) -> Self {
-        Self { cookie: take_cookie(headers), session: take_session(headers) }
+        Self { cookie: take_cookie(headers, MARK), session: take_session(headers) }
     }
 
     /// One client may have several MCP sessions, but has one cookie.
@@ -58,16 +58,42 @@ impl Tokens {
     }
 }
 
+/// The cookie's name for a sibling that calls the service. A front end passes it on to the browser, beside its own.
+pub(crate) struct SiblingCookie(String);
+
+impl SiblingCookie {
+    pub(crate) fn of(service: &str) -> Self {
+        Self(format!("__sticky-{}=", &blake3::hash(service.as_bytes()).to_hex()[..8]))
+    }
+
+    /// Gives the cookie its usual name, and the last place. The request's cookies are in one line.
+    pub(crate) fn rename_in_request(&self, headers: &mut HeaderMap) {
+        let Some(token) = take_cookie(headers, &self.0) else { return };
+        let others = headers.get(COOKIE).map(|others| [others.as_bytes(), b"; "].concat()).unwrap_or_default();
+        replace(headers, COOKIE, [&others, MARK.as_bytes(), token.digits().as_bytes()].concat());
+    }
+
+    pub(crate) fn rename_in_response(&self, headers: &mut HeaderMap) {
+        for (_, cookie) in headers.iter_mut().filter(|(name, _)| *name == SET_COOKIE) {
+            if let Some(rest) = cookie.as_bytes().strip_prefix(MARK.as_bytes())
+                && let Ok(renamed) = HeaderValue::try_from([self.0.as_bytes(), rest].concat())
+            {
+                *cookie = renamed;
+            }
+        }
+    }
+}
+
 pub(super) fn begins_session(response: &HeaderMap) -> bool {
     response.contains_key(SET_COOKIE) || response.contains_key(MCP_SESSION)
 }
 
-fn take_cookie(headers: &mut HeaderMap) -> Option<Token> {
+fn take_cookie(headers: &mut HeaderMap, mark: &str) -> Option<Token> {
     let cookies = headers.get(COOKIE)?.as_bytes().split(|byte| *byte == b';');
     // Browsers send the newest last.
     let token =
-        Token::parse(cookies.clone().rev().find_map(|cookie| cookie.trim_ascii().strip_prefix(MARK.as_bytes()))?);
-    let others = Vec::from_iter(cookies.filter(|cookie| !cookie.trim_ascii().starts_with(MARK.as_bytes())));
+        Token::parse(cookies.clone().rev().find_map(|cookie| cookie.trim_ascii().strip_prefix(mark.as_bytes()))?);
+    let others = Vec::from_iter(cookies.filter(|cookie| !cookie.trim_ascii().starts_with(mark.as_bytes())));
     let others = others.join(&b';').trim_ascii().to_vec();
     replace(headers, COOKIE, others);
     token
@@ -180,6 +206,19 @@ mod tests {
         ] {
             assert_eq!(answer(request, response, is_always) != headers(response), gets_it, "{request}: {response}");
         }
+    }
+
+    #[test]
+    fn the_token_of_a_back_end_passes_through_a_front_end_both_ways() {
+        let back = SiblingCookie::of("back");
+        let mut response = answer("", "", true);
+        back.rename_in_response(&mut response);
+        let kept = items(&response, SET_COOKIE, ';').next().unwrap();
+        let mut request = headers(&format!("cookie: {kept}; a=1; __sticky={}", "f".repeat(Token::DIGITS)));
+        Tokens::take(&mut request);
+        back.rename_in_request(&mut request);
+        assert_eq!(Tokens::take(&mut request).chosen(), Token::parse(DIGITS.as_bytes()));
+        assert_eq!(request, headers("cookie: a=1"));
     }
 
     #[test]
