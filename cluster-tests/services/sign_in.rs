@@ -27,12 +27,13 @@ fn a_browser_signs_in_once_and_comes_to_the_page_that_it_had_asked_for() {
     let mut shell = hosts.host(1).command("sh");
     shell.env_remove("TMPDIR");
     let mut browser = Browser::start(shell);
-    browser.open(&format!("http://{HOST}/report?a=b"));
+    browser.open(&format!("http://{HOST}/report?a=b#part"));
     for (typed, answer) in [("wrong", "mistyped"), (&format!(" {key} "), "/report?a=b")] {
         browser.fill("input", typed);
         browser.press("button", "Sign in");
         browser.sees(answer);
     }
+    assert_eq!(browser.eval("location.hash"), "#part");
     assert_eq!(browser.eval("fetch('/', {method: 'POST'}).then(it => [it.status, document.cookie])"), json!([200, ""]));
     browser.open(&format!("http://{HOST}/.embermesh/sign-out"));
     browser.sees("is private");
@@ -64,6 +65,11 @@ fn a_sign_in_holds_at_every_node_for_the_pages_of_one_service_until_its_key_is_r
         ("-H 'Sec-Fetch-Site: same-site' -H 'Sec-Fetch-Dest: iframe'", " 403 "),
         ("-H 'Sec-Fetch-Site: same-site' -H 'Sec-Fetch-Dest: document' -d a", " 403 "),
         ("-H 'Sec-Fetch-Site: cross-site' -H 'Sec-Fetch-Dest: document'", " 200 "),
+        (
+            "-H 'Sec-Fetch-Site: cross-site' -H 'Sec-Fetch-Dest: empty' -H 'Sec-Fetch-Mode: navigate'",
+            "ancestors 'self'",
+        ),
+        ("-H 'Sec-Fetch-Site: cross-site' -H 'Sec-Fetch-Dest: empty' -H 'Sec-Fetch-Mode: cors'", " 403 "),
         (&format!("--connect-to ::{}: -H 'Accept: text/html'", first.ip), "takes keys only by TLS"),
     ] {
         expect_words(&visit(options), &[answer]);

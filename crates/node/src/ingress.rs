@@ -16,8 +16,9 @@ use std::sync::Arc;
 use embermesh_core::node::Outage;
 use embermesh_engine::service::Body;
 use embermesh_types::service::KEY_HEADER;
+use http::header::{CONTENT_SECURITY_POLICY, IF_MODIFIED_SINCE, IF_NONE_MATCH};
 use http::request::Parts;
-use http::{Method, Request, Response, StatusCode};
+use http::{HeaderValue, Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 
 use self::access::Visit;
@@ -94,6 +95,7 @@ impl Ingress {
             return Err(Refusal::Moved(format!("https://{authority}{port}{}", heads::target(&head))));
         }
         let mut session = None;
+        let mut forbids_frames = false;
         if let Some(authenticator) = &self.authenticator {
             let is_secure = client.uses_https(&head.headers);
             let token = session::take_token(&mut head.headers, is_secure);
@@ -105,6 +107,7 @@ impl Ingress {
                 _ if service.public => {}
                 _ => session = visit.admit(token.as_deref())?,
             }
+            forbids_frames = session.is_some() && visit.may_be_foreign_frame();
         }
         if service.health.as_deref() == Some(head.uri.path()) && matches!(head.method, Method::GET | Method::HEAD) {
             return self.health(action);
@@ -112,9 +115,17 @@ impl Ingress {
         self.seat(&action.namespace, activity)?;
         heads::to_program(&mut head, &authority);
         client.describe(&mut head.headers, &authority, &self.context.config().listen.trusted_proxies);
+        if forbids_frames {
+            // In a 304, that policy would replace the program's own in the browser's cache.
+            head.headers.remove(IF_NONE_MATCH);
+            head.headers.remove(IF_MODIFIED_SINCE);
+        }
         let mut response = self.pass_on(action, head, body).await?;
         if self.authenticator.is_some() && !service.public {
             caches::make_private(response.headers_mut());
+        }
+        if forbids_frames {
+            response.headers_mut().append(CONTENT_SECURITY_POLICY, HeaderValue::from_static("frame-ancestors 'self'"));
         }
         Ok(match session {
             Some(session) => session::guard(response, session, activity),

@@ -25,9 +25,14 @@ pub(super) const SIGN_OUT: &str = "/.embermesh/sign-out";
 const MAX_FORM_BYTES: usize = 4096;
 const FORM_TIME: Duration = Duration::from_secs(10);
 /// The service's own pages have the same origin as the form. These keep them from framing it, or opening it to read it.
+/// The hash is that of the form's script, which keeps the URL's fragment.
 const FORM_HEADERS: [(HeaderName, &str); 3] = [
     (CONTENT_TYPE, "text/html; charset=utf-8"),
-    (CONTENT_SECURITY_POLICY, "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'"),
+    (
+        CONTENT_SECURITY_POLICY,
+        "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'; \
+         script-src 'sha256-qZLnRB+JWoEw+wv9oAy+xymN7ahIeMz/rgIM/zoog2U='",
+    ),
     (HeaderName::from_static("cross-origin-opener-policy"), "noopener-allow-popups"),
 ];
 
@@ -53,11 +58,19 @@ impl Visit<'_> {
         }
         let session = token.and_then(|token| Session::open(token, &self.scope(), self.authenticator));
         let session = session.ok_or_else(|| self.with_form(Refusal::NoKey, heads::target(self.head).to_string()))?;
-        let follows_link = self.head.method == Method::GET && self.header("sec-fetch-dest") == Some("document");
+        let is_page = self.header("sec-fetch-dest") == Some("document") || self.may_be_foreign_frame();
+        let follows_link = self.head.method == Method::GET && is_page;
         if self.is_from_other_site() && !follows_link {
             return Err(Refusal::OtherSite);
         }
         self.check(&session.caller).map(|()| Some(session))
+    }
+
+    /// A service worker passes a link and a frame on with the same headers. So the response has to forbid the frame.
+    pub(super) fn may_be_foreign_frame(&self) -> bool {
+        self.header("sec-fetch-mode") == Some("navigate")
+            && self.header("sec-fetch-dest") == Some("empty")
+            && self.is_from_other_site()
     }
 
     pub(super) async fn sign_in(&self, body: Body) -> Result<Response<Body>, Refusal> {
