@@ -243,3 +243,17 @@ fn a_client_that_sends_its_whole_upload_before_it_reads_gets_an_early_answer() {
         expect_words(&read_until(&mut site.send(node, &format!("{head}\r\n\r\n{body}")), "\r\n"), &[status]);
     }
 }
+
+#[test]
+#[ignore = "needs Python"]
+fn a_server_that_closes_during_an_upload_is_heard_if_it_has_answered() {
+    let site = Site::start(Plan::nodes(2).memory_of(2, "0"));
+    site.deploy("");
+    site.user.types(0, "truncate --size 8M upload");
+    let status = |node| site.curl(node, 0, "/refused --data-binary @upload -H Expect: -o body -w %{http_code}");
+    for node in [1, 2].repeat(15) {
+        assert_eq!(status(node), "413");
+    }
+    site.about(1, "/break?how=drop");
+    assert_eq!(status(1), "502");
+}

@@ -10,6 +10,7 @@
 /held                    answers once /release has been requested
 /take?mb=N               takes that much memory for good
 /denied                  answers 401, and only then reads the body
+/refused                 answers 413, and closes without reading the body
 /break?how=HOW           from then on, answers only `503`, lets all requests `hang`, or will `drop` them
 /job                     is busy from then on, until it is told its deadline
 /count                   adds a byte to a file in the volume, or ?bytes=N, and answers its size
@@ -91,6 +92,8 @@ class Handler(BaseHTTPRequestHandler):
         elif path == "/denied":
             self.head(401, "Content-Length: 0")
             sum(map(len, self.body()))
+        elif path == "/refused":
+            self.head(413, "Content-Length: 0", "Connection: close")
         elif path == "/break":
             broken.append(query["how"])
             self.describe()

@@ -1,11 +1,12 @@
 //! Services: containers whose program is an ordinary HTTP server. Both engines use these parts.
 //!
 //! - `server`: one program as the agent sees it: where it listens, whether it is ready, its requests.
-//! - `pool`: the connections to it; `received` tells a whole body from a broken one.
+//! - `pool`: the connections to it; `received` tells a whole body from a broken one, and `socket` keeps an early answer.
 
 mod pool;
 mod received;
 pub(crate) mod server;
+mod socket;
 #[cfg(test)]
 mod tests;
 

@@ -17,6 +17,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use super::socket::Socket;
 use super::{Body, BodyError, Received};
 
 /// Shorter than servers keep an idle connection, so that no request meets one as it is closed.
@@ -119,17 +120,19 @@ impl Pool {
 
 impl Connection {
     pub(super) async fn new(stream: TcpStream, h2c: bool) -> hyper::Result<Self> {
-        let (stream, spawner) = (TokioIo::new(stream), Spawner(CancellationToken::new()));
+        let spawner = Spawner(CancellationToken::new());
         let tasks = spawner.0.clone().drop_guard();
         let sender = if h2c {
             let mut builder = http2::Builder::new(spawner.clone());
             builder.initial_stream_window_size(BUFFER_BYTES).max_send_buf_size(BUFFER_BYTES as usize);
-            let (sender, connection) = builder.handshake(stream).await?;
+            let (sender, connection) = builder.handshake(TokioIo::new(stream)).await?;
             spawner.execute(connection);
             Sender::Http2(sender)
         } else {
-            let (sender, connection) =
-                http1::Builder::new().max_buf_size(BUFFER_BYTES as usize).handshake(stream).await?;
+            let (sender, connection) = http1::Builder::new()
+                .max_buf_size(BUFFER_BYTES as usize)
+                .handshake(TokioIo::new(Socket::new(stream)))
+                .await?;
             spawner.execute(connection.with_upgrades());
             Sender::Http1(sender)
         };
