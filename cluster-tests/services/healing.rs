@@ -109,3 +109,15 @@ fn health_checks_alone_bring_back_a_server_that_failed_to_start_for_another_node
     until("it runs again", || site.status(3, "/up") == "200" && site.status(2, "/up") == "200");
     assert!(site.mesh[1].containers().iter().any(|container| container["state"] == "warm"));
 }
+
+#[test]
+#[ignore = "needs Python"]
+fn a_service_whose_only_node_is_drained_says_so_to_visitors_and_monitors() {
+    let site = Site::start(Plan::nodes(2));
+    site.deploy("--require node=n2 --health /up");
+    site.user.types(0, "embermesh drain --node n2");
+    until("monitors hear of it", || site.curl(1, 0, "/up").contains("no live node"));
+    expect_words(&site.curl(1, 0, "/ -i"), &[" 503 ", "drained"]);
+    site.user.types(0, "embermesh undrain --node n2");
+    until("it serves again", || site.curl(1, 0, "/ -i").contains(" 200 "));
+}

@@ -163,9 +163,10 @@ impl Ingress {
             }
             None => {}
         }
-        match self.actions.fits_nowhere(action) {
-            Some(_) => Err(Refusal::Unhealthy("no live node can run this service")),
-            None => Ok(refusal::plain(StatusCode::OK, "ok")),
+        let spec = self.actions.catalog().spec(action);
+        if self.actions.fits_nowhere(action).is_some() || self.context.driver().look(|core| core.is_hopeless(&spec)) {
+            return Err(Refusal::Unhealthy("no live node can run this service"));
         }
+        Ok(refusal::plain(StatusCode::OK, "ok"))
     }
 }

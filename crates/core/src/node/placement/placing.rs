@@ -72,6 +72,11 @@ impl Node {
         (most_bytes < first.body_bytes).then_some(Lack::NewerPeer { most_bytes })
     }
 
+    /// Whether a call of the action would be refused at once.
+    pub fn is_hopeless(&self, spec: &Arc<ActionSpec>) -> bool {
+        self.hopeless(&Action::new(spec.clone(), spec.action_hash())).is_some()
+    }
+
     /// Why no wait would get a call of the action a slot.
     pub(in crate::node) fn hopeless(&self, action: &Action) -> Option<Refusal> {
         let lack = match self.forbidding_limit(action) {
@@ -84,8 +89,8 @@ impl Node {
     }
 
     fn lack_of_nodes(&self, action: &Action) -> Option<Lack> {
-        // No other node takes over from one that drains with a volume.
-        let counts = |name| action.spec.constraints.volume_label.is_none() || self.peers.is_serving(name);
+        // A function's call may wait for a drain to end, but a visitor should hear at once.
+        let counts = |name| !action.spec.constraints.is_service || self.peers.is_serving(name);
         if self.peers.live().any(|(name, peer)| counts(name) && self.hosts().may_host(peer, action)) {
             return None;
         }
