@@ -57,3 +57,14 @@ fn get(site: &Site, name: &str, path: &str) -> TcpStream {
     expect_words(&read_until(&mut stream, "\r\n\r\n"), &[" 200 "]);
     stream
 }
+
+#[test]
+#[ignore = "needs root and Python"]
+fn a_server_outlives_a_child_that_the_kernel_kills_and_its_log_tells_of_that() {
+    let site = Site::start(Plan::nodes(1));
+    site.user.saves("web/greedy.py", "b'x' * (300 << 20)");
+    site.user.types(0, "embermesh deploy web --memory 128 --run 'python3 greedy.py; GREETING=$? python3 server.py'");
+    until("the log tells of it", || site.user.types(0, "embermesh action logs web").contains("has killed a process"));
+    assert_eq!(site.about(1, "/")["greeting"], "137");
+    assert!(!site.user.types(0, "embermesh action logs web").contains("has ended"));
+}

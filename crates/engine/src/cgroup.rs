@@ -242,6 +242,20 @@ impl MemoryController {
         write(&self.folder.join(file), bytes)
     }
 
+    /// At the limit the kernel then kills one process instead of all, as it always does with v1.
+    pub(super) fn kill_singly(&self) {
+        write(&self.folder.join("memory.oom.group"), 0).ok();
+    }
+
+    /// The processes that the kernel has killed for memory.
+    pub(super) fn kills(&self) -> u64 {
+        let file = match self.version {
+            Version::V1 => "memory.oom_control",
+            Version::V2 => "memory.events",
+        };
+        self.read(file).ok().and_then(|text| value_of(&text, "oom_kill")).unwrap_or(0)
+    }
+
     /// Whether the kernel has killed a process because the cgroup, and not the host, was out of memory.
     pub(super) fn ran_out(&self, limit_bytes: u64) -> bool {
         let counted = |file, key| self.read(file).is_ok_and(|text| value_of(&text, key).is_some_and(|n| n > 0));

@@ -11,6 +11,8 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::cgroup::{MemoryController, Usage};
 use crate::{ContainerSpec, MemoryUse};
 
+/// An exit this soon after an OOM kill is attributed to that kill. The runtime reports the kill before it exits.
+pub(super) const OOM_EXIT_WINDOW: Duration = Duration::from_secs(6);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 /// Sampling uses at most `1 / MAX_SHARE` of a core, so samples are rarer on a host with many processes.
 const MAX_SHARE: u32 = 200;

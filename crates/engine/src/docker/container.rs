@@ -40,6 +40,7 @@ use crate::allowance::Allowance;
 use crate::folder::Folder;
 use crate::http::{Address, Answer, Client, Connecting};
 use crate::last_lines::{AFTER_EXIT, AFTER_FAILED_START, LastLines};
+use crate::memory::OOM_EXIT_WINDOW;
 use crate::memory::{Account, Held};
 use crate::service::server::Server;
 use crate::{ContainerSpec, EngineError, Reply, call};
@@ -54,8 +55,6 @@ const CANCELLED_START_TIMEOUT: Duration = Duration::from_secs(70);
 
 /// Exit code of a process killed by SIGKILL.
 const KILLED: i64 = 137;
-/// An exit this soon after an OOM kill is attributed to that kill. The runtime reports the kill before it exits.
-const OOM_EXIT_WINDOW: Duration = Duration::from_secs(6);
 
 pub(super) struct Container {
     pub(super) id: Arc<str>,
@@ -229,6 +228,7 @@ impl Container {
         let at = Instant::now().checked_sub(ago);
         let mut last = self.out_of_memory.lock();
         *last = (*last).max(at);
+        self.server.iter().for_each(Server::tell_of_kill);
     }
 
     /// Whether the container exited because it ran out of memory. After an OOM kill of one process, the runtime may

@@ -270,6 +270,15 @@ impl Container {
         Some(reason)
     }
 
+    /// Writes into a service's output if the kernel has killed another of its processes.
+    pub(super) fn tell_of_kills(&self) {
+        let Some((server, control)) = self.server.as_ref().zip(self.control()) else { return };
+        let is_news = control.note_kills();
+        if is_news {
+            server.tell_of_kill();
+        }
+    }
+
     /// Kills a container that exceeded a limit, and reports the reason.
     pub(super) fn kill_over_limit(&self, reason: String) {
         if self.limit_reason.set(reason).is_ok() {

@@ -3,6 +3,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use nix::sys::signal::Signal;
 use parking_lot::Mutex;
@@ -12,7 +13,7 @@ use super::cgroups::Cgroup;
 use super::freeze::{self, FreezeError};
 use super::members::{self, Scope};
 use crate::allowance::Allowance;
-use crate::memory::{Account, Held};
+use crate::memory::{Account, Held, OOM_EXIT_WINDOW};
 use crate::resident::{self, Resident};
 use crate::waking::let_catch_up;
 use crate::{ContainerSpec, EngineError, EngineEvent, PagedOut, sleep};
@@ -26,6 +27,8 @@ pub(super) struct Control {
     pub(super) allowance: Allowance,
     /// Locked during a pause or a resume.
     state: Mutex<State>,
+    /// How many of a service's processes the kernel has killed for memory, and when the last of them was noticed.
+    kills: Mutex<Option<(u64, Instant)>>,
 }
 
 /// What a container may hold, and where it may have files in memory.
@@ -38,6 +41,8 @@ pub(super) struct Limits {
     folder: PathBuf,
     /// A confined container has a root and a `/dev/shm` of its own.
     confined: bool,
+    /// A service outlives the children that the kernel kills.
+    is_service: bool,
 }
 
 impl Limits {
@@ -48,6 +53,7 @@ impl Limits {
             sampled_tasks: spec.guards.tasks,
             folder: folder.to_owned(),
             confined,
+            is_service: spec.service.is_some(),
         }
     }
 }
@@ -73,6 +79,9 @@ impl Control {
     pub(super) fn new(supervisor: i32, cgroup: Option<Cgroup>, mut limits: Limits) -> Self {
         // No code of the action has run yet.
         limits.sampled_tasks.take_if(|most| cgroup.as_ref().is_some_and(|cgroup| cgroup.limit_tasks(*most).is_ok()));
+        if let Some(cgroup) = cgroup.as_ref().filter(|_| limits.is_service) {
+            cgroup.memory.kill_singly();
+        }
         Self {
             supervisor,
             scope: Scope::of(supervisor),
@@ -80,6 +89,7 @@ impl Control {
             limits,
             allowance: Allowance::default(),
             state: Mutex::new(State::Running),
+            kills: Mutex::default(),
         }
     }
 
@@ -241,7 +251,9 @@ impl Control {
     }
 
     fn check_memory(&self, pids: &[i32]) -> Result<(), String> {
-        self.check_oom_kills()?;
+        if !self.limits.is_service {
+            self.check_oom_kills()?;
+        }
         let account = &self.limits.account;
         let held = account.sample(|| match &self.cgroup {
             Some(cgroup) => self.held_in(cgroup),
@@ -253,10 +265,24 @@ impl Control {
         }
     }
 
-    /// Fails with the reason to end the container if the kernel has killed any of its processes at the limit.
+    /// Returns whether the kernel has killed a process since the last call.
+    pub(super) fn note_kills(&self) -> bool {
+        let count = self.cgroup.as_ref().map_or(0, |cgroup| cgroup.memory.kills());
+        let mut known = self.kills.lock();
+        let is_news = count > known.map_or(0, |(count, _)| count);
+        if is_news {
+            *known = Some((count, Instant::now()));
+        }
+        is_news
+    }
+
+    /// Fails with the reason to end the container if the kernel has killed one of its processes at the limit, unless the
+    /// container has outlived that.
     pub(super) fn check_oom_kills(&self) -> Result<(), String> {
         let account = &self.limits.account;
-        match self.cgroup.as_ref().is_some_and(|cgroup| cgroup.memory.ran_out(account.limit_mb << 20)) {
+        let outlived = self.kills.lock().filter(|(_, at)| at.elapsed() > OOM_EXIT_WINDOW).map(|(count, _)| count);
+        let ran_out = |it: &Cgroup| it.memory.ran_out(account.limit_mb << 20) && outlived != Some(it.memory.kills());
+        match self.cgroup.as_ref().is_some_and(ran_out) {
             true => Err(account.out_of_memory(account.limit_mb)),
             false => Ok(()),
         }

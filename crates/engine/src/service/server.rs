@@ -130,6 +130,11 @@ impl Server {
         self.check(connection).await.map_err(|why| EngineError::Refused(format!("GET {} {why}", self.ready_path())))
     }
 
+    pub(crate) fn tell_of_kill(&self) {
+        let text = "embermesh: out of memory: the kernel has killed a process of this container; --memory allows more";
+        self.logs.line(Stream::Stderr, None, text);
+    }
+
     pub(crate) fn was_ready(&self) -> bool {
         self.address.initialized()
     }
