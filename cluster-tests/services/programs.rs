@@ -85,3 +85,12 @@ fn the_readiness_check_names_the_host_and_the_scheme_of_a_visitor() {
         assert_eq!(site.about(1, "/")["seen"][0], url);
     }
 }
+
+#[test]
+#[ignore = "needs root and Python"]
+fn a_confined_program_reads_its_memory_limit_where_it_would_in_docker_and_cannot_raise_it() {
+    let site = Site::start(Plan::nodes(1).set("EMBERMESH_ENGINE_CONFINEMENT", "required"));
+    let script = "cd /sys/fs/cgroup; file=$(ls memory.max memory/memory.limit_in_bytes); echo 1G > $file; echo limit $(cat $file)";
+    let said = site.user.types(1, &format!("embermesh deploy web --memory 200 --run '{script}'"));
+    expect_words(&said, &[&format!("limit {}", 200 << 20), "Read-only"]);
+}

@@ -49,6 +49,14 @@ def main(args):
     except RuntimeError:
         return {"seen": [sibling, *errors, ctypes.CDLL(None).unshare(0)]}
 """
+LIMIT = """
+for file in /sys/fs/cgroup/memory.max /sys/fs/cgroup/memory.high; do
+    echo 1G > $file || test $(cat $file) = 134217728
+    test ! -w $file
+done
+hostname -I | grep 192.0.0.2
+python3 -c 'b"x" * (300 << 20)' || exec python3 -m http.server $PORT
+"""
 APPS = ["a", "b", "c", "d", "e"]
 
 
@@ -169,6 +177,12 @@ def try_guards() -> None:
         "a function reaches that and the API, but gets no metadata, namespace or hundredth thread",
         lambda: "[200,0,113,-1]" in "".join(sh("embermesh invoke --result guarded").split()),
     )
+    Path("/tmp/site/limit.sh").write_text(LIMIT)
+    expect(
+        "a server sees its limit and an interface, can't raise the limit, and outlives a child that exceeds it",
+        lambda: "started on" in sh("embermesh deploy /tmp/site --memory 128 --run 'sh -ex limit.sh'"),
+    )
+    expect("its log tells of that", lambda: "has killed a process" in sh("embermesh action logs site"), 30)
     expect("nothing sleeps in zram", lambda: "zram" in sh("embermesh doctor"))
     sh("swapon -p 200 /dev/vdb")
     expect("a disk that comes first is used", lambda: "of swap are taken" in sh("embermesh doctor"))

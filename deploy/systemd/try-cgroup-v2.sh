@@ -6,7 +6,7 @@
 #   deploy/systemd/try-cgroup-v2.sh PROGRAM [FOLDER]
 #
 # FOLDER keeps the guest's files for the next run.
-# With SUITE=bookworm it boots Debian 12, and tries only a container's guards: its network, its tasks, and zram.
+# With SUITE=bookworm it boots Debian 12, and tries only a container's guards: its network, its tasks, its limit, and zram.
 set -euo pipefail
 program=$(realpath "${1:?give a build of embermesh}")
 here=$(dirname "$(realpath "$0")")

@@ -93,14 +93,14 @@ impl Confinement {
     }
 
     /// Confines this process, which must have one thread. Its next `exec` drops the last capabilities.
-    pub(super) fn apply(&self) -> Result<(), Failure> {
+    pub(super) fn apply(&self, has_cgroup: bool) -> Result<(), Failure> {
         let no_folder = |error: io::Error| format!("cannot use the container's folder: {error}");
         let workdir = env::current_dir().map_err(no_folder)?;
         unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWIPC)
             .map_err(|error| Failure::of("mount and IPC namespaces were refused", error))?;
         // The action's user must be able to pass the folders that lead to each mount.
         umask(Mode::S_IWGRP | Mode::S_IWOTH);
-        self.root_fs(&workdir).map_err(no_folder)?.enter()?;
+        self.root_fs(&workdir, has_cgroup).map_err(no_folder)?.enter()?;
         env::set_current_dir(workdir).map_err(no_folder)?;
         self.change_user().map_err(|error| Failure::of(format!("cannot become user {}", self.user.0), error))?;
         let restrict = || Ruleset::default().scope(Scope::AbstractUnixSocket)?.create()?.restrict_self();
@@ -112,8 +112,11 @@ impl Confinement {
         Ok(())
     }
 
-    fn root_fs(&self, home: &Path) -> io::Result<RootFs> {
+    fn root_fs(&self, home: &Path, has_cgroup: bool) -> io::Result<RootFs> {
         let mut root = RootFs::new();
+        if has_cgroup {
+            root.add_cgroup();
+        }
         self.shown.iter().for_each(|path| root.show(path));
         self.hidden.iter().for_each(|path| root.hide(path));
         self.volume.iter().for_each(|[path, folder]| root.add_writable(path, folder));

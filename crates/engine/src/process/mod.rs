@@ -20,6 +20,7 @@
 //! Containers don't outlive the agent. When the pipe closes for any reason, the supervisor kills the container and the
 //! proxy exits. [`Isolation`] describes the limits on hosts that forbid namespaces.
 
+mod cgroup_view;
 mod cgroups;
 mod confinement;
 mod container;

@@ -12,6 +12,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::statvfs::{FsFlags, statvfs};
 use nix::unistd::{chdir, pivot_root};
 
+use super::cgroup_view;
 use super::failure::Failure;
 use super::supervisor::OWN_BINARY;
 
@@ -59,6 +60,7 @@ enum Entry {
     SharedMemory,
     Terminals,
     Proc,
+    Cgroup,
     Program,
 }
 
@@ -111,6 +113,10 @@ impl RootFs {
     /// Puts a folder of the host at that path. Neither has links.
     pub(super) fn add_writable(&mut self, path: &Path, folder: &Path) {
         self.0.insert(path.to_owned(), Entry::Writable(folder.to_owned()));
+    }
+
+    pub(super) fn add_cgroup(&mut self) {
+        self.0.insert(cgroup_view::PATH.into(), Entry::Cgroup);
     }
 
     pub(super) fn add_text(&mut self, path: &str, text: String) {
@@ -190,6 +196,8 @@ impl Entry {
                 mount(Some("devpts"), target, Some("devpts"), MsFlags::MS_NOSUID, Some(TERMINALS)).or(Ok(()))
             }
             Entry::Proc => mount_new("proc", target, ""),
+            // A host that refuses this still confines.
+            Entry::Cgroup => cgroup_view::mount_at(target).or(Ok(())),
             Entry::Program => add_program(target),
         }
     }

@@ -344,7 +344,9 @@ fn enter(place: &Place, args: &[String]) -> Result<u8, Failure> {
     }
     let mut program = OWN_BINARY;
     if let Some(json) = &place.confinement {
-        serde_json::from_str::<Confinement>(json).map_err(|error| format!("--confine {json}: {error}"))?.apply()?;
+        serde_json::from_str::<Confinement>(json)
+            .map_err(|error| format!("--confine {json}: {error}"))?
+            .apply(!place.cgroups.is_empty())?;
         program = root_fs::PROGRAM;
     }
     Err(Failure::of(
