@@ -7,9 +7,19 @@ use serde_json::json;
 
 use super::{builtin, create, with_front_door};
 use crate::services::Site;
-use crate::support::{Browser, Mesh, Plan, container_path, soon};
+use crate::support::user::User;
+use crate::support::{Background, Browser, Mesh, Plan, container_path, soon};
 
 const MARKUP: &str = "<b id=planted>bold</b>";
+
+/// It comes through `embermesh ui`, which has to pass on all that it asks for.
+fn page_of_command(mesh: &Mesh) -> (Browser, Background) {
+    let line = format!("exec embermesh ui --no-browser --api {}", mesh[2].settings.api);
+    let mut ui = Background::start(&mut User::of(mesh).shell(&line));
+    let mut browser = Browser::start(Command::new("sh"));
+    browser.open(&ui.first_line());
+    (browser, ui)
+}
 
 fn page(mesh: &Mesh) -> Browser {
     let mut browser = Browser::start(Command::new("sh"));
@@ -157,7 +167,7 @@ fn a_veto_is_seen_to_arrive_and_commands_for_another_node_ask_first() {
 fn on_a_phone_a_failing_service_shows_its_requests_its_output_and_what_is_deployed() {
     let site = Site::start(with_front_door());
     site.deploy("--instances 1 --no-pause --ready /ready");
-    let mut page = page(&site.mesh);
+    let (mut page, _ui) = page_of_command(&site.mesh);
     let phone = json!({"width": 390, "height": 800, "deviceScaleFactor": 1, "mobile": true});
     page.ask("Emulation.setDeviceMetricsOverride", phone);
     site.about(2, "/break?how=503");
@@ -183,7 +193,7 @@ fn on_a_phone_a_failing_service_shows_its_requests_its_output_and_what_is_deploy
 fn a_service_shows_where_its_volume_is_and_the_age_of_its_copy() {
     let site = Site::with_volume(Plan::nodes(2));
     site.await_copy();
-    let mut page = page(&site.mesh);
+    let (mut page, _ui) = page_of_command(&site.mesh);
     page.press("td a", "guest/web (service)");
     page.sees("MiB on n1; its copy on n2 is");
     page.until(r"/is \d+ min old/.test(document.body.innerText)");

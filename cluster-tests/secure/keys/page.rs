@@ -45,3 +45,21 @@ fn the_page_shows_and_does_only_what_its_key_allows() {
     site.node().ok(&["key", "revoke", &key]);
     page.sees("You are not signed in");
 }
+
+#[test]
+#[ignore = "needs root, Python and Chromium"]
+fn the_owner_of_a_service_sees_its_output_its_deployment_and_its_volume() {
+    let site = Site::new(1);
+    site.node().sh(
+        "mkdir web; touch web/a; embermesh deploy web --name /shop/web --volume --run 'python3 -m http.server $PORT'",
+    );
+    let line = format!("ui --no-browser --api {} --auth {} --ca {}", site.node().ip, site.key("shop"), site.pin);
+    let mut ui = Background::start(&mut site.user().embermesh(&Vec::from_iter(line.split(' '))));
+    let mut page = Browser::start(site.user().command("sh"));
+    page.open(&ui.first_line());
+    page.press("td a", "shop/web (service)");
+    for text in ["Serving HTTP", "python3 -m http.server", "on host1", "0.0.1"] {
+        page.sees(text);
+    }
+    assert!(!page.text().contains("forwards only"));
+}

@@ -17,8 +17,8 @@ use embermesh_node::api::page;
 use embermesh_types::trace::TraceParent;
 use hyper::{Method, StatusCode};
 use parking_lot::Mutex;
-use serde_json::json;
 use serde_json::value::RawValue;
+use serde_json::{Map, Value, json};
 use tempfile::NamedTempFile;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -35,6 +35,9 @@ const MOST_CONNECTIONS: usize = 256;
 const MOST_BODY_BYTES: u64 = 1 << 20;
 /// For an idle connection, and for a command such as a drain.
 const PATIENCE: Duration = Duration::from_secs(70);
+/// How the page reads a service, and what it gets of that. Parameters and annotations may hold credentials.
+const DEPLOYMENT_QUERY: &str = "code=false&urls=true";
+const DEPLOYMENT_FIELDS: [&str; 3] = ["version", "urls", "exec"];
 
 struct Proxy {
     client: Client,
@@ -112,7 +115,7 @@ impl Proxy {
         if !token.is_some_and(|token| session().admits(token)) {
             return Err((StatusCode::UNAUTHORIZED, "Run `embermesh ui` to sign in.".to_owned()));
         }
-        if !is_for_page(&request.method, request.path()) {
+        if !is_for_page(&request.method, request.path(), request.query()) {
             return Err((
                 StatusCode::FORBIDDEN,
                 "`embermesh ui` forwards only the API routes that its page uses.".to_owned(),
@@ -123,23 +126,32 @@ impl Proxy {
         let client = self.client.clone().with_trace(request.headers.text("traceparent").and_then(TraceParent::parse));
         let target = format!("{}?{}", request.path(), request.query());
         let answer = client.send(request.method.clone(), &target, body.as_ref(), PATIENCE).await;
-        answer
-            .map(|answer| as_json(answer.status, answer.body))
-            .map_err(|error| (StatusCode::BAD_GATEWAY, error.to_string()))
+        let answer = answer.map_err(|error| (StatusCode::BAD_GATEWAY, error.to_string()))?;
+        if request.query() == DEPLOYMENT_QUERY && answer.status.is_success() {
+            let mut action: Map<String, Value> = answer.parse().unwrap_or_default();
+            action.retain(|field, _| DEPLOYMENT_FIELDS.contains(&field.as_str()));
+            return Ok(as_json(answer.status, Value::from(action).to_string()));
+        }
+        Ok(as_json(answer.status, answer.body))
     }
 }
 
 /// A token reaches less than its key: no code, no other keys, no web actions.
-fn is_for_page(method: &Method, path: &str) -> bool {
+fn is_for_page(method: &Method, path: &str, query: &str) -> bool {
     // A gateway in front of the node might resolve these.
     let path = path.to_ascii_lowercase().replace("%2e", ".").replace("%2f", "/");
     let parts: Vec<_> = path.split('/').skip(1).collect();
     let wanted = match parts[..] {
         ["mesh", "v1", "overview"]
         | ["mesh", "v1", "namespaces", _, "logs", _]
+        | ["mesh", "v1", "namespaces", _, "logs" | "requests" | "volumes"]
         | ["api", "v1", "namespaces", _, "activations", ..] => Method::GET,
+        // With other queries, these two give code.
+        ["mesh", "v1", "namespaces", _, "history", ..] if query.is_empty() => Method::GET,
+        ["api", "v1", "namespaces", _, "actions", ..] if query == DEPLOYMENT_QUERY => Method::GET,
         ["mesh", "v1", "nodes", .., "drain" | "undrain" | "pause" | "veto"]
         | ["mesh", "v1", "namespaces", _, "cancel"]
+        | ["mesh", "v1", "namespaces", _, "restart", ..]
         | ["api", "v1", "namespaces", _, "actions", ..] => Method::POST,
         _ => return false,
     };
@@ -160,7 +172,8 @@ mod tests {
 
     #[test]
     fn no_spelling_of_a_path_leads_to_code_keys_or_web_actions() {
-        assert!(is_for_page(&Method::GET, "/api/v1/namespaces/_/activations"));
+        assert!(is_for_page(&Method::GET, "/api/v1/namespaces/_/activations", ""));
+        assert!(!is_for_page(&Method::GET, "/mesh/v1/namespaces/_/history/a", "version=0.0.1"));
         for path in [
             "/mesh/v1/keys",
             "/api/v1/web/guest/default/a",
@@ -168,7 +181,7 @@ mod tests {
             "/api/v1/namespaces//activations/actions/a",
             "/api/v1/namespaces/_/activations/%2E.%2Factions/a",
         ] {
-            assert!(!is_for_page(&Method::GET, path), "{path}");
+            assert!(!is_for_page(&Method::GET, path, ""), "{path}");
         }
     }
 }
