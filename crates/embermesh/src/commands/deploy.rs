@@ -7,6 +7,7 @@ mod procfile;
 mod project;
 mod reach;
 mod refusal;
+mod repeats;
 mod saves;
 mod service;
 
@@ -356,7 +357,8 @@ async fn show(
         let Failure { error, logs } = answer.parse()?;
         // An interpreter also prints its error.
         let printed = logs.iter().map(|line| line.split_once("[unattributed] ").map_or(&**line, |(_, text)| text));
-        for line in printed.filter(|line| !error.contains(line)).chain(format!("error: {error}").lines()) {
+        let printed = repeats::shown_once(&Vec::from_iter(printed.filter(|line| !error.contains(line))));
+        for line in printed.iter().map(String::as_str).chain(format!("error: {error}").lines()) {
             output.remark(&visible(&file.map_or_else(|| line.to_owned(), |file| with_users_name(line, file))));
         }
         return Ok(Exit::Failure);
