@@ -198,3 +198,19 @@ fn a_service_shows_where_its_volume_is_and_the_age_of_its_copy() {
     page.sees("MiB on n1; its copy on n2 is");
     page.until(r"/is \d+ min old/.test(document.body.innerText)");
 }
+
+#[test]
+#[ignore = "needs Chromium and Python"]
+fn the_page_and_doctor_name_a_crash_loop_until_another_revision_is_deployed() {
+    let site = Site::start(with_front_door());
+    let user = User::of(&site.mesh);
+    let ends = "import http.server as h, os\nh.HTTPServer(('127.0.0.1', int(os.environ['PORT'])), h.SimpleHTTPRequestHandler).handle_request()";
+    user.saves("web/once.py", ends);
+    user.types(0, "embermesh deploy web --min-warm 1 --run 'python3 once.py; sleep 1'");
+    let (mut page, _ui) = page_of_command(&site.mesh);
+    page.sees("crash loop");
+    let is_named = || user.types(0, "embermesh doctor || true").contains("guest/web is in a crash loop");
+    assert!(is_named());
+    site.deploy("");
+    assert!(!is_named());
+}

@@ -5,6 +5,7 @@ mod bundles;
 mod busy;
 mod cells;
 mod checks;
+pub(crate) mod crashes;
 mod files;
 pub(crate) mod growth;
 mod guards;
@@ -181,6 +182,7 @@ pub(crate) struct Containers {
     call_extension: Duration,
     logbook: Arc<LogBook>,
     service_logs: ServiceLogs,
+    crashes: crashes::Crashes,
     /// Invocations only read this table, so they don't block each other.
     containers: RwLock<ByNumber>,
     cells: Mutex<HashMap<u64, Arc<cells::Cell>>>,
@@ -216,6 +218,7 @@ impl Containers {
             engine,
             logbook,
             service_logs: ServiceLogs::default(),
+            crashes: crashes::Crashes::default(),
             containers: RwLock::default(),
             cells: Mutex::default(),
             trials: trials::Trials::default(),
@@ -581,6 +584,7 @@ impl Containers {
         tracing::warn!(container = %id, %reason, "a container ended by itself");
         if let Some(container) = number {
             self.note_end(container, reason);
+            self.note_crash(container);
             self.context.step(Input::ContainerDied { container });
         }
     }

@@ -83,7 +83,10 @@ pub struct Load {
     /// Why no more containers start: `processors`, or `shared` for something that all containers use.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bottleneck: Option<String>,
-    /// It is left out if there was no call.
+    /// The recent crashes of services that are in a crash loop.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub crashes: Option<u64>,
+    /// It is left out if there was no call or crash loop.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health: Option<Health>,
     /// Only nodes see it.
@@ -210,6 +213,7 @@ impl Load {
         self.used_mb += more.used_mb;
         self.sleepers += more.sleepers;
         self.swap_mb += more.swap_mb;
+        self.crashes = self.crashes.into_iter().chain(more.crashes).reduce(u64::saturating_add);
         self.bottleneck = self.bottleneck.take().into_iter().chain(more.bottleneck.clone()).min();
     }
 
@@ -222,11 +226,13 @@ impl Load {
 
     /// The health, also if the node that answered is too old to tell it.
     pub fn judged(&self) -> Option<Health> {
-        self.health.or(self.latest_calls().map(|latest| match latest.failures {
-            0 if self.calls.failed + self.calls.refused == 0 => Health::Ok,
-            0 => Health::Recovered,
-            failures if failures * FAILING_ONE_IN < latest.calls => Health::Flaky,
-            _ => Health::Failing,
+        self.health.or(self.crashes.map(|_| Health::Failing)).or(self.latest_calls().map(|latest| {
+            match latest.failures {
+                0 if self.calls.failed + self.calls.refused == 0 => Health::Ok,
+                0 => Health::Recovered,
+                failures if failures * FAILING_ONE_IN < latest.calls => Health::Flaky,
+                _ => Health::Failing,
+            }
         }))
     }
 

@@ -51,6 +51,9 @@ impl Containers {
             let (failure, error) = containers.blame(container, failure).await;
             tracing::warn!(container, action = %action, %error, "a container did not start");
             containers.note_end(container, format!("it did not start: {error}"));
+            if failure == StartFailure::Init {
+                containers.note_crash(container);
+            }
             let logs = match failure {
                 StartFailure::Init => containers.start_logs(container).await,
                 _ => Vec::new(),

@@ -96,6 +96,12 @@ impl Operations {
                 load.bottleneck = Some(bottleneck.name().to_owned());
             }
         }
+        for (service, crashes) in self.containers.crash_loops() {
+            if scope.covers(service.namespace(), service.name()) {
+                actions.entry((service.namespace().to_owned(), service.name().to_owned())).or_default().crashes =
+                    Some(crashes);
+            }
+        }
         let mut events = self.context.telemetry().notable_events();
         // A round's event names only its container. If that is gone, its eviction or death may still name the action.
         let ended = BTreeMap::from_iter(events.iter().filter_map(|it| it.container_id.clone().zip(it.action.clone())));

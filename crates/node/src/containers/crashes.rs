@@ -1,0 +1,46 @@
+//! Notices the services whose containers keep ending by themselves, or failing to start.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use embermesh_core::{ActionId, Revision};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::Containers;
+
+/// So many crashes of one revision within that time are a loop.
+const LEAST_CRASHES: u64 = 3;
+pub(crate) const WINDOW_MINUTES: u64 = 30;
+const MOST_KEPT: usize = 1024;
+
+/// The oldest first.
+#[derive(Default)]
+pub(super) struct Crashes(Mutex<VecDeque<(Instant, ActionId, Revision)>>);
+
+impl Containers {
+    pub(super) fn note_crash(&self, container: u64) {
+        let Some(local) = self.get(container).filter(|local| local.entry.service().is_some()) else { return };
+        let mut crashes = self.crashes.0.lock();
+        if crashes.len() == MOST_KEPT {
+            crashes.pop_front();
+        }
+        let service = ActionId::new(&local.entry.namespace, &local.entry.name);
+        crashes.push_back((Instant::now(), service, Revision::from(&local.entry.revision)));
+    }
+
+    /// The services that are in a crash loop here, with the crashes of their present revision.
+    pub(crate) fn crash_loops(&self) -> BTreeMap<ActionId, u64> {
+        let crashes = self.crashes.0.lock().clone();
+        let mut counts = BTreeMap::new();
+        for (at, service, revision) in crashes {
+            let present = self.actions.registry().get_any(service.namespace(), service.name());
+            let is_present = present.is_some_and(|entry| Revision::from(&entry.revision) == revision);
+            if is_present && at.elapsed() < Duration::from_secs(60 * WINDOW_MINUTES) {
+                *counts.entry(service).or_default() += 1;
+            }
+        }
+        counts.retain(|_, count| *count >= LEAST_CRASHES);
+        counts
+    }
+}
