@@ -83,3 +83,30 @@ fn a_switch_fits_a_limit_of_one_container() {
     site.under_load(2, &format!("{DEPLOY} --env GREETING=second"));
     assert_eq!(fs::read_to_string(starts).unwrap(), "first\nsecond\n");
 }
+
+/// Deploys a server that answers 500 until the shell's command beside it has made the file `migrated`.
+fn update_that_fails_during(command: &str, exit_code: i32) -> String {
+    let site = Site::start(Plan::nodes(1));
+    site.deploy("--instances 1");
+    let failing = SERVER.replace("self.head(200,", "self.head(200 if os.path.exists('migrated') else 500,");
+    site.user.saves("web/server.py", &failing);
+    let said =
+        site.user.types(exit_code, &format!("embermesh deploy web --run '({command}) & exec python3 server.py'"));
+    expect_words(&site.curl(1, 0, "/ -i"), &[" 200 "]);
+    said
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_new_version_that_only_answers_500_is_given_up_before_its_start_timeout() {
+    expect_words(
+        &update_that_fails_during("true", 1),
+        &["does nothing to get ready", "answers 500", "more lines like"],
+    );
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_new_version_that_answers_500_while_it_migrates_keeps_its_time() {
+    update_that_fails_during("for step in $(seq 13); do echo migrating; sleep 1; done; touch migrated", 0);
+}

@@ -1,8 +1,10 @@
 //! Services: containers whose program is an ordinary HTTP server. Both engines use these parts.
 //!
 //! - `server`: one program as the agent sees it: where it listens, whether it is ready, its requests.
+//! - `hurry`: tells when a start is plainly broken.
 //! - `pool`: the connections to it; `received` tells a whole body from a broken one, and `socket` keeps an early answer.
 
+mod hurry;
 mod pool;
 mod received;
 pub(crate) mod server;
@@ -21,6 +23,7 @@ use http::HeaderMap;
 use tokio::net::UnixListener;
 use tokio::sync::mpsc;
 
+pub use self::hurry::{Hurry, Progress};
 pub use self::received::Received;
 use crate::network::visitor;
 use crate::process::volume_link;
@@ -52,6 +55,7 @@ pub struct ServiceSpec {
     /// Whether a command may listen on a port of the host, if it can't have a network of its own.
     pub may_use_host_network: bool,
     pub volume: Option<VolumeSpec>,
+    pub hurry: Option<Hurry>,
     /// Gets the socket that the program finds in `$EMBERMESH_BUSY`.
     pub busy: mpsc::Sender<UnixListener>,
 }

@@ -17,6 +17,7 @@ mod processors;
 pub(crate) mod runtime_request;
 mod service_events;
 mod service_logs;
+mod signs_of_work;
 mod sleep;
 mod start;
 pub(crate) mod trials;
@@ -388,6 +389,7 @@ impl Containers {
                 visitor: entry.visitor_headers(),
                 env: Vec::new(),
                 volume: None,
+                hurry: None,
                 busy: self.serve_busy_socket(container, &grants),
                 settings,
             }),

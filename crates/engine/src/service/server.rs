@@ -15,6 +15,7 @@ use tokio::sync::SetOnce;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::hurry::{self, Hurry};
 use super::pool::{Connection, Pool};
 use super::{Body, NOT_READY};
 use crate::logs::{LogSink, Stream};
@@ -34,6 +35,7 @@ const SILENCE: Duration = Duration::from_secs(3);
 pub(crate) struct Server {
     settings: Arc<Service>,
     visitor: HeaderMap,
+    hurry: Option<Hurry>,
     /// See [`Guards::visitor_address`](crate::Guards::visitor_address).
     has_visitor_address: bool,
     place: OnceLock<Place>,
@@ -52,6 +54,12 @@ pub(crate) struct Place {
     pub(crate) door: Option<Arc<Door>>,
 }
 
+/// A check that has failed.
+struct Unready {
+    why: String,
+    status: Option<StatusCode>,
+}
+
 impl Server {
     /// `None` for a function.
     pub(crate) fn of(spec: &ContainerSpec) -> Option<Self> {
@@ -59,6 +67,7 @@ impl Server {
         let server = Self::new(service.settings.clone(), spec.concurrency as usize, spec.logs.clone());
         Some(Self {
             visitor: service.visitor.clone(),
+            hurry: service.hurry.clone(),
             has_visitor_address: spec.guards.visitor_address,
             used: spec.memory_use.clone(),
             ..server
@@ -69,6 +78,7 @@ impl Server {
         Self {
             settings,
             visitor: HeaderMap::new(),
+            hurry: None,
             has_visitor_address: false,
             place: OnceLock::new(),
             address: SetOnce::new(),
@@ -93,15 +103,22 @@ impl Server {
         let (began, mut obstacle) = (Instant::now(), "it was not started".to_owned());
         let checks = async {
             let (mut told, mut told_at) = (String::new(), began);
+            // Since when it has given only wrong answers, and whether it was just found idle.
+            let mut wrong_since = began;
+            let mut is_idle = false;
             loop {
+                let mut is_wrong = false;
                 obstacle = match self.find(place, processes.clone()).await {
                     Ok((address, connection)) => {
                         if !obstacle.starts_with("GET") {
                             obstacle = format!("GET {} got no answer", self.ready_path());
                         }
                         match self.check(connection).await {
-                            Ok(()) => return address,
-                            Err(why) => format!("GET {} {why}", self.ready_path()),
+                            Ok(()) => return Ok(address),
+                            Err(Unready { why, status }) => {
+                                is_wrong = status.is_some_and(hurry::is_wrong);
+                                format!("GET {} {why}", self.ready_path())
+                            }
                         }
                     }
                     Err(why) => why,
@@ -110,24 +127,34 @@ impl Server {
                     self.logs.line(Stream::Stderr, None, &format!("{NOT_READY}{obstacle}"));
                     (told, told_at) = (obstacle.clone(), Instant::now());
                 }
+                if is_wrong && is_idle {
+                    return Err("does nothing to get ready, so it was given up (--start-timeout allows more time)");
+                }
+                let is_due = is_wrong && wrong_since.elapsed() >= hurry::WRONG_FOR;
+                is_idle = is_due && self.is_idle(began).await;
+                if is_due || !is_wrong {
+                    wrong_since = Instant::now();
+                }
                 sleep((began.elapsed() / 20).clamp(LEAST_PAUSE, MOST_PAUSE)).await;
             }
         };
         let address = tokio::select! {
             biased;
             reason = ended.wait() => return Err(EngineError::Died(reason.clone())),
-            address = Box::pin(checks) => Some(address),
-            () = self.used.start_timeout(patience).expiry() => None,
+            address = Box::pin(checks) => address,
+            () = self.used.start_timeout(patience).expiry() => Err("was not ready within its --start-timeout"),
         };
-        let late = || EngineError::Refused(format!("the program was not ready within its --start-timeout: {obstacle}"));
-        self.address.set(address.ok_or_else(late)?).ok();
+        let failed = |how| EngineError::Refused(format!("the program {how}: {obstacle}"));
+        self.address.set(address.map_err(failed)?).ok();
         Ok(())
     }
 
     pub(crate) async fn check_again(&self) -> Result<(), EngineError> {
         let (place, address) = self.place.get().zip(self.address.get()).ok_or_else(starting)?;
         let connection = self.connect(place, *address).await.map_err(not_connected)?;
-        self.check(connection).await.map_err(|why| EngineError::Refused(format!("GET {} {why}", self.ready_path())))
+        self.check(connection)
+            .await
+            .map_err(|Unready { why, .. }| EngineError::Refused(format!("GET {} {why}", self.ready_path())))
     }
 
     pub(crate) fn tell_of_kill(&self) {
@@ -217,13 +244,22 @@ impl Server {
         Err(obstacle)
     }
 
+    /// Watches a start that is in a hurry. A program that waits for memory is not idle.
+    async fn is_idle(&self, began: Instant) -> bool {
+        let Some(hurry) = self.hurry.as_ref().filter(|hurry| began.elapsed() >= hurry.after) else { return false };
+        let stalled = self.used.stalled();
+        hurry.finds_program_idle().await && self.used.stalled() == stalled
+    }
+
     fn ready_path(&self) -> &str {
         self.settings.ready.as_deref().unwrap_or("/")
     }
 
-    async fn check(&self, connection: Connection) -> Result<(), String> {
+    async fn check(&self, connection: Connection) -> Result<(), Unready> {
+        let unanswered = |why| Unready { why, status: None };
         let request = Request::get(self.ready_path()).header(USER_AGENT, "embermesh-probe");
-        let mut request = request.body(Body::default()).map_err(|error| format!("can't be sent: {error}"))?;
+        let mut request =
+            request.body(Body::default()).map_err(|error| unanswered(format!("can't be sent: {error}")))?;
         request.headers_mut().extend(self.visitor.clone());
         let status = match self.pool.send(connection, self.framed(request)).await {
             Ok(response) => response.status(),
@@ -231,14 +267,16 @@ impl Server {
             Err(failure) if self.settings.ready.is_none() && is_reset(failure.error()) => return Ok(()),
             Err(failure) => {
                 let cause = with_cause(failure.error());
-                return Err(format!("failed ({cause}): it has to speak plain HTTP/1.1, or HTTP/2 with --h2c"));
+                return Err(unanswered(format!(
+                    "failed ({cause}): it has to speak plain HTTP/1.1, or HTTP/2 with --h2c"
+                )));
             }
         };
         let is_ready = if self.settings.ready.is_some() { status.is_success() } else { status.as_u16() < 500 };
         // Callers can cause that status.
         let is_ready = is_ready || (self.was_ready() && status == StatusCode::TOO_MANY_REQUESTS);
         let advice = if self.settings.ready.is_some() { "" } else { "; --ready names the path to ask" };
-        if is_ready { Ok(()) } else { Err(format!("answers {status}{advice}")) }
+        if is_ready { Ok(()) } else { Err(Unready { why: format!("answers {status}{advice}"), status: Some(status) }) }
     }
 
     async fn connect(&self, place: &Place, address: SocketAddr) -> io::Result<Connection> {

@@ -130,6 +130,9 @@ impl Containers {
         };
         let asked = Instant::now();
         let mut spec = self.register_container(container, &entry, program, allowance_mb);
+        if self.trials.has(action) {
+            self.hurry_switch(&entry, &mut spec);
+        }
         let id = spec.id.clone();
         let bundle = if entry.has_bundle() { self.bring_bundles(container, &entry, &mut spec).await? } else { None };
         let archive = archive_of(&entry);
