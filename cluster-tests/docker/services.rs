@@ -157,3 +157,17 @@ fn files_below_a_volume_are_kept_when_a_later_image_declares_volumes_there() {
         assert_eq!(user.types(0, &count), expected);
     }
 }
+
+#[test]
+#[ignore = "needs Docker and Python"]
+fn in_an_upgraded_mesh_an_image_runs_under_dockers_init_unless_it_has_its_own() {
+    let python = Image::of_python_alone("init");
+    let program = |check| format!("import os\nassert os.getpid() {check} 1\n{}", include_str!("../services/server.py"));
+    let plain = python.running(&program(">"), &[]);
+    // Docker makes that path in the image.
+    let with_init = plain.running(&program("=="), &["--workdir=/init"]);
+    let mesh = DockerMesh::with(1, |node| node.set("EMBERMESH_LIMITS_STRICT", "false"));
+    for image in [&plain, &with_init] {
+        User::of(&mesh).types(0, &format!("embermesh deploy web --no-upload --image {}", image.0));
+    }
+}

@@ -55,6 +55,8 @@ pub struct ServiceSpec {
     /// Whether a command may listen on a port of the host, if it can't have a network of its own.
     pub may_use_host_network: bool,
     pub volume: Option<VolumeSpec>,
+    /// Whether an image runs under Docker's init, unless it has its own.
+    pub gets_init: bool,
     pub hurry: Option<Hurry>,
     /// Gets the socket that the program finds in `$EMBERMESH_BUSY`.
     pub busy: mpsc::Sender<UnixListener>,

@@ -389,6 +389,8 @@ impl Containers {
                 visitor: entry.visitor_headers(),
                 env: Vec::new(),
                 volume: None,
+                // As in version 0.4, whose apps may leave orphans.
+                gets_init: !self.actions.is_strict(),
                 hurry: None,
                 busy: self.serve_busy_socket(container, &grants),
                 settings,

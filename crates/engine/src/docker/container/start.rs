@@ -4,12 +4,14 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bollard::models::ContainerCreateBody;
+use bollard::query_parameters::ContainerArchiveInfoOptionsBuilder;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::lines::read_lines;
 use super::{Container, describe_exit};
-use crate::docker::api::Failure;
+use crate::docker::api::{Failure, QUERY_TIMEOUT};
 use crate::docker::engine::Shared;
 use crate::docker::images::Image;
 use crate::docker::{network, spec};
@@ -137,7 +139,26 @@ async fn create(
             Box::pin(super::volume::mount(engine, volume, &mut body)).await?;
         }
     }
-    engine.api.create(&engine.owner.name(&spec.id), body).await
+    let name = engine.owner.name(&spec.id);
+    if spec.service.as_ref().is_some_and(|service| service.gets_init) {
+        return Box::pin(create_with_init(engine, &name, body)).await;
+    }
+    engine.api.create(&name, body).await
+}
+
+/// Docker's init reaps orphans. But s6-overlay, whose images have an `/init`, has to be PID 1 itself. Only a container shows
+/// an image's files.
+async fn create_with_init(engine: &Shared, name: &str, plain: ContainerCreateBody) -> Result<String, Failure> {
+    let mut body = plain.clone();
+    body.host_config.get_or_insert_default().init = Some(true);
+    let id = engine.api.create(name, body).await?;
+    let path = ContainerArchiveInfoOptionsBuilder::new().path("/init").build();
+    let found = engine.api.within(QUERY_TIMEOUT, engine.api.docker.get_container_archive_info(&id, Some(path))).await;
+    if matches!(found, Err(Failure::Missing(_))) {
+        return Ok(id);
+    }
+    engine.api.remove(&id).await?;
+    engine.api.create(name, plain).await
 }
 
 /// The id of the network for custom images. Fails if the network does not isolate containers.
