@@ -58,6 +58,8 @@ fn one_node_orders_what_all_serve_and_another_takes_over_when_it_is_killed_durin
     assert!(said.contains("https://a.example\n") && serves(second, "a.example", ca), "{said}");
     until("all serve it", || serves(first, "a.example", ca) && serves(front, "a.example", ca));
     assert_eq!(logged(ca, "Issued certificate"), 1);
+    let plain = ca.sh(&format!("curl -si -m 60 --connect-to ::{}: http://a.example/b", first.ip));
+    expect_words(&plain, &["location: https://a.example/b"]);
     let shown = front.sh("embermesh secret list; embermesh export");
     assert!(!shown.contains("certificate.") && !shown.contains("PRIVATE KEY"), "{shown}");
     let stored = || String::from_utf8_lossy(&fs::read(front.data_dir().join("store.redb")).unwrap()).into_owned();
@@ -93,7 +95,7 @@ fn after_a_failed_check_the_other_challenge_serves_for_the_order_and_its_renewal
         || node.sh("openssl s_client -connect 127.0.0.1:443 -servername a.example | openssl x509 -noout -serial");
     let first = serial();
     until("it is renewed", || serial() != first);
-    assert_eq!(node.log().matches("the order of a certificate has failed").count(), 1);
+    assert_eq!(logged(node, "set INVALID by completed challenge"), 1);
 }
 
 #[test]
@@ -105,6 +107,11 @@ fn deploy_and_doctor_show_why_a_host_that_leads_elsewhere_gets_no_certificate() 
     enrol(node, "embermesh init", ca);
     node.sh("embermesh limits set guest --domains example");
     for line in [&format!("{DEPLOY} --host a.example 2>&1"), "embermesh doctor || true"] {
-        expect_words(&node.sh(line), &["got no certificate for a.example", "connection refused", "The next try is at"]);
+        expect_words(&node.sh(line), &["got no certificate for a.example", "Failed to connect", "The next try is at"]);
     }
+    assert_eq!(
+        logged(ca, "validate w/ HTTP"),
+        3,
+        "only the first try falls back to HTTP, and pebble checks three times"
+    );
 }

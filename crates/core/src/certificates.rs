@@ -16,6 +16,10 @@ pub const LONGEST_ORDER_MS: u64 = 3 * MINUTE_MS;
 const PAUSES_MS: [u64; 8] = [10_000, MINUTE_MS, 10 * MINUTE_MS, HOUR_MS, 2 * HOUR_MS, 4 * HOUR_MS, 8 * HOUR_MS, DAY_MS];
 /// The longest pause once the service has changed, since its owner may have mended the cause.
 const PAUSE_AFTER_CHANGE_MS: u64 = 15 * MINUTE_MS;
+/// A pause leaves time for so many more tries before the certificate expires. Afterwards the pauses grow in the same way.
+const TRIES_BEFORE_EXPIRY: u64 = 8;
+/// In this time the CA forgives a host two failures.
+const TWO_FAILURES_MS: u64 = 24 * MINUTE_MS;
 /// The next node steps in if the one before it has not begun an order for so long, as with a full disk.
 const TAKEOVER_MS: u64 = MINUTE_MS;
 /// An account may place 300 orders in this time.
@@ -23,7 +27,7 @@ const BUDGET_PERIOD_MS: u64 = 3 * HOUR_MS;
 const MESH_BUDGET: usize = 250;
 const NAMESPACE_BUDGET: usize = 100;
 /// The pauses allow about so many orders for one host in the budget's period.
-const ORDERS_PER_PERIOD: usize = 5;
+const ORDERS_PER_PERIOD: usize = 7;
 const EARLIEST_WARNING_MS: u64 = 21 * DAY_MS;
 
 /// The time in which a certificate is valid.
@@ -85,11 +89,15 @@ impl Attempt {
         if self.outcome == Outcome::Issued { 0 } else { self.earlier_failures + 1 }
     }
 
-    /// The earliest time of the next order. `changed_ms` is when the host's service was last changed.
-    pub fn next_ms(&self, changed_ms: u64, orderers: &BTreeSet<NodeId>) -> u64 {
+    /// The earliest time of the next order. `changed_ms` is when the host's service was last changed, and `expiry_ms` is
+    /// that of its certificate.
+    pub fn next_ms(&self, changed_ms: u64, expiry_ms: Option<u64>, orderers: &BTreeSet<NodeId>) -> u64 {
         let mut pause_ms = PAUSES_MS[self.failures().clamp(1, PAUSES_MS.len()) - 1];
         if changed_ms > self.began_ms {
             pause_ms = pause_ms.min(PAUSE_AFTER_CHANGE_MS);
+        }
+        if let Some(expiry_ms) = expiry_ms {
+            pause_ms = pause_ms.min(PAUSE_AFTER_CHANGE_MS.max(expiry_ms.abs_diff(self.began_ms) / TRIES_BEFORE_EXPIRY));
         }
         let held_ms = match self.outcome {
             Outcome::Open if orderers.contains(&self.node) => self.began_ms + LONGEST_ORDER_MS,
@@ -99,9 +107,15 @@ impl Attempt {
         held_ms.max(self.began_ms + pause_ms)
     }
 
+    /// Whether an attempt at that time may try the other challenge too, if the CA can't check the usual one.
+    pub fn allows_both_challenges(&self, now_ms: u64) -> bool {
+        // Four of the shortest pauses in the long run leave room for a fifth order.
+        self.failures().is_multiple_of(4) || now_ms >= self.began_ms + TWO_FAILURES_MS
+    }
+
     /// Whether it no longer bears on any pause or budget.
     pub fn is_stale(&self, now_ms: u64) -> bool {
-        now_ms > self.next_ms(0, &BTreeSet::new()) + DAY_MS
+        now_ms > self.next_ms(0, None, &BTreeSet::new()) + DAY_MS
     }
 }
 
@@ -114,7 +128,7 @@ pub fn has_turn(own: &NodeId, orderers: &BTreeSet<NodeId>, failures: usize, due_
 /// Whether the namespace may have another order, beside the latest ones of all hosts.
 pub fn is_within_budget(namespace: &str, latest: &[Attempt], now_ms: u64) -> bool {
     let recent = latest.iter().filter(|attempt| now_ms < attempt.began_ms + BUDGET_PERIOD_MS);
-    let orders = |attempt: &Attempt| ORDERS_PER_PERIOD.min(attempt.earlier_failures + 1);
+    let orders = |attempt: &Attempt| ORDERS_PER_PERIOD.min(attempt.earlier_failures + attempt.failures().min(1) + 1);
     recent.clone().map(orders).sum::<usize>() < MESH_BUDGET
         && recent.filter(|attempt| attempt.namespace == namespace).map(orders).sum::<usize>() < NAMESPACE_BUDGET
 }
@@ -136,22 +150,31 @@ mod tests {
     #[test]
     fn a_failing_host_stays_within_five_orders_and_one_more_every_twelve_minutes_however_often_it_is_deployed() {
         let mut now_ms = 0;
+        let mut orders = 2;
         for failures in 0..50 {
-            assert!((failures as u64) < 5 + now_ms / (12 * MINUTE_MS));
-            now_ms = attempt(now_ms, failures, FAILED).next_ms(u64::MAX, &nodes("a"));
+            assert!(orders <= 5 + now_ms / (12 * MINUTE_MS));
+            let last = attempt(now_ms, failures, FAILED);
+            now_ms = last.next_ms(u64::MAX, None, &nodes("a"));
+            orders += 1 + u64::from(last.allows_both_challenges(now_ms));
         }
     }
 
     #[test]
     fn a_change_of_the_service_shortens_the_pause_but_not_what_the_ca_has_asked_for() {
         let limited = Outcome::Failed { cause: String::new(), retry_ms: Some(HOUR_MS) };
-        let next = |(outcome, changed_ms)| attempt(0, 20, outcome).next_ms(changed_ms, &nodes("a"));
+        let next = |(outcome, changed_ms)| attempt(0, 20, outcome).next_ms(changed_ms, None, &nodes("a"));
         assert_eq!([(FAILED, 0), (FAILED, 1), (limited, 1)].map(next), [DAY_MS, 15 * MINUTE_MS, HOUR_MS]);
     }
 
     #[test]
+    fn the_pauses_shrink_as_a_certificate_nears_its_end() {
+        let next = |left_ms| attempt(0, 20, FAILED).next_ms(0, Some(left_ms), &nodes("a"));
+        assert_eq!([30 * DAY_MS, DAY_MS, HOUR_MS].map(next), [DAY_MS, 3 * HOUR_MS, 15 * MINUTE_MS]);
+    }
+
+    #[test]
     fn an_open_order_is_awaited_only_while_its_node_lives() {
-        let next = |live| attempt(0, 0, Outcome::Open).next_ms(0, &nodes(live));
+        let next = |live| attempt(0, 0, Outcome::Open).next_ms(0, None, &nodes(live));
         assert_eq!(["a b", "b"].map(next), [LONGEST_ORDER_MS, 10_000]);
     }
 

@@ -35,6 +35,10 @@ pub(crate) fn plan(launch: &LaunchArgs, peer: Option<&str>, route: Option<&str>)
     args.join.extend(peer.map(str::to_owned));
     let Written { mut config, mut detected, saved, mesh_is_given, api_is_given } = settings::read(&args)?;
     let is_saved = settings::are_saved(&config.node.data_dir);
+    // With `--foreground`, the same line runs at each start, and must not take the port of another server after an upgrade.
+    if args.acme.is_some() && config.services.acme_directory().is_some() && !(is_saved && launch.foreground) {
+        config.listen.port_80 |= config.listen.ingress.is_some_and(|at| at.port() == 443);
+    }
     let ListenSection { mesh, api, .. } = &mut config.listen;
     if !is_saved {
         detected = Detected::default();

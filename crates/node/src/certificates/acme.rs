@@ -71,15 +71,26 @@ impl Certificates {
 
     /// Fails only if the order can't be recorded. The CA hears of none that is not, so every order counts for the pauses.
     pub(super) async fn place(&self, directory: &str, mut order: Order) -> Result<(), ActionError> {
+        let last = self.records.get::<Order>(&order.host);
+        let tries_both = last.is_none_or(|last| last.attempt.allows_both_challenges(order.attempt.began_ms));
         self.records.put(&order.host, &order).await?;
         let client = aside(CaClient::new);
-        let ended = timeout(LONGEST_ORDER, Box::pin(self.obtain(directory, client.clone(), &mut order))).await;
-        let ended = ended.unwrap_or(Err(Failure::Late));
-        if let Err(Failure::Challenge(_)) = ended {
-            order.challenge = match order.challenge {
-                Challenge::Tls => Challenge::Http,
-                Challenge::Http => Challenge::Tls,
+        let usual = order.challenge;
+        let attempt = async {
+            let cause = match self.obtain(directory, client.clone(), &mut order).await {
+                Err(Failure::Challenge(cause)) if tries_both => cause,
+                ended => return ended,
             };
+            order.challenge = usual.other();
+            match self.obtain(directory, client.clone(), &mut order).await {
+                Err(Failure::Challenge(other)) => Err(Failure::Challenge(format!("{cause}; {other}"))),
+                ended => ended,
+            }
+        };
+        let ended = timeout(LONGEST_ORDER, Box::pin(attempt)).await.unwrap_or(Err(Failure::Late));
+        if ended.is_err() {
+            let is_likely = self.issued(&order.host).is_some() || self.challenge_of_port().is_some();
+            order.challenge = if is_likely { usual } else { usual.other() };
         }
         order.proof = None;
         order.attempt.outcome = match ended {

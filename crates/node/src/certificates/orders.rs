@@ -10,7 +10,7 @@ use embermesh_core::certificates::{Attempt, Outcome, has_turn, is_within_budget}
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::records::{Issued, Order};
+use super::records::{Challenge, Issued, Order};
 use super::{Certificates, Parsed};
 use crate::actions::registry::entity::Action;
 
@@ -57,6 +57,19 @@ impl Certificates {
         is_public && !self.of_operator().iter().any(|own| own.has_name(host) && !own.validity.expires_soon(now_ms))
     }
 
+    pub(super) fn expiry_ms(&self, host: &str) -> Option<u64> {
+        Some(self.issued(host)?.certificate.validity.until_ms)
+    }
+
+    /// The challenge that comes to this node's ingress, unless something in front changes the port.
+    pub(super) fn challenge_of_port(&self) -> Option<Challenge> {
+        match self.context.config().listen.ingress?.port() {
+            443 => Some(Challenge::Tls),
+            80 => Some(Challenge::Http),
+            _ => None,
+        }
+    }
+
     /// Those that have failed least come first.
     fn due_orders(&self, directory: &str, orderers: &BTreeSet<NodeId>) -> Vec<Order> {
         let served = self.actions.registry().served_hosts();
@@ -77,9 +90,11 @@ impl Certificates {
             return None;
         }
         let (earlier_failures, challenge) = match self.records.get::<Order>(host) {
-            Some(last) if now_ms < last.attempt.next_ms(service.updated_ms, orderers) => return None,
+            Some(last) if now_ms < last.attempt.next_ms(service.updated_ms, self.expiry_ms(host), orderers) => {
+                return None;
+            }
             Some(last) => (last.attempt.failures(), last.challenge),
-            None => Default::default(),
+            None => (0, self.challenge_of_port().unwrap_or_default()),
         };
         let attempt = Attempt {
             node: self.context.id().clone(),

@@ -37,7 +37,7 @@ pub(super) struct AccountKey {
 pub(super) struct Order {
     pub(super) host: String,
     pub(super) attempt: Attempt,
-    /// It changes when the CA can't check it.
+    /// The next attempt begins with it.
     pub(super) challenge: Challenge,
     /// The key authorization of RFC 8555, 8.1, while the order is open.
     pub(super) proof: Option<String>,
@@ -59,6 +59,15 @@ pub(super) struct Issued {
     pub(super) directory: String,
     /// The chain and the key.
     pub(super) pem: [String; 2],
+}
+
+impl Challenge {
+    pub(super) fn other(self) -> Self {
+        match self {
+            Self::Tls => Self::Http,
+            Self::Http => Self::Tls,
+        }
+    }
 }
 
 impl Record for AccountKey {

@@ -63,7 +63,8 @@ impl Certificates {
             // A failure is no news while the next order is about to begin.
             let is_final = |Order { attempt, .. }: &Order| {
                 attempt.earlier_failures > 0
-                    && attempt.next_ms(service.updated_ms, &self.orderers()) > self.context.wall_ms()
+                    && attempt.next_ms(service.updated_ms, self.expiry_ms(host), &self.orderers())
+                        > self.context.wall_ms()
             };
             let order = self.records.get(host).filter(|order| is_late || is_final(order));
             if let Some(Problem { found, mend }) = order.and_then(|order| self.failure(order)) {
@@ -90,7 +91,7 @@ impl Certificates {
             found: format!("node {} got no certificate for {host}: {cause}", attempt.node),
             mend: format!(
                 "the node has to reach the CA, and port 443 or 80 of the host has to lead to an ingress. The next try is at {}",
-                time(attempt.next_ms(service.updated_ms, &orderers))
+                time(attempt.next_ms(service.updated_ms, self.expiry_ms(&host), &orderers))
             ),
         })
     }

@@ -33,6 +33,7 @@ impl Default for ListenSection {
             mesh: SocketAddr::from(([127, 0, 0, 1], MESH_PORT)),
             api: SocketAddr::from(([127, 0, 0, 1], API_PORT)),
             ingress: None,
+            port_80: false,
             advertise: None,
             insecure: false,
             tls_cert: None,

@@ -147,6 +147,9 @@ pub struct ListenSection {
     /// HTTP for services. Default none.
     #[serde(deserialize_with = "values::ingress_address", skip_serializing_if = "Option::is_none")]
     pub ingress: Option<SocketAddr>,
+    /// Whether the ingress listens on port 80 too, if that is free. Default false.
+    #[serde(deserialize_with = "values::truth")]
+    pub port_80: bool,
     /// The mesh address advertised to peers, if it differs from `mesh`. Port 0 means the port of `mesh`. Default none.
     #[serde(deserialize_with = "values::advertised_address", skip_serializing_if = "Option::is_none")]
     pub advertise: Option<SocketAddr>,

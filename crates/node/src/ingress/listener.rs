@@ -1,9 +1,11 @@
 //! Accepts connections, and bounds their number apart from the API's.
 
+use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -20,12 +22,12 @@ const LAST_WRITES: Duration = Duration::from_secs(3);
 
 impl Ingress {
     /// Closes the port as soon as the node begins to stop, because any client may safely repeat a refused connection elsewhere.
-    pub(crate) async fn serve(self: Arc<Self>, listener: TcpListener) {
+    pub(crate) async fn serve(self: Arc<Self>, listener: TcpListener, port_80: Option<TcpListener>) {
         let lifecycle = self.context.lifecycle();
         let (mut connections, closing) = (JoinSet::new(), CancellationToken::new());
         tokio::select! {
             () = lifecycle.shutdown_begun() => closing.cancel(),
-            () = self.accept(listener, &mut connections, &closing) => {}
+            () = self.accept(listener, port_80, &mut connections, &closing) => {}
         }
         lifecycle.stopped().await;
         timeout(LAST_WRITES, async { while connections.join_next().await.is_some() {} }).await.ok();
@@ -34,6 +36,7 @@ impl Ingress {
     async fn accept(
         self: &Arc<Self>,
         listener: TcpListener,
+        port_80: Option<TcpListener>,
         connections: &mut JoinSet<()>,
         closing: &CancellationToken,
     ) {
@@ -42,7 +45,8 @@ impl Ingress {
         let (places, headroom) = (Arc::new(Semaphore::new(most)), most.div_ceil(16));
         let (mut crowd, mut thin_out_at, mut fails) = (Crowd::new(), Instant::now(), false);
         loop {
-            let next = async { (places.clone().acquire_owned().await, listener.accept().await) };
+            let next =
+                async { (places.clone().acquire_owned().await, accept_either(&listener, port_80.as_ref()).await) };
             let (place, accepted) = tokio::select! {
                 biased;
                 Some(ended) = connections.join_next_with_id() => {
@@ -78,5 +82,13 @@ impl Ingress {
                 }
             }
         }
+    }
+}
+
+async fn accept_either(one: &TcpListener, other: Option<&TcpListener>) -> io::Result<(TcpStream, SocketAddr)> {
+    let Some(other) = other else { return one.accept().await };
+    tokio::select! {
+        accepted = one.accept() => accepted,
+        accepted = other.accept() => accepted,
     }
 }

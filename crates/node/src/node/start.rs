@@ -166,6 +166,13 @@ impl Node {
         };
         // The port may have been 0.
         config.listen.ingress = ingress_listener.as_ref().map(TcpListener::local_addr).transpose()?;
+        let port_80 = match config.listen.ingress.filter(|_| config.listen.port_80) {
+            Some(at) => net.listen_api((at.ip(), 80).into()).await.unwrap_or_else(|error| {
+                tracing::warn!(%error, "the ingress can't listen on port 80, so it redirects no http:// address");
+                None
+            }),
+            None => None,
+        };
         let certificate_folder = match config.listen.ingress {
             Some(_) => Folder::load(&config.services).await?,
             None => None,
@@ -365,7 +372,7 @@ impl Node {
         lifecycle.until_stopped(parts.volumes.clone().tend());
         lifecycle.for_one_call(parts.volumes.clone().check_primaries(unchecked));
         if let Some(listener) = ingress_listener {
-            lifecycle.track(vital(Box::pin(parts.ingress.clone().serve(listener))));
+            lifecycle.track(vital(Box::pin(parts.ingress.clone().serve(listener, port_80))));
         }
         lifecycle.until_stopped(parts.certificates.clone().follow_files());
         lifecycle.until_stopped(parts.certificates.clone().keep_ordered());
