@@ -201,13 +201,12 @@ impl Actions {
         self.change_with(namespace, name, change.into(), code, Registry::draft).await
     }
 
-    /// Makes a draft the action's revision. Its code spreads first, so that the loss of this node can't strand it.
+    /// Makes a draft the action's revision. Spread its code first, so that the loss of this node can't strand it.
     pub(crate) async fn publish(
         self: &Arc<Self>,
         draft: Draft,
         tried_on: Option<NodeId>,
     ) -> Result<Entity, ActionError> {
-        self.spread_code(&draft.entry).await;
         self.look_up_at_peers(&draft.entry.namespace, &draft.entry.name).await;
         let (actions, now_ms) = (self.clone(), self.context.wall_ms());
         let publish = move |catalog: &Catalog| {

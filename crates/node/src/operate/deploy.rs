@@ -59,10 +59,17 @@ impl Operations {
         let is_switch = self.containers.switches_from(&draft.entry).is_some();
         let operations = self.clone();
         let deployment = Box::pin(async move {
+            // Nobody is served from a switch's trial until the publication, so that must not wait for copies.
+            if is_switch {
+                operations.actions.spread_code(&draft.entry).await;
+            }
             let tried_on = match force || !draft.entry.kind.has_containers() {
                 true => None,
                 false => Some(operations.try_somewhere(&draft.entry, draft.replaces()).await?),
             };
+            if !is_switch {
+                operations.actions.spread_code(&draft.entry).await;
+            }
             Ok(operations.actions.publish(draft, tried_on).await?.typed()?)
         });
         // A switch that is abandoned would leave its service down until the trial's hold ends.
@@ -74,10 +81,6 @@ impl Operations {
         self.containers.measure_bundles(entry).await;
         let catalog = self.actions.catalog();
         let (spec, old) = (catalog.spec(entry), before.map(|before| catalog.spec(before)));
-        if self.containers.switches_from(entry).is_some() {
-            // Nobody is served from the trial until the publication, which waits for these copies.
-            self.actions.spread_code(entry).await;
-        }
         let nodes = self.trial_nodes(entry);
         let plan =
             nodes.first().map(|first| self.context.driver().look(|core| core.trial_plan(old.as_deref(), &spec, first)));
