@@ -80,3 +80,20 @@ fn a_restart_replaces_the_containers_unless_their_successors_fail_and_a_rollback
     site.user.types(0, "embermesh action rollback web");
     assert_eq!(site.about(1, "/")["greeting"], "first");
 }
+
+#[test]
+#[ignore = "needs Python"]
+fn after_a_rollback_a_reload_gets_the_page_once_and_then_304() {
+    let site = Site::start(Plan::nodes(1));
+    for page in ["good", "wrong"] {
+        site.user.saves("web/index.html", page);
+        site.user.types(0, "embermesh deploy web --run 'exec python3 -m http.server $PORT'");
+    }
+    let reload = |date: &str| site.curl(1, 0, &format!("/ -i -H 'If-Modified-Since: {date}'"));
+    let later = "Fri, 01 Jan 2100 00:00:00 GMT";
+    expect_words(&reload(later), &[" 304 "]);
+    site.user.types(0, "embermesh action rollback web");
+    let page = reload(later);
+    expect_words(&page, &[" 200 ", "good"]);
+    expect_words(&reload(page.lines().find_map(|line| line.strip_prefix("last-modified: ")).unwrap()), &[" 304 "]);
+}

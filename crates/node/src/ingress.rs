@@ -8,6 +8,7 @@
 //! | `access`, `session` | who may call a private service, and how browsers sign in |
 //! | `head_filter`, `heads`, `client` | what is checked, removed and added in the heads |
 //! | `linger` | the rest of an upload that was answered early |
+//! | `revalidation` | a browser's reload after a rollback |
 //! | `siblings` | the requests of this node's containers to the services of their namespace |
 //! | `refusal` | the answers that the node gives itself |
 
@@ -25,6 +26,7 @@ use self::access::Visit;
 use self::activity::Activity;
 use self::client::Client;
 use self::refusal::Refusal;
+use self::revalidation::Revalidation;
 use crate::actions::Actions;
 use crate::actions::registry::entity::Action;
 use crate::certificates::Certificates;
@@ -43,6 +45,7 @@ mod heads;
 mod linger;
 mod listener;
 mod refusal;
+mod revalidation;
 mod session;
 mod siblings;
 mod socket;
@@ -135,8 +138,13 @@ impl Ingress {
 
     async fn pass_on(&self, action: &Arc<Action>, mut head: Parts, body: Body) -> Result<Response<Body>, Refusal> {
         let mut report = self.services.report(action, &mut head);
+        let revalidation = Revalidation::take(&mut head, action);
         let called = self.services.call(action, Request::from_parts(head, body), &mut report).await;
-        heads::to_client(called.map_err(|error| Refusal::Call { error, id: report.id().clone() })?)
+        let mut response = called.map_err(|error| Refusal::Call { error, id: report.id().clone() })?;
+        if let Some(revalidation) = revalidation {
+            revalidation.judge(&mut response);
+        }
+        heads::to_client(response)
     }
 
     fn seat(&self, namespace: &str, activity: &Activity) -> Result<(), Refusal> {
