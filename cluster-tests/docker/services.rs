@@ -156,6 +156,7 @@ fn files_below_a_volume_are_kept_when_a_later_image_declares_volumes_there() {
         user.types(0, &format!("embermesh deploy web --no-upload --image {} --volume /data", image.0));
         assert_eq!(user.types(0, &count), expected);
     }
+    user.types(0, "embermesh action delete web && embermesh volume delete web --yes");
 }
 
 #[test]

@@ -157,9 +157,10 @@ fn workspaces_packages_beside_the_folder_and_what_a_prepare_script_builds_are_sh
 
     user.saves("f/packages/api/package.json", r#"{"name": "api", "dependencies": {"prices": "*"}}"#);
     expect_words(&user.types(1, "embermesh deploy f/packages/api --install"), &["`prices` is another workspace"]);
-    user.saves("f/packages/api/package.json", r#"{"name": "api", "dependencies": {"acme": "*"}}"#);
-    expect_words(
-        &user.types(1, "embermesh deploy f/packages/api --install"),
-        &["the lock file of this workspace is in"],
-    );
+    user.saves("f/packages/api/package.json", r#"{"name": "api", "optionalDependencies": {"acme": "*"}}"#);
+    user.saves("f/packages/api/index.js", "exports.main = () => ({});");
+    let deploy = "npm_config_offline=true embermesh deploy f/packages/api --install";
+    expect_words(&user.types(0, deploy), &["whose lock file and dependencies are not followed"]);
+    user.saves("f/.npmrc", "registry=https://own.example/");
+    expect_words(&user.types(1, deploy), &["f/.npmrc", "a stranger's packages"]);
 }
