@@ -102,3 +102,22 @@ fn the_apps_file_is_packed_only_if_it_is_asked_for() {
         assert_eq!(mesh[1].run("f", &json!({})).result, json!([is_packed]));
     }
 }
+
+#[test]
+#[ignore = "needs Python"]
+fn a_folder_that_has_only_the_apps_file_is_deployed_without_it() {
+    let mesh = Mesh::of(1);
+    let user = User::of(&mesh);
+    user.saves(APP_FILE, "run = 'test ! -e embermesh-app.toml && exec python3 -m http.server $PORT'");
+    expect_words(&user.types(0, "embermesh deploy f"), &["started on n1"]);
+}
+
+#[test]
+fn a_python_environment_is_packed_if_the_command_uses_it() {
+    let mesh = Mesh::of(1);
+    let user = User::of(&mesh);
+    user.saves("f/app.py", "");
+    user.saves("f/venv/pyvenv.cfg", "");
+    let is_packed = |run| user.types(0, &format!("embermesh deploy f --list --run '{run}'")).contains("pyvenv.cfg");
+    assert_eq!(["python3 app.py", "PYTHONPATH=./venv/lib python3 app.py"].map(is_packed), [false, true]);
+}

@@ -27,6 +27,7 @@ pub(super) use self::listing::Listing;
 use self::listing::Root;
 pub(super) use self::patterns::Patterns;
 pub(super) use self::private::holds_home;
+pub(super) use self::private::is_environment;
 use super::CommandError;
 use super::bundle::Bundle;
 use super::cache::Slot;

@@ -11,6 +11,7 @@ use super::bundle::{Bundle, TAR_BLOCK_BYTES};
 use super::cache::Slot;
 use super::code::{MAX_CODE_BYTES, is_builtin};
 use super::folder::{self, Listing, apart, unreadable, unusable};
+use crate::cli::app_file::APP_FILE;
 use crate::cli::deploy::PackArgs;
 use crate::client::Client;
 use crate::output::Output;
@@ -90,8 +91,11 @@ pub(super) fn listing_of(folder: &str, args: &PackArgs) -> Result<Listing, Comma
             "`{folder}` holds your whole home folder, with its keys: give the project's folder, or --allow-home"
         )));
     }
-    let listing = Listing::of(folder.as_ref(), args).map_err(unusable)?;
-    if listing.files().next().is_none() {
+    let mut listing = Listing::of(folder.as_ref(), args).map_err(unusable)?;
+    // The command in an app's settings may need no files.
+    if listing.entries.is_empty() && listing.folder().join(APP_FILE).exists() {
+        listing.add_empty_folder();
+    } else if listing.files().next().is_none() {
         let remarks = listing.remarks(folder).join("\n");
         return Err(CommandError::Input(format!("the folder `{folder}` is empty: an action needs code\n{remarks}")));
     }

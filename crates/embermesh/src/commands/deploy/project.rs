@@ -8,7 +8,7 @@ use super::install::{Installer, Platform, Terms};
 use super::{Deployment, procfile};
 use crate::cli::deploy::DeployArgs;
 use crate::commands::action::Before;
-use crate::commands::folder::{Form, Listing, unusable};
+use crate::commands::folder::{Form, Listing, is_environment, unusable};
 use crate::commands::source::{Source, is_folder, listing_of};
 use crate::commands::{CommandError, Exit};
 use crate::output::{Output, human_bytes, table};
@@ -70,7 +70,11 @@ impl<'a> Deployment<'a> {
                  Node.js, and `{file}` is none"
             )));
         }
-        let mut listing = listing_of(file, pack)?;
+        let mut pack = pack.clone();
+        if !asked.unwrap_or(before.has_modules) {
+            pack.exclude.splice(..0, used_environments(folder, command.unwrap_or_default()));
+        }
+        let mut listing = listing_of(file, &pack)?;
         let Some(installer) = found.filter(|_| asked.unwrap_or(before.has_modules && settings.image.is_none())) else {
             listing.remarks(file).iter().for_each(|remark| output.remark(remark));
             if asked.is_none() && found.is_some_and(|installer| installer.is_missed(folder, &listing)) {
@@ -88,9 +92,16 @@ impl<'a> Deployment<'a> {
         };
         let modules = installer.modules(&listing, self.platform.insert(platform), &terms, anew, output).await?;
         if listing.entries.iter().any(|entry| entry.has_changed()) {
-            listing = Listing::of(folder, pack).map_err(unusable)?;
+            listing = Listing::of(folder, &pack).map_err(unusable)?;
         }
         installer.join(file, &mut listing, modules, output);
         Ok((listing, Some(installer)))
     }
+}
+
+/// The patterns that ask for each Python environment into which the command has a path.
+fn used_environments(folder: &Path, command: &str) -> Vec<String> {
+    let names = command.split(|c: char| !c.is_alphanumeric() && !"._-".contains(c));
+    let is_used = |name: &&str| command.contains(&format!("{name}/")) && is_environment(&folder.join(name));
+    names.filter(is_used).map(|name| format!("!/{name}")).collect()
 }

@@ -58,6 +58,11 @@ impl Listing {
         Self::walk(&slot.folder(), Owner::Archive(slot), Patterns::default(), false)
     }
 
+    /// Nodes take no archive without entries.
+    pub(in crate::commands) fn add_empty_folder(&mut self) {
+        self.entries.push(Entry { root: self.root.clone(), name: ".empty".into(), form: Form::Folder, bytes: 0 });
+    }
+
     pub(in crate::commands) fn folder(&self) -> &Path {
         &self.root.path
     }

@@ -34,7 +34,7 @@ pub(super) fn has_mesh_keys(path: &Path, about: &Metadata) -> bool {
 }
 
 /// OpenWhisk's `virtualenv` is meant to be shipped.
-pub(super) fn is_environment(folder: &Path) -> bool {
+pub(in crate::commands) fn is_environment(folder: &Path) -> bool {
     !folder.ends_with("virtualenv") && ["pyvenv.cfg", "conda-meta"].iter().any(|mark| folder.join(mark).exists())
 }
 
