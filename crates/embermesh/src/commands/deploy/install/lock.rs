@@ -116,13 +116,12 @@ impl Lock {
         };
         match exported {
             Ok(exported) => self.install(&exported, project, job).await?,
-            Err(_) if is_public && !may_yield && self.format == Format::Uv => {
-                return self.install_versions(project, job).await;
-            }
-            Err(_) if is_public || may_yield => return Ok(false),
+            Err(_) if may_yield => return Ok(false),
+            Err(_) if is_public && self.format == Format::Uv => self.install_versions(project, job).await?,
+            Err(_) if is_public && is_for_other_python => return Ok(false),
             Err(error) => return Err(error),
         }
-        let Some(line) = unmet::first(listed.unwrap_or_default(), &job.packages()) else { return Ok(true) };
+        let Some(line) = unmet::first(listed.unwrap_or_default(), &job.packages(), may_yield) else { return Ok(true) };
         if !may_yield {
             return Err(io::Error::other(format!(
                 "{REQUIREMENTS} asks for `{line}`, which {} does not give, and pip might take a stranger's packages for those \
@@ -179,13 +178,11 @@ impl Lock {
     }
 
     /// For an old uv, or another Python: pip gets the versions without their hashes, so it can add what the lock lacks.
-    /// Returns `false` if uv exports none.
-    async fn install_versions(&self, project: &Pyproject, job: &mut Job<'_>) -> io::Result<bool> {
+    async fn install_versions(&self, project: &Pyproject, job: &mut Job<'_>) -> io::Result<()> {
         let args = format!("export --locked --no-dev --no-hashes --no-emit-project{}", member_option(project));
-        let Ok(exported) = self.ask(&args, job).await else { return Ok(false) };
+        let exported = self.ask(&args, job).await?;
         job.record.warnings.push(format!("only the versions of {} are followed, and not its hashes", self.name));
-        pip::install_lines(&Vec::from_iter(exported.lines().chain(project.has_commands().then_some("."))), job).await?;
-        Ok(true)
+        pip::install_lines(&Vec::from_iter(exported.lines().chain(project.has_commands().then_some("."))), job).await
     }
 
     /// pip takes requirements with hashes only by themselves.
@@ -253,8 +250,12 @@ impl Lock {
     fn may_give(&self, lines: &[String], project: &Pyproject) -> bool {
         let locked = normalized(&self.text);
         let optional = Vec::from_iter(project.optional_dependencies().filter_map(name_in_index).map(normalized));
+        let has_extra = |line: &str, extra: &str| {
+            let is_same = |own: &&str| name_in_index(own) == name_in_index(line);
+            project.dependencies().into_iter().filter(is_same).flat_map(extras).any(|own| own == extra)
+        };
         let is_given = |line: &String| match name_in_index(line).map(normalized) {
-            Some(_) if !extras(line).all(|extra| locked.contains(&format!("\"{}\"", normalized(extra)))) => false,
+            Some(_) if !extras(line).all(|extra| has_extra(line, extra)) => false,
             Some(name) => locked.contains(&format!("\"{name}\"")) && !optional.contains(&name),
             None => Path::new(line) == Path::new("."),
         };

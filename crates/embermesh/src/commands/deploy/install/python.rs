@@ -37,6 +37,9 @@ pub(super) async fn install(job: &mut Job<'_>) -> io::Result<()> {
         let unused = project.other_origin().or((!project.dependencies().is_empty()).then(|| PYPROJECT.to_owned()));
         job.record.warnings.extend(unused.map(|it| format!("{it} is not followed, since there is a {REQUIREMENTS}")));
         pip::install(&job.project.join(REQUIREMENTS), job).await?;
+        if project.lists_dependencies() {
+            add_sources(&project, job)?;
+        }
     } else {
         install_unlocked(&project, job).await?;
     }

@@ -7,8 +7,8 @@ use super::pyproject::allows;
 use super::requirements::{name_in_index, normalized};
 
 /// The first requirement whose package is missing in the folder, or has another version.
-/// One with a marker may be missing, or one of several versions.
-pub(super) fn first<'a>(lines: &'a [String], packages: &Path) -> Option<&'a str> {
+/// Only pip can judge a marker. Unless that may be asked, a package with one may be missing.
+pub(super) fn first<'a>(lines: &'a [String], packages: &Path, may_ask_pip: bool) -> Option<&'a str> {
     let installed = Vec::from_iter(paths_in(packages).filter_map(|path| {
         let (name, version) = path.file_name()?.to_str()?.strip_suffix(".dist-info")?.rsplit_once('-')?;
         Some((normalized(name), version.to_owned()))
@@ -21,7 +21,7 @@ pub(super) fn first<'a>(lines: &'a [String], packages: &Path) -> Option<&'a str>
         let is_listed_once = lines.iter().filter(|other| name_in_index(other) == Some(name)).count() == 1;
         match installed.iter().find(|(found, _)| *found == normalized(name)) {
             Some((_, version)) => !allows(range, version) && (marker.is_empty() || is_listed_once),
-            None => marker.is_empty(),
+            None => marker.is_empty() || may_ask_pip,
         }
     };
     lines.iter().find(is_unmet).map(String::as_str)
@@ -37,8 +37,8 @@ mod tests {
     fn a_requirement_is_met_by_a_package_of_its_name_and_range() {
         let packages = tempfile::tempdir().unwrap();
         std::fs::create_dir(packages.path().join("my_web-1.2.dist-info")).unwrap();
-        let is_met = |line: &str| first(&[line.to_owned()], packages.path()).is_none();
+        let is_met = |line: &str| first(&[line.to_owned()], packages.path(), true).is_none();
         assert_eq!(["My.Web", "my-web[a] >=1, <2", "my-web==1.2 --hash=a:b", "-e ."].map(is_met), [true; 4]);
-        assert_eq!(["my-web==1.3", "my-web (<1)", "web"].map(is_met), [false; 3]);
+        assert_eq!(["my-web==1.3", "my-web (<1)", "web; os_name != 'nt'"].map(is_met), [false; 3]);
     }
 }
