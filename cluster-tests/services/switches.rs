@@ -110,3 +110,12 @@ fn a_new_version_that_only_answers_500_is_given_up_before_its_start_timeout() {
 fn a_new_version_that_answers_500_while_it_migrates_keeps_its_time() {
     update_that_fails_during("for step in $(seq 13); do echo migrating; sleep 1; done; touch migrated", 0);
 }
+
+#[test]
+#[ignore = "needs Python"]
+fn a_new_version_on_the_wrong_port_is_given_up_before_its_start_timeout() {
+    let site = Site::start(Plan::nodes(1));
+    site.deploy("--instances 1");
+    let said = site.user.types(1, "embermesh deploy web --run 'PORT=0 python3 server.py'");
+    expect_words(&said, &["does nothing to get ready", "instead of port"]);
+}

@@ -54,10 +54,11 @@ pub(crate) struct Place {
     pub(crate) door: Option<Arc<Door>>,
 }
 
-/// A check that has failed.
+/// Why a program is not ready.
 struct Unready {
     why: String,
-    status: Option<StatusCode>,
+    /// Whether waiting is unlikely to help, unless the program is at work.
+    is_wrong: bool,
 }
 
 impl Server {
@@ -107,22 +108,19 @@ impl Server {
             let mut wrong_since = began;
             let mut is_idle = false;
             loop {
-                let mut is_wrong = false;
-                obstacle = match self.find(place, processes.clone()).await {
+                let Unready { why, is_wrong } = match self.find(place, processes.clone()).await {
                     Ok((address, connection)) => {
                         if !obstacle.starts_with("GET") {
                             obstacle = format!("GET {} got no answer", self.ready_path());
                         }
                         match self.check(connection).await {
                             Ok(()) => return Ok(address),
-                            Err(Unready { why, status }) => {
-                                is_wrong = status.is_some_and(hurry::is_wrong);
-                                format!("GET {} {why}", self.ready_path())
-                            }
+                            Err(it) => Unready { why: format!("GET {} {}", self.ready_path(), it.why), ..it },
                         }
                     }
-                    Err(why) => why,
+                    Err(unready) => unready,
                 };
+                obstacle = why;
                 if told != obstacle && told_at.elapsed() >= SILENCE {
                     self.logs.line(Stream::Stderr, None, &format!("{NOT_READY}{obstacle}"));
                     (told, told_at) = (obstacle.clone(), Instant::now());
@@ -216,11 +214,12 @@ impl Server {
         &self,
         place: &Place,
         processes: impl Fn() -> Vec<i32> + Send + 'static,
-    ) -> Result<(SocketAddr, Connection), String> {
+    ) -> Result<(SocketAddr, Connection), Unready> {
         let Place { port, door } = place.clone();
         let listed =
             spawn_blocking(move || door.map_or_else(|| listeners::of(processes, port), |door| door.listeners()));
-        let listed = listed.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+        let listed = listed.await.unwrap_or_else(|error| Err(error.into()));
+        let listed = listed.map_err(|error| Unready { why: error.to_string(), is_wrong: false })?;
         let named = Vec::from_iter(listed.iter().take(MOST_NAMED).map(ToString::to_string)).join(", ");
         let mut obstacle = match place.door {
             _ if listed.is_empty() => format!("it listens on no port, and $PORT is {port}"),
@@ -241,7 +240,7 @@ impl Server {
                 }
             }
         }
-        Err(obstacle)
+        Err(Unready { why: obstacle, is_wrong: !listed.is_empty() })
     }
 
     /// Watches a start that is in a hurry. A program that waits for memory is not idle.
@@ -256,7 +255,7 @@ impl Server {
     }
 
     async fn check(&self, connection: Connection) -> Result<(), Unready> {
-        let unanswered = |why| Unready { why, status: None };
+        let unanswered = |why| Unready { why, is_wrong: false };
         let request = Request::get(self.ready_path()).header(USER_AGENT, "embermesh-probe");
         let mut request =
             request.body(Body::default()).map_err(|error| unanswered(format!("can't be sent: {error}")))?;
@@ -276,7 +275,11 @@ impl Server {
         // Callers can cause that status.
         let is_ready = is_ready || (self.was_ready() && status == StatusCode::TOO_MANY_REQUESTS);
         let advice = if self.settings.ready.is_some() { "" } else { "; --ready names the path to ask" };
-        if is_ready { Ok(()) } else { Err(Unready { why: format!("answers {status}{advice}"), status: Some(status) }) }
+        if is_ready {
+            Ok(())
+        } else {
+            Err(Unready { why: format!("answers {status}{advice}"), is_wrong: hurry::is_wrong(status) })
+        }
     }
 
     async fn connect(&self, place: &Place, address: SocketAddr) -> io::Result<Connection> {
