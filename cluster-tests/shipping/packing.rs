@@ -111,3 +111,11 @@ fn nothing_private_is_packed_unsaid() {
     let said = user.types(0, "embermesh deploy . --list --allow-home --exclude '!contexts.toml'");
     expect_words(&said, &["contexts.toml (keys of a mesh)"]);
 }
+
+#[test]
+fn a_checkout_that_a_pipeline_has_made_its_home_is_packed() {
+    let mesh = Mesh::of(1);
+    let user = User::of(&mesh);
+    user.saves("f/main.py", "");
+    expect_words(&user.types(0, "HOME=$PWD/f embermesh deploy f --list"), &["main.py"]);
+}

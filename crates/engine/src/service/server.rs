@@ -3,6 +3,7 @@
 use std::error::Error as _;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -38,6 +39,8 @@ pub(crate) struct Server {
     hurry: Option<Hurry>,
     /// See [`Guards::visitor_address`](crate::Guards::visitor_address).
     has_visitor_address: bool,
+    /// Whether checks have none of a visitor's headers, as in version 0.4. A health path may refuse what a proxy forwards.
+    asks_plainly: AtomicBool,
     place: OnceLock<Place>,
     /// Set once the program is ready.
     address: SetOnce<SocketAddr>,
@@ -81,6 +84,7 @@ impl Server {
             visitor: HeaderMap::new(),
             hurry: None,
             has_visitor_address: false,
+            asks_plainly: AtomicBool::new(false),
             place: OnceLock::new(),
             address: SetOnce::new(),
             pool: Pool::new(slots),
@@ -259,7 +263,12 @@ impl Server {
         let request = Request::get(self.ready_path()).header(USER_AGENT, "embermesh-probe");
         let mut request =
             request.body(Body::default()).map_err(|error| unanswered(format!("can't be sent: {error}")))?;
-        request.headers_mut().extend(self.visitor.clone());
+        if self.asks_plainly.load(Ordering::Relaxed) {
+            let host = self.settings.hosts.first().map_or("localhost", String::as_str);
+            request.headers_mut().extend(HeaderValue::from_str(host).map(|host| (HOST, host)));
+        } else {
+            request.headers_mut().extend(self.visitor.clone());
+        }
         let status = match self.pool.send(connection, self.framed(request)).await {
             Ok(response) => response.status(),
             // A gRPC server may reset a request that is no call.
@@ -274,6 +283,9 @@ impl Server {
         let is_ready = if self.settings.ready.is_some() { status.is_success() } else { status.as_u16() < 500 };
         // Callers can cause that status.
         let is_ready = is_ready || (self.was_ready() && status == StatusCode::TOO_MANY_REQUESTS);
+        if !is_ready && !status.is_server_error() && !self.has_visitor_address && !self.was_ready() {
+            self.asks_plainly.fetch_not(Ordering::Relaxed);
+        }
         let advice = if self.settings.ready.is_some() { "" } else { "; --ready names the path to ask" };
         if is_ready {
             Ok(())

@@ -20,7 +20,14 @@ const SECRETS: &str = "*.env .env.* .envrc .npmrc .pypirc .netrc .pgpass .my.cnf
 /// Whether the folder is the user's home, or has it inside.
 pub(in crate::commands) fn holds_home(folder: &Path) -> bool {
     let home = home_dir().and_then(|home| home.canonicalize().ok());
-    home.zip(folder.canonicalize().ok()).is_some_and(|(home, folder)| home.starts_with(folder))
+    home.zip(folder.canonicalize().ok()).is_some_and(|(home, folder)| home.starts_with(folder) && has_dotfiles(&home))
+}
+
+/// A pipeline may set `$HOME` to its checkout, which has none of these.
+fn has_dotfiles(home: &Path) -> bool {
+    ".aws .bash_history .bashrc .config .gnupg .local .netrc .profile .ssh .zshrc"
+        .split(' ')
+        .any(|name| home.join(name).exists())
 }
 
 /// Whether it is a file of contexts, or the data folder of a secured node.

@@ -225,10 +225,7 @@ impl Lock {
 
     /// Whether it has packages from elsewhere than PyPI, where a stranger's may have their names.
     fn has_own_sources(&self) -> bool {
-        let text = self.text.replace('\'', "\"").replace("editable = \".\"", "");
-        let mut hosts = ["\"http://", "\"https://"].into_iter().flat_map(|scheme| text.split(scheme).skip(1));
-        OTHER_SOURCES.iter().any(|mark| text.contains(mark))
-            || hosts.any(|rest| !PUBLIC_HOSTS.iter().any(|host| rest.starts_with(host)))
+        names_own_source(&self.text)
     }
 
     fn is_public(&self, project: &Pyproject) -> bool {
@@ -243,7 +240,10 @@ impl Lock {
             && !has_option("--extra-index-url")
             && !names_public;
         // With one hash, pip demands one for every package.
-        self.is_public(project) || has_only_own_index || lines.iter().any(|line| line.contains("--hash"))
+        self.is_public(project)
+            || has_only_own_index
+            || locates_own_packages(lines, &self.text)
+            || lines.iter().any(|line| line.contains("--hash"))
     }
 
     /// Whether it is worth installing the lock for these requirements.
@@ -276,4 +276,45 @@ impl Lock {
 /// Tells uv which member of a workspace is meant.
 fn member_option(project: &Pyproject) -> String {
     project.name().map(|name| format!(" --package {name}")).unwrap_or_default()
+}
+
+fn names_own_source(text: &str) -> bool {
+    let text = text.replace('\'', "\"").replace("editable = \".\"", "");
+    let mut hosts = ["\"http://", "\"https://"].into_iter().flat_map(|scheme| text.split(scheme).skip(1));
+    OTHER_SOURCES.iter().any(|mark| text.contains(mark))
+        || hosts.any(|rest| !PUBLIC_HOSTS.iter().any(|host| rest.starts_with(host)))
+}
+
+/// Whether the requirements have a URL or a path for each package that a lock in TOML takes from elsewhere than PyPI.
+fn locates_own_packages(lines: &[String], lock: &str) -> bool {
+    let is_located = |name: &str| {
+        let mut places = lines.iter().filter(|line| name_in_index(line).is_none() && !line.starts_with('-'));
+        places.any(|line| {
+            let place = line.split('@').next().unwrap_or(line).trim().trim_end_matches('/').trim_end_matches(".git");
+            place.rsplit(['/', '=']).next().is_some_and(|last| normalized(last) == normalized(name))
+        })
+    };
+    // The entry of a package that needs such a one repeats its source.
+    let packages = lock.split("[[package]]").filter_map(|entry| entry.split("[package.metadata]").next());
+    let own = Vec::from_iter(packages.filter(|entry| names_own_source(entry)));
+    !own.is_empty()
+        && own.iter().all(|entry| {
+            entry.trim().strip_prefix("name = \"").and_then(|rest| rest.split('"').next()).is_some_and(is_located)
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requirements_may_replace_a_lock_whose_own_packages_they_give_by_url_or_path() {
+        let lock = "[[package]]\nname = \"acme\"\nsource = { git = \"https://git.example/acme\" }\n[[package]]\nname = \"web\"";
+        let locates = |line: &str| locates_own_packages(&["web".to_owned(), line.to_owned()], lock);
+        assert_eq!(
+            ["acme @ git+https://git.example/a", "git+https://git.example/acme.git@v2", "../acme"].map(locates),
+            [true; 3]
+        );
+        assert_eq!(["acme", "git+https://git.example/acme/other", "-f ./acme"].map(locates), [false; 3]);
+    }
 }
