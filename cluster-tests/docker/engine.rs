@@ -201,10 +201,20 @@ impl Image {
     pub(crate) fn running(&self, program: &str, options: &[&str]) -> Self {
         let draft =
             docker(&[&["create", "--entrypoint=/usr/bin/python3"], options, &[&self.0, "-c", program]].concat());
-        let image = Self(format!("{}-server", self.0));
-        docker(&["commit", &draft, &image.0]);
-        docker(&["rm", "-v", &draft]);
-        image
+        Self::commit(&draft, format!("{}-server", self.0))
+    }
+
+    /// This image of Python with the files that the program makes.
+    pub(crate) fn after(&self, program: &str) -> Self {
+        let draft = docker(&["create", "--network=none", "--entrypoint=/usr/bin/python3", &self.0, "-c", program]);
+        docker(&["start", "--attach", &draft]);
+        Self::commit(&draft, format!("{}-changed", self.0))
+    }
+
+    fn commit(draft: &str, name: String) -> Self {
+        docker(&["commit", draft, &name]);
+        docker(&["rm", "-v", draft]);
+        Self(name)
     }
 
     fn build_with(script: &str, embermesh: &str, name: &str, programs: &[&str]) -> Self {

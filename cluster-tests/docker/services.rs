@@ -149,10 +149,12 @@ fn files_below_a_volume_are_kept_when_a_later_image_declares_volumes_there() {
     let program = prelude.to_owned() + include_str!("../services/server.py");
     let plain = python.running(&program, &[]);
     let declaring = plain.running(&program, &["--volume=/data/db", "--volume=/data/new/logs"]);
+    let with_link = plain.after("import os; os.makedirs('/data/db'); os.symlink('data', '/link')");
+    let linking = with_link.running(&program, &["--volume=/link/db"]);
     let mesh = DockerMesh::with(1, |node| node.arg("--ingress=127.0.0.1:0"));
     let user = User::of(&mesh);
     let count = format!("curl -s -m 60 -H 'Host: web.guest.localhost' {}/count", mesh[1].status()["ingress_addr"]);
-    for (image, expected) in [(&plain, "1"), (&declaring, "2"), (&plain, "3")] {
+    for (image, expected) in [(&plain, "1"), (&declaring, "2"), (&linking, "3"), (&plain, "4")] {
         user.types(0, &format!("embermesh deploy web --no-upload --image {} --volume /data", image.0));
         assert_eq!(user.types(0, &count), expected);
     }

@@ -8,6 +8,7 @@ use std::path::{Component, Path, PathBuf};
 use bollard::models::{
     ContainerCreateBody, HostConfig, Mount, MountTypeEnum, MountVolumeOptions, MountVolumeOptionsDriverConfig,
 };
+use bollard::query_parameters::ContainerArchiveInfoOptionsBuilder;
 use embermesh_host::data_dir::{create_folder_durably, sync_folder_of};
 use embermesh_host::remove_tree::remove_tree;
 use nix::unistd::{AccessFlags, access, syncfs};
@@ -21,6 +22,9 @@ use crate::service::VolumeSpec;
 
 /// On each container that has a volume, with its id.
 const LABEL: &str = "embermesh.volume";
+
+/// The paths of a volume and those that its image declares, each with where the image's links lead it.
+type RealPaths = BTreeMap<PathBuf, PathBuf>;
 
 /// Where a mount has its files: in one of the volume's folders on the host, or below it.
 #[derive(Clone)]
@@ -44,7 +48,15 @@ pub(super) async fn mount(engine: &Shared, volume: &VolumeSpec, body: &mut Conta
     body.labels.get_or_insert_default().insert(LABEL.to_owned(), volume.id.clone());
     let image = engine.api.docker.inspect_image(body.image.as_deref().unwrap_or_default());
     let declared = engine.api.within(QUERY_TIMEOUT, image).await?.config.and_then(|config| config.volumes);
-    for (path, source) in sources(volume, &declared.unwrap_or_default()) {
+    let declared = declared.unwrap_or_default();
+    let mut paths =
+        RealPaths::from_iter(volume.paths.iter().chain(&declared).map(|path| (cleaned(path), cleaned(path))));
+    if sources(volume, &paths).len() < paths.len() {
+        let container = create_unstarted(engine, &volume.id, body.image.clone(), Vec::new()).await?;
+        let followed = follow_links(engine, &container, &mut paths).await;
+        engine.api.remove(&container).await.and(followed)?;
+    }
+    for (path, source) in sources(volume, &paths) {
         let path = path.display().to_string();
         let folder = source.folder();
         if on_disk(&path, &source, Source::prepare).await? && is_empty(&folder).await {
@@ -66,14 +78,34 @@ pub(super) async fn mount(engine: &Shared, volume: &VolumeSpec, body: &mut Conta
 
 /// The mounts by their paths in the container. Over each `VOLUME` of the image that has none, Docker would lay a folder
 /// that is deleted with the container.
-fn sources(volume: &VolumeSpec, declared: &[String]) -> BTreeMap<PathBuf, Source> {
-    let source_of = |path: &Path| {
-        let above = volume.paths.iter().zip(&volume.folders).filter(|(own, _)| path.starts_with(own));
-        let (own, top) = above.max_by_key(|(own, _)| own.len())?;
-        Some(Source { top: top.clone(), below: path.strip_prefix(own).ok()?.to_owned() })
+fn sources(volume: &VolumeSpec, paths: &RealPaths) -> BTreeMap<PathBuf, Source> {
+    let source_of = |path: &Path, real: &Path| {
+        let within = |(own, top): (&String, &PathBuf)| {
+            let real_own = paths.get(Path::new(own))?;
+            let below = path.strip_prefix(own).or(real.strip_prefix(real_own)).ok()?;
+            Some(Source { top: top.clone(), below: below.to_owned() })
+        };
+        volume.paths.iter().zip(&volume.folders).filter_map(within).min_by_key(|source| source.below.iter().count())
     };
-    let paths = volume.paths.iter().chain(declared).map(|path| cleaned(path));
-    paths.filter_map(|path| source_of(&path).map(|source| (path, source))).collect()
+    paths.iter().filter_map(|(path, real)| Some((path.clone(), source_of(path, real)?))).collect()
+}
+
+/// Docker tells the whole target of a link, but only if that is the last part of a path.
+async fn follow_links(engine: &Shared, container: &str, paths: &mut RealPaths) -> Result<(), Failure> {
+    for (path, real) in paths {
+        *real = PathBuf::from("/");
+        for name in path.iter().skip(1) {
+            real.push(name);
+            let options = ContainerArchiveInfoOptionsBuilder::new().path(&real.to_string_lossy()).build();
+            let about = engine.api.docker.get_container_archive_info(container, Some(options));
+            match engine.api.within(QUERY_TIMEOUT, about).await {
+                Ok(about) if !about.link_target.is_empty() => *real = cleaned(&about.link_target),
+                Ok(_) | Err(Failure::Missing(_)) => {}
+                Err(failure) => return Err(failure),
+            }
+        }
+    }
+    Ok(())
 }
 
 /// The absolute path without `.` and `..`.
@@ -163,12 +195,7 @@ async fn fill(engine: &Shared, id: &str, image: Option<String>, folder: &Path, p
         volume_options: Some(MountVolumeOptions { driver_config: Some(driver), ..MountVolumeOptions::default() }),
         ..Mount::default()
     };
-    let mut labels = cluster_labels(&engine.config.cluster);
-    labels.insert(LABEL.to_owned(), id.to_owned());
-    let host = HostConfig { mounts: Some(vec![mount]), network_mode: Some("none".to_owned()), ..HostConfig::default() };
-    let body =
-        ContainerCreateBody { image, labels: Some(labels), host_config: Some(host), ..ContainerCreateBody::default() };
-    let container = engine.api.create(&format!("embermesh-volume-{id}"), body).await.map_err(|failure| match failure {
+    let container = create_unstarted(engine, id, image, vec![mount]).await.map_err(|failure| match failure {
         // Docker has no code for this.
         Failure::Refused(text) if text.ends_with("is not directory") => Failure::Refused(format!(
             "{path} is no folder in the image: run `embermesh volume delete`, and give --volume the folder that holds it"
@@ -176,6 +203,27 @@ async fn fill(engine: &Shared, id: &str, image: Option<String>, folder: &Path, p
         other => other,
     })?;
     engine.api.remove(&container).await
+}
+
+/// It has the volume's label, so the next start removes it if this one can't.
+async fn create_unstarted(
+    engine: &Shared,
+    volume: &str,
+    image: Option<String>,
+    mounts: Vec<Mount>,
+) -> Result<String, Failure> {
+    let mut labels = cluster_labels(&engine.config.cluster);
+    labels.insert(LABEL.to_owned(), volume.to_owned());
+    let host = HostConfig { mounts: Some(mounts), network_mode: Some("none".to_owned()), ..HostConfig::default() };
+    let body = ContainerCreateBody {
+        image,
+        // Docker demands a command, and the image may have none.
+        cmd: Some(vec!["true".to_owned()]),
+        labels: Some(labels),
+        host_config: Some(host),
+        ..ContainerCreateBody::default()
+    };
+    engine.api.create(&format!("embermesh-volume-{volume}"), body).await
 }
 
 #[cfg(test)]
@@ -192,9 +240,12 @@ mod tests {
             folders: vec!["/0".into(), "/1".into()],
             paths: vec!["/data".into(), "/data/b".into()],
         };
-        let declared = ["/data/", "data//a/.", "/data/b/c", "/data/../etc", "/database"].map(str::to_owned);
-        let folders = Vec::from_iter(sources(&volume, &declared).values().map(Source::folder));
-        assert_eq!(folders, ["/0", "/0/a", "/1", "/1/c"].map(PathBuf::from));
+        let declared = ["/data/", "data//a/.", "/data/b/c", "/data/../etc", "/database"];
+        let mut paths =
+            RealPaths::from_iter(declared.into_iter().chain(["/data/b"]).map(|it| (cleaned(it), cleaned(it))));
+        paths.insert("/link".into(), "/data/d".into());
+        let folders = Vec::from_iter(sources(&volume, &paths).values().map(Source::folder));
+        assert_eq!(folders, ["/0", "/0/a", "/1", "/1/c", "/0/d"].map(PathBuf::from));
     }
 
     #[test]
