@@ -201,4 +201,5 @@ fn a_reference_that_stays_plain_text_is_pointed_out() {
     expect_words(&site.deploy("--volume --annotation expand-volume false"), &["Set it again"]);
     assert_eq!(site.about(1, "/")["greeting"], "$EMBERMESH_VOLUME");
     expect_words(&site.user.types(0, "echo '$EMBERMESH_VOLUME' | embermesh secret set A"), &["as plain text"]);
+    expect_words(&site.user.types(0, "embermesh package create p --env 'A=$EMBERMESH_VOLUME'"), &["as plain text"]);
 }

@@ -55,6 +55,16 @@ impl Metadata {
         Ok(Self { parameters: replaces.then_some(parameters), annotations: annotations.pairs()?, ..Self::default() })
     }
 
+    pub(super) fn of_package(args: &MetadataArgs, output: &mut Output<'_>) -> Result<Self, CommandError> {
+        for pair in args.env.chunks_exact(2).filter(|pair| names_volume(&pair[1])) {
+            output.remark(&format!(
+                "warning: {} may get `$EMBERMESH_VOLUME` as plain text: set it on the service instead",
+                pair[0]
+            ));
+        }
+        Self::of(args, output)
+    }
+
     /// Adds the variables of files below those of `--env`, and notes the changes of single ones.
     pub(super) fn set_variables(&mut self, settings: &SettingsArgs) -> Result<(), CommandError> {
         let mut of_files =

@@ -40,13 +40,13 @@ async fn create(
     output: &mut Output<'_>,
 ) -> Result<(), CommandError> {
     let binding = bound.map(|ActionName { namespace, name }| EntityName { namespace, name });
-    let new = Change { binding, publish: args.shared, metadata: Metadata::of(&args.metadata, output)? };
+    let new = Change { binding, publish: args.shared, metadata: Metadata::of_package(&args.metadata, output)? };
     let answer = client.send(Method::PUT, &path(&args.package.name), Some(&new), client.deadline()).await?;
     show(&answer.ok()?, "created", output)
 }
 
 async fn update(client: &Client, args: &ChangeArgs, output: &mut Output<'_>) -> Result<(), CommandError> {
-    let (name, mut metadata) = (&args.package.name, Metadata::of(&args.metadata, output)?);
+    let (name, mut metadata) = (&args.package.name, Metadata::of_package(&args.metadata, output)?);
     if metadata.is_empty() && args.shared.is_none() {
         return Err(CommandError::Usage(format!(
             "nothing to update in {name}: give --param, --env, --annotation or --shared"
