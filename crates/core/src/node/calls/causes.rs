@@ -45,6 +45,8 @@ impl Node {
         let instances = if self.has_all_instances(action) { action.spec.constraints.instances } else { None };
         if let Some(Refusal::NoCapacity { lack, .. }) = self.hopeless(action) {
             lack
+        } else if self.hosts().are_all_drained(action) {
+            Lack::Placement
         } else if let Some((limit, most)) =
             instances.map(|most| (Limit::Instances, most)).or(self.quotas.obstacle(name))
         {

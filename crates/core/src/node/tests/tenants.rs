@@ -160,3 +160,13 @@ fn a_removal_that_hangs_gives_its_permit_back() {
     assert_eq!(starts(&pool.rig.invoke(9, &newer(&spec))), 0);
     assert_eq!([9, 2].map(|seconds| starts(&pool.rig.pass(seconds * SECOND))), [0, 1]);
 }
+
+#[test]
+fn a_call_waits_for_its_only_node_to_end_a_drain_and_is_then_told_that_cause() {
+    let mut rig = Rig::new();
+    let spec = constrained(Constraints { require: vec!["gpu".into()], ..Constraints::default() });
+    labelled(&mut rig, "n2", Some("gpu"));
+    rig.step(Input::PeerFacts { peer: NodeId::new("n2"), epoch: Epoch(1), draining: true, room: Room::free(0) });
+    assert_eq!(refused(&rig.invoke(1, &spec)), []);
+    assert!(matches!(refused(&rig.pass(90 * SECOND))[..], [(1, Refusal::NoCapacity { lack: Lack::Placement, .. })]));
+}

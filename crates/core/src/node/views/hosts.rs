@@ -75,6 +75,13 @@ impl<'n> Hosts<'n> {
         self.profile.fits(self.wishes(spec)) && !self.lacks_majority(spec)
     }
 
+    /// Whether only peers that drain could run the action.
+    pub(in crate::node) fn are_all_drained(&self, action: &Action) -> bool {
+        !self.belongs_here(&action.spec)
+            && self.peers.live().any(|(_, peer)| self.may_host(peer, action))
+            && !self.peers.serving().any(|(_, peer)| self.may_host(peer, action))
+    }
+
     pub(in crate::node) fn lacks_majority(&self, spec: &ActionSpec) -> bool {
         spec.constraints.needs_majority && !self.has_majority() && !on(Mutation::MinorityServes)
     }
