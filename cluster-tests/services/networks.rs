@@ -159,6 +159,8 @@ fn in_an_upgraded_mesh_a_command_finds_the_host_on_each_port_of_localhost_that_i
     node.stop();
     node.start_with("rm embermesh/strict-mesh; embermesh agent");
     expect_words(&node.sh(&call), &["host own refused refused"]);
+    node.sh("embermesh deploy web --volume");
+    expect_words(&node.sh(&call), &["refused own refused refused"]);
 }
 
 #[track_caller]

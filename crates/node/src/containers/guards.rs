@@ -42,10 +42,11 @@ impl Containers {
             node_ports,
             closes_guests: self.actions.is_strict(),
             mesh: Some(identity.mesh_addr().ip()),
-            // Version 0.4 ran these commands in the host's network, unless the host had pasta.
+            // Version 0.4 ran these commands in the host's network, unless pasta worked. It had no volumes, whose files must
+            // not go to a database of the host that answers before the service's own.
             opens_host: !self.actions.is_strict()
                 && runtime == Runtime::Service
-                && service.is_some_and(|service| self.may_use_host_network(service)),
+                && service.is_some_and(|service| service.volume.is_none() && self.may_use_host_network(service)),
             own_port: None,
         }
     }
