@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use embermesh_core::placement::{Profile, Wishes};
-use embermesh_types::annotations::REQUIRE_LABELS;
+use embermesh_types::annotations::{EXPAND_VOLUME, REQUIRE_LABELS};
+use embermesh_types::variables::VOLUME;
 use embermesh_types::{labels, name};
 
 use super::registry::ActionChange;
@@ -37,7 +38,17 @@ impl Actions {
 
     pub(crate) fn warnings(&self, entry: &Arc<Action>) -> Vec<String> {
         let package = name::split(&entry.name).0.and_then(|name| self.registry().get_as(&entry.namespace, name).ok());
-        [self.obstacles(entry), variables::warnings(entry, package.as_deref())].concat()
+        let unfilled = Vec::from_iter(self.unfilled_volume(entry));
+        [self.obstacles(entry), variables::warnings(entry, package.as_deref()), unfilled].concat()
+    }
+
+    fn unfilled_volume(&self, entry: &Action) -> Option<String> {
+        entry.service().filter(|service| service.volume.is_some() && entry.has_flag(EXPAND_VOLUME))?;
+        let older = self.membership.peers().folders(|peer| peer.live && peer.about.version.starts_with("0.5."));
+        let names = (!older.is_empty()).then(|| first_few(older.keys().map(ToString::to_string).collect()))?;
+        Some(format!(
+            "on {names}, whose version is older, a variable gets `${VOLUME}` as plain text, and files there are not kept: upgrade first"
+        ))
     }
 
     /// What the mesh lacks for the action.
