@@ -103,6 +103,22 @@ fn a_lock_of_public_packages_that_cannot_be_followed_refuses_nothing() {
 }
 
 #[test]
+#[ignore = "needs Python with pip"]
+fn a_lock_without_its_tool_yields_to_dependencies_that_give_its_own_packages_by_url() {
+    let mesh = Mesh::of(1);
+    let mut user = User::of(&mesh);
+    save_python_package(&mut user);
+    user.saves("common/common.py", "");
+    user.saves("f/main.py", "import common\ndef main(args): return {}");
+    user.saves("f/pdm.lock", "[[package]]\nname = \"common\"\npath = \"../common\"");
+    user.saves(
+        "f/pyproject.toml",
+        &PROJECT.replace("acme", &format!("common @ file://{}/common", user.home.display())),
+    );
+    expect_words(&user.types(0, "embermesh deploy f --install"), &["pdm.lock is not followed"]);
+}
+
+#[test]
 #[ignore = "needs Python with pip, and uv"]
 fn no_lock_overrides_the_version_that_a_requirements_txt_asks_for() {
     let mesh = Mesh::of(1);

@@ -79,7 +79,7 @@ impl Lock {
             let is_wanted = !job.terms.unwanted_locks.contains(&lock.name);
             match &listed {
                 Some(lines) => is_wanted && (!lock.may_yield_to(lines, project) || lock.may_give(lines, project)),
-                None => (is_wanted && lock.has_tool) || lock.has_own_sources(),
+                None => (is_wanted && lock.has_tool) || !lock.may_yield_to_project(project),
             }
         };
         let mut chosen = all.iter().filter(may_decide).min_by_key(|lock| (!lock.has_own_sources(), !lock.has_tool));
@@ -121,7 +121,9 @@ impl Lock {
             Err(_) if is_public && is_for_other_python => return Ok(false),
             Err(error) => return Err(error),
         }
-        let Some(line) = unmet::first(listed.unwrap_or_default(), &job.packages(), may_yield) else { return Ok(true) };
+        let listed = listed.unwrap_or_default();
+        let unmet = unmet::first(listed, &job.packages(), may_yield);
+        let Some(line) = unmet.or_else(|| unmet::first_located(listed, &self.text)) else { return Ok(true) };
         if !may_yield {
             return Err(io::Error::other(format!(
                 "{REQUIREMENTS} asks for `{line}`, which {} does not give, and pip might take a stranger's packages for those \
@@ -244,6 +246,12 @@ impl Lock {
             || has_only_own_index
             || locates_own_packages(lines, &self.text)
             || lines.iter().any(|line| line.contains("--hash"))
+    }
+
+    /// The same for the project's own list of dependencies.
+    fn may_yield_to_project(&self, project: &Pyproject) -> bool {
+        let lines = Vec::from_iter(project.dependencies().into_iter().map(str::to_owned));
+        !self.has_own_sources() || locates_own_packages(&lines, &self.text)
     }
 
     /// Whether it is worth installing the lock for these requirements.

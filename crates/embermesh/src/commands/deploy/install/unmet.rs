@@ -27,6 +27,18 @@ pub(super) fn first<'a>(lines: &'a [String], packages: &Path, may_ask_pip: bool)
     lines.iter().find(is_unmet).map(String::as_str)
 }
 
+/// The first requirement by URL or path whose file, repository or revision the lock does not name.
+pub(super) fn first_located<'a>(lines: &'a [String], lock: &str) -> Option<&'a str> {
+    let is_unmet = |line: &&String| {
+        let place = line.strip_prefix("-e ").unwrap_or(line).split(['#', ';']).next().unwrap_or_default();
+        let place = place.split(" --").next().unwrap_or_default().trim().trim_end_matches('/');
+        let Some((_, last)) = place.rsplit_once('/').filter(|_| !place.starts_with('-')) else { return false };
+        let last = last.split('[').next().unwrap_or_default();
+        !last.split('@').all(|part| lock.contains(part.trim_end_matches(".git")))
+    };
+    lines.iter().find(is_unmet).map(String::as_str)
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -40,5 +52,14 @@ mod tests {
         let is_met = |line: &str| first(&[line.to_owned()], packages.path(), true).is_none();
         assert_eq!(["My.Web", "my-web[a] >=1, <2", "my-web==1.2 --hash=a:b", "-e ."].map(is_met), [true; 4]);
         assert_eq!(["my-web==1.3", "my-web (<1)", "web; os_name != 'nt'"].map(is_met), [false; 3]);
+    }
+
+    #[test]
+    fn a_url_or_path_is_met_by_a_lock_that_names_it_with_its_revision() {
+        let lock = r#"source = { git = "https://git.example/lib?rev=v1" } source = { editable = "vendor/tool" }"#;
+        let is_met = |line: &str| first_located(&[line.to_owned()], lock).is_none();
+        let met = ["lib @ git+https://git.example/lib.git@v1", "-e ./vendor/tool/", "-i https://own/simple", "web"];
+        assert_eq!(met.map(is_met), [true; 4]);
+        assert_eq!(["lib @ git+https://git.example/lib@v2", "./vendor/other"].map(is_met), [false; 2]);
     }
 }
