@@ -8,7 +8,7 @@ use serde_json::json;
 use super::{builtin, create, with_front_door};
 use crate::services::Site;
 use crate::support::user::User;
-use crate::support::{Background, Browser, Mesh, Plan, container_path, soon};
+use crate::support::{Background, Browser, Mesh, Plan, container_path, soon, until};
 
 const MARKUP: &str = "<b id=planted>bold</b>";
 
@@ -209,8 +209,11 @@ fn the_page_and_doctor_name_a_crash_loop_until_another_revision_is_deployed() {
     user.types(0, "embermesh deploy web --min-warm 1 --run 'python3 once.py; sleep 1'");
     let (mut page, _ui) = page_of_command(&site.mesh);
     page.sees("crash loop");
-    let is_named = || user.types(0, "embermesh doctor || true").contains("guest/web is in a crash loop");
-    assert!(is_named());
+    let is_named = |node: usize| {
+        let said = user.types(0, &format!("embermesh doctor --api {} || true", site.mesh[node].settings.api));
+        said.contains("guest/web is in a crash loop")
+    };
+    until("the doctors of both nodes name it", || is_named(1) && is_named(2));
     site.deploy("");
-    assert!(!is_named());
+    until("it is no longer named", || !is_named(1));
 }

@@ -5,7 +5,7 @@ mod bundles;
 mod busy;
 mod cells;
 mod checks;
-pub(crate) mod crashes;
+mod crashes;
 mod files;
 pub(crate) mod growth;
 mod guards;

@@ -46,6 +46,9 @@ pub struct Overview {
     /// The failing functions of all pages, as `namespace/name`: the 200 with the most failures and refusals.
     pub failing: Vec<String>,
     pub failing_count: usize,
+    /// The recent crashes of up to 200 services that are in a crash loop, by `namespace/name`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub crash_loops: BTreeMap<String, u64>,
     pub namespaces: BTreeMap<String, Namespace>,
     /// The first hundred, by name.
     pub schedules: Vec<ScheduleView>,

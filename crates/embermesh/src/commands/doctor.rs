@@ -13,6 +13,7 @@ use embermesh_node::config::{ListenSection, NodeConfig};
 use embermesh_node::operate::own_view::OwnView;
 use embermesh_types::event_api::ScheduleView;
 use embermesh_types::mesh_api::{Ailment, Disagreements, Entities, LinkChecks, Members, Sleep, Status};
+use embermesh_types::overview::Overview;
 use hyper::StatusCode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -221,6 +222,13 @@ async fn ask_node(client: &Client, findings: &mut Vec<Finding>) -> Result<Status
         }
         findings.extend(found.lines().map(|line| {
             Finding::warning("settings", line, "give all nodes one value in agent.toml, and restart them in turn")
+        }));
+    }
+    // A node that is too busy for a survey still gets the other checks.
+    if let Ok(Some(Overview { crash_loops, .. })) = get_if_offered(client, "/mesh/v1/overview?limit=1").await {
+        findings.extend(crash_loops.into_iter().map(|(service, crashes)| {
+            let found = format!("{service} is in a crash loop: it has crashed {crashes} times lately");
+            Finding::warning("services", found, format!("`embermesh action logs /{service}` shows why"))
         }));
     }
     if let Some(all @ [first, ..]) = get_if_offered::<Vec<ScheduleView>>(client, schedule::STOPPED).await?.as_deref() {

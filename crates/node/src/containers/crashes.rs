@@ -11,7 +11,7 @@ use super::Containers;
 
 /// So many crashes of one revision within that time are a loop.
 const LEAST_CRASHES: u64 = 3;
-pub(crate) const WINDOW_MINUTES: u64 = 30;
+const WINDOW: Duration = Duration::from_secs(30 * 60);
 const MOST_KEPT: usize = 1024;
 
 /// The oldest first.
@@ -36,7 +36,7 @@ impl Containers {
         for (at, service, revision) in crashes {
             let present = self.actions.registry().get_any(service.namespace(), service.name());
             let is_present = present.is_some_and(|entry| Revision::from(&entry.revision) == revision);
-            if is_present && at.elapsed() < Duration::from_secs(60 * WINDOW_MINUTES) {
+            if is_present && at.elapsed() < WINDOW {
                 *counts.entry(service).or_default() += 1;
             }
         }

@@ -5,7 +5,6 @@ use embermesh_store::Rebuilt;
 use embermesh_types::mesh_api::Problem;
 
 use super::Operations;
-use crate::containers::crashes::WINDOW_MINUTES;
 
 impl Operations {
     pub(super) fn incidents(&self) -> Vec<Problem> {
@@ -26,14 +25,6 @@ impl Operations {
         }
         for lost in self.actions.registry().lost_changes(self.context.wall_ms()) {
             report(lost, "repeat the change that should hold");
-        }
-        for (service, crashes) in self.containers.crash_loops() {
-            report(
-                format!(
-                    "the service {service} is in a crash loop: it has crashed {crashes} times in {WINDOW_MINUTES} minutes"
-                ),
-                &format!("`embermesh action logs /{service}` shows why"),
-            );
         }
         incidents
     }

@@ -42,6 +42,9 @@ pub(super) fn of(parts: impl Iterator<Item = Overview>, mut actions: ByAction) -
     sum.failing_count = failing.len();
     sum.failing =
         failing.iter().take(MOST_FAILING).map(|((namespace, name), _)| format!("{namespace}/{name}")).collect();
+    let crashing =
+        actions.iter().filter_map(|((namespace, name), load)| Some((format!("{namespace}/{name}"), load.crashes?)));
+    sum.crash_loops = crashing.take(MOST_FAILING).collect();
     let loads =
         sum.nodes.iter_mut().map(|node| &mut node.load).chain(sum.namespaces.values_mut().map(|one| &mut one.load));
     loads.chain(&mut sum.series).chain([&mut sum.total]).for_each(Load::finish);
