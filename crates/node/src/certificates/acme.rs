@@ -89,8 +89,8 @@ impl Certificates {
         };
         let ended = timeout(LONGEST_ORDER, Box::pin(attempt)).await.unwrap_or(Err(Failure::Late));
         if ended.is_err() {
-            let is_likely = self.issued(&order.host).is_some() || self.challenge_of_port().is_some();
-            order.challenge = if is_likely { usual } else { usual.other() };
+            let has_worked = self.issued(&order.host).is_some();
+            order.challenge = if has_worked { usual } else { self.challenge_of_port().unwrap_or(usual.other()) };
         }
         order.proof = None;
         order.attempt.outcome = match ended {
