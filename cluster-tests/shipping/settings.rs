@@ -120,4 +120,6 @@ fn a_python_environment_is_packed_if_the_command_uses_it() {
     user.saves("f/venv/pyvenv.cfg", "");
     let is_packed = |run| user.types(0, &format!("embermesh deploy f --list --run '{run}'")).contains("pyvenv.cfg");
     assert_eq!(["python3 app.py", "PYTHONPATH=./venv/lib python3 app.py"].map(is_packed), [false, true]);
+    user.saves("f/start.sh", ". venv/bin/activate");
+    assert!(is_packed("sh ./start.sh"));
 }

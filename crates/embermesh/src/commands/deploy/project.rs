@@ -1,6 +1,7 @@
 //! Gathers the files of a deployment: the folder's own, and its modules.
 
-use std::path::Path;
+use std::fs;
+use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
@@ -12,6 +13,9 @@ use crate::commands::folder::{Form, Listing, is_environment, unusable};
 use crate::commands::source::{Source, is_folder, listing_of};
 use crate::commands::{CommandError, Exit};
 use crate::output::{Output, human_bytes, table};
+
+/// A larger file is no start script.
+const MOST_SCRIPT_BYTES: u64 = 64 << 10;
 
 impl<'a> Deployment<'a> {
     /// Also returns who has installed its modules.
@@ -99,8 +103,15 @@ impl<'a> Deployment<'a> {
     }
 }
 
-/// The patterns that ask for each Python environment into which the command has a path.
+/// The patterns that ask for each Python environment into which the command, or a shell script that it names, has a path.
 fn used_environments(folder: &Path, command: &str) -> Vec<String> {
+    let files = command.split([' ', ';', '&', '"', '\'']).map(|word| folder.join(word));
+    let is_small = |file: &PathBuf| file.metadata().is_ok_and(|it| it.is_file() && it.len() <= MOST_SCRIPT_BYTES);
+    let scripts = files.filter(is_small).filter_map(|file| {
+        let text = fs::read_to_string(&file).ok()?;
+        (text.starts_with("#!") || file.extension().is_some_and(|it| it == "sh")).then_some(text)
+    });
+    let command = scripts.fold(command.to_owned(), |all, script| all + "\n" + &script);
     let names = command.split(|c: char| !c.is_alphanumeric() && !"._-".contains(c));
     let is_used = |name: &&str| command.contains(&format!("{name}/")) && is_environment(&folder.join(name));
     names.filter(is_used).map(|name| format!("!/{name}")).collect()
