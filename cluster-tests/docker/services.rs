@@ -169,8 +169,10 @@ fn in_an_upgraded_mesh_an_image_runs_under_dockers_init_unless_it_has_its_own() 
     let plain = python.running(&program(">"), &[]);
     // Docker makes that path in the image.
     let with_init = plain.running(&program("=="), &["--workdir=/init"]);
+    let linked = python.after("import os; os.symlink('python3', '/usr/bin/init')");
+    let runs_init = linked.running(&program("=="), &["--entrypoint=/usr/bin/init"]);
     let mesh = DockerMesh::with(1, |node| node.set("EMBERMESH_LIMITS_STRICT", "false"));
-    for image in [&plain, &with_init] {
+    for image in [&plain, &with_init, &runs_init] {
         User::of(&mesh).types(0, &format!("embermesh deploy web --no-upload --image {}", image.0));
     }
 }

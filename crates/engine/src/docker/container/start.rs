@@ -146,15 +146,16 @@ async fn create(
     engine.api.create(&name, body).await
 }
 
-/// Docker's init reaps orphans. But s6-overlay, whose images have an `/init`, has to be PID 1 itself. Only a container shows
-/// an image's files.
+/// Docker's init reaps orphans. But a program named `init` has to be PID 1 itself, and so has s6-overlay, whose images have an
+/// `/init`. Only a container shows an image's files.
 async fn create_with_init(engine: &Shared, name: &str, plain: ContainerCreateBody) -> Result<String, Failure> {
     let mut body = plain.clone();
     body.host_config.get_or_insert_default().init = Some(true);
     let id = engine.api.create(name, body).await?;
     let path = ContainerArchiveInfoOptionsBuilder::new().path("/init").build();
     let found = engine.api.within(QUERY_TIMEOUT, engine.api.docker.get_container_archive_info(&id, Some(path))).await;
-    if matches!(found, Err(Failure::Missing(_))) {
+    let runs_init = engine.api.inspect(&id).await?.path.is_some_and(|path| path.rsplit('/').next() == Some("init"));
+    if matches!(found, Err(Failure::Missing(_))) && !runs_init {
         return Ok(id);
     }
     engine.api.remove(&id).await?;
