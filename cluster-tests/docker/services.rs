@@ -176,3 +176,15 @@ fn in_an_upgraded_mesh_an_image_runs_under_dockers_init_unless_it_has_its_own() 
         User::of(&mesh).types(0, &format!("embermesh deploy web --no-upload --image {}", image.0));
     }
 }
+
+#[test]
+#[ignore = "needs Docker and Python"]
+fn an_images_server_outlives_a_child_that_the_kernel_kills_and_its_log_tells_of_that() {
+    let python = Image::of_python_alone("greedy");
+    let greedy = "import os\nif not os.fork(): b'x' * (300 << 20); os._exit(0)\nassert os.wait()[1] == 9\n";
+    let image = python.running(&(greedy.to_owned() + include_str!("../services/server.py")), &[]);
+    let mesh = DockerMesh::with(1, |node| node);
+    let user = User::of(&mesh);
+    user.types(0, &format!("embermesh deploy web --no-upload --memory 128 --image {}", image.0));
+    until("the log tells of it", || user.types(0, "embermesh action logs web").contains("has killed a process"));
+}
