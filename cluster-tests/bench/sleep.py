@@ -168,6 +168,17 @@ def request(ingress: int, name: str) -> float:
     return time.monotonic() - began
 
 
+def push_out(owner: int, name: str) -> dict[str, Any]:
+    """Takes nearly all of the node's memory again and again, until the app is asleep."""
+    deadline = time.monotonic() + 300
+    while time.monotonic() < deadline:
+        invoke(owner, "large", {"take_mb": 990, "ms": 1_000})
+        for container in containers(owner):
+            if container["action"] == name and container.get("asleep"):
+                return container
+    raise SystemExit(f"error: {name} does not fall asleep")
+
+
 def real(program: str, folder: Path) -> None:
     """Each round starts the app, lets other apps push it out, and calls it at a node without memory."""
     rows = []
@@ -177,14 +188,13 @@ def real(program: str, folder: Path) -> None:
             cli = [program, "--api", f"127.0.0.1:{owner}"]
             deploy = ["deploy", str(code), "--name", name, "--run", command, "--memory", "768", "--public"]
             subprocess.check_call([*cli, *deploy], stdout=subprocess.DEVNULL)
-            ask(owner, "PUT", ACTIONS + "large", {"exec": builtin("echo"), "limits": {"memory": 960}})
+            ask(owner, "PUT", ACTIONS + "large", {"exec": builtin("sleep"), "limits": {"memory": 1024}})
             for _ in range(3):
                 while left := containers(owner):
                     subprocess.run([*cli, "remove", "--force", left[0]["container_id"]], capture_output=True)
                 drop_caches()
                 colds.append(request(ingress, name))
-                invoke(owner, "large")
-                (sleeper,) = (it for it in containers(owner) if it["action"] == name and it.get("asleep"))
+                sleeper = push_out(owner, name)
                 sizes.append(f"{sleeper['swap_mb'] + sleeper['charged_mb']} → {sleeper['charged_mb']}")
                 drop_caches()
                 # The agents read their own code again.

@@ -1,23 +1,26 @@
-//! Paused containers in real swap, with both engines, and each way in which a swap fails.
+//! Containers in real swap, with both engines, and each way in which a swap fails.
 
-use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::docker::engine::{DockerMesh, Image, born, docker};
-use crate::support::swap::Swap;
+use crate::docker::engine::{DockerMesh, Image, born};
+use crate::support::swap::{Swap, put_to_sleep, sleepers};
 use crate::support::user::User;
 use crate::support::{Agent, Browser, Mesh, Plan, Settings, expect_words, until};
 
 const APPS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
-/// n1 has memory for three apps, or for two that run. Other nodes have none.
+/// n1 has memory for three apps. Other nodes have none.
 fn with_budget(budget: &'static str) -> impl Fn(Settings) -> Settings {
     move |node| {
         let memory = if node.id == "n1" { "400MiB" } else { "128MiB" }.to_owned();
-        Settings { memory, ..node }.set("EMBERMESH_ENGINE_SWAP", budget).set("EMBERMESH_ENGINE_CELL_MEMORY", "0")
+        Settings { memory, ..node }
+            .set("EMBERMESH_ENGINE_SWAP", budget)
+            .set("EMBERMESH_ENGINE_CELL_MEMORY", "0")
+            .set("EMBERMESH_PROTOCOL_PAUSE_GRACE", "3s")
+            .set("EMBERMESH_PROTOCOL_CONCURRENT_GRACE", "3s")
     }
 }
 
@@ -35,10 +38,6 @@ fn round(at: &Agent) -> [u64; 6] {
     APPS.map(|name| born(&at.run(name, &json!({}))))
 }
 
-fn sleepers(at: &Agent) -> Vec<Value> {
-    at.containers().into_iter().filter(|container| container["asleep"] == true).collect()
-}
-
 fn problems(at: &Agent) -> String {
     at.status()["sleep"]["problems"].to_string()
 }
@@ -48,13 +47,12 @@ fn expect_all_kept(mesh: &Mesh) -> [u64; 6] {
     let caller = &mesh[mesh.agents.len()];
     create(caller, 2_000);
     let first = round(caller);
-    let asleep = sleepers(&mesh[1]);
-    let is_small =
-        |c: &Value| c["state"] == "paused" && c["charged_mb"].as_u64() < Some(16) && c["swap_mb"].as_u64() >= Some(100);
-    assert!(asleep.len() >= 3 && asleep.iter().all(is_small), "{asleep:?}");
-    let name = asleep[0]["action"].as_str().unwrap();
-    assert_eq!([0; 2].map(|_| caller.run(name, &json!({})).annotation("woken")), [json!(true), Value::Null]);
+    put_to_sleep(&mesh[1], &APPS);
+    let is_small = |c: &Value| c["state"] == "paused" && c["charged_mb"].as_u64() < c["swap_mb"].as_u64();
+    assert!(sleepers(&mesh[1]).iter().all(is_small), "{:?}", mesh[1].containers());
+    assert_eq!([0; 2].map(|_| caller.run("a", &json!({})).annotation("woken")), [json!(true), Value::Null]);
     assert_eq!(round(caller), first);
+    put_to_sleep(&mesh[1], &APPS);
     first
 }
 
@@ -62,32 +60,30 @@ fn expect_sleepers_gone_without_swap(at: &Agent, swap: &Swap) {
     until("one sleeps", || !sleepers(at).is_empty());
     swap.turn_off();
     until("the sleepers are gone", || sleepers(at).is_empty());
-    assert!(at.log().contains("was the swap turned off?"), "{}", at.log());
+    until("the node knows why", || problems(at).contains("this host has no swap"));
     round(at);
-    expect_words(&problems(at), &["this host has no swap"]);
 }
 
 /// Each call of these functions reads all of their 100 MB, and takes `mb` more.
-fn put_to_sleep(at: &Agent, names: &[&str]) {
+fn create_readers_asleep(at: &Agent, names: &[&str], timeout_ms: u64) {
     let code = "import os, time, zlib\ntime.sleep(2)\nheld = os.urandom(100 << 20)\nsum = zlib.crc32(held)\n\
                 def main(args):\n  more = b'x' * (args['mb'] << 20)\n  time.sleep(30 if more else 0)\n  \
                 return {'whole': zlib.crc32(held) == sum}\n";
     for name in names {
-        at.create(name, &json!({"exec": {"kind": "python:3", "code": code}, "limits": {"memory": 160}}));
+        at.create(
+            name,
+            &json!({"exec": {"kind": "python:3", "code": code}, "limits": {"memory": 160, "timeout": timeout_ms}}),
+        );
         at.run(name, &json!({"mb": 0}));
     }
-    create(at, 1_000);
-    until("they sleep", || {
-        round(at);
-        sleepers(at).iter().filter(|c| names.contains(&c["action"].as_str().unwrap())).count() == names.len()
-    });
+    put_to_sleep(at, names);
 }
 
 #[test]
 #[ignore = "needs root, Chromium, and a host without swap"]
 fn a_peer_wakes_apps_that_memory_cannot_hold_and_a_swapoff_costs_only_their_warmth() {
-    let swap = Swap::of(1024);
-    let mesh = Plan::nodes(2).each(with_budget("1GiB")).start();
+    let swap = Swap::of(2048);
+    let mesh = Plan::nodes(2).each(with_budget("2GiB")).start();
     expect_all_kept(&mesh);
     let user = User::of(&mesh);
     expect_words(
@@ -105,39 +101,38 @@ fn a_peer_wakes_apps_that_memory_cannot_hold_and_a_swapoff_costs_only_their_warm
 #[test]
 #[ignore = "needs Docker, root, and a host without swap"]
 fn dockers_containers_sleep_are_adopted_asleep_and_go_when_the_swap_does() {
-    let swap = Swap::of(1024);
-    let mut mesh = DockerMesh::with(1, with_budget("1GiB"));
+    let swap = Swap::of(2048);
+    let mut mesh = DockerMesh::with(1, with_budget("2GiB"));
     let first = expect_all_kept(&mesh);
-    let asleep = sleepers(&mesh[1]);
+    until("all are paused", || mesh[1].containers().iter().all(|container| container["state"] == "paused"));
     mesh.agent(1).halt();
     mesh.agent(1).restart();
-    until("they are adopted", || sleepers(&mesh[1]).len() >= asleep.len());
-    let name = asleep[0]["action"].as_str().unwrap();
-    assert!(first.contains(&born(&mesh[1].run(name, &json!({})))));
+    until("they are adopted", || sleepers(&mesh[1]).len() >= 3);
+    assert_eq!(round(&mesh[1]), first);
     expect_sleepers_gone_without_swap(&mesh[1], &swap);
 }
 
 #[test]
-#[ignore = "needs Docker, root, Python, and a host without swap"]
-fn a_sleeper_whose_pages_the_kernel_reads_ahead_sleeps_on_as_a_process_and_in_docker() {
-    let swap = Swap::of(1024);
-    let expect_kept = |at: &Agent, cgroup_of: &dyn Fn(&str) -> String| {
-        create(at, 2_000);
-        let (first, sleeper) = (round(at), sleepers(at).remove(0));
-        swap.read_ahead(&cgroup_of(sleeper["container_id"].as_str().unwrap()));
-        assert!(first.contains(&born(&at.run(sleeper["action"].as_str().unwrap(), &json!({})))));
-    };
-    expect_kept(&Plan::nodes(1).each(with_budget("1GiB")).start()[1], &str::to_owned);
-    let mesh = DockerMesh::with(1, with_budget("1GiB"));
-    expect_kept(&mesh[1], &|id| docker(&["inspect", "--format={{.Id}}", &mesh.docker.name(id)]).trim().to_owned());
+#[ignore = "needs root, and a host without swap"]
+fn nothing_is_paged_out_while_all_fits_and_then_the_containers_stay_within_the_nodes_memory() {
+    let _swap = Swap::of(2048);
+    let mesh = Plan::nodes(1).each(with_budget("2GiB")).start();
+    let sum_mb = |field| mesh[1].containers().iter().filter_map(|it| it[field].as_u64()).sum::<u64>();
+    create(&mesh[1], 0);
+    APPS[..3].iter().for_each(|name| drop(mesh[1].run(name, &json!({}))));
+    until("all are paused", || mesh[1].containers().iter().all(|container| container["state"] == "paused"));
+    assert_eq!(sum_mb("swap_mb"), 0);
+    round(&mesh[1]);
+    // The figures are rounded up, and include each container's supervisor.
+    until("the rest is in swap", || sum_mb("swap_mb") >= 200 && sum_mb("memory_used_mb") <= 460);
 }
 
 #[test]
 #[ignore = "needs root, Python, and a host without swap"]
 fn a_woken_container_has_its_memory_whole_and_meets_its_limit_with_what_is_still_in_swap() {
-    let _swap = Swap::of(1024);
-    let mesh = Plan::nodes(1).each(with_budget("1GiB")).start();
-    put_to_sleep(&mesh[1], &["reads", "grows"]);
+    let _swap = Swap::of(2048);
+    let mesh = Plan::nodes(1).each(with_budget("2GiB")).start();
+    create_readers_asleep(&mesh[1], &["reads", "grows"], 60_000);
     let read = mesh[1].run("reads", &json!({"mb": 0}));
     assert!(read.annotation("woken") == true && read.record.to_string().contains(r#""whole":true"#), "{read:?}");
     expect_words(mesh[1].invoke("grows", &json!({"mb": 100})).error(), &["out of memory", "160 MB"]);
@@ -145,7 +140,7 @@ fn a_woken_container_has_its_memory_whole_and_meets_its_limit_with_what_is_still
 
 #[test]
 #[ignore = "needs Docker, root, Python, and a host without swap"]
-fn a_docker_image_that_serves_sleeps_wakes_whole_and_with_cgroup_v1_meets_its_limit_with_what_is_still_in_swap() {
+fn a_docker_image_that_serves_sleeps_wakes_whole_and_meets_its_limit_with_what_is_still_in_swap() {
     let program = "import http.server, os, socketserver, time
 time.sleep(4)
 held = os.urandom(200 << 20)
@@ -156,19 +151,16 @@ class Handler(http.server.BaseHTTPRequestHandler):
 socketserver.TCPServer(('', 8123), Handler).serve_forever()";
     let python = Image::of_python_alone("sleeper");
     let image = python.running(program, &["--expose=8123"]);
-    let _swap = Swap::of(1024);
-    let mesh = DockerMesh::with(1, |node| with_budget("1GiB")(node).arg("--ingress=127.0.0.1:0"));
+    let _swap = Swap::of(2048);
+    let mesh = DockerMesh::with(1, |node| with_budget("2GiB")(node).arg("--ingress=127.0.0.1:0"));
     let (user, ingress) = (User::of(&mesh), &mesh[1].status()["ingress_addr"]);
     let take = |mb: u64| format!("curl -sf -m 60 -H 'Host: web.guest.localhost' {ingress}/{mb}");
     user.types(0, &format!("embermesh deploy web --no-upload --image {} --memory 320 --timeout 5m", image.0));
     let first = user.types(0, &take(0));
-    user.types(0, "embermesh action create large builtin:echo --memory 320 && embermesh invoke large");
-    assert!(sleepers(&mesh[1]).iter().any(|it| it["swap_mb"].as_u64() > Some(200)), "{}", mesh[1].log());
+    put_to_sleep(&mesh[1], &["web"]);
     assert_eq!(user.types(0, &take(0)), first, "{}", mesh[1].log());
-    if Path::new("/sys/fs/cgroup/memory").exists() {
-        user.types(0, &format!("! {}", take(200)));
-        until("its end is explained", || mesh[1].log().contains("out of memory: over the limit of 320 MB"));
-    }
+    user.types(0, &format!("! {}", take(200)));
+    until("its end is explained", || mesh[1].log().contains("out of memory: over the limit of 320 MB"));
 }
 
 #[test]
@@ -193,38 +185,37 @@ mod deep {
     #[ignore = "needs root, and a host without swap"]
     fn a_swap_that_is_full_costs_warmth_and_no_call() {
         let _swap = Swap::of(130);
-        let mesh = Plan::nodes(1).each(with_budget("1GiB")).start();
+        let mesh = Plan::nodes(1).each(with_budget("2GiB")).start();
         create(&mesh[1], 1_000);
         assert_ne!(round(&mesh[1]), round(&mesh[1]));
-        assert!(mesh[1].log().contains("swap is full"), "{}", mesh[1].log());
         expect_words(
             &User::of(&mesh).types(0, "embermesh doctor || true"),
-            &["engine.swap is 1024 MB, but this host has only 129 MB"],
+            &["engine.swap is 2048 MB, but this host has only 129 MB"],
         );
     }
 
     #[test]
     #[ignore = "needs root, cgroup v1, and a host without swap"]
-    fn a_swap_that_is_slow_costs_warmth_and_no_call() {
-        let swap = Swap::of(1024);
-        let mesh = Plan::nodes(1).each(with_budget("1GiB")).set("EMBERMESH_PROTOCOL_MAX_MEMORY_WAIT", "5s").start();
-        swap.throttle("write", 4 << 20).unwrap();
+    fn a_swap_that_is_slow_costs_neither_warmth_nor_a_call() {
+        let swap = Swap::of(2048);
+        let mesh = Plan::nodes(1).each(with_budget("2GiB")).start();
+        swap.throttle("write", 16 << 20).unwrap();
         create(&mesh[1], 1_000);
-        round(&mesh[1]);
-        expect_words(&problems(&mesh[1]), &["the swap was too slow"]);
+        assert_eq!(round(&mesh[1]), round(&mesh[1]));
     }
 
     #[test]
     #[ignore = "needs root, Python, cgroup v1, and a host without swap"]
-    fn a_swap_that_slows_down_costs_a_sleepers_warmth_and_not_its_next_call_and_one_stall_costs_neither() {
-        let swap = Swap::of(1024);
-        let mesh = Plan::nodes(1).each(with_budget("1GiB")).start();
-        put_to_sleep(&mesh[1], &["stalls", "reads"]);
+    fn a_swap_that_slows_down_or_stalls_does_not_use_up_a_calls_timeout() {
+        let swap = Swap::of(2048);
+        let mesh = Plan::nodes(1).each(with_budget("2GiB")).start();
+        create_readers_asleep(&mesh[1], &["stalls", "reads"], 4_000);
         let stalled = swap.with_stall(Duration::from_secs(2), || mesh[1].run("stalls", &json!({"mb": 0})));
         assert_eq!(stalled.annotation("woken"), true, "{}", mesh[1].log());
-        // All of it would take 100 s, and a run may take 60.
-        swap.throttle("read", 1 << 20).unwrap();
-        assert_eq!(mesh[1].run("reads", &json!({"mb": 0})).annotation("woken"), Value::Null);
-        expect_words(&mesh[1].log(), &["a sleeper could not be woken", "the swap would take"]);
+        // At least 50 MB are in swap.
+        swap.throttle("read", 11 << 20).unwrap();
+        let began = Instant::now();
+        assert_eq!(mesh[1].run("reads", &json!({"mb": 0})).annotation("woken"), true);
+        assert!(began.elapsed() > Duration::from_secs(4), "the call did not outlast its timeout");
     }
 }

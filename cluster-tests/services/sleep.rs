@@ -3,10 +3,8 @@
 use std::io::Write as _;
 use std::net::TcpListener;
 
-use serde_json::{Value, json};
-
 use super::{SERVER, Site, read_until};
-use crate::support::swap::Swap;
+use crate::support::swap::{Swap, put_to_sleep};
 use crate::support::{Plan, SOON, Settings};
 
 /// Makes the server large and slow to start. It sends a database the first bytes that it gets from there.
@@ -23,23 +21,16 @@ fn a_sleeping_service_keeps_its_connections() {
     let _swap = Swap::of(1024);
     let plan = Plan::nodes(1).each(|node| Settings { memory: "400MiB".to_owned(), ..node });
     let plan = plan.set("EMBERMESH_ENGINE_SWAP", "1GiB").set("EMBERMESH_SERVICES_REACH", "127.0.0.1/32");
+    let plan = plan.set("EMBERMESH_PROTOCOL_CONCURRENT_GRACE", "1s");
     let (site, listener) = (Site::start(plan), TcpListener::bind("127.0.0.1:0").unwrap());
     let port = listener.local_addr().unwrap().port().to_string();
     site.user.saves("web/server.py", &(PROLOGUE.replace("DATABASE", &port) + SERVER));
-    // The timeout decides how slow a swap may be, and other tests share the disk.
-    site.deploy("--memory 320 --timeout 30m");
+    site.deploy("--memory 320");
     let first = site.about(1, "/");
     let (mut database, _) = listener.accept().unwrap();
     database.set_read_timeout(Some(SOON)).unwrap();
 
-    site.mesh[1].create("large", &json!({"exec": {"kind": "builtin:1", "main": "echo"}, "limits": {"memory": 320}}));
-    site.mesh[1].run("large", &json!({}));
-    let containers = site.mesh[1].containers();
-    let mb = |container: &Value, field: &str| container[field].as_u64().unwrap();
-    assert!(
-        containers.iter().any(|it| it["asleep"] == true && mb(it, "charged_mb") < 16 && mb(it, "swap_mb") > 200),
-        "{containers:?}"
-    );
+    put_to_sleep(&site.mesh[1], &["web"]);
 
     database.write_all(&b"news\n".repeat(10_000)).unwrap();
     assert_eq!(site.about(1, "/")["instance"], first["instance"], "{}", site.mesh[1].log());

@@ -7,9 +7,11 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
-use super::{take_turn, until};
+use super::api::action_path;
+use super::{Agent, take_turn, until};
 
 /// A loop device, since not every file system takes a swap file. It is removed with this value.
 pub(crate) struct Swap {
@@ -37,11 +39,6 @@ impl Swap {
 
     pub(crate) fn turn_off(&self) {
         run("swapoff", &[&self.device]);
-    }
-
-    /// Brings pages of the cgroup whose name ends so into memory, and waits until its agent has had them dropped.
-    pub(crate) fn read_ahead(&self, cgroup: &str) {
-        run("python3", &["-c", include_str!("read_ahead.py"), cgroup]);
     }
 
     /// Runs `work`, whose first read from the swap takes so long. Needs cgroup v1.
@@ -74,6 +71,23 @@ impl Drop for Swap {
         Command::new("swapoff").arg(&self.device).output().ok();
         Command::new("losetup").args(["--detach", &self.device, &self.disk]).output().ok();
     }
+}
+
+/// Takes most of a node's 400 MB again and again, until the containers of these actions are asleep.
+#[track_caller]
+pub(crate) fn put_to_sleep(at: &Agent, names: &[&str]) {
+    let exec = json!({"kind": "builtin:1", "main": "sleep"});
+    at.put(&(action_path("presses") + "?overwrite=true"), &json!({"exec": exec, "limits": {"memory": 384}}))
+        .expect(200);
+    until("they sleep", || {
+        at.run("presses", &json!({"take_mb": 340, "ms": 200}));
+        let asleep = sleepers(at);
+        names.iter().all(|name| asleep.iter().any(|container| container["action"] == *name))
+    });
+}
+
+pub(crate) fn sleepers(at: &Agent) -> Vec<Value> {
+    at.containers().into_iter().filter(|container| container["asleep"] == true).collect()
 }
 
 #[track_caller]

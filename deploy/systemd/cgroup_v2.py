@@ -1,4 +1,4 @@
-"""Runs in the guest of try-cgroup-v2.sh, as root, with two empty disks. The last one is slow to read."""
+"""Runs in the guest of try-cgroup-v2.sh, as root, with an empty disk."""
 
 import json
 import shutil
@@ -17,13 +17,14 @@ ingress = "127.0.0.1:8000"
 kind = "{engine}"
 memory = "400MiB"
 cell_memory = "0"
-swap = "900MiB"
+swap = "{swap}"
 [protocol]
+pause_grace = "2s"
+concurrent_grace = "2s"
 max_memory_wait = "60s"
 """
 GROWS = """
 import os, time
-time.sleep(5)
 held = os.urandom(100 << 20)
 def main(args):
     more = b"x" * (args["mb"] << 20)
@@ -32,9 +33,8 @@ def main(args):
 """
 # Small, since an emulated processor encrypts only some MB a second.
 SERVER = """
-import http.server, os, socketserver, time
-time.sleep(30)
-held = os.urandom(20 << 20)
+import http.server, os, socketserver
+held = os.urandom(60 << 20)
 open("index.html", "w").write(held[:8].hex())
 socketserver.TCPServer(("", int(os.environ["PORT"])), http.server.SimpleHTTPRequestHandler).serve_forever()
 """
@@ -56,6 +56,10 @@ for file in /sys/fs/cgroup/memory.max /sys/fs/cgroup/memory.high; do
 done
 hostname -I | grep 192.0.0.2
 python3 -c 'b"x" * (300 << 20)' || exec python3 -m http.server $PORT
+"""
+HIGH = """
+test $(cat /sys/fs/cgroup$(cut -d: -f3 /proc/self/cgroup)/memory.high) = max
+python3 -c 'import time; held = b"x" * (170 << 20); time.sleep(300)' || exec python3 -m http.server $PORT
 """
 APPS = ["a", "b", "c", "d", "e"]
 
@@ -84,21 +88,25 @@ def births() -> list[int]:
     return [json.loads(sh(f"embermesh invoke --result {name} 2> /dev/null"))["started_at_us"] for name in APPS]
 
 
-def cgroups() -> list[dict[str, str]]:
-    """The name and control files of each cgroup that has more than 90 MB in swap, and no other below it."""
-    swaps = Path("/sys/fs/cgroup").glob("**/memory.swap.current")
-    folders = [file.parent for file in swaps if int(file.read_text()) > 90 << 20]
-    files = ["memory.max", "memory.swap.max", "memory.current", "cgroup.freeze"]
-    leaves = [folder for folder in folders if not any(folder in other.parents for other in folders)]
-    return [{"name": it.stem} | {file: (it / file).read_text().strip() for file in files} for it in leaves]
+def parent_limits() -> list[list[str]]:
+    """The limits of each cgroup that has a limit on swap, and others below it."""
+    folders = {file.parent.parent for file in Path("/sys/fs/cgroup").glob("*/**/memory.swap.max")}
+    files = [[it / name for name in ("memory.max", "memory.swap.max")] for it in folders]
+    limits = [[file.read_text().strip() for file in pair] for pair in files if pair[0].exists()]
+    return [pair for pair in limits if pair[1] != "max"]
 
 
-def start(engine: str) -> None:
+def falls_asleep(name: str) -> bool:
+    sh("embermesh invoke large -p take_mb 340 -p ms 1000")
+    return name in sleepers()
+
+
+def start(engine: str, swap: str = "900MiB") -> None:
     sh(f"rm -rf {DATA}; mkdir -m 700 {DATA}")
-    (DATA / "agent.toml").write_text(SETTINGS.format(engine=engine))
+    (DATA / "agent.toml").write_text(SETTINGS.format(engine=engine, swap=swap))
     sh("systemctl start embermesh")
     expect("the agent runs", lambda: "is ready" in sh("embermesh doctor"), 120)
-    sh("embermesh action create large builtin:echo --memory 320")
+    sh("embermesh action create large builtin:sleep --memory 384 -t 300s")
 
 
 def try_engine(engine: str) -> None:
@@ -106,40 +114,49 @@ def try_engine(engine: str) -> None:
     sh("swapon /dev/vdb")
     start(engine)
     for name in APPS:
-        sh(f"embermesh action create {name} builtin:echo -m 160 -t 300s --env hold_mb 100 --env load_ms 5000")
+        sh(f"embermesh action create {name} builtin:echo -m 160 -t 300s --env hold_mb 100")
     first = births()
-    expect("sleepers are charged little", lambda: sum(it["charged_mb"] < 16 for it in sleepers().values()) >= 2, 30)
-    asleep = {"memory.max": str(160 << 20), "memory.swap.max": "0", "cgroup.freeze": "1"}
-    expect(
-        "their cgroups are frozen and all but empty, have their limit, and may swap no more",
-        lambda: sum(asleep.items() <= it.items() and int(it["memory.current"]) < 16 << 20 for it in cgroups()) >= 2,
-    )
-    name = next(it["name"] for it in cgroups() if int(it["memory.current"]) < 16 << 20)
-    expect("what the kernel reads ahead is dropped", lambda: sh(f"python3 /usr/local/bin/read_ahead.py {name}") == "")
+    expect("all share one limit", lambda: parent_limits() == [[str(400 << 20), str(900 << 20)]])
+    sh("systemctl daemon-reload")
+    expect("also after systemd has reloaded", lambda: parent_limits() == [[str(400 << 20), str(900 << 20)]], 10)
+    expect("the kernel pages one out", lambda: falls_asleep("a"), 120)
     expect("five apps wake in the memory of three", lambda: births() == first)
     if engine == "process":
         Path("/tmp/grows.py").write_text(GROWS)
         sh("embermesh action create grows /tmp/grows.py -m 160 -t 300s")
         expect("a call over its limit is killed", lambda: "out of memory" in sh("embermesh invoke grows -p mb 100"))
         expect("the unit outlives that", lambda: sh("systemctl show -P NRestarts embermesh").strip() == "0")
-        sh("embermesh invoke grows -p mb 0; embermesh invoke large")
-        expect("it sleeps for another", lambda: "grows" in sleepers())
+        sh("embermesh invoke grows -p mb 0")
+        expect("it sleeps for another", lambda: falls_asleep("grows"), 120)
         expect("its swap counts against its limit", lambda: "out of memory" in sh("embermesh invoke grows -p mb 100"))
+        try_heap()
     else:
+        sh("embermesh action create grows builtin:sleep -m 160 -t 300s")
+        grows = "embermesh invoke grows -p take_mb 220 -p ms 60000"
+        expect("swap does not extend a limit", lambda: "out of memory" in sh(grows))
+        expect("one sleeps", lambda: falls_asleep("a"), 120)
         sh("systemctl restart embermesh")
-        expect("sleepers are adopted", lambda: len(sleepers()) >= 2, 60)
+        expect("sleepers are adopted", lambda: "a" in sleepers(), 60)
         expect("and wake", lambda: births() == first)
     expect("some sleep", sleepers, 60)
     sh("swapoff /dev/vdb")
     expect("sleepers go with the swap", lambda: not sleepers(), 30)
     expect("calls go on", births)
-    try_slow_swap()
-    sh("systemctl stop embermesh; swapoff /dev/vdc")
+    sh("systemctl stop embermesh")
+
+
+def try_heap() -> None:
+    """Node.js sizes its heap by `memory.high`."""
+    Path("/tmp/high").mkdir()
+    Path("/tmp/high/run.sh").write_text(HIGH)
+    deploy = "embermesh deploy /tmp/high --memory 128 --run 'sh -ex run.sh'"
+    expect("a server sees its limit, and outlives a child that swaps beyond it", lambda: "started on" in sh(deploy))
+    expect("its log tells of that", lambda: "has killed a process" in sh("embermesh action logs high"), 30)
 
 
 def try_growth(engine: str) -> None:
     print(f"== growth, {engine}")
-    start(engine)
+    start(engine, swap="0")
     expect("use is charged", lambda: "whole limits" not in sh("embermesh doctor"))
     for name in APPS:
         sh(f"embermesh action create {name} builtin:sleep -t 300s")
@@ -149,16 +166,6 @@ def try_growth(engine: str) -> None:
     with urlopen("http://127.0.0.1:3233/metrics", timeout=60) as answer:
         expect("some were stalled", lambda: b"embermesh_memory_stalls_total 0" not in answer.read())
     sh("embermesh leave; systemctl stop embermesh")
-
-
-def try_slow_swap() -> None:
-    """The wake's test of the swap needs rights that the unit might deny."""
-    sh("embermesh invoke large; swapon /dev/vdc")
-    sh("embermesh action create last builtin:echo -m 160 -t 300s --env hold_mb 100 --env load_ms 5000")
-    sh("embermesh invoke last; embermesh invoke large")
-    expect("one sleeps in a slow swap", lambda: "last" in sleepers())
-    expect("its call is answered", lambda: "started_at_us" in sh("embermesh invoke --result last"))
-    expect("by a new container", lambda: "the swap would take" in sh("journalctl -I -u embermesh"), 10)
 
 
 def try_guards() -> None:
@@ -183,9 +190,7 @@ def try_guards() -> None:
         lambda: "started on" in sh("embermesh deploy /tmp/site --memory 128 --run 'sh -ex limit.sh'"),
     )
     expect("its log tells of that", lambda: "has killed a process" in sh("embermesh action logs site"), 30)
-    expect("nothing sleeps in zram", lambda: "zram" in sh("embermesh doctor"))
-    sh("swapon -p 200 /dev/vdb")
-    expect("a disk that comes first is used", lambda: "of swap are taken" in sh("embermesh doctor"))
+    expect("zram serves as swap", lambda: "of swap are taken" in sh("embermesh doctor"))
     sh("systemctl stop embermesh; swapoff --all")
 
 
@@ -203,13 +208,12 @@ def try_service() -> None:
     Path("/tmp/web/server.py").write_text(SERVER)
     sh("embermesh deploy /tmp/web --run 'exec python3 server.py' --memory 256 --timeout 300s")
     first = page()
-    sh("embermesh action update large --memory 380; embermesh invoke large")
-    expect("it sleeps", lambda: any(it["charged_mb"] <= 10 for it in sleepers().values()), 30)
+    expect("it sleeps", lambda: falls_asleep("web"), 300)
     expect("and wakes", lambda: page() == first)
     sh("systemctl stop embermesh; swapoff --all")
 
 
-print(sh("uname -r; stat -f -c %T /sys/fs/cgroup; ip link set lo up; mkswap -q /dev/vdb; mkswap -q /dev/vdc"))
+print(sh("uname -r; stat -f -c %T /sys/fs/cgroup; ip link set lo up; mkswap -q /dev/vdb"))
 if shutil.which("dockerd"):
     try_growth("process")
     try_engine("process")

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Boots Debian 13 with systemd, AppArmor and cgroup v2 under qemu, and tries limits, stalls, sleep and a slow swap there
+# Boots Debian 13 with systemd, AppArmor and cgroup v2 under qemu, and tries limits, stalls and swap there
 # with both engines. With the process engine it also tries OOM kills, and a service in the manual's encrypted swap.
 # The processor is emulated, so its timings say nothing. Needs root, qemu-system-x86 and debootstrap.
 #
@@ -21,7 +21,7 @@ if [ ! -e "$root/vmlinuz" ]; then
     debootstrap --variant=minbase --include=$packages "$suite" "$root" > /dev/null
 fi
 install "$program" "$root/usr/local/bin/embermesh"
-install "$here/cgroup_v2.py" "$here/../../cluster-tests/support/read_ahead.py" "$root/usr/local/bin/"
+install "$here/cgroup_v2.py" "$root/usr/local/bin/"
 install -m 644 "$here/embermesh.service" "$root/etc/systemd/system/"
 sed -n 's/9GiB/1GiB/; s/sudo //gp' "$here/../../docs/reference/sleep.md" > "$root/usr/local/bin/encrypt-swap.sh"
 cat > "$root/etc/systemd/system/try.service" << 'UNIT'
@@ -37,11 +37,11 @@ StandardOutput=tty
 TTYPath=/dev/ttyS0
 UNIT
 mkfs.ext4 -q -d "$root" "$work/disk" 4G
-truncate -s 1G "$work/swap" "$work/slow-swap"
+truncate -s 1G "$work/swap"
 
 timeout 1800 qemu-system-x86_64 -m 2048 -smp 2 -nographic -no-reboot -nic none \
     -kernel "$root/vmlinuz" -initrd "$root/initrd.img" \
     -append 'root=/dev/vda rw console=ttyS0 quiet loglevel=1 systemd.show_status=0 systemd.unit=try.service' \
     -drive "file=$work/disk,format=raw,if=virtio" -drive "file=$work/swap,format=raw,if=virtio" \
-    -drive "file=$work/slow-swap,format=raw,if=virtio,throttling.bps-read=262144" < /dev/null | tee "$work/log"
+    < /dev/null | tee "$work/log"
 grep -q '^all hold' "$work/log"

@@ -80,7 +80,7 @@ impl Figures {
                     .map(|at| at.saturating_sub(run.faults_ended_ms) as f64),
             ),
             ("resumes", entered(Lifecycle::Resuming)),
-            ("page_outs", facts(|fact| matches!(fact, Fact::PagesOut { .. }))),
+            ("page_outs", facts(|fact| matches!(fact, Fact::PagedOut { .. }))),
             ("calls", count(evidence.calls().count())),
             ("failed_calls", count(evidence.calls().count() - evidence.successes() as usize)),
             ("p50_ms", whole.p50_ms),

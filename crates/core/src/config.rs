@@ -67,7 +67,7 @@ pub struct Config {
     pub memory_mb: u64,
     /// The engine can stall a container at its allowance, so a running container is charged that and not its limit.
     pub charges_use: bool,
-    /// What containers may have in swap, and how much may be written there in a day. 0 means no sleep.
+    /// What containers may have in swap, and how much may be written there in a day. 0 means no swap.
     pub swap_mb: u64,
     pub swap_writes_mb: u64,
     /// How much of the memory stem cells may hold while it is free, and the labels of the runtimes that have any.

@@ -15,7 +15,6 @@ mod allowance;
 mod intent;
 mod lifecycle;
 mod pace;
-mod sleep;
 mod vitals;
 mod work;
 
@@ -37,8 +36,6 @@ pub use allowance::Allowance;
 pub use intent::{Cause, Closing, OpenIntent, Rounds};
 pub use lifecycle::{IllegalMove, Lifecycle};
 use pace::Pace;
-pub(crate) use sleep::{PageOutCall, WakeSample};
-pub use sleep::{Sleep, Stage};
 use vitals::Vitals;
 pub(crate) use vitals::{Relapse, Standing};
 use work::Work;
@@ -55,14 +52,15 @@ pub struct Container {
     pub slots: u32,
     /// The action's limit.
     pub memory_mb: u64,
-    /// What counts against the node's memory: its allowance, or what it holds while it `is_frozen`.
+    /// What counts against the node's memory and swap together: its allowance, or what it holds while it `is_frozen`.
     pub charge_mb: u64,
     pub allowance: Allowance,
     /// From the end of a pause until a resume, whatever its state.
     pub(crate) is_frozen: bool,
     /// The charge that its next pause is expected to leave.
     pub paused_mb: u64,
-    pub sleep: Sleep,
+    /// The part of its charge that was last seen in swap.
+    pub swap_mb: u64,
     pub(crate) pace: Aside<Box<Pace>>,
     pub(crate) vitals: Aside<Box<Vitals>>,
     pub(crate) work: Aside<Box<Work>>,
@@ -201,7 +199,7 @@ impl Hash for Container {
         (runs_started, runs_ended, intent, rounds, fresh, idle_timer, stays, self.charge_mb, self.is_revoked)
             .hash(hasher);
         (*runs_ended == 0).then_some(created_at).hash(hasher);
-        (self.eviction_clock, self.value, self.paused_mb, self.turn_ends, &self.sleep, &self.allowance).hash(hasher);
+        (self.eviction_clock, self.value, self.paused_mb, self.turn_ends, self.swap_mb, &self.allowance).hash(hasher);
         let warm = *state == Lifecycle::Warm;
         ((!warm).then_some(since), (warm && self.unused()).then_some(idle_since)).hash(hasher);
     }
@@ -218,7 +216,7 @@ impl Container {
             allowance: Allowance { mb: memory_mb, ..Allowance::default() },
             is_frozen: false,
             paused_mb: 0,
-            sleep: Sleep::default(),
+            swap_mb: 0,
             pace: Aside::default(),
             vitals: Aside::default(),
             work: Aside(Box::new(Work::new(now))),
@@ -337,7 +335,7 @@ impl Container {
 
     /// What counts for its namespace's limits, usage and fair share: the limit, unless it is frozen.
     pub fn booked_mb(&self) -> u64 {
-        if self.is_frozen { self.charge_mb } else { self.memory_mb }
+        if self.is_frozen { self.resident_mb() } else { self.memory_mb }
     }
 
     /// Whether it waits for memory to grow into.
@@ -387,41 +385,30 @@ impl Container {
         used
     }
 
-    /// The memory that a pause or a sleep is expected to free, or that a removal frees.
+    /// The memory that a pause is expected to free, or that a removal frees.
     pub fn frees_mb(&self, kind: IntentKind) -> u64 {
         self.charge_mb.saturating_sub(match kind {
             IntentKind::Pause => self.paused_mb,
-            // Its page tables and its helpers stay.
-            IntentKind::Sleep => 2 + self.footprint_mb() / 64,
+            IntentKind::Sleep => self.charge_mb,
             IntentKind::Remove => 0,
         })
     }
 
-    /// What it holds in memory and in swap together.
-    pub fn footprint_mb(&self) -> u64 {
-        let resident_mb = if self.sleep.stage == Stage::PagingOut { 0 } else { self.charge_mb };
-        (resident_mb + self.sleep.swap_mb).min(self.memory_mb)
+    /// The part of its charge that is not in swap.
+    pub fn resident_mb(&self) -> u64 {
+        self.charge_mb.saturating_sub(self.swap_mb)
     }
 
-    /// Whether a resume now would be a wake.
+    /// Whether it is paused, and mostly in swap. Its resume is then a *wake*.
     pub fn is_asleep(&self) -> bool {
-        matches!(self.sleep.stage, Stage::PagingOut | Stage::Asleep) || self.is_mostly_in_swap()
-    }
-
-    /// Whether its removal would free far less memory than it loses.
-    pub(crate) fn is_mostly_in_swap(&self) -> bool {
-        self.sleep.stage != Stage::PagingOut && self.sleep.swap_mb > self.charge_mb
-    }
-
-    pub(crate) fn intends(&self, kind: IntentKind) -> bool {
-        self.intent.as_ref().is_some_and(|intent| intent.kind == kind)
+        self.state == Lifecycle::Paused && self.swap_mb > self.resident_mb()
     }
 
     /// Whether an intent of that kind can be carried out in its present state.
     pub(crate) fn fits(&self, kind: IntentKind) -> bool {
         match kind {
             IntentKind::Pause => self.state == Lifecycle::Warm,
-            IntentKind::Sleep => self.state == Lifecycle::Paused && self.sleep.call.is_none(),
+            IntentKind::Sleep => false,
             IntentKind::Remove => matches!(self.state, Lifecycle::Warm | Lifecycle::Paused),
         }
     }
@@ -451,7 +438,6 @@ impl Container {
             self.meter(now);
             self.is_frozen = to == Lifecycle::Paused;
         }
-        self.sleep.stage = Stage::Awake;
         if to == Lifecycle::Warm {
             self.idle_since = now;
         }

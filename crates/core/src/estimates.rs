@@ -34,8 +34,6 @@ impl Ewma {
 struct ActionFigures {
     service: Ewma,
     gap: Ewma,
-    /// It depends on this host's disk, so it is no part of the price that peers learn.
-    wake: Ewma,
     last_arrival: Option<Time>,
     /// The time that runs on leases have lost on their links, and when the last of them ended.
     lost: (Micros, Time),
@@ -80,11 +78,6 @@ impl Estimates {
         Some((figures.gap.value()?, figures.last_arrival?))
     }
 
-    /// The mean time that a call has lost by finding the action asleep.
-    pub fn wake(&self, action: &ActionId) -> Option<Micros> {
-        self.actions.get(action)?.wake.value()
-    }
-
     pub fn rtt(&self, peer: &NodeId) -> Micros {
         self.peers.get(peer).and_then(|p| p.rtt.value()).unwrap_or(FIRST_RTT)
     }
@@ -106,19 +99,6 @@ impl Estimates {
     pub(crate) fn served(&mut self, action: &ActionId, took: Micros) {
         if let Some(figures) = self.figures(action) {
             figures.service.add(took);
-        }
-    }
-
-    pub(crate) fn woke(&mut self, action: &ActionId, took: Micros) {
-        if let Some(figures) = self.figures(action) {
-            figures.wake.add(took);
-        }
-    }
-
-    /// Lowers a measured wake by an eighth.
-    pub(crate) fn doubt_wake(&mut self, action: &ActionId) {
-        if self.wake(action).is_some() {
-            self.woke(action, 0);
         }
     }
 

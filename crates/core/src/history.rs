@@ -63,7 +63,7 @@ pub struct Premises {
     /// The time limit from opening the first round on an unused container to closing the last; 0 if not recorded.
     #[cfg_attr(feature = "serde", serde(default))]
     pub rounds_within_us: Micros,
-    /// The least length of a container's turn; `None` for a version that knows no turns.
+    /// The least length of a container's turn; `None` for a version that knows no turns, and for a node with swap.
     #[cfg_attr(feature = "serde", serde(default))]
     pub turn_us: Option<Micros>,
     /// The time in which gossip should show a new node.
@@ -204,11 +204,11 @@ pub enum Fact {
     Lowered {
         container: u64,
     },
-    /// The engine is asked to move a paused container's memory to swap.
+    /// The engine is asked to move a paused container's memory to swap. Only nodes of 0.4 and 0.5 do that.
     PagesOut {
         container: u64,
     },
-    /// That call has ended, in whatever way.
+    /// A container has fallen asleep, or that call has ended.
     PagedOut {
         container: u64,
     },

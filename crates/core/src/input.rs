@@ -378,7 +378,7 @@ pub enum Input {
     },
     PauseEnded {
         container: u64,
-        /// What the container holds, and can't exceed until it is resumed. `None` if the pause failed.
+        /// What the container holds in memory and in swap, and can't exceed until it is resumed. `None` if the pause failed.
         charge_mb: Option<u64>,
     },
     /// What a container holds in memory and in swap. A container that the engine has stalled holds at least its allowance.
@@ -391,14 +391,13 @@ pub enum Input {
         /// The allowance that is in force. `None` if the engine failed.
         allowance_mb: Option<u64>,
     },
-    PagedOut {
-        container: u64,
-        /// What it still holds in memory. `None` if the engine failed.
-        charge_mb: Option<u64>,
-        /// What it has in swap, from earlier sleeps too. `None` if the engine can't tell.
-        swap_mb: Option<u64>,
+    HostSwapMeasured {
+        /// How much this node's containers could have in swap, with what they have there.
+        size_mb: u64,
+        /// What has been written to the swap's disks since the last report.
+        written_mb: u64,
     },
-    /// What a container that has slept before still has in swap.
+    /// The part of what a container holds that is in swap.
     SwapMeasured {
         container: u64,
         swap_mb: u64,

@@ -214,7 +214,11 @@ impl Node {
             takes_offers: true,
             sums_demand: true,
             // The streams of containers that give way have ended by then.
-            call_extension_us: if cfg.charges_use { cfg.max_memory_wait_us + cfg.stream_grace_us } else { 0 },
+            call_extension_us: if cfg.charges_use || cfg.swap_mb > 0 {
+                cfg.max_memory_wait_us + cfg.stream_grace_us
+            } else {
+                0
+            },
         };
         Self {
             quotas: Quotas::new(id.clone(), epoch, cfg.clone()),
@@ -236,7 +240,7 @@ impl Node {
             notices: StartNotices::default(),
             cells: Cells::default(),
             claims: Claims::default(),
-            swap: Swap::default(),
+            swap: Swap::new(&cfg),
             warming: Warming::default(),
             sequences: Sequences::default(),
             streams: Streams::default(),
@@ -350,15 +354,9 @@ impl Node {
     pub fn check(&self) -> Result<(), String> {
         self.pool.check(self.epoch, self.actions.values().map(|action| &action.containers))?;
         let charged_mb = self.pool.charged_mb() + self.cells.charged_mb();
-        if charged_mb > self.cfg().memory_mb {
-            return Err(format!("M1_memory_within_limit: {charged_mb} MB of {} MB", self.cfg().memory_mb));
-        }
-        if self.pool.swap_mb() > self.cfg().swap_mb {
-            return Err(format!(
-                "M1_memory_within_limit: {} MB in swap, of {} MB",
-                self.pool.swap_mb(),
-                self.cfg().swap_mb
-            ));
+        let most_mb = self.cfg().memory_mb + self.cfg().swap_mb;
+        if charged_mb > most_mb {
+            return Err(format!("M1_memory_within_limit: {charged_mb} MB of {most_mb} MB"));
         }
         self.own_adverts.check(self.actions.values().filter_map(|action| action.published))?;
         self.actions.check()?;
@@ -469,7 +467,7 @@ impl Node {
             Input::PauseEnded { container, charge_mb } => self.handle_pause_ended(container, charge_mb),
             Input::MemoryHeld { container, held_mb } => self.handle_memory_held(container, held_mb),
             Input::AllowEnded { container, allowance_mb } => self.handle_allow_ended(container, allowance_mb),
-            Input::PagedOut { container, charge_mb, swap_mb } => self.handle_paged_out(container, charge_mb, swap_mb),
+            Input::HostSwapMeasured { size_mb, written_mb } => self.handle_host_swap_measured(size_mb, written_mb),
             Input::SwapMeasured { container, swap_mb } => self.handle_swap_measured(container, swap_mb),
             Input::ResumeEnded { container, ok } => self.handle_resume_ended(container, ok),
             Input::RemoveEnded { container } => self.handle_remove_ended(container),
@@ -609,8 +607,9 @@ impl Node {
                     accepts_us: node.accepts_us(),
                     late_after_us: node.cfg().gossip_interval_us,
                     max_hold_us: node.cfg().max_hold_us,
-                    memory_mb: node.cfg().memory_mb,
-                    turn_us: Some(node.cfg().turn_us),
+                    memory_mb: node.cfg().memory_mb + node.cfg().swap_mb,
+                    // A history does not show how much of the swap can be had.
+                    turn_us: (node.cfg().swap_mb == 0).then_some(node.cfg().turn_us),
                     max_wait_us: node.cfg().max_queue_wait_us,
                     max_promise_wait_us: node.cfg().max_promise_wait_us,
                     rounds_within_us: node.cfg().rounds_within_us(),
@@ -657,23 +656,8 @@ impl Node {
 
     fn memory(&self) -> Memory<'_> {
         let Self { id, now, actions, pool, cells, claims, swap, quotas, peers, env: Env { cfg, keep, .. }, .. } = self;
-        let is_draining = self.drain.is_some();
         let costs = self.costs();
-        Memory {
-            id,
-            now: *now,
-            cfg,
-            is_draining,
-            costs,
-            actions,
-            pool,
-            cells,
-            claims,
-            swap,
-            quotas,
-            peers,
-            keep: &**keep,
-        }
+        Memory { id, now: *now, cfg, costs, actions, pool, cells, claims, swap, quotas, peers, keep: &**keep }
     }
 
     fn next_arrival(&mut self) -> u64 {

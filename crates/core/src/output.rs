@@ -177,10 +177,6 @@ pub enum Output {
     PauseContainer {
         container: u64,
     },
-    /// Move a paused container's memory to swap. A resume or a removal may follow before [`Input::PagedOut`](crate::Input::PagedOut).
-    PageOut {
-        container: u64,
-    },
     ResumeContainer {
         container: u64,
         /// It has been asleep.
@@ -476,7 +472,7 @@ pub enum RunRefusal {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum IntentKind {
     Pause,
-    /// Page a paused container out.
+    /// Page a paused container out. Only nodes of 0.4 and 0.5 announce this.
     Sleep,
     Remove,
 }
@@ -676,12 +672,6 @@ pub enum Event {
     ContainerAsleep {
         container: u64,
         action: ActionId,
-    },
-    /// Its memory took so long to be written that a run might time out while it reads. The container retires.
-    SleepTooSlow {
-        container: u64,
-        action: ActionId,
-        took_us: Micros,
     },
     /// A sleeper is about to be resumed.
     ContainerWaking {

@@ -379,6 +379,7 @@ fn process_engine(config: &NodeConfig, data_dir: &DataDir) -> anyhow::Result<Pro
         format!("http://{}", config.listen.api),
     );
     process.unpack = Some(&formats::Formats);
+    process.shared_limit = config.engine.shared_limit();
     (process.confine, process.hidden) = (confinement::is_wanted(config), confinement::secrets(config));
     let engine = ProcessEngine::new(process).context("the process engine can't run here")?;
     confinement::enforce(config, &engine)?;
@@ -406,6 +407,7 @@ async fn docker_engine(config: &NodeConfig, data_dir: &DataDir) -> anyhow::Resul
         format!("http://{}", config.listen.api),
     );
     docker.unpack = Some(&formats::Formats);
+    docker.shared_limit = config.engine.shared_limit();
     docker.socket = socket;
     docker.images = Images { native: images.native, python: images.python, nodejs: images.nodejs };
     docker.pull = match pull {

@@ -3,7 +3,6 @@
 //! No method has a default, so an engine can't seem to do what it doesn't.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use http::{Request, Response};
@@ -11,7 +10,7 @@ use http::{Request, Response};
 use crate::archives::{Archives, CodeFolder};
 use crate::files::{Disks, Footprint};
 use crate::service::{Body, Work};
-use crate::{ContainerSpec, EngineError, Found, NeededImages, PagedOut, UploadedImage};
+use crate::{ContainerSpec, EngineError, Found, HostSwap, NeededImages, UploadedImage};
 
 /// Starts a container's interpreter ahead of its code: as a stem cell, or while the node unpacks an archive.
 #[async_trait]
@@ -52,17 +51,13 @@ pub trait Services: Send + Sync {
     async fn release_volume(&self, volume: &str) -> Result<(), EngineError>;
 }
 
-/// Moves the memory of paused containers to swap.
-#[async_trait]
+/// Lets the kernel page containers out, under their [`SharedLimit`](crate::SharedLimit). Both calls block.
 pub trait Sleep: Send + Sync {
-    /// Fails with what this host lacks for containers to have so much in swap.
-    fn check_host(&self, budget_mb: u64) -> Result<(), EngineError>;
+    /// Fails with what this host lacks for containers to swap. It is called each second.
+    fn host_swap(&self) -> Result<HostSwap, EngineError>;
 
-    /// Moves a paused container's memory to swap, as far as that goes. A resume or a removal cuts it short.
-    async fn page_out(&self, id: &str) -> Result<PagedOut, EngineError>;
-
-    /// Fails if a resumed container could not read so much back from the swap in that time.
-    async fn check_swap(&self, id: &str, swap_mb: u64, within: Duration) -> Result<(), EngineError>;
+    /// Brings the [`MemoryUse`](crate::MemoryUse) of the paused containers up to date.
+    fn measure_paused(&self);
 }
 
 /// Holds a running container to an *allowance* below its limit.
@@ -77,7 +72,7 @@ pub trait Growth: Send + Sync {
     /// Returns the allowance that is now in force. That is the old one if the container has outgrown a lower one.
     async fn allow(&self, id: &str, allowance_mb: u64) -> Result<u64, EngineError>;
 
-    /// What it holds now, as for a [pause](crate::Engine::pause), plus what it has in swap. At most its limit,
+    /// What it holds now, as for a [pause](crate::Engine::pause). At most its limit,
     /// and at least its allowance while it is stalled.
     /// `None` if no allowance can be enforced on it, so that it has to be charged its limit.
     fn held_mb(&self, id: &str) -> Option<u64>;

@@ -24,7 +24,8 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc::Sender;
 
 use crate::cgroup::{MemoryController, write};
-use crate::{ContainerSpec, EngineEvent, MemoryUse};
+use crate::shared_limit::check_swappiness;
+use crate::{ContainerSpec, EngineEvent, HostSwap, MemoryUse};
 use bell::{Bell, Lines};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -47,6 +48,7 @@ pub(crate) struct Brake {
     memory: MemoryController,
     /// `cgroup.freeze` of v2. Processes that v1 has frozen can't be killed.
     freezer: PathBuf,
+    may_swap: bool,
 }
 
 impl Allowance {
@@ -60,7 +62,7 @@ impl Allowance {
     ) -> io::Result<()> {
         let Some(allowance_mb) = spec.allowance_mb.filter(|_| self.0.get().is_none()) else { return Ok(()) };
         let brake = brake()?;
-        let bell = Bell::new(&brake.memory)?;
+        let bell = if brake.swaps(spec.memory_mb) { Bell::silent(&brake.memory) } else { Bell::new(&brake.memory) }?;
         let guard = Arc::new(Guard {
             id: spec.id.clone(),
             limit_mb: spec.memory_mb,
@@ -149,10 +151,16 @@ impl Drop for Allowance {
 
 impl Brake {
     /// `unified` is the container's folder in the v2 hierarchy.
-    pub(crate) fn new(memory: &MemoryController, unified: Option<&Path>) -> io::Result<Self> {
+    pub(crate) fn new(memory: &MemoryController, unified: Option<&Path>, may_swap: bool) -> io::Result<Self> {
         let freezer = unified.map(|folder| folder.join("cgroup.freeze")).filter(|file| file.exists());
         let lack = "containers lack the freezer of cgroup v2, which needs Linux 5.2 and a mounted cgroup2";
-        Ok(Self { memory: memory.clone(), freezer: freezer.ok_or_else(|| io::Error::other(lack))? })
+        let freezer = freezer.ok_or_else(|| io::Error::other(lack))?;
+        Ok(Self { memory: memory.clone(), freezer, may_swap })
+    }
+
+    /// Whether the swap would take all that the container may overshoot, so that a look each second is enough.
+    fn swaps(&self, limit_mb: u64) -> bool {
+        self.may_swap && check_swappiness(self.memory.version).is_ok() && HostSwap::read().free_mb >= limit_mb
     }
 
     /// Fails if the kernel would not tell of this cgroup's growth.
@@ -345,7 +353,7 @@ impl Guard {
         REPORT_INTERVAL
     }
 
-    /// `None` at the limit. Pages that come back from swap are allowed already, so the lines leave room for them.
+    /// `None` at the limit.
     fn lines(&self, state: &State, reading: &Reading) -> Option<Lines> {
         let total_at = |held_mb: u64| (reading.cache_bytes + (held_mb << 20)).saturating_sub(self.used.outside_bytes());
         let next_mb = match self.level(state) {

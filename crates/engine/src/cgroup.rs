@@ -7,6 +7,8 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
+use crate::shared_limit::SWAPPINESS;
+
 /// By so much `memory.stat` may lag behind what a cgroup holds.
 const UNLISTED_BYTES: u64 = 1 << 20;
 
@@ -92,9 +94,9 @@ pub(super) struct Usage {
     /// What the kernel can't drop: anonymous pages, files in memory, and its own structures.
     pub(super) held: u64,
     /// The part of `held` that could go to swap.
-    pub(super) pageable: u64,
+    pageable: u64,
     /// The part of `pageable` that processes or files in memory have. The kernel has read the rest ahead, or still writes it.
-    pub(super) in_use: u64,
+    in_use: u64,
     pub(super) swapped: u64,
     /// Cached files. They are charged to whoever read them first, though all containers share them.
     pub(super) cache: u64,
@@ -130,13 +132,22 @@ impl MemoryController {
             Version::V1 => (bytes("cache"), bytes("rss"), bytes("swap")),
             Version::V2 => {
                 let slots = self.number("memory.swap.current").unwrap_or(0);
-                (bytes("file"), bytes("anon"), slots.saturating_sub(bytes("swapcached")))
+                // Before Linux 5.12, any page in memory may have a slot too.
+                let twice = value_of(stat, "swapcached").unwrap_or_else(|| bytes("anon"));
+                (bytes("file"), bytes("anon"), slots.saturating_sub(twice))
             }
         };
         let pageable = (bytes("active_anon") + bytes("inactive_anon")).min(total);
         // Pages that have a copy in swap may be counted as files too.
         let cache = files.saturating_sub(bytes("shmem") + bytes("unevictable")).min(total - pageable);
-        Usage { held: total - cache, pageable, in_use: mapped + bytes("shmem"), swapped, cache }
+        // What zswap has compressed counts in `swapped`.
+        Usage {
+            held: (total - cache).saturating_sub(bytes("zswap")),
+            pageable,
+            in_use: mapped + bytes("shmem"),
+            swapped,
+            cache,
+        }
     }
 
     /// All that it has in memory, cached files too. One read.
@@ -147,52 +158,13 @@ impl MemoryController {
         })
     }
 
-    /// Fails if the kernel does not count swap by cgroup.
-    pub(super) fn allow_swap(&self, limit_bytes: u64) -> io::Result<()> {
-        let counter = match self.version {
-            Version::V1 => "memory.memsw.usage_in_bytes",
-            Version::V2 => "memory.swap.current",
+    /// What it has in swap, with the cgroups below it.
+    pub(super) fn swapped_mb(&self) -> u64 {
+        let bytes = match self.version {
+            Version::V1 => self.read("memory.stat").ok().and_then(|stat| value_of(&stat, "total_swap")),
+            Version::V2 => self.number("memory.swap.current").ok(),
         };
-        self.number(counter)
-            .map_err(|_| io::Error::other("the kernel counts no swap by cgroup: boot with swapaccount=1"))?;
-        let set = |file, value| write(&self.folder.join(file), value);
-        match self.version {
-            // Linux before 5.8 takes at most 100.
-            Version::V1 => set("memory.swappiness", 200).or_else(|_| set("memory.swappiness", 100)),
-            Version::V2 => {
-                // zswap would keep the pages in memory. The file is there since Linux 5.19.
-                set("memory.zswap.max", 0).ok();
-                set("memory.swap.max", limit_bytes)
-            }
-        }
-    }
-
-    /// Asks the kernel for so much of a frozen cgroup that has `total` bytes. Kills nothing.
-    pub(super) fn reclaim(&self, bytes: u64, total: u64) -> io::Result<()> {
-        let (reclaim, rest) = (self.folder.join("memory.reclaim"), total.saturating_sub(bytes));
-        match self.version {
-            Version::V1 => self.set_limit(rest),
-            // The file is there since Linux 5.19. Since 6.11 it can overrule the host's `vm.swappiness`.
-            Version::V2 if reclaim.exists() => match write(&reclaim, format_args!("{bytes} swappiness=200")) {
-                Err(error) if error.kind() == io::ErrorKind::InvalidInput => write(&reclaim, bytes),
-                outcome => outcome,
-            },
-            Version::V2 => write(&self.folder.join("memory.high"), rest),
-        }
-    }
-
-    /// Undoes `allow_swap` and `reclaim`, and sets the limit. What is in swap stays there.
-    pub(super) fn forbid_swap(&self, limit_bytes: u64) -> io::Result<()> {
-        let set = |file, value| write(&self.folder.join(file), value);
-        self.set_limit(limit_bytes).and(match self.version {
-            Version::V1 => set("memory.swappiness", "0"),
-            Version::V2 => set("memory.high", "max").and(set("memory.swap.max", "0")),
-        })
-    }
-
-    /// Whether `reclaim` has left it with less than its limit.
-    pub(super) fn is_held_below(&self, limit_bytes: u64) -> bool {
-        ["memory.limit_in_bytes", "memory.high"].iter().any(|file| self.number(file).is_ok_and(|it| it < limit_bytes))
+        bytes.unwrap_or(0) >> 20
     }
 
     /// Has v2 drop cached files, and then slow the cgroup down, above that total. V1 has nothing like it.
@@ -216,15 +188,18 @@ impl MemoryController {
         }
     }
 
-    /// Sets the limit of a new cgroup, which swap does not extend.
-    pub(super) fn configure(&self, limit_bytes: u64) -> io::Result<()> {
+    /// Sets the limit of a new cgroup. Only v1 can bound memory and swap together, so [`Account`](crate::memory::Account) does for v2.
+    pub(super) fn configure(&self, limit_bytes: u64, may_swap: bool) -> io::Result<()> {
         self.set_limit(limit_bytes)?;
+        let swappiness = if may_swap { SWAPPINESS.into() } else { 0 };
         let optional: &[(&str, u64)] = match self.version {
             // A cgroup inherits `oom_kill_disable`, with which it would hang at its limit.
-            Version::V1 => {
-                &[("memory.memsw.limit_in_bytes", limit_bytes), ("memory.swappiness", 0), ("memory.oom_control", 0)]
-            }
-            Version::V2 => &[("memory.swap.max", 0), ("memory.oom.group", 1)],
+            Version::V1 => &[
+                ("memory.memsw.limit_in_bytes", limit_bytes),
+                ("memory.swappiness", swappiness),
+                ("memory.oom_control", 0),
+            ],
+            Version::V2 => &[("memory.swap.max", if may_swap { limit_bytes } else { 0 }), ("memory.oom.group", 1)],
         };
         for (file, value) in optional {
             // Kernels lack some of these, depending on their age and configuration.
@@ -363,24 +338,12 @@ mod tests {
     }
 
     #[test]
-    fn a_page_out_that_was_not_finished_shows_in_either_version() {
-        let v1 = [("memory.limit_in_bytes", "8192"), ("memory.swappiness", "0")];
-        let v2 = [("memory.max", "8192"), ("memory.high", "max"), ("memory.swap.max", "0")];
-        for (_folder, memory) in [controller(Version::V1, &v1), controller(Version::V2, &v2)] {
-            memory.reclaim(4096, 8192).unwrap();
-            assert!(memory.is_held_below(8192));
-            memory.forbid_swap(8192).unwrap();
-            assert!(!memory.is_held_below(8192));
-        }
-    }
-
-    #[test]
     fn v2_gets_a_limit_without_swap_and_a_missing_controller_is_an_error() {
         let (_folder, v2) = controller(Version::V2, &[("memory.max", "max\n"), ("memory.swap.max", "max\n")]);
-        v2.configure(4096).unwrap();
+        v2.configure(4096, false).unwrap();
         assert_eq!(["memory.max", "memory.swap.max"].map(|file| v2.read(file).unwrap()), ["4096", "0"]);
         let (_folder, disabled) = controller(Version::V2, &[]);
-        assert!(disabled.configure(4096).unwrap_err().to_string().contains("memory.max"));
+        assert!(disabled.configure(4096, false).unwrap_err().to_string().contains("memory.max"));
     }
 
     #[test]

@@ -1,61 +1,52 @@
-//! The part of the host's swap in which a page takes no memory.
-//!
-//! zram keeps its pages in memory, and charges them to nobody. The kernel fills devices by priority, so only those that
-//! come before all zram count. zswap is a cache in memory before all devices, which a cgroup has to switch off.
+//! Reads how much swap the host has, and how much has been written to its disks.
 
 use std::fs;
 
-use crate::cgroup::Placement;
+use nix::unistd::{SysconfVar, sysconf};
 
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct HostSwap {
-    pub(crate) total_mb: u64,
-    pub(crate) free_mb: u64,
-    pub(crate) has_zram: bool,
-}
+use crate::cgroup::value_of;
 
-/// A line of `/proc/swaps`.
-struct Device {
-    is_zram: bool,
-    size_kb: u64,
-    used_kb: u64,
-    priority: i32,
+const SECTOR_BYTES: u64 = 512;
+/// The place of the sectors written in a block device's `stat`.
+const WRITTEN_FIELD: usize = 6;
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct HostSwap {
+    pub total_mb: u64,
+    /// It includes the places of pages that are back in memory, which the kernel frees when it needs them.
+    pub free_mb: u64,
+    /// What this engine's containers have there.
+    pub own_mb: u64,
+    /// By any program, since the host's start. zram is no disk.
+    pub written_mb: u64,
 }
 
 impl HostSwap {
     pub(crate) fn read() -> Self {
-        Self::parse(&String::from_utf8_lossy(&fs::read("/proc/swaps").unwrap_or_default()))
-    }
-
-    fn parse(table: &str) -> Self {
-        let mut devices = Vec::from_iter(table.lines().filter_map(Device::parse));
-        let zram_priority = devices.iter().filter(|device| device.is_zram).map(|device| device.priority).max();
-        devices.retain(|device| Some(device.priority) > zram_priority);
+        let read = |file: &str| String::from_utf8_lossy(&fs::read(file).unwrap_or_default()).into_owned();
+        let memory = read("/proc/meminfo");
+        let mb = |key| value_of(&memory, key).unwrap_or(0) >> 10;
+        let page_bytes = sysconf(SysconfVar::PAGE_SIZE).ok().flatten().map_or(4096, i64::unsigned_abs);
+        let written_bytes = value_of(&read("/proc/vmstat"), "pswpout").unwrap_or(0) * page_bytes;
+        let sectors =
+            |name| read(&format!("/sys/block/{name}/stat")).split_whitespace().nth(WRITTEN_FIELD)?.parse::<u64>().ok();
+        let zram_sectors: u64 = zram_devices(&read("/proc/swaps")).filter_map(sectors).sum();
         Self {
-            total_mb: devices.iter().map(|device| device.size_kb).sum::<u64>() >> 10,
-            free_mb: devices.iter().map(|device| device.size_kb.saturating_sub(device.used_kb)).sum::<u64>() >> 10,
-            has_zram: zram_priority.is_some(),
+            total_mb: mb("SwapTotal:"),
+            free_mb: (mb("SwapFree:") + mb("SwapCached:")).min(mb("SwapTotal:")),
+            own_mb: 0,
+            written_mb: written_bytes.saturating_sub(zram_sectors * SECTOR_BYTES) >> 20,
         }
     }
 }
 
-/// Whether the host uses zswap, and a cgroup can't do without it. That takes cgroup v2 and Linux 5.19.
-pub(crate) fn forces_zswap() -> bool {
-    let statistics = || fs::read_to_string(Placement::of("self").memory()?.folder.join("memory.stat")).ok();
-    fs::read("/sys/module/zswap/parameters/enabled").is_ok_and(|enabled| enabled.starts_with(b"Y"))
-        && !statistics().is_some_and(|statistics| statistics.contains("zswapped"))
-}
-
-impl Device {
-    fn parse(line: &str) -> Option<Self> {
-        let [path, .., kind, size, used, priority] = Vec::from_iter(line.split_whitespace())[..] else { return None };
-        Some(Self {
-            is_zram: kind == "partition" && path.rsplit('/').next()?.starts_with("zram"),
-            size_kb: size.parse().ok()?,
-            used_kb: used.parse().ok()?,
-            priority: priority.parse().ok()?,
-        })
-    }
+/// Their names, from the lines of `/proc/swaps`.
+fn zram_devices(table: &str) -> impl Iterator<Item = &str> {
+    table.lines().filter_map(|line| {
+        let mut words = line.split_whitespace();
+        let name = words.next()?.rsplit('/').next()?;
+        (name.starts_with("zram") && words.next() == Some("partition")).then_some(name)
+    })
 }
 
 #[cfg(test)]
@@ -63,13 +54,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_swap_that_the_kernel_fills_before_zram_counts() {
-        let disk = "Filename\tType\tSize\tUsed\tPriority\n/zram\\040old file\t8192\t1024\t5\n";
-        let with_zram = |priority| HostSwap::parse(&format!("{disk}/dev/zram0   partition\t4096\t0\t{priority}\n"));
-        assert_eq!(HostSwap::parse(disk), HostSwap { total_mb: 8, free_mb: 7, has_zram: false });
-        assert_eq!(with_zram(-2), HostSwap { total_mb: 8, free_mb: 7, has_zram: true });
-        for priority in [5, 100] {
-            assert_eq!(with_zram(priority), HostSwap { has_zram: true, ..HostSwap::default() });
-        }
+    fn zram_is_told_from_a_file_of_that_name() {
+        let table = "Filename\tType\tSize\tUsed\tPriority\n/zram\\040old file\t8192\t1024\t5\n/dev/zram0   partition\t4096\t0\t9\n";
+        assert_eq!(Vec::from_iter(zram_devices(table)), ["zram0"]);
     }
 }

@@ -23,13 +23,13 @@ pub mod process;
 mod processors;
 mod resident;
 pub mod service;
-mod sleep;
-mod swap_check;
+mod shared_limit;
 mod table;
 mod waking;
 
 pub use abilities::{Adoption, Files, Growth, Images, Preparation, Services, Sleep};
 pub use cgroup::own_memory_limit;
+pub use host_swap::HostSwap;
 pub use processors::ProcessorTimes;
 
 use std::net::IpAddr;
@@ -44,7 +44,7 @@ use futures::future::BoxFuture;
 use logs::LogSink;
 pub use memory_use::{MOST_EXTENSION, MemoryUse, Timeout};
 use service::ServiceSpec;
-pub use sleep::PagedOut;
+pub use shared_limit::SharedLimit;
 
 /// The user and group of Docker containers and confined processes, if the agent is root.
 const ACTION_USER: (u32, u32) = (65532, 65532);
@@ -260,7 +260,7 @@ pub trait Engine: Send + Sync + 'static {
     /// container ends. The timeout is a [`MemoryUse::call_timeout`].
     fn run<'a>(&'a self, id: &'a str, body: Bytes, timeout: Duration) -> BoxFuture<'a, Result<Reply, EngineError>>;
 
-    /// Stops the container, and returns its *charge* in whole MB: what it holds, and can't exceed until it is resumed.
+    /// Stops the container, and returns its *charge* in whole MB: what it holds in memory and swap, and can't exceed until it is resumed.
     /// The charge is at least 1 and at most the container's limit. Where nothing can be measured, it is the limit.
     async fn pause(&self, id: &str) -> Result<u64, EngineError>;
 
@@ -305,7 +305,7 @@ pub trait Engine: Send + Sync + 'static {
         None
     }
 
-    /// `None` if the engine can't page containers out on any host.
+    /// `None` if the engine's containers can swap on no host.
     fn sleep(&self) -> Option<&dyn Sleep> {
         None
     }
@@ -343,7 +343,7 @@ pub struct Found {
     pub paused: bool,
     /// The [charge](Engine::pause) of a paused container, which still holds after adoption. `None` means its limit.
     pub charge_mb: Option<u64>,
-    /// What a paused container has in swap.
+    /// The part of that charge that is in swap.
     pub swap_mb: u64,
 }
 

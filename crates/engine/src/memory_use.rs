@@ -8,6 +8,8 @@ use tokio::time::{Instant, sleep_until};
 
 /// Stalls extend the timeout of a start by this much at most.
 pub const MOST_EXTENSION: Duration = Duration::from_secs(60);
+/// A call may take so much longer for each MB that its container has in swap: 256 reads at 3,000 a second.
+const READ_PER_MB: Duration = Duration::from_millis(85);
 /// A timeout that is all but over is checked only so often during a stall.
 const LEAST_EXTENSION: Duration = Duration::from_millis(50);
 
@@ -21,12 +23,13 @@ pub struct MemoryUse {
     call_extension: Duration,
 }
 
-/// A timeout that has begun, and that stands still while its container is stalled, up to a bound.
+/// A timeout that has begun, and that stands still while its container is stalled or may read from swap, up to a bound.
 #[derive(Debug)]
 pub struct Timeout<'a> {
     used: &'a MemoryUse,
     usual_end: Instant,
     stalled_before: Duration,
+    reading: Duration,
     most_extension: Duration,
 }
 
@@ -73,7 +76,13 @@ impl MemoryUse {
     }
 
     pub(crate) fn timeout(&self, length: Duration, most_extension: Duration) -> Timeout<'_> {
-        Timeout { used: self, usual_end: Instant::now() + length, stalled_before: self.stalled(), most_extension }
+        Timeout {
+            used: self,
+            usual_end: Instant::now() + length,
+            stalled_before: self.stalled(),
+            reading: READ_PER_MB * self.swap_mb(),
+            most_extension,
+        }
     }
 
     pub(crate) fn is_stalled(&self) -> bool {
@@ -105,7 +114,7 @@ impl Timeout<'_> {
         loop {
             sleep_until(end).await;
             let stalled = self.used.stalled().saturating_sub(self.stalled_before);
-            let extended = self.usual_end + stalled.min(self.most_extension);
+            let extended = self.usual_end + (stalled + self.reading).min(self.most_extension);
             if extended <= end {
                 return;
             }
@@ -130,6 +139,15 @@ mod tests {
             };
             let lasted = tokio::join!(stall, seconds(used.start_timeout(length)), seconds(used.call_timeout(length)));
             assert_eq!(lasted, ((), start_s, call_s));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_call_gets_time_to_read_its_container_back_from_swap_up_to_a_bound() {
+        for (swap_mb, call_s) in [(50, 9), (1000, 15)] {
+            let used = MemoryUse::new(Duration::from_secs(10));
+            used.set(1, swap_mb);
+            assert_eq!(seconds(used.call_timeout(Duration::from_secs(5))).await, call_s);
         }
     }
 

@@ -64,6 +64,12 @@ pub(super) fn threads_of(pids: &[i32]) -> u64 {
     pids.iter().filter_map(|pid| value_of(&read(*pid, "status").ok()?, "Threads:")).sum()
 }
 
+/// The process that has most in memory and swap.
+pub(super) fn largest_of(pids: &[i32]) -> Option<i32> {
+    let kb = |status: String| ["VmRSS:", "VmSwap:"].iter().filter_map(|key| value_of(&status, key)).sum::<u64>();
+    pids.iter().copied().max_by_key(|pid| read(*pid, "status").map_or(0, kb))
+}
+
 fn read(pid: i32, file: &str) -> Result<String, ErrorKind> {
     let bytes = fs::read(format!("/proc/{pid}/{file}")).map_err(|error| error.kind())?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())

@@ -25,7 +25,7 @@ mod upkeep;
 pub(crate) mod volumes;
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -85,6 +85,7 @@ pub(crate) struct LocalContainer {
     pub(crate) has_refused: AtomicBool,
     /// From a wake until a run has been answered.
     is_waking: AtomicBool,
+    reported_swap_mb: AtomicU32,
     /// When its start began, when its initialisation began, and when that ended.
     start: OnceLock<[Instant; 3]>,
     resumed_at: Mutex<Option<Instant>>,
@@ -191,8 +192,8 @@ pub(crate) struct Containers {
     mounts: volumes::Mounts,
     /// Held while the processor is measured.
     measuring: tokio::sync::Mutex<()>,
-    /// Why the last page-out fell short, if it did.
-    sleep_failure: Mutex<Option<String>>,
+    /// What keeps containers from using all of `engine.swap`.
+    swap_lack: Mutex<Option<String>>,
     start_errors: Mutex<HashMap<(String, String), StartError>>,
     actions: Arc<Actions>,
     /// Makes the API keys of runs, in a secured mesh.
@@ -225,7 +226,7 @@ impl Containers {
             trials: trials::Trials::default(),
             mounts: volumes::Mounts::default(),
             measuring: tokio::sync::Mutex::default(),
-            sleep_failure: Mutex::default(),
+            swap_lack: Mutex::default(),
             start_errors: Mutex::default(),
             actions,
             authenticator,
@@ -353,6 +354,7 @@ impl Containers {
             end: SetOnce::new(),
             has_refused: AtomicBool::default(),
             is_waking: AtomicBool::default(),
+            reported_swap_mb: AtomicU32::default(),
             start: OnceLock::new(),
             resumed_at: Mutex::default(),
             memory_use: memory_use.clone(),
@@ -418,10 +420,7 @@ impl Containers {
         }
         let containers = self.clone();
         tokio::spawn(async move {
-            let ok = match containers.get(container).filter(|local| local.may_read_swap()) {
-                Some(sleeper) => containers.wake(&sleeper).await,
-                None => containers.engine_call(container, EngineCall::Resume).await.is_some(),
-            };
+            let ok = containers.engine_call(container, EngineCall::Resume).await.is_some();
             if let Some(local) = containers.get(container) {
                 *local.resumed_at.lock() = Some(Instant::now());
             }

@@ -138,12 +138,6 @@ impl Telemetry {
                     tracing::info!(%action, for_action, left_out, "a paused container is removed to make room");
                 }
             }
-            Event::SleepTooSlow { action, took_us, .. } => {
-                if let Some(left_out) = self.log_pace.admit("slow sleep", "", Instant::now()) {
-                    let why = "a call might time out while it is read back; raise its timeout, or use a faster swap";
-                    tracing::warn!(%action, written_in_ms = took_us / 1000, left_out, "a sleeper is removed: {why}");
-                }
-            }
             _ => {}
         }
     }

@@ -17,8 +17,7 @@ pub(crate) const RUNTIME: &str = "runtime=python";
 /// What a paused container holds.
 pub(crate) const PAUSED_MB: u64 = 16;
 
-/// What a sleeper holds, and what it has in swap if it held [`LARGE_MB`] before.
-pub(crate) const ASLEEP_MB: u64 = 2;
+/// What a paused container holds where it has to sleep.
 pub(crate) const LARGE_MB: u64 = 200;
 
 pub(crate) enum Effect {
@@ -82,7 +81,6 @@ pub(crate) enum EngineCall {
     /// The new allowance in MB.
     Allow(u64),
     Pause,
-    PageOut,
     Resume,
     Remove,
     StartCell,
@@ -140,7 +138,6 @@ impl Effect {
                 Self::Engine { container, call: EngineCall::Allow(allowance_mb) }
             }
             Output::PauseContainer { container } => Self::Engine { container, call: EngineCall::Pause },
-            Output::PageOut { container } => Self::Engine { container, call: EngineCall::PageOut },
             Output::ResumeContainer { container, .. } => Self::Engine { container, call: EngineCall::Resume },
             Output::RemoveContainer { container, .. } => Self::Engine { container, call: EngineCall::Remove },
             Output::StartCell { cell, .. } => Self::Engine { container: cell, call: EngineCall::StartCell },
@@ -185,7 +182,6 @@ impl EngineCall {
             Self::Start => Input::ContainerFailed { container, failure: StartFailure::Engine },
             Self::Allow(mb) => Input::AllowEnded { container, allowance_mb: ok.then_some(mb) },
             Self::Pause => Input::PauseEnded { container, charge_mb: ok.then_some(PAUSED_MB) },
-            Self::PageOut => Input::PagedOut { container, charge_mb: ok.then_some(ASLEEP_MB), swap_mb: Some(LARGE_MB) },
             Self::Resume => Input::ResumeEnded { container, ok },
             Self::Remove => Input::RemoveEnded { container },
             Self::StartCell if ok => Input::CellReady { cell: container, held_mb: Some(PAUSED_MB) },

@@ -27,6 +27,7 @@ mod libc_overrides;
 mod nemesis;
 mod net;
 mod observer;
+mod paging;
 mod plan;
 mod runner;
 mod scenario;

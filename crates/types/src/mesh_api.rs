@@ -92,7 +92,7 @@ pub struct Container {
     /// What counts against its node's memory.
     #[serde(default)]
     pub charged_mb: u64,
-    /// It is paused, and its memory has gone to swap.
+    /// It is paused, and most of its memory has gone to swap.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub asleep: bool,
     /// What counts against its node's swap.

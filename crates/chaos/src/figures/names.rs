@@ -32,7 +32,7 @@ pub(crate) const GROUPS: [(&str, &[Name]); 4] = [
             name("cold_starts", "Cold starts"),
             name("memory_mb", "Mean memory charged"),
             name("resumes", "Resumes"),
-            name("page_outs", "Containers sent to sleep"),
+            name("page_outs", "Containers that fell asleep"),
             name("cold_share", "Runs after a cold start"),
             name("resumed_share", "Runs after a resume"),
             name("leased_share", "Runs in a peer's warm container"),

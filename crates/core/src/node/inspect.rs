@@ -166,9 +166,9 @@ impl Node {
         self.pool.containers().map(|c| c.runs().len()).sum()
     }
 
-    /// The sum of the containers' charges.
+    /// The sum of the containers' charges, without what is in swap or would go there.
     pub fn memory_used_mb(&self) -> u64 {
-        self.pool.charged_mb()
+        self.pool.charged_mb().saturating_sub(self.pool.swap_mb()).min(self.cfg().memory_mb)
     }
 
     pub fn draining(&self) -> bool {

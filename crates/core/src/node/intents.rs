@@ -103,7 +103,7 @@ impl Node {
         }
     }
 
-    /// The window of a pause or a sleep that makes room. A veto that misses it costs only a resume.
+    /// The window of a pause that makes room. A veto that misses it costs only a resume.
     pub(super) fn short_window_us(&self) -> Micros {
         self.cfg().urgent_window_us.div_ceil(SHORT_WINDOW_DIVISOR)
     }
@@ -139,7 +139,7 @@ impl Node {
 
     fn check_intent_request(&self, number: u64, kind: IntentKind, force: bool) -> Result<(), IntentProblem> {
         let container = self.pool.get(number).ok_or(IntentProblem::UnknownContainer)?;
-        if !container.fits(kind) || kind == IntentKind::Sleep {
+        if !container.fits(kind) {
             return Err(IntentProblem::WrongState(container.state()));
         }
         match &container.intent {
@@ -266,8 +266,7 @@ impl Node {
         let is_eviction = kind == IntentKind::Remove && matches!(intent.cause, Cause::Memory | Cause::Demand);
         let round = intent.round;
         let cause = intent.cause;
-        let worth = if kind == IntentKind::Sleep { self.memory().worth_awake(number) } else { container.value };
-        if self.pool.note_commit(number, worth) && kind == IntentKind::Remove {
+        if self.pool.note_commit(number) && kind == IntentKind::Remove {
             let container = &self.pool[number];
             let action = container.action.clone();
             let for_action = self.env.evictions.made_room_for(container);
@@ -284,7 +283,8 @@ impl Node {
                     self.emit(Output::PauseContainer { container: number });
                 }
             }
-            IntentKind::Sleep => self.page_out(number),
+            // No container fits it.
+            IntentKind::Sleep => {}
             IntentKind::Remove => {
                 self.note_if_overruled(number);
                 self.note_end_cause(number, cause.into());

@@ -13,7 +13,7 @@
 //! | `memory` | what containers are charged |
 //! | `growth` | allowances of running containers, and their stalls |
 //! | `reclaim` | which containers are paused or removed to make room |
-//! | `sleep` | page-outs of paused containers, and their wakes |
+//! | `sleep` | what the kernel has paged out, and how much more it can |
 //! | `turns` | busy containers that give way to a claim |
 
 mod adopt;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::Node;
-use crate::container::{Container, Lifecycle, Stage};
+use crate::container::{Container, Lifecycle};
 use crate::ids::NodeId;
 use crate::output::IntentKind;
 use crate::policy::VetoReason;
@@ -53,9 +53,6 @@ impl Node {
             };
             return format!("Its owner intends to {verb}, and {rest}.");
         }
-        if container.sleep.stage == Stage::PagingOut {
-            return "Its memory is being written to swap.".to_owned();
-        }
         if let Some(reason) = container.veto(self.now, self.cfg()) {
             let left = time(container.work.0.bound(self.cfg()).since(self.now));
             return if container.is_frozen {
@@ -88,14 +85,13 @@ impl Node {
         let Some(due) = self.idle_due(number) else { return "It is kept for its node's next start.".to_owned() };
         let idle = time(self.now.since(container.idle_since));
         let left = time(due.since(self.now));
-        if container.state() == Lifecycle::Paused && container.is_asleep() {
-            let swap_mb = container.sleep.swap_mb;
+        if container.is_asleep() {
+            let swap_mb = container.swap_mb;
             return format!(
                 "It sleeps with {swap_mb} MB in swap. Its removal is proposed in {left}, or sooner if swap is short."
             );
         }
         let next = match container.state() {
-            Lifecycle::Paused if self.memory().sleeps_when_idle(number) => "sleep",
             Lifecycle::Warm if !container.never_pauses => "pause",
             _ => "removal",
         };

@@ -34,8 +34,6 @@ pub enum EndCause {
     SecretChanged,
     #[error("it lost its permit under a limit, or its place on this node")]
     Revoked,
-    #[error("reading it back from swap would have taken too long")]
-    SlowSwap,
     /// The driver usually knows more.
     #[default]
     #[error("it could not be paused, resumed or reached; its node's log says why")]

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, Index};
 
-use crate::container::{Cause, Container, Lease, Lifecycle, OpenIntent, STUCK_CALL_US, Sleep, Stage};
+use crate::container::{Cause, Container, Lease, Lifecycle, OpenIntent, STUCK_CALL_US};
 use crate::ids::{ActionId, ActivationId, Epoch, Fence, RunId};
 use crate::output::IntentKind;
 use crate::parts::PerAction;
@@ -16,7 +16,7 @@ use crate::usage::Usage;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct ContainerPool {
     containers: BTreeMap<u64, Container>,
-    /// Index of the containers that are not paused, have an open intent, or are being paged out.
+    /// Index of the containers that are not paused, or have an open intent.
     active: BTreeSet<u64>,
     /// Index of the paused containers by their value.
     by_value: BTreeSet<(u64, u64)>,
@@ -166,7 +166,7 @@ impl ContainerPool {
         // A guess that is too high would evict in vain.
         container.paused_mb = self.mean_paused_mb().min(container.memory_mb / 16).max(1);
         self.charged_mb += container.charge_mb;
-        self.swap_mb += container.sleep.swap_mb;
+        self.swap_mb += container.swap_mb;
         if let Some(own) = actions.of(&container.action) {
             own.0.insert(number);
         }
@@ -179,7 +179,7 @@ impl ContainerPool {
         self.get(number).filter(|container| container.state() == Lifecycle::Removing)?;
         let container = self.containers.remove(&number)?;
         self.charged_mb -= container.charge_mb;
-        self.swap_mb -= container.sleep.swap_mb;
+        self.swap_mb -= container.swap_mb;
         self.active.remove(&number);
         if let Some(own) = actions.of(&container.action) {
             own.0.remove(&number);
@@ -238,13 +238,11 @@ impl ContainerPool {
         true
     }
 
-    /// The caller has checked that a rise of its swap fits.
-    pub(crate) fn change_sleep(&mut self, number: u64, change: impl FnOnce(&mut Sleep)) {
-        let Some(Container { sleep, .. }) = self.containers.get_mut(&number) else { return };
-        self.swap_mb -= sleep.swap_mb;
-        change(sleep);
-        self.swap_mb += sleep.swap_mb;
-        self.update_active(number);
+    pub(crate) fn note_swap(&mut self, number: u64, swap_mb: u64, now: Time) {
+        let Some(container) = self.containers.get_mut(&number) else { return };
+        self.swap_mb = self.swap_mb - container.swap_mb + swap_mb;
+        container.meter(now);
+        container.swap_mb = swap_mb;
     }
 
     /// Opens a round, unless one is open or an earlier veto still holds that counts for this one.
@@ -281,12 +279,11 @@ impl ContainerPool {
         Some(intent)
     }
 
-    /// The container's intent is carried out, so its namespace has had its turn. Returns whether that takes the memory of
-    /// a paused one, which was `worth` so much.
-    pub(crate) fn note_commit(&mut self, number: u64, worth: Option<u64>) -> bool {
+    /// The container's intent is carried out, so its namespace has had its turn. Returns whether that evicts a paused one.
+    pub(crate) fn note_commit(&mut self, number: u64) -> bool {
         let Some(container) = self.containers.get(&number) else { return false };
         self.last_commit = container.action.namespace().to_owned();
-        let evicted = worth.filter(|_| container.intent.as_ref().is_some_and(OpenIntent::urgent));
+        let evicted = container.value.filter(|_| container.intent.as_ref().is_some_and(OpenIntent::urgent));
         self.eviction_clock = self.eviction_clock.max(evicted.unwrap_or(0));
         evicted.is_some()
     }
@@ -341,7 +338,7 @@ impl ContainerPool {
         if actions.map(|own| own.len()).sum::<usize>() != self.containers.len() {
             return Err("the index of containers by action is out of date".to_owned());
         }
-        if self.containers().map(|container| container.sleep.swap_mb).sum::<u64>() != self.swap_mb {
+        if self.containers().map(|container| container.swap_mb).sum::<u64>() != self.swap_mb {
             return Err(format!("swap is not the {} MB that were counted", self.swap_mb));
         }
         if charged_mb != self.charged_mb {
@@ -360,7 +357,7 @@ impl ContainerPool {
 }
 
 fn is_active(container: &Container) -> bool {
-    container.state() != Lifecycle::Paused || container.intent.is_some() || container.sleep.stage == Stage::PagingOut
+    container.state() != Lifecycle::Paused || container.intent.is_some()
 }
 
 impl Index<u64> for ContainerPool {

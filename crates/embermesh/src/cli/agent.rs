@@ -66,7 +66,7 @@ pub(crate) struct AgentArgs {
 
     /// Memory that containers may take together, e.g. 4GiB; with 0 all calls run at peers
     /// [default: three quarters
-    /// of what the host's other agents leave]
+    /// of what the host's other agents leave, and more with swap]
     #[arg(long, value_name = "SIZE", value_parser = str::parse::<ByteSize>)]
     pub(crate) memory: Option<ByteSize>,
 

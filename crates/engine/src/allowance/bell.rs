@@ -53,8 +53,14 @@ pub(super) struct Bell {
 }
 
 enum Source {
+    /// Only the rope rings.
+    Silent,
     V1(Thresholds),
-    V2 { events: File, lively_since: Instant, least_total: u64 },
+    V2 {
+        events: File,
+        lively_since: Instant,
+        least_total: u64,
+    },
 }
 
 impl Bell {
@@ -74,6 +80,12 @@ impl Bell {
         Ok(Self { memory: memory.clone(), rope, source, processor_time: Duration::ZERO })
     }
 
+    /// For a cgroup that is paged. Its total says nothing of its growth, and `memory.high` would page it needlessly.
+    pub(super) fn silent(memory: &MemoryController) -> io::Result<Self> {
+        let rope = Arc::new(new_event()?);
+        Ok(Self { memory: memory.clone(), rope, source: Source::Silent, processor_time: Duration::ZERO })
+    }
+
     /// A write to it rings the bell.
     pub(super) fn rope(&self) -> Arc<EventFd> {
         self.rope.clone()
@@ -88,6 +100,7 @@ impl Bell {
             return self.memory.throttle_above(None).map(|()| None);
         };
         let needs_polling = match &mut self.source {
+            Source::Silent => false,
             Source::V1(thresholds) => !thresholds.cover(&self.memory.folder, lines)?,
             Source::V2 { lively_since, least_total, .. } => {
                 if lines.total >= *least_total + NOTABLE_GROWTH_BYTES {
@@ -109,6 +122,7 @@ impl Bell {
         let worked = processor_time().saturating_sub(self.processor_time);
         let began = Instant::now();
         let kernels = match &self.source {
+            Source::Silent => None,
             Source::V1(thresholds) => thresholds.event().map(|event| PollFd::new(event.as_fd(), PollFlags::POLLIN)),
             Source::V2 { events, .. } => Some(PollFd::new(events.as_fd(), PollFlags::POLLPRI)),
         };
@@ -122,6 +136,7 @@ impl Bell {
         // Reading silences them.
         let was_pulled = self.rope.read().is_ok();
         match &mut self.source {
+            Source::Silent => {}
             Source::V1(thresholds) => thresholds.forget_if_signalled(),
             Source::V2 { events, lively_since, .. } => {
                 events.read_at(&mut [0; 256], 0).ok();

@@ -79,7 +79,7 @@ impl Shared {
         let inspected = self.api.inspect(docker_id).await.ok()?;
         let limit_mb = u64::try_from(inspected.host_config?.memory? >> 20).ok().filter(|mb| *mb > 0)?;
         let held = Meter::of(&inspected.state?, docker_id)?.held()?;
-        Some((if held.swapped > held.inside { held } else { held.without_sleep() }, limit_mb))
+        Some((held, limit_mb))
     }
 
     fn read_leftover(&self, listed: &ContainerSummary, label: String, idle: &BTreeSet<String>) -> Option<Leftover> {

@@ -37,6 +37,7 @@ use super::engine::Shared;
 use super::meter::Meter;
 use super::{labels, spec};
 use crate::allowance::Allowance;
+use crate::cgroup::Version;
 use crate::folder::Folder;
 use crate::http::{Address, Answer, Client, Connecting};
 use crate::last_lines::{AFTER_EXIT, AFTER_FAILED_START, LastLines};
@@ -224,6 +225,21 @@ impl Container {
         }
     }
 
+    /// Takes a sample, and holds the container to its limit where the kernel leaves the swap out of that.
+    pub(super) fn check_memory(self: &Arc<Self>, engine: &Arc<Shared>) {
+        let Some(held) = self.held() else { return };
+        self.account.note(held);
+        if engine.flavour.cgroup_version == Version::V1 || held.swapped == 0 || held.used_mb() <= self.account.limit_mb
+        {
+            return;
+        }
+        if self.server.is_none() {
+            self.clone().end_now(engine.clone(), self.account.out_of_memory(held.used_mb()));
+        } else if self.account.kill_largest(&self.processes()) {
+            self.ran_out_of_memory(Duration::ZERO);
+        }
+    }
+
     pub(super) fn ran_out_of_memory(&self, ago: Duration) {
         let at = Instant::now().checked_sub(ago);
         let mut last = self.out_of_memory.lock();
@@ -314,7 +330,6 @@ impl Container {
     /// Kills the container and waits until it is completely removed.
     pub(super) async fn remove(&self, engine: &Shared) -> Result<(), EngineError> {
         self.removal.cancel();
-        self.account.release();
         let given_up = timeout(CANCELLED_START_TIMEOUT, self.starting.lock()).await;
         let _none_starts = given_up.map_err(|_| EngineError::Indeterminate("the container's start is stuck".into()))?;
         self.delete(engine).await

@@ -10,8 +10,8 @@ use std::{fmt, io};
 use async_trait::async_trait;
 use bytes::Bytes;
 use embermesh_host::boxed::boxed;
-use embermesh_host::processor;
 use embermesh_host::supervision::vital;
+use embermesh_host::{pace, processor};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use http::{Request, Response};
@@ -27,6 +27,7 @@ use super::flavour::Flavour;
 use super::images::ImageStore;
 use super::isolation::Isolation;
 use super::labels::{self, Owner};
+use super::parent::Parent;
 use super::subnet::Subnet;
 use super::{DockerEngineConfig, Pull, meter, monitor, network, spec};
 use crate::archives::{Archives, CodeFolder};
@@ -36,8 +37,8 @@ use crate::http::Connecting;
 use crate::service::{Body, Work};
 use crate::table::ContainerTable;
 use crate::{
-    Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Files, Found, Growth, Images, NeededImages, PagedOut,
-    Preparation, ProcessorTimes, Reply, Runtime, Services, Sleep, UploadedImage, sleep,
+    Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Files, Found, Growth, HostSwap, Images, NeededImages,
+    Preparation, ProcessorTimes, Reply, Runtime, Services, Sleep, UploadedImage,
 };
 
 /// How long a start waits for an unavailable engine to recover.
@@ -61,6 +62,8 @@ pub(super) struct Shared {
     archives: Option<Arc<Archives>>,
     pub(super) api: Api,
     pub(super) flavour: Flavour,
+    /// Without it, containers may not swap.
+    pub(super) parent: Option<Parent>,
     /// A folder on the disk that takes what images write. An agent that can't see Docker's assumes its own disk.
     pub(super) layers_disk: PathBuf,
     pub(super) isolation: Isolation,
@@ -104,7 +107,10 @@ impl DockerEngine {
                 config.socket.display()
             )));
         }
+        let growth_check = meter::check_access(&config.socket).await;
+        let shared_limit = config.shared_limit.filter(|_| growth_check.is_ok() || flavour.rootless);
         let shared = Arc::new(Shared {
+            parent: shared_limit.map(|limit| Parent::new(limit, &config.instance, flavour)),
             // SELinux labels a file for one container, so none can be shared.
             archives: Archives::beside(roots.usual(), config.unpack.filter(|_| !flavour.selinux)),
             layers_disk: layers.filter(|folder| folder.is_dir()).unwrap_or_else(|| roots.usual().to_owned()),
@@ -135,7 +141,6 @@ impl DockerEngine {
         tokio::spawn(vital(meter::watch(shared.clone())));
         let engine = shared.clone();
         tokio::spawn(async move { engine.check_isolation_at_startup().await });
-        let growth_check = meter::check_access(&shared.config.socket).await;
         Ok(Self { shared, growth_check })
     }
 }
@@ -253,6 +258,7 @@ impl Engine for DockerEngine {
             if let Err(error) = self.shared.remove_own_containers().await {
                 tracing::warn!(%error, "leftover containers could not be listed or removed");
             }
+            self.shared.parent.iter().for_each(Parent::remove);
             self.shared.images.uploads.remove_all().await;
             // Wait for a running isolation check, which uses the network.
             self.shared.isolation.forget().await;
@@ -357,24 +363,17 @@ impl Files for DockerEngine {
     }
 }
 
-#[async_trait]
 impl Sleep for DockerEngine {
-    fn check_host(&self, budget_mb: u64) -> Result<(), EngineError> {
-        if !nix::unistd::geteuid().is_root() && !self.shared.flavour.rootless {
-            return Err(EngineError::Refused("only root can page Docker's containers out".to_owned()));
+    fn host_swap(&self) -> Result<HostSwap, EngineError> {
+        let lack = || self.growth_check.clone().err().unwrap_or_else(|| "containers may not swap".to_owned());
+        self.shared.parent.as_ref().ok_or_else(lack).and_then(Parent::host_swap).map_err(EngineError::Refused)
+    }
+
+    fn measure_paused(&self) {
+        for container in self.shared.table.all().iter().filter(|container| container.wants_pause()) {
+            pace::give_way();
+            container.sample_memory();
         }
-        sleep::check_host(budget_mb)
-    }
-
-    async fn page_out(&self, id: &str) -> Result<PagedOut, EngineError> {
-        self.shared.table.get(id)?.page_out().await
-    }
-
-    async fn check_swap(&self, id: &str, swap_mb: u64, within: Duration) -> Result<(), EngineError> {
-        let container = self.shared.table.get(id)?;
-        let checked =
-            tokio::task::spawn_blocking(move || crate::swap_check::check(&container.processes(), swap_mb, within));
-        checked.await.unwrap_or_else(|error| Err(EngineError::Indeterminate(error.to_string())))
     }
 }
 

@@ -1,6 +1,8 @@
 //! Differences between the engines that speak this API: Docker, rootless Docker and Podman.
 
-use bollard::models::SystemInfo;
+use bollard::models::{SystemInfo, SystemInfoCgroupDriverEnum, SystemInfoCgroupVersionEnum};
+
+use crate::cgroup::Version;
 
 /// Docker's log driver. Podman refuses a container that names it.
 const LOCAL: &str = "local";
@@ -15,6 +17,9 @@ pub(super) struct Flavour {
     pub(super) selinux: bool,
     /// The driver behind `docker logs`.
     pub(super) log_driver: &'static str,
+    /// systemd makes the containers' cgroups.
+    pub(super) has_slices: bool,
+    pub(super) cgroup_version: Version,
 }
 
 impl Flavour {
@@ -30,6 +35,11 @@ impl Flavour {
             log_driver: match drivers.is_none_or(|drivers| drivers.iter().any(|driver| driver == LOCAL)) {
                 true => LOCAL,
                 false => "json-file",
+            },
+            has_slices: info.cgroup_driver == Some(SystemInfoCgroupDriverEnum::SYSTEMD),
+            cgroup_version: match info.cgroup_version {
+                Some(SystemInfoCgroupVersionEnum::_2) => Version::V2,
+                _ => Version::V1,
             },
         }
     }
@@ -50,7 +60,13 @@ mod tests {
         };
         let told = |security: &[&str], drivers: &[&str], filesystems| of_user(0, security, drivers, filesystems);
         let docker = ["awslogs", "json-file", "local", "syslog"];
-        let usual = Flavour { rootless: false, selinux: false, log_driver: LOCAL };
+        let usual = Flavour {
+            rootless: false,
+            selinux: false,
+            log_driver: LOCAL,
+            has_slices: false,
+            cgroup_version: Version::V1,
+        };
         assert_eq!(told(&["name=seccomp,profile=default"], &docker, "nodev\tsysfs\n"), usual);
         assert!(told(&["name=seccomp,profile=default", "name=rootless"], &docker, "").rootless);
         assert!(told(&[], &docker, "nodev\tproc\nnodev\tselinuxfs\n\text4\n").selinux);

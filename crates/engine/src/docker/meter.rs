@@ -14,6 +14,7 @@ use tokio::net::UnixStream;
 
 use super::container::Container;
 use super::engine::Shared;
+use super::parent::parent_of;
 use crate::allowance::Brake;
 use crate::cgroup::{MemoryController, Placement, value_of};
 use crate::memory::{Held, sample_repeatedly};
@@ -22,6 +23,8 @@ use crate::resident::Resident;
 #[derive(Debug, Clone)]
 pub(super) struct Meter {
     pub(super) memory: MemoryController,
+    /// The cgroup of the shared limit, if it may swap.
+    pub(super) parent: Option<MemoryController>,
     /// Its folder in the v2 hierarchy. Beside v1, runc makes one since version 1.1.
     unified: Option<PathBuf>,
     /// containerd's shim, or Podman's conmon, and the processes that hold the container's own network.
@@ -38,7 +41,12 @@ impl Meter {
         let parent = value_of(&fs::read_to_string(format!("/proc/{pid}/status")).ok()?, "PPid:")?;
         let command = fs::read_to_string(format!("/proc/{parent}/cmdline")).unwrap_or_default();
         let shim = i32::try_from(parent).ok().filter(|_| command.contains(docker_id));
-        Some(Self { memory, unified: placement.unified.filter(is_own), helpers: Vec::from_iter(shim) })
+        Some(Self {
+            parent: parent_of(&memory),
+            memory,
+            unified: placement.unified.filter(is_own),
+            helpers: Vec::from_iter(shim),
+        })
     }
 
     /// Counts the container that holds the network too. It has one process.
@@ -63,11 +71,11 @@ impl Meter {
     }
 
     pub(super) fn brake(&self) -> io::Result<Brake> {
-        Brake::new(&self.memory, self.unified.as_deref())
+        Brake::new(&self.memory, self.unified.as_deref(), self.parent.is_some())
     }
 
     pub(super) fn held(&self) -> Option<Held> {
-        Some(Held::of(self.memory.usage().ok()?, Resident::of(&self.helpers).private))
+        Some(Held::of(self.memory.usage().ok()?, Resident::of(&self.helpers).private, self.parent.is_some()))
     }
 }
 
@@ -90,23 +98,17 @@ pub(super) async fn check_access(socket: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// Samples the containers that run or sleep, until the engine is stopped or dropped.
+/// Samples the containers that run, until the engine is stopped or dropped.
 pub(super) async fn watch(engine: Arc<Shared>) {
     let watched = || {
-        let all = engine.table.all().into_iter().filter(|container| !container.wants_pause() || container.sleeps());
+        let all = engine.table.all().into_iter().filter(|container| !container.wants_pause());
         Some(all.map(|container| (engine.clone(), container)).collect())
     };
     let sample = |containers: &[(Arc<Shared>, Arc<Container>)]| {
         for (engine, container) in containers {
             pace::give_way();
-            match container.sleeps() {
-                true => container.check_sleeper(engine),
-                false => container.sample_memory(),
-            }
+            container.check_memory(engine);
         }
     };
-    engine
-        .stop
-        .run_until_cancelled(sample_repeatedly(watched, |(_, it): &(_, Arc<Container>)| it.sleeps(), sample))
-        .await;
+    engine.stop.run_until_cancelled(sample_repeatedly(watched, sample)).await;
 }

@@ -17,7 +17,7 @@
 //! - `body`: streams an archive to the engine.
 //! - `network`, `subnet`: the bridge and its addresses; `isolation`: whether it keeps containers apart.
 //! - `monitor`: detects outages and unrequested changes through events, pings and listings.
-//! - `meter`: what a container holds.
+//! - `meter`: what a container holds; `parent`: the limit that containers share.
 //! - `baseline`: what a bare start costs.
 //! - `api`: the calls, each with its deadline, and what their failures mean; `flavour`: what differs between engines.
 //!
@@ -39,6 +39,7 @@ mod labels;
 mod meter;
 mod monitor;
 mod network;
+mod parent;
 mod spec;
 mod subnet;
 mod tags;
@@ -47,6 +48,7 @@ mod uploads;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::SharedLimit;
 use crate::archives::Unpack;
 pub use baseline::Baseline;
 pub use engine::{DockerEngine, remove_cluster};
@@ -86,6 +88,8 @@ pub struct DockerEngineConfig {
     pub max_processes: u64,
     /// Most open files of one process.
     pub max_files: u64,
+    /// Lets containers swap, if the agent can write to their cgroups.
+    pub shared_limit: Option<SharedLimit>,
     /// Without it, each container unpacks its archive itself.
     pub unpack: Option<&'static dyn Unpack>,
 }
@@ -116,6 +120,7 @@ impl DockerEngineConfig {
             network: "embermesh".to_owned(),
             max_processes: 256,
             max_files: 1024,
+            shared_limit: None,
             unpack: None,
         }
     }

@@ -174,7 +174,7 @@ fn limits(config: &DockerEngineConfig, flavour: Flavour, spec: &ContainerSpec) -
     let log = [("max-size", "1m"), ("max-file", "1"), ("compress", "false")];
     HostConfig {
         memory: Some(memory),
-        // Equal to `memory`, which disables swap.
+        // It bounds memory and swap together.
         memory_swap: Some(memory),
         // Docker's 64 MB are too few for programs that share arrays. What is used counts as memory.
         shm_size: Some(memory),
@@ -229,7 +229,7 @@ mod tests {
     #[test]
     fn a_containers_folder_is_a_mount_that_has_to_be_there_or_is_labelled_for_selinux() {
         let of = |selinux| {
-            let flavour = Flavour { rootless: false, selinux, log_driver: "local" };
+            let flavour = Flavour { selinux, ..Flavour::of(&Default::default(), "", 0) };
             socket_folder_mount(Path::new("/data/c1"), flavour, Access::Writable)
         };
         assert_eq!(of(true), (Some(vec!["/data/c1:/run/embermesh:rw,Z".to_owned()]), None));

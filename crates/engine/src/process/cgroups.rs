@@ -1,4 +1,4 @@
-//! Gives each container a cgroup directly below the agent's own.
+//! Gives each container a cgroup below the agent's own. If containers may swap, their shared limit lies in between.
 //!
 //! The memory controller is that of v1 or v2, whichever has it. The freezer is always that of v2, which most hosts
 //! mount beside v1. Processes that v1 has frozen can't be killed, so they could outlive their agent. The
@@ -17,9 +17,13 @@ use nix::unistd::{AccessFlags, access};
 use super::freeze::signal_all;
 use crate::allowance::Brake;
 use crate::cgroup::{MemoryController, Placement, Version, cpu_shares, value_of, write};
+use crate::shared_limit::check_swappiness;
+use crate::{HostSwap, SharedLimit};
 
 /// In v2, a cgroup whose children have a memory controller can't hold processes. The agent moves into this child.
 const AGENT: &str = "embermesh-agent";
+/// Ends the name of the cgroup that has the shared limit.
+const ALL: &str = "all";
 /// The highest `cpu.weight`. An ordinary process has 100.
 const MOST_WEIGHT: u64 = 10_000;
 /// How long a cgroup may take to freeze, or to empty.
@@ -59,15 +63,54 @@ impl Cgroups {
         let folder = File::open(containers_folder)?;
         let identity = folder.metadata()?;
         let prefix = format!("embermesh-{:x}-{:x}-", identity.dev(), identity.ino());
-        let own = Cgroup { memory, freezer, cpu_v1, pids_v1 };
+        let own = Cgroup { memory, freezer, cpu_v1, pids_v1, may_swap: false };
         for folder in own.folders() {
             for entry in fs::read_dir(folder)?.flatten() {
                 if entry.file_name().to_string_lossy().starts_with(&prefix) {
-                    remove(&entry.path())?;
+                    remove_with_children(&entry.path())?;
                 }
             }
         }
         Ok(Self { own, prefix, _folder: folder })
+    }
+
+    /// Puts the containers that are created from now on under that limit. Fails with what this host lacks.
+    pub(super) fn share(&mut self, limit: SharedLimit) -> io::Result<()> {
+        let Self { own, prefix, .. } = self;
+        let parent = MemoryController { folder: own.memory.folder.join(format!("{prefix}{ALL}")), ..own.memory };
+        make(&parent.folder)?;
+        let prepare = || {
+            limit.impose(&parent)?;
+            if parent.version == Version::V2 {
+                let controllers = parent.folder.join("cgroup.subtree_control");
+                write(&controllers, "+memory")?;
+                write(&controllers, "+pids").ok();
+                write(&controllers, "+cpu").ok();
+                // All containers together compete with the agent.
+                write(&parent.folder.join("cpu.weight"), MOST_WEIGHT / 10).ok();
+            }
+            io::Result::Ok(())
+        };
+        prepare().inspect_err(|_| _ = remove(&parent.folder))?;
+        if parent.version == Version::V2 {
+            own.freezer = Some(parent.folder.clone());
+        }
+        own.memory = parent;
+        own.may_swap = true;
+        Ok(())
+    }
+
+    /// Fails with what this host lacks, once the limit is shared.
+    pub(super) fn host_swap(&self) -> io::Result<HostSwap> {
+        check_swappiness(self.own.memory.version)?;
+        Ok(HostSwap { own_mb: self.own.memory.swapped_mb(), ..HostSwap::read() })
+    }
+
+    /// Removes the cgroup of the shared limit, once all containers have gone.
+    pub(super) fn close(&self) {
+        if self.own.may_swap {
+            fs::remove_dir(&self.own.memory.folder).ok();
+        }
     }
 
     /// Fails with what this host lacks to enforce allowances.
@@ -83,9 +126,10 @@ impl Cgroups {
             freezer: self.own.freezer.as_ref().map(|folder| folder.join(&name)),
             pids_v1: self.own.pids_v1.as_ref().map(|folder| folder.join(&name)),
             cpu_v1: self.own.cpu_v1.as_ref().map(|folder| folder.join(&name)),
+            may_swap: self.own.may_swap,
         };
         let made = cgroup.folders().try_for_each(|folder| make(folder));
-        if let Err(error) = made.and_then(|()| cgroup.memory.configure(limit_mb << 20)) {
+        if let Err(error) = made.and_then(|()| cgroup.memory.configure(limit_mb << 20, cgroup.may_swap)) {
             cgroup.remove().ok();
             return Err(error);
         }
@@ -107,6 +151,7 @@ pub(super) struct Cgroup {
     freezer: Option<PathBuf>,
     cpu_v1: Option<PathBuf>,
     pids_v1: Option<PathBuf>,
+    pub(super) may_swap: bool,
 }
 
 impl Cgroup {
@@ -123,7 +168,7 @@ impl Cgroup {
     }
 
     pub(super) fn brake(&self) -> io::Result<Brake> {
-        Brake::new(&self.memory, self.freezer.as_deref())
+        Brake::new(&self.memory, self.freezer.as_deref(), self.may_swap)
     }
 
     pub(super) fn processes(&self) -> io::Result<Vec<i32>> {
@@ -132,6 +177,15 @@ impl Cgroup {
 
     /// Freezes all processes. Returns false, with nothing frozen, if there is no freezer or it does not finish.
     pub(super) fn freeze(&self) -> io::Result<bool> {
+        self.freeze_or(|| self.thaw().map(|()| false))
+    }
+
+    /// The same, but a thread that still waits for the swap counts as frozen. It runs no more of its program.
+    pub(super) fn pause(&self) -> io::Result<bool> {
+        if self.may_swap { self.freeze_or(|| Ok(true)) } else { self.freeze() }
+    }
+
+    fn freeze_or(&self, when_late: impl FnOnce() -> io::Result<bool>) -> io::Result<bool> {
         // Linux before 5.2 has no such file.
         let Some(folder) = self.freezer.as_ref().filter(|folder| write(&folder.join("cgroup.freeze"), 1).is_ok())
         else {
@@ -140,7 +194,7 @@ impl Cgroup {
         let deadline = Instant::now() + DEADLINE;
         while value_of(&fs::read_to_string(folder.join("cgroup.events"))?, "frozen") != Some(1) {
             if Instant::now() >= deadline {
-                return self.thaw().map(|()| false);
+                return when_late();
             }
             thread::sleep(POLL);
         }
@@ -190,6 +244,12 @@ pub(super) fn remove(folder: &Path) -> io::Result<()> {
             _ => return Ok(()),
         }
     }
+}
+
+fn remove_with_children(folder: &Path) -> io::Result<()> {
+    let children = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+    children.filter(|child| child.is_dir()).try_for_each(|child| remove(&child))?;
+    remove(folder)
 }
 
 fn processes(folder: &Path) -> io::Result<Vec<i32>> {

@@ -234,7 +234,6 @@ impl Container {
 
     /// Requests removal and waits until it is complete.
     pub(super) async fn remove(&self) -> Result<(), EngineError> {
-        self.control.get().into_iter().for_each(Control::stop_paging);
         let mut cleanup_result = self.cleanup_result.subscribe();
         if self
             .cleanup_result

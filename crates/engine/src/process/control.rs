@@ -3,6 +3,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use nix::sys::signal::Signal;
@@ -13,10 +14,11 @@ use super::cgroups::Cgroup;
 use super::freeze::{self, FreezeError};
 use super::members::{self, Scope};
 use crate::allowance::Allowance;
+use crate::cgroup::Version;
 use crate::memory::{Account, Held, OOM_EXIT_WINDOW};
 use crate::resident::{self, Resident};
 use crate::waking::let_catch_up;
-use crate::{ContainerSpec, EngineError, EngineEvent, PagedOut, sleep};
+use crate::{ContainerSpec, EngineEvent};
 
 #[derive(Debug)]
 pub(super) struct Control {
@@ -29,6 +31,8 @@ pub(super) struct Control {
     state: Mutex<State>,
     /// How many of a service's processes the kernel has killed for memory, and when the last of them was noticed.
     kills: Mutex<Option<(u64, Instant)>>,
+    /// The engine itself has killed one since the service was last told.
+    has_killed: AtomicBool,
 }
 
 /// What a container may hold, and where it may have files in memory.
@@ -71,8 +75,6 @@ pub(super) enum Activity {
     Running,
     /// It can grow only if something continues it, such as a timer of its own.
     Stopped,
-    /// It is paused with pages in swap.
-    Asleep,
 }
 
 impl Control {
@@ -90,15 +92,14 @@ impl Control {
             allowance: Allowance::default(),
             state: Mutex::new(State::Running),
             kills: Mutex::default(),
+            has_killed: AtomicBool::default(),
         }
     }
 
     pub(super) fn enforce_allowance(&self, spec: &ContainerSpec, events: Sender<EngineEvent>) {
         let brake = || {
             let cgroup = self.cgroup.as_ref().ok_or_else(|| io::Error::other("it has no cgroup"))?;
-            if let Some(held) = self.held_in(cgroup) {
-                self.limits.account.note(held);
-            }
+            self.measure();
             cgroup.brake()
         };
         if let Err(error) = self.allowance.enforce(spec, false, events, brake) {
@@ -137,7 +138,7 @@ impl Control {
     }
 
     fn halt(&self) -> Result<(u64, State), FreezeError> {
-        Ok(if self.cgroup.as_ref().map_or(Ok(false), Cgroup::freeze)? {
+        Ok(if self.cgroup.as_ref().map_or(Ok(false), Cgroup::pause)? {
             let charge_mb = self.charge(&[]);
             (charge_mb, State::Frozen { charge_mb })
         } else {
@@ -153,7 +154,8 @@ impl Control {
         let Some(cgroup) = &self.cgroup else { return account.charge(self.held_in_proc(pids)).mb };
         let Some(held) = self.held_in(cgroup) else { return account.limit_mb };
         let charge = account.charge(held);
-        if charge.watched_bytes.is_some() {
+        // The kernel may read its pages ahead, and would kill it at a cap.
+        if cgroup.may_swap {
             return charge.mb;
         }
         // The cap leaves room for cached files. Dropping them would slow down every container that maps them.
@@ -165,31 +167,16 @@ impl Control {
         charge.mb
     }
 
-    pub(super) fn page_out(&self) -> Result<PagedOut, EngineError> {
-        let cgroup = self.cgroup.as_ref().ok_or_else(|| EngineError::Refused("the container has no cgroup".into()))?;
-        sleep::page_out(&self.limits.account, &cgroup.memory, || self.held_in(cgroup))
-    }
-
-    /// Before a removal.
-    pub(super) fn stop_paging(&self) {
-        self.limits.account.release();
-    }
-
-    pub(super) fn check_sleeper(&self) -> Result<Option<u64>, String> {
-        let Some(cgroup) = &self.cgroup else { return Ok(None) };
-        self.limits.account.check_sleeper(&cgroup.memory)
-    }
-
-    pub(super) fn push_back(&self) -> Result<(), String> {
-        let Some(cgroup) = &self.cgroup else { return Ok(()) };
-        sleep::push_back(&self.limits.account, &cgroup.memory)
+    /// The kernel pages a paused container out unasked.
+    pub(super) fn measure(&self) {
+        if let Some(held) = self.cgroup.as_ref().and_then(|cgroup| self.held_in(cgroup)) {
+            self.limits.account.note(held);
+        }
     }
 
     pub(super) fn resume(&self) -> io::Result<()> {
         let mut state = self.state.lock();
         self.limits.account.release();
-        self.limits.account.await_paging();
-        self.limits.account.check_verdict().map_err(io::Error::other)?;
         if let Some(cgroup) = &self.cgroup {
             cgroup.memory.set_limit(self.limits.account.limit_mb << 20)?;
         }
@@ -221,7 +208,6 @@ impl Control {
     pub(super) fn activity(&self) -> Option<Activity> {
         match *self.state.try_lock()? {
             State::Running => Some(Activity::Running),
-            _ if self.limits.account.is_watched() => Some(Activity::Asleep),
             State::Stopped { .. } => Some(Activity::Stopped),
             State::Frozen { .. } => None,
         }
@@ -259,13 +245,19 @@ impl Control {
             Some(cgroup) => self.held_in(cgroup),
             None => Some(self.held_in_proc(pids)),
         })?;
-        match held.map(|held| (held.inside + held.swapped).div_ceil(1 << 20)) {
-            Some(used_mb) if used_mb > account.limit_mb => Err(account.out_of_memory(used_mb)),
-            _ => Ok(()),
+        let Some(held) = held.filter(|held| held.used_mb() > account.limit_mb) else { return Ok(()) };
+        match self.cgroup.as_ref().filter(|cgroup| cgroup.may_swap).map(|cgroup| cgroup.memory.version) {
+            // The kernel bounds the sum, which pages on their way are in twice.
+            Some(Version::V1) => {}
+            Some(Version::V2) if self.limits.is_service => {
+                self.has_killed.fetch_or(account.kill_largest(pids), Ordering::Relaxed);
+            }
+            _ => return Err(account.out_of_memory(held.used_mb())),
         }
+        Ok(())
     }
 
-    /// Returns whether the kernel has killed a process since the last call.
+    /// Returns whether a process has been killed for memory since the last call.
     pub(super) fn note_kills(&self) -> bool {
         let count = self.cgroup.as_ref().map_or(0, |cgroup| cgroup.memory.kills());
         let mut known = self.kills.lock();
@@ -273,7 +265,7 @@ impl Control {
         if is_news {
             *known = Some((count, Instant::now()));
         }
-        is_news
+        self.has_killed.swap(false, Ordering::Relaxed) || is_news
     }
 
     /// Fails with the reason to end the container if the kernel has killed one of its processes at the limit, unless the
@@ -301,7 +293,7 @@ impl Control {
     }
 
     fn held_in(&self, cgroup: &Cgroup) -> Option<Held> {
-        Some(Held::of(cgroup.memory.usage().ok()?, self.helper_bytes()))
+        Some(Held::of(cgroup.memory.usage().ok()?, self.helper_bytes(), cgroup.may_swap))
     }
 
     fn helper_bytes(&self) -> u64 {

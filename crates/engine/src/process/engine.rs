@@ -9,8 +9,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use embermesh_host::boxed::boxed;
-use embermesh_host::processor;
 use embermesh_host::supervision::vital;
+use embermesh_host::{pace, processor};
 use futures::future::BoxFuture;
 use http::{Request, Response};
 use parking_lot::Mutex;
@@ -19,6 +19,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::cgroups::Cgroups;
 use super::confinement::Confinement;
 use super::container::{self, Container};
+use super::control::Control;
 use super::interpreters::Interpreters;
 use super::launch::{Binary, COMPILED_LAUNCHER};
 use super::{Isolation, ProcessEngineConfig, watcher};
@@ -30,8 +31,8 @@ use crate::http::Connecting;
 use crate::service::{Body, Work};
 use crate::table::ContainerTable;
 use crate::{
-    ContainerSpec, Engine, EngineError, EngineEvent, Files, Growth, PagedOut, Preparation, ProcessorTimes, Reply,
-    Runtime, Services, Sleep, sleep, swap_check,
+    ContainerSpec, Engine, EngineError, EngineEvent, Files, Growth, HostSwap, Preparation, ProcessorTimes, Reply,
+    Runtime, Services, Sleep,
 };
 
 /// Runs containers as processes of this host.
@@ -40,6 +41,8 @@ pub struct ProcessEngine {
     shared: Arc<Shared>,
     confinement_refused: Option<String>,
     cgroups_refused: Option<String>,
+    /// Why containers have no shared limit.
+    swap_refused: Option<String>,
     /// The agent's, whose quota its containers share.
     cpu_cgroup: Option<PathBuf>,
     growth_check: OnceLock<Result<(), String>>,
@@ -87,10 +90,15 @@ impl ProcessEngine {
         let confinement_refused = checked.map_err(|error| refused("probe confinement with", &config.binary, &error))?;
         let confines = config.confine && confinement_refused.is_none();
         let isolation = if confines { confinement.isolation } else { binary.strongest_isolation(config.isolation) };
-        let (cgroups, cgroups_refused) = match config.cgroups.then(|| binary.usable_cgroups(roots.usual())).transpose()
-        {
-            Ok(cgroups) => (cgroups, None),
-            Err(error) => (None, Some(error.to_string())),
+        let (mut cgroups, cgroups_refused) =
+            match config.cgroups.then(|| binary.usable_cgroups(roots.usual())).transpose() {
+                Ok(cgroups) => (cgroups, None),
+                Err(error) => (None, Some(error.to_string())),
+            };
+        let swap_refused = match (cgroups.as_mut().zip(config.shared_limit), &cgroups_refused) {
+            (Some((cgroups, limit)), _) => cgroups.share(limit).err().map(|error| error.to_string()),
+            (None, Some(why)) => Some(format!("containers have no cgroups, since {why}")),
+            (None, None) => Some("containers may not swap".to_owned()),
         };
         let network_refused =
             binary.check_network(isolation).map_err(|error| refused("probe networks with", &config.binary, &error))?;
@@ -117,6 +125,7 @@ impl ProcessEngine {
             cpu_cgroup,
             confinement_refused,
             cgroups_refused,
+            swap_refused,
             growth_check: OnceLock::new(),
         })
     }
@@ -230,6 +239,7 @@ impl Engine for ProcessEngine {
                 tracing::error!(%error, "a container outlives the engine");
             }
         }
+        self.shared.cgroups.iter().for_each(Cgroups::close);
     }
 
     fn is_own_container(&self, _: IpAddr) -> bool {
@@ -343,22 +353,18 @@ impl Files for ProcessEngine {
     }
 }
 
-#[async_trait]
 impl Sleep for ProcessEngine {
-    fn check_host(&self, budget_mb: u64) -> Result<(), EngineError> {
-        match &self.cgroups_refused {
-            Some(why) => Err(EngineError::Refused(format!("containers have no cgroups, since {why}"))),
-            None => sleep::check_host(budget_mb),
+    fn host_swap(&self) -> Result<HostSwap, EngineError> {
+        self.swap_refused.clone().map_or(Ok(()), Err).map_err(EngineError::Refused)?;
+        let cgroups = self.shared.cgroups.as_ref().ok_or_else(|| EngineError::lacks("cgroups"))?;
+        cgroups.host_swap().map_err(|error| EngineError::Refused(error.to_string()))
+    }
+
+    fn measure_paused(&self) {
+        for container in self.shared.table.all().iter().filter(|it| it.activity().is_none()) {
+            pace::give_way();
+            container.control().into_iter().for_each(Control::measure);
         }
-    }
-
-    async fn page_out(&self, id: &str) -> Result<PagedOut, EngineError> {
-        self.shared.table.get(id)?.with_control(|control| Ok(control.page_out())).await?
-    }
-
-    async fn check_swap(&self, id: &str, swap_mb: u64, within: Duration) -> Result<(), EngineError> {
-        let container = self.shared.table.get(id)?;
-        container.with_control(move |control| Ok(swap_check::check(&control.processes()?, swap_mb, within))).await?
     }
 }
 

@@ -45,6 +45,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::SharedLimit;
 use crate::archives::Unpack;
 pub use engine::ProcessEngine;
 
@@ -71,6 +72,8 @@ pub struct ProcessEngineConfig {
     pub isolation: Isolation,
     /// Uses cgroups if the host allows it: see [`ProcessEngine::cgroups_refused`].
     pub cgroups: bool,
+    /// Lets containers swap, if they have cgroups.
+    pub shared_limit: Option<SharedLimit>,
     /// Confines actions if the host allows it: see [`ProcessEngine::confinement_refused`]. Overrides `isolation`.
     pub confine: bool,
     /// Absolute paths that confined actions must not see, even among installed software. The user's home folder and the
@@ -96,6 +99,7 @@ impl ProcessEngineConfig {
             unpack: None,
             isolation: Isolation::PidNamespace,
             cgroups: true,
+            shared_limit: None,
             confine: false,
             hidden: Vec::new(),
         }

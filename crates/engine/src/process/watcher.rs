@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use embermesh_host::pace;
 
 use super::container::Container;
-use super::control::{Activity, Control};
+use super::control::Activity;
 use super::engine::Shared;
 use super::members::members_of;
 use crate::memory::sample_repeatedly;
@@ -24,24 +24,14 @@ pub(super) async fn watch(engine: Weak<Shared>) {
         let stopped: Vec<_> = with(Activity::Stopped).collect();
         turn = if turn + STOPPED_PER_PASS < stopped.len() { turn + STOPPED_PER_PASS } else { 0 };
         let stopped = stopped.into_iter().skip(turn).take(STOPPED_PER_PASS);
-        Some(with(Activity::Running).chain(with(Activity::Asleep)).chain(stopped).cloned().collect())
+        Some(with(Activity::Running).chain(stopped).cloned().collect())
     };
-    sample_repeatedly(next, |container: &Arc<Container>| container.activity() == Some(Activity::Asleep), check).await;
+    sample_repeatedly(next, check).await;
 }
 
 fn check(containers: &[Arc<Container>]) {
     let controls = containers.iter().filter_map(|container| Some((container, container.control()?)));
-    let (asleep, controls): (Vec<_>, Vec<_>) = controls.partition(|(_, it)| it.activity() == Some(Activity::Asleep));
-    for (container, control) in asleep {
-        pace::give_way();
-        match control.check_sleeper() {
-            Ok(None) => {}
-            Ok(Some(_)) => spawn_push_back(container.clone()),
-            Err(reason) => container.kill_over_limit(reason),
-        }
-    }
-    let (in_cgroups, others): (Vec<_>, Vec<_>) =
-        controls.into_iter().partition(|(_, control)| control.cgroup.is_some());
+    let (in_cgroups, others): (Vec<_>, Vec<_>) = controls.partition(|(_, control)| control.cgroup.is_some());
     let mut processes: Vec<_> = in_cgroups.iter().map(|(_, control)| control.processes().unwrap_or_default()).collect();
     if !others.is_empty() {
         match members_of(&others.iter().map(|(_, control)| &control.scope).collect::<Vec<_>>()) {
@@ -56,13 +46,4 @@ fn check(containers: &[Arc<Container>]) {
             container.kill_over_limit(reason);
         }
     }
-}
-
-/// It may wait for the disk, which a pass must not.
-fn spawn_push_back(container: Arc<Container>) {
-    tokio::task::spawn_blocking(move || {
-        if let Some(Err(reason)) = container.control().map(Control::push_back) {
-            container.kill_over_limit(reason);
-        }
-    });
 }

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use embermesh_engine::SharedLimit;
 use embermesh_types::payload;
 use instant_acme::LetsEncrypt;
 use ipnet::IpNet;
@@ -177,13 +178,13 @@ pub struct EngineSection {
     /// Default `process`.
     #[serde(deserialize_with = "values::word")]
     pub kind: EngineKind,
-    /// Total memory for containers. Default: three quarters of the host's memory ([`EngineSection::memory_or_share`]).
+    /// Total memory for containers. Default: most of the host's memory ([`EngineSection::memory_or_share`]).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory: Option<ByteSize>,
     /// What a running container counts for in `memory`. Default `use`.
     #[serde(deserialize_with = "values::word")]
     pub charge: ChargePolicy,
-    /// How much of the host's swap sleeping containers may fill. Default 0: no container's memory reaches the disk.
+    /// How much of the host's swap containers may fill. Default 0: no container's memory reaches the disk.
     pub swap: ByteSize,
     /// How much may be written to the swap in a day. Default: 24 times `swap`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -480,14 +481,27 @@ impl ListenSection {
 }
 
 impl EngineSection {
-    /// The configured memory for containers, else three quarters of the memory that this process may use.
+    /// The configured memory for containers, else a share of the memory that this process may use.
     pub fn memory_or_share(&self) -> ByteSize {
         self.memory_beside(0)
     }
 
-    /// The same on a host where other agents have `taken_mb`: three quarters of the rest.
+    /// The same on a host where other agents have `taken_mb`: three quarters of the rest. With swap it is seven eighths,
+    /// since the containers' cached files then count too.
     pub fn memory_beside(&self, taken_mb: u64) -> ByteSize {
-        self.memory.unwrap_or_else(|| ByteSize(host::memory_bytes(self.kind, ByteSize::mib(taken_mb).bytes()) / 4 * 3))
+        let eighths = if self.uses_swap() { 7 } else { 6 };
+        self.memory
+            .unwrap_or_else(|| ByteSize(host::memory_bytes(self.kind, ByteSize::mib(taken_mb).bytes()) / 8 * eighths))
+    }
+
+    /// `None` if no container may swap.
+    pub fn shared_limit(&self) -> Option<SharedLimit> {
+        let limit = || SharedLimit { memory_mb: self.memory_or_share().as_mb(), swap_mb: self.swap.as_mb() };
+        self.uses_swap().then(limit).filter(|limit| limit.memory_mb > 0)
+    }
+
+    fn uses_swap(&self) -> bool {
+        self.swap.as_mb() > 0 && self.swap_writes.is_none_or(|size| size.as_mb() > 0)
     }
 }
 

@@ -28,11 +28,14 @@ impl Containers {
     pub(super) async fn check_readiness(&self, container: u64) {
         let Some((local, engine)) = self.get(container).zip(self.engine.services()) else { return };
         let stalled_before = local.memory_use.stalled();
+        let swap_before_mb = local.memory_use.swap_mb();
+        let waited_for_memory =
+            || local.memory_use.stalled() > stalled_before || local.memory_use.swap_mb() < swap_before_mb;
         let (outcome, obstacle) = match timeout(CHECK_PATIENCE, engine.check_ready(&local.id)).await {
             Ok(Ok(())) => (Readiness::Ready, None),
             Ok(Err(EngineError::Refused(why))) => (Readiness::Refused, Some(why)),
             Ok(Err(_)) => (Readiness::Unknown, None),
-            Err(_) if local.memory_use.stalled() > stalled_before => (Readiness::Unknown, None),
+            Err(_) if waited_for_memory() => (Readiness::Unknown, None),
             Err(_) => (Readiness::Silent, Some(format!("it got no answer within {CHECK_PATIENCE:?}"))),
         };
         *local.obstacle.lock() = obstacle;

@@ -1,4 +1,4 @@
-//! Pages containers out for the core, and tells the operator what keeps them from sleeping.
+//! Tells the core what the kernel has paged out and how much more it can, and the operator what keeps containers from sleeping.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -6,38 +6,47 @@ use std::time::Duration;
 
 use embermesh_core::Input;
 use embermesh_core::time::SECOND;
-use embermesh_engine::{EngineError, PagedOut};
+use embermesh_engine::{EngineError, HostSwap};
 use embermesh_types::mesh_api::{Problem, Sleep};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep};
 
-use super::{Containers, LocalContainer};
+use super::Containers;
 
-/// Longer than an engine tries. Only a disk that hangs takes so long.
-const PAGE_OUT: Duration = Duration::from_secs(120);
-/// For a resume and its check of the swap. The call then gets another container.
-const WAKE: Duration = Duration::from_secs(10);
+const MEASURE_EVERY: Duration = Duration::from_secs(1);
+/// Each paused container lengthens the time between their measurements by this, which is about 50 times their cost.
+const REST_PER_CONTAINER: Duration = Duration::from_millis(10);
 /// Less time lost to evictions is not worth a swap.
 const NOTABLE_US: u64 = 10 * SECOND;
 
-impl LocalContainer {
-    pub(super) fn may_read_swap(&self) -> bool {
-        self.is_waking.load(Ordering::Relaxed) || self.memory_use.swap_mb() > 0
-    }
-}
-
 impl Containers {
-    pub(crate) fn spawn_page_out(self: &Arc<Self>, container: u64) {
-        let containers = self.clone();
-        tokio::spawn(async move {
-            let (charge_mb, swap_mb) = containers.page_out(container).await;
-            containers.context.step(Input::PagedOut { container, charge_mb, swap_mb });
-        });
+    pub(crate) async fn watch_swap(self: Arc<Self>) {
+        if self.context.config().engine.shared_limit().is_none() {
+            return;
+        }
+        let mut last = None;
+        let mut measured = (HostSwap::default(), Instant::now());
+        loop {
+            let host = self.host_swap().await;
+            let numbers = Vec::from_iter(self.read().keys().copied());
+            let is_due = measured.1.elapsed() >= REST_PER_CONTAINER * numbers.len() as u32;
+            if let Some(host) = host.filter(|host| *host != measured.0 && is_due) {
+                self.measure_paused().await;
+                measured = (host, Instant::now());
+            }
+            numbers.into_iter().for_each(|container| self.report_swap(container));
+            if let Some(input) = news_of(host, std::mem::replace(&mut last, host)) {
+                self.context.step(input);
+            }
+            sleep(MEASURE_EVERY).await;
+        }
     }
 
-    /// After a pause, which has measured the container.
+    /// Tells the core what the container has in swap, if that is news.
     pub(super) fn report_swap(&self, container: u64) {
-        if let Some(local) = self.get(container).filter(|_| self.context.config().engine.swap.bytes() > 0) {
-            self.context.step(Input::SwapMeasured { container, swap_mb: local.memory_use.swap_mb().into() });
+        let Some(local) = self.get(container) else { return };
+        let swap_mb = local.memory_use.swap_mb();
+        if local.reported_swap_mb.swap(swap_mb, Ordering::Relaxed) != swap_mb {
+            self.context.step(Input::SwapMeasured { container, swap_mb: swap_mb.into() });
         }
     }
 
@@ -49,26 +58,12 @@ impl Containers {
         }
     }
 
-    /// Resumes a sleeper. Fails if reading its memory back would leave a run less than half of its time.
-    pub(super) async fn wake(&self, local: &LocalContainer) -> bool {
-        let within = Duration::from_millis(local.entry.limits.timeout / 2);
-        let woken = async {
-            self.engine.resume(&local.id).await?;
-            // Only now has a page-out that was cut short told what it wrote.
-            self.engine_sleep()?.check_swap(&local.id, local.memory_use.swap_mb().into(), within).await
-        };
-        let woken = timeout(WAKE, woken).await.unwrap_or(Err(EngineError::Timeout(WAKE)));
-        woken.inspect_err(|why| tracing::warn!(container = %local.id, %why, "a sleeper could not be woken")).is_ok()
-    }
-
     pub(crate) fn sleep_status(&self) -> Sleep {
-        let (view, budget_mb) =
-            (self.context.driver().look(|core| core.sleep_view()), self.context.config().engine.swap.as_mb());
+        let view = self.context.driver().look(|core| core.sleep_view());
+        let budget_mb = self.context.config().engine.swap.as_mb();
         let mut problems = Vec::new();
         let mut report = |found: String, mend: &str| problems.push(Problem { found, mend: mend.to_owned() });
-        let lack =
-            (budget_mb > 0).then(|| self.engine_sleep().and_then(|sleep| sleep.check_host(budget_mb)).err()).flatten();
-        if let Some(why) = lack.map(|lack| lack.to_string()).or_else(|| self.sleep_failure.lock().clone()) {
+        if let Some(why) = &*self.swap_lack.lock() {
             report(
                 format!("engine.swap is {budget_mb} MB, but {why}"),
                 "see docs/reference/sleep.md#what-a-host-needs",
@@ -76,14 +71,8 @@ impl Containers {
         }
         if view.lacks_writes {
             report(
-                "no container goes to sleep: the daily write budget engine.swap_writes is used up for now".to_owned(),
+                "containers are removed, since the daily write budget engine.swap_writes is used up for now".to_owned(),
                 "wait for the budget to refill, or raise engine.swap_writes (more writes wear an SSD faster)",
-            );
-        }
-        if view.is_slow {
-            report(
-                "no container goes to sleep: the swap was too slow a moment ago".to_owned(),
-                "move the swap to a faster disk",
             );
         }
         if view.missed_us >= NOTABLE_US {
@@ -100,28 +89,66 @@ impl Containers {
         Sleep { budget_mb, swap_mb: view.swap_mb, sleepers: view.sleepers, sleeps, wakes, problems }
     }
 
-    /// Returns the new charge, and what is in swap, as far as the engine tells them.
-    async fn page_out(&self, container: u64) -> (Option<u64>, Option<u64>) {
-        let Some(local) = self.get(container) else { return (None, Some(0)) };
-        let paged = async { self.engine_sleep()?.page_out(&local.id).await };
-        let paged = timeout(PAGE_OUT, paged).await.unwrap_or(Err(EngineError::Timeout(PAGE_OUT)));
-        let (result, failure) = match paged {
-            Ok(PagedOut { charge_mb, swap_mb, shortfall }) => ((Some(charge_mb), Some(swap_mb)), shortfall),
-            Err(EngineError::Refused(why)) => ((None, Some(local.memory_use.swap_mb().into())), Some(why)),
-            Err(error) => ((None, None), Some(error.to_string())),
+    /// `None` if containers can't swap. Notes what the host lacks.
+    async fn host_swap(&self) -> Option<HostSwap> {
+        let engine = self.engine.clone();
+        let read = move || engine.sleep().ok_or_else(|| EngineError::lacks("sleep"))?.host_swap();
+        let host = self.context.lifecycle().blocking().run(read).await.ok()?;
+        *self.swap_lack.lock() = match &host {
+            Ok(host) => lack_of(host, self.context.config().engine.swap.as_mb()),
+            Err(error) => Some(error.to_string()),
         };
-        // A resume or a removal that cuts it short is no failure.
-        if self.context.driver().look(|core| core.is_paging_out(container)) {
-            let mut last = self.sleep_failure.lock();
-            if let Some(why) = failure.as_ref().filter(|why| last.as_ref() != Some(why)) {
-                tracing::warn!(container = %local.id, why, "a container could not be put to sleep");
-            }
-            *last = failure;
-        }
-        result
+        host.ok()
     }
 
-    fn engine_sleep(&self) -> Result<&dyn embermesh_engine::Sleep, EngineError> {
-        self.engine.sleep().ok_or_else(|| EngineError::lacks("sleep"))
+    async fn measure_paused(&self) {
+        let engine = self.engine.clone();
+        self.context.lifecycle().blocking().run(move || engine.sleep().map(|it| it.measure_paused())).await.ok();
+    }
+}
+
+/// One reading that fails is passed over, since the core would evict all that is in swap.
+fn news_of(host: Option<HostSwap>, last: Option<HostSwap>) -> Option<Input> {
+    let Some(host) = host else {
+        return last.is_none().then_some(Input::HostSwapMeasured { size_mb: 0, written_mb: 0 });
+    };
+    // With other devices, other writes count.
+    let before_mb = last.filter(|last| last.total_mb == host.total_mb).map_or(host.written_mb, |last| last.written_mb);
+    Some(Input::HostSwapMeasured {
+        size_mb: (host.own_mb + host.free_mb).min(host.total_mb),
+        written_mb: host.written_mb.saturating_sub(before_mb),
+    })
+}
+
+fn lack_of(host: &HostSwap, budget_mb: u64) -> Option<String> {
+    match host.total_mb {
+        0 => Some("this host has no swap".to_owned()),
+        // The header of a swap file takes a page.
+        total_mb if total_mb + 1 < budget_mb => Some(format!("this host has only {total_mb} MB of swap")),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOST: HostSwap = HostSwap { total_mb: 1000, free_mb: 300, own_mb: 500, written_mb: 9000 };
+
+    fn figures(host: Option<HostSwap>, last: Option<HostSwap>) -> Option<(u64, u64)> {
+        let Input::HostSwapMeasured { size_mb, written_mb } = news_of(host, last)? else { return None };
+        Some((size_mb, written_mb))
+    }
+
+    #[test]
+    fn writes_count_only_between_two_readings_of_the_same_swap() {
+        let before = HostSwap { written_mb: 8000, ..HOST };
+        let lasts = [Some(before), Some(HostSwap { total_mb: 2000, ..before }), None];
+        assert_eq!(lasts.map(|last| figures(Some(HOST), last)), [Some((800, 1000)), Some((800, 0)), Some((800, 0))]);
+    }
+
+    #[test]
+    fn the_swap_counts_as_gone_only_after_two_readings_have_failed() {
+        assert_eq!([Some(HOST), None].map(|last| figures(None, last)), [None, Some((0, 0))]);
     }
 }

@@ -36,7 +36,6 @@ impl Executor for Parts {
             Output::RemoveCell { cell } => containers.spawn_remove_cell(cell),
             Output::PauseContainer { container } => containers.spawn_pause(container),
             Output::Allow { container, allowance_mb } => containers.spawn_allow(container, allowance_mb),
-            Output::PageOut { container } => containers.spawn_page_out(container),
             Output::ResumeContainer { container, is_wake } => containers.spawn_resume(container, is_wake),
             Output::RemoveContainer { container, removal } => {
                 containers.spawn_remove(container, removal, Input::RemoveEnded { container })

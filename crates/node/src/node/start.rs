@@ -358,6 +358,7 @@ impl Node {
         lifecycle.until_stopped(parts.containers.clone().watch_engine());
         lifecycle.until_stopped(parts.invoker.clone().recover_taken_over(to_recover));
         parts.containers.adopt_found().await;
+        lifecycle.until_stopped(parts.containers.clone().watch_swap());
         let unchecked = parts.volumes.hold_back_primaries().await;
         parts.events.cursors.resume(cursors);
         parts.listen(mesh_listener, api_listener, certificate);
@@ -567,7 +568,7 @@ fn protocol_config(config: &NodeConfig) -> embermesh_core::Config {
         // Permits have to outlast the dozen rounds in which gossip finds a home dead.
         permit_ttl_us: us(protocol.permit_ttl.max(20 * config.gossip.interval)),
         parallel_starts: config.engine.parallel_starts as usize,
-        swap_mb: config.engine.swap.as_mb(),
+        swap_mb: config.engine.shared_limit().map_or(0, |limit| limit.swap_mb),
         swap_writes_mb: config.engine.swap_writes.map_or(24 * config.engine.swap.as_mb(), |size| size.as_mb()),
         ..usual
     }

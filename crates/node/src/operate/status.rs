@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use embermesh_core::NodeId;
-use embermesh_core::container::Stage;
 use embermesh_core::ids::{IntentId, LeaseId};
 use embermesh_proto::v1;
 use embermesh_types::mesh_api;
@@ -111,9 +110,9 @@ impl Operations {
                 idle_ms: c.idle_us / 1000,
                 memory_mb: c.container.memory_mb,
                 memory_used_mb: self.containers.get(c.id.number).and_then(|local| local.memory_use.mb()),
-                charged_mb: c.container.charge_mb,
-                asleep: c.container.sleep.stage == Stage::Asleep,
-                swap_mb: c.container.sleep.swap_mb,
+                charged_mb: c.container.resident_mb(),
+                asleep: c.container.is_asleep(),
+                swap_mb: c.container.swap_mb,
                 files_mb: self.containers.get(c.id.number).and_then(|local| local.files_mb()),
                 why: core.why_it_stays(c.id.number),
                 awaits_successor: core.awaited_successor(c.id.number).is_some(),

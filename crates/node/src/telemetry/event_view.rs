@@ -51,10 +51,6 @@ pub(super) fn of(source: &Source, event: Event) -> mesh_api::EventView {
             container("container_grew", *n, action);
             view.detail = Some(format!("it may hold {allowance_mb} MB, and waited {} ms for that", stalled_us / 1000));
         }
-        Event::SleepTooSlow { container: n, action, took_us } => {
-            container("sleep_too_slow", *n, action);
-            view.detail = Some(format!("its memory took {} ms to be written", took_us / 1000));
-        }
         Event::ContainerWaking { container: n, action } => container("container_waking", *n, action),
         Event::ContainerResumed { container: n, action } => container("container_resumed", *n, action),
         Event::ContainerUnready { container: n, action } => container("container_unready", *n, action),

@@ -78,10 +78,6 @@ impl World {
             }
             EngineCall::Allow(_) => (self.random.below(20 * MS), self.chance(10)),
             EngineCall::Pause => (MS + self.random.below(40 * MS), self.chance(30)),
-            // Some outlast the patience of a claim.
-            EngineCall::PageOut => {
-                (MS + self.random.below(40 * MS) * if self.chance(100) { 12 } else { 1 }, self.chance(100))
-            }
             EngineCall::Resume => (MS + self.random.below(20 * MS), self.chance(30)),
             // It ends before the start that may take it.
             EngineCall::StartCell => (self.random.below(5 * MS), self.chance(40)),
@@ -93,6 +89,21 @@ impl World {
             *charge_mb <<= 2 * (container % 3);
         }
         self.engine_after(host, delay, EngineEvent::Lifecycle(result));
+        if call == EngineCall::Pause && self.hosts[host].config.swap_mb > 0 {
+            self.page_out(host, container);
+        }
+    }
+
+    /// The kernel pages some of the container out, at any time. Meanwhile the swap may have filled up or gone.
+    fn page_out(&mut self, host: usize, container: u64) {
+        let swap_mb = self.random.below(256);
+        let size_mb = if self.chance(100) { self.random.below(300) } else { 300 };
+        for input in
+            [Input::SwapMeasured { container, swap_mb }, Input::HostSwapMeasured { size_mb, written_mb: swap_mb }]
+        {
+            let delay = self.random.below(100 * MS);
+            self.engine_after(host, delay, EngineEvent::Lifecycle(input));
+        }
     }
 
     pub(crate) fn start_run(&mut self, host: usize, container: u64, run: RunId, activation: ActivationId) {

@@ -22,7 +22,7 @@ pub struct Setting {
     pub limited: bool,
     /// The first actions are services.
     pub has_services: bool,
-    /// Paused containers may sleep.
+    /// Containers may swap.
     pub has_swap: bool,
     /// Running containers are charged their use, which each run changes.
     pub has_growth: bool,

@@ -80,8 +80,7 @@ pub(crate) fn spec(n: usize, setting: &Setting) -> Arc<ActionSpec> {
         revision: Revision { counter: 1, node: NodeId::new("n0") },
         concurrency: [1, 2, 3][n % 3],
         memory_mb: [256, 256, 384, 512, 256][n],
-        // A container sleeps only if half of this would read it back.
-        timeout_us: if setting.has_swap { 800 * MS } else { 400 * MS },
+        timeout_us: 400 * MS,
         idempotent: n % 3 == 1 && !is_service,
         start_timeout_us: 1_000_000,
         constraints: Constraints {

@@ -344,6 +344,7 @@ impl State {
             }
             Op::Call(EngineCall::Pause) if self.sleeps => {
                 self.step(host, Input::PauseEnded { container, charge_mb: Some(LARGE_MB) });
+                self.step(host, Input::SwapMeasured { container, swap_mb: LARGE_MB - 2 });
             }
             Op::Call(call) => {
                 self.step(host, call.result(container, true));

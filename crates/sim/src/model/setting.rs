@@ -578,7 +578,7 @@ impl Setting {
             swap_mb: if self.sleeps { 2 * LARGE_MB } else { 0 },
             charges_use: self.grows,
             swap_writes_mb: u64::MAX,
-            slow_start_us: if self.sleeps || self.offers { 1_000 } else { Config::default().slow_start_us },
+            slow_start_us: if self.offers { 1_000 } else { Config::default().slow_start_us },
             small_body_bytes: 1_000,
             answers_per_holder: 8,
             advert_interval_us: 0,

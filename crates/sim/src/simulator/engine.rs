@@ -14,8 +14,8 @@ use embermesh_chaos::stream::Script;
 use embermesh_engine::archives::{Archives, CodeFolder};
 use embermesh_engine::service::{Body, VolumeSpec, Work};
 use embermesh_engine::{
-    Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Found, Growth, PagedOut, Preparation, Reply, Runtime,
-    Services, Sleep,
+    Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Found, Growth, HostSwap, Preparation, Reply, Runtime,
+    Services, SharedLimit, Sleep,
 };
 use futures::future::BoxFuture;
 use futures::stream;
@@ -28,7 +28,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use super::observer::Observer;
-use crate::effect::ASLEEP_MB;
+use super::paging::{Kernel, Pages};
 use crate::rng::Rng;
 
 /// How often a call polls a stalled engine.
@@ -60,6 +60,8 @@ struct Table {
     containers: BTreeMap<String, Container>,
     now: Duration,
     started: usize,
+    /// Without it, containers may not swap.
+    kernel: Option<Kernel>,
     events: Option<mpsc::Sender<EngineEvent>>,
 }
 
@@ -105,8 +107,7 @@ struct Container {
     slots: u32,
     /// What it holds when it is paused.
     paused_mb: u64,
-    /// All of that is in swap.
-    is_asleep: bool,
+    pages: Pages,
     allowance_mb: Option<u64>,
     /// What it was last reported to hold, and when.
     reported: (u64, Duration),
@@ -198,13 +199,14 @@ pub struct Answered {
 }
 
 impl SimulatedEngine {
-    pub(super) fn new(adopts: bool, random: Rng, observer: Arc<Observer>) -> Self {
+    pub(super) fn new(adopts: bool, limit: Option<SharedLimit>, random: Rng, observer: Arc<Observer>) -> Self {
         let table = Table {
             random,
             mode: EngineMode::Healthy,
             containers: BTreeMap::new(),
             now: Duration::ZERO,
             started: 0,
+            kernel: limit.map(Kernel::new),
             events: None,
         };
         Self { adopts, table: Arc::new(Mutex::new(table)), observer }
@@ -344,15 +346,16 @@ impl SimulatedEngine {
     /// Starts a run in its container and returns the receiver for the response.
     fn begin(&self, id: &str, body: RunBody) -> Result<oneshot::Receiver<Result<Reply, EngineError>>, EngineError> {
         let mut table = self.table();
-        let now = table.now;
-        let container = table.containers.get_mut(id).ok_or_else(|| EngineError::Unknown(id.to_owned()))?;
+        let Table { now, containers, kernel, .. } = &mut *table;
+        let container = containers.get_mut(id).ok_or_else(|| EngineError::Unknown(id.to_owned()))?;
         if body.value.fate == Fate::UnwillingOnce && self.observer.is_first_refusal(body.value.call) {
             self.observer.note("run refused by its container");
             return Err(EngineError::Refused("not this one".to_owned()));
         }
         let (caller, answer) = oneshot::channel();
         let (activation, called) = (body.activation_id.clone(), body.value.clone());
-        let ends_at = now + Duration::from_millis(called.work_ms);
+        let reading = kernel.as_mut().map(|kernel| kernel.touch(container.held_mb(), &mut container.pages, *now));
+        let ends_at = *now + reading.unwrap_or_default() + Duration::from_millis(called.work_ms);
         let caller = (called.fate != Fate::Breaks).then_some(caller);
         self.observer.add_note(body.note("begin", id, container.runs.len() + 1));
         container.runs.push(Run { ends_at, body, caller });
@@ -457,7 +460,7 @@ impl Engine for SimulatedEngine {
                 kind: (spec.runtime, spec.memory_mb),
                 slots: spec.concurrency,
                 paused_mb: spec.memory_mb / 16,
-                is_asleep: false,
+                pages: Pages::new(spec.memory_use, table.now),
                 allowance_mb: spec.allowance_mb,
                 reported: (0, Duration::ZERO),
                 ready: false,
@@ -533,7 +536,7 @@ impl Engine for SimulatedEngine {
     async fn resume(&self, id: &str) -> Result<(), EngineError> {
         let taken = self.take_call(2, 15).await?;
         if taken.done {
-            self.change(id, |c| (c.paused, c.is_asleep) = (false, false))?;
+            self.change(id, |c| c.paused = false)?;
         }
         taken.told()
     }
@@ -645,27 +648,15 @@ impl Services for SimulatedEngine {
     async fn stop(&self, _: &str, _: bool) {}
 }
 
-#[async_trait]
 impl Sleep for SimulatedEngine {
-    /// The simulated swap is large enough for any budget.
-    fn check_host(&self, _: u64) -> Result<(), EngineError> {
-        Ok(())
+    fn host_swap(&self) -> Result<HostSwap, EngineError> {
+        let Table { containers, kernel, .. } = &mut *self.table();
+        let kernel = kernel.as_mut().ok_or_else(|| EngineError::lacks("swap"))?;
+        Ok(kernel.reclaim(containers.values_mut().map(|it| (it.held_mb(), &mut it.pages)).collect()))
     }
 
-    async fn page_out(&self, id: &str) -> Result<PagedOut, EngineError> {
-        let (taken, mut paged) = (self.take_call(50, 300).await?, None);
-        self.change(id, |c| {
-            c.is_asleep = c.paused && taken.done;
-            paged = c.is_asleep.then_some(PagedOut { charge_mb: ASLEEP_MB, swap_mb: c.paused_mb, shortfall: None });
-        })?;
-        taken.told()?;
-        paged.ok_or_else(|| EngineError::Refused("the container is not paused".to_owned()))
-    }
-
-    /// The simulated swap never slows down.
-    async fn check_swap(&self, _: &str, _: u64, _: Duration) -> Result<(), EngineError> {
-        Ok(())
-    }
+    /// The simulated kernel shows what it pages at once.
+    fn measure_paused(&self) {}
 }
 
 #[async_trait]
@@ -715,15 +706,16 @@ impl Adoption for SimulatedEngine {
             action: container.action.clone(),
             revision: container.revision.clone(),
             paused: container.paused,
-            charge_mb: Some(if container.is_asleep { ASLEEP_MB } else { container.paused_mb }),
-            swap_mb: if container.is_asleep { container.paused_mb } else { 0 },
+            charge_mb: Some(container.paused_mb),
+            swap_mb: container.pages.swap_mb,
         });
         Ok(found.collect())
     }
 
     async fn adopt(&self, found: &Found, spec: ContainerSpec) -> Result<u32, EngineError> {
         let mut table = self.table();
-        let container = table.containers.remove(&found.id).ok_or_else(|| EngineError::Unknown(found.id.clone()))?;
+        let mut container = table.containers.remove(&found.id).ok_or_else(|| EngineError::Unknown(found.id.clone()))?;
+        container.pages.shown = spec.memory_use;
         let runs = container.runs.len();
         table.containers.insert(
             spec.id.to_string(),

@@ -9,6 +9,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use std::{env, fs, io, iter, process};
 
 use embermesh_core::policy::Policies;
+use embermesh_engine::SharedLimit;
 use embermesh_host::blocking::Blocking;
 use embermesh_host::clock::Clock;
 use embermesh_host::data_dir::DataDir;
@@ -88,8 +89,9 @@ impl Host {
     ) -> Arc<Self> {
         let name = name_of(number);
         let mut random = Rng::new(seed, &name);
-        let engine = SimulatedEngine::new(setting.adopts, Rng::new(random.next(), "engine"), observer.clone());
         let own = setting.nodes[number];
+        let limit = (own.swap_mb > 0).then_some(SharedLimit { memory_mb: own.memory_mb, swap_mb: own.swap_mb });
+        let engine = SimulatedEngine::new(setting.adopts, limit, Rng::new(random.next(), "engine"), observer.clone());
         let config = NodeConfig {
             join: joins_by(number, setting).map(|node| format!("{}:{MESH_PORT}", name_of(node))).collect(),
             node: NodeSection {

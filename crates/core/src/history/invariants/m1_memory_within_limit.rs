@@ -9,7 +9,7 @@ pub(super) const INVARIANT: Invariant = Invariant {
     observe,
     ..Invariant::named(
         "M1_memory_within_limit",
-        "the charges of a node's containers never exceed the node's limit, and a container starts, resumes or grows only \
+        "the charges of a node's containers never exceed its memory and swap, and a container starts, resumes or grows only \
          while its own limit would fit",
     )
 };

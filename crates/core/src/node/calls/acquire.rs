@@ -283,7 +283,7 @@ impl Node {
         let sleeper =
             self.memory().resumable(action).nth(action.claims.count() as usize).filter(|(_, c)| c.is_asleep());
         self.memory().memory_wait_us(action)
-            + sleeper.map_or_else(|| self.costs().resume_us(action), |(_, c)| self.costs().wake_us(c))
+            + sleeper.map_or_else(|| self.costs().resume_us(action), |(_, c)| self.costs().wake_us(c.swap_mb))
     }
 
     /// The cost of a start here, behind those ahead of it. A start that displaces containers costs at least the window

@@ -263,7 +263,6 @@ impl Node {
                     self.learn_from_run(number, &ended);
                     self.env.estimates.served(&name, now.since(ended.started_at));
                 }
-                self.measure_wake(number, (!ended.is_stream).then(|| now.since(ended.started_at)));
                 if is_first {
                     self.measure(number, None);
                 }

@@ -193,7 +193,7 @@ impl Node {
 
     /// The paused containers that one resume could evict now. The largest resume evicts most, but not its own container.
     fn next_victims(&self) -> Vec<u64> {
-        let ready_mb = self.room().ready_mb;
+        let ready_mb = self.memory().ready_mb(&self.memory().survey(), None);
         let resumes =
             self.pool.paused().map(|(number, c)| (c.memory_mb.saturating_sub(c.charge_mb + ready_mb), number));
         let mut resumes = Vec::from_iter(resumes.filter(|(short_mb, _)| *short_mb > 0));
@@ -208,10 +208,10 @@ impl Node {
             if short_mb == 0 {
                 break;
             }
-            let is_spared = number == resumed || container.is_mostly_in_swap() || memory.is_claimed(number, container);
+            let is_spared = number == resumed || memory.is_claimed(number, container);
             if memory.usage(container) == Usage::Paused && !is_spared {
                 short_mb = short_mb.saturating_sub(container.charge_mb);
-                victims.extend((container.intent.is_none() && !memory.may_sleep_at_once(container)).then_some(number));
+                victims.extend(container.intent.is_none().then_some(number));
             }
         }
         victims

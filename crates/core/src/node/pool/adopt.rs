@@ -7,7 +7,6 @@ use crate::container::{Container, Lifecycle};
 use crate::history::Fact;
 use crate::ids::ActionSpec;
 use crate::node::Node;
-use crate::node::views::LEAST_SLEEPER_MB;
 use crate::output::{Event, Output};
 
 impl Node {
@@ -18,15 +17,12 @@ impl Node {
         paused_mb: Option<u64>,
         swap_mb: u64,
     ) {
-        // A little more than the swap's budget can hold counts as memory.
-        let in_budget_mb = swap_mb.min(spec.memory_mb).min(self.cfg().swap_mb - self.pool.swap_mb());
-        let paused_mb = paused_mb.map(|paused_mb| paused_mb + swap_mb - in_budget_mb);
         let charge_mb = paused_mb.map_or(spec.memory_mb, |paused_mb| paused_mb.min(spec.memory_mb));
         let fits = charge_mb <= self.memory().vacant_mb(None) && spec.memory_mb <= self.cfg().memory_mb;
         let newest = self.actions.get(&spec.action).is_none_or(|a| !a.deleted && a.spec.revision <= spec.revision);
         // The permits of an earlier epoch may have gone to another node.
         let belongs = self.hosts().belongs_here(&spec) && !self.quotas.is_limited(&spec);
-        if !fits || swap_mb - in_budget_mb >= LEAST_SLEEPER_MB || !newest || !belongs || self.drain.is_some() {
+        if !fits || !newest || !belongs || self.drain.is_some() {
             return self.emit(Output::DiscardFound { found });
         }
         let name = spec.action.clone();
@@ -36,7 +32,7 @@ impl Node {
             Container::found(name.clone(), spec.revision.clone(), spec.concurrency, spec.memory_mb, self.now);
         container.charge_mb = charge_mb;
         container.is_frozen = paused_mb.is_some();
-        container.sleep.swap_mb = in_budget_mb;
+        container.swap_mb = swap_mb.min(charge_mb);
         self.add_container(number, container);
         self.record(|_| Fact::Moved { container: number, to: Lifecycle::Adopting });
         self.emit(Output::AdoptContainer { found, container: number });
@@ -50,7 +46,6 @@ impl Node {
             return self.fail_container(number);
         }
         self.moved(number, if paused { Lifecycle::Paused } else { Lifecycle::Warm });
-        self.sleep_on(number);
         let Some(name) = self.pool.get(number).map(|c| c.action.clone()) else { return };
         self.note(Event::ContainerAdopted { container: number, action: name.clone() });
         if self.drains(&name) || self.is_outdated(number) {

@@ -100,7 +100,8 @@ impl Node {
     }
 
     fn room_for_cells_mb(&self) -> u64 {
-        let spare_mb = self.memory().vacant_mb(None).saturating_sub(self.memory().survey().reserve.now_mb);
+        let kept_mb = self.memory().survey().reserve.now_mb + self.swap.room_mb();
+        let spare_mb = self.memory().vacant_mb(None).saturating_sub(kept_mb);
         spare_mb.min(self.cfg().cells_mb.saturating_sub(self.cells.charged_mb()))
     }
 

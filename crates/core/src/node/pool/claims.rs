@@ -1,5 +1,5 @@
 //! Claims: an action's request for one more running container, or a stalled container's request to grow. The former is met
-//! by resuming a paused container, or else by starting one. Only so many starts and wakes go on at once.
+//! by resuming a paused container, or else by starting one. Only so many starts go on at once.
 //!
 //! Claims are served in the order of `ClaimRank`, and `planning` finds the next that can be met.
 
@@ -50,6 +50,7 @@ impl Node {
         self.env.memory_moved = false;
         self.drop_needless_claims();
         self.serve_outside_share();
+        self.shed_excess();
         while !self.claims.queued().is_empty() {
             match self.plan() {
                 Next::Meet { at, paused } => self.meet(at, paused),

@@ -1,6 +1,6 @@
 //! Own containers coming up, pausing and ending, as the engine reports it.
 
-use crate::container::{Container, Lifecycle, OpenIntent, Stage};
+use crate::container::{Container, Lifecycle, OpenIntent};
 use crate::history::Fact;
 use crate::ids::{ActionId, IntentId};
 use crate::input::StartFailure;
@@ -141,8 +141,8 @@ impl Node {
             container.paused_mb = charge_mb;
             container.pace.0.begin_anew();
             self.charge(number, charge_mb);
-            self.sleep_on(number);
-            self.measure(number, Some(Sample::Held(self.pool[number].footprint_mb())));
+            self.note_if_asleep(number);
+            self.measure(number, Some(Sample::Held(charge_mb)));
             self.reassess(number);
             let name = self.pool[number].action.clone();
             self.note(Event::ContainerPaused { container: number, action: name.clone() });
@@ -156,7 +156,6 @@ impl Node {
 
     pub(in crate::node) fn handle_resume_ended(&mut self, number: u64, ok: bool) {
         if !ok {
-            self.note_failed_resume(number);
             return self.fail_container(number);
         }
         let Some(container) = self.pool.get_mut(number) else { return };
@@ -166,11 +165,10 @@ impl Node {
             let Some(container) = self.pool.get_mut(number) else { return };
             container.fresh = Some(Served::Resumed);
             let name = container.action.clone();
-            let is_wake = container.sleep.resume_us.0.is_some();
-            container.sleep.resume_us.0 = is_wake.then_some(took);
+            let reads_swap = container.swap_mb > 0;
             // Cap the sample: an engine outage says nothing about the usual resume time.
             let start_us = self.actions.get(&name).map_or(took, |a| self.costs().start_us(a));
-            self.measure(number, (!is_wake).then_some(Sample::Resume(took.min(start_us))));
+            self.measure(number, (!reads_swap).then_some(Sample::Resume(took.min(start_us))));
             self.review_limits(&name);
             self.continue_work(number);
             self.note(Event::ContainerResumed { container: number, action: name.clone() });
@@ -217,7 +215,7 @@ impl Node {
         self.note_use(number);
         let is_wake = self.pool[number].is_asleep();
         if is_wake {
-            self.begin_wake(number);
+            self.note(Event::ContainerWaking { container: number, action: self.pool[number].action.clone() });
         }
         self.charge(number, charge_mb);
         if self.moved(number, Lifecycle::Resuming) {
@@ -372,7 +370,6 @@ impl Node {
             return self.arm_idle(number);
         }
         let kind = match self.pool.get(number).map(|c| c.state()) {
-            Some(Lifecycle::Paused) if self.memory().sleeps_when_idle(number) => IntentKind::Sleep,
             Some(Lifecycle::Paused) => IntentKind::Remove,
             _ if self.never_pauses(number) => IntentKind::Remove,
             _ => IntentKind::Pause,
@@ -383,13 +380,8 @@ impl Node {
         if self.vetoes_idleness(number) {
             return;
         }
-        let has_to_wait = match kind {
-            IntentKind::Pause => false,
-            IntentKind::Sleep => self.memory().pages_out(),
-            // The gossip ring has limited places. Further removals wait for a window to close.
-            IntentKind::Remove => self.pool.open_removals() >= MOST_OPEN_REMOVALS,
-        };
-        if has_to_wait {
+        // The gossip ring has limited places. Further removals wait for a window to close.
+        if kind == IntentKind::Remove && self.pool.open_removals() >= MOST_OPEN_REMOVALS {
             let later = now + self.cfg().window_us;
             if let Some(container) = self.pool.get_mut(number) {
                 container.idle_timer = Some(later);
@@ -403,7 +395,6 @@ impl Node {
     pub(in crate::node) fn idle_due(&self, number: u64) -> Option<crate::time::Time> {
         let container = self.pool.get(number)?;
         if container.intent.is_some()
-            || container.sleep.stage == Stage::PagingOut
             || !container.unused()
             || self.hands_over()
             || self.successions.contains_key(&number)
@@ -457,7 +448,7 @@ impl Node {
         let exit_mb = service.memory_mb.saturating_sub(service.charge_mb);
         // A running service gets its SIGTERM anyway, so it goes before the claims.
         if exit_mb <= spare_mb && (self.claims.queued().is_empty() || !service.is_frozen) {
-            service.exit_mb = memory_mb - service.booked_mb();
+            service.exit_mb = if service.is_frozen { exit_mb } else { 0 };
             self.charge(number, memory_mb);
         }
     }

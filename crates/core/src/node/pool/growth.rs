@@ -19,7 +19,7 @@ impl Node {
         // The runs of an earlier epoch end with the whole limit, since no claim knows of them.
         let Some(container) = self.pool.get_mut(number).filter(|c| c.state() != Lifecycle::Adopting) else { return };
         container.allowance.held_mb = Some(held_mb);
-        container.paused_mb = held_mb.saturating_sub(container.sleep.swap_mb).min(container.memory_mb);
+        container.paused_mb = held_mb.min(container.memory_mb);
         self.review_allowance(number);
     }
 

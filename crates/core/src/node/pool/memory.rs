@@ -55,14 +55,10 @@ impl Node {
             // No other copy has its sessions.
             let view = KeepView { last_copy: view.last_copy || container.has_sessions(self.now), ..view };
             // A container that has been called often would be started again and again.
-            let is_costly = view.last_copy
-                && view.start_us >= self.cfg().slow_start_us
-                && !self.memory().may_sleep_at_once(container);
+            let is_costly = view.last_copy && view.start_us >= self.cfg().slow_start_us;
             let starts = if is_costly { 1 + view.runs.max(1).ilog2() } else { 0 };
-            let is_lost = !self.memory().may_sleep_at_once(container) && !container.is_mostly_in_swap();
             let visited_until = container.visited_at.0.map_or(container.idle_since, |at| at + VISIT_US);
-            let used_until = visited_until.max(container.idle_since + self.env.keep.in_use_us(&view));
-            let in_use_until = if is_lost { used_until } else { container.idle_since };
+            let in_use_until = visited_until.max(container.idle_since + self.env.keep.in_use_us(&view));
             self.pool.rank(number, self.env.keep.value(&view), view.start_us * u64::from(starts), in_use_until);
         }
         self.recount(&name);

@@ -191,7 +191,7 @@ impl Node {
         } else if container.state() == Lifecycle::Paused {
             0
         } else {
-            container.booked_mb() - container.exit_mb
+            container.booked_mb().saturating_sub(container.exit_mb)
         };
         let gives_way =
             container.gives_way() && container.intent.as_ref().is_some_and(|intent| intent.kind >= freed_by);

@@ -48,7 +48,6 @@ impl Node {
             pass.holdings.place_of(claim, starts_yield && !self.actions.get(&claim.action).is_some_and(has_copy))
         });
         let mut starts = self.cfg().parallel_starts.saturating_sub(self.pool.starting());
-        let mut wakes = self.memory().free_wakes();
         let mut earlier = BTreeMap::new();
         for at in 0..self.claims.queued().len() {
             let memory = self.memory();
@@ -61,8 +60,12 @@ impl Node {
                 self.claims.expect(at, Outlook::Unknown, need.charge_mb);
                 continue;
             }
-            let is_wake = need.paused.is_some_and(|number| self.pool[number].is_asleep());
-            let may_begin = if is_start { starts > 0 && self.may_start(&claim.action) } else { !is_wake || wakes > 0 };
+            if let Some(short_mb) = memory.copy_lacks_mb(claim, &need) {
+                let outlook = memory.outlook_after_runs(claim, short_mb, &pass.holdings);
+                self.claims.expect(at, outlook, need.charge_mb);
+                continue;
+            }
+            let may_begin = !is_start || (starts > 0 && self.may_start(&claim.action));
             let kind = if is_start { self.actions.get(&claim.action).and_then(|a| a.spec.cell_kind()) } else { None };
             if may_begin && pass.total_mb(&need, need.reserve.now_mb) - pass.from_runs_mb <= memory.vacant_mb(kind) {
                 return Next::Meet { at, paused: need.paused };
@@ -70,7 +73,6 @@ impl Node {
             let mut outlook = pass.outlook(memory, claim, &need);
             if may_begin && outlook != Outlook::Unknown {
                 starts -= usize::from(is_start);
-                wakes -= usize::from(is_wake);
                 pass.plan.first.get_or_insert(at);
                 pass.reserve(memory, claim, &need, kind, outlook);
             } else if outlook == Outlook::Unknown && (starts_yield || memory.awaits_start(claim, &pass.holdings)) {

@@ -1,4 +1,4 @@
-//! Makes room: pauses idle containers, least recently used first, and then pages out or removes paused ones, least valuable
+//! Makes room: pauses idle containers, least recently used first, and then removes paused ones, least valuable
 //! first.
 //!
 //! All go through urgent intents. A veto moves the choice to another container. A waiting call overrules vetoes when
@@ -43,14 +43,12 @@ struct Pausable {
 struct Reprieve {
     is_busy: bool,
     is_claimed: bool,
-    is_sleeper: bool,
     is_vetoed: bool,
 }
 
 impl Node {
     pub(in crate::node) fn make_room(&mut self, plan: &Plan) {
         let Some(waited_us) = plan.first.and_then(|at| self.claims.note_shortage(at, self.now)) else { return };
-        self.note_late_page_outs();
         // Holds may lapse faster than the containers are tried.
         let is_overdue = waited_us >= self.cfg().max_memory_wait_us / OVERRULE_DIVISOR;
         let causes: &[Cause] = if is_overdue { &[Cause::Demand] } else { &[Cause::Memory, Cause::Demand] };
@@ -70,16 +68,26 @@ impl Node {
         self.shrink_cells(self.memory().survey().coming_mb.saturating_sub(plan.remove_for_mb), &plan.pinned);
     }
 
+    /// The swap has shrunk. If vetoes could put this off, the kernel would kill containers of its own choice.
+    pub(in crate::node) fn shed_excess(&mut self) {
+        if self.pool.charged_mb() + self.cells.charged_mb() > self.memory().capacity_mb() {
+            self.shrink_cells(self.memory().free_mb(), &[]);
+        }
+        if let excess_mb @ 1.. = self.memory().excess_mb() {
+            self.remove_paused(excess_mb, &[], Cause::Demand);
+            self.pause_idle(excess_mb, 0, Cause::Demand);
+        }
+    }
+
     /// Keeps the watermark free by pauses, and a little slack by removals.
     pub(in crate::node) fn make_room_ahead(&mut self) {
-        self.sleep_ahead();
         let Some((watermark_mb, rest_us)) = self.watermark() else { return };
         if let Some(idle_since) = self.pause_idle(watermark_mb, rest_us, Cause::Memory) {
             self.arm_claims((idle_since + rest_us).max(self.now + self.short_window_us()));
         }
         let survey = self.memory().survey();
         let slack_mb = self.pool.slack_mb(self.cfg().memory_mb);
-        if survey.ready_mb < slack_mb && survey.unused_mb < self.cfg().memory_mb {
+        if survey.ready_mb < slack_mb && survey.unused_mb < self.memory().capacity_mb() {
             self.remove_paused(slack_mb - (survey.ready_mb - survey.coming_mb), &[], Cause::Memory);
         }
     }
@@ -128,7 +136,7 @@ impl Node {
         None
     }
 
-    /// Pages out or removes paused containers until `wanted_mb` are free or being freed.
+    /// Removes paused containers until `wanted_mb` are free or being freed.
     fn remove_paused(&mut self, wanted_mb: u64, pinned: &[u64], cause: Cause) {
         let needed_mb = wanted_mb.saturating_sub(self.memory().survey().coming_mb);
         // Containers that are being paused will be candidates in a moment, so nobody's veto is overruled yet.
@@ -149,31 +157,26 @@ impl Node {
             .chain(awake)
             .filter(|(_, c)| self.memory().usage(c) == Usage::Paused && self.memory().may_take(c, cause));
         // A container that a claim waits to resume goes last, and not at all if room is being made for that claim.
-        // So does one that is kept warm. Sleepers go before these, and vetoed ones before the sleepers.
-        let is_sleeper = |c: &Container| c.is_mostly_in_swap() && !self.memory().may_sleep(c);
-        let takes_sleepers = self.memory().needs_sleepers(needed_mb, cause);
+        // So does one that is kept warm. Vetoed ones go before these.
         let may_go = |(number, c): &(u64, &Container)| {
             if self.memory().is_claimed(*number, c) {
                 cause == Cause::Demand && !pinned.contains(number)
             } else {
                 let is_for_slack = self.claims.queued().is_empty();
-                (!is_sleeper(c) || takes_sleepers) && !(is_for_slack && c.is_in_use(self.now))
+                !(is_for_slack && cause != Cause::Demand && c.is_in_use(self.now))
             }
         };
         let mut candidates = Vec::from_iter(candidates.filter(may_go));
         candidates.sort_by_cached_key(|(n, c)| Reprieve {
             is_busy: c.veto(self.now, self.cfg()) == Some(VetoReason::Busy),
             is_claimed: self.memory().is_claimed(*n, c),
-            is_sleeper: is_sleeper(c),
             is_vetoed: !self.memory().may_take(c, Cause::Memory),
         });
         let mut victims = Vec::new();
         let mut freed_mb = 0;
         for (number, container) in candidates {
-            let kind = if self.memory().may_sleep(container) { IntentKind::Sleep } else { IntentKind::Remove };
-            let frees_mb = container.frees_mb(kind);
-            victims.push((number, frees_mb));
-            freed_mb += frees_mb;
+            victims.push((number, container.charge_mb));
+            freed_mb += container.charge_mb;
             if freed_mb >= needed_mb {
                 break;
             }
@@ -188,8 +191,7 @@ impl Node {
             }
         }
         for (number, _) in victims {
-            // This victim may have made way in the swap for one before it.
-            if self.memory().usage(&self.pool[number]) == Usage::Paused && !self.put_to_sleep(number, cause, pinned) {
+            if self.memory().usage(&self.pool[number]) == Usage::Paused {
                 self.note(Event::Evicting { container: number, needed_mb });
                 self.open_urgent(number, IntentKind::Remove, cause);
             }

@@ -25,7 +25,8 @@ impl Node {
             return;
         }
         let mut holdings = self.memory().holdings();
-        let mut unused_mb = self.memory().survey().unused_mb;
+        let survey = self.memory().survey();
+        let mut unused_mb = survey.unused_mb;
         if matches!(self.memory().usage(container), Usage::Idle | Usage::Paused) {
             // Its caller may be back at once.
             holdings.add(container);
@@ -34,7 +35,10 @@ impl Node {
         let can_be_met = |claim: &Claim| {
             let owing =
                 self.memory().busy().filter(|(n, c)| *n != number && self.memory().comes_free(c, claim, &holdings));
-            claim.memory_mb <= unused_mb + container.charge_mb + owing.map(|(_, c)| c.charge_mb).sum::<u64>()
+            let freed_mb = container.charge_mb + owing.map(|(_, c)| c.charge_mb).sum::<u64>();
+            let need = self.memory().need_of(claim, 0, &survey);
+            claim.memory_mb <= unused_mb + freed_mb
+                && self.memory().copy_lacks_mb(claim, &need).is_none_or(|short_mb| short_mb <= freed_mb)
         };
         let owed = Vec::from_iter(self.memory().owed_by(container, &holdings).filter(|claim| can_be_met(claim)));
         let charges_mb: u64 = owed.iter().map(|claim| claim.charge_mb).sum();

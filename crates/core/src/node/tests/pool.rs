@@ -11,12 +11,8 @@ pub(super) struct Pool {
     /// The runs in progress, oldest first: their action, container and id.
     running: Vec<(ActionId, u64, RunId)>,
     calls: u128,
-    /// What a container holds in memory when it is paused.
+    /// What a container holds when it is paused.
     pub(super) held_mb: u64,
-    /// What one that has slept still has in swap then.
-    pub(super) unread_mb: u64,
-    /// The charge and the swap that a page-out leaves. Without them, it does not end.
-    pub(super) paged: Option<(Option<u64>, u64)>,
 }
 
 impl Pool {
@@ -27,7 +23,7 @@ impl Pool {
     pub(super) fn with(config: Config) -> Self {
         let mut rig = Rig::with(config);
         rig.node = rig.node.with_estimates(Estimates::frozen()).with_prices(Prices::fixed(300 * MS));
-        Self { rig, running: Vec::new(), calls: 0, held_mb: HELD_MB, unread_mb: 0, paged: None }
+        Self { rig, running: Vec::new(), calls: 0, held_mb: HELD_MB }
     }
 
     /// Completes the engine calls among the outputs, and those that follow. Returns all outputs.
@@ -48,16 +44,8 @@ impl Pool {
                 }
                 Output::StartCell { cell, .. } => vec![Input::CellReady { cell, held_mb: Some(HELD_MB) }],
                 Output::RemoveCell { cell } => vec![Input::CellRemoved { cell }],
-                Output::PauseContainer { container } => vec![
-                    Input::SwapMeasured { container, swap_mb: self.unread_mb },
-                    Input::PauseEnded { container, charge_mb: Some(self.held_mb) },
-                ],
-                Output::PageOut { container } => {
-                    Vec::from_iter(self.paged.map(|(charge_mb, swap_mb)| Input::PagedOut {
-                        container,
-                        charge_mb,
-                        swap_mb: Some(swap_mb),
-                    }))
+                Output::PauseContainer { container } => {
+                    vec![Input::PauseEnded { container, charge_mb: Some(self.held_mb) }]
                 }
                 Output::ResumeContainer { container, .. } => vec![Input::ResumeEnded { container, ok: true }],
                 Output::RemoveContainer { container, .. } => vec![Input::RemoveEnded { container }],

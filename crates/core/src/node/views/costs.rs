@@ -3,15 +3,12 @@
 use crate::config::Config;
 use crate::container::{Container, Lifecycle, STUCK_CALL_US};
 use crate::estimates::Estimates;
-use crate::ids::ActionId;
 use crate::node::action::{Action, Actions};
 use crate::parts::pool::ContainerPool;
 use crate::policy::holding_pays;
 use crate::price::{FIRST_START_US, MOST_START_US, Prices};
 use crate::time::{Micros, SECOND, Time};
 
-/// A run is assumed to read so much from a sound swap in the time of a slow start.
-const READ_MB: u64 = 50;
 /// A start, pause or resume is overdue after this many times the action's start time.
 const OVERDUE_STARTS: u64 = 4;
 /// No start is overdue sooner than this.
@@ -79,19 +76,9 @@ impl Costs<'_> {
         self.estimates.service(&action.spec.action).or_else(quoted).unwrap_or(0)
     }
 
-    /// What a call pays for finding the container asleep.
-    pub(in crate::node) fn wake_us(&self, container: &Container) -> Micros {
-        self.wake_of_us(&container.action, container.footprint_mb())
-    }
-
-    /// Until a wake has been measured, it counts as a tenth of a slow start, and as another for each 200 MB.
-    pub(in crate::node) fn wake_of_us(&self, name: &ActionId, mb: u64) -> Micros {
-        self.estimates.wake(name).unwrap_or_else(|| self.cfg.slow_start_us * (200 + mb) / 2_000)
-    }
-
-    /// How long a run may take to read so much from a sound swap.
-    pub(in crate::node) fn read_us(&self, mb: u64) -> Micros {
-        mb * self.cfg.slow_start_us / READ_MB
+    /// What a call is assumed to pay for a sleeper of that size: a tenth of a slow start, and another for each 200 MB.
+    pub(in crate::node) fn wake_us(&self, mb: u64) -> Micros {
+        self.cfg.slow_start_us * (200 + mb) / 2_000
     }
 
     /// Whether a container will have slots soon. An engine that hangs in a pause or a resume is not waited for.

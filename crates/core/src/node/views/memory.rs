@@ -1,5 +1,5 @@
 //! How much of this node's memory can be had, and how soon. `needs` says how much a claim takes, `victims` which paused
-//! containers go for it, `swap` which of them sleep instead, and `turns` which busy ones give way.
+//! containers go for it, `swap` which claims may not count on the swap, and `turns` which busy ones give way.
 
 mod needs;
 mod swap;
@@ -8,7 +8,6 @@ mod victims;
 
 use self::needs::GrowthReserve;
 pub(in crate::node) use self::needs::Need;
-pub(in crate::node) use self::swap::LEAST_SLEEPER_MB;
 pub(in crate::node) use self::turns::Holdings;
 pub(in crate::node) use self::victims::Victim;
 use super::Costs;
@@ -35,8 +34,6 @@ const SPARE_PAUSED_DIVISOR: u64 = 10;
 const RESTARTS_WAITED: u64 = 2;
 /// It waits for runs for at most `max_memory_wait` divided by this. After that the runs need the memory more.
 const SPARE_IN_USE_DIVISOR: u64 = 2;
-/// To spare sleepers, a claim waits for `max_memory_wait` divided by this.
-const SPARE_SLEEPERS_DIVISOR: u64 = 2;
 /// Peers are told the room for a container of the default limit.
 const USUAL_LIMIT_MB: u64 = 256;
 /// A program that takes this long to exit counts as busy.
@@ -47,7 +44,6 @@ pub(in crate::node) struct Memory<'n> {
     pub(in crate::node) id: &'n NodeId,
     pub(in crate::node) now: Time,
     pub(in crate::node) cfg: &'n Config,
-    pub(in crate::node) is_draining: bool,
     pub(in crate::node) costs: Costs<'n>,
     pub(in crate::node) actions: &'n Actions,
     pub(in crate::node) pool: &'n ContainerPool,
@@ -66,13 +62,13 @@ pub(in crate::node) enum Usage {
     Busy,
     /// It is warm, and nothing runs in it or waits for it.
     Idle,
-    /// A pause, a sleep or a removal is under way, which frees this much.
+    /// A pause or a removal is under way, which frees this much.
     Leaving(u64),
-    /// Only a sleep or a removal frees its charge. That holds for an idle one that never pauses too.
+    /// Only a removal frees its charge. That holds for an idle one that never pauses too.
     Paused,
 }
 
-/// The node's memory by how soon it can be had. Each figure includes the one before.
+/// The node's memory, with its swap, by how soon it can be had. Each figure includes the one before.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::node) struct Survey {
     pub(in crate::node) free_mb: u64,
@@ -88,34 +84,53 @@ pub(in crate::node) struct Survey {
 
 impl<'n> Memory<'n> {
     /// The room for any container, or for one of that limit: then only with the losses of the evictions that it needs.
+    /// Room in the swap costs nothing, but does not count as ready. So a new container goes where memory is free.
     pub(in crate::node) fn room_for(&self, limit_mb: Option<u64>) -> Room {
         let survey = self.survey();
-        // A new container's limit has to fit anyway, and serves as the reserve as far as it goes.
-        let claimed_with =
-            |reserve_mb: u64| self.claims.coming_mb() + reserve_mb.saturating_sub(limit_mb.unwrap_or(USUAL_LIMIT_MB));
-        let claimed_mb = claimed_with(survey.reserve.unused_mb);
-        let kept_mb = claimed_with(survey.reserve.ready_mb) + self.pool.slack_mb(self.cfg.memory_mb);
+        let claimed_mb = self.claimed_mb(survey.reserve.unused_mb, limit_mb);
+        let unused_mb = survey.unused_mb.min(self.cfg.memory_mb + claimed_mb);
         let idle_s = self.pool.paused().next().map_or(0, |(_, victim)| self.now.since(victim.idle_since) / SECOND);
         Room {
-            ready_mb: survey.ready_mb.saturating_sub(kept_mb),
-            unused_mb: survey.unused_mb.saturating_sub(claimed_mb),
+            ready_mb: self.ready_mb(&survey, limit_mb).saturating_sub(self.swap.room_mb()),
+            unused_mb: unused_mb.saturating_sub(claimed_mb),
             total_mb: self.cfg.memory_mb,
-            costly_mb: self.costly_mb(&survey, limit_mb.map_or(u64::MAX, |mb| mb + claimed_mb)),
+            costly_mb: self.costly_mb(&Survey { unused_mb, ..survey }, limit_mb.map_or(u64::MAX, |mb| mb + claimed_mb)),
             // Rounded down to a power of two, so that it seldom changes.
             idle_s: idle_s.checked_ilog2().map_or(0, |bits| 1 << bits),
             ..Room::default()
         }
     }
 
+    /// What a new container can have without an eviction.
+    pub(in crate::node) fn ready_mb(&self, survey: &Survey, limit_mb: Option<u64>) -> u64 {
+        let kept_mb = self.claimed_mb(survey.reserve.ready_mb, limit_mb) + self.pool.slack_mb(self.cfg.memory_mb);
+        survey.ready_mb.saturating_sub(kept_mb)
+    }
+
+    /// A new container's limit has to fit anyway, and serves as the reserve as far as it goes.
+    fn claimed_mb(&self, reserve_mb: u64, limit_mb: Option<u64>) -> u64 {
+        self.claims.coming_mb() + reserve_mb.saturating_sub(limit_mb.unwrap_or(USUAL_LIMIT_MB))
+    }
+
+    /// The bound on all charges.
+    pub(in crate::node) fn capacity_mb(&self) -> u64 {
+        self.cfg.memory_mb + self.swap.room_mb()
+    }
+
+    /// The charges beyond that bound, after the swap has shrunk.
+    pub(in crate::node) fn excess_mb(&self) -> u64 {
+        self.pool.charged_mb().saturating_sub(self.capacity_mb())
+    }
+
     /// The memory that no container is charged. What stem cells hold counts as free, unless they are stuck.
     pub(in crate::node) fn free_mb(&self) -> u64 {
-        self.cfg.memory_mb.saturating_sub(self.pool.charged_mb() + self.cells.stuck_mb(self.now))
+        self.capacity_mb().saturating_sub(self.pool.charged_mb() + self.cells.stuck_mb(self.now))
     }
 
     /// The memory that neither a container nor a cell holds, except the cell that a start of this kind would take.
     pub(in crate::node) fn vacant_mb(&self, kind: Option<CellKind>) -> u64 {
         let own_mb = self.cells.next_mb(kind);
-        (self.cfg.memory_mb + own_mb).saturating_sub(self.pool.charged_mb() + self.cells.charged_mb())
+        (self.capacity_mb() + own_mb).saturating_sub(self.pool.charged_mb() + self.cells.charged_mb())
     }
 
     pub(in crate::node) fn survey(&self) -> Survey {
@@ -136,7 +151,7 @@ impl<'n> Memory<'n> {
             }
         }
         let free_mb = self.free_mb();
-        let unused_mb = self.cfg.memory_mb.saturating_sub(busy_mb);
+        let unused_mb = self.capacity_mb().saturating_sub(busy_mb);
         Survey {
             free_mb,
             coming_mb: free_mb + leaving_mb,
@@ -157,7 +172,6 @@ impl<'n> Memory<'n> {
                 Usage::Leaving(container.frees_mb(IntentKind::Pause))
             }
             (Lifecycle::Warm | Lifecycle::Paused, Some(intent)) => Usage::Leaving(container.frees_mb(intent.kind)),
-            _ if self.pages_out_in_time(container) => Usage::Leaving(container.frees_mb(IntentKind::Sleep)),
             // An operator's round runs its course.
             _ if intent.is_some_and(|intent| !matches!(intent.cause, Cause::Idle | Cause::Offer)) => Usage::Busy,
             (Lifecycle::Paused, _) => Usage::Paused,
@@ -194,8 +208,7 @@ impl<'n> Memory<'n> {
         } else if total_mb <= survey.ready_mb {
             return Outlook::Coming(self.costs.resume_us(action));
         } else if total_mb + pinned_mb > survey.unused_mb {
-            let runs = self.runs_free(claim, total_mb + pinned_mb - survey.unused_mb, holdings);
-            return runs.map_or(Outlook::Unknown, |(runs_us, _)| Outlook::AfterRuns(runs_us));
+            return self.outlook_after_runs(claim, total_mb + pinned_mb - survey.unused_mb, holdings);
         }
         // A stalled call waits only for one that has grown before it, and may give that memory back.
         let has_grown = |c: &Container| c.allowance.kept_until.is_some() && !c.is_stalled() && c.busy_since().is_some();
@@ -217,24 +230,21 @@ impl<'n> Memory<'n> {
         // A call that will start cold is slow enough already.
         let least_us = if self.resumable(action).next().is_some() { self.cfg.urgent_window_us } else { 0 };
         let price_us = least_us + more_victims * start_us / VICTIMS_PER_START;
-        // The little that a sleeper holds is not worth its start, while any run may end.
-        let spares_sleepers =
-            total_mb + pinned_mb + self.sleepers_mb() > survey.unused_mb && survey.unused_mb < self.cfg.memory_mb;
-        let patience_us = if spares_sleepers {
-            self.cfg.max_memory_wait_us / SPARE_SLEEPERS_DIVISOR
-        } else {
-            price_us.min(self.cfg.max_memory_wait_us / SPARE_PAUSED_DIVISOR)
-        };
+        let patience_us = price_us.min(self.cfg.max_memory_wait_us / SPARE_PAUSED_DIVISOR);
         let left_us = (claim.asked_at + patience_us).since(self.now);
         match runs_us {
             _ if left_us == 0 => Outlook::Coming(self.cfg.urgent_window_us),
             Some(runs_us) if runs_us < left_us => Outlook::AfterRuns(runs_us),
-            _ if spares_sleepers => Outlook::AfterRuns(left_us),
             _ if is_behind => Outlook::AfterRuns(left_us.min(start_us)),
             // The action's own runs may still work its backlog off.
             _ if holdings.of_action(&claim.action) > 0 && claim.grows.is_none() => Outlook::AfterRuns(left_us),
             _ => Outlook::Coming(self.cfg.urgent_window_us),
         }
+    }
+
+    /// For a claim that lacks what only busy containers can give.
+    pub(in crate::node) fn outlook_after_runs(&self, claim: &Claim, short_mb: u64, holdings: &Holdings) -> Outlook {
+        self.runs_free(claim, short_mb, holdings).map_or(Outlook::Unknown, |(runs_us, _)| Outlook::AfterRuns(runs_us))
     }
 
     /// Whether a claim waits so long, rather than evict containers in use that take `restarts_us` to start again. An
@@ -250,6 +260,9 @@ impl<'n> Memory<'n> {
         let claim = self.claims.draft(&action.spec, self.now);
         let survey = self.survey();
         let need = self.need_of(&claim, action.claims.count() as usize, &survey);
+        if let Some(short_mb) = self.copy_lacks_mb(&claim, &need) {
+            return self.outlook_after_runs(&claim, short_mb, &self.holdings());
+        }
         let total_mb = self.claims.coming_mb() + need.free_mb(need.reserve.unused_mb);
         if total_mb <= survey.free_mb {
             return Outlook::Coming(0);

@@ -39,9 +39,6 @@ impl Container {
             ..Self::new(spec, folder)
         };
         if let Some((held, _)) = leftover.held {
-            if held.swapped > 0 {
-                container.account.note_sleep();
-            }
             container.account.charge(held);
         }
         container
@@ -66,14 +63,11 @@ impl Container {
             // A run may have started in the container.
             return Err(EngineError::Refused("the previous agent run was resuming the container".into()));
         }
-        if let Some(meter) = self.meter.get().filter(|_| paused) {
-            // The previous agent run may have ended while it paged the container out. Only root can have done so.
-            let limit_bytes = self.account.limit_mb << 20;
-            if let Err(error) = meter.memory.forbid_swap(limit_bytes)
-                && meter.memory.is_held_below(limit_bytes)
-            {
-                return Err(EngineError::Refused(format!("its limit could not be restored: {error}")));
+        if let Some(meter) = self.meter.get() {
+            if meter.parent.is_some() != engine.parent.is_some() {
+                return Err(EngineError::Refused("it was started with another engine.swap, or by version 0.5".into()));
             }
+            engine.parent.iter().for_each(|parent| parent.note(Some(meter)));
         }
         if let Some(Ok(brake)) = self.meter.get().map(Meter::brake) {
             let released = brake.release(paused);

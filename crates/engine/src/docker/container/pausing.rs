@@ -12,12 +12,12 @@ use tokio::time::{Instant, sleep};
 
 use super::freezer_state::Freezer;
 use super::{Container, failed};
+use crate::EngineError;
 use crate::docker::api::{Api, Failure};
 use crate::docker::engine::Shared;
 use crate::memory::Held;
 use crate::service::Work;
 use crate::waking::let_catch_up;
-use crate::{EngineError, PagedOut};
 
 /// Maximum number of external pauses or resumes reverted within a minute. One more ends the container.
 const MOST_CORRECTIONS: usize = 5;
@@ -100,37 +100,6 @@ impl Container {
         done.await.unwrap_or_else(|error| Err(EngineError::Indeterminate(error.to_string())))
     }
 
-    /// Docker has no call for this, so the agent writes to the container's cgroup.
-    pub(in super::super) async fn page_out(self: Arc<Self>) -> Result<PagedOut, EngineError> {
-        let paged = tokio::task::spawn_blocking(move || {
-            let meter =
-                self.meter.get().ok_or_else(|| EngineError::Refused("the agent can't see its cgroup".into()))?;
-            crate::sleep::page_out(&self.account, &meter.memory, || meter.held())
-        });
-        paged.await.unwrap_or_else(|error| Err(EngineError::Indeterminate(error.to_string())))
-    }
-
-    pub(in super::super) fn sleeps(&self) -> bool {
-        self.account.is_watched()
-    }
-
-    pub(in super::super) fn check_sleeper(self: &Arc<Self>, engine: &Arc<Shared>) {
-        let Some(meter) = self.meter.get() else { return };
-        match self.account.check_sleeper(&meter.memory) {
-            Ok(None) => {}
-            Ok(Some(_)) => {
-                let (container, engine, memory) = (self.clone(), engine.clone(), meter.memory.clone());
-                // It may wait for the disk, which the caller's pass must not.
-                tokio::task::spawn_blocking(move || {
-                    if let Err(reason) = crate::sleep::push_back(&container.account, &memory) {
-                        container.died(&engine, &reason);
-                    }
-                });
-            }
-            Err(reason) => self.died(engine, &reason),
-        }
-    }
-
     /// Returns when the container runs again. The cgroup shows this some milliseconds before the engine responds. The
     /// cgroup is trusted only after a confirmed pause, when no freeze can be in progress. The next change still waits
     /// for the engine's response.
@@ -138,11 +107,6 @@ impl Container {
         let mut pausing = self.pausing.clone().lock_owned().await;
         let id = self.ready_id()?.to_owned();
         self.account.release();
-        if self.account.is_paging() {
-            let container = self.clone();
-            tokio::task::spawn_blocking(move || container.account.await_paging()).await.ok();
-        }
-        self.account.check_verdict().map_err(EngineError::Died)?;
         self.want(&mut pausing, false);
         // The pause was deferred and never applied.
         if pausing.known == Some(false) {

@@ -108,6 +108,7 @@ async fn create_and_start(
     unless_removed(container, async { Ok(()) }).await?;
     engine.api.start(&id).await.map_err(|failure| with_likely_cause(failure, container, &image))?;
     container.find_meter(engine, &id).await;
+    engine.parent.iter().for_each(|parent| parent.note(container.meter.get()));
     container.enforce_allowance(engine, spec);
     // This comes first, since it says why a container has ended at once.
     container.connect(engine, &id, spec).await?;
@@ -133,6 +134,9 @@ async fn create(
     };
     let mut body =
         spec::body(&engine.config, engine.flavour, &engine.owner, spec, image.name(), &container.folder, network);
+    if let Some(parent) = &engine.parent {
+        parent.place(body.host_config.get_or_insert_default());
+    }
     if let Some(service) = &spec.service {
         Box::pin(container.set_up_service(engine, spec, service, &mut body)).await?;
         if let Some(volume) = &service.volume {

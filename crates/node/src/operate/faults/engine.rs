@@ -10,7 +10,7 @@ use bytes::Bytes;
 use embermesh_engine::archives::{Archives, CodeFolder};
 use embermesh_engine::service::{Body, Work};
 use embermesh_engine::{
-    Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Files, Found, Growth, Images, NeededImages, PagedOut,
+    Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Files, Found, Growth, HostSwap, Images, NeededImages,
     Preparation, ProcessorTimes, Reply, Runtime, Services, Sleep, UploadedImage,
 };
 use embermesh_types::fault_api::Symptom;
@@ -218,19 +218,13 @@ impl Services for FaultyEngine {
     }
 }
 
-#[async_trait]
 impl Sleep for FaultyEngine {
-    fn check_host(&self, budget_mb: u64) -> Result<(), EngineError> {
-        offered(self.inner.sleep())?.check_host(budget_mb)
+    fn host_swap(&self) -> Result<HostSwap, EngineError> {
+        offered(self.inner.sleep())?.host_swap()
     }
 
-    async fn page_out(&self, id: &str) -> Result<PagedOut, EngineError> {
-        self.goes_on().await;
-        offered(self.inner.sleep())?.page_out(id).await
-    }
-
-    async fn check_swap(&self, id: &str, swap_mb: u64, within: Duration) -> Result<(), EngineError> {
-        offered(self.inner.sleep())?.check_swap(id, swap_mb, within).await
+    fn measure_paused(&self) {
+        self.inner.sleep().into_iter().for_each(Sleep::measure_paused);
     }
 }
 

@@ -31,7 +31,7 @@ impl<'n> Memory<'n> {
     /// namespace's share of what stays once `needed_mb` are gone, so that no team buys the node with slow imports.
     pub(in crate::node) fn by_worth(&self, needed_mb: u64) -> Vec<Victim<'n>> {
         let mut shares_mb = self.paused_shares_mb(needed_mb);
-        if shares_mb.len() < 2 && self.cfg.swap_mb == 0 {
+        if shares_mb.len() < 2 {
             let victim = |(number, container): (u64, &'n Container)| Victim {
                 number,
                 container,
@@ -39,10 +39,9 @@ impl<'n> Memory<'n> {
             };
             return self.in_use_last().map(victim).collect();
         }
-        let is_shared = shares_mb.len() > 1;
         let mut beyond_share = |(number, container): (u64, &Container)| {
             let action = self.actions.get(&container.action)?;
-            if !is_shared || !self.costs.is_slow(action) {
+            if !self.costs.is_slow(action) {
                 return None;
             }
             let share_mb = shares_mb.get_mut(container.action.namespace())?;
@@ -56,9 +55,7 @@ impl<'n> Memory<'n> {
             Some((container.is_in_use(self.now) && is_recent, Some(self.keep.value(&view))))
         };
         let mut worth = |(number, container): (u64, &Container)| {
-            beyond_share((number, container))
-                .or_else(|| self.worth_awake(number).map(|value| (false, Some(value))))
-                .unwrap_or((container.is_in_use(self.now), container.value))
+            beyond_share((number, container)).unwrap_or((container.is_in_use(self.now), container.value))
         };
         let mut all = Vec::from_iter(self.pool.paused().rev().map(|paused| (worth(paused), paused)));
         all.sort_by_key(|(worth, (number, _))| (*worth, *number));
@@ -112,9 +109,7 @@ impl<'n> Memory<'n> {
         let mut costly_mb = [0; Room::LOSSES_US.len()];
         let mut free_mb = survey.ready_mb;
         let mut loss_us = 0;
-        let sleepers_last =
-            [false, true].map(|it| self.pool.paused().filter(move |(_, c)| c.is_mostly_in_swap() == it));
-        for (_, container) in sleepers_last.into_iter().flatten() {
+        for (_, container) in self.pool.paused() {
             if free_mb >= most_mb {
                 break;
             }
@@ -156,7 +151,7 @@ impl<'n> Memory<'n> {
         Some(KeepView {
             runs: container.runs_started,
             start_us: self.actions.get(&container.action).map_or(0, |action| self.costs.start_us(action)),
-            memory_mb: container.footprint_mb(),
+            memory_mb: container.charge_mb,
             last_copy: self.is_last_copy(number),
             clock: container.eviction_clock,
         })
@@ -186,7 +181,7 @@ impl<'n> Memory<'n> {
         let earned_us = if !view.last_copy {
             let was_offered = self.actions.get(&container.action).is_some_and(|action| action.moves.has_offered());
             if view.runs > 0 || was_offered { Micros::MAX } else { 0 }
-        } else if container.is_mostly_in_swap() {
+        } else if self.swap.room_mb() > 0 && !container.never_pauses {
             Micros::MAX
         } else if container.has_sessions(container.idle_since) {
             SESSION_US.max(view.start_us * STARTS_HELD)
@@ -216,21 +211,5 @@ impl<'n> Memory<'n> {
         let is_vetoed = container.intent.as_ref().is_some_and(|i| !i.vetoes.is_empty() && i.cause != Cause::Offer);
         cause == Cause::Demand
             || (!is_vetoed && container.veto(self.now, self.cfg).is_none() && self.now >= container.rounds.hold_until)
-    }
-
-    /// Whether a waiting call needs the little that sleepers hold, even once all others are paused and gone. A demand
-    /// comes only when nothing else is on its way.
-    pub(in crate::node) fn needs_sleepers(&self, needed_mb: u64, cause: Cause) -> bool {
-        let lacks = |survey: Survey| survey.coming_mb + needed_mb + self.sleepers_mb() > survey.unused_mb;
-        cause == Cause::Demand || (self.pool.swap_mb() > 0 && !self.claims.queued().is_empty() && lacks(self.survey()))
-    }
-
-    /// The memory that only the removal of sleepers would free.
-    pub(super) fn sleepers_mb(&self) -> u64 {
-        if self.pool.swap_mb() == 0 {
-            return 0;
-        }
-        let sleepers = self.pool.paused().filter(|(_, c)| c.is_mostly_in_swap() && self.usage(c) == Usage::Paused);
-        sleepers.filter(|(_, c)| !self.may_sleep(c)).map(|(_, c)| c.charge_mb).sum()
     }
 }

@@ -1,0 +1,83 @@
+//! The cgroup in which Docker makes an agent's containers, if they may swap. It has their shared limit.
+//!
+//! Docker or systemd makes it for the first container. Neither has a call for its limit, so the agent writes that.
+
+use std::fs;
+use std::path::Path;
+
+use bollard::models::HostConfig;
+use parking_lot::Mutex;
+
+use super::flavour::Flavour;
+use super::meter::Meter;
+use crate::cgroup::{MemoryController, Version};
+use crate::shared_limit::{SWAPPINESS, check_swappiness};
+use crate::{HostSwap, SharedLimit};
+
+const PREFIX: &str = "embermesh_";
+const HIERARCHIES: &str = "/sys/fs/cgroup";
+
+#[derive(Debug)]
+pub(super) struct Parent {
+    limit: SharedLimit,
+    name: String,
+    flavour: Flavour,
+    /// Known from the first container on, unless the agent can't see that.
+    found: Mutex<Option<Result<MemoryController, String>>>,
+}
+
+impl Parent {
+    pub(super) fn new(limit: SharedLimit, instance: &str, flavour: Flavour) -> Self {
+        // In the name of a slice, a dash would begin a child.
+        let id = String::from_iter(instance.chars().filter(char::is_ascii_alphanumeric));
+        let name = format!("{PREFIX}{id}{}", if flavour.has_slices { ".slice" } else { "" });
+        Self { limit, name, flavour, found: Mutex::default() }
+    }
+
+    /// Completes the request that creates a container.
+    pub(super) fn place(&self, container: &mut HostConfig) {
+        container.cgroup_parent = Some(format!("{}{}", if self.flavour.has_slices { "" } else { "/" }, self.name));
+        match self.flavour.cgroup_version {
+            Version::V1 => container.memory_swappiness = Some(SWAPPINESS.into()),
+            // The swap then gets a limit of the same size.
+            Version::V2 => container.memory_swap = container.memory.map(|bytes| bytes.saturating_mul(2)),
+        }
+    }
+
+    /// A container has started or was adopted.
+    pub(super) fn note(&self, meter: Option<&Meter>) {
+        let found = meter
+            .and_then(|meter| meter.parent.clone())
+            .ok_or_else(|| "the agent can't see the cgroups of containers".to_owned());
+        // A container that has ended at once has no meter.
+        let mut known = self.found.lock();
+        if found.is_ok() || known.is_none() {
+            *known = Some(found);
+        }
+        drop(known);
+        self.host_swap().ok();
+    }
+
+    /// Writes the limit again, since systemd resets that of a slice when it reloads. Fails with what the host lacks.
+    pub(super) fn host_swap(&self) -> Result<HostSwap, String> {
+        let found = self.found.lock().clone().transpose()?.filter(|it| it.folder.exists());
+        let imposed = found.iter().try_for_each(|parent| self.limit.impose(parent));
+        imposed.and(check_swappiness(self.flavour.cgroup_version)).map_err(|error| error.to_string())?;
+        Ok(HostSwap { own_mb: found.map_or(0, |parent| parent.swapped_mb()), ..HostSwap::read() })
+    }
+
+    /// Once all containers have gone. With cgroup v1, Docker has made it in each hierarchy.
+    pub(super) fn remove(&self) {
+        let hierarchies = fs::read_dir(HIERARCHIES).into_iter().flatten().flatten().map(|entry| entry.path());
+        for hierarchy in hierarchies.chain([HIERARCHIES.into()]) {
+            fs::remove_dir(hierarchy.join(&self.name)).ok();
+        }
+    }
+}
+
+/// `None` unless the container lies in such a cgroup.
+pub(super) fn parent_of(container: &MemoryController) -> Option<MemoryController> {
+    let is_parent = |folder: &&Path| folder.file_name().is_some_and(|name| name.to_string_lossy().starts_with(PREFIX));
+    let folder = container.folder.ancestors().find(is_parent)?;
+    Some(MemoryController { folder: folder.to_owned(), version: container.version })
+}
