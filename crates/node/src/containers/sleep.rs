@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use super::Containers;
 
 const MEASURE_EVERY: Duration = Duration::from_secs(1);
-/// Each paused container lengthens the time between their measurements by this, which is about 50 times their cost.
+/// Each container lengthens the time between two measurements of the paused ones by this, which bounds their share of a core.
 const REST_PER_CONTAINER: Duration = Duration::from_millis(10);
 /// Less time lost to evictions is not worth a swap.
 const NOTABLE_US: u64 = 10 * SECOND;
