@@ -61,8 +61,8 @@ fn a_cell_makes_way_for_a_container_that_needs_all_memory() {
     let mesh = Plan::nodes(1).memory("256MiB").start();
     mesh[1].create("py", &python());
     cell(&mesh[1]);
-    mesh[1].create("all", &json!({"exec": {"kind": "builtin:1", "main": "echo"}, "limits": {"memory": 256}}));
-    let ran = mesh[1].run("all", &json!({}));
+    mesh[1].create("all", &json!({"exec": {"kind": "builtin:1", "main": "sleep"}, "limits": {"memory": 256}}));
+    let ran = mesh[1].run("all", &json!({"take_mb": 244, "ms": 200}));
     assert_eq!(mesh[1].container_folders(), [ran.container()]);
 }
 

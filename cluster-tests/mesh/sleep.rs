@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use crate::docker::engine::{DockerMesh, Image, born};
-use crate::support::swap::{Swap, put_to_sleep, sleepers};
+use crate::support::swap::{SWEEPS, Swap, put_to_sleep, sleepers};
 use crate::support::user::User;
 use crate::support::{Agent, Browser, Mesh, Plan, Settings, expect_words, until};
 
@@ -161,6 +161,82 @@ socketserver.TCPServer(('', 8123), Handler).serve_forever()";
     assert_eq!(user.types(0, &take(0)), first, "{}", mesh[1].log());
     user.types(0, &format!("! {}", take(200)));
     until("its end is explained", || mesh[1].log().contains("out of memory: over the limit of 320 MB"));
+}
+
+#[test]
+#[ignore = "needs root, Python, and a host without swap"]
+fn under_pressure_an_idle_app_gives_up_what_only_its_start_touched_and_keeps_what_its_calls_need() {
+    let _swap = Swap::of(2048);
+    let mesh = Plan::nodes(1).each(with_budget("2GiB")).start();
+    let code = "import os\nloaded = os.urandom(90 << 20)\n".to_owned() + &SWEEPS.replace("MB", "20");
+    let waits = |name: &str| {
+        let path = format!("/api/v1/namespaces/_/actions/{name}?blocking=true&result=true");
+        mesh[1].post(&path, &json!({})).expect(200)["waits"].as_u64().unwrap()
+    };
+    for (started, name) in (1..).zip(APPS) {
+        mesh[1].create(name, &json!({"exec": {"kind": "python:3", "code": code}, "limits": {"memory": 160}}));
+        waits(name);
+        let cold = || mesh[1].containers().iter().filter(|it| it["swap_mb"].as_u64() >= Some(80)).count();
+        until("what the starts have left is in swap", || started < 4 || cold() == started);
+    }
+    let waited = Vec::from_iter(APPS[4..].iter().map(|name| waits(name)));
+    assert!(waited.iter().all(|pages| *pages < 200), "{waited:?}");
+}
+
+#[test]
+#[ignore = "needs root, and a host without swap"]
+fn a_new_mesh_uses_its_hosts_swap_unasked_and_says_that_it_is_not_encrypted() {
+    let _swap = Swap::of(2048);
+    let mesh = Plan::nodes(1).each(with_budget("")).start();
+    create(&mesh[1], 0);
+    assert_eq!(round(&mesh[1]), round(&mesh[1]));
+    expect_words(
+        &User::of(&mesh).types(0, "embermesh doctor || true"),
+        &["of 2047 MB of swap are taken", "not encrypted: /dev/loop", "embermesh swap on"],
+    );
+}
+
+#[test]
+#[ignore = "needs root, and a host without swap"]
+fn neither_an_upgraded_node_nor_a_new_one_beside_it_swaps_unasked() {
+    let _swap = Swap::of(2048);
+    let mut mesh = Plan::nodes(2).each(with_budget("")).memory_of(1, "128MiB").memory_of(2, "400MiB").start();
+    mesh.agent(1).stop();
+    std::fs::remove_file(mesh[1].data_dir().join("swapping-mesh")).unwrap();
+    mesh.rejoin(1);
+    until("neither has a budget", || mesh.agents.iter().all(|node| node.status()["sleep"]["budget_mb"] == 0));
+    create(&mesh[2], 0);
+    assert_ne!(round(&mesh[2]), round(&mesh[2]));
+    assert!(mesh[2].containers().iter().all(|it| it["swap_mb"].as_u64().unwrap_or(0) == 0));
+    assert!(!mesh[2].log().contains("ended by itself"), "{}", mesh[2].log());
+}
+
+#[test]
+#[ignore = "needs root, Python, and a host without swap"]
+fn a_team_that_sweeps_through_more_than_the_memory_does_not_page_out_anothers_busy_app() {
+    let _swap = Swap::of(2048);
+    let mesh = Plan::nodes(1).each(with_budget("2GiB")).set("EMBERMESH_PROTOCOL_PAUSE_GRACE", "1m").start();
+    let call = |name: &str| {
+        let (namespace, name) = name.split_once('/').unwrap();
+        let path = format!("/api/v1/namespaces/{namespace}/actions/{name}?blocking=true&result=true");
+        mesh[1].post(&path, &json!({})).expect(200)["waits"].as_u64().unwrap()
+    };
+    for (path, mb) in [("quiet/actions/app", 80), ("loud/actions/a", 220), ("loud/actions/b", 220)] {
+        let exec = json!({"kind": "python:3", "code": SWEEPS.replace("MB", &mb.to_string())});
+        mesh[1]
+            .put(&format!("/api/v1/namespaces/{path}"), &json!({"exec": exec, "limits": {"memory": 256}}))
+            .expect(200);
+    }
+    let sweep = || ["loud/a", "loud/b", "loud/a", "loud/b"].map(call).iter().sum::<u64>();
+    // The node looks at its teams once a second.
+    let began = Instant::now();
+    while began.elapsed() < Duration::from_secs(3) {
+        call("quiet/app");
+        sweep();
+    }
+    call("quiet/app");
+    let (loud, quiet) = (sweep(), call("quiet/app"));
+    assert!(loud > 5_000 && quiet < 500, "the loud team waited for {loud} pages, and the quiet one for {quiet}");
 }
 
 #[test]

@@ -2,9 +2,10 @@
 
 use std::io::Write as _;
 use std::net::TcpListener;
+use std::time::{Duration, Instant};
 
 use super::{SERVER, Site, read_until};
-use crate::support::swap::{Swap, put_to_sleep};
+use crate::support::swap::{SWEEPS, Swap, put_to_sleep};
 use crate::support::{Plan, SOON, Settings};
 
 /// Makes the server large and slow to start. It sends a database the first bytes that it gets from there.
@@ -35,4 +36,40 @@ fn a_sleeping_service_keeps_its_connections() {
     database.write_all(&b"news\n".repeat(10_000)).unwrap();
     assert_eq!(site.about(1, "/")["instance"], first["instance"], "{}", site.mesh[1].log());
     assert_eq!(read_until(&mut database, "\n"), "news\n");
+}
+
+mod deep {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs root, Python, and a host without swap"]
+    fn a_node_that_keeps_paging_gives_its_idle_apps_to_a_peer_with_their_volumes() {
+        let _swap = Swap::of(2048);
+        let plan = Plan::nodes(2).memory_of(1, "400MiB").memory_of(2, "2GiB").set("EMBERMESH_ENGINE_SWAP", "2GiB");
+        let site = Site::start(plan.set("EMBERMESH_PROTOCOL_CONCURRENT_GRACE", "1s"));
+        site.user.saves("sweeps.py", &SWEEPS.replace("MB", "220"));
+        site.user.types(0, "embermesh drain --node n2");
+        for (name, options) in [("kept", "--volume"), ("plain", "")] {
+            site.user.saves(&format!("{name}/index.html"), name);
+            let run = "sleep 3; cd ${EMBERMESH_VOLUME:-.}; echo >> starts; exec python3 -m http.server $PORT";
+            site.user.types(0, &format!("embermesh deploy {name} --run '{run}' {options}"));
+        }
+        let starts = |name: &str| {
+            let line = format!("curl -sf -m 60 -H 'Host: {name}.guest.localhost' {}/starts", site.ingress(1));
+            site.user.types(0, &line).lines().count()
+        };
+        assert_eq!(["kept", "plain"].map(starts), [1, 1]);
+        site.user.types(0, "embermesh undrain --node n2");
+        site.user.types(0, "for name in a b; do embermesh action create $name sweeps.py --require node=n1; done");
+
+        let has = |node: usize, name: &str| site.mesh[node].containers().iter().any(|it| it["action"] == name);
+        let began = Instant::now();
+        while !["kept", "plain"].iter().all(|name| has(2, name) && !has(1, name)) {
+            assert!(began.elapsed() < Duration::from_secs(180), "{}", site.mesh[1].log());
+            site.user.types(0, "embermesh invoke a && embermesh invoke b");
+        }
+        assert!(began.elapsed() > Duration::from_secs(50), "an app has moved soon after its last visitor");
+        assert_eq!(["kept", "plain"].map(starts), [2, 1]);
+        crate::support::expect_words(&site.user.types(0, "embermesh doctor || true"), &["keep waiting for the swap"]);
+    }
 }

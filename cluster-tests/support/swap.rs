@@ -13,6 +13,16 @@ use tempfile::NamedTempFile;
 use super::api::action_path;
 use super::{Agent, take_turn, until};
 
+/// A Python function that writes to each page of so many `MB`, and tells how often it has had to wait for one.
+pub(crate) const SWEEPS: &str = "import resource
+held = bytearray(MB << 20)
+def main(args):
+    waits = lambda: resource.getrusage(resource.RUSAGE_SELF).ru_majflt
+    before = waits()
+    held[::4096] = b'x' * (len(held) // 4096)
+    return {'waits': waits() - before}
+";
+
 /// A loop device, since not every file system takes a swap file. It is removed with this value.
 pub(crate) struct Swap {
     device: String,

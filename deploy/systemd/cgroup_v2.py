@@ -17,7 +17,7 @@ ingress = "127.0.0.1:8000"
 kind = "{engine}"
 memory = "400MiB"
 cell_memory = "0"
-swap = "{swap}"
+{swap}
 [protocol]
 pause_grace = "2s"
 concurrent_grace = "2s"
@@ -61,6 +61,11 @@ HIGH = """
 test $(cat /sys/fs/cgroup$(cut -d: -f3 /proc/self/cgroup)/memory.high) = max
 python3 -c 'import time; held = b"x" * (170 << 20); time.sleep(300)' || exec python3 -m http.server $PORT
 """
+HEAP = """
+const limit_mb = require('v8').getHeapStatistics().heap_size_limit / 2 ** 20;
+if (limit_mb > 150) require('http').createServer((_, response) => response.end()).listen(process.env.PORT);
+"""
+ZSWAP = "/sys/module/zswap/parameters/enabled"
 APPS = ["a", "b", "c", "d", "e"]
 
 
@@ -101,9 +106,9 @@ def falls_asleep(name: str) -> bool:
     return name in sleepers()
 
 
-def start(engine: str, swap: str = "900MiB") -> None:
+def start(engine: str, swap: str | None = "900MiB") -> None:
     sh(f"rm -rf {DATA}; mkdir -m 700 {DATA}")
-    (DATA / "agent.toml").write_text(SETTINGS.format(engine=engine, swap=swap))
+    (DATA / "agent.toml").write_text(SETTINGS.format(engine=engine, swap=f'swap = "{swap}"' if swap else ""))
     sh("systemctl start embermesh")
     expect("the agent runs", lambda: "is ready" in sh("embermesh doctor"), 120)
     sh("embermesh action create large builtin:sleep --memory 384 -t 300s")
@@ -165,6 +170,11 @@ def try_growth(engine: str) -> None:
     expect("five apps grow in the memory of one", lambda: sh(f"{calls} wait").count("slept_ms") == len(APPS))
     with urlopen("http://127.0.0.1:3233/metrics", timeout=60) as answer:
         expect("some were stalled", lambda: b"embermesh_memory_stalls_total 0" not in answer.read())
+    if engine == "process":
+        Path("/tmp/heap").mkdir()
+        Path("/tmp/heap/server.js").write_text(HEAP)
+        deploy = "embermesh deploy /tmp/heap --memory 384 --run 'exec node server.js'"
+        expect("Node.js sizes its heap by its limit", lambda: "started on" in sh(deploy))
     sh("embermesh leave; systemctl stop embermesh")
 
 
@@ -199,28 +209,51 @@ def page() -> bytes:
         return bytes(answer.read())
 
 
+def is_swap_set_up() -> bool:
+    is_encrypted = sh("lsblk -nro TYPE,MOUNTPOINT /dev/mapper/embermesh-swap") == "crypt [SWAP]\n"
+    return is_encrypted and sh(f"cat {ZSWAP}") == "Y\n"
+
+
 def try_service() -> None:
     print("== a service")
-    print(sh("sh -e /usr/local/bin/encrypt-swap.sh"))
-    expect("the swap is encrypted", lambda: sh("lsblk -nro TYPE,MOUNTPOINT /dev/mapper/sleep") == "crypt [SWAP]\n")
+    expect("doctor names the command", lambda: "embermesh swap on" in sh("embermesh doctor"))
+    expect("a size beyond the disk is refused", lambda: "free in /var" in sh("embermesh swap on --size 1000GiB"))
+    print(sh("embermesh swap on --size 1GiB"))
+    expect("the swap is encrypted and compressed", is_swap_set_up)
+    expect("the command may be repeated", lambda: "at each boot" in sh("embermesh swap on"))
     sh("mkdir /tmp/web")
-    start("process")
+    start("process", swap=None)
+    expect("the node uses it unasked", lambda: "of swap are taken" in sh("embermesh doctor"))
+    expect("doctor finds it encrypted", lambda: "not encrypted" not in sh("embermesh doctor"))
+    expect("it stays while the node runs", lambda: "first" in sh("embermesh swap off") and is_swap_set_up())
     Path("/tmp/web/server.py").write_text(SERVER)
     sh("embermesh deploy /tmp/web --run 'exec python3 server.py' --memory 256 --timeout 300s")
     first = page()
     expect("it sleeps", lambda: falls_asleep("web"), 300)
     expect("and wakes", lambda: page() == first)
-    sh("systemctl stop embermesh; swapoff --all")
+    sh("systemctl stop embermesh embermesh-swap")
+
+
+def try_after_boot() -> None:
+    print("== after a boot")
+    sh("systemctl start multi-user.target")
+    expect("the swap is back", is_swap_set_up, 60)
+    print(sh("systemctl stop embermesh; embermesh swap off"))
+    traces = "swapon --show; losetup; find /etc /var /run /dev/mapper -name 'embermesh?swap*'"
+    expect("`swap off` leaves nothing", lambda: not sh(traces) and sh(f"cat {ZSWAP}") == "N\n")
 
 
 print(sh("uname -r; stat -f -c %T /sys/fs/cgroup; ip link set lo up; mkswap -q /dev/vdb"))
-if shutil.which("dockerd"):
-    try_growth("process")
-    try_engine("process")
-    try_service()
-    sh("systemctl start docker")
-    try_growth("docker")
-    try_engine("docker")
-# This comes last, since a member never starts as an open node again.
-try_guards()
+if Path("/etc/embermesh-swap.sh").exists():
+    try_after_boot()
+else:
+    if shutil.which("dockerd"):
+        try_growth("process")
+        try_engine("process")
+        try_service()
+        sh("systemctl start docker")
+        try_growth("docker")
+        try_engine("docker")
+    # This comes last, since a member never starts as an open node again.
+    try_guards()
 print("all hold")

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Boots Debian 13 with systemd, AppArmor and cgroup v2 under qemu, and tries limits, stalls and swap there
-# with both engines. With the process engine it also tries OOM kills, and a service in the manual's encrypted swap.
+# with both engines. With the process engine it also tries OOM kills, and a service in the swap of `embermesh swap on`, which a second boot checks again.
 # The processor is emulated, so its timings say nothing. Needs root, qemu-system-x86 and debootstrap.
 #
 #   deploy/systemd/try-cgroup-v2.sh PROGRAM [FOLDER]
@@ -16,14 +16,14 @@ suite=${SUITE:-trixie}
 root=${2:-$work/root}
 
 if [ ! -e "$root/vmlinuz" ]; then
-    packages=systemd-sysv,udev,dbus,kmod,procps,iproute2,linux-image-cloud-amd64,python3,apparmor
-    [ "$suite" = bookworm ] || packages+=,docker.io,cryptsetup,systemd-cryptsetup
+    # Debian's kernel for clouds has no zswap.
+    packages=systemd-sysv,udev,dbus,kmod,procps,iproute2,linux-image-amd64,python3,apparmor
+    [ "$suite" = bookworm ] || packages+=,docker.io,cryptsetup-bin,dmsetup,nodejs
     debootstrap --variant=minbase --include=$packages "$suite" "$root" > /dev/null
 fi
 install "$program" "$root/usr/local/bin/embermesh"
 install "$here/cgroup_v2.py" "$root/usr/local/bin/"
 install -m 644 "$here/embermesh.service" "$root/etc/systemd/system/"
-sed -n 's/9GiB/1GiB/; s/sudo //gp' "$here/../../docs/reference/sleep.md" > "$root/usr/local/bin/encrypt-swap.sh"
 cat > "$root/etc/systemd/system/try.service" << 'UNIT'
 [Unit]
 Wants=basic.target
@@ -36,12 +36,18 @@ ExecStart=/usr/bin/python3 -u /usr/local/bin/cgroup_v2.py
 StandardOutput=tty
 TTYPath=/dev/ttyS0
 UNIT
-mkfs.ext4 -q -d "$root" "$work/disk" 4G
+mkfs.ext4 -q -d "$root" "$work/disk" 5G
 truncate -s 1G "$work/swap"
 
-timeout 1800 qemu-system-x86_64 -m 2048 -smp 2 -nographic -no-reboot -nic none \
-    -kernel "$root/vmlinuz" -initrd "$root/initrd.img" \
-    -append 'root=/dev/vda rw console=ttyS0 quiet loglevel=1 systemd.show_status=0 systemd.unit=try.service' \
-    -drive "file=$work/disk,format=raw,if=virtio" -drive "file=$work/swap,format=raw,if=virtio" \
-    < /dev/null | tee "$work/log"
-grep -q '^all hold' "$work/log"
+# A login prompt would take the console.
+options='systemd.unit=try.service systemd.mask=serial-getty@ttyS0.service'
+boot() {
+    timeout 1800 qemu-system-x86_64 -m 2048 -smp 2 -nographic -no-reboot -nic none \
+        -kernel "$root/vmlinuz" -initrd "$root/initrd.img" \
+        -append "root=/dev/vda rw console=ttyS0 quiet loglevel=1 systemd.show_status=0 $options" \
+        -drive "file=$work/disk,format=raw,if=virtio" -drive "file=$work/swap,format=raw,if=virtio" \
+        < /dev/null | tee "$work/log"
+    grep -q '^all hold' "$work/log"
+}
+boot
+[ "$suite" = bookworm ] || boot

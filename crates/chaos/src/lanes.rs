@@ -69,10 +69,10 @@ pub(crate) fn of(evidence: &Evidence, records: &[(u64, Record)]) -> Vec<Lane> {
             (evidence.ms_at(*us), |number: &u64| ContainerId { owner: node.clone(), epoch: *epoch, number: *number });
         last_ms.entry(node).or_insert_with(BTreeMap::new).insert(*epoch, ms);
         match what {
-            Fact::Made { container, action, memory_mb, paused_mb, .. } if actions.contains(action) => {
+            Fact::Made { container, action, memory_mb, charge_mb, .. } if actions.contains(action) => {
                 lanes.insert(
                     id(container),
-                    Lane::new(id(container), action.clone(), paused_mb.unwrap_or(*memory_mb), ms),
+                    Lane::new(id(container), action.clone(), charge_mb.unwrap_or(*memory_mb), ms),
                 );
             }
             Fact::VetoSent { intent } => _ = opposed.insert(intent),

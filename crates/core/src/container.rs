@@ -42,6 +42,8 @@ use work::Work;
 
 /// An engine call that takes longer is stuck.
 pub(crate) const STUCK_CALL_US: Micros = 10 * SECOND;
+/// A container counts as in use for so long after its last visitor, who may be reading a page.
+pub(crate) const VISIT_US: Micros = 300 * SECOND;
 /// A container is taken to have sessions for so long after its last visitor. That is Tomcat's default, and more than PHP's.
 pub(crate) const SESSION_US: Micros = 1_800 * SECOND;
 
@@ -61,6 +63,10 @@ pub struct Container {
     pub paused_mb: u64,
     /// The part of its charge that was last seen in swap.
     pub swap_mb: u64,
+    /// The engine has been told to page others out first.
+    pub(crate) is_protected: Aside<bool>,
+    /// It has been told to page out what only the start has touched.
+    pub(crate) is_start_paged_out: Aside<bool>,
     pub(crate) pace: Aside<Box<Pace>>,
     pub(crate) vitals: Aside<Box<Vitals>>,
     pub(crate) work: Aside<Box<Work>>,
@@ -217,6 +223,8 @@ impl Container {
             is_frozen: false,
             paused_mb: 0,
             swap_mb: 0,
+            is_protected: Aside::default(),
+            is_start_paged_out: Aside::default(),
             pace: Aside::default(),
             vitals: Aside::default(),
             work: Aside(Box::new(Work::new(now))),

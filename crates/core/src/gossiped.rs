@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::ids::{ActionHash, ContainerId, Epoch, NodeId};
 use crate::output::{Advert, IntentKind, IntentNotice, Room};
-use crate::pressure::Pressure;
+use crate::pressure::{Paging, Pressure};
 use crate::price::{Price, Quote};
 use crate::time::MS;
 
@@ -46,9 +46,11 @@ impl fmt::Display for IntentNotice {
 }
 
 /// Whether the node drains, and its room. Older versions read the first two fields, and take the second for free memory.
-pub fn facts_text(draining: bool, Room { ready_mb, unused_mb, total_mb, idle_s, costly_mb, pressure }: Room) -> String {
+pub fn facts_text(draining: bool, room: Room) -> String {
+    let Room { ready_mb, unused_mb, total_mb, idle_s, costly_mb, pressure, paging } = room;
     let pressure = PRESSURES.iter().position(|known| *known == pressure).unwrap_or(0) as u64;
-    let rest = String::from_iter(costly_mb.into_iter().chain([pressure]).map(|number| format!(",{number}")));
+    let rest = costly_mb.into_iter().chain([pressure, paging.level.into(), paging.excess.into()]);
+    let rest = String::from_iter(rest.map(|number| format!(",{number}")));
     let rest = rest.trim_end_matches(",0");
     format!("{},{ready_mb},{unused_mb},{total_mb},{idle_s}{rest}", u8::from(draining))
 }
@@ -58,6 +60,7 @@ pub fn facts(text: &str) -> Option<(bool, Room)> {
     let draining = parts.next()? == "1";
     let mut number = || parts.next()?.parse().ok();
     let ready_mb = number()?;
+    let small = |number: Option<u64>| u8::try_from(number.unwrap_or(0)).unwrap_or(u8::MAX);
     let mut whole = || {
         Some(Room {
             ready_mb,
@@ -66,6 +69,7 @@ pub fn facts(text: &str) -> Option<(bool, Room)> {
             idle_s: number()?,
             costly_mb: std::array::from_fn(|_| number().unwrap_or(0)),
             pressure: number().and_then(|code| PRESSURES.get(code as usize).copied()).unwrap_or_default(),
+            paging: Paging { level: small(number()), excess: small(number()) },
         })
     };
     Some((draining, whole().unwrap_or(Room::free(ready_mb))))
@@ -190,6 +194,7 @@ mod tests {
             idle_s: 4,
             costly_mb: [0; 6],
             pressure: Pressure::Saturated,
+            paging: Paging { level: 2, excess: 10 },
         };
         assert_eq!(facts(&facts_text(true, room)), Some((true, room)));
         assert_eq!(facts(&(facts_text(false, room) + ",x")), Some((false, room)));

@@ -187,9 +187,11 @@ pub enum Fact {
         revision: Revision,
         slots: u32,
         memory_mb: u64,
-        /// The charge of a container that was found paused.
-        #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
-        paused_mb: Option<u64>,
+        /// Its first charge, if that is not its limit. Version 0.5 gave it only for a container that was found paused.
+        #[cfg_attr(feature = "serde", serde(rename = "paused_mb", default, skip_serializing_if = "Option::is_none"))]
+        charge_mb: Option<u64>,
+        #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "std::ops::Not::not"))]
+        is_service: bool,
     },
     /// The container counts with this much memory from now on.
     Charged {

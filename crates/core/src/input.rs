@@ -392,10 +392,13 @@ pub enum Input {
         allowance_mb: Option<u64>,
     },
     HostSwapMeasured {
-        /// How much this node's containers could have in swap, with what they have there.
+        /// How much this node's containers could have in swap, with what they have there, less the memory
+        /// that their compressed pages take.
         size_mb: u64,
         /// What has been written to the swap's disks since the last report.
         written_mb: u64,
+        /// How often the containers have waited for a page since then.
+        faults: u64,
     },
     /// The part of what a container holds that is in swap.
     SwapMeasured {

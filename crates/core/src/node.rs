@@ -467,7 +467,9 @@ impl Node {
             Input::PauseEnded { container, charge_mb } => self.handle_pause_ended(container, charge_mb),
             Input::MemoryHeld { container, held_mb } => self.handle_memory_held(container, held_mb),
             Input::AllowEnded { container, allowance_mb } => self.handle_allow_ended(container, allowance_mb),
-            Input::HostSwapMeasured { size_mb, written_mb } => self.handle_host_swap_measured(size_mb, written_mb),
+            Input::HostSwapMeasured { size_mb, written_mb, faults } => {
+                self.handle_host_swap_measured(size_mb, written_mb, faults)
+            }
             Input::SwapMeasured { container, swap_mb } => self.handle_swap_measured(container, swap_mb),
             Input::ResumeEnded { container, ok } => self.handle_resume_ended(container, ok),
             Input::RemoveEnded { container } => self.handle_remove_ended(container),
@@ -646,6 +648,7 @@ impl Node {
             profile,
             is_draining,
             pressure,
+            paging: self.swap.paging(self.pool.charged_mb(), self.cfg()),
             peers,
             quotas,
             verdicts: self.fitness.verdicts(),
@@ -657,7 +660,22 @@ impl Node {
     fn memory(&self) -> Memory<'_> {
         let Self { id, now, actions, pool, cells, claims, swap, quotas, peers, env: Env { cfg, keep, .. }, .. } = self;
         let costs = self.costs();
-        Memory { id, now: *now, cfg, costs, actions, pool, cells, claims, swap, quotas, peers, keep: &**keep }
+        let processors = &self.env.processors;
+        Memory {
+            id,
+            now: *now,
+            cfg,
+            costs,
+            processors,
+            actions,
+            pool,
+            cells,
+            claims,
+            swap,
+            quotas,
+            peers,
+            keep: &**keep,
+        }
     }
 
     fn next_arrival(&mut self) -> u64 {

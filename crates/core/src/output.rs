@@ -16,7 +16,7 @@ use crate::ids::{
 };
 use crate::message::{Demand, Granted, Notice, Recall, Release, Reserve, Run, StartAhead};
 use crate::policy::VetoReason;
-use crate::pressure::Pressure;
+use crate::pressure::{Paging, Pressure};
 use crate::quota::{self, Throttle};
 use crate::time::{Micros, SECOND};
 use crate::usage::Usage;
@@ -185,6 +185,20 @@ pub enum Output {
     RemoveContainer {
         container: u64,
         removal: Removal,
+    },
+    /// Page out what the container has not touched since its start ended.
+    PageOutStart {
+        container: u64,
+    },
+    /// Have the kernel page other containers out before this one, or end that.
+    Protect {
+        container: u64,
+        is_protected: bool,
+    },
+    /// Move the service's volume to that peer, for as long as [`Node::offers_volume`](crate::Node::offers_volume) holds.
+    OfferVolume {
+        action: ActionId,
+        heir: NodeId,
     },
     /// Answers `CodeAwaited`: the container has been given up, so its start need not wait for the code.
     AbandonStart {
@@ -575,6 +589,7 @@ pub struct Room {
     /// For each of [`Room::LOSSES_US`], the part of `unused_mb` whose removal would cost more in slow starts.
     pub costly_mb: [u64; Room::LOSSES_US.len()],
     pub pressure: Pressure,
+    pub paging: Paging,
 }
 
 impl Room {

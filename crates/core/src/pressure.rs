@@ -1,4 +1,4 @@
-//! How busy a host's processors are.
+//! How busy a host's processors are, and how hard it pages.
 
 use crate::time::Time;
 
@@ -14,6 +14,15 @@ pub enum Pressure {
     #[default]
     Moderate,
     Saturated,
+}
+
+/// How far a node's containers exceed its memory. The least suits a new container best, and both figures are coarse.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Paging {
+    /// 0 while they seldom wait for a page. Each further level stands for four times as many waits.
+    pub level: u8,
+    /// By how many quarters of the memory their charges exceed it.
+    pub excess: u8,
 }
 
 /// The use of a host's processors since the last measurement, which the driver takes about once a second.

@@ -11,17 +11,20 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use embermesh_action::proxy::{self, Runtime};
-use embermesh_engine::Engine;
 use embermesh_engine::docker::{DockerEngine, DockerEngineConfig, Images, Pull};
 use embermesh_engine::process::{ProcessEngine, ProcessEngineConfig};
+use embermesh_engine::{Engine, usable_swap_mb};
 use embermesh_host::blocking::Blocking;
 use embermesh_host::clock::{Clock, wall_us};
 use embermesh_host::data_dir::{DataDir, is_full, is_secured};
 use embermesh_host::local_nodes::{LocalNode, Registration};
 use embermesh_host::{allocator, supervision};
 use embermesh_node::config::address::connectable;
-use embermesh_node::config::{DockerSection, EngineKind, NodeConfig, OtelVariables, PullPolicy};
+use embermesh_node::config::{
+    ByteSize, DockerSection, EngineKind, EngineSection, NodeConfig, OtelVariables, PullPolicy,
+};
 use embermesh_node::operate::faults::Faults;
+use embermesh_node::peers::mesh_age::swaps_by_default;
 use embermesh_node::peers::net::HostNet;
 use embermesh_node::security::trust::TrustError;
 use embermesh_node::{Dependencies, Leaving, Node, StartError};
@@ -29,13 +32,14 @@ use embermesh_types::action::Kind;
 use embermesh_types::fault_api::Halt;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::{Signal, raise};
+use nix::unistd::geteuid;
 
 use crate::cli::{AgentArgs, LogFormat};
 use crate::open_store::open_store;
 use crate::output::with_causes;
 use crate::settings::{Settings, Written};
 use crate::signals::StopSignals;
-use crate::{confinement, host_node, interfaces, log, membership, service, settings};
+use crate::{confinement, host_node, interfaces, log, membership, service, settings, swap};
 
 /// Exit code for an invalid command line or configuration, and for lost credentials. systemd does not restart after it.
 const USAGE: u8 = 2;
@@ -279,6 +283,8 @@ async fn start(mut config: NodeConfig, args: &AgentArgs) -> anyhow::Result<(Node
         );
     }
     let data_dir = DataDir::open(&config.node.data_dir, &config.node.id, &config.node.cluster)?;
+    let given = config.engine.clone();
+    take_hosts_swap(&mut config.engine, &data_dir);
     let mut registration = match Registration::new(|others_mb| local_node(&mut config, others_mb)).await {
         Err(error) if is_full(&error) => {
             tracing::warn!(%error, "{NOT_REGISTERED}. Until a restart, commands need --api and a key to reach it");
@@ -296,6 +302,7 @@ async fn start(mut config: NodeConfig, args: &AgentArgs) -> anyhow::Result<(Node
         }
         EngineKind::Docker => (Arc::new(docker_engine(&config, &data_dir).await?), true, None),
     };
+    check_swap(&mut config.engine, &given, engine.as_ref());
     let (clock, faults) = clock_and_faults(args, &config.node.id);
     let dependencies = Dependencies {
         engine,
@@ -317,6 +324,36 @@ async fn start(mut config: NodeConfig, args: &AgentArgs) -> anyhow::Result<(Node
         registration.mark_serving(confined, isolation).context(NOT_REGISTERED)?;
     }
     Ok((node, registration))
+}
+
+/// Fills in the default of `engine.swap`.
+fn take_hosts_swap(settings: &mut EngineSection, data_dir: &DataDir) {
+    if settings.swap.is_some() || !(swap::is_on() || swaps_by_default(data_dir)) {
+        return;
+    }
+    let usable_mb = match settings.kind {
+        EngineKind::Process => usable_swap_mb(true),
+        EngineKind::Docker if geteuid().is_root() => usable_swap_mb(false),
+        EngineKind::Docker => 0,
+    };
+    // The core leaves so much of the swap spare.
+    if usable_mb > settings.memory_or_share().as_mb() / 8 {
+        settings.swap = Some(ByteSize::mib(usable_mb));
+        settings.swaps_if_mesh_is_new = !swap::is_on();
+    }
+}
+
+/// Takes that default back if the engine can't use a swap, and warns of one that is not encrypted.
+fn check_swap(settings: &mut EngineSection, given: &EngineSection, engine: &dyn Engine) {
+    let Some(sleep) = engine.sleep().filter(|_| settings.shared_limit().is_some()) else { return };
+    match (sleep.host_swap(true), swap::exposure()) {
+        (Err(why), _) if given.swap.is_none() => {
+            tracing::info!(%why, "containers can't use this host's swap");
+            settings.forgo_swap(given.memory.is_none());
+        }
+        (Ok(_), Some(exposure)) => tracing::warn!("{exposure}: {}", swap::mend_of_exposure()),
+        _ => {}
+    }
 }
 
 fn check_code(kind: Kind, main: &str, code: &[u8]) -> Result<(), String> {

@@ -38,7 +38,7 @@ pub(crate) use action::{ActionCommand, ActivationCommand, InvokeArgs};
 pub(crate) use agent::{AgentArgs, DemoArgs, LaunchArgs, LogFormat};
 pub(crate) use backup::{ExportArgs, ImportArgs};
 pub(crate) use chaos::{ChaosCommand, ChaosRunArgs, CheckArgs, Fault, InjectArgs};
-pub(crate) use node::{DoctorArgs, NodesArgs};
+pub(crate) use node::{DoctorArgs, NodesArgs, SwapCommand};
 
 const VERSION: &str = concat!(embermesh_types::release!(), " (", env!("BUILT_FROM"), ")");
 
@@ -190,6 +190,10 @@ pub(crate) enum Command {
 
     /// Run a node of the mesh
     Agent(AgentArgs),
+
+    /// Give this host an encrypted swap, so that a full node keeps its containers
+    #[command(subcommand)]
+    Swap(SwapCommand),
 
     /// Start a mesh of three nodes on this machine and show what it does
     Demo(DemoArgs),

@@ -8,12 +8,14 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use anyhow::{Context as _, anyhow, ensure};
+use embermesh_engine::HostSwap;
 use embermesh_host::clock::wall_ms;
 use embermesh_host::data_dir::{DataDir, is_secured};
 use embermesh_host::local_nodes::running_on;
 use embermesh_host::names;
 use embermesh_node::config::NodeConfig;
 use embermesh_node::config::address::MESH_PORT;
+use embermesh_node::peers::mesh_age;
 use embermesh_node::peers::net::HostNet;
 use embermesh_node::security::api_keys;
 use embermesh_node::security::trust::enrol::{Enrolment, Reach, cluster_of, enrolled, member_mark};
@@ -29,7 +31,7 @@ use crate::confinement::UNCONFINED;
 use crate::output::{utc, with_causes};
 use crate::secret_file::SecretFile;
 use crate::settings::Settings;
-use crate::{launch, membership, question, restoration, settings};
+use crate::{launch, membership, question, restoration, settings, swap};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
@@ -112,6 +114,12 @@ fn start(Ready { settings, text, json }: Ready, args: &LaunchArgs, format: Forma
     }
     if let Err(error) = membership::remember(&config.node.data_dir) {
         eprintln!("warning: {}", with_causes(&error));
+    }
+    let may_swap = config.engine.swap.is_none_or(|size| size.as_mb() > 0);
+    if may_swap && HostSwap::read().total_mb == 0 {
+        eprintln!("note: {}. {}", swap::NO_SWAP, swap::SET_UP);
+    } else if let Some(exposure) = swap::exposure().filter(|_| may_swap) {
+        eprintln!("note: {exposure}. To prevent that, {}", swap::mend_of_exposure());
     }
     if args.foreground {
         return Ok(launch::foreground(settings, args));
@@ -279,7 +287,9 @@ fn restore(args: &RestoreArgs) -> anyhow::Result<Ready> {
     // Without a terminal the warning has to do: a container restores unattended, and keys can be revoked again.
     ensure!(args.yes || question::goes_on() != Some(false), "nothing was restored");
     restoration::choose_seeds(config, &backup, &args.launch.agent.join);
-    Enrolment { config, folder: &open_folder(config)?, now_ms: wall_ms() }.restore(backup)?;
+    let folder = open_folder(config)?;
+    Enrolment { config, folder: &folder, now_ms: wall_ms() }.restore(backup)?;
+    mesh_age::note_restore(&folder).context("the data folder can't be written")?;
     let mut ready = Ready::new(settings, "is now an issuer of");
     ready.text += " If an issuer is lost, eject it and make a new backup.";
     Ok(ready)

@@ -28,6 +28,7 @@ mod secret_file;
 mod service;
 mod settings;
 mod signals;
+mod swap;
 
 use std::process::ExitCode;
 
@@ -87,6 +88,7 @@ pub fn main_with(policies: Policies) -> ExitCode {
             enrol::run(&command, cli.target.format)
         }
         Command::Agent(args) => agent::run(AgentArgs { policies, ..args }),
+        Command::Swap(command) => swap::run(&command),
         Command::Completions { shell } => cli::manual::print_completions(shell),
         Command::Bench(args) => bench::run(&cli.target, &args),
         Command::Demo(args) => demo::run(DemoArgs { json: args.json || cli.target.format == Format::Json, ..args }),

@@ -51,10 +51,17 @@ pub trait Services: Send + Sync {
     async fn release_volume(&self, volume: &str) -> Result<(), EngineError>;
 }
 
-/// Lets the kernel page containers out, under their [`SharedLimit`](crate::SharedLimit). Both calls block.
+/// Lets the kernel page containers out, under their [`SharedLimit`](crate::SharedLimit). All calls block.
 pub trait Sleep: Send + Sync {
-    /// Fails with what this host lacks for containers to swap. It is called each second.
-    fn host_swap(&self) -> Result<HostSwap, EngineError>;
+    /// Is called each second, and keeps the limit up to date. That allows no swap unless `may_swap`. Fails with what this
+    /// host lacks for containers to swap.
+    fn host_swap(&self, may_swap: bool) -> Result<HostSwap, EngineError>;
+
+    /// Has the kernel page other containers out before this one, or ends that.
+    fn protect(&self, id: &str, is_protected: bool);
+
+    /// Pages out what the container has not touched since its start ended.
+    fn page_out_start(&self, id: &str);
 
     /// Brings the [`MemoryUse`](crate::MemoryUse) of the paused containers up to date.
     fn measure_paused(&self);

@@ -70,7 +70,12 @@ impl Allowance {
             brake,
             rope: bell.rope(),
             events,
-            state: Mutex::new(State { allowance_mb, is_paused, ..State::default() }),
+            state: Mutex::new(State {
+                allowance_mb,
+                is_paused,
+                is_starting: spec.service.is_some(),
+                ..State::default()
+            }),
         });
         // The answer to its first report has to find the guard.
         let _no_look_yet = guard.state.lock();
@@ -93,6 +98,12 @@ impl Allowance {
                 state.allowance_mb
             })
         })
+    }
+
+    pub(crate) fn end_start(&self) {
+        if let Some(guard) = self.0.get() {
+            guard.change(|state| state.is_starting = false);
+        }
     }
 
     /// `None` if only the limit applies.
@@ -160,7 +171,9 @@ impl Brake {
 
     /// Whether the swap would take all that the container may overshoot, so that a look each second is enough.
     fn swaps(&self, limit_mb: u64) -> bool {
-        self.may_swap && check_swappiness(self.memory.version).is_ok() && HostSwap::read().free_mb >= limit_mb
+        self.may_swap
+            && check_swappiness(self.memory.version).is_ok()
+            && HostSwap::read().free_mb.min(self.memory.parent().allowed_swap_mb()) >= limit_mb
     }
 
     /// Fails if the kernel would not tell of this cgroup's growth.
@@ -198,6 +211,8 @@ struct State {
     asked: Option<(u64, SyncSender<u64>)>,
     held_mb: u64,
     is_paused: bool,
+    /// A service, until it is ready.
+    is_starting: bool,
     has_frozen: bool,
     has_ended: bool,
     reported_mb: u64,
@@ -271,7 +286,7 @@ impl Guard {
         // Before a thaw, or the container would run into the old `memory.high`.
         let next_look = match self.level(state) {
             Level::Stalled => Ok(None),
-            Level::Calm | Level::Near => bell.set(self.lines(state, &reading)),
+            Level::Calm | Level::Near => bell.set(self.lines(state, &reading), state.is_starting),
         };
         self.apply(state)?;
         let next_report = self.report(state);

@@ -7,15 +7,14 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use crate::shared_limit::SWAPPINESS;
+use crate::shared_limit::{PROTECTED_SWAPPINESS, SWAPPINESS};
 
 /// By so much `memory.stat` may lag behind what a cgroup holds.
 const UNLISTED_BYTES: u64 = 1 << 20;
-
-/// A container's share of a busy processor, in v1's unit. OpenWhisk's default memory gets that of one ordinary process.
-pub(super) fn cpu_shares(memory_mb: u64) -> u64 {
-    memory_mb.saturating_mul(1024 / 256).clamp(2, 262_144)
-}
+/// V1 shows the lack of a limit as a number near `i64::MAX`.
+const NO_LIMIT_BYTES: u64 = 1 << 62;
+/// The kernel may take more than it is asked for, so it is asked for this much at a time.
+const RECLAIM_STEP_BYTES: u64 = 8 << 20;
 
 /// The bytes that this process's cgroup and those above it allow, as set by systemd's `MemoryMax` or Docker's `--memory`.
 pub fn own_memory_limit() -> Option<u64> {
@@ -86,6 +85,13 @@ pub(super) enum Version {
 pub(super) struct MemoryController {
     pub(super) folder: PathBuf,
     pub(super) version: Version,
+}
+
+/// The two kinds of pages that the kernel can take from a cgroup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pages {
+    Anonymous,
+    Files,
 }
 
 /// What a cgroup is charged by the kernel, in bytes.
@@ -165,6 +171,103 @@ impl MemoryController {
             Version::V2 => self.number("memory.swap.current").ok(),
         };
         bytes.unwrap_or(0) >> 20
+    }
+
+    /// How often its processes have waited for a page, with those of the cgroups below it.
+    pub(super) fn faults(&self) -> u64 {
+        let key = match self.version {
+            Version::V1 => "total_pgmajfault",
+            Version::V2 => "pgmajfault",
+        };
+        self.read("memory.stat").ok().and_then(|stat| value_of(&stat, key)).unwrap_or(0)
+    }
+
+    /// What its compressed pages take. Only v2 counts that.
+    pub(super) fn zswap_mb(&self) -> u64 {
+        self.number("memory.zswap.current").unwrap_or(0) >> 20
+    }
+
+    /// How much it and the cgroups above it allow in swap, beside a full memory.
+    pub(super) fn allowed_swap_mb(&self) -> u64 {
+        let number = |folder: &Path, file| fs::read_to_string(folder.join(file)).ok()?.trim().parse::<u64>().ok();
+        let allowed = |folder| match self.version {
+            Version::V1 => {
+                let sum = number(folder, "memory.memsw.limit_in_bytes").filter(|bytes| *bytes < NO_LIMIT_BYTES)?;
+                Some(sum.saturating_sub(number(folder, "memory.limit_in_bytes")?))
+            }
+            Version::V2 => number(folder, "memory.swap.max"),
+        };
+        self.folder.ancestors().filter_map(allowed).min().unwrap_or(u64::MAX) >> 20
+    }
+
+    pub(super) fn parent(&self) -> Self {
+        Self { folder: self.folder.parent().unwrap_or(&self.folder).to_owned(), version: self.version }
+    }
+
+    /// Has the kernel page its siblings out first, or ends that.
+    pub(super) fn protect(&self, is_protected: bool) -> io::Result<()> {
+        match (self.version, is_protected) {
+            (Version::V1, true) => write(&self.folder.join("memory.swappiness"), PROTECTED_SWAPPINESS),
+            (Version::V1, false) => write(&self.folder.join("memory.swappiness"), SWAPPINESS),
+            (Version::V2, true) => write(&self.folder.join("memory.low"), "max"),
+            (Version::V2, false) => write(&self.folder.join("memory.low"), 0),
+        }
+    }
+
+    pub(super) fn bytes_of(&self, pages: Pages) -> io::Result<u64> {
+        let stat = self.read("memory.stat")?;
+        let bytes = |key| value_of(&stat, key).unwrap_or(0);
+        Ok(match (pages, self.version) {
+            (Pages::Anonymous, Version::V1) => bytes("rss"),
+            (Pages::Anonymous, Version::V2) => bytes("anon"),
+            (Pages::Files, _) => bytes("active_file") + bytes("inactive_file"),
+        })
+    }
+
+    /// Has the kernel take the least used pages of that kind, until about `kept_bytes` are left.
+    pub(super) fn reclaim(&self, pages: Pages, kept_bytes: u64) -> io::Result<()> {
+        let swappiness = if pages == Pages::Anonymous { 200 } else { 0 };
+        // The program may grow meanwhile, and an older kernel takes pages of both kinds.
+        for _ in 0..=self.total()? / RECLAIM_STEP_BYTES {
+            let bytes = self.bytes_of(pages)?.saturating_sub(kept_bytes).min(RECLAIM_STEP_BYTES);
+            if bytes < UNLISTED_BYTES {
+                break;
+            }
+            match self.version {
+                Version::V1 => self.squeeze(bytes, swappiness)?,
+                // Linux has the file since 5.19, and its option since 6.11.
+                Version::V2 => {
+                    let file = self.folder.join("memory.reclaim");
+                    write(&file, format!("{bytes} swappiness={swappiness}")).or_else(|_| write(&file, bytes))?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// V1 reclaims only for a lower limit. It sets that once it has succeeded, and kills nothing for it.
+    fn squeeze(&self, bytes: u64, swappiness: u8) -> io::Result<()> {
+        let limit_bytes = self.number("memory.limit_in_bytes")?;
+        let usual = self.number("memory.swappiness")?;
+        let file = self.folder.join("memory.swappiness");
+        // Linux before 5.8 takes at most 100.
+        write(&file, swappiness).ok();
+        let squeezed = self.total().and_then(|total| self.set_limit(total.saturating_sub(bytes)));
+        let restored = self.set_limit(limit_bytes);
+        // `protect` may have written another meanwhile.
+        if self.number("memory.swappiness")? == u64::from(swappiness) {
+            write(&file, usual)?;
+        }
+        restored.and(squeezed)
+    }
+
+    /// What is paged out during `work` goes to the disk, and takes no room in zswap. V1 can't ask for that.
+    pub(super) fn past_zswap<T>(&self, work: impl FnOnce() -> T) -> T {
+        let file = self.folder.join("memory.zswap.max");
+        write(&file, 0).ok();
+        let outcome = work();
+        write(&file, "max").ok();
+        outcome
     }
 
     /// Has v2 drop cached files, and then slow the cgroup down, above that total. V1 has nothing like it.
@@ -335,6 +438,19 @@ mod tests {
         }
         let (_folder, v1) = controller(Version::V1, &[("memory.stat", "rss 1\nhierarchical_memory_limit 2048\n")]);
         assert_eq!(v1.lowest_limit(), Some(2048));
+    }
+
+    #[test]
+    fn a_cgroup_further_up_may_allow_less_swap_or_none() {
+        let (unit, _) = controller(Version::V2, &[("memory.swap.max", "0\n")]);
+        assert_eq!(MemoryController { folder: unit.path().join("agent"), version: Version::V2 }.allowed_swap_mb(), 0);
+        let none = "9223372036854771712";
+        for (memory, sum, allowed_mb) in
+            [("1048576", "1048576", 0), ("1048576", "3145728", 2), (none, none, u64::MAX >> 20)]
+        {
+            let files = [("memory.limit_in_bytes", memory), ("memory.memsw.limit_in_bytes", sum)];
+            assert_eq!(controller(Version::V1, &files).1.allowed_swap_mb(), allowed_mb);
+        }
     }
 
     #[test]

@@ -8,6 +8,7 @@ pub mod archives;
 pub mod bundle;
 mod call;
 mod cgroup;
+mod cpu_weight;
 pub mod docker;
 pub mod files;
 mod folder;
@@ -24,6 +25,7 @@ mod processors;
 mod resident;
 pub mod service;
 mod shared_limit;
+mod start_pages;
 mod table;
 mod waking;
 
@@ -44,7 +46,7 @@ use futures::future::BoxFuture;
 use logs::LogSink;
 pub use memory_use::{MOST_EXTENSION, MemoryUse, Timeout};
 use service::ServiceSpec;
-pub use shared_limit::SharedLimit;
+pub use shared_limit::{SharedLimit, usable_swap_mb};
 
 /// The user and group of Docker containers and confined processes, if the agent is root.
 const ACTION_USER: (u32, u32) = (65532, 65532);

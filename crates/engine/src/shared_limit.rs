@@ -3,10 +3,13 @@
 
 use std::{fs, io};
 
-use crate::cgroup::{MemoryController, Version, write};
+use crate::HostSwap;
+use crate::cgroup::{MemoryController, Placement, Version, write};
 
 /// A page in swap costs as little as a cached file that has to be read again. Docker takes no more than this.
 pub(crate) const SWAPPINESS: u8 = 100;
+/// That of a protected container with cgroup v1. With none, the kernel would rather kill it than page it out.
+pub(crate) const PROTECTED_SWAPPINESS: u8 = 1;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SharedLimit {
@@ -15,6 +18,21 @@ pub struct SharedLimit {
 }
 
 impl SharedLimit {
+    /// Measures the swap, and returns it with the limit that is due now. The memory that the containers' compressed pages
+    /// take comes off that, where the kernel charges it to no cgroup.
+    pub(crate) fn review(self, parent: &MemoryController, may_swap: bool) -> (HostSwap, Self) {
+        let host = HostSwap { own_mb: parent.swapped_mb(), faults: parent.faults(), ..HostSwap::read() };
+        let uncharged_mb = self.uncharged_mb(host, parent.version);
+        let limit = Self { memory_mb: self.memory_mb - uncharged_mb, swap_mb: if may_swap { self.swap_mb } else { 0 } };
+        (HostSwap { compressed_mb: uncharged_mb + parent.zswap_mb(), ..host }, limit)
+    }
+
+    fn uncharged_mb(self, host: HostSwap, version: Version) -> u64 {
+        let of_host_mb = host.zram_mb + if version == Version::V1 { host.zswap_mb } else { 0 };
+        let taken_mb = (host.total_mb - host.free_mb).max(host.own_mb).max(1);
+        (of_host_mb * host.own_mb / taken_mb).min(self.memory_mb / 2)
+    }
+
     /// Fails with what the host lacks for that.
     pub(crate) fn impose(self, parent: &MemoryController) -> io::Result<()> {
         let file = |name| parent.folder.join(name);
@@ -30,11 +48,20 @@ impl SharedLimit {
                 // Linux before 5.11 may not count the children otherwise.
                 write(&file("memory.use_hierarchy"), 1).ok();
                 write(&file("memory.swappiness"), SWAPPINESS)?;
+                if self.swap_mb == 0 {
+                    // The host's own reclaim heeds no limit of v1.
+                    for child in fs::read_dir(&parent.folder)?.flatten() {
+                        write(&child.path().join("memory.swappiness"), 0).ok();
+                    }
+                }
                 // Neither may pass the other, and the limits of an earlier start may have been higher or lower.
                 let set_sum = || write(&swap_limit, (self.memory_mb + self.swap_mb) << 20);
                 set_sum().ok();
-                parent.set_limit(self.memory_mb << 20)?;
-                set_sum()
+                // The kernel refuses a limit that it can't reach yet, and the next call tries again.
+                parent
+                    .set_limit(self.memory_mb << 20)
+                    .and_then(|()| set_sum())
+                    .or_else(|error| if error.kind() == io::ErrorKind::ResourceBusy { Ok(()) } else { Err(error) })
             }
             Version::V2 => {
                 write(&swap_limit, self.swap_mb << 20)?;
@@ -42,6 +69,17 @@ impl SharedLimit {
             }
         }
     }
+}
+
+/// How much of the host's swap containers could fill, as far as that shows before an engine runs. Those of the process engine
+/// lie `below_agent`, and so within its limits.
+pub fn usable_swap_mb(below_agent: bool) -> u64 {
+    let Some(own) = Placement::of("self").memory() else { return 0 };
+    let counts_swap = own.version == Version::V2 || own.folder.join("memory.memsw.limit_in_bytes").exists();
+    if !counts_swap || check_swappiness(own.version).is_err() {
+        return 0;
+    }
+    HostSwap::read().total_mb.min(if below_agent { own.allowed_swap_mb() } else { u64::MAX })
 }
 
 /// Cgroup v2 follows the host's swappiness. With none, the kernel would kill containers instead of paging.
@@ -71,6 +109,18 @@ mod tests {
         let v1 = ["memory.limit_in_bytes", "memory.memsw.limit_in_bytes", "memory.swappiness"];
         assert_eq!(impose(Version::V1, &v1).unwrap(), ["1048576", "3145728", "100"]);
         assert_eq!(impose(Version::V2, &["memory.max", "memory.swap.max"]).unwrap(), ["1048576", "2097152"]);
+    }
+
+    #[test]
+    fn the_containers_part_of_uncharged_compressed_memory_comes_off_their_limit_up_to_half() {
+        let limit = SharedLimit { memory_mb: 1000, swap_mb: 4000 };
+        let left_mb = |version, zram_mb| {
+            let host =
+                HostSwap { total_mb: 4000, free_mb: 2000, own_mb: 1000, zram_mb, zswap_mb: 200, ..HostSwap::default() };
+            limit.memory_mb - limit.uncharged_mb(host, version)
+        };
+        let cases = [(Version::V1, 0), (Version::V2, 0), (Version::V2, 400), (Version::V2, 1800)];
+        assert_eq!(cases.map(|(version, zram_mb)| left_mb(version, zram_mb)), [900, 1000, 800, 500]);
     }
 
     #[test]

@@ -192,8 +192,8 @@ pub(crate) struct Containers {
     mounts: volumes::Mounts,
     /// Held while the processor is measured.
     measuring: tokio::sync::Mutex<()>,
-    /// What keeps containers from using all of `engine.swap`.
-    swap_lack: Mutex<Option<String>>,
+    swap: Mutex<sleep::SwapState>,
+    paging_out: tokio::sync::Mutex<()>,
     start_errors: Mutex<HashMap<(String, String), StartError>>,
     actions: Arc<Actions>,
     /// Makes the API keys of runs, in a secured mesh.
@@ -226,7 +226,8 @@ impl Containers {
             trials: trials::Trials::default(),
             mounts: volumes::Mounts::default(),
             measuring: tokio::sync::Mutex::default(),
-            swap_lack: Mutex::default(),
+            swap: Mutex::default(),
+            paging_out: tokio::sync::Mutex::default(),
             start_errors: Mutex::default(),
             actions,
             authenticator,

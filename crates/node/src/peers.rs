@@ -12,7 +12,7 @@ mod gossip_state;
 pub(crate) mod known_peers;
 pub(crate) mod links;
 pub(crate) mod membership;
-pub(crate) mod mesh_age;
+pub mod mesh_age;
 pub mod net;
 mod probes;
 pub(crate) mod proxy;
@@ -65,7 +65,7 @@ pub(crate) const INSPECT: Duration = Duration::from_secs(2);
 /// How long the records of a node that left are reported as missing. The node may restart and bring them back.
 const COMES_BACK: Duration = Duration::from_secs(600);
 
-/// What a node gossips about itself. Only `new_mesh` and `strict_mesh` may change while it runs.
+/// What a node gossips about itself. Only the marks of the mesh's age may change while it runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct About {
     #[serde(default)]
@@ -93,6 +93,8 @@ pub(crate) struct About {
     pub(crate) new_mesh: bool,
     #[serde(default)]
     pub(crate) strict_mesh: bool,
+    #[serde(default)]
+    pub(crate) swapping_mesh: bool,
     #[serde(default)]
     pub(crate) has_bundles: bool,
     /// It has ACME turned on.

@@ -5,7 +5,7 @@
 //! | `duties` | what each folder needs from time to time |
 //! | `restart` | whether a folder is still the newest |
 //! | `snapshot`, `sending`, `receiving` | the files of one moment, and their way to a peer |
-//! | `moving`, `evacuation` | giving one volume away, and all of them |
+//! | `moving`, `evacuation`, `offers` | giving one volume away, all of them, and one for want of memory |
 //! | `tars` | saves and fills |
 //! | `link` | the calls between nodes |
 //!
@@ -15,6 +15,7 @@ mod duties;
 pub(crate) mod evacuation;
 pub(crate) mod link;
 mod moving;
+mod offers;
 mod receiving;
 mod restart;
 mod sending;
@@ -53,6 +54,8 @@ pub(crate) struct Volumes {
     by_id: Mutex<BTreeMap<String, Tended>>,
     last_views: Mutex<Vec<VolumeView>>,
     evacuations: Mutex<evacuation::Evacuations>,
+    /// Held while an offered volume moves.
+    offering: Arc<AsyncMutex<()>>,
     changed: Notify,
     tars: Arc<Semaphore>,
     creating: Arc<Mutex<()>>,
@@ -70,7 +73,7 @@ pub(crate) enum Error {
     Objection(#[from] Objection),
     #[error(transparent)]
     Registry(#[from] ActionError),
-    #[error("the drain was undone, or has reached its --deadline")]
+    #[error("the drain was undone or has reached its --deadline, or an offered service has a visitor")]
     Undone,
     #[error("{0}")]
     Other(String),
@@ -127,6 +130,7 @@ impl Volumes {
             by_id: Mutex::default(),
             last_views: Mutex::default(),
             evacuations: Mutex::default(),
+            offering: Arc::default(),
             changed: Notify::new(),
             tars: Arc::new(Semaphore::new(tars::AT_ONCE)),
             creating: Arc::default(),

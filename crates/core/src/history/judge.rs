@@ -231,7 +231,8 @@ mod tests {
         let revision = Revision { counter: 1, node: NodeId::new("n1") };
         let made = |slots, memory_mb| {
             let action = ActionId::new("ns", "a");
-            Fact::Made { container: 1, action, revision: revision.clone(), slots, memory_mb, paused_mb: None }
+            let revision = revision.clone();
+            Fact::Made { container: 1, action, revision, slots, memory_mb, charge_mb: None, is_service: false }
         };
         let moved = |to| Fact::Moved { container: 1, to };
         let granted = |counter, slots, name| Fact::Granted {

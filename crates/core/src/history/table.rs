@@ -18,6 +18,7 @@ pub(super) struct Container {
     pub(super) slots: u32,
     pub(super) memory_mb: u64,
     pub(super) charge_mb: u64,
+    pub(super) is_service: bool,
     pub(super) state: Lifecycle,
     pub(super) pages_out: bool,
     /// The engine is lowering its allowance.
@@ -83,9 +84,11 @@ impl Life {
         let at = record.at;
         let expires_at = at + self.premises.accepts_us;
         let number = match &record.what {
-            Fact::Made { container, action, revision, slots, memory_mb, paused_mb } => {
+            Fact::Made { container, action, revision, slots, memory_mb, charge_mb, is_service } => {
                 let mut made = Container::new(action.clone(), revision.clone(), *slots, *memory_mb);
-                (made.charge_mb, made.woke) = (paused_mb.unwrap_or(*memory_mb), Aside((at, at)));
+                made.charge_mb = charge_mb.unwrap_or(*memory_mb);
+                made.is_service = *is_service;
+                made.woke = Aside((at, at));
                 self.containers.insert(*container, made);
                 return;
             }
@@ -226,6 +229,7 @@ impl Container {
             slots,
             memory_mb,
             charge_mb: memory_mb,
+            is_service: false,
             state: Lifecycle::Starting,
             pages_out: false,
             lowers: false,

@@ -78,8 +78,9 @@ impl Life {
             };
             !all().any(|c| c.state == Lifecycle::Warm && is_its(c))
         };
-        // A holder that is charged by its use has the rest of its limit in the free memory, as far as that goes.
-        let place_mb = holder.memory_mb.min(holder.charge_mb + free_mb);
+        // A holder that is charged by its use has the rest of its limit in what is free or paused, as far as that goes.
+        let paused_mb: u64 = all().filter(|c| c.state == Lifecycle::Paused).map(|c| c.charge_mb).sum();
+        let place_mb = holder.memory_mb.min(holder.charge_mb + free_mb + paused_mb);
         let mut claims = self.turns.claims.iter().filter(|(_, (_, mb))| (free_mb + 1..=place_mb).contains(mb));
         claims.find(|(action, _)| is_starved(action)).map(|(action, _)| action).filter(|_| all().all(is_settled))
     }

@@ -9,6 +9,7 @@
 //! | `work` | the vetoes of programs that work between requests |
 
 pub(super) mod offers;
+mod relief;
 mod vetoes;
 mod work;
 

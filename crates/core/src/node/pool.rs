@@ -25,6 +25,7 @@ mod growth;
 mod memory;
 mod permits;
 mod planning;
+mod protection;
 mod reclaim;
 pub(super) mod sleep;
 mod starts;

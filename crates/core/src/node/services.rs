@@ -16,4 +16,4 @@ pub(super) mod overflow;
 mod pacing;
 mod streams;
 mod visitors;
-mod volumes;
+pub(super) mod volumes;

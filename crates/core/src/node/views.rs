@@ -13,4 +13,4 @@ mod memory;
 
 pub(super) use costs::{Costs, overdue_after};
 pub(super) use hosts::{HostRank, Hosts, LONGEST_FETCH_US, bundle_key};
-pub(super) use memory::{Holdings, Memory, Need, Survey, Usage, Victim};
+pub(super) use memory::{Ahead, Holdings, Memory, Need, Survey, Usage, Victim};

@@ -31,7 +31,7 @@ pub(crate) struct Claim {
     pub(crate) action: ActionId,
     /// The stalled container that the claim is for. Otherwise it is for a start or a resume.
     pub(crate) grows: Option<u64>,
-    /// What has to fit: the action's limit, or the rest of it for a growth.
+    /// The action's limit, or the rest of it for a growth.
     pub(crate) memory_mb: u64,
     /// The part of that which will be charged.
     pub(crate) charge_mb: u64,
@@ -218,7 +218,7 @@ impl Claims {
     /// Room has to be made for the claim at that place. Returns how long it has waited.
     pub(crate) fn note_shortage(&mut self, at: usize, now: Time) -> Option<Micros> {
         let claim = self.queued.get(at)?;
-        self.shortage = Some(Shortage { at: now, memory_mb: claim.memory_mb });
+        self.shortage = Some(Shortage { at: now, memory_mb: claim.charge_mb });
         self.room_for.0 = Some(claim.action.clone());
         Some(now.since(claim.asked_at))
     }

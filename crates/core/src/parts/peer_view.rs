@@ -6,12 +6,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::aside::Aside;
 use crate::config::{Config, MOST_PEERS};
 use crate::gossiped::{LIST_PAGES, PAGE_ACTIONS};
 use crate::ids::{ActionHash, Epoch, NodeId};
 use crate::mutations::{Mutation, on};
 use crate::output::{Advert, Room};
 use crate::placement::Profile;
+use crate::time::Time;
 
 /// What is assumed of a listed action. The owner resumes its container only if no warm one is idle.
 const LISTED: Advert = Advert { warm: 0, paused: 1, starting: 0, free_bucket: 0, ..Advert::EMPTY };
@@ -40,6 +42,8 @@ pub(crate) struct Peer {
     pub(crate) profile: Option<Arc<Profile>>,
     /// The largest body that it runs for this node, if its version has such a limit.
     pub(crate) most_body_bytes: Option<u64>,
+    /// When it was last known to be starved. Such a node falls silent again and again.
+    pub(crate) starved_at: Aside<Option<Time>>,
     /// The action in each of its advert slots.
     slots: BTreeMap<usize, ActionHash>,
     /// The pages of its list that are not empty.
@@ -194,6 +198,12 @@ impl PeerView {
         let Some(peer) = self.in_epoch(name, epoch) else { return false };
         peer.live = false;
         std::mem::take(&mut peer.is_heard)
+    }
+
+    pub(crate) fn note_starved(&mut self, name: &NodeId, now: Time) {
+        if let Some(peer) = self.peers.get_mut(name) {
+            peer.starved_at.0 = Some(now);
+        }
     }
 
     pub(crate) fn set_reached(&mut self, name: &NodeId, is_reached: bool) {

@@ -1,7 +1,8 @@
-//! How much the swap adds to a node's memory. That follows the host's swap, and the budget for writes to it.
+//! How much the swap adds to a node's memory, which follows the host's swap and the budget for writes, and how hard the node pages.
 
 use crate::aside::Aside;
 use crate::config::Config;
+use crate::pressure::Paging;
 use crate::time::{Micros, SECOND, Time};
 
 const DAY_US: Micros = 86_400 * SECOND;
@@ -9,6 +10,10 @@ const DAY_US: Micros = 86_400 * SECOND;
 const BURST_US: Micros = DAY_US / 6;
 /// The containers' cached files share their limit, and a growth shows late. The memory divided by this is left for both.
 const SPARE_DIVISOR: u64 = 8;
+/// The rate of faults is a mean over about this time, so that one wake makes no pressure.
+const MEAN_OVER_US: Micros = 20 * SECOND;
+/// The first level of [`Paging`]. A wake of a server takes some thousand faults.
+const NOTABLE_FAULTS_PER_S: u64 = 200;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Swap {
@@ -16,13 +21,26 @@ pub(crate) struct Swap {
     room_mb: u64,
     /// When the writes so far will have been earned.
     earned_at: Time,
+    faults: Aside<Faults>,
     /// The starts after evictions that a wake would have replaced, less those wakes.
     pub(crate) missed_us: Aside<Micros>,
 }
 
+#[derive(Debug, Clone, Default)]
+struct Faults {
+    per_s: u64,
+    measured_at: Time,
+    notable_since: Option<Time>,
+}
+
 impl Swap {
     pub(crate) fn new(cfg: &Config) -> Self {
-        Self { room_mb: room_in_mb(cfg.swap_mb, cfg), earned_at: Time::default(), missed_us: Aside::default() }
+        Self {
+            room_mb: room_in_mb(cfg.swap_mb, cfg),
+            earned_at: Time::default(),
+            faults: Aside::default(),
+            missed_us: Aside::default(),
+        }
     }
 
     pub(crate) fn room_mb(&self) -> u64 {
@@ -31,6 +49,29 @@ impl Swap {
 
     pub(crate) fn lacks_writes(&self, now: Time) -> bool {
         self.earned_at.since(now) > BURST_US
+    }
+
+    /// Containers that fit fault too, when they first read their files.
+    pub(crate) fn paging(&self, charged_mb: u64, cfg: &Config) -> Paging {
+        let Some(excess_mb) = charged_mb.checked_sub(cfg.memory_mb).filter(|mb| *mb > 0) else {
+            return Paging::default();
+        };
+        let level = (self.faults.0.per_s / NOTABLE_FAULTS_PER_S).checked_ilog2().map_or(0, |bits| 1 + bits / 2);
+        let excess = 4 * excess_mb / cfg.memory_mb.max(1);
+        Paging { level: level as u8, excess: u8::try_from(excess).unwrap_or(u8::MAX) }
+    }
+
+    /// For how long the faults have been notable.
+    pub(crate) fn faulting_us(&self, now: Time) -> Micros {
+        self.faults.0.notable_since.map_or(0, |since| now.since(since))
+    }
+
+    pub(crate) fn note_faults(&mut self, count: u64, now: Time) {
+        let faults = &mut self.faults.0;
+        let kept_us = MEAN_OVER_US.saturating_sub(now.since(faults.measured_at));
+        faults.per_s = count.saturating_mul(SECOND).saturating_add(faults.per_s.saturating_mul(kept_us)) / MEAN_OVER_US;
+        faults.measured_at = now;
+        faults.notable_since = (faults.per_s >= NOTABLE_FAULTS_PER_S).then(|| faults.notable_since.unwrap_or(now));
     }
 
     /// The kernel writes whenever it lacks memory, so only fewer containers stop it. Beyond the budget, the room therefore

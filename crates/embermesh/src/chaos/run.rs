@@ -61,14 +61,9 @@ pub async fn run_scenario(
     }
     std::fs::write(folder.join(evidence::NOTES), "").context("the report can't be written")?;
     let settings = folder.join("agents.toml");
-    let mut table = scenario.agent_settings();
-    if let Some(swap) = scenario.mesh.swap {
-        table
-            .insert("engine".to_owned(), toml::Table::from_iter([("swap".to_owned(), swap.to_string().into())]).into());
-    }
-    std::fs::write(&settings, toml::to_string(&table)?).context("the report can't be written")?;
+    std::fs::write(&settings, toml::to_string(&scenario.agent_settings())?).context("the report can't be written")?;
     let mut mesh = LocalMesh::new(Setup {
-        env: Vec::new(),
+        env: Vec::from_iter(scenario.mesh.swap.map(|size| ("EMBERMESH_ENGINE_SWAP", size.to_string().into()))),
         name: "chaos",
         nodes: scenario.mesh.nodes,
         docker: scenario.mesh.engine == EngineKind::Docker,

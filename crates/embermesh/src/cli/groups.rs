@@ -5,7 +5,7 @@ use clap::Command;
 /// The first steps come first.
 const GROUPS: [(&str, &[&str]); 10] = [
     ("First steps", &["demo", "agent", "deploy", "invoke", "ui"]),
-    ("Form a cluster", &["init", "join", "token", "members", "doctor", "context"]),
+    ("Form a cluster", &["init", "join", "token", "members", "doctor", "swap", "context"]),
     (
         "Run functions and services",
         &["action", "activation", "secret", "volume", "schedule", "trigger", "rule", "package"],

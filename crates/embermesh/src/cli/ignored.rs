@@ -81,7 +81,7 @@ impl Cli {
                     "--name has another",
                 );
             }
-            Command::Completions { .. } | Command::Operator(_) => {}
+            Command::Completions { .. } | Command::Swap(_) | Command::Operator(_) => {}
         }
         notes
     }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::Args;
-use embermesh_node::config::EngineKind;
+use embermesh_node::config::{ByteSize, EngineKind};
 
 use super::agent::engine_kind;
 use super::values;
@@ -53,4 +53,23 @@ pub(crate) struct DoctorArgs {
     /// A node that this host should reach; may be repeated
     #[arg(long, value_name = "HOST:PORT", value_parser = values::peer, value_delimiter = ',')]
     pub(crate) join: Vec<String>,
+}
+
+#[derive(Debug, Clone, clap::Subcommand)]
+pub(crate) enum SwapCommand {
+    /// Make /var/embermesh.swap, and turn it on now and at each boot
+    #[command(after_help = "\
+Needs root and cryptsetup. The swap gets a new key at each boot, and the kernel compresses pages
+before it writes them. The nodes of this host use it from their next start on, also in an upgraded mesh.
+
+Example:
+  sudo embermesh swap on --size 16GiB")]
+    On {
+        /// Its size [default: eight times the memory, and at most a quarter of the free disk]
+        #[arg(long, value_name = "SIZE", value_parser = str::parse::<ByteSize>)]
+        size: Option<ByteSize>,
+    },
+    /// Undo `swap on`
+    #[command(after_help = "Stop this host's nodes first.\n\nExample:\n  sudo embermesh swap off")]
+    Off,
 }

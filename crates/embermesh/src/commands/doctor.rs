@@ -73,9 +73,11 @@ pub(super) async fn run(client: &Client, args: DoctorArgs, output: &mut Output<'
     let mut args = AgentArgs { data_dir, config, engine, mesh, ..AgentArgs::default() };
     let mut local = settings::resolve(&args).ok().and_then(|config| local_nodes::running_on(&config.node.data_dir));
     let (mut findings, mut is_running, mut view) = (Vec::new(), local.is_some(), None::<OwnView>);
+    let mut swap_budget_mb = None;
     if !names_a_node || local.is_some() {
         match ask_node(client, &mut findings).await {
-            Ok(Status { node_id, cluster, .. }) => {
+            Ok(Status { node_id, cluster, sleep, .. }) => {
+                swap_budget_mb = Some(sleep.budget_mb);
                 let asked =
                     local_nodes::running().into_iter().find(|it| it.node_id == node_id && it.cluster == cluster);
                 if let Some(named) = local.filter(|named| names_a_node && asked.as_ref() != Some(named)) {
@@ -116,6 +118,7 @@ pub(super) async fn run(client: &Client, args: DoctorArgs, output: &mut Output<'
     let in_effect = view.as_ref().filter(|_| local.is_some()).and_then(|view| settings_in_effect(view, &args));
     let seen = host::Seen {
         is_running,
+        swap_budget_mb,
         isolation: local.as_ref().and_then(|node| node.isolation.as_deref()?.parse().ok()),
         missing_runtimes: view.filter(|_| engine.is_none()).map(|view| view.missing_runtimes),
     };

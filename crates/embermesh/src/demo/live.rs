@@ -45,6 +45,8 @@ pub(super) async fn show(&DemoArgs { nodes, docker, .. }: &DemoArgs) -> anyhow::
         LocalMesh::new(Setup { name: "demo", nodes, docker, memory: "1536MiB".to_owned(), ..Setup::default() }).await?;
     mesh.nodes.iter_mut().for_each(|node| node.env.extend(SETTINGS.map(|(name, value)| (name, value.into()))));
     mesh.nodes[0].memory = "512MiB".to_owned();
+    // Its small containers fill it only if they count with their limits.
+    mesh.nodes[0].env.push(("EMBERMESH_ENGINE_CHARGE", "limit".into()));
     let ended = tokio::select! {
         failed = load(&mut mesh) => failed,
         _ = interrupted => Ok(()),

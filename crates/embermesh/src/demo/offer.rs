@@ -19,6 +19,8 @@ pub(super) async fn show(figures: &mut Figures) -> anyhow::Result<String> {
     let mut mesh = LocalMesh::new(setup).await?;
     mesh.nodes[0].memory = format!("{FULL_NODE_MB}MiB");
     mesh.nodes[0].env.push(("EMBERMESH_PROTOCOL_PAUSE_GRACE", "100ms".into()));
+    // Its small containers fill it only if they count with their limits.
+    mesh.nodes[0].env.push(("EMBERMESH_ENGINE_CHARGE", "limit".into()));
     let shown = play(&mut mesh, figures).await;
     let stopped = mesh.stop().await;
     shown.and_then(|seen| stopped.and(Ok(seen)))

@@ -66,6 +66,8 @@ impl AgentSettings {
             .args(["--mesh", &self.mesh.to_string(), "--api", &self.api.to_string()])
             .args(self.join.iter().flat_map(|seed| ["--join".to_owned(), seed.to_string()]))
             .args(&self.args)
+            // What a temporary mesh shows must not depend on this host's swap.
+            .env("EMBERMESH_ENGINE_SWAP", "0")
             .envs(self.env.iter().cloned())
             .stdin(Stdio::null())
             .stdout(Stdio::null());

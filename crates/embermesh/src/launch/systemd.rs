@@ -81,7 +81,7 @@ fn quoted(path: &Path) -> String {
     format!("\"{}\"", escaped.replace('%', "%%"))
 }
 
-fn systemctl(args: &[&str]) -> anyhow::Result<()> {
+pub(crate) fn systemctl(args: &[&str]) -> anyhow::Result<()> {
     let ran = Command::new("systemctl").args(args).output().context("systemctl can't be run")?;
     ensure!(ran.status.success(), "systemctl {}: {}", args.join(" "), String::from_utf8_lossy(&ran.stderr).trim());
     Ok(())

@@ -92,7 +92,9 @@ impl Bell {
     }
 
     /// Returns when to look again, if the bell can't be relied on yet.
-    pub(super) fn set(&mut self, lines: Option<Lines>) -> io::Result<Option<Duration>> {
+    ///
+    /// A server that `is_starting` gets no `memory.high`, since Node.js would size its heap by that for good.
+    pub(super) fn set(&mut self, lines: Option<Lines>, is_starting: bool) -> io::Result<Option<Duration>> {
         let Some(lines) = lines else {
             if let Source::V1(thresholds) = &mut self.source {
                 *thresholds = Thresholds::default();
@@ -102,6 +104,7 @@ impl Bell {
         let needs_polling = match &mut self.source {
             Source::Silent => false,
             Source::V1(thresholds) => !thresholds.cover(&self.memory.folder, lines)?,
+            Source::V2 { .. } if is_starting => true,
             Source::V2 { lively_since, least_total, .. } => {
                 if lines.total >= *least_total + NOTABLE_GROWTH_BYTES {
                     *lively_since = Instant::now();

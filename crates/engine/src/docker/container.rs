@@ -38,12 +38,14 @@ use super::meter::Meter;
 use super::{labels, spec};
 use crate::allowance::Allowance;
 use crate::cgroup::Version;
+use crate::cpu_weight::CpuWeight;
 use crate::folder::Folder;
 use crate::http::{Address, Answer, Client, Connecting};
 use crate::last_lines::{AFTER_EXIT, AFTER_FAILED_START, LastLines};
 use crate::memory::OOM_EXIT_WINDOW;
 use crate::memory::{Account, Held};
 use crate::service::server::Server;
+use crate::start_pages;
 use crate::{ContainerSpec, EngineError, Reply, call};
 use freezer_state::Freezer;
 use pausing::Pausing;
@@ -217,6 +219,33 @@ impl Container {
 
     fn held(&self) -> Option<Held> {
         self.meter.get()?.held()
+    }
+
+    pub(super) async fn end_start(&self) {
+        self.allowance.end_start();
+        if let Some(pids) = self.meter.get().filter(|meter| meter.parent.is_some()).map(Meter::processes) {
+            tokio::task::spawn_blocking(move || start_pages::clear_marks(&pids)).await.ok();
+        }
+    }
+
+    pub(super) fn page_out_start(&self) {
+        let Some(meter) = self.meter.get() else { return };
+        if let Err(error) = start_pages::page_out(&meter.memory, &meter.processes()) {
+            tracing::debug!(container = %self.id, %error, "cannot page out all that a start has left");
+        }
+        self.sample_memory();
+    }
+
+    pub(super) fn protect(&self, is_protected: bool) {
+        if let Some(meter) = self.meter.get() {
+            meter.memory.protect(is_protected).ok();
+        }
+    }
+
+    /// `None` for a function, and if the agent can't see the cgroup.
+    pub(super) fn weight_of_service(&self) -> Option<CpuWeight> {
+        let meter = self.meter.get().filter(|_| self.server.is_some())?;
+        Some(CpuWeight { folder: meter.cpu.clone()?, version: meter.memory.version, memory_mb: self.account.limit_mb })
     }
 
     pub(super) fn sample_memory(&self) {

@@ -31,6 +31,7 @@ use super::parent::Parent;
 use super::subnet::Subnet;
 use super::{DockerEngineConfig, Pull, meter, monitor, network, spec};
 use crate::archives::{Archives, CodeFolder};
+use crate::cpu_weight::Starts;
 use crate::files::{self, Disks, Footprint};
 use crate::folder::{Folder, Needs, Roots};
 use crate::http::Connecting;
@@ -67,6 +68,7 @@ pub(super) struct Shared {
     /// A folder on the disk that takes what images write. An agent that can't see Docker's assumes its own disk.
     pub(super) layers_disk: PathBuf,
     pub(super) isolation: Isolation,
+    starts: Starts,
     pub(super) owner: Owner,
     pub(super) images: ImageStore,
     pub(super) removals: Semaphore,
@@ -119,6 +121,7 @@ impl DockerEngine {
             api,
             flavour,
             isolation: Isolation::default(),
+            starts: Starts::default(),
             config,
             roots,
             removals: Semaphore::new(PARALLEL_REMOVALS),
@@ -198,10 +201,12 @@ impl Engine for DockerEngine {
 
     async fn init(&self, id: &str, body: Bytes, timeout: Duration) -> Result<Reply, EngineError> {
         let container = self.shared.table.get(id)?;
+        let _start = container.weight_of_service().map(|weight| self.shared.starts.begin(weight));
         let reply = match container.await_service(timeout).await {
             Some(ready) => ready,
             None => container.init(body, timeout).await,
         };
+        container.end_start().await;
         // For the first run's record.
         container.sample_memory();
         reply
@@ -364,9 +369,21 @@ impl Files for DockerEngine {
 }
 
 impl Sleep for DockerEngine {
-    fn host_swap(&self) -> Result<HostSwap, EngineError> {
+    fn host_swap(&self, may_swap: bool) -> Result<HostSwap, EngineError> {
         let lack = || self.growth_check.clone().err().unwrap_or_else(|| "containers may not swap".to_owned());
-        self.shared.parent.as_ref().ok_or_else(lack).and_then(Parent::host_swap).map_err(EngineError::Refused)
+        self.shared.parent.as_ref().ok_or_else(lack).and_then(|it| it.host_swap(may_swap)).map_err(EngineError::Refused)
+    }
+
+    fn protect(&self, id: &str, is_protected: bool) {
+        if let Ok(container) = self.shared.table.get(id) {
+            container.protect(is_protected);
+        }
+    }
+
+    fn page_out_start(&self, id: &str) {
+        if let Ok(container) = self.shared.table.get(id) {
+            container.page_out_start();
+        }
     }
 
     fn measure_paused(&self) {

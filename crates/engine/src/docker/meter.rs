@@ -25,6 +25,7 @@ pub(super) struct Meter {
     pub(super) memory: MemoryController,
     /// The cgroup of the shared limit, if it may swap.
     pub(super) parent: Option<MemoryController>,
+    pub(super) cpu: Option<PathBuf>,
     /// Its folder in the v2 hierarchy. Beside v1, runc makes one since version 1.1.
     unified: Option<PathBuf>,
     /// containerd's shim, or Podman's conmon, and the processes that hold the container's own network.
@@ -44,7 +45,8 @@ impl Meter {
         Some(Self {
             parent: parent_of(&memory),
             memory,
-            unified: placement.unified.filter(is_own),
+            unified: placement.unified.clone().filter(is_own),
+            cpu: placement.cpu().filter(is_own),
             helpers: Vec::from_iter(shim),
         })
     }

@@ -4,6 +4,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bollard::models::HostConfig;
 use parking_lot::Mutex;
@@ -24,6 +25,8 @@ pub(super) struct Parent {
     flavour: Flavour,
     /// Known from the first container on, unless the agent can't see that.
     found: Mutex<Option<Result<MemoryController, String>>>,
+    /// As the node said last.
+    may_swap: AtomicBool,
 }
 
 impl Parent {
@@ -31,7 +34,7 @@ impl Parent {
         // In the name of a slice, a dash would begin a child.
         let id = String::from_iter(instance.chars().filter(char::is_ascii_alphanumeric));
         let name = format!("{PREFIX}{id}{}", if flavour.has_slices { ".slice" } else { "" });
-        Self { limit, name, flavour, found: Mutex::default() }
+        Self { limit, name, flavour, found: Mutex::default(), may_swap: AtomicBool::new(true) }
     }
 
     /// Completes the request that creates a container.
@@ -55,15 +58,21 @@ impl Parent {
             *known = Some(found);
         }
         drop(known);
-        self.host_swap().ok();
+        self.host_swap(self.may_swap.load(Ordering::Relaxed)).ok();
     }
 
     /// Writes the limit again, since systemd resets that of a slice when it reloads. Fails with what the host lacks.
-    pub(super) fn host_swap(&self) -> Result<HostSwap, String> {
+    pub(super) fn host_swap(&self, may_swap: bool) -> Result<HostSwap, String> {
+        self.may_swap.store(may_swap, Ordering::Relaxed);
         let found = self.found.lock().clone().transpose()?.filter(|it| it.folder.exists());
-        let imposed = found.iter().try_for_each(|parent| self.limit.impose(parent));
-        imposed.and(check_swappiness(self.flavour.cgroup_version)).map_err(|error| error.to_string())?;
-        Ok(HostSwap { own_mb: found.map_or(0, |parent| parent.swapped_mb()), ..HostSwap::read() })
+        let host = found.map_or_else(
+            || Ok(HostSwap::read()),
+            |parent| {
+                let (host, limit) = self.limit.review(&parent, may_swap);
+                limit.impose(&parent).map(|()| host)
+            },
+        );
+        check_swappiness(self.flavour.cgroup_version).and(host).map_err(|error| error.to_string())
     }
 
     /// Once all containers have gone. With cgroup v1, Docker has made it in each hierarchy.

@@ -8,7 +8,7 @@ use bollard::models::{ContainerCreateBody, HostConfig, HostConfigLogConfig, Moun
 use super::DockerEngineConfig;
 use super::flavour::Flavour;
 use super::labels::{Owner, cluster_labels};
-use crate::cgroup::cpu_shares;
+use crate::cpu_weight::cpu_shares;
 use crate::folder::{API_SOCKET, Folder, SIBLINGS_SOCKET};
 use crate::network::siblings;
 use crate::{ACTION_USER, ContainerSpec, Runtime};

@@ -16,7 +16,8 @@ use nix::unistd::{AccessFlags, access};
 
 use super::freeze::signal_all;
 use crate::allowance::Brake;
-use crate::cgroup::{MemoryController, Placement, Version, cpu_shares, value_of, write};
+use crate::cgroup::{MemoryController, Placement, Version, value_of, write};
+use crate::cpu_weight::{CpuWeight, MOST_WEIGHT};
 use crate::shared_limit::check_swappiness;
 use crate::{HostSwap, SharedLimit};
 
@@ -24,8 +25,6 @@ use crate::{HostSwap, SharedLimit};
 const AGENT: &str = "embermesh-agent";
 /// Ends the name of the cgroup that has the shared limit.
 const ALL: &str = "all";
-/// The highest `cpu.weight`. An ordinary process has 100.
-const MOST_WEIGHT: u64 = 10_000;
 /// How long a cgroup may take to freeze, or to empty.
 const DEADLINE: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_micros(100);
@@ -100,10 +99,10 @@ impl Cgroups {
         Ok(())
     }
 
-    /// Fails with what this host lacks, once the limit is shared.
-    pub(super) fn host_swap(&self) -> io::Result<HostSwap> {
-        check_swappiness(self.own.memory.version)?;
-        Ok(HostSwap { own_mb: self.own.memory.swapped_mb(), ..HostSwap::read() })
+    /// Brings the limit up to date, once it is shared. Fails with what this host lacks.
+    pub(super) fn host_swap(&self, limit: SharedLimit, may_swap: bool) -> io::Result<HostSwap> {
+        let (host, limit) = limit.review(&self.own.memory, may_swap);
+        limit.impose(&self.own.memory).and(check_swappiness(self.own.memory.version)).map(|()| host)
     }
 
     /// Removes the cgroup of the shared limit, once all containers have gone.
@@ -133,12 +132,7 @@ impl Cgroups {
             cgroup.remove().ok();
             return Err(error);
         }
-        let shares = cpu_shares(limit_mb);
-        // A v2 cgroup lacks the file where the controller is not delegated.
-        match &cgroup.cpu_v1 {
-            Some(folder) => write(&folder.join("cpu.shares"), shares).ok(),
-            None => write(&cgroup.memory.folder.join("cpu.weight"), (shares * 100 / 1024).clamp(1, MOST_WEIGHT)).ok(),
-        };
+        cgroup.cpu_weight(limit_mb).set(1);
         Ok(cgroup)
     }
 }
@@ -165,6 +159,13 @@ impl Cgroup {
     /// Fails without a controller for tasks.
     pub(super) fn limit_tasks(&self, most: u64) -> io::Result<()> {
         write(&self.pids_v1.as_ref().unwrap_or(&self.memory.folder).join("pids.max"), most)
+    }
+
+    pub(super) fn cpu_weight(&self, memory_mb: u64) -> CpuWeight {
+        match &self.cpu_v1 {
+            Some(folder) => CpuWeight { folder: folder.clone(), version: Version::V1, memory_mb },
+            None => CpuWeight { folder: self.memory.folder.clone(), version: Version::V2, memory_mb },
+        }
     }
 
     pub(super) fn brake(&self) -> io::Result<Brake> {

@@ -151,6 +151,13 @@ impl Container {
         Ok(reply)
     }
 
+    pub(super) async fn end_start(self: &Arc<Self>) {
+        if self.server.is_some() || self.control().is_some_and(Control::may_swap) {
+            let container = self.clone();
+            tokio::task::spawn_blocking(move || container.control().map(Control::end_start)).await.ok();
+        }
+    }
+
     pub(super) async fn request(&self, request: Request<Body>) -> Result<Response<Body>, EngineError> {
         self.server.as_ref().ok_or_else(EngineError::no_service)?.request(&self.ended, request).await
     }

@@ -15,10 +15,11 @@ use super::freeze::{self, FreezeError};
 use super::members::{self, Scope};
 use crate::allowance::Allowance;
 use crate::cgroup::Version;
+use crate::cpu_weight::CpuWeight;
 use crate::memory::{Account, Held, OOM_EXIT_WINDOW};
 use crate::resident::{self, Resident};
 use crate::waking::let_catch_up;
-use crate::{ContainerSpec, EngineEvent};
+use crate::{ContainerSpec, EngineEvent, start_pages};
 
 #[derive(Debug)]
 pub(super) struct Control {
@@ -105,6 +106,29 @@ impl Control {
         if let Err(error) = self.allowance.enforce(spec, false, events, brake) {
             tracing::warn!(container = %spec.id, %error, "a container is charged its limit");
         }
+    }
+
+    pub(super) fn end_start(&self) {
+        self.allowance.end_start();
+        if self.may_swap() {
+            start_pages::clear_marks(&self.processes().unwrap_or_default());
+        }
+    }
+
+    pub(super) fn may_swap(&self) -> bool {
+        self.cgroup.as_ref().is_some_and(|cgroup| cgroup.may_swap)
+    }
+
+    pub(super) fn page_out_start(&self) -> io::Result<()> {
+        let paged = self.cgroup.iter().try_for_each(|it| start_pages::page_out(&it.memory, &it.processes()?));
+        self.measure();
+        paged
+    }
+
+    /// `None` for a function, and without a cgroup.
+    pub(super) fn weight_of_service(&self) -> Option<CpuWeight> {
+        let cgroup = self.cgroup.as_ref().filter(|_| self.limits.is_service)?;
+        Some(cgroup.cpu_weight(self.limits.account.limit_mb))
     }
 
     /// Returns the charge in MB.

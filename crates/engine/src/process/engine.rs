@@ -25,6 +25,7 @@ use super::launch::{Binary, COMPILED_LAUNCHER};
 use super::{Isolation, ProcessEngineConfig, watcher};
 use crate::archives::{Archives, CodeFolder};
 use crate::cgroup::Placement;
+use crate::cpu_weight::Starts;
 use crate::files::{self, Disks, Footprint};
 use crate::folder::{Needs, Roots};
 use crate::http::Connecting;
@@ -46,6 +47,7 @@ pub struct ProcessEngine {
     /// The agent's, whose quota its containers share.
     cpu_cgroup: Option<PathBuf>,
     growth_check: OnceLock<Result<(), String>>,
+    starts: Starts,
 }
 
 /// State shared by the engine and the container tasks.
@@ -127,6 +129,7 @@ impl ProcessEngine {
             cgroups_refused,
             swap_refused,
             growth_check: OnceLock::new(),
+            starts: Starts::default(),
         })
     }
 
@@ -201,7 +204,9 @@ impl Engine for ProcessEngine {
 
     async fn init(&self, id: &str, body: Bytes, timeout: Duration) -> Result<Reply, EngineError> {
         let container = self.shared.table.get(id)?;
+        let _start = container.control().and_then(Control::weight_of_service).map(|it| self.starts.begin(it));
         let reply = container.init(body, timeout).await?;
+        container.end_start().await;
         // For the first run's record.
         container.sample_memory().await;
         Ok(reply)
@@ -354,10 +359,25 @@ impl Files for ProcessEngine {
 }
 
 impl Sleep for ProcessEngine {
-    fn host_swap(&self) -> Result<HostSwap, EngineError> {
+    fn host_swap(&self, may_swap: bool) -> Result<HostSwap, EngineError> {
         self.swap_refused.clone().map_or(Ok(()), Err).map_err(EngineError::Refused)?;
-        let cgroups = self.shared.cgroups.as_ref().ok_or_else(|| EngineError::lacks("cgroups"))?;
-        cgroups.host_swap().map_err(|error| EngineError::Refused(error.to_string()))
+        let shared = self.shared.cgroups.as_ref().zip(self.shared.config.shared_limit);
+        let (cgroups, limit) = shared.ok_or_else(|| EngineError::lacks("cgroups"))?;
+        cgroups.host_swap(limit, may_swap).map_err(|error| EngineError::Refused(error.to_string()))
+    }
+
+    fn protect(&self, id: &str, is_protected: bool) {
+        let Ok(container) = self.shared.table.get(id) else { return };
+        if let Some(cgroup) = container.control().and_then(|control| control.cgroup.as_ref()) {
+            cgroup.memory.protect(is_protected).ok();
+        }
+    }
+
+    fn page_out_start(&self, id: &str) {
+        let Ok(container) = self.shared.table.get(id) else { return };
+        if let Some(Err(error)) = container.control().map(Control::page_out_start) {
+            tracing::debug!(container = id, %error, "cannot page out all that a start has left");
+        }
     }
 
     fn measure_paused(&self) {

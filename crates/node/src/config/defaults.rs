@@ -49,7 +49,8 @@ impl Default for EngineSection {
         Self {
             kind: EngineKind::Process,
             memory: None,
-            swap: ByteSize(0),
+            swap: None,
+            swaps_if_mesh_is_new: false,
             swap_writes: None,
             charge: ChargePolicy::Use,
             cell_memory: None,

@@ -35,6 +35,10 @@ pub use otel::OtelVariables;
 pub(crate) use validate::is_name;
 pub use values::ByteSize;
 
+/// The default share of the host's memory. With swap, the containers' cached files count too.
+const EIGHTHS: u64 = 6;
+const EIGHTHS_WITH_SWAP: u64 = 7;
+
 /// All settings of a node.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -184,8 +188,12 @@ pub struct EngineSection {
     /// What a running container counts for in `memory`. Default `use`.
     #[serde(deserialize_with = "values::word")]
     pub charge: ChargePolicy,
-    /// How much of the host's swap containers may fill. Default 0: no container's memory reaches the disk.
-    pub swap: ByteSize,
+    /// How much of the host's swap containers may fill. Default: all of it, but none in a mesh from before version 0.6.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub swap: Option<ByteSize>,
+    /// No key: the agent has filled `swap` in, and it holds only for as long as the mesh proves to be new.
+    #[serde(skip)]
+    pub swaps_if_mesh_is_new: bool,
     /// How much may be written to the swap in a day. Default: 24 times `swap`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub swap_writes: Option<ByteSize>,
@@ -486,22 +494,33 @@ impl EngineSection {
         self.memory_beside(0)
     }
 
-    /// The same on a host where other agents have `taken_mb`: three quarters of the rest. With swap it is seven eighths,
-    /// since the containers' cached files then count too.
+    /// The same on a host where other agents have `taken_mb`: a share of the rest.
     pub fn memory_beside(&self, taken_mb: u64) -> ByteSize {
-        let eighths = if self.uses_swap() { 7 } else { 6 };
+        let eighths = if self.uses_swap() { EIGHTHS_WITH_SWAP } else { EIGHTHS };
         self.memory
             .unwrap_or_else(|| ByteSize(host::memory_bytes(self.kind, ByteSize::mib(taken_mb).bytes()) / 8 * eighths))
     }
 
     /// `None` if no container may swap.
     pub fn shared_limit(&self) -> Option<SharedLimit> {
-        let limit = || SharedLimit { memory_mb: self.memory_or_share().as_mb(), swap_mb: self.swap.as_mb() };
+        let limit = || SharedLimit { memory_mb: self.memory_or_share().as_mb(), swap_mb: self.swap_mb() };
         self.uses_swap().then(limit).filter(|limit| limit.memory_mb > 0)
     }
 
+    /// Turns the swap off. If `memory` is the default share for a node with swap, it becomes that for one without.
+    pub fn forgo_swap(&mut self, is_default_share: bool) {
+        self.swap = None;
+        if is_default_share {
+            self.memory = self.memory.map(|size| ByteSize(size.bytes() / EIGHTHS_WITH_SWAP * EIGHTHS));
+        }
+    }
+
+    pub fn swap_mb(&self) -> u64 {
+        self.swap.map_or(0, ByteSize::as_mb)
+    }
+
     fn uses_swap(&self) -> bool {
-        self.swap.as_mb() > 0 && self.swap_writes.is_none_or(|size| size.as_mb() > 0)
+        self.swap_mb() > 0 && self.swap_writes.is_none_or(|size| size.as_mb() > 0)
     }
 }
 

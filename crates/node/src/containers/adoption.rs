@@ -35,7 +35,7 @@ impl Containers {
     /// `SETTLE`.
     pub(crate) async fn adopt_found(self: &Arc<Self>) {
         let Some(adoption) = self.engine().adoption() else { return };
-        let found = match adoption.found().await {
+        let mut found = match adoption.found().await {
             Ok(found) if found.is_empty() => return,
             Ok(found) => found,
             Err(error) => {
@@ -43,6 +43,8 @@ impl Containers {
                 return;
             }
         };
+        // A running container counts with its limit until it is measured, and would crowd the paused ones out.
+        found.sort_by_key(|found| !found.paused);
         let began = Instant::now();
         let count = found.len();
         // Report all containers to the core before any new one starts, so that their memory is accounted for.

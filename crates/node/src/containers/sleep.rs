@@ -18,15 +18,22 @@ const REST_PER_CONTAINER: Duration = Duration::from_millis(10);
 /// Less time lost to evictions is not worth a swap.
 const NOTABLE_US: u64 = 10 * SECOND;
 
+/// What the last look at the host's swap has found.
+#[derive(Debug, Clone, Default)]
+pub(super) struct SwapState {
+    /// The mesh has proved to be an upgraded one, whose operator has not agreed to swap.
+    is_forbidden: bool,
+    /// What keeps containers from using all of `engine.swap`.
+    lack: Option<String>,
+}
+
 impl Containers {
-    pub(crate) async fn watch_swap(self: Arc<Self>) {
-        if self.context.config().engine.shared_limit().is_none() {
-            return;
-        }
+    pub(crate) async fn watch_swap(self: Arc<Self>, may_swap: impl Fn() -> bool) {
+        let Some(limit) = self.context.config().engine.shared_limit() else { return };
         let mut last = None;
         let mut measured = (HostSwap::default(), Instant::now());
         loop {
-            let host = self.host_swap().await;
+            let host = self.host_swap(may_swap()).await;
             let numbers = Vec::from_iter(self.read().keys().copied());
             let is_due = measured.1.elapsed() >= REST_PER_CONTAINER * numbers.len() as u32;
             if let Some(host) = host.filter(|host| *host != measured.0 && is_due) {
@@ -34,7 +41,7 @@ impl Containers {
                 measured = (host, Instant::now());
             }
             numbers.into_iter().for_each(|container| self.report_swap(container));
-            if let Some(input) = news_of(host, std::mem::replace(&mut last, host)) {
+            if let Some(input) = news_of(host, std::mem::replace(&mut last, host), limit.swap_mb) {
                 self.context.step(input);
             }
             sleep(MEASURE_EVERY).await;
@@ -50,6 +57,25 @@ impl Containers {
         }
     }
 
+    /// One container at a time, so that a slow disk ties up one thread.
+    pub(crate) fn spawn_page_out_start(self: &Arc<Self>, container: u64) {
+        let containers = self.clone();
+        self.context.lifecycle().until_stopped(async move {
+            let _alone = containers.paging_out.lock().await;
+            let engine = containers.engine.clone();
+            let id = containers.id_of(container);
+            let page_out = move || engine.sleep().map(|sleep| sleep.page_out_start(&id));
+            containers.context.lifecycle().blocking().run(page_out).await.ok();
+        });
+    }
+
+    /// It takes one write to a cgroup, so the calls keep their order.
+    pub(crate) fn protect(&self, container: u64, is_protected: bool) {
+        if let Some(sleep) = self.engine.sleep() {
+            sleep.protect(&self.id_of(container), is_protected);
+        }
+    }
+
     /// Before a resume, so that the next run's record and the overview tell of the wake.
     pub(super) fn note_wake(&self, container: u64) {
         if let Some(local) = self.get(container) {
@@ -60,10 +86,11 @@ impl Containers {
 
     pub(crate) fn sleep_status(&self) -> Sleep {
         let view = self.context.driver().look(|core| core.sleep_view());
-        let budget_mb = self.context.config().engine.swap.as_mb();
+        let SwapState { is_forbidden, lack } = self.swap.lock().clone();
+        let budget_mb = if is_forbidden { 0 } else { self.context.config().engine.swap_mb() };
         let mut problems = Vec::new();
         let mut report = |found: String, mend: &str| problems.push(Problem { found, mend: mend.to_owned() });
-        if let Some(why) = &*self.swap_lack.lock() {
+        if let Some(why) = lack {
             report(
                 format!("engine.swap is {budget_mb} MB, but {why}"),
                 "see docs/reference/sleep.md#what-a-host-needs",
@@ -75,13 +102,26 @@ impl Containers {
                 "wait for the budget to refill, or raise engine.swap_writes (more writes wear an SSD faster)",
             );
         }
+        if view.is_paging {
+            let memory_mb = self.context.identity().memory_mb();
+            report(
+                format!(
+                    "containers keep waiting for the swap: {} MB of them share {memory_mb} MB of memory",
+                    view.charged_mb
+                ),
+                "add memory, or join another node",
+            );
+        }
         if view.missed_us >= NOTABLE_US {
             let mend = match budget_mb {
-                0 => "set engine.swap: see docs/reference/sleep.md",
-                _ => "raise engine.swap, and the host's swap with it",
+                0 => "add memory, or run `embermesh swap on` as root, or set engine.swap: see docs/reference/sleep.md",
+                _ => "add memory, or raise the host's swap and engine.swap",
             };
             report(
-                format!("starts after evictions have taken {} s that sleep would have saved", view.missed_us / SECOND),
+                format!(
+                    "memory is short: starts after evictions have taken {} s that sleep would have saved",
+                    view.missed_us / SECOND
+                ),
                 mend,
             );
         }
@@ -89,16 +129,17 @@ impl Containers {
         Sleep { budget_mb, swap_mb: view.swap_mb, sleepers: view.sleepers, sleeps, wakes, problems }
     }
 
-    /// `None` if containers can't swap. Notes what the host lacks.
-    async fn host_swap(&self) -> Option<HostSwap> {
+    /// `None` if containers can't swap, and an empty swap if they may not. Notes what the host lacks.
+    async fn host_swap(&self, may_swap: bool) -> Option<HostSwap> {
         let engine = self.engine.clone();
-        let read = move || engine.sleep().ok_or_else(|| EngineError::lacks("sleep"))?.host_swap();
+        let read = move || engine.sleep().ok_or_else(|| EngineError::lacks("sleep"))?.host_swap(may_swap);
         let host = self.context.lifecycle().blocking().run(read).await.ok()?;
-        *self.swap_lack.lock() = match &host {
-            Ok(host) => lack_of(host, self.context.config().engine.swap.as_mb()),
+        let lack = match &host {
+            Ok(host) => lack_of(host, self.context.config().engine.swap_mb()),
             Err(error) => Some(error.to_string()),
         };
-        host.ok()
+        *self.swap.lock() = SwapState { is_forbidden: !may_swap, lack: lack.filter(|_| may_swap) };
+        if may_swap { host.ok() } else { Some(HostSwap::default()) }
     }
 
     async fn measure_paused(&self) {
@@ -108,15 +149,16 @@ impl Containers {
 }
 
 /// One reading that fails is passed over, since the core would evict all that is in swap.
-fn news_of(host: Option<HostSwap>, last: Option<HostSwap>) -> Option<Input> {
+fn news_of(host: Option<HostSwap>, last: Option<HostSwap>, budget_mb: u64) -> Option<Input> {
     let Some(host) = host else {
-        return last.is_none().then_some(Input::HostSwapMeasured { size_mb: 0, written_mb: 0 });
+        return last.is_none().then_some(Input::HostSwapMeasured { size_mb: 0, written_mb: 0, faults: 0 });
     };
     // With other devices, other writes count.
     let before_mb = last.filter(|last| last.total_mb == host.total_mb).map_or(host.written_mb, |last| last.written_mb);
     Some(Input::HostSwapMeasured {
-        size_mb: (host.own_mb + host.free_mb).min(host.total_mb),
+        size_mb: (host.own_mb + host.free_mb).min(host.total_mb).min(budget_mb).saturating_sub(host.compressed_mb),
         written_mb: host.written_mb.saturating_sub(before_mb),
+        faults: last.map_or(0, |last| host.faults.saturating_sub(last.faults)),
     })
 }
 
@@ -133,10 +175,19 @@ fn lack_of(host: &HostSwap, budget_mb: u64) -> Option<String> {
 mod tests {
     use super::*;
 
-    const HOST: HostSwap = HostSwap { total_mb: 1000, free_mb: 300, own_mb: 500, written_mb: 9000 };
+    const HOST: HostSwap = HostSwap {
+        total_mb: 1000,
+        free_mb: 300,
+        own_mb: 500,
+        written_mb: 9000,
+        faults: 0,
+        compressed_mb: 0,
+        zram_mb: 0,
+        zswap_mb: 0,
+    };
 
     fn figures(host: Option<HostSwap>, last: Option<HostSwap>) -> Option<(u64, u64)> {
-        let Input::HostSwapMeasured { size_mb, written_mb } = news_of(host, last)? else { return None };
+        let Input::HostSwapMeasured { size_mb, written_mb, .. } = news_of(host, last, 1000)? else { return None };
         Some((size_mb, written_mb))
     }
 
@@ -145,6 +196,11 @@ mod tests {
         let before = HostSwap { written_mb: 8000, ..HOST };
         let lasts = [Some(before), Some(HostSwap { total_mb: 2000, ..before }), None];
         assert_eq!(lasts.map(|last| figures(Some(HOST), last)), [Some((800, 1000)), Some((800, 0)), Some((800, 0))]);
+    }
+
+    #[test]
+    fn a_swap_adds_no_room_for_the_memory_that_its_compressed_pages_take() {
+        assert_eq!(figures(Some(HostSwap { compressed_mb: 200, ..HOST }), None), Some((600, 0)));
     }
 
     #[test]

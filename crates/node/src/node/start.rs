@@ -358,7 +358,8 @@ impl Node {
         lifecycle.until_stopped(parts.containers.clone().watch_engine());
         lifecycle.until_stopped(parts.invoker.clone().recover_taken_over(to_recover));
         parts.containers.adopt_found().await;
-        lifecycle.until_stopped(parts.containers.clone().watch_swap());
+        let membership = parts.membership.clone();
+        lifecycle.until_stopped(parts.containers.clone().watch_swap(move || membership.may_swap()));
         let unchecked = parts.volumes.hold_back_primaries().await;
         parts.events.cursors.resume(cursors);
         parts.listen(mesh_listener, api_listener, certificate);
@@ -476,7 +477,7 @@ impl Parts {
 
     fn publish_about(&self) {
         let identity = self.context.identity();
-        let [new_mesh, strict_mesh] = self.membership.age.marks();
+        let [new_mesh, strict_mesh, swapping_mesh] = self.membership.age.marks();
         self.membership.publish_about(&About {
             instance: identity.instance().to_owned(),
             api: identity.api_addr().to_string(),
@@ -491,6 +492,7 @@ impl Parts {
             orders_certificates: self.context.config().services.acme_directory().is_some(),
             new_mesh,
             strict_mesh,
+            swapping_mesh,
         });
     }
 
@@ -569,7 +571,7 @@ fn protocol_config(config: &NodeConfig) -> embermesh_core::Config {
         permit_ttl_us: us(protocol.permit_ttl.max(20 * config.gossip.interval)),
         parallel_starts: config.engine.parallel_starts as usize,
         swap_mb: config.engine.shared_limit().map_or(0, |limit| limit.swap_mb),
-        swap_writes_mb: config.engine.swap_writes.map_or(24 * config.engine.swap.as_mb(), |size| size.as_mb()),
+        swap_writes_mb: config.engine.swap_writes.map_or(24 * config.engine.swap_mb(), |size| size.as_mb()),
         ..usual
     }
 }

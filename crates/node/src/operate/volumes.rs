@@ -1,6 +1,7 @@
 //! Operators' commands for the volumes of the mesh, at any node.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -58,7 +59,18 @@ impl Operations {
         }
         // The catalog keeps what it is shown, and a draft that lives on would keep its code.
         let service = Arc::new(service.clone());
-        let Some(node) = self.trial_nodes(&service).into_iter().next() else {
+        let spec = self.actions.catalog().spec(&service);
+        let mut pinned_mb = BTreeMap::new();
+        for other in self.actions.registry().all::<Action>(|action| action.volume().is_some()) {
+            if let Some(place) = other.volume().and_then(|volume| volume.place) {
+                *pinned_mb.entry(NodeId::new(&place.node)).or_default() += other.limits.memory;
+            }
+        }
+        let best = match self.containers.switches_from(&service) {
+            Some(_) => self.trial_nodes(&service).into_iter().next(),
+            None => self.context.driver().look(|core| core.volume_node(&spec, &pinned_mb)),
+        };
+        let Some(node) = best else {
             let why = self.actions.fits_nowhere(&service).unwrap_or("the nodes that it fits are draining".to_owned());
             return Err(OperatorError::Unavailable(format!("no node can take the volume: {why}")));
         };

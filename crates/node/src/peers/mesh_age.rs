@@ -1,8 +1,10 @@
-//! Knows whether the mesh dates from an earlier version. An upgrade must neither raise what tenants may take, nor stop their apps.
+//! Knows whether the mesh dates from an earlier version. An upgrade must not raise what tenants may take, stop their apps, or
+//! write their memory to a disk.
 //!
-//! A data folder gets two marks at its first use, one since version 0.4 and one since 0.5. Nodes gossip which they have, and
+//! A data folder gets three marks at its first use, which came with versions 0.4, 0.5 and 0.6. Nodes gossip which they have, and
 //! one that hears of a peer without a mark gives up its own. So a mesh stays old when all its nodes have been replaced.
 
+use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -17,10 +19,26 @@ use crate::config::{Ceilings, NodeConfig};
 const LARGE: [&str; 2] =
     ["new-mesh", "This mesh has the larger defaults of limits.memory_max_mb and limits.timeout_max.\n"];
 const STRICT: [&str; 2] = ["strict-mesh", "In this mesh, limits.strict defaults to true.\n"];
+const SWAPPING: [&str; 2] = ["swapping-mesh", "In this mesh, engine.swap defaults to all of the host's swap.\n"];
+
+const RESTORED: [&str; 2] =
+    ["restored-mesh", "This folder was restored from a backup, whose mesh may be an upgraded one.\n"];
+
+/// A restored node may find no peer that would tell it the mesh's age, so it does not swap unasked.
+pub fn note_restore(folder: &DataDir) -> io::Result<()> {
+    write_durably(&folder.path().join(RESTORED[0]), RESTORED[1].as_bytes())
+}
+
+/// Whether the folder's node has yet to hear of one from before version 0.6.
+pub fn swaps_by_default(folder: &DataDir) -> bool {
+    let has = |[name, _]: [&str; 2]| folder.path().join(name).exists();
+    has(SWAPPING) || (folder.is_unused() && !has(RESTORED))
+}
 
 pub(crate) struct MeshAge {
     large: Mark,
     strict: Mark,
+    swapping: Mark,
     /// False while a node has yet to hear from the mesh that it joins.
     is_known: AtomicBool,
 }
@@ -35,20 +53,25 @@ impl MeshAge {
     pub(crate) fn load(config: &NodeConfig, folder: &DataDir) -> Result<Self, DataDirError> {
         let is_first = config.join.iter().all(|seed| seed.parse() == Ok(config.listen.advertised()));
         let is_known = is_first || !saved_peers(folder.path()).is_empty();
-        Ok(Self { large: Mark::load(folder, LARGE)?, strict: Mark::load(folder, STRICT)?, is_known: is_known.into() })
+        Ok(Self {
+            large: Mark::load(folder, LARGE, true)?,
+            strict: Mark::load(folder, STRICT, true)?,
+            swapping: Mark::load(folder, SWAPPING, swaps_by_default(folder))?,
+            is_known: is_known.into(),
+        })
     }
 
-    /// Whether no node before version 0.4 has been heard of, and none before 0.5.
-    pub(crate) fn marks(&self) -> [bool; 2] {
-        [self.large.is_set(), self.strict.is_set()]
+    /// Whether no node before version 0.4 has been heard of, none before 0.5, and none before 0.6.
+    pub(crate) fn marks(&self) -> [bool; 3] {
+        [&self.large, &self.strict, &self.swapping].map(Mark::is_set)
     }
 }
 
 impl Mark {
-    fn load(folder: &DataDir, [name, text]: [&str; 2]) -> Result<Self, DataDirError> {
+    fn load(folder: &DataDir, [name, text]: [&str; 2], may_make: bool) -> Result<Self, DataDirError> {
         let file = folder.path().join(name);
         let failed = |source| DataDirError::Io { path: file.clone(), source };
-        if folder.is_unused() {
+        if may_make && folder.is_unused() {
             write_durably(&file, text.as_bytes()).map_err(failed)?;
         }
         let is_set = file.try_exists().map_err(failed)?.into();
@@ -70,6 +93,11 @@ impl Membership {
         self.context.config().limits.strict.unwrap_or_else(|| self.age.strict.is_set())
     }
 
+    /// A joining node has no containers before it hears from its mesh.
+    pub(crate) fn may_swap(&self) -> bool {
+        !self.context.config().engine.swaps_if_mesh_is_new || self.age.swapping.is_set()
+    }
+
     /// What an action may take where no setting says otherwise.
     pub(crate) fn default_ceilings(&self) -> Ceilings {
         if !self.is_new_mesh() {
@@ -85,6 +113,9 @@ impl Membership {
         }
         if !about.strict_mesh {
             self.give_up(&self.age.strict, peer, "limits.strict defaults to false");
+        }
+        if !about.swapping_mesh {
+            self.give_up(&self.age.swapping, peer, "engine.swap defaults to 0");
         }
         self.age.is_known.store(true, Ordering::Release);
     }

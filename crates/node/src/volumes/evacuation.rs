@@ -153,7 +153,7 @@ impl Volumes {
         })
     }
 
-    async fn take_back(self: &Arc<Self>, key: &VolumeKey, heir: &NodeId) -> Result<(), Error> {
+    pub(super) async fn take_back(self: &Arc<Self>, key: &VolumeKey, heir: &NodeId) -> Result<(), Error> {
         self.tended(&key.id, |it| it.is_returning = true);
         let returned =
             self.link(heir, key.clone()).call(Step::MoveTo(self.context.id().to_string()), LONGEST_JOB).await;

@@ -98,9 +98,10 @@ impl World {
     fn page_out(&mut self, host: usize, container: u64) {
         let swap_mb = self.random.below(256);
         let size_mb = if self.chance(100) { self.random.below(300) } else { 300 };
-        for input in
-            [Input::SwapMeasured { container, swap_mb }, Input::HostSwapMeasured { size_mb, written_mb: swap_mb }]
-        {
+        for input in [
+            Input::SwapMeasured { container, swap_mb },
+            Input::HostSwapMeasured { size_mb, written_mb: swap_mb, faults: 256 * swap_mb },
+        ] {
             let delay = self.random.below(100 * MS);
             self.engine_after(host, delay, EngineEvent::Lifecycle(input));
         }

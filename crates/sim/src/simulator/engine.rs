@@ -649,10 +649,23 @@ impl Services for SimulatedEngine {
 }
 
 impl Sleep for SimulatedEngine {
-    fn host_swap(&self) -> Result<HostSwap, EngineError> {
+    fn host_swap(&self, _: bool) -> Result<HostSwap, EngineError> {
         let Table { containers, kernel, .. } = &mut *self.table();
         let kernel = kernel.as_mut().ok_or_else(|| EngineError::lacks("swap"))?;
         Ok(kernel.reclaim(containers.values_mut().map(|it| (it.held_mb(), &mut it.pages)).collect()))
+    }
+
+    fn protect(&self, id: &str, is_protected: bool) {
+        if let Some(container) = self.table().containers.get_mut(id) {
+            container.pages.is_protected = is_protected;
+        }
+    }
+
+    fn page_out_start(&self, id: &str) {
+        let Table { containers, kernel, .. } = &mut *self.table();
+        if let Some((kernel, container)) = kernel.as_mut().zip(containers.get_mut(id)) {
+            kernel.page_out_untouched(container.held_mb(), &mut container.pages);
+        }
     }
 
     /// The simulated kernel shows what it pages at once.

@@ -109,7 +109,7 @@ impl Host {
             engine: EngineSection {
                 memory: Some(ByteSize::mib(own.memory_mb)),
                 charge: if setting.charges_use { ChargePolicy::Use } else { ChargePolicy::Limit },
-                swap: ByteSize::mib(own.swap_mb),
+                swap: Some(ByteSize::mib(own.swap_mb)),
                 // The engine measures no stem cell, so each is charged its whole limit.
                 cell_memory: Some(ByteSize::mib(own.memory_mb / 2)),
                 ..EngineSection::default()

@@ -2,6 +2,7 @@
 
 use super::{Checked, Invariant};
 use crate::container::Lifecycle;
+use crate::history::table::Container;
 use crate::history::{Fact, Ledger, Record};
 
 pub(super) const INVARIANT: Invariant = Invariant {
@@ -9,39 +10,51 @@ pub(super) const INVARIANT: Invariant = Invariant {
     observe,
     ..Invariant::named(
         "M1_memory_within_limit",
-        "the charges of a node's containers never exceed its memory and swap, and a container starts, resumes or grows only \
-         while its own limit would fit",
+        "the charges of a node's containers never exceed its memory and swap, and a function's container resumes or \
+         grows only while its limit would fit beside the other functions that run",
     )
 };
 
 fn observe(before: &Ledger, record: &Record) -> Checked {
-    let more_mb = match &record.what {
-        Fact::Made { memory_mb, paused_mb, .. } => paused_mb.unwrap_or(*memory_mb),
-        Fact::Charged { container, charge_mb } => match before.container(record, *container) {
-            Some(c) if c.state == Lifecycle::Paused => charge_mb.saturating_sub(c.charge_mb),
-            Some(c) if *charge_mb <= c.charge_mb => 0,
-            Some(c) => c.memory_mb.saturating_sub(c.charge_mb),
-            None => return Err(format!("container {container} is charged, but does not exist")),
-        },
-        Fact::PagesOut { container } => {
-            return match before.container(record, *container).map(|c| c.state) {
-                Some(Lifecycle::Paused) => Ok(()),
-                other => Err(format!("container {container} is paged out while {other:?}")),
-            };
-        }
-        Fact::Moved { container, to: Lifecycle::Resuming } => {
-            before.container(record, *container).map_or(0, |c| c.memory_mb.saturating_sub(c.charge_mb))
-        }
-        _ => return Ok(()),
-    };
     let Some(life) = before.life(record) else { return Ok(()) };
-    let used_mb: u64 = life.containers.values().map(|c| c.charge_mb).sum();
     let limit_mb = life.premises.memory_mb;
-    if used_mb + more_mb > limit_mb {
-        Err(format!("{used_mb} MB in use + {more_mb} MB exceed the limit of {limit_mb} MB"))
-    } else {
-        Ok(())
+    let fits = |more_mb: u64| match life.containers.values().map(|c| c.charge_mb).sum::<u64>() {
+        used_mb if used_mb + more_mb <= limit_mb => Ok(()),
+        used_mb => Err(format!("{used_mb} MB in use + {more_mb} MB exceed the limit of {limit_mb} MB")),
+    };
+    let can_finish = |number: &u64, memory_mb: u64| {
+        let others = life.containers.iter().filter(|(other, c)| *other != number && is_running_function(c));
+        match others.map(|(_, c)| c.charge_mb).sum::<u64>() {
+            used_mb if used_mb + memory_mb <= limit_mb => Ok(()),
+            used_mb => Err(format!("{used_mb} MB of functions + a limit of {memory_mb} MB exceed {limit_mb} MB")),
+        }
+    };
+    match &record.what {
+        Fact::Made { memory_mb, charge_mb, .. } => fits(charge_mb.unwrap_or(*memory_mb)),
+        Fact::Charged { container, charge_mb } => match life.containers.get(container) {
+            Some(c) if *charge_mb <= c.charge_mb => Ok(()),
+            Some(c) if is_running_function(c) => fits(charge_mb - c.charge_mb).and(can_finish(container, c.memory_mb)),
+            Some(c) => fits(charge_mb - c.charge_mb),
+            None => Err(format!("container {container} is charged, but does not exist")),
+        },
+        Fact::PagesOut { container } => match life.containers.get(container).map(|c| c.state) {
+            Some(Lifecycle::Paused) => Ok(()),
+            other => Err(format!("container {container} is paged out while {other:?}")),
+        },
+        Fact::Moved { container, to: Lifecycle::Resuming } => {
+            let function = life.containers.get(container).filter(|c| !c.is_service);
+            function.map_or(Ok(()), |c| can_finish(container, c.memory_mb))
+        }
+        _ => Ok(()),
     }
+}
+
+fn is_running_function(container: &Container) -> bool {
+    let runs = matches!(
+        container.state,
+        Lifecycle::Starting | Lifecycle::Initializing | Lifecycle::Resuming | Lifecycle::Warm | Lifecycle::Pausing
+    );
+    runs && !container.is_service
 }
 
 fn lacks_memory(before: &Ledger, record: &Record) -> bool {

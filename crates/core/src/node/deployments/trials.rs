@@ -12,7 +12,7 @@ use crate::ids::{ActionId, ActionSpec, NodeId};
 use crate::input::{Advice, StartFailure};
 use crate::node::views::HostRank;
 use crate::node::{Action, Node, Timer};
-use crate::output::{Output, TrialLapse};
+use crate::output::{Fit, Output, TrialLapse};
 use crate::parts::peer_view::Peer;
 use crate::time::{MS, Micros, SECOND};
 
@@ -24,6 +24,8 @@ const LOOK_EVERY_US: Micros = 100 * MS;
 const HOLD_US: Micros = 40 * SECOND;
 /// The container waits longer for the copy of a bundle, as if that went at this rate.
 const COPY_BYTES_PER_US: u64 = 10;
+/// A node without free memory leaves a trial to a roomier peer that can fetch the code in this time.
+const FETCH_FOR_ROOM_US: Micros = 10 * SECOND;
 /// The most containers in use that get a successor in one deployment.
 const MOST_SUCCESSORS: usize = 256;
 
@@ -63,6 +65,7 @@ impl Node {
         let wishes = self.wishes(spec);
         let peers = self.peers.serving().filter_map(|(name, peer)| Some((name, peer.profile.as_deref()?, peer.room)));
         let own = self.drain.is_none().then(|| (&self.id, self.profile(), self.room()));
+        let is_full = own.is_some_and(|(_, _, room)| room.fit(spec.memory_mb) != Fit::Ready);
         let nodes =
             peers.chain(own).filter(|(name, profile, _)| profile.fits(wishes) && !self.hosts().shuns(name, spec));
         let ranked = nodes.map(|(name, profile, room)| {
@@ -71,7 +74,10 @@ impl Node {
             let is_near = is_own && !spec.constraints.bundles.is_empty();
             // A trial waits for room, so its labels count in a full mesh too.
             let preference = profile.preference(wishes);
-            let rank = HostRank { preference, is_near, ..self.hosts().rank(name, spec, room.fit(spec.memory_mb)) };
+            let mut rank = HostRank { preference, is_near, ..self.hosts().rank(name, spec, room.fit(spec.memory_mb)) };
+            if is_full && rank.fetch_us.0 <= FETCH_FOR_ROOM_US {
+                rank = HostRank { is_near: false, fetch_us: Reverse(0), ..rank };
+            }
             (rank, room.ready_mb, name)
         });
         let mut nodes = Vec::from_iter(HostRank::compare_room(ranked));

@@ -5,19 +5,19 @@
 //! it is evicted ───────────────────► one request, without a round
 //! ```
 //!
-//! An offer removes nothing. A server may hold logins, so the original serves until its memory is wanted.
+//! An offer removes nothing. A server may hold logins, so the original serves until its memory is wanted. `relief` makes
+//! offers for a node that pages.
 
 use std::cmp::Reverse;
 
 use crate::aside::Aside;
-use crate::container::Container;
 use crate::ids::{ActionId, IntentId, NodeId};
 use crate::node::views::{HostRank, Usage, Victim, overdue_after};
 use crate::node::{Action, Node, Timer};
 use crate::output::{Event, Fit, Room};
 use crate::time::Time;
 
-/// An heir needs room for so many containers of the action, so that the successor does not leave it short itself. With
+/// An heir needs room for the charges of so many containers of the action, so that the successor does not leave it short itself. With
 /// room for one, callers in the yardstick's load with a late node waited 25 s instead of 15.
 const HEIR_ROOM: u64 = 2;
 
@@ -26,6 +26,8 @@ pub(in crate::node) struct Offers {
     is_armed: bool,
     /// Until then this node takes no offer, since it has evicted an only copy itself. Between its runs it looks roomy.
     full_until: Aside<Time>,
+    /// A node that pages makes no further offer before then.
+    pub(super) relief_at: Aside<Time>,
     /// The offers that gossip may not show in their heirs' room yet. That room bounds their number.
     unseen: Vec<Unseen>,
 }
@@ -66,6 +68,16 @@ impl Moves {
         self.made.is_some()
     }
 
+    /// Whether an heir has taken that container over.
+    pub(super) fn has_replaced(&self, number: u64) -> bool {
+        self.is_accepted && self.offer_of(number).is_some()
+    }
+
+    /// When that container was last offered.
+    pub(super) fn offered_at(&self, number: u64) -> Option<Time> {
+        self.offer_of(number).map(|made| made.at)
+    }
+
     fn offer_of(&self, number: u64) -> Option<&Move> {
         self.made.as_ref().filter(|(original, _)| *original == number).map(|(_, made)| made)
     }
@@ -93,11 +105,17 @@ impl Node {
             if action.moves.offer_of(number).is_some_and(rests) || self.quotas.is_limited(&action.spec) {
                 continue;
             }
-            if let Some(heir) = self.heir_of_offer(action, |_| true) {
-                let start_us = self.costs().start_us(action) + self.hosts().fetch_us(&heir, &action.spec);
-                self.begin_offer(number, self.now + overdue_after(start_us));
-            }
+            self.offer(number);
         }
+    }
+
+    /// Begins the rounds for a container's successor. Returns false if no peer has room.
+    pub(super) fn offer(&mut self, number: u64) -> bool {
+        let Some(action) = self.actions.get(&self.pool[number].action) else { return false };
+        let Some(heir) = self.heir_of_offer(action, |_| true) else { return false };
+        let start_us = self.costs().start_us(action) + self.hosts().fetch_us(&heir, &action.spec);
+        self.begin_offer(number, self.now + overdue_after(start_us));
+        true
     }
 
     /// The eviction in this round can't wait for a successor, which is started all the same.
@@ -125,7 +143,7 @@ impl Node {
         let ranked = willing.filter_map(|(name, peer)| {
             let unseen = self.offers.unseen.iter().filter(|offer| offer.heir == *name && self.now < offer.until);
             let unseen_mb = unseen.clone().map(|offer| offer.memory_mb).sum();
-            if !has_room_for(peer.room, spec.memory_mb, unseen_mb) {
+            if !self.has_room_for(peer.room, action, unseen_mb) {
                 return None;
             }
             let rounds = Reverse(unseen.count() / self.cfg().parallel_starts);
@@ -137,12 +155,12 @@ impl Node {
     }
 
     pub(in crate::node) fn note_offer(&mut self, number: u64, heir: &NodeId) {
-        let Container { action, memory_mb, .. } = &self.pool[number];
-        let action = action.clone();
+        let action = self.pool[number].action.clone();
+        let memory_mb = self.actions.get(&action).map_or(0, |action| self.memory().first_allowance_mb(action));
         let now = self.now;
         let until = now + self.cfg().news_within_us();
         self.offers.unseen.retain(|offer| now < offer.until);
-        self.offers.unseen.push(Unseen { heir: heir.clone(), memory_mb: *memory_mb, until });
+        self.offers.unseen.push(Unseen { heir: heir.clone(), memory_mb, until });
         self.actions.change(&action, |action| {
             action.moves.made = Some((number, Move { peer: heir.clone(), at: now }));
             action.moves.is_accepted = false;
@@ -169,8 +187,8 @@ impl Node {
         if action.staying(&self.pool).next().is_none() && action.warmth.asked(self.now) == 0 {
             let has_failed = action.warmth.declines_until.is_some_and(|until| self.now < until);
             let promised = self.actions.values().filter(|a| a.warmth.asked(self.now) > 0 && a.claims.count() == 0);
-            let promised_mb = promised.map(|other| other.spec.memory_mb).sum();
-            let has_room = has_room_for(self.room(), action.spec.memory_mb, promised_mb);
+            let promised_mb = promised.map(|other| self.memory().first_allowance_mb(other)).sum();
+            let has_room = self.has_room_for(self.room(), action, promised_mb);
             if has_failed || self.now < self.offers.full_until.0 || !has_room || !self.may_start(name) {
                 return;
             }
@@ -181,7 +199,7 @@ impl Node {
         self.start_and_veto(name, 1, intent);
     }
 
-    fn trades_offers(&self) -> bool {
+    pub(super) fn trades_offers(&self) -> bool {
         self.profile().takes_offers && self.drain.is_none()
     }
 
@@ -191,9 +209,9 @@ impl Node {
             && self.peers.serving().any(|(_, peer)| peer.takes_offers() && peer.room.unused_mb > 0)
     }
 
-    /// The paused containers that one resume could evict now. The largest resume evicts most, but not its own container.
+    /// The paused containers that one resume could evict, if it grew to its limit. The largest evicts most, but not its own container.
     fn next_victims(&self) -> Vec<u64> {
-        let ready_mb = self.memory().ready_mb(&self.memory().survey(), None);
+        let ready_mb = self.memory().ready_mb(&self.memory().survey());
         let resumes =
             self.pool.paused().map(|(number, c)| (c.memory_mb.saturating_sub(c.charge_mb + ready_mb), number));
         let mut resumes = Vec::from_iter(resumes.filter(|(short_mb, _)| *short_mb > 0));
@@ -218,7 +236,7 @@ impl Node {
     }
 
     /// The container's action, if that is slow to start and has no other copy. `min_warm` replaces its own containers.
-    fn worth_offering(&self, number: u64) -> Option<&Action> {
+    pub(super) fn worth_offering(&self, number: u64) -> Option<&Action> {
         let container = self.pool.get(number)?;
         let action = self.actions.get(&container.action)?;
         let is_only = action.staying(&self.pool).map(|(other, _)| other).eq([number])
@@ -228,9 +246,10 @@ impl Node {
         let is_costly = self.costs().is_slow(action) && action.spec.constraints.min_warm == 0;
         (self.trades_offers() && is_only && may_move && is_costly).then_some(action)
     }
-}
 
-/// Whether a successor fits into a room of which `promised_mb` are taken.
-fn has_room_for(room: Room, memory_mb: u64, promised_mb: u64) -> bool {
-    room.fit(HEIR_ROOM * memory_mb + promised_mb) == Fit::Ready
+    /// Whether a successor fits into a room of which `promised_mb` are taken.
+    fn has_room_for(&self, room: Room, action: &Action, promised_mb: u64) -> bool {
+        let needed_mb = action.spec.memory_mb.max(HEIR_ROOM * self.memory().first_allowance_mb(action));
+        room.fit(needed_mb + promised_mb) == Fit::Ready
+    }
 }

@@ -181,10 +181,7 @@ impl Node {
         }
         let watermark_mb = self.claims.watermark(self.cfg().memory_mb, self.now).map_or(0, |(mb, _)| mb);
         let rise_mb = container.resumed_mb() - container.charge_mb;
-        let has_room = |spare_mb: u64| {
-            let needed_mb = (rise_mb + spare_mb).max(container.memory_mb - container.charge_mb);
-            self.claims.queued().is_empty() && self.memory().free_mb() >= needed_mb
-        };
+        let has_room = |spare_mb: u64| self.claims.queued().is_empty() && self.memory().free_mb() >= rise_mb + spare_mb;
         match container.veto(self.now, self.cfg()) {
             Some(VetoReason::Busy) => true,
             Some(_) => has_room(0),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::fitness::{Fitness, Health, Heard, Probe, Route, Verdicts};
+use crate::fitness::{Ailment, Fitness, Health, Heard, Probe, Route, Verdicts};
 use crate::history::Fact;
 use crate::ids::{ActionId, Epoch, NodeId, RequestId};
 use crate::node::Node;
@@ -22,6 +22,11 @@ impl Node {
 
     pub(in crate::node) fn handle_period(&mut self) {
         let doubted = self.fitness.doubted();
+        for (peer, ailments) in &self.fitness.verdicts().ailments {
+            if ailments.contains(&Ailment::Starved) {
+                self.peers.note_starved(peer, self.now);
+            }
+        }
         let (probes, checks) = self.with_heard(Fitness::begin_period);
         for probe in probes {
             if let Some(epoch) = self.peers.get(&probe.to).map(|peer| peer.epoch) {

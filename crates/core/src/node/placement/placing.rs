@@ -10,7 +10,10 @@ use crate::output::{Denial, IntentKind, Refusal};
 use crate::parts::peer_view::Peer;
 use crate::placement::{Profile, Wishes};
 use crate::quota::{Amount, least_idle_us};
-use crate::time::SECOND;
+use crate::time::{Micros, SECOND};
+
+/// Calls wait so long for a starved peer that has fallen silent, if no other may run them.
+const STARVED_SILENCE_US: Micros = 30 * SECOND;
 
 impl Node {
     pub fn profile(&self) -> &Profile {
@@ -90,8 +93,10 @@ impl Node {
 
     fn lack_of_nodes(&self, action: &Action) -> Option<Lack> {
         // A function's call may wait for a drain to end, but a visitor should hear at once.
-        let counts = |name| !action.spec.constraints.is_service || self.peers.is_serving(name);
-        if self.peers.live().any(|(name, peer)| counts(name) && self.hosts().may_host(peer, action)) {
+        let counts = |peer: &Peer| !(action.spec.constraints.is_service && peer.draining);
+        let is_slow = |peer: &Peer| peer.starved_at.0.is_some_and(|at| self.now.since(at) < STARVED_SILENCE_US);
+        let mut hosts = self.peers.iter().filter(|(_, peer)| self.hosts().may_host(peer, action));
+        if hosts.any(|(_, peer)| (peer.live || is_slow(peer)) && counts(peer)) {
             return None;
         }
         if self.wishes(&action.spec).required().next().is_some() || !self.is_too_large(&action.spec.action) {

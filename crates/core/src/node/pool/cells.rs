@@ -100,7 +100,9 @@ impl Node {
     }
 
     fn room_for_cells_mb(&self) -> u64 {
-        let kept_mb = self.memory().survey().reserve.now_mb + self.swap.room_mb();
+        // A container that grows would have to wait for the removal of cells.
+        let growth_mb = self.pool.active().map(|(_, container)| container.gap_mb()).max().unwrap_or(0);
+        let kept_mb = growth_mb + self.swap.room_mb();
         let spare_mb = self.memory().vacant_mb(None).saturating_sub(kept_mb);
         spare_mb.min(self.cfg().cells_mb.saturating_sub(self.cells.charged_mb()))
     }

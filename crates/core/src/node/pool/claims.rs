@@ -158,7 +158,7 @@ impl Node {
                 && !awaits_start()
                 && !is_coming
                 && !node.memory().awaits_other_namespace(claim, &holdings)
-                && !node.awaits_grace(claim.memory_mb)
+                && !node.awaits_grace(node.memory().needed_mb(claim))
         };
         let late: Vec<_> = self.claims.all().filter(|claim| is_late(self, claim)).cloned().collect();
         self.drop_claims(|node, claim| claim.grows.is_none() && is_late(node, claim));

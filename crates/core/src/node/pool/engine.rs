@@ -209,7 +209,7 @@ impl Node {
         }
     }
 
-    /// Resumes a paused container, which cancels an intent to remove it. The caller has checked that its limit fits.
+    /// Resumes a paused container, which cancels an intent to remove it. The caller has checked that there is room.
     pub(in crate::node) fn resume(&mut self, number: u64) {
         let Some(charge_mb) = self.pool.get(number).map(Container::resumed_mb) else { return };
         self.note_use(number);

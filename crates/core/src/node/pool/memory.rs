@@ -2,16 +2,12 @@
 //!
 //! A container is charged its allowance (see `growth`), except while it is paused: then the engine keeps it within what it holds.
 
-use crate::container::{Container, Lifecycle};
+use crate::container::{Container, Lifecycle, VISIT_US};
 use crate::history::Fact;
 use crate::ids::ActionId;
 use crate::node::{Node, Timer};
 use crate::output::{Output, Room};
 use crate::policy::KeepView;
-use crate::time::{Micros, SECOND};
-
-/// A container counts as in use for so long after its last visitor, who may be reading a page.
-const VISIT_US: Micros = 300 * SECOND;
 
 impl Node {
     /// What peers are told of this node's memory and processors.
@@ -31,7 +27,8 @@ impl Node {
             revision: container.revision.clone(),
             slots: container.slots,
             memory_mb: container.memory_mb,
-            paused_mb: (container.charge_mb < container.memory_mb).then_some(container.charge_mb),
+            charge_mb: (container.charge_mb < container.memory_mb).then_some(container.charge_mb),
+            is_service: container.is_service,
         });
         self.pool.add(number, container, &mut self.actions);
         self.note_wanted(&name);

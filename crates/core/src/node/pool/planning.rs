@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::reclaim::Plan;
 use crate::ids::CellKind;
-use crate::node::views::{Holdings, Memory, Need, Survey};
+use crate::node::views::{Ahead, Holdings, Memory, Need, Survey};
 use crate::node::{Action, Node};
 use crate::parts::claims::{Claim, Outlook};
 
@@ -28,12 +28,7 @@ struct Pass {
     survey: Survey,
     holdings: Holdings,
     plan: Plan,
-    /// What these claims will add to the charges.
-    charged_mb: u64,
-    /// The most that one of their containers may then grow.
-    gap_mb: u64,
-    /// What the containers hold that they will resume.
-    pinned_mb: u64,
+    ahead: Ahead,
     /// What they will get from runs that end. Later claims need not leave it free.
     from_runs_mb: u64,
 }
@@ -53,7 +48,7 @@ impl Node {
             let memory = self.memory();
             let claim = &self.claims.queued()[at];
             let nth = earlier.entry(claim.action.clone()).or_insert(0);
-            let need = memory.need_of(claim, *nth, &pass.survey);
+            let need = memory.need_of(claim, *nth);
             *nth += usize::from(claim.grows.is_none());
             let is_start = claim.grows.is_none() && need.paused.is_none();
             if is_start && self.may_defer_to_peer(claim) && memory.is_crowded_by(&need, &pass.survey) {
@@ -67,7 +62,11 @@ impl Node {
             }
             let may_begin = !is_start || (starts > 0 && self.may_start(&claim.action));
             let kind = if is_start { self.actions.get(&claim.action).and_then(|a| a.spec.cell_kind()) } else { None };
-            if may_begin && pass.total_mb(&need, need.reserve.now_mb) - pass.from_runs_mb <= memory.vacant_mb(kind) {
+            let ahead = pass.ahead_now();
+            if may_begin
+                && need.free_mb(ahead) <= memory.vacant_mb(kind)
+                && need.spare_mb(ahead) <= pass.survey.spare_mb
+            {
                 return Next::Meet { at, paused: need.paused };
             }
             let mut outlook = pass.outlook(memory, claim, &need);
@@ -107,49 +106,43 @@ impl Pass {
             survey: memory.survey(),
             holdings: memory.holdings(),
             plan: Plan::default(),
-            charged_mb: 0,
-            gap_mb: 0,
-            pinned_mb: 0,
+            ahead: Ahead::default(),
             from_runs_mb: 0,
         }
     }
 
-    /// What has to be free for the claims so far and one more, if other containers need that reserve.
-    fn total_mb(&self, need: &Need, reserve_mb: u64) -> u64 {
-        self.charged_mb + need.free_mb(reserve_mb.max(self.gap_mb))
+    /// What the claims so far will take of the memory that no run holds.
+    fn ahead_now(&self) -> Ahead {
+        Ahead { charged_mb: self.ahead.charged_mb - self.from_runs_mb, ..self.ahead }
     }
 
-    /// The same once room has been made. An idle container that never pauses keeps its reserve, unless it has to go itself.
-    fn later_total_mb(&self, need: &Need) -> u64 {
-        let most_mb = self.survey.unused_mb.saturating_sub(self.pinned_mb + need.held_mb);
-        most_mb.clamp(self.total_mb(need, need.reserve.unused_mb), self.total_mb(need, need.reserve.ready_mb))
-    }
-
-    /// How much of that only busy containers can give.
+    /// What only busy containers can give to these claims and one more.
     fn short_mb(&self, need: &Need) -> u64 {
-        (self.later_total_mb(need) + self.pinned_mb + need.held_mb).saturating_sub(self.survey.unused_mb)
+        need.spare_mb(self.ahead).saturating_sub(self.survey.unused_mb)
     }
 
     fn outlook(&self, memory: Memory<'_>, claim: &Claim, need: &Need) -> Outlook {
-        let total_mb = self.later_total_mb(need);
-        let outlook_of = |mb| memory.outlook(claim, mb, self.pinned_mb + need.held_mb, &self.survey, &self.holdings);
-        let outlook = outlook_of(total_mb - self.from_runs_mb);
+        let outlook_behind = |ahead| memory.outlook(claim, need, ahead, &self.survey, &self.holdings);
+        let outlook = outlook_behind(self.ahead_now());
         let awaits_further_runs = !outlook.is_coming() && self.from_runs_mb > 0 && self.short_mb(need) > 0;
-        if awaits_further_runs { outlook_of(total_mb) } else { outlook }
+        if awaits_further_runs { outlook_behind(self.ahead) } else { outlook }
     }
 
     /// For a claim that is far back in a queue that moves. No memory is kept for it yet.
     fn outlook_far_back(&self, memory: Memory<'_>, claim: &Claim, need: &Need) -> Outlook {
-        let alone_mb = need.free_mb(need.reserve.unused_mb);
-        let alone = memory.outlook(claim, alone_mb, need.held_mb, &self.survey, &self.holdings);
+        let alone = memory.outlook(claim, need, Ahead::default(), &self.survey, &self.holdings);
         alone.wait_us().map_or(Outlook::Unknown, Outlook::AfterRuns)
     }
 
     fn reserve(&mut self, memory: Memory<'_>, claim: &Claim, need: &Need, kind: Option<CellKind>, outlook: Outlook) {
-        let charged_mb = self.charged_mb + need.charge_mb - need.held_mb;
-        self.plan.pause_for_mb = self.total_mb(need, need.reserve.now_mb);
+        let charged_mb = need.free_mb(self.ahead);
+        self.plan.pause_for_mb = charged_mb;
+        self.plan.spare_mb = need.spare_mb(self.ahead);
         if outlook.is_coming() {
-            self.plan.remove_for_mb = self.total_mb(need, need.reserve.ready_mb) - self.from_runs_mb;
+            self.plan.remove_for_mb = need.free_mb(self.ahead_now());
+            if memory.is_for_further_copy(claim, need) {
+                self.plan.for_copies_mb += need.free_mb(Ahead::default());
+            }
             let cell = memory.cells.of(kind).find(|cell| !self.plan.pinned.contains(cell));
             self.plan.pinned.extend(need.paused.or(cell));
         } else if let short_mb @ 1.. = self.short_mb(need)
@@ -157,8 +150,10 @@ impl Pass {
         {
             self.from_runs_mb = freed_mb.min(charged_mb);
         }
-        self.charged_mb = charged_mb;
-        self.gap_mb = self.gap_mb.max(need.gap_mb);
-        self.pinned_mb += need.held_mb;
+        self.ahead = Ahead {
+            charged_mb,
+            gap_mb: self.ahead.gap_mb.max(need.gap_mb),
+            pinned_mb: self.ahead.pinned_mb + need.held_mb,
+        };
     }
 }

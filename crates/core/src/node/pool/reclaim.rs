@@ -5,6 +5,8 @@
 //! none is left, or when they have held it up for long. Once a call has had to wait, room is also made ahead of need,
 //! like a kernel's background reclaim. `views::memory` orders the paused containers by their worth.
 
+use std::collections::BTreeSet;
+
 use crate::container::{Cause, Container, Lifecycle};
 use crate::node::Node;
 use crate::node::views::Usage;
@@ -20,8 +22,12 @@ const OVERRULE_DIVISOR: u64 = 5;
 pub(in crate::node) struct Plan {
     /// The room to be made by pausing idle containers, as far as they suffice.
     pub(in crate::node) pause_for_mb: u64,
+    /// What has to be spare, for which idle functions are paused.
+    pub(in crate::node) spare_mb: u64,
     /// The room to be made by removing paused containers too.
     pub(in crate::node) remove_for_mb: u64,
+    /// The part of that which is for further copies.
+    pub(in crate::node) for_copies_mb: u64,
     /// The paused containers that these claims will resume, and the cells that they will bind.
     pub(in crate::node) pinned: Vec<u64>,
     /// The place of the first of these claims.
@@ -60,10 +66,20 @@ impl Node {
             }
         }
         for &cause in causes {
+            self.pause_functions(plan.spare_mb, cause);
             self.pause_idle(plan.pause_for_mb, 0, cause);
         }
+        let mut spared = BTreeSet::from_iter(plan.pinned.iter().copied());
         for &cause in causes {
-            self.remove_paused(plan.remove_for_mb, &plan.pinned, cause);
+            self.remove_paused(plan.remove_for_mb.saturating_sub(plan.for_copies_mb), &spared, cause);
+        }
+        if plan.for_copies_mb > 0 {
+            let memory = self.memory();
+            let kept = self.pool.iter().filter(|(number, c)| memory.kept_from_copies_mb(*number, c) > 0);
+            spared.extend(kept.map(|(number, _)| number));
+            for &cause in causes {
+                self.remove_paused(plan.remove_for_mb, &spared, cause);
+            }
         }
         self.shrink_cells(self.memory().survey().coming_mb.saturating_sub(plan.remove_for_mb), &plan.pinned);
     }
@@ -74,7 +90,7 @@ impl Node {
             self.shrink_cells(self.memory().free_mb(), &[]);
         }
         if let excess_mb @ 1.. = self.memory().excess_mb() {
-            self.remove_paused(excess_mb, &[], Cause::Demand);
+            self.remove_paused(excess_mb, &BTreeSet::new(), Cause::Demand);
             self.pause_idle(excess_mb, 0, Cause::Demand);
         }
     }
@@ -88,7 +104,7 @@ impl Node {
         let survey = self.memory().survey();
         let slack_mb = self.pool.slack_mb(self.cfg().memory_mb);
         if survey.ready_mb < slack_mb && survey.unused_mb < self.memory().capacity_mb() {
-            self.remove_paused(slack_mb - (survey.ready_mb - survey.coming_mb), &[], Cause::Memory);
+            self.remove_paused(slack_mb - (survey.ready_mb - survey.coming_mb), &BTreeSet::new(), Cause::Memory);
         }
     }
 
@@ -113,17 +129,41 @@ impl Node {
     /// Pauses containers that have been idle for `rest_us`, until `wanted_mb` are free or being freed. If that is not
     /// reached, returns since when the next candidate has been idle.
     fn pause_idle(&mut self, wanted_mb: u64, rest_us: Micros, cause: Cause) -> Option<Time> {
-        let mut short_mb = wanted_mb.checked_sub(self.memory().survey().coming_mb).filter(|short_mb| *short_mb > 0)?;
+        let short_mb = wanted_mb.saturating_sub(self.memory().survey().coming_mb);
+        self.pause_until_freed(short_mb, |container| Some(container.frees_mb(IntentKind::Pause)), rest_us, cause)
+    }
+
+    /// Pauses idle functions until `wanted_mb` are spare, or will be.
+    fn pause_functions(&mut self, wanted_mb: u64, cause: Cause) {
+        let memory = self.memory();
+        let spared_mb = |c: &Container| (!c.is_service && !c.is_frozen).then_some(c.charge_mb);
+        let leaving = self.pool.active().filter(|(_, c)| matches!(memory.usage(c), Usage::Leaving(_)));
+        let coming_mb = memory.survey().spare_mb + leaving.filter_map(|(_, c)| spared_mb(c)).sum::<u64>();
+        self.pause_until_freed(wanted_mb.saturating_sub(coming_mb), spared_mb, 0, cause);
+    }
+
+    /// `frees_mb` is `None` for a container that is no candidate.
+    fn pause_until_freed(
+        &mut self,
+        mut short_mb: u64,
+        frees_mb: fn(&Container) -> Option<u64>,
+        rest_us: Micros,
+        cause: Cause,
+    ) -> Option<Time> {
+        if short_mb == 0 {
+            return None;
+        }
         let idle = self
             .pool
             .active()
-            .filter(|(_, c)| self.memory().usage(c) == Usage::Idle && self.memory().may_take(c, cause));
-        let mut idle = Vec::from_iter(idle.map(|(number, c)| Pausable {
+            .filter(|(_, c)| self.memory().usage(c) == Usage::Idle && self.memory().may_take(c, cause))
+            .filter_map(|(number, c)| Some((number, c, frees_mb(c)?)));
+        let mut idle = Vec::from_iter(idle.map(|(number, c, frees_mb)| Pausable {
             is_busy: c.veto(self.now, self.cfg()) == Some(VetoReason::Busy),
             has_work: c.veto(self.now, self.cfg()).is_some(),
             idle_since: c.idle_since,
             number,
-            frees_mb: c.frees_mb(IntentKind::Pause),
+            frees_mb,
         }));
         idle.sort_unstable();
         for Pausable { idle_since, number, frees_mb, .. } in idle {
@@ -137,7 +177,7 @@ impl Node {
     }
 
     /// Removes paused containers until `wanted_mb` are free or being freed.
-    fn remove_paused(&mut self, wanted_mb: u64, pinned: &[u64], cause: Cause) {
+    fn remove_paused(&mut self, wanted_mb: u64, spared: &BTreeSet<u64>, cause: Cause) {
         let needed_mb = wanted_mb.saturating_sub(self.memory().survey().coming_mb);
         // Containers that are being paused will be candidates in a moment, so nobody's veto is overruled yet.
         let pausing =
@@ -159,8 +199,10 @@ impl Node {
         // A container that a claim waits to resume goes last, and not at all if room is being made for that claim.
         // So does one that is kept warm. Vetoed ones go before these.
         let may_go = |(number, c): &(u64, &Container)| {
-            if self.memory().is_claimed(*number, c) {
-                cause == Cause::Demand && !pinned.contains(number)
+            if spared.contains(number) {
+                false
+            } else if self.memory().is_claimed(*number, c) {
+                cause == Cause::Demand
             } else {
                 let is_for_slack = self.claims.queued().is_empty();
                 !(is_for_slack && cause != Cause::Demand && c.is_in_use(self.now))

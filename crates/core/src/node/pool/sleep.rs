@@ -1,16 +1,20 @@
 //! What the core knows of the swap. The kernel decides which pages go there, under one limit for all containers. So the
-//! swap only adds to the room for charges, and the other rules make room when that is spent.
+//! swap only adds to the room for charges, and the other rules make room when that is spent. Once the kernel has to page,
+//! the node tells it which memory only a start has touched.
 //!
 //! A *sleeper* is a paused container that is mostly in swap. A claim resumes it like any other.
 
 use crate::cause::ColdCause;
+use crate::container::{Container, Lifecycle};
 use crate::history::Fact;
 use crate::node::Node;
-use crate::output::Event;
+use crate::output::{Event, Output};
 use crate::time::Micros;
 
 /// A smaller container would not be worth a swap.
 const LEAST_SLEEPER_MB: u64 = 16;
+/// At each measurement of the swap, which leaves the disk time for reads.
+const MOST_STARTS_PAGED: usize = 2;
 
 /// What a node shows of its swap.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -21,6 +25,9 @@ pub struct SleepView {
     pub missed_us: Micros,
     /// The day's writes are used up.
     pub lacks_writes: bool,
+    /// Containers have kept waiting for pages for a while, and hold so much in memory and in swap.
+    pub is_paging: bool,
+    pub charged_mb: u64,
 }
 
 impl Node {
@@ -30,13 +37,36 @@ impl Node {
             swap_mb: self.pool.swap_mb(),
             missed_us: self.swap.missed_us.0,
             lacks_writes: self.swap.lacks_writes(self.now),
+            is_paging: self.keeps_paging(),
+            charged_mb: self.pool.charged_mb(),
         }
     }
 
-    pub(in crate::node) fn handle_host_swap_measured(&mut self, size_mb: u64, written_mb: u64) {
+    pub(in crate::node) fn handle_host_swap_measured(&mut self, size_mb: u64, written_mb: u64, faults: u64) {
         let before_mb = self.swap.room_mb();
         self.swap.update(size_mb, written_mb, self.pool.charged_mb(), &self.env.cfg, self.now);
         self.env.memory_moved |= self.swap.room_mb() != before_mb || self.memory().excess_mb() > 0;
+        self.swap.note_faults(faults, self.now);
+        self.review_protection();
+        self.page_out_starts();
+        self.relieve_paging();
+    }
+
+    /// Each container has its turn once: between two runs, which have shown what it needs, or when it has been paused.
+    fn page_out_starts(&mut self) {
+        let is_paging = self.pool.charged_mb() > self.cfg().memory_mb && self.pool.swap_mb() > 0;
+        if !is_paging || self.swap.room_mb() == 0 || self.swap.lacks_writes(self.now) {
+            return;
+        }
+        let is_due = |c: &Container| {
+            let rests = c.state() == Lifecycle::Warm && c.runs_ended > 0 && c.busy_since().is_none();
+            (rests || c.state() == Lifecycle::Paused) && !c.is_start_paged_out.0 && c.resident_mb() >= LEAST_SLEEPER_MB
+        };
+        let due = self.pool.iter().filter(|(_, container)| is_due(container)).take(MOST_STARTS_PAGED);
+        for container in Vec::from_iter(due.map(|(number, _)| number)) {
+            self.pool.get_mut(container).into_iter().for_each(|it| it.is_start_paged_out.0 = true);
+            self.emit(Output::PageOutStart { container });
+        }
     }
 
     pub(in crate::node) fn handle_swap_measured(&mut self, number: u64, swap_mb: u64) {

@@ -61,7 +61,7 @@ impl Node {
         })
     }
 
-    /// Starts a container, and returns its number. The caller has checked that the action's memory is free.
+    /// Starts a container, and returns its number. The caller has checked that there is room.
     pub(in crate::node) fn begin_start(&mut self, name: &ActionId) -> Option<u64> {
         let action = self.actions.get(name)?;
         let spec = action.spec.clone();
@@ -82,8 +82,8 @@ impl Node {
         container.created_at = self.now - head_start_us;
         container.head_start_us.0 = head_start_us;
         container.allowance.mb = allowance_mb;
+        container.charge_mb = allowance_mb;
         self.add_container(number, container);
-        self.charge(number, allowance_mb);
         self.trials.note_start(name);
         self.actions.change(name, |action| action.replacements.0.started_at = self.now);
         self.note(Event::ContainerStarting { container: number, action: name.clone() });

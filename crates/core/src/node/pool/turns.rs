@@ -32,17 +32,18 @@ impl Node {
             holdings.add(container);
             unused_mb -= container.charge_mb.min(unused_mb);
         }
+        let memory = self.memory();
         let can_be_met = |claim: &Claim| {
-            let owing =
-                self.memory().busy().filter(|(n, c)| *n != number && self.memory().comes_free(c, claim, &holdings));
-            let freed_mb = container.charge_mb + owing.map(|(_, c)| c.charge_mb).sum::<u64>();
-            let need = self.memory().need_of(claim, 0, &survey);
-            claim.memory_mb <= unused_mb + freed_mb
-                && self.memory().copy_lacks_mb(claim, &need).is_none_or(|short_mb| short_mb <= freed_mb)
+            let owing = memory.busy().filter(|(n, c)| *n != number && memory.comes_free(c, claim, &holdings));
+            let giving = Vec::from_iter(owing.chain([(number, container)]));
+            let freed_mb = giving.iter().map(|(_, c)| c.charge_mb).sum::<u64>();
+            let kept_mb = || giving.iter().map(|(n, c)| memory.kept_from_copies_mb(*n, c)).sum::<u64>();
+            let copy_lacks_mb = memory.copy_lacks_mb(claim, &memory.need_of(claim, 0));
+            memory.needed_mb(claim) <= unused_mb + freed_mb && copy_lacks_mb.is_none_or(|mb| mb + kept_mb() <= freed_mb)
         };
-        let owed = Vec::from_iter(self.memory().owed_by(container, &holdings).filter(|claim| can_be_met(claim)));
+        let owed = Vec::from_iter(memory.owed_by(container, &holdings).filter(|claim| can_be_met(claim)));
         let charges_mb: u64 = owed.iter().map(|claim| claim.charge_mb).sum();
-        let short_mb = owed.first().map_or(0, |claim| claim.memory_mb.saturating_sub(unused_mb));
+        let short_mb = owed.first().map_or(0, |claim| memory.needed_mb(claim).saturating_sub(unused_mb));
         // A container that gives way but is held up by a long run does not excuse this one.
         let soon_us = self.costs().busy_for_us(container) + self.cfg().urgent_window_us;
         let giving = self

@@ -138,7 +138,11 @@ impl Node {
     /// Whether somebody waits for the memory or the instance of a container that has to go.
     pub(in crate::node) fn is_in_the_way(&self, container: &Container) -> bool {
         container.state() != Lifecycle::Retiring
-            || self.claims.queued().iter().any(|claim| claim.memory_mb > self.memory().survey().unused_mb)
+            || self
+                .claims
+                .queued()
+                .iter()
+                .any(|claim| self.memory().needed_mb(claim) > self.memory().survey().unused_mb)
             || self.actions.get(&container.action).is_none_or(|action| {
                 action.deleted
                     || action.switch.is_some()

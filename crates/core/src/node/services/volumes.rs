@@ -1,6 +1,7 @@
 //! Which peers get a service's volume, or its copy. [`crate::volume`] says who may start on it.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use crate::copies;
 use crate::ids::{ActionSpec, NodeId};
@@ -17,6 +18,19 @@ struct CopyRank {
 }
 
 impl Node {
+    /// Where a new volume goes. It pins its service, which may grow, so a node takes it only while the limits of all such
+    /// services fit its memory. Otherwise the least loaded does. `pinned_mb` has those limits by node.
+    pub fn volume_node(&self, spec: &ActionSpec, pinned_mb: &BTreeMap<NodeId, u64>) -> Option<NodeId> {
+        let profiles = BTreeMap::from_iter(self.profiles().filter_map(|(node, profile)| Some((node, profile?))));
+        let burden = |node: &NodeId| {
+            let profile = profiles.get(node)?;
+            let needed_mb = pinned_mb.get(node).unwrap_or(&0) + spec.memory_mb;
+            let percent = (100 * needed_mb).div_ceil(profile.memory_mb.max(1)).max(100);
+            Some((!profile.has_runtime(spec), Reverse(profile.preference(self.wishes(spec))), percent))
+        };
+        self.trial_nodes(spec).into_iter().min_by_key(burden)
+    }
+
     /// The peers that could run the service, the best first. `holder` has the copy, which spares most of a move's bytes.
     pub fn volume_heirs(&self, spec: &ActionSpec, holder: Option<&NodeId>) -> Vec<NodeId> {
         let spec = without_volume(spec);
@@ -62,7 +76,7 @@ impl Node {
     }
 }
 
-fn without_volume(spec: &ActionSpec) -> ActionSpec {
+pub(in crate::node) fn without_volume(spec: &ActionSpec) -> ActionSpec {
     let mut spec = spec.clone();
     spec.constraints.volume_label = None;
     spec

@@ -161,3 +161,20 @@ fn a_node_admits_its_share_of_the_calls_while_their_home_does_not_answer() {
         assert_eq!(admitted, [[true; 10].as_slice(), &[false; 5]].concat(), "{limit:?}");
     }
 }
+
+#[test]
+fn a_call_waits_for_its_only_host_that_falls_silent_if_that_was_starved() {
+    for (health, refused_at_once) in [(starved(), 0), (Health::default(), 1)] {
+        let mut rig = mesh(&["n2"]);
+        let profile = Profile { labels: BTreeSet::from(["gpu".to_owned()]), ..rig.node.profile().clone() };
+        rig.step(Input::PeerProfile { peer: NodeId::new("n2"), epoch: Epoch(1), profile: Arc::new(profile) });
+        rig.hear_health("n2", health);
+        rig.probe_without("nobody");
+        rig.pass(10 * SECOND);
+        rig.step(Input::PeerDown { peer: NodeId::new("n2"), epoch: Epoch(1) });
+        let constraints = Constraints { require: vec!["gpu".to_owned()], ..Constraints::default() };
+        let spec = Arc::new(ActionSpec { constraints, ..(*spec(1)).clone() });
+        assert_eq!(refused(&rig.invoke(1, &spec)).len(), refused_at_once);
+        assert_eq!(refused(&rig.pass(21 * SECOND)).len(), 1 - refused_at_once);
+    }
+}

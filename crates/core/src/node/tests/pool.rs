@@ -13,6 +13,8 @@ pub(super) struct Pool {
     calls: u128,
     /// What a container holds when it is paused.
     pub(super) held_mb: u64,
+    /// Otherwise its code loads for ever.
+    pub(super) ends_starts: bool,
 }
 
 impl Pool {
@@ -23,7 +25,7 @@ impl Pool {
     pub(super) fn with(config: Config) -> Self {
         let mut rig = Rig::with(config);
         rig.node = rig.node.with_estimates(Estimates::frozen()).with_prices(Prices::fixed(300 * MS));
-        Self { rig, running: Vec::new(), calls: 0, held_mb: HELD_MB }
+        Self { rig, running: Vec::new(), calls: 0, held_mb: HELD_MB, ends_starts: true }
     }
 
     /// Completes the engine calls among the outputs, and those that follow. Returns all outputs.
@@ -32,6 +34,9 @@ impl Pool {
         while let Some(output) = out.get(at).cloned() {
             at += 1;
             let inputs = match output {
+                Output::StartContainer { container, .. } if !self.ends_starts => {
+                    vec![Input::ContainerCreated { container }]
+                }
                 Output::StartContainer { container, .. } => {
                     vec![
                         Input::ContainerCreated { container },

@@ -147,7 +147,7 @@ fn a_swap_that_shrinks_costs_only_the_containers_that_no_longer_fit() {
     round(&mut pool, &all);
     pool.pass(HOUR);
     let kept_in = [8192, 2104, 0].map(|size_mb| {
-        pool.step(Input::HostSwapMeasured { size_mb, written_mb: 0 });
+        pool.step(Input::HostSwapMeasured { size_mb, written_mb: 0, faults: 0 });
         pool.pass(SECOND);
         kept(&pool)
     });
@@ -162,7 +162,7 @@ fn writes_beyond_their_budget_cost_containers_of_their_size_until_time_has_earne
     round(&mut pool, &all);
     pool.pass(HOUR);
     let mut write = |written_mb, then_us| {
-        pool.step(Input::HostSwapMeasured { size_mb: 8192, written_mb });
+        pool.step(Input::HostSwapMeasured { size_mb: 8192, written_mb, faults: 0 });
         pool.pass(then_us);
         (kept(&pool), pool.rig.node.sleep_view().lacks_writes)
     };
@@ -188,4 +188,36 @@ fn a_sleeper_is_adopted_asleep() {
     pool.step(Input::ContainerFound { found: 0, spec: spec(1), paused_mb: Some(200), swap_mb: 197 });
     pool.step(Input::ContainerAdopted { container: 1, paused: true });
     assert_eq!((pool.rig.node.memory_used_mb(), pool.rig.node.sleep_view().sleepers), (3, 1));
+}
+
+#[test]
+fn each_team_has_its_busy_containers_protected_up_to_its_share_while_another_is_busy_too() {
+    let (mut pool, hogs) = (with_swap(8192), functions::<6>());
+    let protections = |pool: &mut Pool| {
+        let out = pool.step(Input::HostSwapMeasured { size_mb: 8192, written_mb: 0, faults: 0 });
+        Vec::from_iter(pick!(out, Output::Protect { container, is_protected } => (*container, *is_protected)))
+    };
+    hogs.iter().for_each(|spec| drop(pool.call(spec)));
+    assert_eq!(protections(&mut pool), []);
+    let theirs = named("other", "f", 1);
+    pool.run(&theirs);
+    assert_eq!(protections(&mut pool), [(1, true), (7, true)]);
+    pool.pass(10 * SECOND);
+    assert_eq!(protections(&mut pool), [(1, false), (7, false)]);
+}
+
+#[test]
+fn what_starts_have_left_is_paged_out_once_between_runs_and_only_when_the_kernel_has_to_page() {
+    let (mut pool, all) = (with_swap(8192), functions::<5>());
+    let paged = |pool: &mut Pool| {
+        let out = pool.step(Input::HostSwapMeasured { size_mb: 8192, written_mb: 0, faults: 0 });
+        Vec::from_iter(pick!(out, Output::PageOutStart { container } => *container))
+    };
+    round(&mut pool, &all[..3]);
+    pool.step(Input::SwapMeasured { container: 1, swap_mb: 5 });
+    assert_eq!(paged(&mut pool), []);
+    all[3..].iter().for_each(|spec| drop(pool.call(spec)));
+    assert_eq!([0; 3].map(|_| paged(&mut pool)), [vec![1, 2], vec![3], vec![]]);
+    pool.end(&all[4]);
+    assert_eq!(paged(&mut pool), [5]);
 }

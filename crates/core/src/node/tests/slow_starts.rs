@@ -51,11 +51,14 @@ fn lasting_demand_for_an_action_that_never_ran_starts_one_round_in_free_memory()
 }
 
 #[test]
-fn a_start_that_would_displace_a_slow_container_needs_twice_the_backlog() {
-    for (memory_mb, backlog, needed) in [(700, 150, 1), (560, 150, 0), (560, 210, 1)] {
+fn a_start_that_would_displace_a_slow_container_needs_twice_the_backlog_and_none_displaces_one_in_use() {
+    for (memory_mb, idle_s, backlog, needed) in
+        [(700, 0, 150, 1), (560, 600, 150, 0), (560, 600, 210, 1), (560, 0, 900, 0)]
+    {
         let mut rig = Rig::with(Config { memory_mb, ..Config::default() });
         let other = rig.warm_slowly(&named("ns", "other", 1));
         rig.pause_idle(other, 90);
+        rig.pass(idle_s * SECOND);
         rig.warm_slowly(&spec(1));
         let mut out = calls(&mut rig, &spec(1), backlog, 0);
         if rig.state(other) == Some(Lifecycle::Removing) {

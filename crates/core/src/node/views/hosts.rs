@@ -14,7 +14,7 @@ use crate::node::action::Action;
 use crate::parts::backlog::Backlog;
 use crate::parts::peer_view::{Peer, PeerView};
 use crate::placement::{Profile, Wishes};
-use crate::pressure::Pressure;
+use crate::pressure::{Paging, Pressure};
 use crate::quota::Quotas;
 use crate::time::{Micros, SECOND};
 
@@ -29,6 +29,7 @@ pub(in crate::node) struct Hosts<'n> {
     pub(in crate::node) profile: &'n Profile,
     pub(in crate::node) is_draining: bool,
     pub(in crate::node) pressure: Pressure,
+    pub(in crate::node) paging: Paging,
     pub(in crate::node) peers: &'n PeerView,
     pub(in crate::node) quotas: &'n Quotas,
     pub(in crate::node) verdicts: &'n Verdicts,

@@ -1,13 +1,12 @@
 //! How much of this node's memory can be had, and how soon. `needs` says how much a claim takes, `victims` which paused
-//! containers go for it, `swap` which claims may not count on the swap, and `turns` which busy ones give way.
+//! containers go for it, `copies` what a further copy may not take, and `turns` which busy ones give way.
 
+mod copies;
 mod needs;
-mod swap;
 mod turns;
 mod victims;
 
-use self::needs::GrowthReserve;
-pub(in crate::node) use self::needs::Need;
+pub(in crate::node) use self::needs::{Ahead, Need};
 pub(in crate::node) use self::turns::Holdings;
 pub(in crate::node) use self::victims::Victim;
 use super::Costs;
@@ -22,6 +21,7 @@ use crate::parts::peer_view::PeerView;
 use crate::parts::pool::ContainerPool;
 use crate::parts::swap::Swap;
 use crate::policy::KeepAlive;
+use crate::pressure::{Pressure, Processors};
 use crate::quota::Quotas;
 use crate::time::{Micros, SECOND, Time};
 
@@ -34,8 +34,6 @@ const SPARE_PAUSED_DIVISOR: u64 = 10;
 const RESTARTS_WAITED: u64 = 2;
 /// It waits for runs for at most `max_memory_wait` divided by this. After that the runs need the memory more.
 const SPARE_IN_USE_DIVISOR: u64 = 2;
-/// Peers are told the room for a container of the default limit.
-const USUAL_LIMIT_MB: u64 = 256;
 /// A program that takes this long to exit counts as busy.
 const SLOW_EXIT_US: Micros = SECOND;
 
@@ -45,6 +43,7 @@ pub(in crate::node) struct Memory<'n> {
     pub(in crate::node) now: Time,
     pub(in crate::node) cfg: &'n Config,
     pub(in crate::node) costs: Costs<'n>,
+    pub(in crate::node) processors: &'n Processors,
     pub(in crate::node) actions: &'n Actions,
     pub(in crate::node) pool: &'n ContainerPool,
     pub(in crate::node) cells: &'n Cells,
@@ -68,7 +67,7 @@ pub(in crate::node) enum Usage {
     Paused,
 }
 
-/// The node's memory, with its swap, by how soon it can be had. Each figure includes the one before.
+/// The node's memory, with its swap, by how soon it can be had.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::node) struct Survey {
     pub(in crate::node) free_mb: u64,
@@ -78,8 +77,9 @@ pub(in crate::node) struct Survey {
     pub(in crate::node) ready_mb: u64,
     /// Free when all containers but the busy ones are removed.
     pub(in crate::node) unused_mb: u64,
-    /// The figures above include it.
-    pub(in crate::node) reserve: GrowthReserve,
+    /// The part of that which a container can count on to grow. An idle function's charge is none of it, since a call
+    /// needs no claim to make it busy.
+    pub(in crate::node) spare_mb: u64,
 }
 
 impl<'n> Memory<'n> {
@@ -87,29 +87,25 @@ impl<'n> Memory<'n> {
     /// Room in the swap costs nothing, but does not count as ready. So a new container goes where memory is free.
     pub(in crate::node) fn room_for(&self, limit_mb: Option<u64>) -> Room {
         let survey = self.survey();
-        let claimed_mb = self.claimed_mb(survey.reserve.unused_mb, limit_mb);
+        let claimed_mb = self.claims.coming_mb();
         let unused_mb = survey.unused_mb.min(self.cfg.memory_mb + claimed_mb);
-        let idle_s = self.pool.paused().next().map_or(0, |(_, victim)| self.now.since(victim.idle_since) / SECOND);
+        let victim = self.pool.paused().next().filter(|_| self.swap.room_mb() == 0);
+        let idle_s = victim.map_or(0, |(_, victim)| self.now.since(victim.idle_since) / SECOND);
         Room {
-            ready_mb: self.ready_mb(&survey, limit_mb).saturating_sub(self.swap.room_mb()),
+            ready_mb: self.ready_mb(&survey).saturating_sub(self.swap.room_mb()),
             unused_mb: unused_mb.saturating_sub(claimed_mb),
             total_mb: self.cfg.memory_mb,
             costly_mb: self.costly_mb(&Survey { unused_mb, ..survey }, limit_mb.map_or(u64::MAX, |mb| mb + claimed_mb)),
             // Rounded down to a power of two, so that it seldom changes.
             idle_s: idle_s.checked_ilog2().map_or(0, |bits| 1 << bits),
+            paging: self.swap.paging(self.pool.charged_mb(), self.cfg),
             ..Room::default()
         }
     }
 
     /// What a new container can have without an eviction.
-    pub(in crate::node) fn ready_mb(&self, survey: &Survey, limit_mb: Option<u64>) -> u64 {
-        let kept_mb = self.claimed_mb(survey.reserve.ready_mb, limit_mb) + self.pool.slack_mb(self.cfg.memory_mb);
-        survey.ready_mb.saturating_sub(kept_mb)
-    }
-
-    /// A new container's limit has to fit anyway, and serves as the reserve as far as it goes.
-    fn claimed_mb(&self, reserve_mb: u64, limit_mb: Option<u64>) -> u64 {
-        self.claims.coming_mb() + reserve_mb.saturating_sub(limit_mb.unwrap_or(USUAL_LIMIT_MB))
+    pub(in crate::node) fn ready_mb(&self, survey: &Survey) -> u64 {
+        survey.ready_mb.saturating_sub(self.claims.coming_mb() + self.pool.slack_mb(self.cfg.memory_mb))
     }
 
     /// The bound on all charges.
@@ -137,10 +133,12 @@ impl<'n> Memory<'n> {
         let mut busy_mb = self.cells.stuck_mb(self.now);
         let mut idle_mb = 0;
         let mut leaving_mb = 0;
-        let mut reserve = GrowthReserve::default();
+        let mut running_mb = busy_mb;
         for (_, container) in self.pool.active() {
             let usage = self.usage(container);
-            reserve.add(container, usage);
+            if usage == Usage::Busy || !(container.is_service || container.is_frozen) {
+                running_mb += container.charge_mb;
+            }
             let lowering_mb = container.charge_mb - container.lowered_mb();
             leaving_mb += lowering_mb;
             match usage {
@@ -157,7 +155,7 @@ impl<'n> Memory<'n> {
             coming_mb: free_mb + leaving_mb,
             ready_mb: free_mb + leaving_mb + idle_mb,
             unused_mb,
-            reserve,
+            spare_mb: self.capacity_mb().saturating_sub(running_mb),
         }
     }
 
@@ -189,26 +187,27 @@ impl<'n> Memory<'n> {
         }
     }
 
-    /// When `total_mb` can be free, without removing paused containers of `pinned_mb`, which are to be resumed.
+    /// When a claim can have what it needs, behind the claims ahead of it.
     ///
     /// One running container displaces many paused ones. So a claim first waits a little for a run that is about to end,
     /// the longer the more containers it would evict.
     pub(in crate::node) fn outlook(
         &self,
         claim: &Claim,
-        total_mb: u64,
-        pinned_mb: u64,
+        need: &Need,
+        ahead: Ahead,
         survey: &Survey,
         holdings: &Holdings,
     ) -> Outlook {
         let Some(action) = self.actions.get(&claim.action) else { return Outlook::Unknown };
         let start_us = self.costs.start_us(action);
-        if total_mb <= survey.free_mb {
+        let total_mb = need.free_mb(ahead);
+        if total_mb <= survey.free_mb && need.spare_mb(ahead) <= survey.spare_mb {
             return Outlook::Coming(0);
+        } else if need.spare_mb(ahead) > survey.unused_mb {
+            return self.outlook_after_runs(claim, need.spare_mb(ahead) - survey.unused_mb, holdings);
         } else if total_mb <= survey.ready_mb {
             return Outlook::Coming(self.costs.resume_us(action));
-        } else if total_mb + pinned_mb > survey.unused_mb {
-            return self.outlook_after_runs(claim, total_mb + pinned_mb - survey.unused_mb, holdings);
         }
         // A stalled call waits only for one that has grown before it, and may give that memory back.
         let has_grown = |c: &Container| c.allowance.kept_until.is_some() && !c.is_stalled() && c.busy_since().is_some();
@@ -217,10 +216,22 @@ impl<'n> Memory<'n> {
         }
         let short_mb = total_mb - survey.ready_mb;
         // The claims ahead will run in the same memory, one after the other.
-        let runs_us = self.runs_free(claim, short_mb.min(claim.memory_mb), holdings).map(|(runs_us, _)| runs_us);
+        let runs_us = self.runs_free(claim, short_mb.min(need.charge_mb), holdings).map(|(runs_us, _)| runs_us);
         // A claim ahead is about to become a run, which may be a short one.
-        let is_behind = total_mb > claim.memory_mb.max(survey.reserve.unused_mb + claim.charge_mb);
-        let restarts_us = self.restarts_us(short_mb);
+        let is_behind = ahead.charged_mb > 0;
+        // One more start would only slow the others down, and the end of one brings a victim that is seldom called.
+        let is_start = claim.grows.is_none() && need.paused.is_none();
+        if is_start
+            && self.has_starts_for_all_processors()
+            && self.awaits_start(claim, holdings)
+            && self.restarts_us(short_mb) > 0
+        {
+            return Outlook::AfterRuns(runs_us.unwrap_or(start_us));
+        }
+        // A container keeps what it holds when its start or its run ends, so no wait spares the victims for that part.
+        let passing_mb = ahead.charged_mb + self.busy().map(|(_, c)| c.frees_mb(IntentKind::Pause)).sum::<u64>();
+        let anyway_us = if claim.grows.is_none() { self.restarts_us(short_mb.saturating_sub(passing_mb)) } else { 0 };
+        let restarts_us = self.restarts_us(short_mb).saturating_sub(anyway_us);
         if let Some(wait_us) = runs_us.or(is_behind.then_some(start_us.min(restarts_us)))
             && self.spares_in_use(claim, wait_us, restarts_us, holdings)
         {
@@ -242,6 +253,11 @@ impl<'n> Memory<'n> {
         }
     }
 
+    fn has_starts_for_all_processors(&self) -> bool {
+        let starts = self.pool.active().filter(|(_, container)| container.is_starting()).count() as u32;
+        self.processors.latest == Pressure::Saturated && 100 * starts >= self.processors.available_percent
+    }
+
     /// For a claim that lacks what only busy containers can give.
     pub(in crate::node) fn outlook_after_runs(&self, claim: &Claim, short_mb: u64, holdings: &Holdings) -> Outlook {
         self.runs_free(claim, short_mb, holdings).map_or(Outlook::Unknown, |(runs_us, _)| Outlook::AfterRuns(runs_us))
@@ -259,15 +275,15 @@ impl<'n> Memory<'n> {
     pub(in crate::node) fn outlook_for(&self, action: &Action) -> Outlook {
         let claim = self.claims.draft(&action.spec, self.now);
         let survey = self.survey();
-        let need = self.need_of(&claim, action.claims.count() as usize, &survey);
+        let need = self.need_of(&claim, action.claims.count() as usize);
         if let Some(short_mb) = self.copy_lacks_mb(&claim, &need) {
             return self.outlook_after_runs(&claim, short_mb, &self.holdings());
         }
-        let total_mb = self.claims.coming_mb() + need.free_mb(need.reserve.unused_mb);
-        if total_mb <= survey.free_mb {
+        let ahead = Ahead { charged_mb: self.claims.coming_mb(), ..Ahead::default() };
+        if need.free_mb(ahead) + need.gap_mb <= survey.free_mb {
             return Outlook::Coming(0);
         }
-        self.outlook(&claim, total_mb, need.held_mb, &survey, &self.holdings())
+        self.outlook(&claim, &need, ahead, &survey, &self.holdings())
     }
 
     /// How long a new claim of the action would wait for memory.

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use bollard::{API_DEFAULT_VERSION, Docker};
 use embermesh_engine::process::{Isolation, ProcessEngine, ProcessEngineConfig};
-use embermesh_engine::{Engine as _, Runtime};
+use embermesh_engine::{Engine as _, HostSwap, Runtime};
 use embermesh_host::clock::wall_ms;
 use embermesh_node::config::{EngineKind, NodeConfig};
 use nix::errno::Errno;
@@ -16,9 +16,9 @@ use nix::unistd::{AccessFlags, access, geteuid};
 
 use super::Finding;
 use crate::agent::OWN_PROGRAM;
-use crate::host_node;
 use crate::launch::systemd;
 use crate::output::{human_bytes, human_duration, utc};
+use crate::{host_node, swap};
 
 pub(super) const SET_CLOCK: &str = "turn time synchronisation on: `timedatectl set-ntp true`";
 const CLOCK_SLACK: Duration = Duration::from_secs(60);
@@ -30,6 +30,7 @@ const INSTALL: &str = "install it in the agent's PATH to run such actions; `syst
 /// What a running agent has found itself. It counts instead of this command's checks.
 pub(super) struct Seen {
     pub(super) is_running: bool,
+    pub(super) swap_budget_mb: Option<u64>,
     pub(super) isolation: Option<Isolation>,
     pub(super) missing_runtimes: Option<Vec<String>>,
 }
@@ -38,6 +39,7 @@ pub(super) async fn check(config: &NodeConfig, seen: Seen) -> Vec<Finding> {
     let data_dir = path::absolute(&config.node.data_dir).unwrap_or_default();
     // A missing data folder would be created here.
     let existing = data_dir.ancestors().find(|folder| folder.exists()).unwrap_or(Path::new("/"));
+    let seen_budget_mb = seen.swap_budget_mb;
     let mut findings = vec![clock(&data_dir), rights(&data_dir, existing), disk(existing, config)];
     match config.engine.kind {
         EngineKind::Docker => findings.push(docker(&config.docker.socket).await),
@@ -50,7 +52,24 @@ pub(super) async fn check(config: &NodeConfig, seen: Seen) -> Vec<Finding> {
         Some(mend) => Finding::warning("memory", shares.summary, mend),
         None => Finding::ok("memory", shares.summary),
     }));
+    findings.extend(hosts_swap(config, seen_budget_mb));
     findings
+}
+
+/// `budget_mb` is that of a running node.
+fn hosts_swap(config: &NodeConfig, budget_mb: Option<u64>) -> Option<Finding> {
+    let may_swap = config.engine.swap.is_none_or(|size| size.as_mb() > 0);
+    match budget_mb {
+        _ if !may_swap => None,
+        _ if HostSwap::read().total_mb == 0 => {
+            Some(Finding::ok("swap", format!("{}. {}", swap::NO_SWAP, swap::SET_UP)))
+        }
+        Some(0) => {
+            let found = "the node does not use this host's swap: see docs/reference/sleep.md#when-a-node-swaps";
+            Some(Finding::ok("swap", found))
+        }
+        _ => swap::exposure().map(|found| Finding::warning("swap", found, swap::mend_of_exposure())),
+    }
 }
 
 /// Without peers, only files from the future reveal a wrong clock.

@@ -219,8 +219,16 @@ impl Services for FaultyEngine {
 }
 
 impl Sleep for FaultyEngine {
-    fn host_swap(&self) -> Result<HostSwap, EngineError> {
-        offered(self.inner.sleep())?.host_swap()
+    fn host_swap(&self, may_swap: bool) -> Result<HostSwap, EngineError> {
+        offered(self.inner.sleep())?.host_swap(may_swap)
+    }
+
+    fn protect(&self, id: &str, is_protected: bool) {
+        self.inner.sleep().into_iter().for_each(|sleep| sleep.protect(id, is_protected));
+    }
+
+    fn page_out_start(&self, id: &str) {
+        self.inner.sleep().into_iter().for_each(|sleep| sleep.page_out_start(id));
     }
 
     fn measure_paused(&self) {

@@ -7,7 +7,7 @@ use super::Hosts;
 use crate::ids::{ActionSpec, NodeId};
 use crate::output::Fit;
 use crate::placement::Profile;
-use crate::pressure::Pressure;
+use crate::pressure::{Paging, Pressure};
 use crate::time::Micros;
 
 /// A node counts as about as roomy as another that has up to this many times its room.
@@ -28,6 +28,7 @@ pub(in crate::node) struct HostRank {
     /// The node is close to whoever waits for the container. For calls, that is their zone.
     pub(in crate::node) is_near: bool,
     pub(in crate::node) fit: Fit,
+    pub(in crate::node) paging: Reverse<Paging>,
     /// The rounds of other starts that go first.
     pub(in crate::node) rounds: Reverse<usize>,
     /// The node has about as much room as any that is its equal in all else. [`HostRank::compare_room`] sets it. A finer
@@ -48,6 +49,7 @@ impl Hosts<'_> {
             fetch_us: Reverse(self.fetch_us(node, spec)),
             is_near: node == self.id || self.is_in_own_zone(node),
             fit,
+            paging: Reverse(self.peers.get(node).map_or(self.paging, |peer| peer.room.paging)),
             rounds: Reverse(0),
             is_roomy: false,
         }

@@ -122,12 +122,7 @@ impl<'n> Memory<'n> {
         holdings: &Holdings,
     ) -> Option<(Micros, u64)> {
         let coming = self.busy().filter(|(_, container)| self.comes_free(container, claim, holdings));
-        // A container that ends needs no reserve any more.
-        let own_gap_mb = claim.memory_mb.saturating_sub(claim.charge_mb);
-        let frees_mb =
-            |c: &Container| c.charge_mb + if claim.grows.is_none() { c.gap_mb().saturating_sub(own_gap_mb) } else { 0 };
-        let mut ends: Vec<_> =
-            coming.map(|(_, container)| (self.costs.busy_for_us(container), frees_mb(container))).collect();
+        let mut ends = Vec::from_iter(coming.map(|(_, c)| (self.costs.busy_for_us(c), c.charge_mb)));
         ends.sort_unstable();
         let mut freed_mb = 0;
         ends.into_iter().find_map(|(in_us, charge_mb)| {

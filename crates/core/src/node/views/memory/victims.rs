@@ -64,7 +64,7 @@ impl<'n> Memory<'n> {
 
     /// How long the containers in use take to start again, if so much memory is freed by evictions.
     pub(super) fn restarts_us(&self, mut short_mb: u64) -> Micros {
-        if self.has_unused(short_mb) {
+        if short_mb == 0 || self.has_unused(short_mb) {
             return 0;
         }
         let mut restarts_us = 0;
@@ -94,7 +94,7 @@ impl<'n> Memory<'n> {
 
     /// Whether no other container of that size could run beside the claim's, unless one that is in use were evicted.
     pub(in crate::node) fn is_crowded_by(&self, need: &Need, survey: &Survey) -> bool {
-        let short_mb = (2 * need.charge_mb + need.gap_mb).saturating_sub(survey.ready_mb);
+        let short_mb = (2 * need.charge_mb).saturating_sub(survey.ready_mb);
         short_mb > 0 && self.restarts_us(short_mb) > 0
     }
 
@@ -128,11 +128,10 @@ impl<'n> Memory<'n> {
     fn paused_shares_mb(&self, needed_mb: u64) -> BTreeMap<&str, u64> {
         let mut held = BTreeMap::<_, u64>::new();
         self.pool.paused().for_each(|(_, c)| *held.entry(c.action.namespace()).or_default() += c.charge_mb);
-        let weight = |namespace| self.quotas.limits(namespace).and_then(|limits| limits.get(Limit::Weight));
         let mut held = Vec::from_iter(held.into_iter().map(|(namespace, held_mb)| PausedMemory {
             namespace,
             held_mb,
-            weight: weight(namespace).unwrap_or(1).clamp(1, 1 << 20),
+            weight: self.weight(namespace),
         }));
         held.sort_by_key(|paused| (paused.held_mb << 20) / paused.weight);
         let mut left_mb = held.iter().map(|paused| paused.held_mb).sum::<u64>().saturating_sub(needed_mb);
@@ -144,6 +143,10 @@ impl<'n> Memory<'n> {
             (namespace, share_mb)
         };
         held.into_iter().map(share).collect()
+    }
+
+    pub(in crate::node) fn weight(&self, namespace: &str) -> u64 {
+        self.quotas.limits(namespace).and_then(|limits| limits.get(Limit::Weight)).unwrap_or(1).clamp(1, 1 << 20)
     }
 
     pub(in crate::node) fn keep_view(&self, number: u64) -> Option<KeepView> {

@@ -1,0 +1,89 @@
+//! A node that has paged for a while offers an app to a peer with free memory, and removes its own container once the heir
+//! has one. An app with a volume moves with that. A move loses what the app has in memory, so no app with visitors is offered.
+
+use std::sync::Arc;
+
+use crate::container::{Cause, Container, Lifecycle};
+use crate::ids::ActionId;
+use crate::node::services::volumes::without_volume;
+use crate::node::{Action, Node};
+use crate::output::{IntentKind, Output};
+use crate::time::{Micros, SECOND};
+
+/// Paging counts as lasting after this time.
+const LASTING_US: Micros = 20 * SECOND;
+/// The time between two offers, which lets the first show in the faults and in its heir's room.
+const BETWEEN_OFFERS_US: Micros = 10 * SECOND;
+/// A container that has had a run within this time stays.
+const LEAST_IDLE_US: Micros = 60 * SECOND;
+/// One that is not in use, and has less than this in memory, would relieve nothing.
+const LEAST_RESIDENT_MB: u64 = 16;
+
+impl Node {
+    pub(in crate::node) fn keeps_paging(&self) -> bool {
+        self.hosts().paging.level > 0 && self.swap.faulting_us(self.now) >= LASTING_US
+    }
+
+    pub(in crate::node) fn relieve_paging(&mut self) {
+        if !self.keeps_paging() || !self.trades_offers() || !self.successions.is_empty() {
+            return;
+        }
+        let unvisited = self.pool.paused().filter(|(_, c)| c.intent.is_none() && self.has_no_visitors(c));
+        let mut unvisited = Vec::from_iter(unvisited.map(|(number, c)| (c.resident_mb(), number)));
+        unvisited.sort_unstable();
+        if let Some((_, original)) = unvisited.iter().find(|(_, number)| self.is_replaced(*number)) {
+            self.open_intent(*original, IntentKind::Remove, Cause::Memory);
+            return;
+        }
+        if self.now < self.offers.relief_at.0 {
+            return;
+        }
+        self.offers.relief_at.0 = self.now + BETWEEN_OFFERS_US;
+        for (_, number) in unvisited.into_iter().rev() {
+            if self.offer_for_relief(number) {
+                return;
+            }
+        }
+    }
+
+    /// Whether the move of an offered volume may go on. A visitor ends it.
+    pub fn offers_volume(&self, name: &ActionId) -> bool {
+        let mut containers = self.actions.get(name).into_iter().flat_map(|action| action.staying(&self.pool));
+        containers.all(|(_, container)| self.has_no_visitors(container))
+    }
+
+    /// Returns whether the container has been offered.
+    fn offer_for_relief(&mut self, number: u64) -> bool {
+        let container = &self.pool[number];
+        let Some(action) = self.worth_offering(number) else { return false };
+        let is_too_soon = action.moves.offered_at(number).is_some_and(|at| self.now < at + self.cfg().idle_timeout_us);
+        let relieves = container.is_in_use(self.now) || container.resident_mb() >= LEAST_RESIDENT_MB;
+        if is_too_soon || !relieves {
+            return false;
+        }
+        if action.spec.constraints.volume_label.is_none() {
+            return !self.quotas.is_limited(&action.spec) && self.offer(number);
+        }
+        // Each move needs a call, so an idle volume can't wander.
+        let unpinned = Action::new(Arc::new(without_volume(&action.spec)), action.hash);
+        let Some(heir) = self.heir_of_offer(&unpinned, |_| container.runs_started > 0) else { return false };
+        let action = container.action.clone();
+        self.note_offer(number, &heir);
+        self.emit(Output::OfferVolume { action, heir });
+        true
+    }
+
+    fn has_no_visitors(&self, container: &Container) -> bool {
+        container.state() == Lifecycle::Paused
+            && !container.has_sessions(self.now)
+            && self.now.since(container.idle_since) >= LEAST_IDLE_US
+    }
+
+    fn is_replaced(&self, number: u64) -> bool {
+        let container = &self.pool[number];
+        self.actions.get(&container.action).is_some_and(|action| action.moves.has_replaced(number))
+            && !self.memory().is_last_copy(number)
+            && !self.memory().is_claimed(number, container)
+            && self.memory().may_take(container, Cause::Memory)
+    }
+}

@@ -1,0 +1,52 @@
+//! The kernel knows no teams, so one that sweeps through much memory would page out the others' busy containers. While
+//! several namespaces are busy, each therefore has its busy containers *protected*, up to its share.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::container::Container;
+use crate::node::Node;
+use crate::output::Output;
+use crate::time::{Micros, SECOND};
+
+/// A container counts as busy for so long after a run, which covers a visitor's next click.
+const BUSY_US: Micros = 10 * SECOND;
+/// The shares add up to this much of the memory. The rest is for the others, and for cached files.
+const PROTECTED_PERCENT: u64 = 75;
+
+impl Node {
+    pub(in crate::node) fn review_protection(&mut self) {
+        let protected = self.to_protect();
+        let changed = self.pool.iter().filter(|(number, c)| c.is_protected.0 != protected.contains(number));
+        for container in Vec::from_iter(changed.map(|(number, _)| number)) {
+            let is_protected = protected.contains(&container);
+            self.pool.get_mut(container).into_iter().for_each(|it| it.is_protected.0 = is_protected);
+            self.emit(Output::Protect { container, is_protected });
+        }
+    }
+
+    fn to_protect(&self) -> BTreeSet<u64> {
+        let is_busy = |c: &Container| {
+            c.is_starting() || (c.may_grow() && (!c.runs().is_empty() || self.now.since(c.idle_since) < BUSY_US))
+        };
+        let mut teams = BTreeMap::<&str, Vec<(u64, u64)>>::new();
+        for (number, container) in self.pool.active().filter(|(_, container)| is_busy(container)) {
+            teams.entry(container.action.namespace()).or_default().push((container.charge_mb, number));
+        }
+        let mut protected = BTreeSet::new();
+        if teams.len() < 2 || self.swap.room_mb() == 0 {
+            return protected;
+        }
+        let weights: u64 = teams.keys().map(|namespace| self.memory().weight(namespace)).sum();
+        for (namespace, mut containers) in teams {
+            let mut share_mb =
+                self.cfg().memory_mb * PROTECTED_PERCENT / 100 * self.memory().weight(namespace) / weights;
+            containers.sort_unstable();
+            for (charge_mb, number) in containers {
+                let Some(left_mb) = share_mb.checked_sub(charge_mb) else { break };
+                share_mb = left_mb;
+                protected.insert(number);
+            }
+        }
+        protected
+    }
+}

@@ -1,0 +1,61 @@
+//! Moves a volume that the core offers to a peer, because this node keeps paging.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use embermesh_core::{ActionId, NodeId};
+use embermesh_types::volume::{State, VolumeView};
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use super::moving::Arrival;
+use super::{Error, VolumeKey, Volumes};
+
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+impl Volumes {
+    /// One volume moves at a time. The core makes the others' offers again later.
+    pub(crate) fn spawn_offer(self: &Arc<Self>, service: ActionId, heir: NodeId) {
+        let Ok(alone) = self.offering.clone().try_lock_owned() else { return };
+        let volumes = self.clone();
+        self.context.lifecycle().for_one_call(Box::pin(async move {
+            if let Err(error) = volumes.offer(&service, &heir).await {
+                tracing::info!(%service, %heir, %error, "an offered volume has not moved");
+            }
+            drop(alone);
+        }));
+    }
+
+    async fn offer(self: &Arc<Self>, service: &ActionId, heir: &NodeId) -> Result<(), Error> {
+        let is_its = |view: &&VolumeView| view.namespace == service.namespace() && view.service == service.name();
+        let Some(id) = self
+            .last_views
+            .lock()
+            .iter()
+            .filter(|it| it.state == State::Present)
+            .find(is_its)
+            .map(|it| it.place.id.clone())
+        else {
+            return Ok(());
+        };
+        let key = VolumeKey { namespace: service.namespace().to_owned(), id };
+        let (volume, _job) = self.begin_job(&key).await?;
+        let undone = CancellationToken::new();
+        let until_visited = async {
+            while self.context.driver().look(|core| core.offers_volume(service)) {
+                sleep(LOOK_EVERY).await;
+            }
+            undone.cancel();
+            std::future::pending().await
+        };
+        let arrival = tokio::select! {
+            biased;
+            never = until_visited => never,
+            arrival = Box::pin(self.move_to(&volume, heir, &undone)) => arrival?,
+        };
+        match arrival {
+            Arrival::Serves => Ok(()),
+            Arrival::FailsToStart => self.take_back(&key, heir).await,
+        }
+    }
+}

@@ -1,0 +1,46 @@
+#!/bin/sh
+# Starts or stops a swap that is encrypted with a new key each time, and the kernel's compression in front of it.
+# `embermesh swap on` installs this script, and `embermesh swap off` removes it. Either step may be repeated.
+set -eu
+PATH=$PATH:/usr/sbin:/sbin
+file=/var/embermesh.swap
+name=embermesh-swap
+device=/dev/mapper/$name
+before=/run/$name.before
+
+is_on() { [ -e $device ] && grep -q -e "^$device " -e "^$(readlink -f $device) " /proc/swaps; }
+
+# A kernel may lack a setting.
+tune() {
+    [ -e "$1" ] || return 0
+    echo "$1 $(cat "$1")" >> $before
+    echo "$2" > "$1"
+}
+
+start() {
+    is_on && return
+    stop
+    # Through the page cache, each page would stay in memory, and be charged to its container.
+    loop=$(losetup --find --show --direct-io=on $file)
+    # The loop device then lasts as long as the encrypted one.
+    trap 'losetup --detach "$loop"' EXIT
+    cryptsetup open --type plain --cipher aes-xts-plain64 --key-size 512 --key-file /dev/urandom "$loop" $name
+    mkswap $device > /dev/null
+    swapon --priority 10 $device
+    tune /sys/module/zswap/parameters/enabled Y
+}
+
+stop() {
+    if is_on; then swapoff $device; fi
+    if [ -e $device ]; then cryptsetup close $name; fi
+    if [ -e $before ]; then
+        while read -r setting value; do echo "$value" > "$setting"; done < $before
+        rm $before
+    fi
+}
+
+case "${1:-}" in
+start) start ;;
+stop) stop ;;
+*) echo "usage: $0 start|stop" >&2 && exit 2 ;;
+esac
