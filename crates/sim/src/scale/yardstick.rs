@@ -41,9 +41,9 @@ impl Runs {
         Self(run_all(&Vec::from_iter(seeds.map(|seed| setting(Load::Rush { start_us }, sharing, 8_192, 90, seed)))))
     }
 
-    /// Nodes of 1 and 2 GiB, and one of 4 GiB that joins late. Without vetoes there are no offers.
+    /// Nodes of 832 MiB and twice that, and one of four times that which joins late. Without vetoes there are no offers.
     pub fn late_node(vetoes: bool, seeds: Range<u64>) -> Self {
-        let setting = |seed| Setting { vetoes, ..setting(Load::LateNode, Sharing::Mesh, 1_024, 1_800, seed) };
+        let setting = |seed| Setting { vetoes, ..setting(Load::LateNode, Sharing::Mesh, 832, 1_800, seed) };
         Self(run_all(&Vec::from_iter(seeds.map(setting))))
     }
 

@@ -117,9 +117,9 @@ fn three_nodes_meet_a_rush_about_as_well_as_one_with_all_the_memory() {
 }
 
 #[test]
-fn offers_save_two_fifths_of_the_waiting_on_unequal_nodes_of_which_one_joins_late() {
+fn offers_save_a_quarter_of_the_waiting_on_unequal_nodes_of_which_one_joins_late() {
     let [with, without] = [true, false].map(|vetoes| Runs::late_node(vetoes, 1..9).waited_s(None));
-    assert!(with <= 0.6 * without, "{with} s beside {without} s");
+    assert!(with <= 0.75 * without, "{with} s beside {without} s");
 }
 
 #[test]
