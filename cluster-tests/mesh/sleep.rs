@@ -286,12 +286,15 @@ mod deep {
         let swap = Swap::of(2048);
         let mesh = Plan::nodes(1).each(with_budget("2GiB")).start();
         create_readers_asleep(&mesh[1], &["stalls", "reads"], 4_000);
-        let stalled = swap.with_stall(Duration::from_secs(2), || mesh[1].run("stalls", &json!({"mb": 0})));
-        assert_eq!(stalled.annotation("woken"), true, "{}", mesh[1].log());
         // At least 50 MB are in swap.
         swap.throttle("read", 11 << 20).unwrap();
         let began = Instant::now();
         assert_eq!(mesh[1].run("reads", &json!({"mb": 0})).annotation("woken"), true);
         assert!(began.elapsed() > Duration::from_secs(4), "the call did not outlast its timeout");
+        swap.throttle("read", 0).unwrap();
+        // The kernel's readahead may have brought some of the other's pages back.
+        put_to_sleep(&mesh[1], &["stalls"]);
+        let stalled = swap.with_stall(Duration::from_secs(2), || mesh[1].run("stalls", &json!({"mb": 0})));
+        assert_eq!(stalled.annotation("woken"), true, "{}", mesh[1].log());
     }
 }

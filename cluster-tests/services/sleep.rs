@@ -2,10 +2,9 @@
 
 use std::io::Write as _;
 use std::net::TcpListener;
-use std::time::{Duration, Instant};
 
 use super::{SERVER, Site, read_until};
-use crate::support::swap::{SWEEPS, Swap, put_to_sleep};
+use crate::support::swap::{Swap, put_to_sleep};
 use crate::support::{Plan, SOON, Settings};
 
 /// Makes the server large and slow to start. It sends a database the first bytes that it gets from there.
@@ -39,7 +38,11 @@ fn a_sleeping_service_keeps_its_connections() {
 }
 
 mod deep {
+    use std::time::{Duration, Instant};
+
     use super::*;
+    use crate::support::swap::SWEEPS;
+    use crate::support::{expect_words, until};
 
     #[test]
     #[ignore = "needs root, Python, and a host without swap"]
@@ -49,6 +52,7 @@ mod deep {
         let site = Site::start(plan.set("EMBERMESH_PROTOCOL_CONCURRENT_GRACE", "1s"));
         site.user.saves("sweeps.py", &SWEEPS.replace("MB", "220"));
         site.user.types(0, "embermesh drain --node n2");
+        until("n1 knows of the drain", || site.mesh.sees(1, "n2", "draining"));
         for (name, options) in [("kept", "--volume"), ("plain", "")] {
             site.user.saves(&format!("{name}/index.html"), name);
             let run = "sleep 3; cd ${EMBERMESH_VOLUME:-.}; echo >> starts; exec python3 -m http.server $PORT";
@@ -70,6 +74,6 @@ mod deep {
         }
         assert!(began.elapsed() > Duration::from_secs(50), "an app has moved soon after its last visitor");
         assert_eq!(["kept", "plain"].map(starts), [2, 1]);
-        crate::support::expect_words(&site.user.types(0, "embermesh doctor || true"), &["keep waiting for the swap"]);
+        expect_words(&site.user.types(0, "embermesh doctor || true"), &["keep waiting for the swap"]);
     }
 }
