@@ -1,6 +1,7 @@
 //! Containers in real swap, with both engines, and each way in which a swap fails.
 
 use std::process::Command;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
@@ -216,18 +217,28 @@ fn neither_an_upgraded_node_nor_a_new_one_beside_it_swaps_unasked() {
 fn a_team_that_sweeps_through_more_than_the_memory_does_not_page_out_anothers_busy_app() {
     let _swap = Swap::of(2048);
     let mesh = Plan::nodes(1).each(with_budget("2GiB")).set("EMBERMESH_PROTOCOL_PAUSE_GRACE", "1m").start();
-    let call = |name: &str| {
+    let call_with = |name: &str, args: Value| {
         let (namespace, name) = name.split_once('/').unwrap();
         let path = format!("/api/v1/namespaces/{namespace}/actions/{name}?blocking=true&result=true");
-        mesh[1].post(&path, &json!({})).expect(200)["waits"].as_u64().unwrap()
+        mesh[1].post(&path, &args).expect(200)["waits"].as_u64().unwrap()
     };
+    let call = |name| call_with(name, json!({}));
     for (path, mb) in [("quiet/actions/app", 80), ("loud/actions/a", 220), ("loud/actions/b", 220)] {
         let exec = json!({"kind": "python:3", "code": SWEEPS.replace("MB", &mb.to_string())});
         mesh[1]
             .put(&format!("/api/v1/namespaces/{path}"), &json!({"exec": exec, "limits": {"memory": 256}}))
             .expect(200);
     }
-    let sweep = || ["loud/a", "loud/b", "loud/a", "loud/b"].map(call).iter().sum::<u64>();
+    // However long the disk takes for a sweep, the quiet app stays busy, without touching its memory.
+    let sweep = || {
+        thread::scope(|scope| {
+            let loud = scope.spawn(|| ["loud/a", "loud/b", "loud/a", "loud/b"].map(call).iter().sum::<u64>());
+            while !loud.is_finished() {
+                call_with("quiet/app", json!({"rest_s": 0.5}));
+            }
+            loud.join().unwrap()
+        })
+    };
     // The node looks at its teams once a second.
     let began = Instant::now();
     while began.elapsed() < Duration::from_secs(3) {

@@ -14,12 +14,16 @@ use super::api::action_path;
 use super::{Agent, take_turn, until};
 
 /// A Python function that writes to each page of so many `MB`, and tells how often it has had to wait for one.
-pub(crate) const SWEEPS: &str = "import resource
+/// With `rest_s`, it only sleeps.
+pub(crate) const SWEEPS: &str = "import resource, time
 held = bytearray(MB << 20)
 def main(args):
     waits = lambda: resource.getrusage(resource.RUSAGE_SELF).ru_majflt
     before = waits()
-    held[::4096] = b'x' * (len(held) // 4096)
+    if 'rest_s' in args:
+        time.sleep(args['rest_s'])
+    else:
+        held[::4096] = b'x' * (len(held) // 4096)
     return {'waits': waits() - before}
 ";
 
