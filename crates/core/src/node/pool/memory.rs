@@ -8,6 +8,10 @@ use crate::ids::ActionId;
 use crate::node::{Node, Timer};
 use crate::output::{Output, Room};
 use crate::policy::KeepView;
+use crate::time::{Micros, SECOND};
+
+/// A popular server stays in use through a lull, or it would make way for each that has had one visit since.
+const IN_USE_PER_REQUEST_US: Micros = 10 * SECOND;
 
 impl Node {
     /// What peers are told of this node's memory and processors.
@@ -55,7 +59,10 @@ impl Node {
             let is_costly = view.last_copy && view.start_us >= self.cfg().slow_start_us;
             let starts = if is_costly { 1 + view.runs.max(1).ilog2() } else { 0 };
             let visited_until = container.visited_at.0.map_or(container.idle_since, |at| at + VISIT_US);
-            let in_use_until = visited_until.max(container.idle_since + self.env.keep.in_use_us(&view));
+            let is_only_server = container.is_service && view.last_copy;
+            let earned_us =
+                if is_only_server { view.runs.saturating_mul(IN_USE_PER_REQUEST_US).min(VISIT_US) } else { 0 };
+            let in_use_until = visited_until.max(container.idle_since + earned_us.max(self.env.keep.in_use_us(&view)));
             self.pool.rank(number, self.env.keep.value(&view), view.start_us * u64::from(starts), in_use_until);
         }
         self.recount(&name);

@@ -151,3 +151,15 @@ fn a_functions_room_pauses_idle_functions_and_no_service() {
     call_each(&mut pool, &[large]);
     assert_eq!([server, idle].map(|spec| pool.states_of(&spec)), [[Lifecycle::Warm], [Lifecycle::Paused]]);
 }
+
+#[test]
+fn a_popular_server_outlasts_a_lull_in_which_others_have_one_visit_each() {
+    let (mut pool, all) = (node(), apps::<12>(true, 256));
+    for _ in 0..30 {
+        visit_each(&mut pool, &all[..1]);
+    }
+    pool.pass(90 * SECOND);
+    visit_each(&mut pool, &all[1..]);
+    assert!(pool.rig.node.pool.containers().count() < all.len());
+    assert_eq!(starts(&visit_each(&mut pool, &all[..1])), 0);
+}
