@@ -65,7 +65,7 @@ pub struct Container {
     pub swap_mb: u64,
     /// The engine has been told to page others out first.
     pub(crate) is_protected: Aside<bool>,
-    /// It has been told to page out what only the start has touched.
+    /// The engine has paged out what only the start has touched.
     pub(crate) is_start_paged_out: Aside<bool>,
     pub(crate) pace: Aside<Box<Pace>>,
     pub(crate) vitals: Aside<Box<Vitals>>,
@@ -102,6 +102,8 @@ pub struct Container {
     pub(crate) in_use_until: Aside<Time>,
     /// When it last began a session, or had a visitor.
     pub(crate) visited_at: Aside<Option<Time>>,
+    /// When a client last came back with its session.
+    pub(crate) revisited_at: Aside<Option<Time>>,
     /// Set by a start or a resume, taken by the first run after it.
     pub fresh: Option<Served>,
     /// When the armed idle timer fires. Prevents duplicate timers.
@@ -247,6 +249,7 @@ impl Container {
             loss_us: Aside::default(),
             in_use_until: Aside::default(),
             visited_at: Aside::default(),
+            revisited_at: Aside::default(),
             fresh: None,
             idle_timer: None,
             stays: false,
@@ -311,6 +314,10 @@ impl Container {
 
     pub(crate) fn has_sessions(&self, now: Time) -> bool {
         self.visited_at.0.is_some_and(|at| now.since(at) < SESSION_US)
+    }
+
+    pub(crate) fn has_used_sessions(&self, now: Time) -> bool {
+        self.revisited_at.0.is_some_and(|at| now.since(at) < SESSION_US)
     }
 
     /// Whether it only finishes its runs, and is then paused or removed for another action.

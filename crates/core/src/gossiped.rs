@@ -47,9 +47,9 @@ impl fmt::Display for IntentNotice {
 
 /// Whether the node drains, and its room. Older versions read the first two fields, and take the second for free memory.
 pub fn facts_text(draining: bool, room: Room) -> String {
-    let Room { ready_mb, unused_mb, total_mb, idle_s, costly_mb, pressure, paging } = room;
+    let Room { ready_mb, unused_mb, total_mb, idle_s, costly_mb, pressure, paging, swaps } = room;
     let pressure = PRESSURES.iter().position(|known| *known == pressure).unwrap_or(0) as u64;
-    let rest = costly_mb.into_iter().chain([pressure, paging.level.into(), paging.excess.into()]);
+    let rest = costly_mb.into_iter().chain([pressure, paging.level.into(), paging.excess.into(), swaps.into()]);
     let rest = String::from_iter(rest.map(|number| format!(",{number}")));
     let rest = rest.trim_end_matches(",0");
     format!("{},{ready_mb},{unused_mb},{total_mb},{idle_s}{rest}", u8::from(draining))
@@ -70,6 +70,7 @@ pub fn facts(text: &str) -> Option<(bool, Room)> {
             costly_mb: std::array::from_fn(|_| number().unwrap_or(0)),
             pressure: number().and_then(|code| PRESSURES.get(code as usize).copied()).unwrap_or_default(),
             paging: Paging { level: small(number()), excess: small(number()) },
+            swaps: number() == Some(1),
         })
     };
     Some((draining, whole().unwrap_or(Room::free(ready_mb))))
@@ -195,6 +196,7 @@ mod tests {
             costly_mb: [0; 6],
             pressure: Pressure::Saturated,
             paging: Paging { level: 2, excess: 10 },
+            swaps: true,
         };
         assert_eq!(facts(&facts_text(true, room)), Some((true, room)));
         assert_eq!(facts(&(facts_text(false, room) + ",x")), Some((false, room)));

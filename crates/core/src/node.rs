@@ -482,7 +482,7 @@ impl Node {
             Input::RunFinished { container, run, end } => self.handle_run_finished(container, run, end),
             Input::BusyBegan { container } => self.handle_busy_began(container),
             Input::BusyEnded { container } => self.handle_busy_ended(container),
-            Input::SessionBegan { container } => self.note_visit(container),
+            Input::SessionBegan { container } => self.handle_session_began(container),
             Input::Streamed(stream) => self.handle_streamed(stream, false),
             Input::Transferred(stream) => self.handle_streamed(stream, true),
         }

@@ -590,6 +590,8 @@ pub struct Room {
     pub costly_mb: [u64; Room::LOSSES_US.len()],
     pub pressure: Pressure,
     pub paging: Paging,
+    /// Its containers may swap, so `unused_mb` costs no eviction until that swap is full.
+    pub swaps: bool,
 }
 
 impl Room {
@@ -598,6 +600,15 @@ impl Room {
     /// The room of a node that tells only its free memory, and removes nothing for a peer.
     pub fn free(free_mb: u64) -> Self {
         Self { ready_mb: free_mb, unused_mb: free_mb, total_mb: free_mb, ..Self::default() }
+    }
+
+    /// Whether the node pages less than one that pages so, and would still be less overfilled with so much more.
+    pub(crate) fn relieves(&self, other: Paging, added_mb: u64) -> bool {
+        let excess = u64::from(self.paging.excess) + (Paging::EXCESS_STEPS * added_mb).div_ceil(self.total_mb.max(1));
+        self.swaps
+            && self.fit(added_mb).loss_us() == Some(0)
+            && self.paging.level < other.level
+            && excess < u64::from(other.excess)
     }
 
     pub fn fit(&self, needed_mb: u64) -> Fit {

@@ -25,6 +25,11 @@ pub struct Paging {
     pub excess: u8,
 }
 
+impl Paging {
+    /// The `excess` of charges that are twice the memory.
+    pub(crate) const EXCESS_STEPS: u64 = 4;
+}
+
 /// The use of a host's processors since the last measurement, which the driver takes about once a second.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct ProcessorUse {

@@ -57,7 +57,7 @@ impl Swap {
             return Paging::default();
         };
         let level = (self.faults.0.per_s / NOTABLE_FAULTS_PER_S).checked_ilog2().map_or(0, |bits| 1 + bits / 2);
-        let excess = 4 * excess_mb / cfg.memory_mb.max(1);
+        let excess = Paging::EXCESS_STEPS * excess_mb / cfg.memory_mb.max(1);
         Paging { level: level as u8, excess: u8::try_from(excess).unwrap_or(u8::MAX) }
     }
 

@@ -15,10 +15,10 @@ use crate::ids::{ActionId, IntentId, NodeId};
 use crate::node::views::{HostRank, Usage, Victim, overdue_after};
 use crate::node::{Action, Node, Timer};
 use crate::output::{Event, Fit, Room};
+use crate::pressure::Paging;
 use crate::time::Time;
 
-/// An heir needs room for the charges of so many containers of the action, so that the successor does not leave it short itself. With
-/// room for one, callers in the yardstick's load with a late node waited 25 s instead of 15.
+/// An heir needs room for the charges of so many containers of the action, so that the successor does not leave it short itself.
 const HEIR_ROOM: u64 = 2;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -143,7 +143,7 @@ impl Node {
         let ranked = willing.filter_map(|(name, peer)| {
             let unseen = self.offers.unseen.iter().filter(|offer| offer.heir == *name && self.now < offer.until);
             let unseen_mb = unseen.clone().map(|offer| offer.memory_mb).sum();
-            if !self.has_room_for(peer.room, action, unseen_mb) {
+            if !self.has_room_for(peer.room, action, unseen_mb, self.hosts().paging) {
                 return None;
             }
             let rounds = Reverse(unseen.count() / self.cfg().parallel_starts);
@@ -188,7 +188,8 @@ impl Node {
             let has_failed = action.warmth.declines_until.is_some_and(|until| self.now < until);
             let promised = self.actions.values().filter(|a| a.warmth.asked(self.now) > 0 && a.claims.count() == 0);
             let promised_mb = promised.map(|other| self.memory().first_allowance_mb(other)).sum();
-            let has_room = self.has_room_for(self.room(), action, promised_mb);
+            let at_owner = self.peers.get(&intent.container.owner).map(|owner| owner.room.paging).unwrap_or_default();
+            let has_room = self.has_room_for(self.room(), action, promised_mb, at_owner);
             if has_failed || self.now < self.offers.full_until.0 || !has_room || !self.may_start(name) {
                 return;
             }
@@ -235,21 +236,25 @@ impl Node {
         victims
     }
 
-    /// The container's action, if that is slow to start and has no other copy. `min_warm` replaces its own containers.
-    pub(super) fn worth_offering(&self, number: u64) -> Option<&Action> {
+    fn worth_offering(&self, number: u64) -> Option<&Action> {
+        self.movable(number).filter(|action| self.costs().is_slow(action))
+    }
+
+    /// The container's action, if that has no other copy. `min_warm` replaces its own containers.
+    pub(super) fn movable(&self, number: u64) -> Option<&Action> {
         let container = self.pool.get(number)?;
         let action = self.actions.get(&container.action)?;
         let is_only = action.staying(&self.pool).map(|(other, _)| other).eq([number])
             && !self.peers.owners(action.hash).any(|(peer, _)| self.peers.is_serving(peer));
         // Each move after the first needs a call, so an idle container can't wander.
         let may_move = action.moves.taken.is_none() || container.runs_started > 0;
-        let is_costly = self.costs().is_slow(action) && action.spec.constraints.min_warm == 0;
-        (self.trades_offers() && is_only && may_move && is_costly).then_some(action)
+        (self.trades_offers() && is_only && may_move && action.spec.constraints.min_warm == 0).then_some(action)
     }
 
-    /// Whether a successor fits into a room of which `promised_mb` are taken.
-    fn has_room_for(&self, room: Room, action: &Action, promised_mb: u64) -> bool {
-        let needed_mb = action.spec.memory_mb.max(HEIR_ROOM * self.memory().first_allowance_mb(action));
-        room.fit(needed_mb + promised_mb) == Fit::Ready
+    /// Whether a successor fits into a room of which `promised_mb` are taken, or is paged less there than at its owner.
+    fn has_room_for(&self, room: Room, action: &Action, promised_mb: u64, at_owner: Paging) -> bool {
+        let allowance_mb = self.memory().first_allowance_mb(action);
+        let needed_mb = action.spec.memory_mb.max(HEIR_ROOM * allowance_mb);
+        room.fit(needed_mb + promised_mb) == Fit::Ready || room.relieves(at_owner, allowance_mb + promised_mb)
     }
 }

@@ -1,9 +1,9 @@
-//! A node that has paged for a while offers an app to a peer with free memory, and removes its own container once the heir
+//! A node that has paged for a while offers an app to a peer that pages less, and removes its own container once the heir
 //! has one. An app with a volume moves with that. A move loses what the app has in memory, so no app with visitors is offered.
 
 use std::sync::Arc;
 
-use crate::container::{Cause, Container, Lifecycle};
+use crate::container::{Cause, Container, Lifecycle, VISIT_US};
 use crate::ids::ActionId;
 use crate::node::services::volumes::without_volume;
 use crate::node::{Action, Node};
@@ -16,8 +16,8 @@ const LASTING_US: Micros = 20 * SECOND;
 const BETWEEN_OFFERS_US: Micros = 10 * SECOND;
 /// A container that has had a run within this time stays.
 const LEAST_IDLE_US: Micros = 60 * SECOND;
-/// One that is not in use, and has less than this in memory, would relieve nothing.
-const LEAST_RESIDENT_MB: u64 = 16;
+/// Less is not worth a move.
+const LEAST_RELIEF_MB: u64 = 16;
 
 impl Node {
     pub(in crate::node) fn keeps_paging(&self) -> bool {
@@ -55,10 +55,12 @@ impl Node {
     /// Returns whether the container has been offered.
     fn offer_for_relief(&mut self, number: u64) -> bool {
         let container = &self.pool[number];
-        let Some(action) = self.worth_offering(number) else { return false };
+        let Some(action) = self.movable(number) else { return false };
         let is_too_soon = action.moves.offered_at(number).is_some_and(|at| self.now < at + self.cfg().idle_timeout_us);
-        let relieves = container.is_in_use(self.now) || container.resident_mb() >= LEAST_RESIDENT_MB;
-        if is_too_soon || !relieves {
+        // An app that still has requests will read its pages back.
+        let is_called = container.runs_started > 0 && self.now.since(container.idle_since) < VISIT_US;
+        let relief_mb = if is_called { container.charge_mb } else { container.resident_mb() };
+        if is_too_soon || relief_mb < LEAST_RELIEF_MB {
             return false;
         }
         if action.spec.constraints.volume_label.is_none() {
@@ -73,9 +75,10 @@ impl Node {
         true
     }
 
+    /// Many servers give a cookie to any monitor or crawler, so only sessions that clients have used count.
     fn has_no_visitors(&self, container: &Container) -> bool {
         container.state() == Lifecycle::Paused
-            && !container.has_sessions(self.now)
+            && !container.has_used_sessions(self.now)
             && self.now.since(container.idle_since) >= LEAST_IDLE_US
     }
 

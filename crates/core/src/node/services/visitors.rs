@@ -17,9 +17,20 @@ use crate::time::{Micros, SECOND};
 const UNREACHABLE_US: Micros = 10 * SECOND;
 
 impl Node {
+    pub(in crate::node) fn handle_session_began(&mut self, number: u64) {
+        if let Some(container) = self.pool.get_mut(number) {
+            container.visited_at.0 = Some(self.now);
+            // A peer sends the client's next requests on the lease that it has, where they look like any others.
+            if !container.leases().is_empty() {
+                container.revisited_at.0 = Some(self.now);
+            }
+        }
+    }
+
     pub(in crate::node) fn note_visit(&mut self, number: u64) {
         if let Some(container) = self.pool.get_mut(number) {
             container.visited_at.0 = Some(self.now);
+            container.revisited_at.0 = Some(self.now);
         }
     }
 

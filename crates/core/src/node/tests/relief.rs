@@ -51,7 +51,7 @@ fn offered(out: &[Output]) -> Vec<u64> {
 }
 
 fn paging(level: u8, excess: u8) -> Room {
-    Room { unused_mb: 1024, total_mb: 1024, paging: Paging { level, excess }, ..Room::default() }
+    Room { unused_mb: 1024, total_mb: 1024, paging: Paging { level, excess }, swaps: true, ..Room::default() }
 }
 
 #[test]
@@ -102,17 +102,37 @@ fn only_lasting_paging_offers_an_app_and_the_original_goes_once_its_heir_has_one
 #[test]
 fn no_app_moves_that_has_a_session_or_a_recent_request() {
     let (mut pool, all) = crowded(None);
-    (1..=8).for_each(|number| pool.rig.node.pool.get_mut(number).unwrap().visited_at.0 = Some(pool.rig.now));
+    (1..=8).for_each(|number| pool.rig.node.note_visit(number));
     pool.run(&all[9]);
     joins(&mut pool, "n2", Room::free(4096));
     assert_eq!(offered(&pages(&mut pool, 5_000, 55)), [9]);
 }
 
 #[test]
-fn no_app_moves_to_a_peer_without_free_memory() {
+fn a_cookie_that_no_client_has_brought_back_keeps_no_app() {
     let (mut pool, _) = crowded(None);
-    joins(&mut pool, "n2", paging(0, 0));
-    assert_eq!(offered(&pages(&mut pool, 5_000, 60)), []);
+    pool.step(Input::SessionBegan { container: 10 });
+    joins(&mut pool, "n2", Room::free(4096));
+    assert_eq!(offered(&pages(&mut pool, 5_000, 22)), [10]);
+}
+
+#[test]
+fn an_app_that_starts_quickly_moves_too() {
+    let (mut pool, _) = crowded(None);
+    pool.rig.node = pool.rig.node.with_prices(Prices::fixed(400 * MS));
+    joins(&mut pool, "n2", Room::free(4096));
+    assert_eq!(offered(&pages(&mut pool, 5_000, 22)), [10]);
+}
+
+#[test]
+fn a_full_peer_is_offered_an_app_only_if_it_has_swap_pages_less_and_stays_less_overfilled() {
+    let peers = [paging(0, 1), Room { swaps: false, ..paging(0, 0) }, paging(3, 0), paging(0, 2)];
+    let gets_offer = peers.map(|room| {
+        let (mut pool, _) = crowded(None);
+        joins(&mut pool, "n2", room);
+        !offered(&pages(&mut pool, 5_000, 60)).is_empty()
+    });
+    assert_eq!(gets_offer, [true, false, false, false]);
 }
 
 #[test]
