@@ -19,7 +19,6 @@ from typing import Any, NamedTuple
 from fleet_host import (
     PATH,
     PATIENCE_S,
-    SWAPPINESS,
     ZSWAP,
     ZSWAP_POOL,
     Figures,
@@ -295,7 +294,7 @@ A_THIRD_FOR_ZSWAP = {ZSWAP: "Y", ZSWAP_POOL: str(100 / 3)}
 ARMS = {
     "on": Recipe(dict, always_on),
     "on-zswap": Recipe(lambda: A_THIRD_FOR_ZSWAP, always_on),
-    "on-eager": Recipe(lambda: A_THIRD_FOR_ZSWAP | {SWAPPINESS: "180"}, always_on),
+    "on-eager": Recipe(tuning_of_swap_on, always_on),
     "half-off": Recipe(dict, half_off),
     "fixed": Recipe(tuning_of_swap_on, always_on),
     "mesh": Recipe(tuning_of_swap_on, mesh()),

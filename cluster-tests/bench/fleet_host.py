@@ -30,6 +30,8 @@ ZSWAP = Path("/sys/module/zswap/parameters/enabled")
 ZSWAP_POOL = ZSWAP.with_name("max_pool_percent")
 KERNELS_POOL_PERCENT = "20"
 SWAPPINESS = Path("/proc/sys/vm/swappiness")
+# `embermesh swap on` writes this file, which lets agents steer zswap.
+CONSENT = Path("/run/embermesh-swap.zswap")
 PATIENCE_S = 120
 
 # The kernel's settings, as a real host with the arm's memory would have them.
@@ -127,6 +129,9 @@ class Machine:
             elif setting == ZSWAP_POOL and setting.exists():
                 share = len(self.hosts) * self.memory_mb * MB / meminfo_bytes("MemTotal")
                 tune(self.stack, setting, str(max(1, round(float(value) * share))))
+            elif setting == CONSENT:
+                self.stack.callback(CONSENT.unlink)
+                CONSENT.write_text(ZSWAP_POOL.read_text())
             elif setting.exists():
                 tune(self.stack, setting, value)
             else:
@@ -180,7 +185,7 @@ class Machine:
 
 
 def tuning_of_swap_on() -> Tuning:
-    """The `tune FILE VALUE` lines of the script that `embermesh swap on` installs."""
+    """The `tune FILE VALUE` lines of the script that `embermesh swap on` installs, and its consent."""
     tuning = {}
     for line in map(str.strip, SWAP_SCRIPT.read_text().splitlines()):
         if line.startswith("tune "):
@@ -188,7 +193,7 @@ def tuning_of_swap_on() -> Tuning:
             if len(words) != 3 or "$" in "".join(words):
                 raise RuntimeError(f"`{line}` in {SWAP_SCRIPT} is not a plain `tune FILE VALUE`")
             tuning[Path(words[1])] = words[2]
-    return tuning
+    return tuning | {CONSENT: ""}
 
 
 def mount_disk(stack: ExitStack, folder: Folder) -> tuple[Path, Path]:
@@ -237,13 +242,16 @@ def cgroup(controller: str, name: str) -> Iterator[Path]:
     try:
         yield folder
     finally:
-        while folder.exists():
-            with suppress(OSError):
-                for pid in [pid for file in folder.glob("**/cgroup.procs") for pid in file.read_text().split()]:
-                    os.kill(int(pid), signal.SIGKILL)
-                for each in sorted(folder.glob("**/"), reverse=True):
-                    each.rmdir()
-            time.sleep(0.1)
+        until(f"{folder} is gone", lambda: try_to_remove(folder))
+
+
+def try_to_remove(cgroup: Path) -> bool:
+    with suppress(OSError):
+        for pid in [pid for file in cgroup.glob("**/cgroup.procs") for pid in file.read_text().split()]:
+            os.kill(int(pid), signal.SIGKILL)
+        for each in sorted(cgroup.glob("**/"), reverse=True):
+            each.rmdir()
+    return not cgroup.exists()
 
 
 def remove_volume_links(folder: Folder) -> None:

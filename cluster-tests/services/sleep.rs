@@ -5,7 +5,7 @@ use std::net::TcpListener;
 
 use super::{SERVER, Site, read_until};
 use crate::support::swap::{Swap, put_to_sleep};
-use crate::support::{Plan, SOON, Settings};
+use crate::support::{Plan, SOON, Settings, until};
 
 /// Makes the server large and slow to start. It sends a database the first bytes that it gets from there.
 const PROLOGUE: &str = "import os, socket, threading, time
@@ -37,12 +37,37 @@ fn a_sleeping_service_keeps_its_connections() {
     assert_eq!(read_until(&mut database, "\n"), "news\n");
 }
 
+#[test]
+#[ignore = "needs root, Python, and a host without swap"]
+fn what_a_server_loads_at_its_first_request_is_paged_out_like_what_its_start_has_left() {
+    let program = "import http.server, os, socketserver
+loaded = []
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        if self.path == '/page' and not loaded:
+            loaded.append(os.urandom(150 << 20))
+        self.wfile.write(b'HTTP/1.0 200 OK\\r\\n\\r\\n')
+socketserver.TCPServer(('', int(os.environ['PORT'])), Handler).serve_forever()";
+    let _swap = Swap::of(1024);
+    let site = Site::start(Plan::nodes(1).memory_of(1, "400MiB").set("EMBERMESH_ENGINE_SWAP", "1GiB"));
+    site.user.saves("web/server.py", program);
+    site.deploy("");
+    for _ in 0..2 {
+        site.curl(1, 0, "/page");
+    }
+    // The kernel has to page out only some 30 MB for this.
+    site.user.types(0, "embermesh action create large builtin:echo -m 320 --env hold_mb 260 && embermesh invoke large");
+    until("the loaded memory is in swap", || {
+        site.mesh[1].containers().iter().any(|it| it["action"] == "web" && it["swap_mb"].as_u64() >= Some(130))
+    });
+}
+
 mod deep {
     use std::time::{Duration, Instant};
 
     use super::*;
+    use crate::support::expect_words;
     use crate::support::swap::SWEEPS;
-    use crate::support::{expect_words, until};
 
     #[test]
     #[ignore = "needs root, Python, and a host without swap"]

@@ -7,6 +7,9 @@ file=/var/embermesh.swap
 name=embermesh-swap
 device=/dev/mapper/$name
 before=/run/$name.before
+# While this exists, agents may enlarge zswap's pool, and pass it by.
+consent=/run/$name.zswap
+pool=/sys/module/zswap/parameters/max_pool_percent
 
 is_on() { [ -e $device ] && grep -q -e "^$device " -e "^$(readlink -f $device) " /proc/swaps; }
 
@@ -29,12 +32,19 @@ start() {
     swapon --priority 10 $device
     # With the usual fifth, the p99 of apps that need twice the memory was over twice as long.
     tune /sys/module/zswap/parameters/max_pool_percent 33
+    # Otherwise a full pool refuses all pages until it has written a tenth of its own to the disk, one by one.
+    tune /sys/module/zswap/parameters/accept_threshold_percent 100
     tune /sys/module/zswap/parameters/enabled Y
+    [ -e $pool ] || return 0
+    # A compressed page comes back sooner than one of a file.
+    tune /proc/sys/vm/swappiness 140
+    (umask 077 && cat $pool > $consent)
 }
 
 stop() {
     if is_on; then swapoff $device; fi
     if [ -e $device ]; then cryptsetup close $name; fi
+    rm -f $consent
     if [ -e $before ]; then
         while read -r setting value; do echo "$value" > "$setting"; done < $before
         rm $before

@@ -400,6 +400,10 @@ pub enum Input {
         /// How often the containers have waited for a page since then.
         faults: u64,
     },
+    /// The engine has done what [`Node::start_to_page_out`](crate::Node::start_to_page_out) asked for, as far as it could.
+    StartPagedOut {
+        container: u64,
+    },
     /// The part of what a container holds that is in swap.
     SwapMeasured {
         container: u64,

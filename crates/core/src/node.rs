@@ -471,6 +471,7 @@ impl Node {
                 self.handle_host_swap_measured(size_mb, written_mb, faults)
             }
             Input::SwapMeasured { container, swap_mb } => self.handle_swap_measured(container, swap_mb),
+            Input::StartPagedOut { container } => self.handle_start_paged_out(container),
             Input::ResumeEnded { container, ok } => self.handle_resume_ended(container, ok),
             Input::RemoveEnded { container } => self.handle_remove_ended(container),
             Input::ContainerFound { found, spec, paused_mb, swap_mb } => {

@@ -186,10 +186,6 @@ pub enum Output {
         container: u64,
         removal: Removal,
     },
-    /// Page out what the container has not touched since its start ended.
-    PageOutStart {
-        container: u64,
-    },
     /// Have the kernel page other containers out before this one, or end that.
     Protect {
         container: u64,

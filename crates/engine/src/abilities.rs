@@ -60,6 +60,9 @@ pub trait Sleep: Send + Sync {
     /// Has the kernel page other containers out before this one, or ends that.
     fn protect(&self, id: &str, is_protected: bool);
 
+    /// Comes before a service's second request. Its start ends only now, if the first has touched most of its memory.
+    fn end_first_request(&self, id: &str);
+
     /// Pages out what the container has not touched since its start ended.
     fn page_out_start(&self, id: &str);
 

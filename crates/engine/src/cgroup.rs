@@ -8,6 +8,7 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use crate::shared_limit::{PROTECTED_SWAPPINESS, SWAPPINESS};
+use crate::zswap::Zswap;
 
 /// By so much `memory.stat` may lag behind what a cgroup holds.
 const UNLISTED_BYTES: u64 = 1 << 20;
@@ -106,6 +107,8 @@ pub(super) struct Usage {
     pub(super) swapped: u64,
     /// Cached files. They are charged to whoever read them first, though all containers share them.
     pub(super) cache: u64,
+    /// No size: how often its processes have waited for a page.
+    pub(super) faults: u64,
 }
 
 impl MemoryController {
@@ -153,6 +156,7 @@ impl MemoryController {
             in_use: mapped + bytes("shmem"),
             swapped,
             cache,
+            faults: bytes("pgmajfault"),
         }
     }
 
@@ -208,10 +212,15 @@ impl MemoryController {
     pub(super) fn protect(&self, is_protected: bool) -> io::Result<()> {
         match (self.version, is_protected) {
             (Version::V1, true) => write(&self.folder.join("memory.swappiness"), PROTECTED_SWAPPINESS),
-            (Version::V1, false) => write(&self.folder.join("memory.swappiness"), SWAPPINESS),
+            (Version::V1, false) => write(&self.folder.join("memory.swappiness"), self.parent().swappiness()),
             (Version::V2, true) => write(&self.folder.join("memory.low"), "max"),
             (Version::V2, false) => write(&self.folder.join("memory.low"), 0),
         }
+    }
+
+    /// That of the containers below it, with v1.
+    pub(super) fn swappiness(&self) -> u64 {
+        self.number("memory.swappiness").unwrap_or(0).max(SWAPPINESS.into())
     }
 
     pub(super) fn bytes_of(&self, pages: Pages) -> io::Result<u64> {
@@ -226,7 +235,8 @@ impl MemoryController {
 
     /// Has the kernel take the least used pages of that kind, until about `kept_bytes` are left.
     pub(super) fn reclaim(&self, pages: Pages, kept_bytes: u64) -> io::Result<()> {
-        let swappiness = if pages == Pages::Anonymous { 200 } else { 0 };
+        // With a swappiness of 0, v1 would kill a program that grows just then.
+        let swappiness = if pages == Pages::Anonymous { 200 } else { 1 };
         // The program may grow meanwhile, and an older kernel takes pages of both kinds.
         for _ in 0..=self.total()? / RECLAIM_STEP_BYTES {
             let bytes = self.bytes_of(pages)?.saturating_sub(kept_bytes).min(RECLAIM_STEP_BYTES);
@@ -261,8 +271,16 @@ impl MemoryController {
         restored.and(squeezed)
     }
 
-    /// What is paged out during `work` goes to the disk, and takes no room in zswap. V1 can't ask for that.
+    /// V2 has the file since Linux 5.19.
+    pub(super) fn can_pass_zswap(&self) -> bool {
+        self.version == Version::V1 || self.folder.join("memory.zswap.max").exists()
+    }
+
+    /// What is paged out during `work` goes to the disk, and takes no room in zswap.
     pub(super) fn past_zswap<T>(&self, work: impl FnOnce() -> T) -> T {
+        if self.version == Version::V1 {
+            return Zswap::of_host().while_off(work);
+        }
         let file = self.folder.join("memory.zswap.max");
         write(&file, 0).ok();
         let outcome = work();
@@ -294,7 +312,7 @@ impl MemoryController {
     /// Sets the limit of a new cgroup. Only v1 can bound memory and swap together, so [`Account`](crate::memory::Account) does for v2.
     pub(super) fn configure(&self, limit_bytes: u64, may_swap: bool) -> io::Result<()> {
         self.set_limit(limit_bytes)?;
-        let swappiness = if may_swap { SWAPPINESS.into() } else { 0 };
+        let swappiness = if may_swap { self.parent().swappiness() } else { 0 };
         let optional: &[(&str, u64)] = match self.version {
             // A cgroup inherits `oom_kill_disable`, with which it would hang at its limit.
             Version::V1 => &[
@@ -410,14 +428,23 @@ mod tests {
     fn cached_files_are_not_held_but_files_in_memory_are_and_no_page_counts_twice() {
         let stat = "cache 600\nrss 300\nshmem 100\nswap 7\ntotal_cache 1\n";
         let (_folder, v1) = controller(Version::V1, &[("memory.usage_in_bytes", "1000\n"), ("memory.stat", stat)]);
-        assert_eq!(v1.usage().unwrap(), Usage { held: 500, pageable: 0, in_use: 400, swapped: 7, cache: 500 });
+        assert_eq!(
+            v1.usage().unwrap(),
+            Usage { held: 500, pageable: 0, in_use: 400, swapped: 7, cache: 500, faults: 0 }
+        );
         let stat = "anon 300\nfile 600\nkernel 100\nshmem 100\nfile_mapped 9\nswapcached 5\nunevictable 50\n";
         let (_folder, v2) = controller(Version::V2, &[("memory.current", "1000\n"), ("memory.stat", stat)]);
-        assert_eq!(v2.usage().unwrap(), Usage { held: 550, pageable: 0, in_use: 400, swapped: 0, cache: 450 });
+        assert_eq!(
+            v2.usage().unwrap(),
+            Usage { held: 550, pageable: 0, in_use: 400, swapped: 0, cache: 450, faults: 0 }
+        );
         let stat = "anon 450\nfile 600\nactive_anon 500\ninactive_anon 200\nswapcached 300\n";
         let files = [("memory.current", "1000\n"), ("memory.stat", stat), ("memory.swap.current", "350\n")];
         let (_folder, woken) = controller(Version::V2, &files);
-        assert_eq!(woken.usage().unwrap(), Usage { held: 700, pageable: 700, in_use: 450, swapped: 50, cache: 300 });
+        assert_eq!(
+            woken.usage().unwrap(),
+            Usage { held: 700, pageable: 700, in_use: 450, swapped: 50, cache: 300, faults: 0 }
+        );
     }
 
     #[test]

@@ -17,6 +17,8 @@ const USED_FIELD: usize = 2;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct HostSwap {
+    /// All that the host has, without its swap.
+    pub memory_mb: u64,
     pub total_mb: u64,
     /// It includes the places of pages that are back in memory, which the kernel frees when it needs them.
     pub free_mb: u64,
@@ -47,6 +49,7 @@ impl HostSwap {
             zram_devices(&swaps).filter_map(number).sum()
         };
         Self {
+            memory_mb: mb("MemTotal:"),
             total_mb: mb("SwapTotal:"),
             free_mb: (mb("SwapFree:") + mb("SwapCached:")).min(mb("SwapTotal:")),
             written_mb: written_bytes.saturating_sub(of_zram("stat", WRITTEN_FIELD) * SECTOR_BYTES) >> 20,

@@ -28,6 +28,7 @@ mod shared_limit;
 mod start_pages;
 mod table;
 mod waking;
+mod zswap;
 
 pub use abilities::{Adoption, Files, Growth, Images, Preparation, Services, Sleep};
 pub use cgroup::own_memory_limit;

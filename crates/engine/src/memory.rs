@@ -29,13 +29,16 @@ pub(super) struct Held {
     pub(super) cache: u64,
     /// The processes that exist only to serve this container: its supervisor or Docker's shim, and those of its network.
     pub(super) helper: u64,
+    /// See [`MemoryUse::faults`].
+    pub(super) faults: u64,
 }
 
 impl Held {
     /// Unless the container may swap, what the host has swapped out by itself counts as memory.
     pub(super) fn of(usage: Usage, helper: u64, may_swap: bool) -> Self {
         let swapped = if may_swap { usage.swapped } else { 0 };
-        Self { inside: usage.held + usage.swapped - swapped, swapped, cache: usage.cache, helper }
+        let faults = if may_swap { usage.faults } else { 0 };
+        Self { inside: usage.held + usage.swapped - swapped, swapped, cache: usage.cache, helper, faults }
     }
 
     /// What its limit applies to.
@@ -102,6 +105,7 @@ impl Account {
 
     pub(super) fn note(&self, held: Held) {
         self.used.set((held.mb() - held.swap_mb()).max(1), held.swap_mb());
+        self.used.set_faults(held.faults);
         self.used.set_outside_bytes(held.helper);
     }
 

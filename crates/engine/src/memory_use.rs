@@ -18,6 +18,7 @@ const LEAST_EXTENSION: Duration = Duration::from_millis(50);
 pub struct MemoryUse {
     held_mb: AtomicU32,
     swap_mb: AtomicU32,
+    faults: AtomicU64,
     outside_bytes: AtomicU64,
     stalls: Mutex<Stalls>,
     call_extension: Duration,
@@ -59,6 +60,15 @@ impl MemoryUse {
         for (figure, mb) in [(&self.held_mb, held_mb), (&self.swap_mb, swap_mb)] {
             figure.store(u32::try_from(mb).unwrap_or(u32::MAX), Ordering::Relaxed);
         }
+    }
+
+    /// How often it has waited for a page, if it may swap.
+    pub fn faults(&self) -> u64 {
+        self.faults.load(Ordering::Relaxed)
+    }
+
+    pub fn set_faults(&self, faults: u64) {
+        self.faults.store(faults, Ordering::Relaxed);
     }
 
     /// The sum of all its stalls until now.

@@ -5,8 +5,9 @@ use std::{fs, io};
 
 use crate::HostSwap;
 use crate::cgroup::{MemoryController, Placement, Version, write};
+use crate::zswap::Zswap;
 
-/// A page in swap costs as little as a cached file that has to be read again. Docker takes no more than this.
+/// With cgroup v1, unless the host has more: a page in swap costs no more than a cached file that has to be read again.
 pub(crate) const SWAPPINESS: u8 = 100;
 /// That of a protected container with cgroup v1. With none, the kernel would rather kill it than page it out.
 pub(crate) const PROTECTED_SWAPPINESS: u8 = 1;
@@ -18,10 +19,13 @@ pub struct SharedLimit {
 }
 
 impl SharedLimit {
-    /// Measures the swap, and returns it with the limit that is due now. The memory that the containers' compressed pages
+    /// Sizes zswap's pool, and returns the swap's figures with the limit that is due now. The memory that the containers' compressed pages
     /// take comes off that, where the kernel charges it to no cgroup.
     pub(crate) fn review(self, parent: &MemoryController, may_swap: bool) -> (HostSwap, Self) {
         let host = HostSwap { own_mb: parent.swapped_mb(), faults: parent.faults(), ..HostSwap::read() };
+        if may_swap && parent.can_pass_zswap() {
+            Zswap::of_host().review(self.memory_mb, host.own_mb, host.memory_mb);
+        }
         let uncharged_mb = self.uncharged_mb(host, parent.version);
         let limit = Self { memory_mb: self.memory_mb - uncharged_mb, swap_mb: if may_swap { self.swap_mb } else { 0 } };
         (HostSwap { compressed_mb: uncharged_mb + parent.zswap_mb(), ..host }, limit)
@@ -30,7 +34,7 @@ impl SharedLimit {
     fn uncharged_mb(self, host: HostSwap, version: Version) -> u64 {
         let of_host_mb = host.zram_mb + if version == Version::V1 { host.zswap_mb } else { 0 };
         let taken_mb = (host.total_mb - host.free_mb).max(host.own_mb).max(1);
-        (of_host_mb * host.own_mb / taken_mb).min(self.memory_mb / 2)
+        (of_host_mb * host.own_mb / taken_mb).min(self.memory_mb * 2 / 3)
     }
 
     /// Fails with what the host lacks for that.
@@ -47,7 +51,7 @@ impl SharedLimit {
             Version::V1 => {
                 // Linux before 5.11 may not count the children otherwise.
                 write(&file("memory.use_hierarchy"), 1).ok();
-                write(&file("memory.swappiness"), SWAPPINESS)?;
+                write(&file("memory.swappiness"), parent.parent().swappiness().max(hosts_swappiness().unwrap_or(0)))?;
                 if self.swap_mb == 0 {
                     // The host's own reclaim heeds no limit of v1.
                     for child in fs::read_dir(&parent.folder)?.flatten() {
@@ -84,10 +88,14 @@ pub fn usable_swap_mb(below_agent: bool) -> u64 {
 
 /// Cgroup v2 follows the host's swappiness. With none, the kernel would kill containers instead of paging.
 pub(crate) fn check_swappiness(version: Version) -> io::Result<()> {
-    if version == Version::V2 && fs::read_to_string("/proc/sys/vm/swappiness").is_ok_and(|it| it.trim() == "0") {
+    if version == Version::V2 && hosts_swappiness() == Some(0) {
         return Err(io::Error::other("vm.swappiness is 0, so the kernel pages no container out"));
     }
     Ok(())
+}
+
+fn hosts_swappiness() -> Option<u64> {
+    fs::read_to_string("/proc/sys/vm/swappiness").ok()?.trim().parse().ok()
 }
 
 #[cfg(test)]
@@ -107,12 +115,13 @@ mod tests {
     #[test]
     fn v1_bounds_memory_and_swap_together_and_v2_apart() {
         let v1 = ["memory.limit_in_bytes", "memory.memsw.limit_in_bytes", "memory.swappiness"];
-        assert_eq!(impose(Version::V1, &v1).unwrap(), ["1048576", "3145728", "100"]);
+        let swappiness = hosts_swappiness().unwrap().max(100).to_string();
+        assert_eq!(impose(Version::V1, &v1).unwrap(), ["1048576", "3145728", &swappiness]);
         assert_eq!(impose(Version::V2, &["memory.max", "memory.swap.max"]).unwrap(), ["1048576", "2097152"]);
     }
 
     #[test]
-    fn the_containers_part_of_uncharged_compressed_memory_comes_off_their_limit_up_to_half() {
+    fn the_containers_part_of_uncharged_compressed_memory_comes_off_their_limit_up_to_two_thirds() {
         let limit = SharedLimit { memory_mb: 1000, swap_mb: 4000 };
         let left_mb = |version, zram_mb| {
             let host =
@@ -120,7 +129,7 @@ mod tests {
             limit.memory_mb - limit.uncharged_mb(host, version)
         };
         let cases = [(Version::V1, 0), (Version::V2, 0), (Version::V2, 400), (Version::V2, 1800)];
-        assert_eq!(cases.map(|(version, zram_mb)| left_mb(version, zram_mb)), [900, 1000, 800, 500]);
+        assert_eq!(cases.map(|(version, zram_mb)| left_mb(version, zram_mb)), [900, 1000, 800, 334]);
     }
 
     #[test]

@@ -23,11 +23,15 @@ pub(crate) fn clear_marks(pids: &[i32]) {
     }
 }
 
-pub(crate) fn page_out(memory: &MemoryController, pids: &[i32]) -> io::Result<()> {
-    let mut marks = Marks::default();
-    for pid in pids {
-        marks.add(&String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/smaps"))?));
+/// Many servers load and compile at their first request. If that has touched most of the memory, it counts as part of the start.
+pub(crate) fn end_first_request(pids: &[i32]) {
+    if Marks::of(pids).is_ok_and(|marks| 2 * marks.used_anonymous > marks.anonymous) {
+        clear_marks(pids);
     }
+}
+
+pub(crate) fn page_out(memory: &MemoryController, pids: &[i32]) -> io::Result<()> {
+    let marks = Marks::of(pids)?;
     let anonymous_bytes = memory.bytes_of(Pages::Anonymous)?;
     let used_bytes = ((anonymous_bytes >> 10) * marks.used_anonymous / marks.anonymous.max(1)) << 10;
     memory.past_zswap(|| memory.reclaim(Pages::Anonymous, used_bytes))?;
@@ -35,6 +39,18 @@ pub(crate) fn page_out(memory: &MemoryController, pids: &[i32]) -> io::Result<()
 }
 
 impl Marks {
+    fn of(pids: &[i32]) -> io::Result<Self> {
+        let mut marks = Self::default();
+        for pid in pids {
+            match fs::read(format!("/proc/{pid}/smaps")) {
+                // The process has ended.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                smaps => marks.add(&String::from_utf8_lossy(&smaps?)),
+            }
+        }
+        Ok(marks)
+    }
+
     /// `Referenced` comes before `Anonymous` in each mapping.
     fn add(&mut self, smaps: &str) {
         let mut used = 0;

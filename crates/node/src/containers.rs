@@ -25,7 +25,7 @@ mod upkeep;
 pub(crate) mod volumes;
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -86,6 +86,8 @@ pub(crate) struct LocalContainer {
     /// From a wake until a run has been answered.
     is_waking: AtomicBool,
     reported_swap_mb: AtomicU32,
+    /// How many its service has been sent.
+    pub(crate) requests: AtomicU64,
     /// When its start began, when its initialisation began, and when that ended.
     start: OnceLock<[Instant; 3]>,
     resumed_at: Mutex<Option<Instant>>,
@@ -193,7 +195,6 @@ pub(crate) struct Containers {
     /// Held while the processor is measured.
     measuring: tokio::sync::Mutex<()>,
     swap: Mutex<sleep::SwapState>,
-    paging_out: tokio::sync::Mutex<()>,
     start_errors: Mutex<HashMap<(String, String), StartError>>,
     actions: Arc<Actions>,
     /// Makes the API keys of runs, in a secured mesh.
@@ -227,7 +228,6 @@ impl Containers {
             mounts: volumes::Mounts::default(),
             measuring: tokio::sync::Mutex::default(),
             swap: Mutex::default(),
-            paging_out: tokio::sync::Mutex::default(),
             start_errors: Mutex::default(),
             actions,
             authenticator,
@@ -356,6 +356,7 @@ impl Containers {
             has_refused: AtomicBool::default(),
             is_waking: AtomicBool::default(),
             reported_swap_mb: AtomicU32::default(),
+            requests: AtomicU64::default(),
             start: OnceLock::new(),
             resumed_at: Mutex::default(),
             memory_use: memory_use.clone(),

@@ -39,7 +39,7 @@ use crate::service::{Body, Work};
 use crate::table::ContainerTable;
 use crate::{
     Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Files, Found, Growth, HostSwap, Images, NeededImages,
-    Preparation, ProcessorTimes, Reply, Runtime, Services, Sleep, UploadedImage,
+    Preparation, ProcessorTimes, Reply, Runtime, Services, Sleep, UploadedImage, start_pages,
 };
 
 /// How long a start waits for an unavailable engine to recover.
@@ -377,6 +377,12 @@ impl Sleep for DockerEngine {
     fn protect(&self, id: &str, is_protected: bool) {
         if let Ok(container) = self.shared.table.get(id) {
             container.protect(is_protected);
+        }
+    }
+
+    fn end_first_request(&self, id: &str) {
+        if let Ok(container) = self.shared.table.get(id) {
+            start_pages::end_first_request(&container.processes());
         }
     }
 

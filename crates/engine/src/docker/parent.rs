@@ -58,7 +58,12 @@ impl Parent {
             *known = Some(found);
         }
         drop(known);
-        self.host_swap(self.may_swap.load(Ordering::Relaxed)).ok();
+        let may_swap = self.may_swap.load(Ordering::Relaxed);
+        self.host_swap(may_swap).ok();
+        // Docker takes no swappiness above 100, and an earlier agent may have left a protection.
+        if let Some(meter) = meter.filter(|_| may_swap) {
+            meter.memory.protect(false).ok();
+        }
     }
 
     /// Writes the limit again, since systemd resets that of a slice when it reloads. Fails with what the host lacks.

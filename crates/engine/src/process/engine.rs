@@ -33,7 +33,7 @@ use crate::service::{Body, Work};
 use crate::table::ContainerTable;
 use crate::{
     ContainerSpec, Engine, EngineError, EngineEvent, Files, Growth, HostSwap, Preparation, ProcessorTimes, Reply,
-    Runtime, Services, Sleep,
+    Runtime, Services, Sleep, start_pages,
 };
 
 /// Runs containers as processes of this host.
@@ -370,6 +370,13 @@ impl Sleep for ProcessEngine {
         let Ok(container) = self.shared.table.get(id) else { return };
         if let Some(cgroup) = container.control().and_then(|control| control.cgroup.as_ref()) {
             cgroup.memory.protect(is_protected).ok();
+        }
+    }
+
+    fn end_first_request(&self, id: &str) {
+        let Ok(container) = self.shared.table.get(id) else { return };
+        if let Some(Ok(pids)) = container.control().map(Control::processes) {
+            start_pages::end_first_request(&pids);
         }
     }
 

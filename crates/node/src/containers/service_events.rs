@@ -14,6 +14,8 @@ use super::{Containers, LocalContainer};
 const CHECK_PATIENCE: Duration = Duration::from_secs(10);
 /// How long an engine may take to report a death.
 const NEWS_OF_DEATH: Duration = Duration::from_secs(2);
+/// A container that has waited for so many pages during a check is slow for its host. One that hangs touches fewer.
+const PAGING_FAULTS: u64 = 32;
 
 impl LocalContainer {
     /// A request may find a program gone before its engine does, and an engine reports no death after a removal has begun.
@@ -28,9 +30,10 @@ impl Containers {
     pub(super) async fn check_readiness(&self, container: u64) {
         let Some((local, engine)) = self.get(container).zip(self.engine.services()) else { return };
         let stalled_before = local.memory_use.stalled();
-        let swap_before_mb = local.memory_use.swap_mb();
-        let waited_for_memory =
-            || local.memory_use.stalled() > stalled_before || local.memory_use.swap_mb() < swap_before_mb;
+        let faults_before = local.memory_use.faults();
+        let waited_for_memory = || {
+            local.memory_use.stalled() > stalled_before || local.memory_use.faults() >= faults_before + PAGING_FAULTS
+        };
         let (outcome, obstacle) = match timeout(CHECK_PATIENCE, engine.check_ready(&local.id)).await {
             Ok(Ok(())) => (Readiness::Ready, None),
             Ok(Err(EngineError::Refused(why))) => (Readiness::Refused, Some(why)),

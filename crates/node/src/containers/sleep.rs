@@ -13,6 +13,8 @@ use tokio::time::{Instant, sleep};
 use super::Containers;
 
 const MEASURE_EVERY: Duration = Duration::from_secs(1);
+/// Leaves the disk time for reads.
+const BETWEEN_PAGE_OUTS: Duration = Duration::from_millis(500);
 /// Each container lengthens the time between two measurements of the paused ones by this, which bounds their share of a core.
 const REST_PER_CONTAINER: Duration = Duration::from_millis(10);
 /// Less time lost to evictions is not worth a swap.
@@ -37,7 +39,7 @@ impl Containers {
             let numbers = Vec::from_iter(self.read().keys().copied());
             let is_due = measured.1.elapsed() >= REST_PER_CONTAINER * numbers.len() as u32;
             if let Some(host) = host.filter(|host| *host != measured.0 && is_due) {
-                self.measure_paused().await;
+                self.with_sleep(|sleep| sleep.measure_paused()).await;
                 measured = (host, Instant::now());
             }
             numbers.into_iter().for_each(|container| self.report_swap(container));
@@ -57,16 +59,25 @@ impl Containers {
         }
     }
 
+    pub(crate) async fn end_first_request(&self, container: u64) {
+        if self.context.config().engine.swap_mb() > 0 {
+            let id = self.id_of(container);
+            self.with_sleep(move |sleep| sleep.end_first_request(&id)).await;
+        }
+    }
+
     /// One container at a time, so that a slow disk ties up one thread.
-    pub(crate) fn spawn_page_out_start(self: &Arc<Self>, container: u64) {
-        let containers = self.clone();
-        self.context.lifecycle().until_stopped(async move {
-            let _alone = containers.paging_out.lock().await;
-            let engine = containers.engine.clone();
-            let id = containers.id_of(container);
-            let page_out = move || engine.sleep().map(|sleep| sleep.page_out_start(&id));
-            containers.context.lifecycle().blocking().run(page_out).await.ok();
-        });
+    pub(crate) async fn page_out_starts(self: Arc<Self>) {
+        if self.context.config().engine.shared_limit().is_none() {
+            return;
+        }
+        loop {
+            sleep(BETWEEN_PAGE_OUTS).await;
+            let Some(container) = self.context.driver().look(|core| core.start_to_page_out()) else { continue };
+            let id = self.id_of(container);
+            self.with_sleep(move |sleep| sleep.page_out_start(&id)).await;
+            self.context.step(Input::StartPagedOut { container });
+        }
     }
 
     /// It takes one write to a cgroup, so the calls keep their order.
@@ -142,9 +153,9 @@ impl Containers {
         if may_swap { host.ok() } else { Some(HostSwap::default()) }
     }
 
-    async fn measure_paused(&self) {
+    async fn with_sleep(&self, work: impl FnOnce(&dyn embermesh_engine::Sleep) + Send + 'static) {
         let engine = self.engine.clone();
-        self.context.lifecycle().blocking().run(move || engine.sleep().map(|it| it.measure_paused())).await.ok();
+        self.context.lifecycle().blocking().run(move || engine.sleep().map(work)).await.ok();
     }
 }
 
@@ -176,6 +187,7 @@ mod tests {
     use super::*;
 
     const HOST: HostSwap = HostSwap {
+        memory_mb: 1000,
         total_mb: 1000,
         free_mb: 300,
         own_mb: 500,

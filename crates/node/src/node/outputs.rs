@@ -40,7 +40,6 @@ impl Executor for Parts {
             Output::RemoveContainer { container, removal } => {
                 containers.spawn_remove(container, removal, Input::RemoveEnded { container })
             }
-            Output::PageOutStart { container } => containers.spawn_page_out_start(container),
             Output::Protect { container, is_protected } => containers.protect(container, is_protected),
             Output::OfferVolume { action, heir } => self.volumes.spawn_offer(action, heir),
             Output::PublishAdvert { slot, .. } => membership.publish_advert(slot),

@@ -360,6 +360,7 @@ impl Node {
         parts.containers.adopt_found().await;
         let membership = parts.membership.clone();
         lifecycle.until_stopped(parts.containers.clone().watch_swap(move || membership.may_swap()));
+        lifecycle.until_stopped(parts.containers.clone().page_out_starts());
         let unchecked = parts.volumes.hold_back_primaries().await;
         parts.events.cursors.resume(cursors);
         parts.listen(mesh_listener, api_listener, certificate);

@@ -59,6 +59,12 @@ impl Membership {
                     format!("let TCP and UDP port {} pass between this host and its peers, both ways", own.port());
                 ("cut-off", (format!("{node} is cut off from most of the mesh"), mend))
             }
+            Ailment::Starved if self.context.driver().look(|core| core.is_paging(node)) => {
+                let found = format!(
+                    "{node} is short of memory, and gets less than {STARVED_PERCENT} % of a processor while it pages"
+                );
+                ("starved", (found, "add memory, or join another node".to_owned()))
+            }
             Ailment::Starved => {
                 let mend = "see what else runs on its host, its CPU quota (`systemctl show -p CPUQuotaPerSecUSec embermesh`) \
                             and the stolen time in `top`";

@@ -661,6 +661,9 @@ impl Sleep for SimulatedEngine {
         }
     }
 
+    /// A simulated program touches the same part at each request.
+    fn end_first_request(&self, _: &str) {}
+
     fn page_out_start(&self, id: &str) {
         let Table { containers, kernel, .. } = &mut *self.table();
         if let Some((kernel, container)) = kernel.as_mut().zip(containers.get_mut(id)) {

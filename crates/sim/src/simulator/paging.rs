@@ -48,6 +48,7 @@ impl Kernel {
         let read_mb = (held_mb / TOUCHED_DIVISOR).saturating_sub(held_mb.saturating_sub(pages.swap_mb));
         pages.swap_mb -= read_mb;
         self.faults += PAGES_PER_MB * read_mb;
+        pages.shown.set_faults(pages.shown.faults() + PAGES_PER_MB * read_mb);
         pages.touched_at = now;
         if read_mb == 0 {
             return Duration::ZERO;

@@ -25,6 +25,8 @@ impl Node {
         let action = self.pool.get(number).and_then(|container| self.actions.get(&container.action));
         if action.is_some_and(|action| (action.trial.is_some() && action.deleted) || action.switch.is_some()) {
             self.fail_container(number);
+        } else if self.is_overfilled() {
+            self.review_protection();
         }
     }
 

@@ -1,9 +1,11 @@
 //! The kernel knows no teams, so one that sweeps through much memory would page out the others' busy containers. While
 //! several namespaces are busy, each therefore has its busy containers *protected*, up to its share.
+//!
+//! A team that is alone has its new containers protected, so that the kernel leaves their pages for `sleep` to sort.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::container::Container;
+use crate::container::{Container, Lifecycle};
 use crate::node::Node;
 use crate::output::Output;
 use crate::time::{Micros, SECOND};
@@ -25,21 +27,20 @@ impl Node {
     }
 
     fn to_protect(&self) -> BTreeSet<u64> {
-        let is_busy = |c: &Container| {
-            c.is_starting() || (c.may_grow() && (!c.runs().is_empty() || self.now.since(c.idle_since) < BUSY_US))
-        };
-        let mut teams = BTreeMap::<&str, Vec<(u64, u64)>>::new();
-        for (number, container) in self.pool.active().filter(|(_, container)| is_busy(container)) {
-            teams.entry(container.action.namespace()).or_default().push((container.charge_mb, number));
-        }
         let mut protected = BTreeSet::new();
-        if teams.len() < 2 || self.swap.room_mb() == 0 {
+        if self.swap.room_mb() == 0 {
             return protected;
         }
+        let mut teams = BTreeMap::<&str, Vec<(u64, u64)>>::new();
+        for (number, container) in self.pool.active().filter(|(_, container)| self.is_busy(container)) {
+            teams.entry(container.action.namespace()).or_default().push((container.charge_mb, number));
+        }
+        let is_shared = teams.len() > 1;
         let weights: u64 = teams.keys().map(|namespace| self.memory().weight(namespace)).sum();
         for (namespace, mut containers) in teams {
             let mut share_mb =
                 self.cfg().memory_mb * PROTECTED_PERCENT / 100 * self.memory().weight(namespace) / weights;
+            containers.retain(|(_, number)| is_shared || self.is_new(&self.pool[*number]));
             containers.sort_unstable();
             for (charge_mb, number) in containers {
                 let Some(left_mb) = share_mb.checked_sub(charge_mb) else { break };
@@ -48,5 +49,21 @@ impl Node {
             }
         }
         protected
+    }
+
+    fn is_busy(&self, container: &Container) -> bool {
+        match container.state() {
+            // It has no cgroup yet.
+            Lifecycle::Starting => false,
+            Lifecycle::Initializing => true,
+            _ => {
+                container.may_grow() && (!container.runs().is_empty() || self.now.since(container.idle_since) < BUSY_US)
+            }
+        }
+    }
+
+    fn is_new(&self, container: &Container) -> bool {
+        let is_young = container.is_starting() || self.now.since(container.since) < BUSY_US;
+        self.is_overfilled() && is_young && !container.is_start_paged_out.0
     }
 }

@@ -7,14 +7,13 @@
 use crate::cause::ColdCause;
 use crate::container::{Container, Lifecycle};
 use crate::history::Fact;
+use crate::ids::NodeId;
 use crate::node::Node;
-use crate::output::{Event, Output};
+use crate::output::Event;
 use crate::time::Micros;
 
 /// A smaller container would not be worth a swap.
 const LEAST_SLEEPER_MB: u64 = 16;
-/// At each measurement of the swap, which leaves the disk time for reads.
-const MOST_STARTS_PAGED: usize = 2;
 
 /// What a node shows of its swap.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -42,31 +41,45 @@ impl Node {
         }
     }
 
+    /// Whether the containers of this node or of a peer often wait for a page.
+    pub fn is_paging(&self, node: &NodeId) -> bool {
+        let paging =
+            if *node == self.id { Some(self.hosts().paging) } else { self.peers.get(node).map(|it| it.room.paging) };
+        paging.is_some_and(|paging| paging.level > 0)
+    }
+
     pub(in crate::node) fn handle_host_swap_measured(&mut self, size_mb: u64, written_mb: u64, faults: u64) {
         let before_mb = self.swap.room_mb();
         self.swap.update(size_mb, written_mb, self.pool.charged_mb(), &self.env.cfg, self.now);
         self.env.memory_moved |= self.swap.room_mb() != before_mb || self.memory().excess_mb() > 0;
         self.swap.note_faults(faults, self.now);
         self.review_protection();
-        self.page_out_starts();
         self.relieve_paging();
     }
 
-    /// Each container has its turn once: between two runs, which have shown what it needs, or when it has been paused.
-    fn page_out_starts(&mut self) {
-        let is_paging = self.pool.charged_mb() > self.cfg().memory_mb && self.pool.swap_mb() > 0;
-        if !is_paging || self.swap.room_mb() == 0 || self.swap.lacks_writes(self.now) {
-            return;
+    /// The container that should now give up what it has not touched since its start ended. Each has its turn once: between
+    /// two runs, which have shown what it needs, or when it has been paused.
+    pub fn start_to_page_out(&self) -> Option<u64> {
+        if !self.is_overfilled() || self.swap.lacks_writes(self.now) {
+            return None;
         }
         let is_due = |c: &Container| {
             let rests = c.state() == Lifecycle::Warm && c.runs_ended > 0 && c.busy_since().is_none();
             (rests || c.state() == Lifecycle::Paused) && !c.is_start_paged_out.0 && c.resident_mb() >= LEAST_SLEEPER_MB
         };
-        let due = self.pool.iter().filter(|(_, container)| is_due(container)).take(MOST_STARTS_PAGED);
-        for container in Vec::from_iter(due.map(|(number, _)| number)) {
-            self.pool.get_mut(container).into_iter().for_each(|it| it.is_start_paged_out.0 = true);
-            self.emit(Output::PageOutStart { container });
+        self.pool.iter().find(|(_, container)| is_due(container)).map(|(number, _)| number)
+    }
+
+    pub(in crate::node) fn handle_start_paged_out(&mut self, number: u64) {
+        if let Some(container) = self.pool.get_mut(number) {
+            container.is_start_paged_out.0 = true;
+            self.review_protection();
         }
+    }
+
+    /// Charges include headroom, so the kernel must also have begun to page.
+    pub(super) fn is_overfilled(&self) -> bool {
+        self.swap.room_mb() > 0 && self.pool.charged_mb() > self.cfg().memory_mb && self.pool.swap_mb() > 0
     }
 
     pub(in crate::node) fn handle_swap_measured(&mut self, number: u64, swap_mb: u64) {

@@ -210,14 +210,41 @@ fn each_team_has_its_busy_containers_protected_up_to_its_share_while_another_is_
 fn what_starts_have_left_is_paged_out_once_between_runs_and_only_when_the_kernel_has_to_page() {
     let (mut pool, all) = (with_swap(8192), functions::<5>());
     let paged = |pool: &mut Pool| {
-        let out = pool.step(Input::HostSwapMeasured { size_mb: 8192, written_mb: 0, faults: 0 });
-        Vec::from_iter(pick!(out, Output::PageOutStart { container } => *container))
+        Vec::from_iter(std::iter::from_fn(|| {
+            let container = pool.rig.node.start_to_page_out()?;
+            pool.step(Input::StartPagedOut { container });
+            Some(container)
+        }))
     };
     round(&mut pool, &all[..3]);
     pool.step(Input::SwapMeasured { container: 1, swap_mb: 5 });
     assert_eq!(paged(&mut pool), []);
     all[3..].iter().for_each(|spec| drop(pool.call(spec)));
-    assert_eq!([0; 3].map(|_| paged(&mut pool)), [vec![1, 2], vec![3], vec![]]);
+    assert_eq!(paged(&mut pool), [1, 2, 3]);
     pool.end(&all[4]);
     assert_eq!(paged(&mut pool), [5]);
+}
+
+#[test]
+fn a_new_container_of_an_overfilled_node_is_protected_until_its_start_has_been_paged_out() {
+    let (mut pool, all) = (with_swap(8192), functions::<7>());
+    round(&mut pool, &all[..6]);
+    pool.pass(HOUR);
+    pool.step(Input::SwapMeasured { container: 1, swap_mb: 180 });
+    let out = pool.run(&all[6]);
+    assert!(out.contains(&Output::Protect { container: 7, is_protected: true }), "{out:?}");
+    let out = pool.step(Input::StartPagedOut { container: 7 });
+    assert!(out.contains(&Output::Protect { container: 7, is_protected: false }), "{out:?}");
+}
+
+#[test]
+fn a_container_is_protected_only_once_the_engine_has_made_it() {
+    let (mut pool, [ours]) = (with_swap(8192), functions());
+    pool.call(&ours);
+    pool.rig.invoke(100, &named("other", "f", 1));
+    let measured = Input::HostSwapMeasured { size_mb: 8192, written_mb: 0, faults: 0 };
+    let protection = Output::Protect { container: 2, is_protected: true };
+    assert!(!pool.rig.step(measured.clone()).contains(&protection));
+    pool.rig.step(Input::ContainerCreated { container: 2 });
+    assert!(pool.rig.step(measured).contains(&protection));
 }

@@ -227,6 +227,10 @@ impl Sleep for FaultyEngine {
         self.inner.sleep().into_iter().for_each(|sleep| sleep.protect(id, is_protected));
     }
 
+    fn end_first_request(&self, id: &str) {
+        self.inner.sleep().into_iter().for_each(|sleep| sleep.end_first_request(id));
+    }
+
     fn page_out_start(&self, id: &str) {
         self.inner.sleep().into_iter().for_each(|sleep| sleep.page_out_start(id));
     }
