@@ -66,6 +66,8 @@ const limit_mb = require('v8').getHeapStatistics().heap_size_limit / 2 ** 20;
 if (limit_mb > 150) require('http').createServer((_, response) => response.end()).listen(process.env.PORT);
 """
 ZSWAP = "/sys/module/zswap/parameters/enabled"
+TUNED = f"{ZSWAP} /sys/module/zswap/parameters/*_percent /proc/sys/vm/swappiness"
+UNTUNED = "/var/untuned"
 APPS = ["a", "b", "c", "d", "e"]
 
 
@@ -124,6 +126,9 @@ def try_engine(engine: str) -> None:
     expect("all share one limit", lambda: parent_limits() == [[str(400 << 20), str(900 << 20)]])
     sh("systemctl daemon-reload")
     expect("also after systemd has reloaded", lambda: parent_limits() == [[str(400 << 20), str(900 << 20)]], 10)
+    limit = f"grep -lx {240 << 20} $(find /sys/fs/cgroup -name memory.zswap.max)"
+    expect("their compressed pages are bounded", lambda: sh(limit).count("memory.zswap.max") == 1)
+    expect("what the starts have left goes to the swap", lambda: len(sleepers()) == len(APPS), 120)
     expect("the kernel pages one out", lambda: falls_asleep("a"), 120)
     expect("five apps wake in the memory of three", lambda: births() == first)
     if engine == "process":
@@ -218,7 +223,7 @@ def try_service() -> None:
     print("== a service")
     expect("doctor names the command", lambda: "embermesh swap on" in sh("embermesh doctor"))
     expect("a size beyond the disk is refused", lambda: "free in /var" in sh("embermesh swap on --size 1000GiB"))
-    print(sh("embermesh swap on --size 1GiB"))
+    print(sh(f"cat {TUNED} > {UNTUNED}; embermesh swap on --size 1GiB"))
     expect("the swap is encrypted and compressed", is_swap_set_up)
     expect("the command may be repeated", lambda: "at each boot" in sh("embermesh swap on"))
     sh("mkdir /tmp/web")
@@ -240,7 +245,7 @@ def try_after_boot() -> None:
     expect("the swap is back", is_swap_set_up, 60)
     print(sh("systemctl stop embermesh; embermesh swap off"))
     traces = "swapon --show; losetup; find /etc /var /run /dev/mapper -name 'embermesh?swap*'"
-    expect("`swap off` leaves nothing", lambda: not sh(traces) and sh(f"cat {ZSWAP}") == "N\n")
+    expect("`swap off` leaves nothing", lambda: not sh(traces) and sh(f"cat {TUNED}") == sh(f"cat {UNTUNED}"))
 
 
 print(sh("uname -r; stat -f -c %T /sys/fs/cgroup; ip link set lo up; mkswap -q /dev/vdb"))

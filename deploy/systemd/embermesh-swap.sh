@@ -17,7 +17,11 @@ is_on() { [ -e $device ] && grep -q -e "^$device " -e "^$(readlink -f $device) "
 tune() {
     [ -e "$1" ] || return 0
     echo "$1 $(cat "$1")" >> $before
-    echo "$2" > "$1"
+    case $1 in
+    # A host with zram may have more already, and Linux before 5.8 takes at most 100.
+    */swappiness) [ "$(cat "$1")" -ge "$2" ] || echo "$2" 2> /dev/null > "$1" || echo 100 > "$1" ;;
+    *) echo "$2" > "$1" ;;
+    esac
 }
 
 start() {

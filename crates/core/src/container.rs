@@ -100,6 +100,8 @@ pub struct Container {
     pub(crate) loss_us: Aside<Micros>,
     /// While it is paused: until when it counts as in use.
     pub(crate) in_use_until: Aside<Time>,
+    /// Until when its requests keep a service in use, and how many of them that counts.
+    pub(crate) earned: Aside<(Time, u64)>,
     /// When it last began a session, or had a visitor.
     pub(crate) visited_at: Aside<Option<Time>>,
     /// When a client last came back with its session.
@@ -248,6 +250,7 @@ impl Container {
             vetoed_by: Aside::default(),
             loss_us: Aside::default(),
             in_use_until: Aside::default(),
+            earned: Aside::default(),
             visited_at: Aside::default(),
             revisited_at: Aside::default(),
             fresh: None,

@@ -586,11 +586,12 @@ pub struct Room {
     pub costly_mb: [u64; Room::LOSSES_US.len()],
     pub pressure: Pressure,
     pub paging: Paging,
-    /// Its containers may swap, so `unused_mb` costs no eviction until that swap is full.
+    /// Its containers may swap, and `total_mb` divided by [`Room::SWAPS_DIVISOR`] can be added without an eviction.
     pub swaps: bool,
 }
 
 impl Room {
+    pub const SWAPS_DIVISOR: u64 = 2;
     pub const LOSSES_US: [Micros; 6] = [0, 4 * SECOND, 16 * SECOND, 64 * SECOND, 256 * SECOND, 1_024 * SECOND];
 
     /// The room of a node that tells only its free memory, and removes nothing for a peer.
@@ -602,7 +603,7 @@ impl Room {
     pub(crate) fn relieves(&self, other: Paging, added_mb: u64) -> bool {
         let excess = u64::from(self.paging.excess) + (Paging::EXCESS_STEPS * added_mb).div_ceil(self.total_mb.max(1));
         self.swaps
-            && self.fit(added_mb).loss_us() == Some(0)
+            && added_mb <= self.unused_mb.min(self.total_mb / Self::SWAPS_DIVISOR)
             && self.paging.level < other.level
             && excess < u64::from(other.excess)
     }

@@ -235,8 +235,8 @@ impl MemoryController {
 
     /// Has the kernel take the least used pages of that kind, until about `kept_bytes` are left.
     pub(super) fn reclaim(&self, pages: Pages, kept_bytes: u64) -> io::Result<()> {
-        // With a swappiness of 0, v1 would kill a program that grows just then.
-        let swappiness = if pages == Pages::Anonymous { 200 } else { 1 };
+        // With a swappiness of 0, v1 would kill a program that grows just then. `squeeze` must tell this one from a protection.
+        let swappiness = if pages == Pages::Anonymous { 200 } else { PROTECTED_SWAPPINESS + 1 };
         // The program may grow meanwhile, and an older kernel takes pages of both kinds.
         for _ in 0..=self.total()? / RECLAIM_STEP_BYTES {
             let bytes = self.bytes_of(pages)?.saturating_sub(kept_bytes).min(RECLAIM_STEP_BYTES);
@@ -245,10 +245,13 @@ impl MemoryController {
             }
             match self.version {
                 Version::V1 => self.squeeze(bytes, swappiness)?,
-                // Linux has the file since 5.19, and its option since 6.11.
+                // Linux has the file since 5.19, and its option since 6.11. Without that, it would take anonymous pages for files.
                 Version::V2 => {
                     let file = self.folder.join("memory.reclaim");
-                    write(&file, format!("{bytes} swappiness={swappiness}")).or_else(|_| write(&file, bytes))?;
+                    match write(&file, format!("{bytes} swappiness={swappiness}")) {
+                        Err(_) if pages == Pages::Anonymous => write(&file, bytes)?,
+                        outcome => outcome?,
+                    }
                 }
             }
         }

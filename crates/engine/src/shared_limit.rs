@@ -5,7 +5,7 @@ use std::{fs, io};
 
 use crate::HostSwap;
 use crate::cgroup::{MemoryController, Placement, Version, write};
-use crate::zswap::Zswap;
+use crate::zswap::{self, Zswap};
 
 /// With cgroup v1, unless the host has more: a page in swap costs no more than a cached file that has to be read again.
 pub(crate) const SWAPPINESS: u8 = 100;
@@ -68,6 +68,8 @@ impl SharedLimit {
                     .or_else(|error| if error.kind() == io::ErrorKind::ResourceBusy { Ok(()) } else { Err(error) })
             }
             Version::V2 => {
+                // The host's pool may be larger than this node, whose memory its compressed pages would then fill.
+                write(&file("memory.zswap.max"), (self.memory_mb * zswap::MOST_PERCENT / 100) << 20).ok();
                 write(&swap_limit, self.swap_mb << 20)?;
                 parent.set_limit(self.memory_mb << 20)
             }

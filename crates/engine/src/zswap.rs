@@ -13,7 +13,7 @@ use crate::cgroup::write;
 /// Up to so many times the memory in swap, the pool may take `MOST_PERCENT` of the memory. With real servers it then holds all
 /// that their visits touch. Beyond that it overflows anyway, so it shrinks by the further swap divided by `SHRINK_DIVISOR`.
 const PAYS_UP_TO_TIMES: u64 = 4;
-const MOST_PERCENT: u64 = 60;
+pub(crate) const MOST_PERCENT: u64 = 60;
 const SHRINK_DIVISOR: u64 = 5;
 
 pub(crate) struct Zswap<'p> {

@@ -79,6 +79,8 @@ pub(crate) struct LocalContainer {
     interruption: OnceLock<Interruption>,
     /// Why a service failed its last readiness check.
     obstacle: Mutex<Option<String>>,
+    /// The checks that it has left unanswered for paging, since it was last ready.
+    excused_checks: AtomicU32,
     /// Why a service's container ends, if the engine or a check has said more than the core knows.
     end: SetOnce<String>,
     /// A service has refused a connection, so it has probably died.
@@ -352,6 +354,7 @@ impl Containers {
             aborted: watch::Sender::default(),
             interruption: OnceLock::new(),
             obstacle: Mutex::default(),
+            excused_checks: AtomicU32::default(),
             end: SetOnce::new(),
             has_refused: AtomicBool::default(),
             is_waking: AtomicBool::default(),

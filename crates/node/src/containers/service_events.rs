@@ -14,8 +14,10 @@ use super::{Containers, LocalContainer};
 const CHECK_PATIENCE: Duration = Duration::from_secs(10);
 /// How long an engine may take to report a death.
 const NEWS_OF_DEATH: Duration = Duration::from_secs(2);
-/// A container that has waited for so many pages during a check is slow for its host. One that hangs touches fewer.
+/// A container that has waited for so many pages during a check is slow for its host.
 const PAGING_FAULTS: u64 = 32;
+/// Paging excuses so many checks in a row. A server that hangs may still have timers that touch its memory.
+const MOST_EXCUSED: u32 = 12;
 
 impl LocalContainer {
     /// A request may find a program gone before its engine does, and an engine reports no death after a removal has begun.
@@ -31,8 +33,14 @@ impl Containers {
         let Some((local, engine)) = self.get(container).zip(self.engine.services()) else { return };
         let stalled_before = local.memory_use.stalled();
         let faults_before = local.memory_use.faults();
+        let waited_for_pages = || {
+            let node_pages = || self.context.driver().look(|core| core.is_paging(self.context.id()));
+            local.memory_use.faults() >= faults_before + PAGING_FAULTS
+                || (local.memory_use.swap_mb() > 0 && node_pages())
+        };
         let waited_for_memory = || {
-            local.memory_use.stalled() > stalled_before || local.memory_use.faults() >= faults_before + PAGING_FAULTS
+            local.memory_use.stalled() > stalled_before
+                || (waited_for_pages() && local.excused_checks.fetch_add(1, Ordering::Relaxed) < MOST_EXCUSED)
         };
         let (outcome, obstacle) = match timeout(CHECK_PATIENCE, engine.check_ready(&local.id)).await {
             Ok(Ok(())) => (Readiness::Ready, None),
@@ -41,6 +49,9 @@ impl Containers {
             Err(_) if waited_for_memory() => (Readiness::Unknown, None),
             Err(_) => (Readiness::Silent, Some(format!("it got no answer within {CHECK_PATIENCE:?}"))),
         };
+        if outcome == Readiness::Ready {
+            local.excused_checks.store(0, Ordering::Relaxed);
+        }
         *local.obstacle.lock() = obstacle;
         self.context.step(Input::ReadinessChecked { container, outcome });
     }

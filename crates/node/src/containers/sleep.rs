@@ -60,7 +60,9 @@ impl Containers {
     }
 
     pub(crate) async fn end_first_request(&self, container: u64) {
-        if self.context.config().engine.swap_mb() > 0 {
+        // After the page-out, this would only make the pages that it has kept look unused.
+        let is_paged_out = || self.context.driver().look(|core| core.is_start_paged_out(container));
+        if self.context.config().engine.swap_mb() > 0 && !is_paged_out() {
             let id = self.id_of(container);
             self.with_sleep(move |sleep| sleep.end_first_request(&id)).await;
         }

@@ -63,7 +63,10 @@ impl Membership {
                 let found = format!(
                     "{node} is short of memory, and gets less than {STARVED_PERCENT} % of a processor while it pages"
                 );
-                ("starved", (found, "add memory, or join another node".to_owned()))
+                (
+                    "starved",
+                    (found, "add memory, or join another node; if that does not help, see its CPU quota".to_owned()),
+                )
             }
             Ailment::Starved => {
                 let mend = "see what else runs on its host, its CPU quota (`systemctl show -p CPUQuotaPerSecUSec embermesh`) \

@@ -59,10 +59,15 @@ impl Node {
             let is_costly = view.last_copy && view.start_us >= self.cfg().slow_start_us;
             let starts = if is_costly { 1 + view.runs.max(1).ilog2() } else { 0 };
             let visited_until = container.visited_at.0.map_or(container.idle_since, |at| at + VISIT_US);
-            let is_only_server = container.is_service && view.last_copy;
-            let earned_us =
-                if is_only_server { view.runs.saturating_mul(IN_USE_PER_REQUEST_US).min(VISIT_US) } else { 0 };
-            let in_use_until = visited_until.max(container.idle_since + earned_us.max(self.env.keep.in_use_us(&view)));
+            let (earned_until, counted) = container.earned.0;
+            let earned_us = (container.runs_ended - counted).saturating_mul(IN_USE_PER_REQUEST_US);
+            let earned_until =
+                (earned_until.max(container.idle_since) + earned_us).min(container.idle_since + VISIT_US);
+            let mut in_use_until = visited_until.max(container.idle_since + self.env.keep.in_use_us(&view));
+            if container.is_service && view.last_copy {
+                in_use_until = in_use_until.max(earned_until);
+            }
+            self.pool.get_mut(number).into_iter().for_each(|it| it.earned.0 = (earned_until, it.runs_ended));
             self.pool.rank(number, self.env.keep.value(&view), view.start_us * u64::from(starts), in_use_until);
         }
         self.recount(&name);

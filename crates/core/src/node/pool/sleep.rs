@@ -64,10 +64,16 @@ impl Node {
             return None;
         }
         let is_due = |c: &Container| {
-            let rests = c.state() == Lifecycle::Warm && c.runs_ended > 0 && c.busy_since().is_none();
+            // A service's first request may still be part of its start.
+            let has_run = c.runs_ended > u64::from(c.is_service);
+            let rests = c.state() == Lifecycle::Warm && has_run && c.busy_since().is_none();
             (rests || c.state() == Lifecycle::Paused) && !c.is_start_paged_out.0 && c.resident_mb() >= LEAST_SLEEPER_MB
         };
         self.pool.iter().find(|(_, container)| is_due(container)).map(|(number, _)| number)
+    }
+
+    pub fn is_start_paged_out(&self, number: u64) -> bool {
+        self.pool.get(number).is_some_and(|container| container.is_start_paged_out.0)
     }
 
     pub(in crate::node) fn handle_start_paged_out(&mut self, number: u64) {

@@ -163,3 +163,16 @@ fn a_popular_server_outlasts_a_lull_in_which_others_have_one_visit_each() {
     assert!(pool.rig.node.pool.containers().count() < all.len());
     assert_eq!(starts(&visit_each(&mut pool, &all[..1])), 0);
 }
+
+#[test]
+fn requests_of_long_ago_keep_no_server_in_use() {
+    let (mut pool, all) = (node(), apps::<1>(true, 256));
+    let mut in_use_after = |visits| {
+        (0..visits).for_each(|_| drop(visit_each(&mut pool, &all)));
+        pool.pass(90 * SECOND);
+        let is_in_use = pool.rig.node.pool[1].is_in_use(pool.rig.now);
+        pool.pass(300 * SECOND);
+        is_in_use
+    };
+    assert_eq!([30, 1].map(&mut in_use_after), [true, false]);
+}

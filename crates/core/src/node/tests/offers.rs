@@ -50,7 +50,7 @@ fn evict(rig: &mut Rig) -> Vec<Output> {
 }
 
 /// The starts and vetoes with which the node answers an offer of `n2`.
-fn is_offered(rig: &mut Rig, spec: Arc<ActionSpec>) -> (usize, usize) {
+pub(super) fn is_offered(rig: &mut Rig, spec: Arc<ActionSpec>) -> (usize, usize) {
     let succeeds = Some(IntentId { container: ContainerId { owner: NodeId::new("n2"), ..own(7) }, round: 1 });
     let message =
         StartAhead { action: spec.action.clone(), revision: revision(1), containers: 1, succeeds, is_offer: true };

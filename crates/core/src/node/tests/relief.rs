@@ -146,3 +146,14 @@ fn volumes_are_offered_one_in_ten_seconds_and_a_visitor_ends_the_offer() {
     pool.call(&all[9]);
     assert!(!pool.rig.node.offers_volume(&all[9].action));
 }
+
+#[test]
+fn a_full_heir_takes_an_app_of_a_peer_that_pages_more_only_while_its_swap_has_room() {
+    let takes = [(8192, paging(3, 12)), (8192, paging(0, 0)), (1400, paging(3, 12))].map(|(size_mb, at_owner)| {
+        let (mut pool, _) = crowded(None);
+        pool.step(Input::HostSwapMeasured { size_mb, written_mb: 0, faults: 0 });
+        joins(&mut pool, "n2", at_owner);
+        super::offers::is_offered(&mut pool.rig, named("ns", "offered", 1))
+    });
+    assert_eq!(takes, [(1, 1), (0, 0), (0, 0)]);
+}

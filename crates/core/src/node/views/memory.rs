@@ -99,7 +99,7 @@ impl<'n> Memory<'n> {
             // Rounded down to a power of two, so that it seldom changes.
             idle_s: idle_s.checked_ilog2().map_or(0, |bits| 1 << bits),
             paging: self.swap.paging(self.pool.charged_mb(), self.cfg),
-            swaps: self.swap.room_mb() > 0,
+            swaps: self.swap.room_mb() > 0 && self.ready_mb(&survey) >= self.cfg.memory_mb / Room::SWAPS_DIVISOR,
             ..Room::default()
         }
     }
