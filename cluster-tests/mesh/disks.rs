@@ -207,6 +207,7 @@ fn a_disk_that_stops_taking_writes_stops_new_promises_and_nothing_else_and_loses
     }
     agent.run("cold", &json!({}));
     agent.kill();
+    place.end_orphans();
     disk.mount_again();
     agent.restart();
     assert_eq!(agent.record(&id)["response"]["result"]["echo"], json!({"kept": 1}));

@@ -26,8 +26,8 @@ fn an_idempotent_run_that_is_lost_with_its_owner_is_made_again_elsewhere() {
 }
 
 #[test]
-fn a_killed_agent_comes_back_on_its_folder_with_nothing_of_its_old_containers() {
-    let mut mesh = Mesh::of(2);
+fn a_killed_agent_whose_containers_may_not_wait_comes_back_on_its_folder_with_nothing_of_them() {
+    let mut mesh = Plan::nodes(2).set("EMBERMESH_ENGINE_MAX_ABSENCE", "0s").start();
     mesh[1].create_builtin("back", "echo", 1);
     let before = mesh[1].run("back", &json!({}));
     mesh.agent(1).kill();
@@ -147,8 +147,8 @@ mod timed {
     }
 
     #[test]
-    fn all_descendants_of_a_killed_agent_are_gone_within_a_second() {
-        let mut mesh = Mesh::of(1);
+    fn all_descendants_of_a_killed_agent_are_gone_within_a_second_of_their_wait_for_the_next() {
+        let mut mesh = Plan::nodes(1).set("EMBERMESH_ENGINE_MAX_ABSENCE", "100ms").start();
         // Children that leave their group, ignore signals and have no parent any more.
         let script = "#!/bin/sh\nsleep 1000 &\nsetsid sleep 1001 &\n(trap '' TERM HUP; setsid sh -c 'sleep 1002; true' &)\nwhile read -r line; do echo '{\"ok\":1}' >&3; done\n";
         mesh[1].create("family", &json!({"exec": {"kind": "actionloop:1", "code": script, "binary": false}}));

@@ -84,7 +84,7 @@ fn a_recovered_copy_serves_and_the_returning_node_keeps_its_later_writes_aside()
     site.await_copy();
     until("doctor shows it", || site.user.types(0, "embermesh doctor || true").contains("/guest/web has a copy on n2"));
     expect_words(&site.types_at(2, "! embermesh volume recover web --yes"), &["node n1 has the volume"]);
-    let count = site.mesh[1].data_dir().join("volumes").join(site.volume()["id"].as_str().unwrap()).join("data/count");
+    let count = site.count_file();
     site.mesh.agent(1).kill();
     fs::write(count, "later").unwrap();
     until("the dead node is named", || site.curl(2, 0, "/").contains("volume is on node n1"));

@@ -156,7 +156,7 @@ fn a_request_whose_owner_dies_gets_502_and_a_stream_breaks() {
     site.mesh.agent(1).kill_and_restart();
     expect_words(&read_until(&mut request, "may have run"), &[" 502 "]);
     super::streams::expect_cut(events);
-    assert_eq!(site.times("seen", "/?sleep=600"), 0);
+    assert_eq!(site.times("seen", "/?sleep=600"), 1, "the adopted server does not get it again");
 }
 
 #[test]

@@ -21,6 +21,11 @@ impl Site {
         self.mesh[1].get("/mesh/v1/namespaces/guest/volumes").expect(200)["volumes"][0].take()
     }
 
+    /// The file in the first node's volume to which `/count` adds.
+    pub(super) fn count_file(&self) -> std::path::PathBuf {
+        self.mesh[1].data_dir().join("volumes").join(self.volume()["id"].as_str().unwrap()).join("data/count")
+    }
+
     /// Starts the first node again, which then has other addresses.
     pub(super) fn rejoin_first(&mut self) {
         self.mesh.rejoin(1);

@@ -121,6 +121,7 @@ fn what_is_unpacked_and_compiled_survives_a_restart_unless_it_was_not_saved_or_h
 
     // A power cut may leave a file with its time and without its content.
     mesh.agent(1).kill();
+    mesh.place.expect_no_processes();
     let torn = part_with(&mesh[1], "lib/changed.py");
     let emptied = fs::File::create(torn.join("action/empty")).unwrap();
     emptied.set_modified(torn.metadata().unwrap().modified().unwrap()).unwrap();

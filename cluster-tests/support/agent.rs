@@ -228,6 +228,17 @@ impl Agent {
         self.restart();
     }
 
+    /// Has the agent start again in its process, and waits until it is ready.
+    #[track_caller]
+    pub(crate) fn restart_in_place(&self) {
+        let before = self.status()["epoch"].clone();
+        self.signal(Signal::SIGUSR2);
+        until("the next agent is ready", || {
+            let status = self.api.try_call("GET", "/mesh/v1/status", b"").map(|answer| answer.json());
+            status.is_ok_and(|status| status["epoch"] != before && status["ready"] == true)
+        });
+    }
+
     /// Waits until this agent reports that it is ready. Returns `false` if it exits instead.
     #[track_caller]
     fn serves(&mut self) -> bool {

@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 pub(crate) use embermesh::harness::processes::{Process, processes_of};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use tempfile::TempDir;
 
 use super::within;
@@ -52,9 +54,17 @@ impl Place {
         sockets.chain(mounts.lines()).filter(|line| line.contains(&mark)).map(str::to_owned).collect()
     }
 
-    /// Fails when a process of these agents is still there.
+    /// Ends the containers that wait for an agent that was killed.
+    pub(crate) fn end_orphans(&self) {
+        for supervisor in self.processes().iter().filter(|process| process.is_supervisor()) {
+            kill(Pid::from_raw(supervisor.pid), Signal::SIGTERM).ok();
+        }
+    }
+
+    /// Fails when a process of these agents is still there. An agent that has stopped is judged by its containers' folders.
     #[track_caller]
     pub(crate) fn expect_no_processes(&self) {
+        self.end_orphans();
         within(ENDED, "no process of this test is left", || self.processes().is_empty().then_some(()));
     }
 }

@@ -4,12 +4,30 @@
 
 runs_packaged() { systemctl show --property ExecStart "$1" | grep -q 'path=/usr/bin/embermesh '; }
 
+# An agent that handles SIGUSR2 starts the new program in its process, and keeps its containers. That signal would kill one of 0.5.
+restart() {
+  pid=$(systemctl show --property MainPID --value "$1")
+  handled=$(sed -n 's/^SigCgt:.*\(....\)$/\1/p' "/proc/$pid/status" 2>/dev/null)
+  if [ $((0x${handled:-0} & 0x800)) = 0 ]; then
+    systemctl try-restart "$1"
+    return
+  fi
+  kill -USR2 "$pid"
+  for _ in $(seq 900); do
+    state=$(systemctl show --property ActiveState --value "$1")
+    [ "$state" != failed ] || return 1
+    [ "$state" = active ] && [ "$(readlink "/proc/$(systemctl show --property MainPID --value "$1")/exe")" = /usr/bin/embermesh ] && return
+    sleep 0.1
+  done
+  return 1
+}
+
 systemctl daemon-reload
 for unit in $(systemctl list-unit-files --no-legend 'embermesh*.service' | cut -d' ' -f1); do
   if [ "$1" = removing ]; then
     runs_packaged "$unit" && systemctl disable --quiet --now "$unit"
   elif runs_packaged "$unit"; then
-    systemctl try-restart "$unit" || echo "$unit did not start again: see journalctl -u $unit" >&2
+    restart "$unit" || echo "$unit did not start again: see journalctl -u $unit" >&2
   else
     echo "$unit runs another program. To use this one, stop it, remove that program, and repeat its init or join." >&2
   fi

@@ -236,6 +236,11 @@ def try_service() -> None:
     first = page()
     expect("it sleeps", lambda: falls_asleep("web"), 300)
     expect("and wakes", lambda: page() == first)
+    expect("it sleeps again", lambda: falls_asleep("web"), 300)
+    sh("systemctl reload embermesh")
+    expect("a reload adopts it", lambda: "is taken over" in sh("journalctl -u embermesh -n 30 -o cat"), 120)
+    expect("the unit is active again", lambda: sh("systemctl is-active embermesh") == "active\n", 60)
+    expect("with the same server, and its swap", lambda: "web" in sleepers() and page() == first, 60)
     sh("systemctl stop embermesh embermesh-swap")
 
 

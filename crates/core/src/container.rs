@@ -112,6 +112,8 @@ pub struct Container {
     pub idle_timer: Option<Time>,
     /// The container retires only to be handed over to the node's next epoch.
     pub stays: bool,
+    /// The engine has adopted it, and it stays frozen until its home has counted it again.
+    pub(crate) awaits_permit: bool,
     /// The node's eviction clock at the last use.
     pub eviction_clock: u64,
     /// While it is paused: its value by the keep-alive policy.
@@ -126,6 +128,7 @@ pub struct Container {
     pub(crate) end_cause: Aside<Option<EndCause>>,
     /// Its program may take a while to end.
     pub(crate) is_service: bool,
+    pub(crate) stop_timeout_us: Option<Micros>,
     /// The part of its charge that lets a paused service exit. No limit of its namespace counts it.
     pub(crate) exit_mb: u64,
     /// As its action asks.
@@ -256,6 +259,7 @@ impl Container {
             fresh: None,
             idle_timer: None,
             stays: false,
+            awaits_permit: false,
             eviction_clock: 0,
             value: None,
             turn_ends: now,
@@ -263,6 +267,7 @@ impl Container {
             is_revoked: false,
             end_cause: Aside::default(),
             is_service: false,
+            stop_timeout_us: None,
             exit_mb: 0,
             never_pauses: false,
             meter: Aside((now, Used::default())),
@@ -332,6 +337,15 @@ impl Container {
         matches!(self.state, Lifecycle::Starting | Lifecycle::Initializing)
     }
 
+    pub(crate) fn lacks_permit(&self) -> bool {
+        self.awaits_permit && self.state == Lifecycle::Adopting
+    }
+
+    /// Whether it is adopted as a paused container. A running one may have to finish a long run first.
+    pub(crate) fn is_adopted_soon(&self) -> bool {
+        self.state == Lifecycle::Adopting && self.is_frozen
+    }
+
     pub(crate) fn asks_heir(&self) -> bool {
         self.intent.as_ref().is_some_and(|intent| intent.cause.asks_heir())
     }
@@ -341,9 +355,10 @@ impl Container {
         self.is_revoked || matches!(self.state, Lifecycle::Retiring | Lifecycle::Failed | Lifecycle::Removing)
     }
 
-    /// Whether its removal may be waiting for the program, which has `STUCK_CALL_US` after its SIGTERM.
+    /// Whether its removal may be waiting for the program, which usually has `STUCK_CALL_US` after its SIGTERM.
     pub(crate) fn is_exiting(&self, now: Time) -> bool {
-        self.is_service && self.state == Lifecycle::Removing && now.since(self.since) < 2 * STUCK_CALL_US
+        let exit_us = self.stop_timeout_us.unwrap_or(STUCK_CALL_US) + STUCK_CALL_US;
+        self.is_service && self.state == Lifecycle::Removing && now.since(self.since) < exit_us
     }
 
     /// Whether its removal has taken the engine `STUCK_CALL_US` or more.

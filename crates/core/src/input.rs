@@ -103,6 +103,8 @@ pub enum Input {
     /// deadline, report the containers still in use.
     HandOverRequested {
         deadline_us: Micros,
+        /// Services stay too, and peers wait for them.
+        with_services: bool,
     },
 
     /// A call of a namespace with limits asks to go on. Answered by `Admission`, and followed by `CallEnded` in any case.
@@ -196,6 +198,13 @@ pub enum Input {
         peer: NodeId,
         epoch: Epoch,
         most_bytes: u64,
+    },
+    /// A peer's process is about to end.
+    PeerGoes {
+        peer: NodeId,
+        epoch: Epoch,
+        /// It starts again at once, and keeps its services.
+        restarts: bool,
     },
     /// A peer has left in that epoch, or an operator has said that a dead one is gone.
     PeerLeft {
@@ -420,6 +429,8 @@ pub enum Input {
     /// `spec` is the revision it serves, which is the newest.
     ContainerFound {
         found: u64,
+        /// It keeps this number, by which its visitors know it, unless a higher one has been given.
+        number: u64,
         spec: Arc<ActionSpec>,
         /// The charge of a paused container, if it is less than its limit.
         paused_mb: Option<u64>,
@@ -429,6 +440,8 @@ pub enum Input {
     ContainerAdopted {
         container: u64,
         paused: bool,
+        /// It is paused only because its agent went.
+        was_running: bool,
     },
     /// The container exited unexpectedly.
     ContainerDied {

@@ -44,6 +44,7 @@ use crate::ids::{ActionHash, ActionId, ActivationId, ContainerId, Epoch, Fence, 
 use crate::input::Input;
 use crate::mutations::{Mutation, is_any_on, on};
 use crate::output::{Event, Output};
+use crate::parts::absences::Absences;
 use crate::parts::backlog::Backlog;
 use crate::parts::cells::Cells;
 use crate::parts::claims::Claims;
@@ -162,6 +163,8 @@ enum Timer {
     WorkEnd(u64),
     /// A trial that has passed waits no longer for its revision to be published.
     TrialHold(ActionId),
+    /// An adopted container still lacks its permit.
+    Adoption(u64),
 }
 
 /// What is not protocol state: numbers fixed at start, policies, measured figures, randomness, the outbox.
@@ -181,6 +184,7 @@ struct Env {
     missing_bytes: BTreeMap<String, u64>,
     evictions: Evictions,
     failed_starts: FailedStarts,
+    absences: Absences,
     random: u64,
     out: Vec<Output>,
     dirty: Dirty,
@@ -263,6 +267,7 @@ impl Node {
                 missing_bytes: BTreeMap::new(),
                 evictions: Evictions::default(),
                 failed_starts: FailedStarts::default(),
+                absences: Absences::default(),
                 random: seed | 1,
                 out: Vec::new(),
                 dirty: Dirty::default(),
@@ -393,7 +398,9 @@ impl Node {
             Input::DrainRequested { deadline_us, force } => self.handle_drain(deadline_us, force),
             Input::UndrainRequested => self.handle_undrain(),
             Input::StopRequested { deadline_us, force } => self.handle_stop(deadline_us, force),
-            Input::HandOverRequested { deadline_us } => self.handle_hand_over(deadline_us),
+            Input::HandOverRequested { deadline_us, with_services } => {
+                self.handle_hand_over(deadline_us, with_services)
+            }
             Input::ActionChanged { spec } => self.handle_changed(spec),
             Input::CallExpected { spec, in_us, reason } => self.handle_expected(spec, in_us, reason),
             Input::StepExpected { after, next } => self.handle_step(&after, next),
@@ -417,6 +424,7 @@ impl Node {
             Input::PricesReceived { peer, quotes } => self.on_prices(&peer, quotes),
             Input::PeerProfile { peer, epoch, profile } => self.on_profile(&peer, epoch, profile),
             Input::PeerBodyLimit { peer, epoch, most_bytes } => self.peers.on_body_limit(&peer, epoch, most_bytes),
+            Input::PeerGoes { peer, epoch, restarts } => self.on_peer_goes(&peer, epoch, restarts),
             Input::PeerLeft { peer, epoch, for_good } => self.on_peer_left(&peer, epoch, for_good),
             Input::PeerUp { peer, epoch } => self.on_peer_up(peer, epoch),
             Input::PeerDown { peer, epoch } => self.on_peer_down(&peer, epoch),
@@ -474,10 +482,12 @@ impl Node {
             Input::StartPagedOut { container } => self.handle_start_paged_out(container),
             Input::ResumeEnded { container, ok } => self.handle_resume_ended(container, ok),
             Input::RemoveEnded { container } => self.handle_remove_ended(container),
-            Input::ContainerFound { found, spec, paused_mb, swap_mb } => {
-                self.handle_found(found, spec, paused_mb, swap_mb)
+            Input::ContainerFound { found, number, spec, paused_mb, swap_mb } => {
+                self.handle_found(found, number, spec, paused_mb, swap_mb)
             }
-            Input::ContainerAdopted { container, paused } => self.handle_adopted(container, paused),
+            Input::ContainerAdopted { container, paused, was_running } => {
+                self.handle_adopted(container, paused, was_running)
+            }
             Input::ContainerDied { container } => self.handle_died(container),
             Input::RunFailed { container, run, failure } => self.handle_run_failed(container, run, failure),
             Input::RunFinished { container, run, end } => self.handle_run_finished(container, run, end),
@@ -519,6 +529,7 @@ impl Node {
                 Timer::Trial(trial) => self.trial_due(&trial),
                 Timer::TrialHold(trial) => self.end_trial(&trial),
                 Timer::WorkEnd(container) => self.end_if_retired(container),
+                Timer::Adoption(container) => self.seek_adoption_permit(container),
                 Timer::Cells => self.cells_due(),
                 Timer::Stream(stream) => self.stream_due(stream),
             }

@@ -453,6 +453,8 @@ pub enum Denial {
     /// The owner's own activations wait for these slots.
     Busy,
     Draining,
+    /// The owner's next epoch adopts the service's containers. An older holder reads `NoCapacity`.
+    Restarting,
     /// A service failed to start in the container that the holder waited for. An older holder reads `NoCapacity`.
     StartFailed,
     /// The owner keeps no more answers for this holder.

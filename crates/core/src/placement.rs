@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use crate::ids::{ActionSpec, NodeId};
+use crate::time::Micros;
 
 /// The label that all actions with several slots ask for, and no others.
 pub const CONCURRENT: &str = "concurrent";
@@ -37,6 +38,8 @@ pub struct Constraints {
     pub has_ready_path: bool,
     /// Its containers are removed where others would be paused.
     pub never_pauses: bool,
+    /// The time that its owner has given the service between SIGTERM and SIGKILL.
+    pub stop_timeout_us: Option<Micros>,
     /// The label of the node that has the service's volume.
     pub volume_label: Option<String>,
     /// Its containers need something from their creation on that a stem cell lacks.

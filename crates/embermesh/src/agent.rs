@@ -1,10 +1,12 @@
 //! `embermesh agent`: configures one node, runs it and shuts it down.
 
 mod formats;
+mod restart;
 
 use std::env;
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +35,9 @@ use embermesh_types::fault_api::Halt;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::{Signal, raise};
 use nix::unistd::geteuid;
+use tokio::signal::unix::signal;
 
+use self::restart::{Restarted, restarted};
 use crate::cli::{AgentArgs, LogFormat};
 use crate::open_store::open_store;
 use crate::output::with_causes;
@@ -53,6 +57,8 @@ enum End {
     Exit(ExitCode),
     /// The host has another address. The command is this program, still without arguments.
     Moved(Box<Command>),
+    /// It was asked to. The command is the program that has this one's path now.
+    Restarts(Box<Command>),
 }
 
 pub(crate) fn run(args: AgentArgs) -> ExitCode {
@@ -127,6 +133,11 @@ pub(crate) fn run_with(
             eprintln!("error: the agent can't start again at the host's new address ({}): start it", command.exec());
             ExitCode::FAILURE
         }
+        Ok(End::Restarts(mut command)) => {
+            again(&mut command);
+            eprintln!("error: the agent can't start again ({}): start it, and it finds its containers", command.exec());
+            ExitCode::FAILURE
+        }
         Err(error) => {
             eprintln!("error: {}", with_causes(&error));
             match error.downcast_ref() {
@@ -149,13 +160,15 @@ pub(crate) fn allow_all_files() {
 async fn serve(Settings { config, detected }: Settings, args: &AgentArgs) -> anyhow::Result<End> {
     // Install the handlers first, so that a signal during startup is not lost.
     let mut signals = StopSignals::watch().context("signal handlers can't be installed")?;
+    let restarts = signal(restart::SIGNAL).context("signal handlers can't be installed")?;
     if let Some(notice) = detected.notice(&config) {
         tracing::warn!("{notice}");
     }
-    let outdated = detected.outdated(config.clone());
+    let (outdated, first) = (detected.outdated(config.clone()), config.clone());
     let (node, _registration) = tokio::select! {
         started = start(config, args) => started?,
-        () = signals.first() => return Ok(End::Exit(ExitCode::SUCCESS)),
+        // Containers that wait for this agent are better stopped by a node that runs.
+        () = signals.first(), if restarted().is_none() => return Ok(End::Exit(ExitCode::SUCCESS)),
     };
     tracing::info!(
         node = %node.id(), epoch = node.epoch().0, mesh = %node.mesh_addr(), api = %node.api_addr(),
@@ -167,16 +180,18 @@ async fn serve(Settings { config, detected }: Settings, args: &AgentArgs) -> any
     let why = tokio::select! {
         () = outdated => {
             tracing::warn!("this host has another address now, so the node starts again there");
-            successor = Some(Box::new(own_program(&signals)));
+            successor = Some(Box::new(program_at(env::current_exe().ok(), &signals)));
             None
         }
+        () = restart::is_due(restarts, &first, args) => return Ok(restart::carry_out(&node, signals).await),
         () = service::watchdog(node.clone()) => None,
         why = node.left() => Some(why),
         () = signals.first() => None,
+        () = std::future::ready(()), if restarted() == Some(Restarted::ToStop) => None,
         () = stdin_closes(args.until_stdin_closes) => None,
     };
     tracing::info!(?why, "the node is shutting down; a second signal ends it at once");
-    service::stopping();
+    service::stopping(node.longest_stop_timeout());
     let second_signal = async {
         // The first one calls the new start off.
         if successor.is_some() {
@@ -202,9 +217,8 @@ async fn serve(Settings { config, detected }: Settings, args: &AgentArgs) -> any
 }
 
 /// By its path, which gives the process its name, unless an upgrade has replaced the file.
-fn own_program(signals: &StopSignals) -> Command {
-    let path = env::current_exe().ok().filter(|path| path.exists());
-    let mut command = Command::new(path.unwrap_or_else(|| OWN_PROGRAM.into()));
+fn program_at(path: Option<PathBuf>, signals: &StopSignals) -> Command {
+    let mut command = Command::new(path.filter(|path| path.exists()).unwrap_or_else(|| OWN_PROGRAM.into()));
     command.arg0(env::args_os().next().unwrap_or_default());
     signals.pass_on(&mut command);
     command
@@ -260,7 +274,7 @@ fn local_node(config: &mut NodeConfig, others_mb: u64) -> std::io::Result<LocalN
     })
 }
 
-async fn start(mut config: NodeConfig, args: &AgentArgs) -> anyhow::Result<(Node, Option<Registration>)> {
+fn check_addresses(config: &NodeConfig) -> anyhow::Result<()> {
     for (key, ip) in [("mesh", config.listen.mesh.ip()), ("api", config.listen.api.ip())] {
         anyhow::ensure!(
             interfaces::is_own(ip),
@@ -268,6 +282,11 @@ async fn start(mut config: NodeConfig, args: &AgentArgs) -> anyhow::Result<(Node
              its interface up, or give another with --{key}. To have it detected, repeat `init` or `join` without --{key}"
         );
     }
+    Ok(())
+}
+
+async fn start(mut config: NodeConfig, args: &AgentArgs) -> anyhow::Result<(Node, Option<Registration>)> {
+    check_addresses(&config)?;
     config.tracing.variables = OtelVariables::among(env::vars_os());
     // Hold both reservations at once, so that the ports differ.
     let ports = [&mut config.listen.api, &mut config.listen.mesh].map(|address| {
@@ -417,6 +436,7 @@ fn process_engine(config: &NodeConfig, data_dir: &DataDir) -> anyhow::Result<Pro
     );
     process.unpack = Some(&formats::Formats);
     process.shared_limit = config.engine.shared_limit();
+    process.max_absence = config.engine.max_absence;
     (process.confine, process.hidden) = (confinement::is_wanted(config), confinement::secrets(config));
     let engine = ProcessEngine::new(process).context("the process engine can't run here")?;
     confinement::enforce(config, &engine)?;

@@ -30,6 +30,8 @@ use crate::harness::{AgentProcess, AgentSettings, eventually};
 pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 /// Allows time for an agent to drain before it exits.
 pub(crate) const LEAVE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The containers of a mesh that is killed must not stay long.
+const MAX_ABSENCE: (&str, &str) = ("EMBERMESH_ENGINE_MAX_ABSENCE", "10s");
 /// These ports are below Linux's ephemeral range, so a restarted node finds its ports free.
 const PORTS: std::ops::Range<u32> = 20_000..32_000;
 
@@ -107,7 +109,7 @@ impl LocalMesh {
                 history: setup.histories.as_ref().map(|folder| folder.join(format!("{id}.history"))),
                 log: setup.logs.as_ref().map(|folder| folder.join(format!("{id}.log"))),
                 args: setup.args.clone(),
-                env: setup.env.clone(),
+                env: [(MAX_ABSENCE.0, MAX_ABSENCE.1.into())].into_iter().chain(setup.env.clone()).collect(),
                 detached: setup.kept,
                 id,
             };

@@ -1,7 +1,11 @@
 //! Reports readiness, liveness and shutdown to the service manager, if any, using systemd's notify protocol.
 
+use std::time::Duration;
+
 use embermesh_node::Node;
 use sd_notify::NotifyState;
+
+const USUAL_STOP: Duration = Duration::from_secs(80);
 
 /// Asks for another minute of startup time.
 pub(crate) fn still_starting(status: &str) {
@@ -17,8 +21,19 @@ pub(crate) fn restarts() -> bool {
     sd_notify::watchdog_enabled().is_some()
 }
 
-pub(crate) fn stopping() {
-    notify(&[NotifyState::Stopping, NotifyState::Status("waiting for runs to finish")]);
+/// Asks for the unit's usual time to stop, beside that of the slowest service.
+pub(crate) fn stopping(longest_stop: Duration) {
+    let patience_us = u32::try_from((USUAL_STOP + longest_stop).as_micros()).unwrap_or(u32::MAX);
+    notify(&[
+        NotifyState::Stopping,
+        NotifyState::ExtendTimeoutUsec(patience_us),
+        NotifyState::Status("waiting for runs to finish"),
+    ]);
+}
+
+/// Gives the next agent the watchdog's whole time for its start.
+pub(crate) fn reloading() {
+    notify(&[NotifyState::Reloading, NotifyState::Watchdog, NotifyState::Status("restarting in place")]);
 }
 
 /// Pings the watchdog at half its timeout. Each ping first reads the status from the node's core, so a hung core stops

@@ -40,7 +40,7 @@ pub trait Services: Send + Sync {
     /// Repeats a service's readiness check, once. The caller sets the deadline. `Refused` says that it is not ready.
     async fn check_ready(&self, id: &str) -> Result<(), EngineError>;
 
-    /// Sends a service SIGTERM or its image's `STOPSIGNAL`, and waits some seconds for its end. A paused or stalled one is left alone unless
+    /// Sends a service SIGTERM or its image's `STOPSIGNAL`, and waits up to its stop timeout for its end. A paused or stalled one is left alone unless
     /// `may_thaw`, which gives it its whole limit. Only `remove` may follow.
     async fn stop(&self, id: &str, may_thaw: bool);
 
@@ -117,6 +117,12 @@ pub trait Images: Send + Sync {
 /// Lets containers outlive the agent, for its next incarnation to adopt.
 #[async_trait]
 pub trait Adoption: Send + Sync {
+    /// Whether the containers of functions are left in place at a stop too, and not only for a restart.
+    fn outlasts_stop(&self) -> bool;
+
+    /// Whether those of services are left in place for a restart.
+    fn adopts_services(&self) -> bool;
+
     /// Shuts down and leaves all containers in place. `idle` lists the containers without an active run. Called once,
     /// instead of `shutdown`.
     async fn hand_over(&self, idle: &[String]);

@@ -9,7 +9,7 @@ use tokio::sync::SetOnce;
 use tokio::time::timeout;
 
 use crate::http::{Answer, CallError, Client, Connecting};
-use crate::{ContainerSpec, EngineError};
+use crate::{ContainerSpec, EngineError, Reply};
 
 /// A container's own errors may have this size, however small results have to be.
 const MAX_ERROR_BYTES: usize = 1 << 20;
@@ -94,4 +94,20 @@ fn died_before(path: &str, reason: &str) -> EngineError {
         "/run" => EngineError::Refused(format!("the container had ended: {reason}")),
         _ => EngineError::Died(reason.to_owned()),
     }
+}
+
+/// Timeout for a runtime's answer to `/adopt`.
+pub(crate) const ADOPT: Duration = Duration::from_secs(2);
+
+/// How many runs of earlier epochs that answer tells of.
+pub(crate) fn runs_left(reply: Reply) -> Result<u32, EngineError> {
+    #[derive(serde::Deserialize)]
+    struct Adopted {
+        running: u32,
+    }
+    let adopted = serde_json::from_slice::<Adopted>(&reply.body).ok().filter(|_| reply.status == 200);
+    adopted.map(|adopted| adopted.running).ok_or_else(|| {
+        let said = String::from_utf8_lossy(&reply.body);
+        EngineError::Refused(format!("the container can't be adopted: it answers {} {said}", reply.status))
+    })
 }

@@ -7,6 +7,8 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
+use serde::{Deserialize, Serialize};
+
 use crate::shared_limit::{PROTECTED_SWAPPINESS, SWAPPINESS};
 use crate::zswap::Zswap;
 
@@ -75,14 +77,14 @@ impl Placement {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Version {
     V1,
     V2,
 }
 
 /// The memory controller of one cgroup.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct MemoryController {
     pub(super) folder: PathBuf,
     pub(super) version: Version,

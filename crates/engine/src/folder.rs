@@ -11,12 +11,13 @@
 //! ROOT/ID/work/tmp  TMPDIR
 //! ROOT/ID/tmp       /tmp of a confined process
 //! ROOT/ID.binding   the action of a container that began as a stem cell (Docker engine)
+//! ROOT/.PID.supervisor  where a supervisor awaits the next agent (process engine)
 //! ROOT/.archives    the unpacked archives, which outlive the agent
 //! ```
 
 use std::fs::{self, DirBuilder};
 use std::io;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::fs::{DirBuilderExt, FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -240,14 +241,16 @@ impl Folder {
         self.path.join("run")
     }
 
-    /// Makes a service's busy socket before its program starts, which may become any user.
-    pub(super) fn listen_for_busy(&self, service: &ServiceSpec) -> io::Result<()> {
+    /// Makes a service's busy socket before its program starts, which may become any user. Returns a copy.
+    pub(super) fn listen_for_busy(&self, service: &ServiceSpec) -> io::Result<OwnedFd> {
         fs::create_dir_all(self.run())?;
         fs::set_permissions(self.run(), fs::Permissions::from_mode(0o755))?;
         let folder = fs::File::open(self.run())?;
         let socket = format!("/proc/self/fd/{}/{BUSY_SOCKET}", folder.as_raw_fd());
-        service.busy.try_send(UnixListener::bind(&socket)?).ok();
-        fs::set_permissions(socket, fs::Permissions::from_mode(0o666))
+        let listener = UnixListener::bind(&socket)?;
+        let copy = listener.as_fd().try_clone_to_owned()?;
+        service.busy.try_send(listener).ok();
+        fs::set_permissions(socket, fs::Permissions::from_mode(0o666)).map(|()| copy)
     }
 
     fn make(&self) -> io::Result<()> {

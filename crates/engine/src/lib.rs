@@ -52,6 +52,9 @@ pub use shared_limit::{SharedLimit, usable_swap_mb};
 /// The user and group of Docker containers and confined processes, if the agent is root.
 const ACTION_USER: (u32, u32) = (65532, 65532);
 
+/// A container remembers so many of its [epochs](Found::epochs).
+pub const MOST_EPOCHS: usize = 16;
+
 /// What an engine needs to know to start a container.
 #[derive(Debug, Clone)]
 pub struct ContainerSpec {
@@ -93,7 +96,7 @@ pub struct ContainerSpec {
 }
 
 /// What keeps a container from its neighbours, beyond its memory limit. The default is none of it.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize)]
 pub struct Guards {
     /// The most processes and threads together. Docker has its own setting.
     pub tasks: Option<u64>,
@@ -344,6 +347,10 @@ pub struct Found {
     /// `counter@node`.
     pub revision: String,
     pub paused: bool,
+    /// It is paused only because its agent went.
+    pub was_running: bool,
+    /// The latest epochs in which it has served under its number.
+    pub epochs: Vec<u64>,
     /// The [charge](Engine::pause) of a paused container, which still holds after adoption. `None` means its limit.
     pub charge_mb: Option<u64>,
     /// The part of that charge that is in swap.

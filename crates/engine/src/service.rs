@@ -33,8 +33,8 @@ pub const NOT_READY: &str = "embermesh: not ready yet: ";
 /// `$PORT` in a network of its own, unless the service or its image names another.
 pub(crate) const USUAL_PORT: u16 = 8080;
 pub(crate) const BUSY_VARIABLE: &str = "EMBERMESH_BUSY";
-/// The time between SIGTERM and SIGKILL.
-pub(crate) const GRACE: Duration = Duration::from_secs(10);
+/// The usual time between SIGTERM and SIGKILL.
+pub const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Variables that a service has unless it sets them. gunicorn would take a paused worker for a hung one, and kill it.
 pub(crate) const USUAL_ENV: [(&str, &str); 3] =
     [("FORWARDED_ALLOW_IPS", visitor::PROXIES), ("GUNICORN_CMD_ARGS", "--timeout=0"), ("PYTHONUNBUFFERED", "1")];
@@ -58,6 +58,8 @@ pub struct ServiceSpec {
     /// Whether an image runs under Docker's init, unless it has its own.
     pub gets_init: bool,
     pub hurry: Option<Hurry>,
+    /// The time between SIGTERM and SIGKILL.
+    pub stop_timeout: Duration,
     /// Gets the socket that the program finds in `$EMBERMESH_BUSY`.
     pub busy: mpsc::Sender<UnixListener>,
 }

@@ -36,7 +36,7 @@ use embermesh_core::output::Removal;
 use embermesh_core::{ActionId, ContainerId, Input, NodeId, RunId};
 use embermesh_engine::archives::{Archives, CodeFolder};
 use embermesh_engine::network::siblings::Siblings;
-use embermesh_engine::service::ServiceSpec;
+use embermesh_engine::service::{STOP_TIMEOUT, ServiceSpec};
 use embermesh_engine::{CallbackApi, ContainerSpec, Engine, EngineError, EngineEvent, MemoryUse, Reply};
 use embermesh_host::blocking::aside_if_large;
 use embermesh_proto::v1::ContainerStart;
@@ -193,6 +193,8 @@ pub(crate) struct Containers {
     containers: RwLock<ByNumber>,
     cells: Mutex<HashMap<u64, Arc<cells::Cell>>>,
     trials: trials::Trials,
+    /// The latest epochs of this node in which containers have served that it has found.
+    earlier_epochs: OnceLock<Vec<u64>>,
     mounts: volumes::Mounts,
     /// Held while the processor is measured.
     measuring: tokio::sync::Mutex<()>,
@@ -227,6 +229,7 @@ impl Containers {
             containers: RwLock::default(),
             cells: Mutex::default(),
             trials: trials::Trials::default(),
+            earlier_epochs: OnceLock::new(),
             mounts: volumes::Mounts::default(),
             measuring: tokio::sync::Mutex::default(),
             swap: Mutex::default(),
@@ -399,6 +402,7 @@ impl Containers {
                 // As in version 0.4, whose apps may leave orphans.
                 gets_init: !self.actions.is_strict(),
                 hurry: None,
+                stop_timeout: stop_timeout_of(entry),
                 busy: self.serve_busy_socket(container, &grants),
                 settings,
             }),
@@ -457,6 +461,10 @@ impl Containers {
             containers.unmount_volume(container);
             containers.context.step(ended);
         });
+    }
+
+    pub(crate) fn longest_stop_timeout(&self) -> Duration {
+        self.read().values().map(|local| stop_timeout_of(&local.entry)).max().unwrap_or_default()
     }
 
     /// Waits no longer for the runs in containers that the next incarnation adopts.
@@ -596,6 +604,10 @@ impl Containers {
             self.context.step(Input::ContainerDied { container });
         }
     }
+}
+
+fn stop_timeout_of(service: &Action) -> Duration {
+    service.stop_timeout_ms().map_or(STOP_TIMEOUT, Duration::from_millis)
 }
 
 /// By OpenWhisk's contract, a runtime that responds with 503 has not started on the request.

@@ -97,6 +97,9 @@ pub(crate) struct About {
     pub(crate) swapping_mesh: bool,
     #[serde(default)]
     pub(crate) has_bundles: bool,
+    /// Those of its epochs whose containers it may have adopted, under the same numbers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) earlier_epochs: Vec<u64>,
     /// It has ACME turned on.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) orders_certificates: bool,

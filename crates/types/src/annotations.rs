@@ -34,6 +34,8 @@ pub const SECRET_ENV: &str = "secret-env";
 pub const EXPAND_VOLUME: &str = "expand-volume";
 /// The milliseconds that a container may take to load its code.
 pub const START_TIMEOUT: &str = "start-timeout";
+/// The milliseconds between a service's SIGTERM and its SIGKILL.
+pub const STOP_TIMEOUT: &str = "stop-timeout";
 /// How often a failed run that nobody waits for is repeated.
 pub const RETRIES: &str = "async-retries";
 /// The milliseconds before the first retry.

@@ -5,6 +5,8 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
 
+use nix::unistd::Pid;
+
 /// The last field of this file is the most recently assigned pid in this PID namespace.
 const LAST_PROCESS: &str = "/proc/loadavg";
 const OWN: &str = "self";
@@ -62,6 +64,19 @@ fn descendants() -> HashSet<String> {
         }
     }
     found
+}
+
+/// All other processes in the container that still run.
+pub(super) fn all() -> impl Iterator<Item = Pid> {
+    let levels = |pid: &str| {
+        let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+        let numbers = status.lines().find_map(|line| line.strip_prefix("NSpid:")).unwrap_or_default();
+        Vec::from_iter(numbers.split_ascii_whitespace().filter_map(|number| number.parse().ok()))
+    };
+    // A process has a number in the namespace of `/proc`, and in each below that.
+    let own_level = levels(OWN).len().saturating_sub(1);
+    let running = descendants().into_iter().filter(|pid| is_running(pid));
+    running.filter_map(move |pid| levels(&pid).get(own_level).copied().map(Pid::from_raw))
 }
 
 fn is_running(pid: &str) -> bool {

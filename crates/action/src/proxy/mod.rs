@@ -22,7 +22,8 @@
 //! **Attribution.** A log line is attributed to its own run or to none (`output`). A line from a child process or
 //! native code is attributed only if no other run, and no process left by an earlier run, can have printed it.
 //!
-//! **Shutdown.** The proxy exits with 0 as soon as its stdin closes. The agent holds the other end. When the action's
+//! **Shutdown.** The proxy exits with 0 as soon as its stdin closes. The agent or a supervisor holds the other end. At
+//! SIGTERM it stops a service's program, and exits after that. When the action's
 //! process dies, the proxy fails the runs in progress (502, with the reason), lingers until the responses can have
 //! arrived, and exits with 1. As PID 1 or subreaper, it also reaps orphans.
 
@@ -56,6 +57,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use nix::sys::prctl;
 use nix::sys::signal::Signal;
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout};
@@ -169,9 +171,16 @@ async fn serve(options: ContainerOptions, examples: Examples, child: ChildPid) -
     let server = Server::new(host.gate.clone(), host.lines.clone(), target);
     let listener =
         Listener::unix(&socket).map_err(|source| ProxyError::Bind { socket: socket.display().to_string(), source })?;
-    tokio::spawn(http::serve(listener, server));
-    // `host` holds a sender, so `recv` returns only when the child has died.
-    let reason = died.recv().await.unwrap_or_default();
+    let mut terminations = (runtime == Runtime::Service).then(|| signal(SignalKind::terminate())).transpose()?;
+    tokio::spawn(http::serve(listener, server.clone()));
+    let reason = tokio::select! {
+        // `host` holds a sender, so `recv` returns only when the child has died.
+        reason = died.recv() => reason.unwrap_or_default(),
+        Some(()) = async { terminations.as_mut()?.recv().await } => {
+            server.stop().await;
+            return Ok(());
+        }
+    };
     let line = format!("embermesh: {}", crate::gate::ended(&reason));
     host.lines.unattributed(Stream::Stderr, line.as_bytes());
     let _ = tokio::time::timeout(LAST_ANSWERS, host.gate.quiet()).await;

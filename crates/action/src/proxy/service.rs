@@ -8,15 +8,16 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{env, fs, io};
 
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
-use nix::sys::signal::{Signal, killpg};
+use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 use tokio::task::AbortHandle;
 
-use super::{Host, Runtime, code, environment};
+use super::{Host, Runtime, code, environment, left_behind};
 use crate::contract::{InitRequest, Preparation};
 use crate::server::{Answer, Call, Initialised, Target, Task};
 
@@ -34,11 +35,13 @@ pub(super) struct Service {
     host: Host,
     /// The command's process group, and the task that ends the container with the command.
     started: OnceLock<(Pid, AbortHandle)>,
+    /// A second SIGTERM makes many programs exit at once.
+    has_told_others: AtomicBool,
 }
 
 impl Service {
     pub(super) fn new(host: Host) -> Self {
-        Self { host, started: OnceLock::new() }
+        Self { host, started: OnceLock::new(), has_told_others: AtomicBool::default() }
     }
 
     async fn start(&self, init: &InitRequest<'_>) -> Result<Initialised, String> {
@@ -121,13 +124,20 @@ impl Target for Service {
         Box::pin(async { Answer::error(502, "a service takes HTTP requests, and no invocations") })
     }
 
-    /// A shell passes no signal on, and ends before its children do. So the whole group is signalled and awaited.
+    /// A shell passes no signal on, and ends before its children do. So the whole group is signalled and awaited. Then those
+    /// follow that have left the group, and that their parents have not stopped in an order of their own.
     fn stop(&self) -> Task<'_, ()> {
         Box::pin(async {
             let Some((group, watcher)) = self.started.get() else { return };
             let mut signal = (!watcher.is_finished()).then_some(Signal::SIGTERM);
             watcher.abort();
             while killpg(*group, signal.take()).is_ok() {
+                tokio::time::sleep(EXIT_POLL).await;
+            }
+            if !self.has_told_others.swap(true, Ordering::Relaxed) {
+                left_behind::all().for_each(|pid| _ = kill(pid, Signal::SIGTERM));
+            }
+            while left_behind::all().next().is_some() {
                 tokio::time::sleep(EXIT_POLL).await;
             }
         })

@@ -445,7 +445,9 @@ mod tests {
 
     #[test]
     fn a_round_of_a_paused_container_may_be_overtaken_by_a_hand_over_only() {
-        for (input, right) in [(Input::HandOverRequested { deadline_us: 1_000_000 }, true), (Input::Tick, false)] {
+        for (input, right) in
+            [(Input::HandOverRequested { deadline_us: 1_000_000, with_services: false }, true), (Input::Tick, false)]
+        {
             let mut judge = Judge::default();
             let mut node = node(1);
             run_to_its_end(&mut judge, &mut node, 0);

@@ -3,11 +3,13 @@
 //! | file | subject |
 //! | --- | --- |
 //! | `peers` | membership, and what peers advertise |
+//! | `absences` | requests that wait for a peer's next agent |
 //! | `adverts` | what this node advertises, and in which gossip slot |
 //! | `fitness` | the roles that a sick node loses |
 //! | `drain` | ending work on this node |
 //! | `successors` | containers that serve through a drain until they are replaced |
 
+mod absences;
 mod adverts;
 pub(super) mod drain;
 mod fitness;

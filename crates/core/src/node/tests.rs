@@ -37,6 +37,7 @@ mod prices;
 mod recall;
 mod reclaim;
 mod relief;
+mod restarts;
 mod revisions;
 mod room;
 mod sequences;

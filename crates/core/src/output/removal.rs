@@ -6,7 +6,7 @@ use crate::container::Cause;
 pub struct Removal {
     /// A stop or a forced drain has passed its deadline, so the end of the container's runs is no crash of their action.
     pub kills_runs: bool,
-    /// Its whole limit is charged, or it has a volume, so a paused service may run until it has exited.
+    /// Its whole limit is charged, or it has a volume or a stop timeout, so a paused service may run until it has exited.
     pub may_thaw: bool,
     pub cause: EndCause,
 }

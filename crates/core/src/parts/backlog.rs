@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 use crate::aside::Aside;
 use crate::cause::{ColdCause, QueueLimit};
 use crate::config::Config;
-use crate::ids::{ActionId, ActivationId, ContainerId, NodeId};
+use crate::ids::{ActionId, ActivationId, ContainerId, Epoch, NodeId};
 use crate::input::Calls;
 use crate::output::Refusal;
 use crate::parts::PerAction;
@@ -283,6 +283,28 @@ impl Backlog {
             queue.insert(None, seq, id);
             self.activations.get_mut(&id).into_iter().for_each(|activation| activation.container = None);
         }
+    }
+
+    /// An adopted container keeps its number, so its visitors ask the owner's new epoch. Returns whether there are any.
+    pub(crate) fn follow_restart(
+        &mut self,
+        name: &ActionId,
+        owner: &NodeId,
+        epoch: Epoch,
+        actions: &mut impl PerAction<Queue>,
+    ) -> bool {
+        let Some(queue) = actions.of(name) else { return false };
+        let earlier = queue.visitors().iter().filter(|(of, _)| of.owner == *owner && of.epoch < epoch);
+        let earlier = Vec::from_iter(earlier.map(|(of, line)| (of.clone(), line.clone())));
+        for (of, line) in &earlier {
+            let adopted = ContainerId { epoch, ..of.clone() };
+            for (seq, id) in line {
+                queue.remove(Some(of), *seq);
+                queue.insert(Some(&adopted), *seq, *id);
+                self.activations.get_mut(id).into_iter().for_each(|it| it.container = Some(adopted.clone()));
+            }
+        }
+        !earlier.is_empty()
     }
 
     /// The journal holds the body from now on. Returns the same as [`Self::add`].

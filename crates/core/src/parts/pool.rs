@@ -151,6 +151,12 @@ impl ContainerPool {
         self.counters.container
     }
 
+    /// That number, unless it may have been given.
+    pub(crate) fn next_number_from(&mut self, least: u64) -> u64 {
+        self.counters.container = self.counters.container.max(least.saturating_sub(1));
+        self.next_number()
+    }
+
     pub(crate) fn next_fence(&mut self, epoch: Epoch) -> Fence {
         self.counters.fence += 1;
         Fence { epoch, counter: self.counters.fence }

@@ -239,7 +239,9 @@ impl Account {
         self.unanswered_since.get_or_insert(now);
         let wants = self.wants.iter_mut().map(|(action, wanted)| {
             wanted.is_reported = true;
-            Want { action: action.name().into(), need: wanted.need, waited_us: now.since(wanted.since) }
+            // It goes before the wants that have come up during the restart.
+            let earlier_us = if wanted.need.was_held { cfg.wait_out_us() } else { 0 };
+            Want { action: action.name().into(), need: wanted.need, waited_us: earlier_us + now.since(wanted.since) }
         });
         let silent = shared.members.silent().filter(|(_, since)| now.since(*since) < cfg.wait_out_us());
         let report = Report {

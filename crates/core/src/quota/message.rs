@@ -76,6 +76,8 @@ pub struct Need {
     pub starves: bool,
     /// The action's limit.
     pub instances: Option<u64>,
+    /// The node's last epoch had this permit. The home only sees a want that has waited long.
+    pub was_held: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

@@ -119,6 +119,9 @@ pub(crate) struct ServiceArgs {
     #[arg(long, value_name = "yes|no", num_args = 0..=1, require_equals = true, default_missing_value = "yes")]
     #[arg(value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     pub(crate) no_pause: Option<bool>,
+    /// How long it may take to end after its SIGTERM, from 1s to 10m [for a new service: 10s]
+    #[arg(long, value_name = "MS", value_parser = embermesh_types::quantity::milliseconds)]
+    pub(crate) stop_timeout: Option<u64>,
     /// Which clients stay with one container [for a new service: auto, those that get a cookie or an MCP session]
     #[arg(long, value_name = "auto|always|never", value_parser = sticky)]
     pub(crate) sticky: Option<OrNone<bool>>,

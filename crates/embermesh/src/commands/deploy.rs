@@ -40,8 +40,8 @@ use crate::cli::values::ActionName;
 use crate::client::{Answer, Client, encoded};
 use crate::output::{Output, table, utc, visible};
 
-/// Code may load for as long as the longest timeout, after its container has waited for room.
-const TRIAL: Duration = Duration::from_secs(12 * 60);
+/// Code may load for as long as the longest timeout, after its container has waited for room, and the old one has had as long to stop.
+const TRIAL: Duration = Duration::from_secs(22 * 60);
 /// What containers call a single source file.
 const SOURCES: [&str; 2] = ["/main__.py", "/main__.js"];
 
@@ -80,7 +80,8 @@ pub(super) async fn run(client: &Client, args: &DeployArgs, output: &mut Output<
 async fn deploy_and_watch(client: &Client, args: &DeployArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
     let args = &DeployArgs { pack: args.pack.without(&args.settings.env_file, &args.file), ..args.clone() };
     let name = args.name.clone().map_or_else(|| name_of(&args.file), Ok)?;
-    let settings = Change::of(&args.settings, output)?;
+    let mut settings = Change::of(&args.settings, output)?;
+    settings.metadata.set_stop_timeout(args.service.stop_timeout);
     let mut deployment = Deployment {
         image: OnceCell::new(),
         client,

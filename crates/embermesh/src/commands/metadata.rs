@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use embermesh_types::action::KeyValue;
 use embermesh_types::annotations::{
     EXPAND_VOLUME, FINAL, ON_FAILURE, RAW_HTTP, REQUIRE_AUTH, RETRIES, RETRY_BACKOFF, SECRET_ENV, START_TIMEOUT,
-    WEB_EXPORT,
+    STOP_TIMEOUT, WEB_EXPORT,
 };
 use embermesh_types::json::Json;
 use embermesh_types::variables::names_volume;
@@ -143,6 +143,10 @@ impl Metadata {
             (START_TIMEOUT, settings.start_timeout.as_ref().map(Json::of)),
         ];
         self.annotations.extend(given.into_iter().filter_map(|(key, value)| Some(KeyValue::new(key, value?))));
+    }
+
+    pub(super) fn set_stop_timeout(&mut self, ms: Option<u64>) {
+        self.annotations.extend(ms.map(|ms| KeyValue::new(STOP_TIMEOUT, Json::of(&ms))));
     }
 
     pub(super) fn set_installer(&mut self, tool: Option<&str>) {

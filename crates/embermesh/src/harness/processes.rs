@@ -13,6 +13,10 @@ pub struct Process {
 }
 
 impl Process {
+    pub fn is_supervisor(&self) -> bool {
+        self.args.contains(" __supervise ") && !self.args.contains(" --enter ")
+    }
+
     /// Whether a signal has stopped the process, or its v2 cgroup is frozen.
     pub fn is_paused(&self) -> bool {
         let cgroups = fs::read_to_string(format!("/proc/{}/cgroup", self.pid)).unwrap_or_default();

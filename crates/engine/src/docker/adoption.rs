@@ -43,6 +43,8 @@ impl Leftover {
             action: self.action.clone(),
             revision: self.revision.clone(),
             paused: self.paused,
+            was_running: false,
+            epochs: Vec::new(),
             charge_mb: self.held.map(|(held, limit_mb)| Charge::new(held, limit_mb).mb),
             swap_mb: self.held.map_or(0, |(held, _)| held.swap_mb()),
         }

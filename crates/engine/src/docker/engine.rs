@@ -252,8 +252,8 @@ impl Engine for DockerEngine {
 
     async fn shutdown(&self) {
         let containers = self.shared.table.close();
+        futures::future::join_all(containers.iter().map(|container| container.stop(&self.shared, true))).await;
         let end = async {
-            futures::future::join_all(containers.iter().map(|container| container.stop(&self.shared, true))).await;
             let ends = containers.iter().map(|container| container.remove(&self.shared));
             for outcome in futures::future::join_all(ends).await {
                 if let Err(error) = outcome {
@@ -434,14 +434,22 @@ impl Images for DockerEngine {
 
 #[async_trait]
 impl Adoption for DockerEngine {
+    fn outlasts_stop(&self) -> bool {
+        true
+    }
+
+    fn adopts_services(&self) -> bool {
+        false
+    }
+
     async fn hand_over(&self, idle: &[String]) {
         // A service's network ends with this agent.
         let services = self.shared.table.close().into_iter().filter(|container| container.server.is_some());
         let ends = services.map(|container| async move {
             container.stop(&self.shared, true).await;
-            container.remove(&self.shared).await
+            timeout(SHUTDOWN, container.remove(&self.shared)).await
         });
-        timeout(SHUTDOWN, futures::future::join_all(ends)).await.ok();
+        futures::future::join_all(ends).await;
         self.shared.hand_over(idle);
         self.shared.stop.cancel();
     }

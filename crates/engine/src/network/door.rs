@@ -2,13 +2,13 @@
 
 use std::io::{self, BufRead, BufReader, IoSliceMut, Read, Write};
 use std::net::{Shutdown, SocketAddr};
-use std::os::fd::{AsRawFd, FromRawFd, RawFd};
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::Duration;
 
 use nix::errno::Errno;
-use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
+use nix::sys::socket::{ControlMessageOwned, MsgFlags, recv, recvmsg};
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpSocket, UnixListener};
 use tokio::task::spawn_blocking;
@@ -31,6 +31,17 @@ impl Door {
     pub(crate) async fn accept(socket: UnixListener) -> io::Result<Self> {
         let stream = timeout(PATIENCE, socket.accept()).await??.0.into_std()?;
         spawn_blocking(|| Self::open(stream)).await?
+    }
+
+    /// Takes a [copy](Self::copy) of an earlier agent, which may have left an answer unread.
+    pub(crate) fn adopt(copy: OwnedFd) -> Self {
+        while recv(copy.as_raw_fd(), &mut [0; 256], MsgFlags::MSG_DONTWAIT).is_ok_and(|bytes| bytes > 0) {}
+        Self { stream: copy.into(), turn: Mutex::default() }
+    }
+
+    /// The warden lasts for as long as that is open, or until [`Self::close`].
+    pub(crate) fn copy(&self) -> io::Result<OwnedFd> {
+        self.stream.try_clone().map(OwnedFd::from)
     }
 
     /// Listens in the warden's network.

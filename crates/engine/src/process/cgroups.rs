@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
 use nix::unistd::{AccessFlags, access};
+use serde::{Deserialize, Serialize};
 
 use super::freeze::signal_all;
 use crate::allowance::Brake;
@@ -40,17 +41,22 @@ pub(super) struct Cgroups {
 }
 
 impl Cgroups {
-    /// Removes the cgroups of earlier incarnations. The error says why this agent can't have any.
-    pub(super) fn open(containers_folder: &Path) -> io::Result<Self> {
-        let placement = Placement::of("self");
+    /// Removes the cgroups of earlier incarnations, except those of the containers in `stay`. The error says why this agent
+    /// can't have any.
+    pub(super) fn open(containers_folder: &Path, stay: &[&str]) -> io::Result<Self> {
+        let mut placement = Placement::of("self");
+        // An earlier agent of this process has moved there, or systemd has put it there.
+        if let Some(own) = placement.unified.as_mut().filter(|own| own.ends_with(AGENT)) {
+            own.pop();
+        }
         if Path::new("/run/systemd/system").is_dir() && !placement.unified.as_deref().is_some_and(is_delegated) {
             // Otherwise systemd may undo the limits, and stops the whole unit when a container runs out of memory.
             return Err(io::Error::other("systemd has not delegated the agent's cgroup (Delegate=memory)"));
         }
-        Self::below(placement, containers_folder)
+        Self::below(placement, containers_folder, stay)
     }
 
-    fn below(placement: Placement, containers_folder: &Path) -> io::Result<Self> {
+    fn below(placement: Placement, containers_folder: &Path, stay: &[&str]) -> io::Result<Self> {
         let memory = placement.memory().ok_or_else(|| io::Error::other("no cgroup hierarchy is mounted"))?;
         if memory.version == Version::V2 {
             enable_memory_below(&memory.folder)?;
@@ -63,10 +69,11 @@ impl Cgroups {
         let identity = folder.metadata()?;
         let prefix = format!("embermesh-{:x}-{:x}-", identity.dev(), identity.ino());
         let own = Cgroup { memory, freezer, cpu_v1, pids_v1, may_swap: false };
+        let stays = |folder: &Path| stay.iter().any(|label| folder.ends_with(format!("{prefix}{label}")));
         for folder in own.folders() {
             for entry in fs::read_dir(folder)?.flatten() {
                 if entry.file_name().to_string_lossy().starts_with(&prefix) {
-                    remove_with_children(&entry.path())?;
+                    remove_with_children(&entry.path(), stays)?;
                 }
             }
         }
@@ -77,7 +84,9 @@ impl Cgroups {
     pub(super) fn share(&mut self, limit: SharedLimit) -> io::Result<()> {
         let Self { own, prefix, .. } = self;
         let parent = MemoryController { folder: own.memory.folder.join(format!("{prefix}{ALL}")), ..own.memory };
-        make(&parent.folder)?;
+        if !parent.folder.is_dir() {
+            make(&parent.folder)?;
+        }
         let prepare = || {
             limit.impose(&parent)?;
             if parent.version == Version::V2 {
@@ -90,7 +99,7 @@ impl Cgroups {
             }
             io::Result::Ok(())
         };
-        prepare().inspect_err(|_| _ = remove(&parent.folder))?;
+        prepare().inspect_err(|_| _ = fs::remove_dir(&parent.folder))?;
         if parent.version == Version::V2 {
             own.freezer = Some(parent.folder.clone());
         }
@@ -103,6 +112,11 @@ impl Cgroups {
     pub(super) fn host_swap(&self, limit: SharedLimit, may_swap: bool) -> io::Result<HostSwap> {
         let (host, limit) = limit.review(&self.own.memory, may_swap);
         limit.impose(&self.own.memory).and(check_swappiness(self.own.memory.version)).map(|()| host)
+    }
+
+    /// The cgroup of the shared limit, if there is one.
+    pub(super) fn shared(&self) -> Option<&Path> {
+        self.own.may_swap.then_some(&self.own.memory.folder)
     }
 
     /// Removes the cgroup of the shared limit, once all containers have gone.
@@ -138,7 +152,7 @@ impl Cgroups {
 }
 
 /// One container's cgroup, in up to four hierarchies.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Cgroup {
     pub(super) memory: MemoryController,
     /// The folder in the v2 hierarchy.
@@ -202,6 +216,11 @@ impl Cgroup {
         Ok(true)
     }
 
+    pub(super) fn is_frozen(&self) -> bool {
+        let file = self.freezer.as_ref().map(|folder| folder.join("cgroup.freeze"));
+        file.and_then(|file| fs::read_to_string(file).ok()).is_some_and(|text| text.trim() == "1")
+    }
+
     pub(super) fn thaw(&self) -> io::Result<()> {
         self.freezer.iter().try_for_each(|folder| write(&folder.join("cgroup.freeze"), 0))
     }
@@ -247,10 +266,11 @@ pub(super) fn remove(folder: &Path) -> io::Result<()> {
     }
 }
 
-fn remove_with_children(folder: &Path) -> io::Result<()> {
+fn remove_with_children(folder: &Path, stays: impl Fn(&Path) -> bool) -> io::Result<()> {
     let children = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
-    children.filter(|child| child.is_dir()).try_for_each(|child| remove(&child))?;
-    remove(folder)
+    let (staying, going): (Vec<_>, Vec<_>) = children.filter(|child| child.is_dir()).partition(|child| stays(child));
+    going.iter().try_for_each(|child| remove(child))?;
+    if staying.is_empty() && !stays(folder) { remove(folder) } else { Ok(()) }
 }
 
 fn processes(folder: &Path) -> io::Result<Vec<i32>> {
@@ -309,7 +329,7 @@ mod tests {
             fs::write(own.path().join(file), text).unwrap();
         }
         let cgroups =
-            Cgroups::below(Placement { unified: Some(own.path().to_owned()), ..Placement::default() }, own.path());
+            Cgroups::below(Placement { unified: Some(own.path().to_owned()), ..Placement::default() }, own.path(), &[]);
         (own, cgroups)
     }
 
@@ -342,7 +362,8 @@ mod tests {
     fn only_the_cgroups_of_this_agents_earlier_incarnations_are_cleared() {
         let (own, folder) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let open = || {
-            Cgroups::below(Placement { memory_v1: Some(own.path().to_owned()), ..Placement::default() }, folder.path())
+            let placement = Placement { memory_v1: Some(own.path().to_owned()), ..Placement::default() };
+            Cgroups::below(placement, folder.path(), &[])
         };
         let names = [format!("{}n1-1-1", open().unwrap().prefix), "embermesh-0-0-n1-1-1".to_owned()];
         names.iter().for_each(|name| fs::create_dir(own.path().join(name)).unwrap());

@@ -1,56 +1,36 @@
-//! One container as the agent sees it.
-//!
-//! ```text
-//! launch ─ ready ─ serve ─┬─ died or over a limit ─ report ─ wait for remove ─┬─ clean up
-//!     └─ failed ──────────┴─ remove ──────────────── terminate ───────────────┘
-//! ```
-//!
-//! One task, `run_lifecycle`, owns the container's process, cgroup and folder throughout. Other tasks only send it requests
-//! through [`Container`]: `remove`, or `kill_over_limit` from the memory watcher. Callers may therefore be cancelled at
-//! any time.
+//! One container as the agent sees it, and the calls to it. Its [`lifecycle`] task owns its processes.
 
-use std::io;
-use std::process::ExitStatus;
+mod adopted;
+pub(super) mod lifecycle;
+
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use embermesh_core::ContainerId;
 use http::{Request, Response};
-use nix::sys::signal::Signal;
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
-use tokio::process::{Child, ChildStdin};
-use tokio::sync::{Notify, SetOnce, oneshot, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::sync::{Notify, SetOnce, watch};
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::cgroups::Cgroup;
-use super::control::{Activity, Control, Limits};
+use super::control::{Activity, Control};
 use super::engine::Shared;
-use super::freeze::{self, FreezeError};
-use super::launch;
-use super::members::Scope;
-use super::network::Network;
+use super::freeze::FreezeError;
 use super::output::Output;
-use super::volume_link::VolumeLink;
 use crate::call::{self, max_answer_bytes};
 use crate::folder::Folder;
 use crate::http::{Address, Answer, Client, Connecting};
-use crate::last_lines::{AFTER_EXIT, AFTER_FAILED_START, LastLines};
-use crate::logs::Stream;
+use crate::last_lines::LastLines;
 use crate::network::siblings::{self, Listener};
-use crate::service::server::Server;
-use crate::service::{Body, GRACE};
+use crate::service::Body;
+use crate::service::server::{HardStop, Server};
 use crate::{ContainerSpec, EngineError, MemoryUse, Reply};
 
-/// How long a launched container may take to accept connections.
-const START_DEADLINE: Duration = Duration::from_secs(10);
-const READY_POLL: Duration = Duration::from_millis(1);
-/// Timeout for killing all processes of a container.
-const END_DEADLINE: Duration = Duration::from_secs(5);
-/// How long the engine waits for the supervisor before it kills the processes itself, and between its attempts.
-const END_PATIENCE: Duration = Duration::from_millis(250);
-/// Timeout of `remove`: [`END_DEADLINE`] plus time to delete the folder.
+/// Timeout of `remove`: that for killing its processes, plus time to delete the folder.
 const REMOVE_DEADLINE: Duration = Duration::from_secs(8);
 
 pub(super) struct Container {
@@ -64,8 +44,14 @@ pub(super) struct Container {
     siblings: Mutex<Option<TcpListener>>,
     /// Cancelled when no process is left.
     gone: CancellationToken,
-    /// The supervisor's stdin. Closing it makes the supervisor kill the container.
-    stdin: Mutex<Option<ChildStdin>>,
+    /// What it runs. A stem cell has none.
+    action: OnceLock<Served>,
+    /// Its code is loaded, so it is worth keeping for the next agent.
+    initialised: Notify,
+    /// Its program has been asked to stop.
+    doomed: Notify,
+    /// It is an adopted function that has not been asked yet for the runs of earlier agents.
+    is_unchecked: AtomicBool,
     /// Set once the container accepts connections.
     control: OnceLock<Control>,
     /// Set before the first process starts, if the host gives one.
@@ -85,18 +71,27 @@ pub(super) struct Container {
     drains_after_call: bool,
 }
 
+struct Served {
+    namespace: String,
+    action: String,
+    revision: String,
+}
+
 impl Container {
     pub(super) fn new(spec: &ContainerSpec, folder: Folder) -> Self {
+        let client = Client::new(Address::Unix(folder.socket()), spec.concurrency as usize + 1, max_answer_bytes(spec));
         Self {
             id: spec.id.clone(),
-            client: Client::new(Address::Unix(folder.socket()), spec.concurrency as usize + 1, max_answer_bytes(spec))
-                .with_stalls_of(spec.memory_use.clone()),
+            client: client.with_stalls_of(spec.memory_use.clone()).of_epoch(epoch_of(&spec.id)),
             folder,
             used: spec.memory_use.clone(),
             server: Server::of(spec),
             siblings: Mutex::default(),
             gone: CancellationToken::new(),
-            stdin: Mutex::default(),
+            action: OnceLock::new(),
+            initialised: Notify::new(),
+            doomed: Notify::new(),
+            is_unchecked: AtomicBool::default(),
             control: OnceLock::new(),
             cgroup: OnceLock::new(),
             over_limit: CancellationToken::new(),
@@ -148,6 +143,9 @@ impl Container {
             let spent = began.elapsed().saturating_sub(self.used.stalled() - stalled_before);
             server.await_readiness(&self.ended, patience.saturating_sub(spent), processes).await?;
         }
+        if reply.status == 200 {
+            self.initialised.notify_one();
+        }
         Ok(reply)
     }
 
@@ -171,6 +169,11 @@ impl Container {
         self.with_control(Control::pause).await
     }
 
+    pub(super) async fn resume(self: Arc<Self>) -> Result<(), EngineError> {
+        self.clone().with_control(|control| Ok(control.resume()?)).await?;
+        if self.is_unchecked.swap(false, Ordering::Relaxed) { self.check_for_earlier_runs().await } else { Ok(()) }
+    }
+
     pub(super) async fn stop(self: &Arc<Self>, may_thaw: bool) {
         let Some(server) = self.server.as_ref().filter(|server| server.was_ready()) else { return };
         server.close_idle();
@@ -179,7 +182,13 @@ impl Container {
             false => self.activity() == Some(Activity::Running) && !self.used.is_stalled(),
         };
         if runs {
-            self.post("/stop", Bytes::new(), GRACE, Connecting::Once).await.ok();
+            self.doomed.notify_one();
+            let stop = self.post("/stop", Bytes::new(), server.stop_timeout, Connecting::Once).await;
+            if matches!(stop, Err(EngineError::Timeout(_))) {
+                server.tell_of_hard_stop(HardStop::Late);
+            }
+        } else if !may_thaw && !self.ended.initialized() {
+            server.tell_of_hard_stop(HardStop::Frozen);
         }
     }
 
@@ -193,7 +202,16 @@ impl Container {
         if let Some(control) = self.control() {
             control.enforce_allowance(spec, engine.table.sender());
         }
-        if let Some(listener) = self.siblings.lock().take_if(|_| !spec.is_cell()) {
+        if spec.is_cell() {
+            return;
+        }
+        let ContainerSpec { namespace, action, revision, .. } = spec;
+        self.action.get_or_init(|| Served {
+            namespace: namespace.clone(),
+            action: action.clone(),
+            revision: revision.clone(),
+        });
+        if let Some(listener) = self.siblings.lock().take() {
             siblings::spawn(spec, Listener::Tcp(listener), self.gone.clone());
         }
     }
@@ -293,231 +311,7 @@ impl Container {
     }
 }
 
-/// Runs one container from launch until it leaves `engine`'s table. Sends the result of the start to `caller`, and
-/// removes the container if the caller is gone.
-pub(super) async fn run_lifecycle(
-    engine: Arc<Shared>,
-    container: Arc<Container>,
-    spec: ContainerSpec,
-    mut caller: oneshot::Sender<Result<(), EngineError>>,
-) {
-    let limits = Limits::new(
-        &spec,
-        spec.guards.tasks.unwrap_or(engine.config.max_processes),
-        container.folder.path(),
-        engine.confines,
-    );
-    let (outcome, mut process) = match launch(&engine, &container, spec.clone()).await {
-        Ok((mut process, network)) => {
-            (ready(&container, &mut process, network, limits, &mut caller).await, Some(process))
-        }
-        Err(message) => (Err(message), None),
-    };
-    let failed_start = match outcome {
-        // The caller gets the error after the cleanup.
-        Err(message) => Some((caller, EngineError::Refused(message))),
-        Ok(()) => {
-            container.assign(&engine, &spec);
-            drop(spec);
-            if caller.send(Ok(())).is_ok()
-                && let Some(process) = &mut process
-            {
-                serve(&engine, &container, process).await;
-            }
-            None
-        }
-    };
-    clean_up(&engine, &container, &mut process, failed_start).await;
-}
-
-/// The container's supervisor process.
-struct Process {
-    child: Child,
-    pid: i32,
-    /// All processes have exited. Their PIDs may have been reused since.
-    all_exited: bool,
-    _volume_link: Option<VolumeLink>,
-}
-
-async fn launch(
-    engine: &Arc<Shared>,
-    container: &Arc<Container>,
-    spec: ContainerSpec,
-) -> Result<(Process, Network), String> {
-    let (engine, starting) = (engine.clone(), container.clone());
-    let launched = tokio::task::spawn_blocking(move || {
-        match engine.cgroups.as_ref().map(|cgroups| cgroups.create(&spec.id, spec.memory_mb)) {
-            Some(Ok(cgroup)) => drop(starting.cgroup.set(cgroup)),
-            Some(Err(error)) => tracing::warn!(container = %spec.id, %error, "a container runs without a cgroup"),
-            None => {}
-        }
-        let volume = spec.service.as_ref().and_then(|service| service.volume.as_ref()).filter(|_| !engine.confines);
-        let link = volume.map(VolumeLink::new).transpose()?;
-        launch::start(&engine, &spec, &starting.folder, starting.cgroup.get())
-            .map(|(child, network)| (child, network, link))
-    });
-    let (mut child, network, _volume_link) =
-        launched.await.map_err(|error| format!("the launch was cancelled: {error}"))??;
-    *container.stdin.lock() = child.stdin.take();
-    if let (Some(stdout), Some(stderr)) = (child.stdout.take(), child.stderr.take()) {
-        let outputs = || {
-            let stdout = Output::follow(stdout.into_owned_fd()?, Stream::Stdout, container.last_lines.clone())?;
-            let stderr = Output::follow(stderr.into_owned_fd()?, Stream::Stderr, container.last_lines.clone())?;
-            Ok([stdout, stderr])
-        };
-        let outputs = outputs().map_err(|error: io::Error| format!("the container's output can't be read: {error}"))?;
-        container.outputs.get_or_init(|| outputs);
-    }
-    let pid = child.id().ok_or("the container's supervisor has no process id")?.cast_signed();
-    Ok((Process { child, pid, all_exited: false, _volume_link }, network))
-}
-
-async fn ready(
-    container: &Container,
-    process: &mut Process,
-    network: Network,
-    limits: Limits,
-    caller: &mut oneshot::Sender<Result<(), EngineError>>,
-) -> Result<(), String> {
-    let accepts = async {
-        while container.client.warm_up().await.is_err() {
-            sleep(READY_POLL).await;
-        }
-    };
-    tokio::select! {
-        biased;
-        status = process.child.wait() => {
-            container.last_lines.wait_for_readers(AFTER_FAILED_START).await;
-            return Err(format!("the container ended while it started: {}", container.reason(status.ok())));
-        }
-        () = container.removal.cancelled() => return Err("the container was removed while it started".to_owned()),
-        () = caller.closed() => return Err("the caller cancelled the start".to_owned()),
-        () = sleep(START_DEADLINE) => {
-            let said = container.last_lines.error_suffix();
-            return Err(format!("the container did not accept connections within {START_DEADLINE:?}{said}"));
-        }
-        () = accepts => {}
-    }
-    let (place, siblings) = network.open().await.map_err(|error| format!("its network can't be set up: {error}"))?;
-    if let Some((server, place)) = container.server.as_ref().zip(place) {
-        server.set_place(place);
-    }
-    *container.siblings.lock() = siblings;
-    container.control.get_or_init(|| Control::new(process.pid, container.cgroup.get().cloned(), limits));
-    Ok(())
-}
-
-/// Waits until removal is requested. Reports an earlier exit once.
-async fn serve(engine: &Shared, container: &Container, process: &mut Process) {
-    let status = tokio::select! {
-        biased;
-        () = container.removal.cancelled() => return,
-        status = process.child.wait() => status.ok(),
-        () = container.over_limit.cancelled() => None,
-    };
-    container.end_if_out_of_memory();
-    container.client.close();
-    // If this fails, the removal retries and reports the error.
-    let _ = terminate(container, process).await;
-    container.last_lines.wait_for_readers(AFTER_EXIT).await;
-    let reason = container.reason(status);
-    container.ended.set(reason.clone()).ok();
-    if let Some(server) = &container.server {
-        container.removal.run_until_cancelled(server.until_ready()).await;
-    }
-    tokio::select! {
-        biased;
-        () = container.removal.cancelled() => {}
-        () = engine.table.report_exit(&container.id, reason) => container.removal.cancelled().await,
-    }
-}
-
-async fn clean_up(
-    engine: &Shared,
-    container: &Container,
-    process: &mut Option<Process>,
-    mut failed_start: Option<(oneshot::Sender<Result<(), EngineError>>, EngineError)>,
-) {
-    loop {
-        let outcome = clean(container, process).await;
-        container.ended.set("it was removed".to_owned()).ok();
-        container.gone.cancel();
-        let failed = outcome.is_err();
-        match &outcome {
-            Ok(()) => engine.table.remove(&container.id),
-            Err(error) => tracing::error!(container = %container.id, %error, "cannot remove a container"),
-        }
-        container.cleanup_result.send_replace(Some(outcome));
-        if let Some((caller, error)) = failed_start.take() {
-            let _ = caller.send(Err(error));
-        }
-        if !failed {
-            return;
-        }
-        container.retry_removal.notified().await;
-    }
-}
-
-async fn clean(container: &Container, process: &mut Option<Process>) -> Result<(), String> {
-    container.client.close();
-    container.server.iter().for_each(Server::close);
-    if let Some(process) = process {
-        terminate(container, process).await?;
-    }
-    if let Some(cgroup) = container.cgroup.get().cloned() {
-        let removed = tokio::task::spawn_blocking(move || cgroup.remove()).await;
-        removed.unwrap_or_else(|error| Err(error.into())).map_err(|error| error.to_string())?;
-    }
-    container.folder.remove().await
-}
-
-/// Kills all processes by closing the supervisor's stdin. Kills them directly if the supervisor is slow.
-async fn terminate(container: &Container, process: &mut Process) -> Result<(), String> {
-    if process.all_exited {
-        return Ok(());
-    }
-    drop(container.stdin.lock().take());
-    let deadline = Instant::now() + END_DEADLINE;
-    let scope = container.control.get().map_or(Scope::Supervisor(process.pid), |control| control.scope.clone());
-    while timeout(END_PATIENCE, process.child.wait()).await.is_err() {
-        kill_all(&scope).await;
-        if Instant::now() >= deadline {
-            let _ = process.child.start_kill();
-            return Err(format!("container {} has not ended within {END_DEADLINE:?}", container.id));
-        }
-    }
-    // Processes remain only if the supervisor was killed externally.
-    while kill_all(&scope).await > 0 {
-        if Instant::now() >= deadline {
-            return Err(format!("processes of container {} could not be killed within {END_DEADLINE:?}", container.id));
-        }
-        sleep(READY_POLL).await;
-    }
-    process.all_exited = true;
-    Ok(())
-}
-
-async fn kill_all(scope: &Scope) -> usize {
-    let scope = scope.clone();
-    let killed = tokio::task::spawn_blocking(move || freeze::kill_members(&scope).unwrap_or(0));
-    killed.await.unwrap_or(0)
-}
-
-impl Container {
-    fn reason(&self, status: Option<ExitStatus>) -> String {
-        if let Some(reason) = self.limit_reason.get() {
-            return reason.clone();
-        }
-        let how = match status.map(|status| (status.code(), status)) {
-            // Like a shell, the supervisor reports a signal as 128 plus its number.
-            Some((Some(code), _)) if code > 128 => match Signal::try_from(code - 128) {
-                Ok(signal) => format!("killed by {signal}"),
-                Err(_) => format!("exit status {code}"),
-            },
-            Some((Some(code), _)) => format!("exit status {code}"),
-            Some((None, status)) => format!("the container's supervisor was killed: {status}"),
-            None => "unknown status".to_owned(),
-        };
-        format!("{how}{}", self.last_lines.error_suffix())
-    }
+/// 0 for an id that no node has given.
+fn epoch_of(id: &str) -> u64 {
+    id.parse::<ContainerId>().map_or(0, |id| id.epoch.0)
 }

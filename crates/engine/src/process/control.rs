@@ -103,9 +103,29 @@ impl Control {
             self.measure();
             cgroup.brake()
         };
-        if let Err(error) = self.allowance.enforce(spec, false, events, brake) {
+        let is_paused = !matches!(*self.state.lock(), State::Running);
+        if let Err(error) = self.allowance.enforce(spec, is_paused, events, brake) {
             tracing::warn!(container = %spec.id, %error, "a container is charged its limit");
         }
+    }
+
+    /// Takes over a container that an earlier agent or its supervisor has paused, whatever that agent was doing to it.
+    pub(super) fn adopt(&self, spec: &ContainerSpec, events: Sender<EngineEvent>) -> Result<(), FreezeError> {
+        if let Some(cgroup) = &self.cgroup {
+            cgroup.memory.throttle_above(None).ok();
+            if cgroup.may_swap {
+                cgroup.memory.protect(false).ok();
+            }
+            cgroup.cpu_weight(spec.memory_mb).set(1);
+        }
+        self.pause()?;
+        if matches!(*self.state.lock(), State::Frozen { .. }) {
+            // The resume will only thaw it.
+            freeze::continue_stopped(&self.processes()?);
+        }
+        self.enforce_allowance(spec, events);
+        self.allowance.end_start();
+        Ok(())
     }
 
     pub(super) fn end_start(&self) {

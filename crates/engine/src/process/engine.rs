@@ -3,6 +3,7 @@
 use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -11,29 +12,31 @@ use bytes::Bytes;
 use embermesh_host::boxed::boxed;
 use embermesh_host::supervision::vital;
 use embermesh_host::{pace, processor};
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use http::{Request, Response};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
+use tokio_util::task::TaskTracker;
 
 use super::cgroups::Cgroups;
 use super::confinement::Confinement;
-use super::container::{self, Container};
+use super::container::{Container, lifecycle};
 use super::control::Control;
 use super::interpreters::Interpreters;
 use super::launch::{Binary, COMPILED_LAUNCHER};
+use super::leftover::{self, Leftover};
 use super::{Isolation, ProcessEngineConfig, watcher};
 use crate::archives::{Archives, CodeFolder};
 use crate::cgroup::Placement;
 use crate::cpu_weight::Starts;
 use crate::files::{self, Disks, Footprint};
-use crate::folder::{Needs, Roots};
+use crate::folder::{Folder, Needs, Roots};
 use crate::http::Connecting;
 use crate::service::{Body, Work};
 use crate::table::ContainerTable;
 use crate::{
-    ContainerSpec, Engine, EngineError, EngineEvent, Files, Growth, HostSwap, Preparation, ProcessorTimes, Reply,
-    Runtime, Services, Sleep, start_pages,
+    Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Files, Found, Growth, HostSwap, Preparation,
+    ProcessorTimes, Reply, Runtime, Services, Sleep, start_pages,
 };
 
 /// Runs containers as processes of this host.
@@ -48,6 +51,10 @@ pub struct ProcessEngine {
     cpu_cgroup: Option<PathBuf>,
     growth_check: OnceLock<Result<(), String>>,
     starts: Starts,
+    /// The containers of earlier agents that have been neither adopted nor stopped.
+    leftovers: Arc<Mutex<Vec<Leftover>>>,
+    /// Waits for those that are being stopped.
+    stops: TaskTracker,
 }
 
 /// State shared by the engine and the container tasks.
@@ -70,19 +77,22 @@ pub(super) struct Shared {
     pub(super) launcher: Mutex<Bytes>,
     /// Whether the memory watcher runs.
     watching: Mutex<bool>,
+    hands_over: AtomicBool,
 }
 
 impl ProcessEngine {
-    /// Removes the folders and cgroups of earlier incarnations and checks the host's isolation. Blocks for some milliseconds.
+    /// Finds the containers of earlier incarnations, removes what the others have left, and checks the host's isolation. Blocks for some milliseconds.
     pub fn new(config: ProcessEngineConfig) -> Result<Self, EngineError> {
         let refused = |what: &str, path: &std::path::Path, error: &dyn fmt::Display| {
             EngineError::Refused(format!("cannot {what} {}: {error}", path.display()))
         };
         let binary =
             Binary::open(&config.binary).map_err(|error| refused("open the executable", &config.binary, &error))?;
-        let roots = Roots::new(&config.root, &config.spare_root)
-            .and_then(|roots| roots.clear(|_| false).map(|()| roots))
-            .map_err(|error| refused("prepare the folder for containers", &config.root, &error))?;
+        let unprepared = |error: std::io::Error| refused("prepare the folder for containers", &config.root, &error);
+        let roots = Roots::new(&config.root, &config.spare_root).map_err(unprepared)?;
+        let leftovers = leftover::connect_all(roots.usual()).map_err(unprepared)?;
+        let stay = Vec::from_iter(leftovers.iter().map(|leftover| leftover.head.label.as_str()));
+        roots.clear(|label| stay.contains(&label)).map_err(unprepared)?;
         if roots.usual().to_str().is_none() {
             return Err(refused("use the folder", &config.root, &"its path is not UTF-8; choose another data folder"));
         }
@@ -93,7 +103,7 @@ impl ProcessEngine {
         let confines = config.confine && confinement_refused.is_none();
         let isolation = if confines { confinement.isolation } else { binary.strongest_isolation(config.isolation) };
         let (mut cgroups, cgroups_refused) =
-            match config.cgroups.then(|| binary.usable_cgroups(roots.usual())).transpose() {
+            match config.cgroups.then(|| binary.usable_cgroups(roots.usual(), &stay)).transpose() {
                 Ok(cgroups) => (cgroups, None),
                 Err(error) => (None, Some(error.to_string())),
             };
@@ -120,6 +130,7 @@ impl ProcessEngine {
             interpreters,
             table,
             watching: Mutex::default(),
+            hands_over: AtomicBool::default(),
         };
         let cpu_cgroup = Placement::of("self").cpu();
         Ok(Self {
@@ -130,6 +141,8 @@ impl ProcessEngine {
             swap_refused,
             growth_check: OnceLock::new(),
             starts: Starts::default(),
+            leftovers: Arc::new(Mutex::new(leftovers)),
+            stops: TaskTracker::new(),
         })
     }
 
@@ -151,6 +164,33 @@ impl ProcessEngine {
     /// The isolation in use on this host.
     pub fn isolation(&self) -> Isolation {
         self.shared.isolation
+    }
+
+    /// Starts the container's lifecycle, and returns when it accepts calls.
+    async fn add(&self, spec: ContainerSpec, folder: Folder, leftover: Option<Leftover>) -> Result<(), EngineError> {
+        let (caller, started) = oneshot::channel();
+        let container = self.shared.table.insert(&spec.id, Container::new(&spec, folder))?;
+        self.shared.ensure_memory_watcher();
+        tokio::spawn(lifecycle::run(self.shared.clone(), container, spec, leftover, caller));
+        started.await.unwrap_or_else(|_| Err(EngineError::shutting_down()))
+    }
+
+    fn take_leftover(&self, found: &Found) -> Result<Leftover, EngineError> {
+        let mut leftovers = self.leftovers.lock();
+        let at = leftovers.iter().position(|it| it.record.as_ref().is_some_and(|record| record.id == found.id));
+        at.map(|at| leftovers.swap_remove(at)).ok_or_else(|| EngineError::Unknown(found.id.clone()))
+    }
+
+    fn stop_leftover(&self, leftover: Leftover) {
+        self.stops.spawn(leftover.stop());
+    }
+
+    async fn remove_all(&self, containers: &[Arc<Container>]) {
+        for outcome in join_all(containers.iter().map(|container| container.remove())).await {
+            if let Err(error) = outcome {
+                tracing::error!(%error, "a container outlives the engine");
+            }
+        }
     }
 }
 
@@ -192,14 +232,8 @@ impl Engine for ProcessEngine {
     }
 
     async fn start(&self, spec: ContainerSpec) -> Result<(), EngineError> {
-        let (caller, started) = oneshot::channel();
-
         let folder = self.shared.roots.new_folder(&spec.id, needs(&spec)).await.map_err(EngineError::Refused)?;
-        let container = Container::new(&spec, folder);
-        let container = self.shared.table.insert(&spec.id, container)?;
-        self.shared.ensure_memory_watcher();
-        tokio::spawn(container::run_lifecycle(self.shared.clone(), container, spec, caller));
-        started.await.unwrap_or_else(|_| Err(EngineError::shutting_down()))
+        self.add(spec, folder, None).await
     }
 
     async fn init(&self, id: &str, body: Bytes, timeout: Duration) -> Result<Reply, EngineError> {
@@ -221,7 +255,7 @@ impl Engine for ProcessEngine {
     }
 
     async fn resume(&self, id: &str) -> Result<(), EngineError> {
-        self.shared.table.get(id)?.with_control(|control| Ok(control.resume()?)).await
+        self.shared.table.get(id)?.resume().await
     }
 
     async fn remove(&self, id: &str) -> Result<(), EngineError> {
@@ -237,13 +271,11 @@ impl Engine for ProcessEngine {
 
     async fn shutdown(&self) {
         let containers = self.shared.table.close();
-        futures::future::join_all(containers.iter().map(|container| container.stop(true))).await;
-        let ends = containers.iter().map(|container| container.remove());
-        for outcome in futures::future::join_all(ends).await {
-            if let Err(error) = outcome {
-                tracing::error!(%error, "a container outlives the engine");
-            }
-        }
+        std::mem::take(&mut *self.leftovers.lock()).into_iter().for_each(|leftover| self.stop_leftover(leftover));
+        join_all(containers.iter().map(|container| container.stop(true))).await;
+        self.remove_all(&containers).await;
+        self.stops.close();
+        self.stops.wait().await;
         self.shared.cgroups.iter().for_each(Cgroups::close);
     }
 
@@ -273,6 +305,71 @@ impl Engine for ProcessEngine {
 
     fn sleep(&self) -> Option<&dyn Sleep> {
         Some(self)
+    }
+
+    fn adoption(&self) -> Option<&dyn Adoption> {
+        Some(self)
+    }
+}
+
+#[async_trait]
+impl Adoption for ProcessEngine {
+    fn outlasts_stop(&self) -> bool {
+        false
+    }
+
+    fn adopts_services(&self) -> bool {
+        !self.shared.config.max_absence.is_zero()
+    }
+
+    async fn hand_over(&self, _idle: &[String]) {
+        self.shared.hands_over.store(true, Ordering::Release);
+        self.remove_all(&self.shared.table.close()).await;
+    }
+
+    async fn found(&self) -> Result<Vec<Found>, EngineError> {
+        let leftovers = self.leftovers.clone();
+        let measure = move || Vec::from_iter(leftovers.lock().drain(..).map(|it| (it.found(), it)));
+        let measured = tokio::task::spawn_blocking(measure).await.map_err(|_| EngineError::shutting_down())?;
+        let mut all = Vec::new();
+        for (found, leftover) in measured {
+            if found.is_some() {
+                self.leftovers.lock().push(leftover);
+            } else {
+                tracing::info!(was = leftover.head.label, "stopping a container that this version can't take over");
+                self.stop_leftover(leftover);
+            }
+            all.extend(found);
+        }
+        Ok(all)
+    }
+
+    async fn adopt(&self, found: &Found, spec: ContainerSpec) -> Result<u32, EngineError> {
+        let leftover = self.take_leftover(found)?;
+        let has_same_terms = leftover.record.as_ref().is_some_and(|record| record.terms == self.shared.terms(&spec));
+        if !has_same_terms || !self.adopts_services() {
+            self.stop_leftover(leftover);
+            return Err(EngineError::Refused(
+                "settings that it was started with have changed, such as its confinement, its network's rules or the swap".into(),
+            ));
+        }
+        let folder = self.shared.roots.folder_of(&leftover.head.label).map_err(EngineError::Refused)?;
+        let (id, is_function) = (spec.id.clone(), spec.service.is_none());
+        self.add(spec, folder, Some(leftover)).await?;
+        // A run whose caller is lost must not go on at some later resume.
+        if found.was_running && is_function {
+            let checked = self.resume(&id).await;
+            self.pause(&id).await.and(checked)?;
+        }
+        Ok(0)
+    }
+
+    async fn runs_left(&self, _id: &str) -> Result<u32, EngineError> {
+        Ok(0)
+    }
+
+    async fn discard(&self, found: &Found) -> Result<(), EngineError> {
+        self.take_leftover(found).map(|leftover| self.stop_leftover(leftover))
     }
 }
 
@@ -324,7 +421,7 @@ impl Services for ProcessEngine {
     }
 
     async fn release_volume(&self, _: &str) -> Result<(), EngineError> {
-        // Processes end with their agent, and keep the volume's lock until then.
+        // One that is not adopted is stopped, and keeps the volume's lock until then.
         Ok(())
     }
 
@@ -416,6 +513,21 @@ impl Growth for ProcessEngine {
 }
 
 impl Shared {
+    pub(super) fn hands_over(&self) -> bool {
+        self.hands_over.load(Ordering::Acquire)
+    }
+
+    /// What a container is launched with, and keeps for life.
+    pub(super) fn terms(&self, spec: &ContainerSpec) -> String {
+        let has_network = self.network_refused.is_none() && (spec.service.is_some() || spec.guards.function_network);
+        let on_host = spec.service.as_ref().filter(|_| !has_network).map(|service| service.may_use_host_network);
+        let hidden = self.confines.then_some(&self.config.hidden);
+        let of_function = spec.service.is_none().then_some((&self.config.api_url, spec.max_result_bytes));
+        let network = (has_network.then_some(&spec.rule), on_host);
+        let cgroups = self.cgroups.as_ref().map(Cgroups::shared);
+        serde_json::json!((hidden, self.isolation, spec.guards, network, cgroups, of_function)).to_string()
+    }
+
     fn ensure_memory_watcher(self: &Arc<Self>) {
         if !std::mem::replace(&mut *self.watching.lock(), true) {
             tokio::spawn(vital(watcher::watch(Arc::downgrade(self))));

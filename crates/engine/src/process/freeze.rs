@@ -56,6 +56,13 @@ pub(super) fn kill_members(scope: &Scope) -> io::Result<usize> {
     Ok(pids.len())
 }
 
+/// Undoes [`stop`].
+pub(super) fn continue_stopped(pids: &[i32]) {
+    if pids.iter().any(|pid| Stat::read(*pid).is_some_and(Stat::is_stopped)) {
+        signal_all(pids, Signal::SIGCONT);
+    }
+}
+
 fn runs(pid: i32) -> bool {
     Stat::read(pid).is_some_and(|stat| !matches!(stat.state, b'T' | b't' | b'Z' | b'X'))
 }

@@ -18,7 +18,9 @@ use super::engine::Shared;
 use super::failure::is_refusal;
 use super::interpreters::Interpreter;
 use super::network::Network;
+use super::supervised::Supervised;
 use super::supervisor::{self, spawn_retrying};
+use super::tether::{Role, Tether};
 use super::{Isolation, volume_link};
 use crate::folder::{BUSY_SOCKET, Folder};
 use crate::service::{BUSY_VARIABLE, USUAL_ENV, VOLUME_VARIABLE};
@@ -89,8 +91,8 @@ impl Binary {
     }
 
     /// The parents of containers' cgroups, if a process can run in such a cgroup.
-    pub(super) fn usable_cgroups(&self, containers_folder: &Path) -> io::Result<Cgroups> {
-        let cgroups = Cgroups::open(containers_folder)?;
+    pub(super) fn usable_cgroups(&self, containers_folder: &Path, stay: &[&str]) -> io::Result<Cgroups> {
+        let cgroups = Cgroups::open(containers_folder, stay)?;
         let cgroup = cgroups.create("probe", CHECK_MEMORY_MB)?;
         let mut command = self.program(Some(&cgroup));
         let refusal =
@@ -130,7 +132,7 @@ pub(super) fn start(
     spec: &ContainerSpec,
     folder: &Folder,
     cgroup: Option<&Cgroup>,
-) -> Result<(tokio::process::Child, Network), String> {
+) -> Result<(Supervised, Network), String> {
     let Shared { config, binary, isolation, .. } = engine;
     let interpreter = engine.interpreters.find(spec.runtime)?;
     let mut command = binary.command();
@@ -152,9 +154,9 @@ pub(super) fn start(
     } else {
         folder.create()
     };
-    created
-        .and_then(|()| spec.service.iter().try_for_each(|service| folder.listen_for_busy(service)))
+    let busy_socket = created
         .and_then(|()| pass_on_launcher(engine, spec, &folder.work()))
+        .and_then(|()| spec.service.as_ref().map(|service| folder.listen_for_busy(service)).transpose())
         .map_err(|error| format!("cannot make the folder {}: {error}", folder.path().display()))?;
     let work = folder.work();
     let network = Network::new(spec, engine.network_refused.as_deref(), folder, command.env_clear());
@@ -187,7 +189,6 @@ pub(super) fn start(
         .env("__EMBERMESH_MEMORY_MB", spec.memory_mb.to_string())
         .env("__EMBERMESH_NODE", &config.node_id)
         .env("__OW_API_HOST", &config.api_url)
-        .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
     if spec.service.is_some() {
@@ -200,9 +201,19 @@ pub(super) fn start(
         command.env("__OW_ALLOW_CONCURRENT", "true");
     }
     let mut command = tokio::process::Command::from(command);
-    let child = spawn_retrying(|| command.spawn())
-        .map_err(|error| format!("cannot start the container's supervisor: {error}"))?;
-    Ok((child, network))
+    let mut spawn = || {
+        let (tether, stdin) = Tether::pair()?;
+        command.stdin(stdin);
+        let mut child = spawn_retrying(|| command.spawn())?;
+        let stdout = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?.into_owned_fd()?;
+        let stderr = child.stderr.take().ok_or(io::ErrorKind::BrokenPipe)?.into_owned_fd()?;
+        let mut supervised = Supervised::launched(child, tether).ok_or(io::ErrorKind::NotFound)?;
+        supervised.files = vec![(Role::Stdout, stdout), (Role::Stderr, stderr)];
+        io::Result::Ok(supervised)
+    };
+    let mut supervised = spawn().map_err(|error| format!("cannot start the container's supervisor: {error}"))?;
+    supervised.files.extend(busy_socket.map(|socket| (Role::Busy, socket)));
+    Ok((supervised, network))
 }
 
 fn pass_on_launcher(engine: &Shared, spec: &ContainerSpec, work: &Path) -> io::Result<()> {

@@ -139,6 +139,10 @@ impl Stat {
         Self::parse(&fs::read(format!("/proc/{pid}/stat")).ok()?)
     }
 
+    pub(super) fn is_stopped(self) -> bool {
+        self.state == b'T'
+    }
+
     fn parse(line: &[u8]) -> Option<Stat> {
         // The name comes in brackets, and may hold brackets and spaces itself.
         let after_name = line.iter().rposition(|byte| *byte == b')')? + 1;

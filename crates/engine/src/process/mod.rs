@@ -2,13 +2,15 @@
 //!
 //! ```text
 //! agent ── supervisor ── proxy ── interpreter or executable
-//!   └ the write end of a pipe that is stdin of supervisor and proxy
+//!   └ tether ┘
 //! ```
 //!
 //! - `engine`: the [`Engine`](super::Engine); owns the table of containers and their events.
 //! - `container`: one container as the agent sees it: its lifecycle and its calls.
 //! - `launch`: starts its supervisor; `output` reads what it prints.
 //! - `supervisor`: the program between agent and container; owns the namespace, the limits and the teardown.
+//!   `supervised` is the agent's view of it, and `tether` their protocol.
+//! - `keeper`: the supervisor's part while it has no agent; `leftover` is what the next agent finds.
 //! - `failure`: the supervisor's exit status for a container that can't start.
 //! - `confinement`, `root_fs`, `system_calls`: keep an action from the files, sockets and processes of the host.
 //! - `members`, `freeze`: which processes are in a container; stopping, continuing, killing them.
@@ -17,8 +19,8 @@
 //! - `network`: a container's own network, or its ports on the host's.
 //! - `interpreters`: where Python and Node.js are.
 //!
-//! Containers don't outlive the agent. When the pipe closes for any reason, the supervisor kills the container and the
-//! proxy exits. [`Isolation`] describes the limits on hosts that forbid namespaces.
+//! A container that is ready outlives its agent, paused, for `max_absence`. The supervisor kills any other when the tether
+//! closes. [`Isolation`] describes the limits on hosts that forbid namespaces.
 
 mod cgroup_view;
 mod cgroups;
@@ -29,19 +31,24 @@ mod engine;
 mod failure;
 mod freeze;
 mod interpreters;
+mod keeper;
 mod launch;
+mod leftover;
 mod members;
 mod network;
 mod output;
 mod root_fs;
+mod supervised;
 pub mod supervisor;
 mod system_calls;
+mod tether;
 pub(crate) mod volume_link;
 mod watcher;
 
 use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -55,7 +62,7 @@ pub struct ProcessEngineConfig {
     /// The program that is run again as supervisor and proxy (`__supervise`, `__container`). It is opened
     /// once, so that replacing the file changes nothing for this agent; `/proc/self/exe` is fine.
     pub binary: PathBuf,
-    /// Holds a folder for each container. Made if missing; what is in it is removed at start.
+    /// Holds a folder for each container. Made if missing. Those of containers that have ended are removed at start.
     pub root: PathBuf,
     /// Replaces `root` while its disk is full or failing.
     pub spare_root: PathBuf,
@@ -79,6 +86,8 @@ pub struct ProcessEngineConfig {
     /// Absolute paths that confined actions must not see, even among installed software. The user's home folder and the
     /// data folders of the user's running nodes are always hidden.
     pub hidden: Vec<PathBuf>,
+    /// How long containers wait for the next agent. With zero they end with this one.
+    pub max_absence: Duration,
 }
 
 impl ProcessEngineConfig {
@@ -102,6 +111,7 @@ impl ProcessEngineConfig {
             shared_limit: None,
             confine: false,
             hidden: Vec::new(),
+            max_absence: Duration::ZERO,
         }
     }
 }

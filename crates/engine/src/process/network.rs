@@ -2,12 +2,14 @@
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::os::fd::{AsFd, OwnedFd};
 use std::process::Command;
 use std::sync::{Arc, Once};
 
 use nix::unistd::{getegid, geteuid};
 use tokio::net::{TcpListener, TcpSocket, UnixListener};
 
+use super::tether::Role;
 use crate::ContainerSpec;
 use crate::folder::{Folder, WARDEN_SOCKET};
 use crate::network::door::Door;
@@ -51,15 +53,22 @@ impl Network {
         Ok(network)
     }
 
-    /// Returns where a service's program listens, and the listener for the container's siblings.
-    pub(super) async fn open(self) -> io::Result<(Option<Place>, Option<TcpListener>)> {
+    /// Returns where a service's program listens, and the listener for the container's siblings. Adds what a later agent needs to `files`.
+    pub(super) async fn open(
+        self,
+        files: &mut Vec<(Role, OwnedFd)>,
+    ) -> io::Result<(Option<Place>, Option<TcpListener>)> {
         let (door, siblings) = match self.kind {
             Kind::Host { siblings } => (None, siblings),
             Kind::Own { awaits_warden } => {
                 let door = Arc::new(Door::accept(awaits_warden).await?);
+                files.push((Role::Door, door.copy()?));
                 (Some(door.clone()), Some(door.listen(siblings::address(self.port)).await?))
             }
         };
+        if let Some(listener) = &siblings {
+            files.push((Role::Siblings, listener.as_fd().try_clone_to_owned()?));
+        }
         Ok((self.port.map(|port| Place { port, door }), siblings))
     }
 

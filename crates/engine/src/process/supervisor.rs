@@ -1,7 +1,7 @@
 //! `__supervise`: the program between an agent and a container.
 //!
 //! The supervisor stays outside the container's PID namespace, process group and cgroup, so a pause does not stop
-//! it. It kills the container when its own stdin closes, which happens when the agent removes the container or exits.
+//! it. Its stdin is the [`Tether`] to its agent, and its [`Keeper`] says when the container ends.
 //!
 //! The order of its steps matters. Only a process with one thread can enter a user namespace, and no thread can be created
 //! after entering a PID namespace, so the threads of a network begin in between. The main thread starts the proxy, whose
@@ -12,6 +12,7 @@
 //! allows that isolation and confinement, `--probe-network NAME` if it allows a network, and `--probe-batch` batch scheduling.
 //! `PLACE --enter ARGUMENTS` joins the cgroups, confines the process, and then runs this program with the arguments.
 
+use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -27,13 +28,14 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, getgid, getpid, getuid, setsid};
-use tokio::net::unix::pipe;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::task::TaskTracker;
 
 use super::confinement::Confinement;
 use super::failure::{FAILED, Failure, REFUSED, is_refusal};
+use super::keeper::Keeper;
 use super::members::Scope;
+use super::tether::Tether;
 use super::{Isolation, cgroups, freeze, root_fs};
 use crate::folder::WARDEN_SOCKET;
 use crate::network::{Rule, relay, warden};
@@ -189,7 +191,8 @@ fn run(options: &Options) -> Result<u8, Failure> {
         let mut children = signal(SignalKind::child()).map_err(|error| format!("cannot watch children: {error}"))?;
         let mut terminated =
             signal(SignalKind::terminate()).map_err(|error| format!("cannot watch SIGTERM: {error}"))?;
-        let stdin = watch_stdin().map_err(|error| format!("stdin is not a pipe: {error}"))?;
+        let agent = io::stdin().as_fd().try_clone_to_owned().and_then(Tether::new);
+        let agent = agent.map_err(|error| format!("stdin is not a socket: {error}"))?;
         let process = spawn_container(options)?;
         let child = Pid::from_raw(process.id().cast_signed());
         let exited = async {
@@ -201,11 +204,17 @@ fn run(options: &Options) -> Result<u8, Failure> {
             }
         };
         tokio::pin!(exited);
+        let mut keeper = Keeper::new(child, agent);
+        let has_to_end = async {
+            tokio::select! {
+                () = keeper.keep() => {}
+                _ = terminated.recv() => {}
+            }
+            keeper.stop().await;
+        };
         let (status, was_ended) = tokio::select! {
-            // The proxy may exit first when stdin closes.
             biased;
-            () = closed(&stdin) => (end(child, &mut exited).await, true),
-            _ = terminated.recv() => (end(child, &mut exited).await, true),
+            () = has_to_end => (end(child, &mut exited).await, true),
             status = &mut exited => (status, false),
         };
         if options.isolation == Isolation::ProcessGroup {
@@ -214,11 +223,12 @@ fn run(options: &Options) -> Result<u8, Failure> {
         uploads.close();
         tokio::time::timeout(LAST_UPLOADS, uploads.wait()).await.ok();
         // The agent may be gone. If the container ended by itself, the agent still has to read the cause in the cgroup.
-        if was_ended {
+        if was_ended || keeper.is_alone() {
             for folder in options.place.cgroups.iter().filter_map(|entrance| Path::new(entrance).parent()) {
                 cgroups::remove(folder).ok();
             }
         }
+        keeper.finish(status);
         Ok(status)
     })
 }
@@ -323,8 +333,7 @@ fn first_process(place: &Place) -> Command {
     if *place != Place::default() {
         command.arg(COMMAND).args(place.cgroups.iter().flat_map(|entrance| ["--cgroup", entrance]));
         if let Some(confinement) = &place.confinement {
-            // A pipe of its own: an action could open the agent's for writing through /proc, and so outlive the agent.
-            command.args(["--confine", confinement]).stdin(Stdio::piped());
+            command.args(["--confine", confinement]);
         }
         if let Some(files) = place.files {
             command.args(["--files", &files.to_string()]);
@@ -357,24 +366,9 @@ fn enter(place: &Place, args: &[String]) -> Result<u8, Failure> {
 
 fn spawn_container(options: &Options) -> Result<Child, String> {
     let mut command = first_process(&options.place);
-    command.arg(CONTAINER_COMMAND).args(&options.container).process_group(0);
+    // The proxy exits when that pipe closes.
+    command.arg(CONTAINER_COMMAND).args(&options.container).process_group(0).stdin(Stdio::piped());
     spawn_retrying(|| command.spawn()).map_err(|error| format!("cannot start {CONTAINER_COMMAND}: {error}"))
-}
-
-/// Reopens stdin, so that it is non-blocking here and stays blocking in the proxy.
-fn watch_stdin() -> io::Result<pipe::Receiver> {
-    pipe::OpenOptions::new().open_receiver("/proc/self/fd/0")
-}
-
-/// Returns when no write end of stdin is left. Nobody writes to it.
-async fn closed(stdin: &pipe::Receiver) {
-    while stdin.readable().await.is_ok() {
-        match stdin.try_read(&mut [0; 64]) {
-            Ok(1..) => {}
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-            Ok(0) | Err(_) => return,
-        }
-    }
 }
 
 /// Kills the container's first process. In a PID namespace the kernel then kills all others.

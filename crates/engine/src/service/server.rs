@@ -11,6 +11,7 @@ use embermesh_types::service::Service;
 use http::header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, Version};
 use hyper::body::Body as _;
+use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio::sync::SetOnce;
 use tokio::task::spawn_blocking;
@@ -18,7 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::hurry::{self, Hurry};
 use super::pool::{Connection, Pool};
-use super::{Body, NOT_READY};
+use super::{Body, NOT_READY, STOP_TIMEOUT};
 use crate::logs::{LogSink, Stream};
 use crate::network::door::Door;
 use crate::network::{listeners, visitor};
@@ -37,6 +38,9 @@ pub(crate) struct Server {
     settings: Arc<Service>,
     visitor: HeaderMap,
     hurry: Option<Hurry>,
+    pub(crate) stop_timeout: Duration,
+    /// Its output has told that it is killed.
+    is_kill_told: AtomicBool,
     /// See [`Guards::visitor_address`](crate::Guards::visitor_address).
     has_visitor_address: bool,
     /// Whether checks have none of a visitor's headers, as in version 0.4. A health path may refuse what a proxy forwards.
@@ -57,6 +61,20 @@ pub(crate) struct Place {
     pub(crate) door: Option<Arc<Door>>,
 }
 
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum HardStop {
+    Late,
+    Frozen,
+    Deaf,
+}
+
+/// What a start has found out about a program.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Reached {
+    address: SocketAddr,
+    asks_plainly: bool,
+}
+
 /// Why a program is not ready.
 struct Unready {
     why: String,
@@ -72,6 +90,7 @@ impl Server {
         Some(Self {
             visitor: service.visitor.clone(),
             hurry: service.hurry.clone(),
+            stop_timeout: service.stop_timeout,
             has_visitor_address: spec.guards.visitor_address,
             used: spec.memory_use.clone(),
             ..server
@@ -83,6 +102,8 @@ impl Server {
             settings,
             visitor: HeaderMap::new(),
             hurry: None,
+            stop_timeout: STOP_TIMEOUT,
+            is_kill_told: AtomicBool::new(false),
             has_visitor_address: false,
             asks_plainly: AtomicBool::new(false),
             place: OnceLock::new(),
@@ -95,6 +116,18 @@ impl Server {
 
     pub(crate) fn set_place(&self, place: Place) {
         self.place.get_or_init(|| place);
+    }
+
+    /// `None` until the program is ready.
+    pub(crate) fn reached(&self) -> Option<Reached> {
+        Some(Reached { address: *self.address.get()?, asks_plainly: self.asks_plainly.load(Ordering::Relaxed) })
+    }
+
+    /// Takes the program for ready, as an earlier agent has found it.
+    pub(crate) fn adopt(&self, Reached { address, asks_plainly }: Reached, door: Option<Arc<Door>>) {
+        self.set_place(Place { port: address.port(), door });
+        self.asks_plainly.store(asks_plainly, Ordering::Relaxed);
+        self.address.set(address).ok();
     }
 
     /// Checks the program until it is ready. On the host's network, only the sockets of `processes` count.
@@ -162,6 +195,27 @@ impl Server {
     pub(crate) fn tell_of_kill(&self) {
         let text = "embermesh: out of memory: the kernel has killed a process of this container; --memory allows more";
         self.logs.line(Stream::Stderr, None, text);
+    }
+
+    /// Writes into the program's output why its removal kills it.
+    pub(crate) fn tell_of_hard_stop(&self, why: HardStop) {
+        let text = match why {
+            HardStop::Late => format!(
+                "embermesh: the program is killed, since it has not ended within {:?} of its SIGTERM; --stop-timeout allows more",
+                self.stop_timeout
+            ),
+            HardStop::Frozen => {
+                "embermesh: the program is killed without a SIGTERM, since its node lacks the memory to resume it; \
+                                 with a --stop-timeout it always gets one"
+                    .to_owned()
+            }
+            HardStop::Deaf => {
+                "embermesh: the program is killed at once, since it has no handler for SIGTERM".to_owned()
+            }
+        };
+        if !self.is_kill_told.swap(true, Ordering::Relaxed) {
+            self.logs.line(Stream::Stderr, None, &text);
+        }
     }
 
     pub(crate) fn was_ready(&self) -> bool {

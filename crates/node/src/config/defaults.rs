@@ -55,6 +55,7 @@ impl Default for EngineSection {
             charge: ChargePolicy::Use,
             cell_memory: None,
             parallel_starts: 4,
+            max_absence: Duration::from_secs(300),
             tasks: 1024,
             files: None,
             confinement: ConfinementPolicy::Auto,

@@ -3,6 +3,7 @@
 //! The core decides which containers to adopt, and this module makes the engine calls. An adopted container takes no
 //! runs until those of the previous incarnation have ended. The action's timeout bounds that wait.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use embermesh_core::history::Fact;
 use embermesh_core::mutations::{Mutation, on};
 use embermesh_core::output::Output;
 use embermesh_core::{ContainerId, Input};
-use embermesh_engine::{Adoption, EngineError, Found};
+use embermesh_engine::{Adoption, ContainerSpec, EngineError, Found, MOST_EPOCHS};
 use futures::{StreamExt, stream};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -44,7 +45,10 @@ impl Containers {
             }
         };
         // A running container counts with its limit until it is measured, and would crowd the paused ones out.
-        found.sort_by_key(|found| !found.paused);
+        // Among the others, each keeps its number only if no higher one has come before.
+        found.sort_by_key(|found| (!found.paused, number_of(found)));
+        let epochs = BTreeSet::from_iter(found.iter().flat_map(|found| found.epochs.iter().copied()));
+        self.earlier_epochs.get_or_init(|| epochs.into_iter().rev().take(MOST_EPOCHS).collect());
         let began = Instant::now();
         let count = found.len();
         // Report all containers to the core before any new one starts, so that their memory is accounted for.
@@ -58,6 +62,11 @@ impl Containers {
         tracing::info!(containers = count, took = ?began.elapsed(), settled, "found containers of previous runs");
     }
 
+    /// A session that began in one of these epochs may still have its container.
+    pub(crate) fn earlier_epochs(&self) -> &[u64] {
+        self.earlier_epochs.get().map_or(&[], Vec::as_slice)
+    }
+
     /// Decides whether to adopt or discard a container.
     fn settle(&self, number: u64, found: Found) -> Settled {
         self.record_found(&found, |container| Fact::Found { container });
@@ -68,7 +77,7 @@ impl Containers {
         let spec = self.actions.catalog().spec(&entry);
         let paused_mb = found.charge_mb.filter(|_| found.paused);
         let adopt = self.context.driver().step_and_pick(
-            Input::ContainerFound { found: number, spec, paused_mb, swap_mb: found.swap_mb },
+            Input::ContainerFound { found: number, number: number_of(&found), spec, paused_mb, swap_mb: found.swap_mb },
             |output| match output {
                 Output::AdoptContainer { found, container } if *found == number => Some(*container),
                 _ => None,
@@ -84,26 +93,35 @@ impl Containers {
         match settled {
             Settled::Adopt { found, container, entry } => {
                 self.record_found(&found, |container| Fact::Settled { container });
-                self.adopt(found, container, entry).await;
+                if entry.service().is_some() {
+                    // It waits for the peers, which this node has yet to meet.
+                    tokio::spawn(self.adopt(found, container, entry));
+                } else {
+                    self.adopt(found, container, entry).await;
+                }
             }
             Settled::Discard(found) => self.discard(&found).await,
         }
     }
 
     async fn adopt(self: Arc<Self>, found: Found, container: u64, entry: Arc<Action>) {
-        let Some(program) = entry.program() else {
-            return self.not_adopted(
-                container,
-                &found,
-                &EngineError::Refused("its action has no containers".to_owned()),
-            );
+        let spec = match self.spec_of_found(container, &entry).await {
+            Ok(spec) => spec,
+            Err(why) => {
+                self.discard_in_engine(&found).await;
+                return self.not_adopted(container, &found, &EngineError::Refused(why));
+            }
         };
-        let spec = self.register_container(container, &entry, program, entry.limits.memory);
-        if let Some(local) = self.get(container) {
-            local.log.had_runs();
-            local.log.mask(self.actions.secrets_of(&entry).await.unwrap_or_default().values());
-        }
+        let id = spec.id.clone();
         let adopted = async { self.adoption()?.adopt(&found, spec).await }.await;
+        if self.get(container).is_none() {
+            // The core has given it up before the engine knew it by that id. No other task would remove it.
+            if let Some(services) = self.engine().services() {
+                services.stop(&id, true).await;
+            }
+            self.engine().remove(&id).await.ok();
+            return;
+        }
         match adopted {
             Ok(0) => self.adopted(container, &found),
             Ok(left) => {
@@ -118,6 +136,24 @@ impl Containers {
             }
             Err(error) => self.not_adopted(container, &found, &error),
         }
+    }
+
+    /// Registers the container, and gives it its volume again if this node still has the title to that.
+    async fn spec_of_found(&self, container: u64, entry: &Arc<Action>) -> Result<ContainerSpec, String> {
+        let program = entry.program().ok_or("its action has no containers")?;
+        let mut spec = self.register_container(container, entry, program, entry.limits.memory);
+        if let Some(local) = self.get(container) {
+            local.log.had_runs();
+            local.log.mask(self.actions.secrets_of(entry).await.unwrap_or_default().values());
+        }
+        if spec.service.is_some() {
+            // The core retires it if the service has changed meanwhile.
+            self.actions.look_up_at_peers(&entry.namespace, &entry.name).await;
+        }
+        if let Some((service, volume)) = spec.service.as_mut().zip(entry.volume()) {
+            service.volume = Some(self.mount_volume(container, entry, &volume).await.map_err(|(_, why)| why)?);
+        }
+        Ok(spec)
     }
 
     /// Waits until the previous incarnation's runs in the container have ended.
@@ -139,12 +175,13 @@ impl Containers {
 
     fn adopted(&self, container: u64, found: &Found) {
         tracing::info!(was = found.id, container = %self.context.identity().container_id(container), "a container is taken over");
-        self.context.step(Input::ContainerAdopted { container, paused: found.paused });
+        self.context.step(Input::ContainerAdopted { container, paused: found.paused, was_running: found.was_running });
         self.report_held(container);
     }
 
     fn not_adopted(&self, container: u64, found: &Found, error: &EngineError) {
         tracing::warn!(was = found.id, %error, "removing a container that can't be taken over");
+        self.note_end(container, format!("the restarted agent could not take it over: {error}"));
         self.context.step(Input::ContainerDied { container });
     }
 
@@ -155,6 +192,10 @@ impl Containers {
         }
         tracing::info!(was = found.id, action = found.action, "removing an unusable container of a previous run");
         self.record_found(found, |container| Fact::Settled { container });
+        self.discard_in_engine(found).await;
+    }
+
+    async fn discard_in_engine(&self, found: &Found) {
         let discarded = async { self.adoption()?.discard(found).await }.await;
         if let Err(error) = discarded {
             tracing::warn!(was = found.id, %error, "the container could not be removed yet");
@@ -171,4 +212,9 @@ impl Containers {
             Err(_) => tracing::error!(was = found.id, "the engine found a container with a malformed id"),
         }
     }
+}
+
+/// 0 if its id is malformed.
+fn number_of(found: &Found) -> u64 {
+    found.id.parse::<ContainerId>().map_or(0, |id| id.number)
 }

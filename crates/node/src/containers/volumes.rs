@@ -156,7 +156,9 @@ impl Containers {
         volume: &StoredVolume,
         patience: Duration,
     ) -> io::Result<OwnedMutexGuard<()>> {
-        let turn = self.turn_at(&volume.id, patience).await?;
+        let user = self.volume_user(&volume.id).and_then(|container| self.get(container));
+        let stop_timeout = user.and_then(|local| local.entry.stop_timeout_ms()).map(Duration::from_millis);
+        let turn = self.turn_at(&volume.id, patience + stop_timeout.unwrap_or_default()).await?;
         if let Some(services) = self.engine.services().filter(|_| !volume.marker.paths.is_empty()) {
             services.release_volume(&volume.id).await.map_err(io::Error::other)?;
         }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use embermesh_core::Input;
+use embermesh_engine::Adoption;
 use futures::future::BoxFuture;
 
 use super::{Node, Parts};
@@ -19,15 +20,24 @@ impl Node {
     }
 
     /// Shuts the node down: drains until the configured deadline, notifies the mesh, removes all containers and flushes
-    /// pending writes. Unless the node is leaving, it keeps its containers for its next incarnation if the engine
-    /// supports that.
+    /// pending writes. Unless the node is leaving, it keeps its functions' containers if they outlast a stop in its engine.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.0.stop())
+        Box::pin(self.0.stop(false))
+    }
+
+    /// The same, for a next incarnation that follows at once. That gets all containers that the engine can adopt.
+    pub fn shutdown_for_restart(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.0.stop(true))
+    }
+
+    /// The longest that a service here may take after its SIGTERM.
+    pub fn longest_stop_timeout(&self) -> Duration {
+        self.0.containers.longest_stop_timeout()
     }
 }
 
 impl Parts {
-    async fn stop(&self) {
+    async fn stop(&self, restarts: bool) {
         // In this order, so that a concurrent `undrain` can't reopen the journal.
         self.context.lifecycle().begin_shutdown();
         self.journal.promise_no_more();
@@ -38,9 +48,15 @@ impl Parts {
         }
         let deadline = self.context.config().protocol.drain_deadline;
         let comes_back = self.context.lifecycle().leaving().is_none();
-        let adoption = if comes_back { self.containers.engine().adoption() } else { None };
+        let keeps_services = |adoption: &dyn Adoption| restarts && adoption.adopts_services();
+        let adoption = self.containers.engine().adoption().filter(|_| comes_back);
+        let adoption = adoption.filter(|adoption| adoption.outlasts_stop() || keeps_services(*adoption));
+        let with_services = adoption.is_some_and(keeps_services);
+        if comes_back {
+            self.membership.publish_exit(with_services);
+        }
         if adoption.is_some() {
-            self.hand_over(deadline).await;
+            self.hand_over(deadline, with_services).await;
         } else {
             self.stop_work(deadline).await;
         }
@@ -91,9 +107,9 @@ impl Parts {
 
     /// Stops the node's work and leaves its containers to the next incarnation. That includes containers still in use
     /// at the deadline, whose runs the next incarnation checks.
-    async fn hand_over(&self, within: Duration) {
+    async fn hand_over(&self, within: Duration, with_services: bool) {
         let deadline_us = u64::try_from(within.as_micros()).unwrap_or(u64::MAX);
-        let in_use = self.operations.drain_with(Input::HandOverRequested { deadline_us }, within).await;
+        let in_use = self.operations.drain_with(Input::HandOverRequested { deadline_us, with_services }, within).await;
         if in_use.is_none_or(|end| !end.containers.is_empty()) {
             tracing::warn!("runs that have not ended are left to the next start of this node");
             self.containers.hand_runs_over();

@@ -357,11 +357,11 @@ impl Node {
         parts.spawn(|parts| async move { parts.context.driver().run_timer().await });
         lifecycle.until_stopped(parts.containers.clone().watch_engine());
         lifecycle.until_stopped(parts.invoker.clone().recover_taken_over(to_recover));
+        let unchecked = parts.volumes.hold_back_primaries().await;
         parts.containers.adopt_found().await;
         let membership = parts.membership.clone();
         lifecycle.until_stopped(parts.containers.clone().watch_swap(move || membership.may_swap()));
         lifecycle.until_stopped(parts.containers.clone().page_out_starts());
-        let unchecked = parts.volumes.hold_back_primaries().await;
         parts.events.cursors.resume(cursors);
         parts.listen(mesh_listener, api_listener, certificate);
         parts.spawn_maintenance();
@@ -494,6 +494,7 @@ impl Parts {
             new_mesh,
             strict_mesh,
             swapping_mesh,
+            earlier_epochs: self.containers.earlier_epochs().to_vec(),
         });
     }
 

@@ -16,6 +16,7 @@ use super::membership::Membership;
 use crate::context::Leaving;
 
 const INTENT_SLOTS: u64 = 8;
+const RESTART: &str = "restart";
 const TWIN_CHECKS: u32 = 30;
 
 /// Orders the writes to the gossip keys of intents and adverts.
@@ -33,6 +34,11 @@ impl Membership {
         if let Ok(text) = serde_json::to_string(about) {
             self.publish("n", &text);
         }
+    }
+
+    /// Tells that the process is about to end, and whether the next one takes its services over.
+    pub(crate) fn publish_exit(&self, restarts: bool) {
+        self.publish("e", if restarts { RESTART } else { "stop" });
     }
 
     /// Tells that the node will not come back.
@@ -243,6 +249,8 @@ impl Membership {
             on_registry(peer, epoch, digest);
         } else if key == STATE_KEY && value == STATE_LEFT {
             self.on_left(peer, epoch, false);
+        } else if key == "e" {
+            self.context.step(Input::PeerGoes { peer, epoch, restarts: value == RESTART });
         } else if key == "g" {
             self.on_left(peer, epoch, true);
         }

@@ -2,11 +2,12 @@
 //!
 //! The key is derived from the service's name and from its owner's random instance and epoch, which all peers know. So a
 //! token opens for one service and one owner only, and tells a client nothing. It is the same for all visitors of a
-//! container, and so can't track them.
+//! container, and so can't track them. An adopted container keeps its number, so the tokens of its earlier epochs stay valid.
 
 use std::time::Duration;
 
 use embermesh_core::{ActionId, ContainerId, Epoch, NodeId};
+use embermesh_engine::MOST_EPOCHS;
 use tokio::time::sleep;
 
 use super::Services;
@@ -30,7 +31,7 @@ impl Services {
         self.membership.peers().find_map(|id, peer| (*id == container.owner).then(|| seal(&peer.about.instance))?)
     }
 
-    /// `None` if the token is forged or of another service, or if its owner has restarted. A node that has just started
+    /// `None` if the token is forged or of another service, or if its owner has restarted without its containers. A node that has just started
     /// waits for gossip to show the owner, since another container's answer would replace the client's token.
     pub(super) async fn container_of(&self, service: &ActionId, token: Token) -> Option<ContainerId> {
         let mut container = self.open(service, token);
@@ -42,13 +43,20 @@ impl Services {
     }
 
     fn open(&self, service: &ActionId, token: Token) -> Option<ContainerId> {
-        let open = |owner: &NodeId, instance: &str, epoch| {
-            let number = Key::of(service, instance, epoch)?.open(token)?;
-            Some(ContainerId { owner: owner.clone(), epoch, number })
-        };
         let own = self.context.identity();
-        open(own.id(), own.instance(), own.epoch())
-            .or_else(|| self.membership.peers().find_map(|id, peer| open(id, &peer.about.instance, peer.epoch)))
+        let open = |is_earlier: bool| {
+            let open_at = |owner: &NodeId, instance: &str, epoch: Epoch, earlier: &[u64]| {
+                let epochs = if is_earlier { earlier } else { std::slice::from_ref(&epoch.0) };
+                let mut keys = epochs.iter().take(MOST_EPOCHS).map(|epoch| Key::of(service, instance, Epoch(*epoch)));
+                let number = keys.find_map(|key| key?.open(token))?;
+                Some(ContainerId { owner: owner.clone(), epoch, number })
+            };
+            open_at(own.id(), own.instance(), own.epoch(), self.containers.earlier_epochs()).or_else(|| {
+                let peers = self.membership.peers();
+                peers.find_map(|id, peer| open_at(id, &peer.about.instance, peer.epoch, &peer.about.earlier_epochs))
+            })
+        };
+        open(false).or_else(|| open(true))
     }
 }
 

@@ -41,7 +41,7 @@ fn encode_report(Report { number, table, view, silent, lines, wants, mb_ms }: Re
         let (resource, Amount { held, kept, leaving }) = (encode_resource(resource), amount);
         v1::QuotaLine { resource, most, held, kept, leaving, needed, desired, frees_in_us, idle_us }
     };
-    let want = |Want { action, need: Need { memory_mb, starts, starves, instances }, waited_us }| {
+    let want = |Want { action, need: Need { memory_mb, starts, starves, instances, .. }, waited_us }| {
         let action = action.to_string();
         v1::QuotaWant { action, memory_mb, starts, starves, instances, waited_us }
     };
@@ -57,7 +57,7 @@ fn decode_report(report: v1::QuotaReport) -> Result<Report, Status> {
         Some((decode_resource(&resource)?, Line { most, amount, needed, desired, frees_in_us, idle_us }))
     };
     let want = |v1::QuotaWant { action, memory_mb, starts, starves, instances, waited_us }| {
-        let need = Need { memory_mb, starts, starves, instances };
+        let need = Need { memory_mb, starts, starves, instances, was_held: false };
         Want { action: action.into(), need, waited_us }
     };
     let (lines, wants) = (lines.into_iter().filter_map(line).collect(), wants.into_iter().map(want).collect());

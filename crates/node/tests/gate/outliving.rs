@@ -55,6 +55,8 @@ impl Engine for Outliving {
             action: spec.action.clone(),
             revision: spec.revision.clone(),
             paused: false,
+            was_running: false,
+            epochs: Vec::new(),
             charge_mb: None,
         };
         self.containers.lock().unwrap().insert(found.id.clone(), found);
@@ -101,6 +103,14 @@ impl Engine for Outliving {
 
 #[async_trait]
 impl Adoption for Outliving {
+    fn outlasts_stop(&self) -> bool {
+        true
+    }
+
+    fn adopts_services(&self) -> bool {
+        false
+    }
+
     async fn hand_over(&self, _: &[String]) {}
 
     async fn found(&self) -> Result<Vec<Found>, EngineError> {

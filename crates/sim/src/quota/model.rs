@@ -10,7 +10,7 @@ const TTL_US: u64 = 4 * SECOND;
 /// Faults happen until then. A run goes on until the last could have been waited out.
 const FAULTS_UNTIL_US: u64 = 2_500 * MS;
 const END_US: u64 = FAULTS_UNTIL_US + 2 * TTL_US;
-const NEED: Need = Need { memory_mb: 256, starts: true, starves: true, instances: Some(1) };
+const NEED: Need = Need { memory_mb: 256, starts: true, starves: true, instances: Some(1), was_held: false };
 
 #[derive(Debug, Clone, Copy)]
 pub struct Model {

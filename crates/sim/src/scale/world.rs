@@ -228,7 +228,7 @@ impl<'a> World<'a> {
             let spec = self.workload.actions[action].spec.clone();
             self.step(
                 nth % self.hosts.len(),
-                Input::ContainerFound { found: nth as u64, spec, paused_mb: None, swap_mb: 0 },
+                Input::ContainerFound { found: nth as u64, number: 0, spec, paused_mb: None, swap_mb: 0 },
             );
         }
     }
@@ -472,7 +472,7 @@ impl<'a> World<'a> {
                 self.hosts[host].unused.insert(*container, in_drain);
             }
             Output::AdoptContainer { container, .. } => {
-                self.step(host, Input::ContainerAdopted { container: *container, paused: false });
+                self.step(host, Input::ContainerAdopted { container: *container, paused: false, was_running: false });
             }
             _ => {}
         }

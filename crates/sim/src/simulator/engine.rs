@@ -120,6 +120,8 @@ struct Container {
     /// A service gets its variables at its creation, and a function with its code.
     is_broken: bool,
     has_outlived_agent: bool,
+    /// Set for a service from the end of an agent until its next resume. Says whether it was running.
+    paused_by_absence: Option<bool>,
     /// When its agent first asked for its removal.
     doomed_at: Option<Duration>,
 }
@@ -127,7 +129,7 @@ struct Container {
 /// A container of an action or of its trial.
 pub(super) struct Instance {
     pub(super) id: String,
-    /// It has outlived its agent, or its removal is stuck, so no permit counts it.
+    /// It has not run since it outlived an agent, or its removal is stuck, so no permit counts it.
     pub(super) is_out_of_control: bool,
 }
 
@@ -233,6 +235,7 @@ impl SimulatedEngine {
         let instance = |(id, container): (&String, &Container)| Instance {
             id: id.clone(),
             is_out_of_control: container.has_outlived_agent
+                || container.paused_by_absence.is_some()
                 || container.doomed_at.is_some_and(|at| table.now >= at + STUCK_AFTER),
         };
         table.containers.iter().filter(|(_, container)| container.action == action).map(instance).collect()
@@ -289,6 +292,10 @@ impl SimulatedEngine {
         for container in table.containers.values_mut() {
             container.runs.iter_mut().for_each(|run| run.caller = None);
             container.has_outlived_agent = true;
+            if matches!(container.kind.0, Runtime::Service | Runtime::ServiceImage) {
+                container.paused_by_absence.get_or_insert(!container.paused);
+                container.paused = true;
+            }
         }
     }
 
@@ -473,6 +480,7 @@ impl Engine for SimulatedEngine {
                     .is_some_and(|service| service.env.iter().any(|(name, _)| name == BROKEN)),
                 volume: spec.service.and_then(|service| service.volume),
                 has_outlived_agent: false,
+                paused_by_absence: None,
                 doomed_at: None,
             };
             if table.containers.insert(spec.id.to_string(), container).is_some() {
@@ -536,7 +544,7 @@ impl Engine for SimulatedEngine {
     async fn resume(&self, id: &str) -> Result<(), EngineError> {
         let taken = self.take_call(2, 15).await?;
         if taken.done {
-            self.change(id, |c| c.paused = false)?;
+            self.change(id, |c| (c.paused, c.paused_by_absence) = (false, None))?;
         }
         taken.told()
     }
@@ -705,6 +713,14 @@ impl Growth for SimulatedEngine {
 
 #[async_trait]
 impl Adoption for SimulatedEngine {
+    fn outlasts_stop(&self) -> bool {
+        true
+    }
+
+    fn adopts_services(&self) -> bool {
+        true
+    }
+
     async fn hand_over(&self, _idle: &[String]) {
         self.agent_died();
     }
@@ -722,6 +738,8 @@ impl Adoption for SimulatedEngine {
             action: container.action.clone(),
             revision: container.revision.clone(),
             paused: container.paused,
+            was_running: container.paused_by_absence == Some(true),
+            epochs: Vec::new(),
             charge_mb: Some(container.paused_mb),
             swap_mb: container.pages.swap_mb,
         });
@@ -733,6 +751,9 @@ impl Adoption for SimulatedEngine {
         let mut container = table.containers.remove(&found.id).ok_or_else(|| EngineError::Unknown(found.id.clone()))?;
         container.pages.shown = spec.memory_use;
         let runs = container.runs.len();
+        if container.paused_by_absence.is_some() {
+            self.observer.note("service adopted");
+        }
         table.containers.insert(
             spec.id.to_string(),
             Container { allowance_mb: spec.allowance_mb, has_outlived_agent: false, ..container },

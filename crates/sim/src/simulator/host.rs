@@ -208,7 +208,9 @@ impl Host {
                 },
             }
         }
-        node.shutdown().await;
+        // The nemesis brings it back soon or late, whatever it expects.
+        let expects_restart = self.state().random.chance(50);
+        if expects_restart { node.shutdown_for_restart() } else { node.shutdown() }.await;
         self.observer.trace(&format!("{} is down", self.name));
         self.state().running = None;
     }

@@ -108,7 +108,7 @@ impl Node {
         let lacking = needed.saturating_sub(ahead);
         let can_resume = self.memory().has_unclaimed_paused(action);
         let may_claim = lacking > 0 && self.may_claim_again(action);
-        let may_add = !can_resume && !self.leaves_starts_to_home(action);
+        let may_add = !can_resume && !self.leaves_starts_to_home(action) && !self.awaits_container(action);
         let may_start = may_claim && may_add && self.starts_here(action);
         let may_resume = may_claim && can_resume && !self.has_all_that_help(action);
         let resume_us = may_resume.then(|| self.resume_cost(action));

@@ -44,7 +44,7 @@ impl Node {
             // The activation was accepted before its action was deleted, and is being resubmitted.
             return self.turn_away(id, Refusal::Deleted, attempt);
         }
-        if is_unowed && !self.forwards(action) {
+        if is_unowed && !self.forwards(action) && !self.serves_on(&name) {
             self.touch(&name);
             return self.turn_away(id, Refusal::Draining, attempt);
         }

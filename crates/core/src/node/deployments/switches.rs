@@ -39,7 +39,7 @@ pub(in crate::node) struct Switch {
 impl Action {
     /// The permit that its switch waits for. The trial asks for its own memory.
     pub(in crate::node) fn need_of_switch(&self) -> Option<Need> {
-        let need = Need { memory_mb: 0, starts: true, starves: true, instances: Some(1) };
+        let need = Need { memory_mb: 0, starts: true, starves: true, instances: Some(1), was_held: false };
         self.switch.as_ref()?.lacks_permit.then_some(need)
     }
 
@@ -58,7 +58,8 @@ impl Node {
 
     /// The longest that a switch waits for the container of that revision to go.
     pub fn exit_patience_us(&self, old: &ActionSpec) -> Micros {
-        old.timeout_us.saturating_add(self.cfg().stream_grace_us + EXIT_US)
+        let stop_us = old.constraints.stop_timeout_us.unwrap_or(0);
+        old.timeout_us.saturating_add(self.cfg().stream_grace_us + stop_us + EXIT_US)
     }
 
     /// Where a switch is made. There is no second choice, since that could run beside the first.

@@ -175,6 +175,10 @@ impl Node {
     fn should_resume(&self, container: &Container) -> bool {
         let Some(action) = self.actions.get(&container.action) else { return false };
         let work = &container.work.0;
+        // It was paused while it had no agent.
+        if container.never_pauses && work.owed_us > 0 && !work.is_halted && self.drain.is_none() {
+            return true;
+        }
         let is_due = (container.since + LEAST_PAUSE_US..work.bound(self.cfg())).contains(&self.now);
         if !is_due || work.is_halted || container.state() != Lifecycle::Paused || self.drain.is_some() {
             return false;

@@ -140,9 +140,9 @@ impl Node {
         })
     }
 
-    /// A draining peer still lends the containers that wait for their successors.
+    /// A draining peer still lends the containers that wait for their successors, and its services as it gets ready for a restart.
     pub(in crate::node) fn lends(&self, peer: &Peer, action: &Action) -> bool {
-        peer.live && (!peer.draining || self.costs().gets_successors(action))
+        peer.live && (!peer.draining || self.costs().gets_successors(action) || self.awaits_container(action))
     }
 
     /// Whether the peer answers, and has not lately denied the queue a place in its line.
@@ -238,7 +238,7 @@ impl Node {
         if self.has_all_instances(action) || self.quotas.wanted_since(&action.spec.action).is_some() {
             return None;
         }
-        if self.leaves_starts_to_home(action) {
+        if self.leaves_starts_to_home(action) || self.awaits_container(action) {
             return None;
         }
         let hosts = self.hosts();
@@ -421,6 +421,9 @@ impl Node {
     /// Backs off from a peer that denied a Reserve, or (`None`) gave no usable answer.
     pub(in crate::node) fn back_off(&mut self, reserve: &OutReserve, denial: Option<Denial>) {
         let send = &reserve.send;
+        if denial == Some(Denial::Restarting) {
+            self.on_peer_goes(&send.to, send.owner_epoch, true);
+        }
         if let Some(number) = send.container {
             return self.on_visit_denied(send, number, denial);
         }

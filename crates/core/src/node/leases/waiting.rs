@@ -263,6 +263,7 @@ impl Node {
             || action.claims.count() > 0
             || matches!(action.home, crate::node::HomeStep::Asked { .. })
             || self.expects_permit(name)
+            || self.pool.of(&action.containers).any(|(_, c)| c.is_adopted_soon())
             || containers.any(|c| {
                 c.revision == action.spec.revision
                     && c.may_lend()

@@ -97,6 +97,7 @@ impl Node {
             match container.state() {
                 Lifecycle::Warm => advert.warm += 1,
                 Lifecycle::Paused | Lifecycle::Pausing => advert.paused += 1,
+                Lifecycle::Adopting if container.is_adopted_soon() => advert.paused += 1,
                 Lifecycle::Starting | Lifecycle::Initializing | Lifecycle::Resuming => advert.starting += 1,
                 _ => {}
             }

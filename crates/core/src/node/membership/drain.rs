@@ -3,7 +3,8 @@
 //! When the node only makes place for its next life, what was promised and has not begun is left to that one, as are
 //! containers that are idle or paused if it can adopt them.
 //!
-//! A service's callers are browsers, which try no other node. So their requests are still accepted, and go to peers.
+//! A service's callers are browsers, which try no other node. So their requests are still accepted, and go to peers, or to the
+//! containers that are handed over.
 
 use crate::container::{Container, Lifecycle};
 use crate::history::Fact;
@@ -14,6 +15,8 @@ use crate::time::{Micros, SECOND, Time};
 
 /// How long the engine and the disk may take after a kill before the drain reports what is left.
 const SETTLES_IN: Micros = 5 * SECOND;
+/// A run that has lasted so long may well last longer than a restart.
+const SLOW_RUN_US: Micros = SECOND;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(in crate::node) struct Drain {
@@ -22,6 +25,8 @@ pub(in crate::node) struct Drain {
     forced: Option<Forced>,
     /// The number of the last arrival before the drain.
     last_arrival: u64,
+    /// The services that are handed over still take new requests, since other work holds the restart up.
+    serves_on: bool,
     /// The end was reported.
     ended: bool,
 }
@@ -41,12 +46,12 @@ enum Way {
     /// The process ends, and its containers with it; its next life keeps the promises.
     Stop,
     /// The process ends; its next life keeps the promises and adopts the containers.
-    HandOver,
+    HandOver { with_services: bool },
 }
 
 impl Drain {
     fn ends_process(&self) -> bool {
-        matches!(self.way, Way::Stop | Way::HandOver)
+        matches!(self.way, Way::Stop | Way::HandOver { .. })
     }
 
     /// Whether the requests that wait for a service are still served, here if need be.
@@ -58,7 +63,7 @@ impl Drain {
     fn finishes(&self) -> bool {
         match self.way {
             Way::Drain { .. } => self.forced.is_none(),
-            Way::Stop | Way::HandOver => false,
+            Way::Stop | Way::HandOver { .. } => false,
         }
     }
 }
@@ -87,8 +92,8 @@ impl Node {
         self.drain_to(deadline_us, Way::Stop, force);
     }
 
-    pub(in crate::node) fn handle_hand_over(&mut self, deadline_us: Micros) {
-        self.drain_to(deadline_us, Way::HandOver, false);
+    pub(in crate::node) fn handle_hand_over(&mut self, deadline_us: Micros, with_services: bool) {
+        self.drain_to(deadline_us, Way::HandOver { with_services }, false);
     }
 
     fn drain_to(&mut self, deadline_us: Micros, way: Way, force: bool) {
@@ -99,10 +104,11 @@ impl Node {
             self.note(Event::Draining);
             self.emit(Output::DrainChanged);
         }
-        if matches!(way, Way::HandOver) {
+        if matches!(way, Way::HandOver { .. }) {
             self.record(|_| Fact::HandsOver);
         }
-        self.drain = Some(Drain { deadline, way, forced: None, last_arrival: self.arrivals, ended: false });
+        let serves_on = way == Way::HandOver { with_services: true };
+        self.drain = Some(Drain { deadline, way, forced: None, last_arrival: self.arrivals, serves_on, ended: false });
         self.shrink_cells(0, &[]);
         if force {
             self.end_successions();
@@ -111,14 +117,43 @@ impl Node {
         }
         self.arm(deadline, Timer::Drain);
         self.review_streams();
+        self.turn_work_away();
+        self.close_services_if_due();
+    }
+
+    fn turn_work_away(&mut self) {
         for name in self.actions.keys().cloned().collect::<Vec<_>>() {
             self.refuse_unpromised(&name);
-            if !self.awaits_successors(&name) {
-                self.deny_all_waiting(&name, Denial::Draining);
+            if !self.serves_peers_in_drain(&name) {
+                self.deny_all_waiting(&name, self.drain_denial());
             }
             // Ends the action before the step does, unless something promised waits for it.
             self.touch(&name);
         }
+    }
+
+    pub(in crate::node) fn serves_peers_in_drain(&self, name: &ActionId) -> bool {
+        self.awaits_successors(name) || self.serves_on(name)
+    }
+
+    pub(in crate::node) fn serves_on(&self, name: &ActionId) -> bool {
+        self.drain.as_ref().is_some_and(|drain| drain.serves_on)
+            && self.actions.get(name).is_some_and(|action| action.spec.constraints.is_service)
+    }
+
+    /// New requests are served only by the next agent from now on, so that begins only when the rest is quick.
+    fn close_services_if_due(&mut self) {
+        let Some(drain) = self.drain.as_ref().filter(|drain| drain.serves_on) else { return };
+        let is_slow = |c: &Container| {
+            let has_slow_run = c.runs().values().any(|run| self.now.since(run.started_at) >= SLOW_RUN_US);
+            has_slow_run || c.is_exiting(self.now) || (c.is_starting() && !c.is_service)
+        };
+        let is_held_up = !self.successions.is_empty() || self.pool.active().any(|(_, container)| is_slow(container));
+        if is_held_up && self.now + SLOW_RUN_US < drain.deadline {
+            return self.arm((self.now + SLOW_RUN_US / 10).min(drain.deadline), Timer::Drain);
+        }
+        self.drain.iter_mut().for_each(|drain| drain.serves_on = false);
+        self.turn_work_away();
     }
 
     pub(in crate::node) fn refuse_unpromised(&mut self, name: &ActionId) {
@@ -158,7 +193,7 @@ impl Node {
 
     /// Whether nothing of the action is started here any more.
     pub(in crate::node) fn drains(&self, name: &ActionId) -> bool {
-        let Some(drain) = &self.drain else { return false };
+        let Some(drain) = self.drain.as_ref().filter(|_| !self.serves_on(name)) else { return false };
         let action = self.actions.get(name);
         let waits = action.is_some_and(|action| action.queue.count_all() > 0);
         match action.filter(|action| action.spec.constraints.is_service) {
@@ -171,6 +206,7 @@ impl Node {
     pub(in crate::node) fn forwards(&self, action: &Action) -> bool {
         let has_time = |drain: &Drain| !drain.ends_process() || drain.finishes_requests(self.now);
         action.spec.constraints.is_service
+            && !self.hands_over_services()
             && self.drain.as_ref().is_some_and(has_time)
             && self.hosts().starters(action).next().is_some()
     }
@@ -202,6 +238,7 @@ impl Node {
     }
 
     pub(in crate::node) fn drain_due(&mut self) {
+        self.close_services_if_due();
         let now = self.now;
         let Some(drain) = self.drain.as_ref().filter(|drain| !drain.ended && drain.deadline <= now) else { return };
         match drain.way {
@@ -216,7 +253,7 @@ impl Node {
                 self.kill();
                 self.end_drain(DrainEnd { at_peers: self.at_peers(), ..DrainEnd::default() });
             }
-            Way::Drain { .. } | Way::HandOver => self.end_drain(self.left()),
+            Way::Drain { .. } | Way::HandOver { .. } => self.end_drain(self.left()),
         }
     }
 
@@ -248,7 +285,7 @@ impl Node {
     /// Reports the drain's end as soon as nothing is left. A forced drain does not wait for runs at peers.
     pub(in crate::node) fn drain_progress(&mut self) {
         let Some(drain) = self.drain.as_ref().filter(|drain| !drain.ended) else { return };
-        if !self.successions.is_empty() || !self.not_done().is_empty() {
+        if drain.serves_on || !self.successions.is_empty() || !self.not_done().is_empty() {
             return;
         }
         if drain.forced.is_some() {
@@ -287,6 +324,12 @@ impl Node {
         if self.pool.get(number).is_some_and(|container| self.is_adoptable(container)) && !self.is_outdated(number) {
             match self.pool.get_mut(number) {
                 Some(container) if container.state() == Lifecycle::Paused => return self.overtake_intent(number),
+                // It serves the requests that wait here, which would otherwise start another.
+                Some(container) if container.state() == Lifecycle::Warm && container.is_service => {
+                    container.stays = true;
+                    self.overtake_intent(number);
+                    return self.recall_all(number);
+                }
                 Some(container) if container.state() == Lifecycle::Warm => container.stays = true,
                 _ => {}
             }
@@ -296,20 +339,30 @@ impl Node {
 
     /// Whether idle containers stay for the next life of this node.
     pub(in crate::node) fn hands_over(&self) -> bool {
-        self.drain.as_ref().is_some_and(|d| d.way == Way::HandOver)
+        self.drain.as_ref().is_some_and(|drain| matches!(drain.way, Way::HandOver { .. }))
     }
 
-    /// Whether the next epoch can adopt the container. It can't adopt a service, whose network ends with this process.
+    pub(in crate::node) fn hands_over_services(&self) -> bool {
+        self.drain.as_ref().is_some_and(|drain| drain.way == Way::HandOver { with_services: true })
+    }
+
+    pub(in crate::node) fn drain_denial(&self) -> Denial {
+        if self.hands_over_services() { Denial::Restarting } else { Denial::Draining }
+    }
+
+    /// Whether the next epoch can adopt the container.
     pub(in crate::node) fn is_adoptable(&self, container: &Container) -> bool {
-        self.hands_over() && !container.is_service
+        if container.is_service { self.hands_over_services() } else { self.hands_over() }
     }
 
-    /// Containers that stay for the next life of this node: nothing runs in them, and nothing will.
+    /// Containers that stay for the next life of this node: nothing runs in them.
     pub fn handed_over(&self) -> Vec<u64> {
-        let stays = |c: &Container| {
-            c.state() == Lifecycle::Paused || (c.state() == Lifecycle::Retiring && c.stays && c.unused())
+        let stays = |c: &Container| match c.state() {
+            Lifecycle::Paused => true,
+            Lifecycle::Adopting => c.is_adopted_soon(),
+            Lifecycle::Warm | Lifecycle::Retiring => c.stays && c.unused(),
+            _ => false,
         };
-
         self.pool.iter().filter(|(_, c)| self.is_adoptable(c) && stays(c)).map(|(n, _)| n).collect()
     }
 

@@ -96,7 +96,11 @@ impl Node {
         let now = self.verdicts().clone();
         if before.routes != now.routes {
             for peer in before.routes.keys().chain(now.routes.keys()) {
+                let was_live = self.peers.is_live(peer);
                 self.peers.set_reached(peer, now.routes.get(peer) != Some(&Route::None));
+                if was_live && !self.peers.is_live(peer) {
+                    self.note_peer_lost(peer);
+                }
             }
             self.emit(Output::RoutesChanged);
         }

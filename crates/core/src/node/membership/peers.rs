@@ -43,6 +43,7 @@ impl Node {
         match up {
             Up::New => {}
             Up::Back => {
+                self.end_absence(&name);
                 if let Some(profile) = self.peers.get(&name).and_then(|peer| peer.profile.clone()) {
                     self.on_profile(&name, epoch, profile);
                 }
@@ -51,6 +52,7 @@ impl Node {
                 self.quotas.on_silent(&name);
                 self.env.estimates.forget_peer(&name);
                 self.void_held_of(&name, epoch);
+                self.note_peer_restarted(&name, epoch);
                 self.forget_containers_of(&name);
             }
         }
@@ -59,8 +61,12 @@ impl Node {
 
     /// Gossip's verdict ends no lease: a lease expires, or its next run fails.
     pub(in crate::node) fn on_peer_down(&mut self, name: &NodeId, epoch: Epoch) {
+        let was_live = self.peers.is_live(name);
         if !self.peers.on_down(name, epoch) {
             return;
+        }
+        if was_live {
+            self.note_peer_lost(name);
         }
         self.forget_containers_of(name);
         self.inherit_prices(name);
@@ -78,7 +84,12 @@ impl Node {
         if known.is_none() || known == epoch {
             self.quotas.on_left(name, for_good);
             if let Some(epoch) = known {
+                // An older version does not announce its stop.
+                self.on_peer_goes(name, epoch, false);
                 self.on_peer_down(name, epoch);
+            }
+            if for_good {
+                self.end_absence(name);
             }
             self.members_changed();
         }

@@ -107,10 +107,13 @@ impl Node {
         self.actions.get(name).is_some_and(|action| action.containers.iter().any(|n| self.successions.contains_key(n)))
     }
 
-    /// Chooses the containers that get a successor. Idle ones that the node's next epoch adopts need none.
+    /// Chooses the containers that get a successor. Services and idle functions that the node's next epoch adopts need none.
     pub(in crate::node) fn plan_successors(&mut self, deadline_us: Micros) {
         let plan = |(number, container): (u64, &Container)| {
             let action = self.actions.get(&container.action).filter(|action| action.trial.is_none())?;
+            if container.is_service && self.is_adoptable(container) {
+                return None;
+            }
             let is_needed = container.state() == Lifecycle::Warm && container.runs_started > 0
                 || self.memory().is_last_copy(number) && self.now.since(container.idle_since) < IN_USE_US
                 || self.actions.calls_waiting(&container.action) > 0

@@ -96,7 +96,7 @@ impl Node {
         let counts = |peer: &Peer| !(action.spec.constraints.is_service && peer.draining);
         let is_slow = |peer: &Peer| peer.starved_at.0.is_some_and(|at| self.now.since(at) < STARVED_SILENCE_US);
         let mut hosts = self.peers.iter().filter(|(_, peer)| self.hosts().may_host(peer, action));
-        if hosts.any(|(_, peer)| (peer.live || is_slow(peer)) && counts(peer)) {
+        if hosts.any(|(_, peer)| (peer.live || is_slow(peer)) && counts(peer)) || self.awaits_host(action) {
             return None;
         }
         if self.wishes(&action.spec).required().next().is_some() || !self.is_too_large(&action.spec.action) {

@@ -319,7 +319,8 @@ impl Node {
             // Data that a program has yet to write is worth a moment above the node's memory.
             let has_volume =
                 self.actions.get(&container.action).is_some_and(|it| it.spec.constraints.volume_label.is_some());
-            let may_thaw = has_volume || container.charge_mb >= container.memory_mb;
+            let may_thaw =
+                has_volume || container.stop_timeout_us.is_some() || container.charge_mb >= container.memory_mb;
             let removal = Removal { kills_runs: self.kills_runs(), may_thaw, cause: self.end_cause(container) };
             self.emit(Output::RemoveContainer { container: number, removal });
             self.recount_when_stuck(number);
@@ -440,8 +441,10 @@ impl Node {
     }
 
     /// A paused or stalled service can act on its SIGTERM only if it is thawed, and then it may grow to its limit.
-    fn charge_for_exit(&mut self, number: u64, to: Lifecycle) {
-        let exits = |c: &Container| c.state() == Lifecycle::Paused || (to == Lifecycle::Removing && c.may_grow());
+    pub(super) fn charge_for_exit(&mut self, number: u64, to: Lifecycle) {
+        let exits = |c: &Container| {
+            c.state() == Lifecycle::Paused || c.is_adopted_soon() || (to == Lifecycle::Removing && c.may_grow())
+        };
         let spare_mb = self.memory().free_mb().saturating_sub(self.cells.charged_mb());
         let Some(service) = self.pool.get_mut(number).filter(|c| c.is_service && exits(c)) else {
             return;

@@ -24,6 +24,7 @@ impl Node {
         if let Some(constraints) = self.actions.get(&name).map(|action| &action.spec.constraints) {
             container.is_service = constraints.is_service;
             container.never_pauses = constraints.never_pauses;
+            container.stop_timeout_us = constraints.stop_timeout_us;
         }
         self.record(|_| Fact::Made {
             container: number,

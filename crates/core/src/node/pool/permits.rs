@@ -95,7 +95,7 @@ impl Node {
         let instances = action.spec.constraints.instances;
         let is_counted = self.quotas.counts_memory(&action.spec)
             || (starts && self.quotas.counts_containers(&action.spec) && !self.inherits_permit(action));
-        is_counted.then(|| Need { memory_mb, starts, starves: self.starves(action), instances })
+        is_counted.then(|| Need { memory_mb, starts, starves: self.starves(action), instances, was_held: false })
     }
 
     pub(in crate::node) fn may_want(&self, action: &Action, need: Need) -> bool {
@@ -184,7 +184,7 @@ impl Node {
     /// What a pause or a removal of the container would free: its running memory, or its place.
     pub(in crate::node) fn amount_of(&self, container: &Container, freed_by: IntentKind) -> Amount {
         let is_memory = freed_by == IntentKind::Pause;
-        let held = if container.is_stuck(self.now) {
+        let held = if container.is_stuck(self.now) || container.is_adopted_soon() {
             0
         } else if !is_memory {
             1
@@ -205,7 +205,8 @@ impl Node {
     fn report(&mut self, namespace: &str) {
         for name in self.quotas.wanting(namespace) {
             let need = self.actions.get(&name).and_then(|action| {
-                action.need_of_switch().or_else(|| self.need_of(action).filter(|need| self.may_want(action, *need)))
+                let of_claim = || self.need_of(action).filter(|need| self.may_want(action, *need));
+                action.need_of_switch().or_else(|| self.need_of_adoption(action)).or_else(of_claim)
             });
             self.quotas.want(&name, need);
             if need.is_none() {
@@ -228,8 +229,10 @@ impl Node {
         if self.actions.get(name).and_then(Action::need_of_switch) == Some(need) {
             return self.permit_switch(name);
         }
-        if let Some(action) = self.actions.get(name).filter(|action| self.may_claim(action)) {
-            let limits = limits.into_iter().map(|(resource, most)| (resource.limit(), most)).collect();
+        let limits = limits.into_iter().map(|(resource, most)| (resource.limit(), most)).collect();
+        if need.was_held {
+            self.permit_adoption(name, limits);
+        } else if let Some(action) = self.actions.get(name).filter(|action| self.may_claim(action)) {
             self.add_claim(Claim { may_start: need.starts, limits, ..self.claims.draft(&action.spec, self.now) });
         }
     }

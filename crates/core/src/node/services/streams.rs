@@ -79,6 +79,7 @@ impl Node {
 
     fn review_stream(&mut self, id: StreamId) {
         let has_to_end = match id {
+            _ if self.hands_over_services() => true,
             StreamId::Local { container, .. } => self.pool.get(container).is_none_or(sheds_streams),
             StreamId::Leased { .. } => self.drain.is_some(),
         };
@@ -87,8 +88,12 @@ impl Node {
         self.stream_due(id);
     }
 
-    /// Whether the stream is in the one container of its service, which retires. A grace would be an outage.
+    /// Whether the stream is in the one container of its service, which retires, or holds a restart up. A grace would be an outage.
     fn blocks_service(&self, id: StreamId) -> bool {
+        if self.hands_over_services() {
+            // A client opens other streams again, but a download would be lost.
+            return !self.streams.is_transfer_that_moved(id, self.now - self.cfg().stream_grace_us);
+        }
         let StreamId::Local { container, .. } = id else { return false };
         let retiring = self.pool.get(container).filter(|container| container.state() == Lifecycle::Retiring);
         let action = retiring.and_then(|container| self.actions.get(&container.action));

@@ -91,14 +91,12 @@ impl Node {
         let waited_us = first.and_then(|id| self.backlog.get(*id)).map_or(0, |first| self.now.since(first.waits_since));
         match denial {
             Some(Denial::StillComing) => {}
-            Some(
-                Denial::NoContainer
-                | Denial::WrongEpoch
-                | Denial::Draining
-                | Denial::StaleRevision
-                | Denial::UnknownAction,
-            ) => self.dismiss_visitors(&send.action, &wanted),
-            None if waited_us >= UNREACHABLE_US => self.dismiss_visitors(&send.action, &wanted),
+            Some(Denial::NoContainer | Denial::Draining | Denial::StaleRevision | Denial::UnknownAction) => {
+                self.dismiss_visitors(&send.action, &wanted)
+            }
+            None | Some(Denial::WrongEpoch) if waited_us >= UNREACHABLE_US && !self.may_adopt(&send.to) => {
+                self.dismiss_visitors(&send.action, &wanted)
+            }
             _ => {
                 let until = self.now + self.cfg().decide_interval_us;
                 self.actions.change(&send.action, |a| a.backoff.extend([((send.to.clone(), Ask::Visit), until)]));
@@ -152,7 +150,8 @@ impl Node {
         if self.owns(wanted) {
             return self.visitable(name, wanted.number).is_some();
         }
-        self.peers.get(&wanted.owner).is_some_and(|owner| owner.live && owner.epoch == wanted.epoch)
+        let owner = self.peers.get(&wanted.owner).filter(|owner| owner.epoch == wanted.epoch);
+        owner.is_some_and(|owner| owner.live || self.may_adopt(&wanted.owner))
     }
 
     fn lease_on(&self, name: &ActionId, wanted: &ContainerId) -> Option<LeaseKey> {
@@ -163,7 +162,7 @@ impl Node {
 
     fn may_ask_for(&self, action: &Action, wanted: &ContainerId) -> bool {
         let mut open = self.requests.reserves(&action.asked).map(|reserve| &reserve.send);
-        wanted.owner != self.id
+        self.peers.is_live(&wanted.owner)
             && action.backoff.get(&(wanted.owner.clone(), Ask::Visit)).is_none_or(|until| *until <= self.now)
             && !open.any(|send| send.to == wanted.owner && send.container == Some(wanted.number))
     }

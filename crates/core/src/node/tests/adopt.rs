@@ -4,7 +4,7 @@ use super::*;
 use crate::output::{IntentKind, Served};
 
 fn found(spec: &Arc<ActionSpec>) -> Input {
-    Input::ContainerFound { found: 7, spec: spec.clone(), paused_mb: None, swap_mb: 0 }
+    Input::ContainerFound { found: 7, number: 0, spec: spec.clone(), paused_mb: None, swap_mb: 0 }
 }
 
 /// A node that has begun to take over a container of an action with that many slots.
@@ -16,7 +16,7 @@ fn adopting(concurrency: u32) -> (Rig, Arc<ActionSpec>, u64) {
 }
 
 fn adopted(container: u64, paused: bool) -> Input {
-    Input::ContainerAdopted { container, paused }
+    Input::ContainerAdopted { container, paused, was_running: false }
 }
 
 fn ran_in(out: &[Output]) -> Option<u64> {
@@ -24,10 +24,10 @@ fn ran_in(out: &[Output]) -> Option<u64> {
 }
 
 const DISCARDED: Output = Output::DiscardFound { found: 7 };
-const HAND_OVER: Input = Input::HandOverRequested { deadline_us: 10 * SECOND };
+const HAND_OVER: Input = Input::HandOverRequested { deadline_us: 10 * SECOND, with_services: false };
 
 #[test]
-fn a_container_that_was_found_serves_under_a_new_number_once_it_is_quiet() {
+fn a_container_that_was_found_serves_once_it_is_quiet() {
     let (mut rig, spec, container) = adopting(2);
     assert_eq!((rig.state(container), rig.node.memory_used_mb()), (Some(Lifecycle::Adopting), spec.memory_mb));
     // Nothing is granted or run in it before.

@@ -234,7 +234,7 @@ fn a_node_that_drains_runs_a_thousand_promises_of_its_life_before_in_one_contain
 #[test]
 fn an_operators_drain_changes_nothing_for_a_node_that_hands_over() {
     let (mut rig, ..) = Rig::new().with_warm(spec(1));
-    rig.step(Input::HandOverRequested { deadline_us: SECOND });
+    rig.step(Input::HandOverRequested { deadline_us: SECOND, with_services: false });
     let handed_over = rig.node.handed_over();
     assert_eq!(handed_over.len(), 1);
     rig.step(drain(SECOND, true));
@@ -243,9 +243,10 @@ fn an_operators_drain_changes_nothing_for_a_node_that_hands_over() {
 
 #[test]
 fn a_node_that_stops_leaves_what_was_promised_to_its_next_life() {
-    for stop in
-        [Input::StopRequested { deadline_us: SECOND, force: false }, Input::HandOverRequested { deadline_us: SECOND }]
-    {
+    for stop in [
+        Input::StopRequested { deadline_us: SECOND, force: false },
+        Input::HandOverRequested { deadline_us: SECOND, with_services: false },
+    ] {
         let (mut rig, spec, ..) = Rig::new().with_run(spec(1));
         rig.invoke_journaled(2, &spec, 100, 0);
         assert_eq!(refused(&rig.step(stop)), [(2, Refusal::Draining)]);
@@ -275,7 +276,7 @@ fn only_a_stop_and_a_forced_drain_kill_runs_and_only_from_their_deadline_on() {
         (Input::StopRequested { deadline_us: SECOND, force: false }, true),
         (drain(SECOND, true), true),
         (drain(SECOND, false), false),
-        (Input::HandOverRequested { deadline_us: SECOND }, false),
+        (Input::HandOverRequested { deadline_us: SECOND, with_services: false }, false),
     ] {
         let (mut rig, _, container, _) = Rig::new().with_run(spec(1));
         rig.step(input);

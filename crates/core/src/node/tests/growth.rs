@@ -141,9 +141,9 @@ fn a_stalled_call_evicts_at_once_if_the_end_of_other_runs_would_free_only_headro
 #[test]
 fn a_container_is_adopted_although_the_engine_has_measured_it_meanwhile() {
     let mut pool = by_use(1024);
-    pool.step(Input::ContainerFound { found: 7, spec: spec(1), paused_mb: None, swap_mb: 0 });
+    pool.step(Input::ContainerFound { found: 7, number: 0, spec: spec(1), paused_mb: None, swap_mb: 0 });
     pool.step(Input::MemoryHeld { container: 1, held_mb: 30 });
-    pool.step(Input::ContainerAdopted { container: 1, paused: false });
+    pool.step(Input::ContainerAdopted { container: 1, paused: false, was_running: false });
     assert_eq!(pool.states_of(&spec(1)), [Warm]);
     pool.step(Input::MemoryHeld { container: 1, held_mb: 30 });
     assert_eq!(pool.rig.node.memory_used_mb(), 42);

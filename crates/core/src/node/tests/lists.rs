@@ -27,8 +27,8 @@ fn a_peer_finds_each_of_2000_actions_of_one_node() {
     let (mut owner, all) = (Rig::with(Config { memory_mb: 1 << 20, ..Config::default() }), functions::<2000>());
     // Without the check after each step, which looks at every container.
     for (found, spec) in (1..).zip(&all) {
-        owner.node.handle_found(found, spec.clone(), Some(12), 0);
-        owner.node.handle_adopted(found, true);
+        owner.node.handle_found(found, 0, spec.clone(), Some(12), 0);
+        owner.node.handle_adopted(found, true, false);
         owner.node.settle();
     }
     let mut peer = Rig::new();

@@ -238,8 +238,8 @@ fn a_call_for_which_a_container_is_resumed_here_starts_none_at_a_peer_that_has_m
 fn paused_containers_are_adopted_at_their_charge() {
     let mut rig = Rig::with(Config { memory_mb: 512, ..Config::default() });
     for (found, spec) in (1..).zip(functions::<30>()) {
-        rig.step(Input::ContainerFound { found, spec, paused_mb: Some(HELD_MB), swap_mb: 0 });
-        rig.step(Input::ContainerAdopted { container: found, paused: found > 1 });
+        rig.step(Input::ContainerFound { found, number: 0, spec, paused_mb: Some(HELD_MB), swap_mb: 0 });
+        rig.step(Input::ContainerAdopted { container: found, paused: found > 1, was_running: false });
     }
     assert_eq!((rig.state(1), rig.state(30)), (Some(Lifecycle::Removing), Some(Paused)), "the first was not paused");
     assert_eq!(rig.node.memory_used_mb(), 30 * HELD_MB);

@@ -185,8 +185,8 @@ fn a_team_that_has_filled_the_swap_makes_way_for_another() {
 #[test]
 fn a_sleeper_is_adopted_asleep() {
     let mut pool = with_swap(4096);
-    pool.step(Input::ContainerFound { found: 0, spec: spec(1), paused_mb: Some(200), swap_mb: 197 });
-    pool.step(Input::ContainerAdopted { container: 1, paused: true });
+    pool.step(Input::ContainerFound { found: 0, number: 0, spec: spec(1), paused_mb: Some(200), swap_mb: 197 });
+    pool.step(Input::ContainerAdopted { container: 1, paused: true, was_running: false });
     assert_eq!((pool.rig.node.memory_used_mb(), pool.rig.node.sleep_view().sleepers), (3, 1));
 }
 

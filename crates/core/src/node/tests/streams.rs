@@ -16,7 +16,7 @@ fn endings() -> [Input; 3] {
     [
         Input::DrainRequested { deadline_us, force },
         Input::StopRequested { deadline_us, force },
-        Input::HandOverRequested { deadline_us },
+        Input::HandOverRequested { deadline_us, with_services: false },
     ]
 }
 

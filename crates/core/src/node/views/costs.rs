@@ -85,6 +85,7 @@ impl Costs<'_> {
     pub(in crate::node) fn is_under_way(&self, container: &Container) -> bool {
         match container.state() {
             Lifecycle::Starting | Lifecycle::Initializing => true,
+            Lifecycle::Adopting => container.is_adopted_soon(),
             Lifecycle::Pausing | Lifecycle::Resuming => {
                 let start_us = self.actions.get(&container.action).map_or(0, |action| self.start_us(action));
                 self.now.since(container.since) < overdue_after(start_us).min(STUCK_CALL_US)

@@ -3,11 +3,9 @@
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_core::ContainerId;
-use serde::Deserialize;
 use tokio::net::{TcpSocket, UnixListener};
 use tokio::sync::Mutex as AsyncMutex;
 
@@ -22,10 +20,7 @@ use crate::docker::spec;
 use crate::folder::{API_SOCKET, Folder, SIBLINGS_SOCKET};
 use crate::http::{Address, Client, Connecting};
 use crate::network::siblings::{self, Listener};
-use crate::{ContainerSpec, EngineError};
-
-/// Timeout for a runtime's response to `/adopt`.
-const ADOPT: Duration = Duration::from_secs(2);
+use crate::{ContainerSpec, EngineError, call};
 
 impl Container {
     /// Represents a container that already exists on the engine.
@@ -105,19 +100,10 @@ impl Container {
 
     /// How many runs of earlier epochs are still active in the container.
     pub(in crate::docker) async fn runs_left(&self) -> Result<u32, EngineError> {
-        #[derive(Deserialize)]
-        struct Adopted {
-            running: u32,
-        }
         if self.custom_image {
             return Ok(0);
         }
-        let reply = self.post("/adopt", Bytes::new(), ADOPT, Connecting::Once).await?;
-        let adopted = serde_json::from_slice::<Adopted>(&reply.body).ok().filter(|_| reply.status == 200);
-        adopted.map(|adopted| adopted.running).ok_or_else(|| {
-            let said = String::from_utf8_lossy(&reply.body).into_owned();
-            EngineError::Refused(format!("the container can't be adopted: it answers {} {said}", reply.status))
-        })
+        call::runs_left(self.post("/adopt", Bytes::new(), call::ADOPT, Connecting::Once).await?)
     }
 
     /// Finds the container's address and creates its client.

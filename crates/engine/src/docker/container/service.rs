@@ -22,8 +22,8 @@ use crate::network::door::Door;
 use crate::network::firewall::Firewall;
 use crate::network::siblings::{self, Listener};
 use crate::network::warden::{self, Plan};
-use crate::service::server::Place;
-use crate::service::{BUSY_VARIABLE, Body, GRACE, ServiceSpec, USUAL_ENV, USUAL_PORT, VOLUME_VARIABLE};
+use crate::service::server::{HardStop, Place};
+use crate::service::{BUSY_VARIABLE, Body, ServiceSpec, USUAL_ENV, USUAL_PORT, VOLUME_VARIABLE};
 use crate::{ContainerSpec, EngineError, Reply};
 
 const EXIT_POLL: Duration = Duration::from_millis(100);
@@ -121,6 +121,9 @@ impl Container {
     pub(in crate::docker) async fn stop(self: &Arc<Self>, engine: &Arc<Shared>, may_thaw: bool) {
         let Some(server) = self.server.as_ref().filter(|server| server.was_ready()) else { return };
         if (self.wants_pause() || self.account.used.is_stalled()) && !may_thaw {
+            if !self.ended.initialized() {
+                server.tell_of_hard_stop(HardStop::Frozen);
+            }
             return;
         }
         server.close_idle();
@@ -140,16 +143,19 @@ impl Container {
                 let pid = container.state.and_then(|state| state.pid);
                 // The kernel would drop the signal, and the grace would pass in vain.
                 if signal == "SIGTERM" && pid.is_some_and(|pid| first_process::lacks_sigterm_handler(pid, id)) {
+                    server.tell_of_hard_stop(HardStop::Deaf);
                     return Ok(());
                 }
                 let signal = KillContainerOptionsBuilder::new().signal(signal).build();
-                engine.api.within(GRACE, engine.api.docker.kill_container(id, Some(signal))).await?;
+                engine.api.within(QUERY_TIMEOUT, engine.api.docker.kill_container(id, Some(signal))).await?;
             }
             while engine.api.inspect(id).await?.state.is_some_and(|state| state.running == Some(true)) {
                 sleep(EXIT_POLL).await;
             }
             Ok::<_, EngineError>(())
         };
-        timeout(GRACE, stop).await.ok();
+        if timeout(server.stop_timeout, stop).await.is_err() {
+            server.tell_of_hard_stop(HardStop::Late);
+        }
     }
 }

@@ -55,6 +55,7 @@ impl Specs {
                     is_service: entry.service().is_some(),
                     has_ready_path: entry.service().is_some_and(|service| service.ready.is_some()),
                     never_pauses: entry.service().is_some_and(|service| service.no_pause),
+                    stop_timeout_us: entry.stop_timeout_ms().map(|ms| ms * 1000),
                     volume_label: entry.volume().and_then(|volume| Some(format!("node={}", volume.place?.node))),
                     takes_no_cell: entry.is_outbound(),
                     bundles: entry.bundles().map(|it| Bundle { hash: it.hash.clone(), bytes: it.bytes }).collect(),

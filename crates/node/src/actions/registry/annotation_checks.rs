@@ -6,7 +6,7 @@ use embermesh_core::retry::{LONGEST_BACKOFF_MS, MOST_RETRIES};
 use embermesh_types::action::{KeyValue, Kind};
 use embermesh_types::annotations::{
     IDEMPOTENT, MAX_CONCURRENT, NEEDS_MAJORITY, ON_FAILURE, PREFER_LABELS, REQUIRE_LABELS, RETRIES, RETRY_BACKOFF,
-    SECRET_ENV, START_TIMEOUT, is_truthy,
+    SECRET_ENV, START_TIMEOUT, STOP_TIMEOUT, is_truthy,
 };
 use embermesh_types::json::Json;
 use embermesh_types::text::{as_truth, shortened};
@@ -59,7 +59,7 @@ fn understood(annotation: KeyValue) -> Result<KeyValue, RegistryError> {
     Ok(KeyValue { value: Json::of(&said), ..annotation })
 }
 
-/// For an annotation about starts or failed runs: its key, its value if that is valid, and what is expected.
+/// For an annotation about starts, stops or failed runs: its key, its value if that is valid, and what is expected.
 fn setting(key: &str, text: &str) -> Option<(&'static str, Option<Json>, &'static str)> {
     let up_to = |most, number: Option<u64>| number.filter(|number| *number <= most).map(|number| Json::of(&number));
     let is_name = || text.is_empty() || text.splitn(2, '/').all(|part| check_name("action name", part).is_ok());
@@ -70,9 +70,10 @@ fn setting(key: &str, text: &str) -> Option<(&'static str, Option<Json>, &'stati
             up_to(LONGEST_BACKOFF_MS, quantity::milliseconds(text).ok()),
             "a time up to 10m, such as 5s",
         ),
-        START_TIMEOUT => {
+        START_TIMEOUT | STOP_TIMEOUT => {
+            let key = if key == START_TIMEOUT { START_TIMEOUT } else { STOP_TIMEOUT };
             let ms = quantity::milliseconds(text).ok().filter(|ms| Action::START_TIMEOUTS_MS.contains(ms));
-            (START_TIMEOUT, ms.as_ref().map(Json::of), "a time from 1s to 10m, such as 90s")
+            (key, ms.as_ref().map(Json::of), "a time from 1s to 10m, such as 90s")
         }
         ON_FAILURE => {
             (ON_FAILURE, is_name().then(|| Json::of(text)), "NAME or PACKAGE/NAME of an action in the same namespace")

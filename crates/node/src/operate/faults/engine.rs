@@ -259,6 +259,14 @@ impl Images for FaultyEngine {
 
 #[async_trait]
 impl Adoption for FaultyEngine {
+    fn outlasts_stop(&self) -> bool {
+        self.inner.adoption().is_some_and(Adoption::outlasts_stop)
+    }
+
+    fn adopts_services(&self) -> bool {
+        self.inner.adoption().is_some_and(Adoption::adopts_services)
+    }
+
     async fn hand_over(&self, idle: &[String]) {
         if let Some(inner) = self.inner.adoption() {
             inner.hand_over(idle).await;

@@ -8,7 +8,8 @@ use embermesh_core::retry::Retries;
 use embermesh_engine::Runtime;
 use embermesh_types::action::{Kind, Limits};
 use embermesh_types::annotations::{
-    IDEMPOTENT, ON_FAILURE, OUTBOUND, PROVIDE_API_KEY, RETRIES, RETRY_BACKOFF, SECRET_ENV, START_TIMEOUT, is_truthy,
+    IDEMPOTENT, ON_FAILURE, OUTBOUND, PROVIDE_API_KEY, RETRIES, RETRY_BACKOFF, SECRET_ENV, START_TIMEOUT, STOP_TIMEOUT,
+    is_truthy,
 };
 use embermesh_types::json::Json;
 use embermesh_types::labels;
@@ -99,6 +100,12 @@ impl Action {
         let given = self.annotation(START_TIMEOUT).and_then(Json::read);
         let usual = self.limits.timeout.clamp(120_000, *Self::START_TIMEOUTS_MS.end());
         given.filter(|ms| Self::START_TIMEOUTS_MS.contains(ms)).unwrap_or(usual)
+    }
+
+    /// What its owner has given a service. It has the range of a start's.
+    pub(crate) fn stop_timeout_ms(&self) -> Option<u64> {
+        self.service()?;
+        self.annotation(STOP_TIMEOUT).and_then(Json::read).filter(|ms| Self::START_TIMEOUTS_MS.contains(ms))
     }
 
     pub fn program(&self) -> Option<&Program> {

@@ -1,0 +1,57 @@
+//! A server gets the time that it needs to stop, and its log tells of a kill.
+
+use super::{SERVER, Site};
+use crate::support::{Plan, expect_words};
+
+/// At SIGTERM the server ends at once. A daemon beside it then needs `SECONDS` to add a byte to the count.
+pub(super) const SAVES: &str = "import os, signal, time
+def save(*_):
+    time.sleep(SECONDS)
+    open(os.environ['EMBERMESH_VOLUME'] + '/count', 'ab', 0).write(b'x')
+    os._exit(0)
+signal.signal(signal.SIGTERM, save)
+if os.fork() == 0:
+    os.setsid()
+    time.sleep(3600)
+signal.signal(signal.SIGTERM, signal.SIG_DFL)
+";
+
+impl Site {
+    pub(super) fn saving_in(plan: Plan, seconds: u32, options: &str) -> Self {
+        let site = Self::start(plan);
+        site.user.saves("web/server.py", &(SAVES.replace("SECONDS", &seconds.to_string()) + SERVER));
+        site.deploy(&format!("--volume {options}"));
+        site
+    }
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn all_processes_of_a_paused_server_get_its_stop_timeout() {
+    let site = Site::saving_in(Plan::nodes(1), 12, "--stop-timeout 1m");
+    let container = site.mesh[1].containers()[0]["container_id"].clone();
+    site.user.types(0, &format!("embermesh pause {container} --force"));
+    site.user.saves("web/server.py", SERVER);
+    site.deploy("");
+    assert_eq!(site.about(1, "/count"), 2);
+    assert!(!site.user.types(0, "embermesh action logs web").contains("killed"));
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn the_log_tells_of_a_server_that_is_killed_at_its_stop_timeout() {
+    let site = Site::saving_in(Plan::nodes(1), 600, "--stop-timeout 1s");
+    site.user.types(0, "embermesh action restart web");
+    site.await_line("killed, since it has not ended within 1s of its SIGTERM; --stop-timeout allows more");
+    assert_eq!(site.about(1, "/count"), 1);
+    expect_words(&site.user.types(1, "embermesh deploy web --stop-timeout 1h"), &["stop-timeout", "1s to 10m"]);
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn an_agent_that_stops_waits_for_a_server_beyond_its_drain() {
+    let mut site = Site::saving_in(Plan::nodes(1), 12, "--stop-timeout 1m");
+    let count = site.count_file();
+    site.mesh.agent(1).stop();
+    assert_eq!(std::fs::read(count).unwrap(), b"x");
+}

@@ -1,0 +1,83 @@
+//! Restarts the agent in its process, with the program and the settings of now. Its containers stay.
+
+use std::env;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use anyhow::ensure;
+use embermesh_node::Node;
+use embermesh_node::config::NodeConfig;
+use tokio::signal::unix::{Signal, SignalKind};
+
+use super::{End, check_addresses, program_at};
+use crate::cli::AgentArgs;
+use crate::output::with_causes;
+use crate::settings::{self, Settings, Written};
+use crate::signals::StopSignals;
+use crate::{membership, service};
+
+pub(super) const SIGNAL: SignalKind = SignalKind::user_defined2();
+/// Tells the next agent.
+const VARIABLE: &str = "_EMBERMESH_RESTARTED";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Restarted {
+    ToServe,
+    /// A signal to stop has come during the restart. Only the next agent can still end the containers in good order.
+    ToStop,
+}
+
+pub(super) fn restarted() -> Option<Restarted> {
+    env::var_os(VARIABLE).map(|why| if why == "stop" { Restarted::ToStop } else { Restarted::ToServe })
+}
+
+/// Waits for a signal that finds settings with which the next agent can start.
+pub(super) async fn is_due(mut signals: Signal, running: &NodeConfig, args: &AgentArgs) {
+    loop {
+        signals.recv().await;
+        match check_settings(running, args) {
+            Ok(()) => return,
+            Err(error) => tracing::error!("the agent does not restart: {}", with_causes(&error)),
+        }
+    }
+}
+
+fn check_settings(running: &NodeConfig, args: &AgentArgs) -> anyhow::Result<()> {
+    let Written { config, detected, .. } = settings::read(args)?;
+    let Settings { config, .. } = Settings::new(config, detected);
+    membership::check(&config, args)?;
+    config.validate()?;
+    let fixed =
+        |it: &NodeConfig| (it.node.id.clone(), it.node.cluster.clone(), it.node.data_dir.clone(), it.engine.kind);
+    ensure!(
+        fixed(&config) == fixed(running),
+        "node.id, node.cluster, node.data_dir or engine.kind has changed: stop the agent, and start it"
+    );
+    check_addresses(&config)
+}
+
+pub(super) async fn carry_out(node: &Node, mut signals: StopSignals) -> End {
+    tracing::info!("the node restarts, and keeps its containers");
+    service::reloading();
+    let mut why = "serve";
+    let second_signal = async {
+        signals.first().await;
+        why = "stop";
+        signals.second().await;
+    };
+    tokio::select! {
+        () = node.shutdown_for_restart() => {}
+        () = service::watchdog(node.clone()) => {}
+        () = second_signal => return End::Exit(ExitCode::SUCCESS),
+    }
+    service::reloading();
+    let mut command = program_at(installed_path(), &signals);
+    command.env(VARIABLE, why);
+    End::Restarts(Box::new(command))
+}
+
+/// The kernel marks the path of a program that has been replaced.
+fn installed_path() -> Option<PathBuf> {
+    let path = env::current_exe().ok()?;
+    Some(path.to_str().and_then(|path| path.strip_suffix(" (deleted)")).map_or(path.clone(), PathBuf::from))
+}
