@@ -41,6 +41,7 @@ CATCHES = {
     "broken-servers": "BrokenServerUnnoticed UnreadyStays",
     "streams": "PausedUnderStream StreamLosesSlot StreamOutlastsGrace HangUpUnnoticed BrokenBodyEnds",
     "sick-node": "HeartbeatIsEnough NeverRelays",
+    "restarts": "AdoptedOnOldPermit",
     "orphans": "RemovalForgotten",
 }
 

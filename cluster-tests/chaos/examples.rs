@@ -74,6 +74,16 @@ mod deep {
     }
 
     #[test]
+    fn services_that_outlive_their_agents_keep_their_limits_and_their_writes() {
+        let (tool, findings, said) = example("restarts");
+        for promise in ["P1_", "V2_"] {
+            assert!(findings.checks.iter().any(|it| it.name.starts_with(promise) && it.word() == "held"), "{said}");
+        }
+        let history = |id| fs::read_to_string(tool.path(&format!("report/history/{id}.history"))).unwrap();
+        assert!(["n1", "n2"].map(history).concat().to_lowercase().contains("adopting"));
+    }
+
+    #[test]
     fn a_lost_disk_with_one_copy_loses_202s() {
         expect_words(
             &example("lost-disk").2,

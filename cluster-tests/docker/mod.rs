@@ -4,6 +4,7 @@ mod adoption;
 mod agents;
 mod disks;
 pub(crate) mod engine;
+mod exec;
 mod failures;
 mod images;
 mod interference;

@@ -188,3 +188,83 @@ fn an_images_server_outlives_a_child_that_the_kernel_kills_and_its_log_tells_of_
     user.types(0, &format!("embermesh deploy web --no-upload --memory 128 --image {}", image.0));
     until("the log tells of it", || user.types(0, "embermesh action logs web").contains("has killed a process"));
 }
+
+/// An image with a volume, whose server prints the numbers, and at SIGTERM takes a second to count itself in the volume.
+fn saving_mesh(name: &str, max_absence: &str) -> (DockerMesh, [Image; 2]) {
+    let prelude = "import itertools, os, signal, threading, time
+def save(*_):
+    time.sleep(1)
+    open('/data/count', 'ab', buffering=0).write(b'x')
+    os._exit(0)
+signal.signal(15, save)
+threading.Thread(target=lambda: [(print('number', n), time.sleep(0.05)) for n in itertools.count()]).start()
+";
+    let python = Image::of_python_alone(name);
+    let image = python.running(&(prelude.to_owned() + include_str!("../services/server.py")), &[]);
+    let mesh =
+        DockerMesh::with(1, |node| node.arg("--ingress=127.0.0.1:0").set("EMBERMESH_ENGINE_MAX_ABSENCE", max_absence));
+    User::of(&mesh)
+        .types(0, &format!("embermesh deploy web --no-upload --no-pause --image {} --volume /data", image.0));
+    (mesh, [image, python])
+}
+
+fn get(mesh: &DockerMesh, path: &str) -> Value {
+    let call = format!("curl -sS -m 60 -H 'Host: web.guest.localhost' {}{path}", mesh[1].status()["ingress_addr"]);
+    let said = User::of(mesh).types(0, &call);
+    serde_json::from_str(&said).expect(&said)
+}
+
+fn is_paused(mesh: &DockerMesh) -> bool {
+    let label = format!("label=embermesh.cluster={}", mesh.place.cluster);
+    !docker(&["ps", "--quiet", "--filter=status=paused", "--filter", &label]).trim().is_empty()
+}
+
+#[test]
+#[ignore = "needs Docker and Python"]
+fn a_server_outlives_restarts_and_a_crash_with_its_output_and_its_sockets_but_not_a_stop() {
+    let (mut mesh, _images) = saving_mesh("outlives", "5m");
+    let server = get(&mesh, "/")["instance"].take();
+    (0..2).for_each(|_| mesh[1].restart_in_place());
+    assert_eq!(get(&mesh, "/")["instance"], server);
+
+    let numbers = |mesh: &DockerMesh| -> Vec<u64> {
+        let log = User::of(mesh).types(0, "embermesh action logs web");
+        log.lines().filter_map(|line| line.split_once("number ")?.1.parse().ok()).collect()
+    };
+    let (mut caller, processes) = crate::services::exec::begin_stubborn(&User::of(&mesh), "embermesh exec web");
+    let last_seen = soon("it prints", || numbers(&mesh).pop());
+    mesh.agent(1).kill();
+    caller.wait().unwrap();
+    until("it is paused", || is_paused(&mesh));
+    mesh.agent(1).restart();
+    assert_eq!(get(&mesh, "/")["instance"], server);
+    let seen = soon("it prints on", || Some(numbers(&mesh)).filter(|seen| seen.last() > Some(&(last_seen + 60))));
+    assert!(seen[0] <= last_seen + 20 && seen.is_sorted_by(|a, b| a + 1 == *b), "after {last_seen}: {seen:?}");
+    until("no process of the command is left", || processes() == 0);
+    let ask = "import os, socket, urllib.request
+socket.socket(socket.AF_UNIX).connect(os.environ[\"EMBERMESH_BUSY\"])
+urllib.request.urlopen(os.environ[\"EMBERMESH_SERVICES\"] + \"/web\")";
+    User::of(&mesh).types(0, &format!("embermesh exec web -- python3 -c '{ask}'"));
+
+    mesh.agent(1).halt();
+    assert!(mesh.docker.containers().is_empty());
+    mesh.agent(1).restart();
+    assert_eq!(get(&mesh, "/count"), 2);
+    User::of(&mesh).types(0, "embermesh action delete web && embermesh volume delete web --yes");
+}
+
+#[test]
+#[ignore = "needs Docker and Python"]
+fn a_server_ends_in_good_order_if_its_agent_stays_away_or_returns_with_other_rules() {
+    let (mut mesh, _images) = saving_mesh("absent", "1s");
+    mesh.agent(1).kill();
+    until("its containers are gone", || mesh.docker.containers().is_empty());
+    mesh.agent(1).settings = mesh[1].settings.clone().set("EMBERMESH_ENGINE_MAX_ABSENCE", "5m");
+    mesh.agent(1).restart();
+    assert_eq!(get(&mesh, "/count"), 2);
+
+    mesh.agent(1).settings = mesh[1].settings.clone().set("EMBERMESH_SERVICES_REACH", "192.0.2.1/32");
+    mesh.agent(1).kill_and_restart();
+    assert_eq!(get(&mesh, "/count"), 4);
+    User::of(&mesh).types(0, "embermesh action delete web && embermesh volume delete web --yes");
+}

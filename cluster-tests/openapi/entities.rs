@@ -193,6 +193,8 @@ fn bundles_and_services(node: &Client<'_>) {
     node.send(422, &format!("PUT {MESH}/deploy/site"), &json!({"limits": {"memory": 128}}));
     node.find(&format!("{MESH}/logs?service=site&after="), "/lines/0");
     node.find(&format!("{MESH}/requests?service=site&id=&failed=false&limit=5"), "/requests");
+    let command = json!({"words": ["true"], "terminal": {"name": "vt100", "size": {"rows": 24, "columns": 80}}});
+    node.upgrade(&format!("POST {MESH}/exec?service=site&fresh=true"), "embermesh-exec", &command);
     node.get("/mesh/v1/image-support");
 }
 

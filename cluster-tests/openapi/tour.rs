@@ -13,6 +13,7 @@ use super::document::{Document, Operation, elements, members};
 use crate::support::{Agent, SOON, soon};
 
 const JSON: &str = "application/json";
+const CLOSE: &str = "Connection: close";
 /// An answer's headers that begin like these need a description.
 const OWN_HEADERS: [&str; 3] = ["x-embermesh-", "x-openwhisk-", "retry-after"];
 
@@ -153,7 +154,7 @@ impl Client<'_> {
 
     /// Returns the status, and the body as JSON or as a string.
     pub(super) fn attempt(&self, request: &str, sent: &[u8]) -> (u16, Value) {
-        let (mut reply, mut bytes) = (self.open(request, sent), Vec::new());
+        let (mut reply, mut bytes) = (self.open(request, CLOSE, sent), Vec::new());
         reply.body.read_to_end(&mut bytes).unwrap();
         let body = (!bytes.is_empty()).then(|| match reply.headers["content-type"].as_str() {
             JSON => serde_json::from_slice(&bytes).unwrap(),
@@ -166,12 +167,20 @@ impl Client<'_> {
     /// Checks the first event of a stream. `cause` has to bring one about.
     pub(super) fn watch(&self, path: &str, cause: impl FnOnce()) {
         let request = format!("GET {path}");
-        let mut reply = self.open(&request, b"");
+        let mut reply = self.open(&request, CLOSE, b"");
         assert_eq!(reply.status, 200, "{request}");
         cause();
         let mut lines = reply.body.by_ref().lines().map(Result::unwrap);
         let event: Value = lines.find_map(|line| serde_json::from_str(line.strip_prefix("data:")?).ok()).unwrap();
         self.check(&request, b"", &reply, Some(&event));
+    }
+
+    /// Hangs up after the 101.
+    pub(super) fn upgrade(&self, request: &str, protocol: &str, body: &Value) {
+        let sent = body.to_string();
+        let reply = self.open(request, &format!("Connection: upgrade\r\nUpgrade: {protocol}"), sent.as_bytes());
+        assert_eq!(reply.status, 101, "{request}");
+        self.check(request, sent.as_bytes(), &reply, None);
     }
 
     /// Checks a value against one schema, where the operation also allows any object.
@@ -191,12 +200,12 @@ impl Client<'_> {
         }
     }
 
-    fn open(&self, request: &str, body: &[u8]) -> Reply {
+    fn open(&self, request: &str, headers: &str, body: &[u8]) -> Reply {
         let Self { address, authorization, .. } = self;
         let mut stream = TcpStream::connect(address).unwrap();
         stream.set_read_timeout(Some(2 * SOON)).unwrap();
         let head = format!(
-            "{request} HTTP/1.1\r\nHost: {address}\r\n{authorization}Connection: close\r\nContent-Type: {JSON}\r\nContent-Length: {}\r\n\r\n",
+            "{request} HTTP/1.1\r\nHost: {address}\r\n{authorization}{headers}\r\nContent-Type: {JSON}\r\nContent-Length: {}\r\n\r\n",
             body.len()
         );
         stream.write_all(&[head.as_bytes(), body].concat()).unwrap();

@@ -4,6 +4,7 @@ mod access;
 mod acme;
 mod certificates;
 mod deploying;
+pub(crate) mod exec;
 mod growth;
 mod healing;
 mod ingress;

@@ -36,7 +36,7 @@ impl Site {
     }
 
     /// The second node joins the work only when the first has the service.
-    fn at_first_of_two(options: &str) -> Self {
+    pub(super) fn at_first_of_two(options: &str) -> Self {
         let site = Self::start(Plan::nodes(2));
         site.user.types(0, "embermesh drain --node n2");
         until("n1 knows of the drain", || site.mesh.sees(1, "n2", "draining"));

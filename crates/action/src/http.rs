@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_http::server::{Body, Connection, Request};
-use embermesh_http::{BodyError, Response, Stream, UnixSocket, multiplex};
+use embermesh_http::{BodyError, Response, Stream, UnixSocket, exec, multiplex};
 use http::{Method, StatusCode};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -89,13 +89,14 @@ fn spawn(stream: impl Stream + 'static, server: Arc<Server>, place: OwnedSemapho
     tokio::spawn(async move {
         let _place = place;
         while let Some(mut request) = connection.next_request().await {
-            let answer = match catch_panic(pin!(answer(&server, &mut request))).await {
-                Ok(Ok(answer) | Err(answer)) => answer,
-                Err(panic) => runtime_failed(&panic),
-            };
             let (epoch, multiplexes) = (epoch(&request), offers_frames(&request));
+            let response = match catch_panic(pin!(answer(&server, &mut request, multiplexes))).await {
+                Ok(Ok(response)) => response,
+                Ok(Err(refusal)) => response(refusal, multiplexes),
+                Err(panic) => response(runtime_failed(&panic), multiplexes),
+            };
             drop(request);
-            if !connection.respond(response(answer, multiplexes)).await {
+            if !connection.respond(response).await {
                 break;
             }
             if multiplexes {
@@ -133,20 +134,23 @@ enum Call {
     Init,
     Adopt,
     Stop,
+    Exec,
 }
 
-async fn answer(server: &Server, request: &mut Request) -> Result<Answer, Answer> {
+async fn answer(server: &Server, request: &mut Request, multiplexes: bool) -> Result<Response, Answer> {
     let call = called(request)?;
     let limit = if call == Call::Init { MAX_INIT_BODY_BYTES } else { MAX_RUN_BODY_BYTES };
     let epoch = epoch(request);
     let body = read(&mut request.body, limit).await?;
-    Ok(match call {
+    let answer = match call {
         Call::Run => server.run_by(epoch, body).await,
         Call::Prepare => Box::pin(server.prepare(body)).await,
         Call::Init => Box::pin(server.init_by(epoch, body)).await,
         Call::Stop => server.stop().await,
         Call::Adopt => Box::pin(server.adopt(epoch)).await,
-    })
+        Call::Exec => return Ok(Response::upgrade(exec::PROTOCOL, server.exec(&body)?)),
+    };
+    Ok(response(answer, multiplexes))
 }
 
 /// Routes the request, or returns a 404 or 405 response.
@@ -157,6 +161,7 @@ fn called(request: &Request) -> Result<Call, Answer> {
         "/init" => Call::Init,
         "/stop" => Call::Stop,
         "/adopt" => Call::Adopt,
+        "/exec" => Call::Exec,
         path => return Err(Answer::error(404, format!("there is nothing at {path}: POST to /init or /run"))),
     };
     match request.method {

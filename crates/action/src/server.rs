@@ -10,6 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use embermesh_http::TakeOver;
+use embermesh_http::exec::Command;
 
 use crate::contract::{EPOCH_HEADER, InitRequest, Preparation, RunRequest};
 use crate::gate::{Gate, Refusal};
@@ -33,6 +35,11 @@ pub(crate) trait Target: Send + Sync + 'static {
     /// Asks a service to end, and waits for that.
     fn stop(&self) -> Task<'_, ()> {
         Box::pin(async {})
+    }
+
+    /// What would run a command beside a service's program.
+    fn exec(&self, _command: Command) -> Option<TakeOver> {
+        None
     }
 
     /// Handles adoption by an agent of that epoch. `None` makes the server respond with its own count of runs.
@@ -156,6 +163,12 @@ impl Server {
     pub(crate) async fn stop(&self) -> Answer {
         self.target.stop().await;
         Answer::new(200, "{}")
+    }
+
+    pub(crate) fn exec(&self, body: &[u8]) -> Result<TakeOver, Answer> {
+        let malformed = |error| Answer::error(400, format!("the body of /exec is malformed: {error}"));
+        let command = serde_json::from_slice(body).map_err(malformed)?;
+        self.target.exec(command).ok_or_else(|| Answer::error(404, "only a service that has started runs commands"))
     }
 
     pub(crate) async fn adopt(&self, epoch: Option<u64>) -> Answer {

@@ -474,6 +474,8 @@ pub enum Input {
     Streamed(StreamId),
     /// The same for a *transfer*: a body that will end by itself, unlike a WebSocket or an event stream.
     Transferred(StreamId),
+    /// The same for a command, which may be of any age.
+    CommandRuns(StreamId),
 }
 
 /// How a run in an own container ended.

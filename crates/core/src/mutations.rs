@@ -126,6 +126,8 @@ pub enum Mutation {
     GivesStaleCopy,
     /// A start makes the folder of a volume that its node has lost.
     MakesMissingFolder,
+    /// A container that has outlived its agent serves on the permit of that one.
+    AdoptedOnOldPermit,
 }
 
 impl Mutation {
@@ -208,6 +210,9 @@ impl Mutation {
     /// Those in the dispatch of journaled work, which show when an owner goes silent.
     pub const DISPATCH: [Mutation; 1] = [Mutation::OwnerUnasked];
 
+    /// Those in the adoption of containers, which the scenario `restarts` shows.
+    pub const ADOPTION: [Mutation; 1] = [Mutation::AdoptedOnOldPermit];
+
     /// Those in deployments, which the seeds of the simulator show.
     pub const DEPLOYMENT: [Mutation; 1] = [Mutation::SwitchWithoutPermit];
 }
@@ -242,6 +247,7 @@ mod switch {
             &Mutation::PROXY,
             &Mutation::DRIVER,
             &Mutation::DISPATCH,
+            &Mutation::ADOPTION,
             &Mutation::DEPLOYMENT,
         ]
         .concat();

@@ -62,7 +62,7 @@ use crate::parts::request_dedup::RequestDedup;
 use crate::parts::requests::Requests;
 use crate::parts::sequences::Sequences;
 use crate::parts::start_notices::StartNotices;
-use crate::parts::streams::Streams;
+use crate::parts::streams::{StreamKind, Streams};
 use crate::parts::swap::Swap;
 use crate::parts::trial_deadlines::TrialDeadlines;
 use crate::parts::warming::Warming;
@@ -494,8 +494,9 @@ impl Node {
             Input::BusyBegan { container } => self.handle_busy_began(container),
             Input::BusyEnded { container } => self.handle_busy_ended(container),
             Input::SessionBegan { container } => self.handle_session_began(container),
-            Input::Streamed(stream) => self.handle_streamed(stream, false),
-            Input::Transferred(stream) => self.handle_streamed(stream, true),
+            Input::Streamed(stream) => self.handle_streamed(stream, StreamKind::Endless),
+            Input::Transferred(stream) => self.handle_streamed(stream, StreamKind::Transfer),
+            Input::CommandRuns(stream) => self.handle_streamed(stream, StreamKind::Command),
         }
     }
 
@@ -527,7 +528,7 @@ impl Node {
                 Timer::Recount(action) => self.recount(&action),
                 Timer::Joined => self.members_changed(),
                 Timer::Trial(trial) => self.trial_due(&trial),
-                Timer::TrialHold(trial) => self.end_trial(&trial),
+                Timer::TrialHold(trial) => self.trial_hold_due(&trial),
                 Timer::WorkEnd(container) => self.end_if_retired(container),
                 Timer::Adoption(container) => self.seek_adoption_permit(container),
                 Timer::Cells => self.cells_due(),

@@ -34,6 +34,8 @@ pub struct Constraints {
     pub secrets: Vec<String>,
     /// Its runs are HTTP requests. None goes along with a Reserve, and none is sent twice.
     pub is_service: bool,
+    /// It is the trial in whose container one command runs, in place of the server.
+    pub is_one_off: bool,
     /// The service has a path for readiness checks, which is cheap enough to be asked all the time.
     pub has_ready_path: bool,
     /// Its containers are removed where others would be paused.

@@ -465,6 +465,7 @@ async fn docker_engine(config: &NodeConfig, data_dir: &DataDir) -> anyhow::Resul
     );
     docker.unpack = Some(&formats::Formats);
     docker.shared_limit = config.engine.shared_limit();
+    docker.max_absence = Some(config.engine.max_absence);
     docker.socket = socket;
     docker.images = Images { native: images.native, python: images.python, nodejs: images.nodejs };
     docker.pull = match pull {

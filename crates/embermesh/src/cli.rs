@@ -9,6 +9,7 @@ pub(crate) mod chaos;
 pub(crate) mod context;
 pub(crate) mod deploy;
 mod doubts;
+pub(crate) mod exec;
 mod groups;
 mod ignored;
 pub(crate) mod key;
@@ -253,6 +254,9 @@ pub(crate) enum OperatorCommand {
 
     /// Run an action and show its outcome
     Invoke(InvokeArgs),
+
+    /// Run a program or a shell in a container of a service
+    Exec(exec::ExecArgs),
 
     /// Show what became of activations: records, logs and results
     #[command(subcommand)]

@@ -21,11 +21,14 @@ use embermesh_types::trace::TraceParent;
 use futures::future::BoxFuture;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
-use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderValue, RETRY_AFTER};
+use hyper::header::{
+    ACCEPT, AUTHORIZATION, CONNECTION, CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, HeaderValue, RETRY_AFTER, UPGRADE,
+};
+use hyper::upgrade::Upgraded;
 use hyper::{Method, Request, Response, StatusCode, Uri};
 use hyper_util::client::legacy;
 use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
@@ -195,6 +198,31 @@ impl Client {
             Ok(EventStream::new(self.base.to_string(), response.into_body()))
         };
         timeout(self.deadline, call).await.unwrap_or_else(|_| Err(self.too_late(self.deadline)))
+    }
+
+    /// `POST path`, whose connection then carries that protocol.
+    pub(crate) async fn upgrade(
+        &self,
+        path: &str,
+        protocol: &'static str,
+        json: Bytes,
+        deadline: Duration,
+    ) -> Result<TokioIo<Upgraded>, ClientError> {
+        let body = Payload { bytes: json, content_type: "application/json", is_gzip: false };
+        let mut request = self.request(Method::POST, path, Some(body), "application/json")?;
+        request.headers_mut().insert(CONNECTION, HeaderValue::from_static("upgrade"));
+        request.headers_mut().insert(UPGRADE, HeaderValue::from_static(protocol));
+        let call = async {
+            let response = self.http.request(request).await.map_err(|e| self.call_failed(e))?;
+            let (status, headers) = (response.status(), response.headers().clone());
+            if status != StatusCode::SWITCHING_PROTOCOLS {
+                return Err(ClientError::from_answer(status, retry_after(&headers), &self.read(response).await?));
+            }
+            let malformed =
+                |error: hyper::Error| ClientError::Malformed { base: self.base.to_string(), detail: error.to_string() };
+            hyper::upgrade::on(response).await.map(TokioIo::new).map_err(malformed)
+        };
+        timeout(deadline, call).await.unwrap_or_else(|_| Err(self.too_late(deadline)))
     }
 
     fn request(

@@ -5,6 +5,8 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use embermesh_http::Stream;
+use embermesh_http::exec::Command;
 use http::{Request, Response};
 
 use crate::archives::{Archives, CodeFolder};
@@ -36,6 +38,10 @@ pub trait Services: Send + Sync {
     /// The request has a path and a `Host` header. A 101 has hyper's `OnUpgrade` in its extensions. Dropping the future
     /// or the response's body hangs up on the program.
     async fn request(&self, id: &str, request: Request<Body>) -> Result<Response<Body>, EngineError>;
+
+    /// Runs a command in a service's container, at most once. The connection speaks [`embermesh_http::exec`], also of a
+    /// program that can't be started. The caller sets the deadline.
+    async fn exec(&self, id: &str, command: &Command) -> Result<Box<dyn Stream>, EngineError>;
 
     /// Repeats a service's readiness check, once. The caller sets the deadline. `Refused` says that it is not ready.
     async fn check_ready(&self, id: &str) -> Result<(), EngineError>;
@@ -123,9 +129,9 @@ pub trait Adoption: Send + Sync {
     /// Whether those of services are left in place for a restart.
     fn adopts_services(&self) -> bool;
 
-    /// Shuts down and leaves all containers in place. `idle` lists the containers without an active run. Called once,
-    /// instead of `shutdown`.
-    async fn hand_over(&self, idle: &[String]);
+    /// Shuts down and leaves the containers in place, or without `with_services` those of functions. `idle` lists the
+    /// containers without an active run. Called once, instead of `shutdown`.
+    async fn hand_over(&self, idle: &[String], with_services: bool);
 
     /// Lists the containers of earlier incarnations of this agent. Called once, before any start. Each container is
     /// then adopted or discarded.

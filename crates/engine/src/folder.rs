@@ -5,13 +5,15 @@
 //! ROOT/ID/socket    where the proxy serves /init and /run
 //! ROOT/ID/api       where the agent serves its API to an action that may call it (Docker engine)
 //! ROOT/ID/siblings  where a function calls the services of its namespace (Docker engine)
-//! ROOT/ID/warden    where the warden of the container's network connects, once
+//! ROOT/ID/warden    where the warden of the container's network connects
+//! ROOT/ID/record    what the next agent needs to adopt a service (Docker engine)
 //! ROOT/ID/run/busy  where a service tells the agent that it is busy
 //! ROOT/ID/work      the action's own folder: cwd and HOME (process engine)
 //! ROOT/ID/work/tmp  TMPDIR
 //! ROOT/ID/tmp       /tmp of a confined process
 //! ROOT/ID.binding   the action of a container that began as a stem cell (Docker engine)
 //! ROOT/.PID.supervisor  where a supervisor awaits the next agent (process engine)
+//! ROOT/.absence     what passes between agents and their keepers (Docker engine)
 //! ROOT/.archives    the unpacked archives, which outlive the agent
 //! ```
 
@@ -247,6 +249,7 @@ impl Folder {
         fs::set_permissions(self.run(), fs::Permissions::from_mode(0o755))?;
         let folder = fs::File::open(self.run())?;
         let socket = format!("/proc/self/fd/{}/{BUSY_SOCKET}", folder.as_raw_fd());
+        fs::remove_file(&socket).ok();
         let listener = UnixListener::bind(&socket)?;
         let copy = listener.as_fd().try_clone_to_owned()?;
         service.busy.try_send(listener).ok();

@@ -310,7 +310,7 @@ async fn open(address: &Address) -> io::Result<Connection> {
 
 /// Connects through a file descriptor that is verified to be a socket and not a symlink. Action code could otherwise
 /// replace its socket with a link into another container's folder. This also avoids the length limit of socket paths.
-async fn open_unix(path: &Path) -> io::Result<UnixStream> {
+pub(crate) async fn open_unix(path: &Path) -> io::Result<UnixStream> {
     let flags = (OFlag::O_PATH | OFlag::O_NOFOLLOW).bits();
     let file = File::options().read(true).custom_flags(flags).open(path)?;
     if !file.metadata()?.file_type().is_socket() {

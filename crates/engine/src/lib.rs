@@ -113,6 +113,10 @@ pub struct Guards {
 }
 
 impl ContainerSpec {
+    pub(crate) fn one_off(&self) -> Option<&embermesh_http::exec::Command> {
+        self.service.as_ref()?.one_off.as_ref()
+    }
+
     /// A service gets room for the connections of its slots.
     fn max_files(&self, usual: u64) -> u64 {
         usual + self.service.as_ref().map_or(0, |_| 4 * u64::from(self.concurrency))

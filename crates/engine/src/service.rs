@@ -17,6 +17,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use embermesh_http::exec::Command;
 use embermesh_types::service::Service;
 pub(crate) use embermesh_types::variables::VOLUME as VOLUME_VARIABLE;
 use http::HeaderMap;
@@ -58,6 +59,9 @@ pub struct ServiceSpec {
     /// Whether an image runs under Docker's init, unless it has its own.
     pub gets_init: bool,
     pub hurry: Option<Hurry>,
+    /// The container is there only for this command, which waits for [`exec`](crate::Services::exec). It has no server, and is
+    /// never adopted.
+    pub one_off: Option<Command>,
     /// The time between SIGTERM and SIGKILL.
     pub stop_timeout: Duration,
     /// Gets the socket that the program finds in `$EMBERMESH_BUSY`.

@@ -2,9 +2,10 @@
 //!
 //! `httparse` parses heads and chunk sizes; this crate frames messages as RFC 9112 says. The task that uses a
 //! connection drives it, so a small message costs one read or one write and wakes no other task.
-//! To a container or a peer, a connection can go on to carry many runs at once ([`multiplex`]).
+//! To a container or a peer, a connection can go on to carry many runs at once ([`multiplex`]), or one command ([`exec`]).
 
 pub mod client;
+pub mod exec;
 mod framing;
 mod headers;
 pub mod multiplex;
@@ -16,6 +17,6 @@ mod wire;
 
 pub use framing::BodyError;
 pub use headers::Headers;
-pub use response::{Content, Response};
+pub use response::{Content, Response, TakeOver};
 pub use unix::UnixSocket;
 pub use wire::Stream;

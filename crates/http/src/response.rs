@@ -5,10 +5,11 @@ use std::fmt;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use futures_core::future::BoxFuture;
 use futures_core::stream::BoxStream;
 use http::StatusCode;
 
-use crate::Headers;
+use crate::{Headers, Stream};
 
 #[derive(Debug)]
 pub struct Response<B = Content> {
@@ -27,11 +28,24 @@ pub enum Content {
     Stream(BoxStream<'static, Bytes>),
     /// Only for HEAD: a body that was not made, with its length if that is known.
     Omitted(Option<usize>),
+    /// Follows a 101.
+    Upgrade(TakeOver),
 }
+
+/// Gets a connection, which ends with the future.
+pub type TakeOver = Box<dyn FnOnce(Box<dyn Stream>) -> BoxFuture<'static, ()> + Send>;
 
 impl Response {
     pub fn new(status: StatusCode, body: impl Into<Bytes>) -> Self {
         Self { status, headers: Headers::with_capacity(512, 8), body: Content::Full(body.into()), close: false }
+    }
+
+    /// A 101, after which the connection carries that protocol.
+    pub fn upgrade(protocol: &str, take_over: TakeOver) -> Self {
+        let mut response = Self { body: Content::Upgrade(take_over), ..Self::new(StatusCode::SWITCHING_PROTOCOLS, "") };
+        response.headers.append("connection", "upgrade");
+        response.headers.append("upgrade", protocol);
+        response
     }
 
     /// Adds `Date`, unless the response has it.
@@ -56,6 +70,7 @@ impl fmt::Debug for Content {
             Self::Full(bytes) => bytes.fmt(f),
             Self::Stream(_) => f.write_str("Stream"),
             Self::Omitted(_) => f.write_str("Omitted"),
+            Self::Upgrade(_) => f.write_str("Upgrade"),
         }
     }
 }

@@ -14,13 +14,13 @@ use bytes::Bytes;
 use futures_core::stream::BoxStream;
 use http::StatusCode;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::io::AsyncWrite;
+use tokio::io::{AsyncReadExt as _, AsyncWrite};
 use tokio::time::timeout;
 
 use crate::framing::{Decoder, Framing};
 use crate::response::is_bodiless;
 use crate::wire::{MAX_INPUT_BYTES, Wire};
-use crate::{Content, Response, Stream};
+use crate::{Content, Response, Stream, TakeOver};
 
 pub use request::{Body, Request};
 
@@ -98,11 +98,12 @@ impl Connection {
 
     /// Sends the response to the last request, and returns whether another request may follow.
     pub async fn respond(&mut self, response: Response) -> bool {
-        let (keep_alive, pieces) = self.0.lock().queue_response(response);
-        let sent = match (pieces, poll_fn(|context| Poll::Ready(self.0.lock().wire.poll_flush(context))).await) {
-            (Some(pieces), _) => Box::pin(self.send_pieces(pieces)).await,
-            (None, Poll::Pending) => Box::pin(self.flush_to_slow_client()).await,
-            (None, Poll::Ready(sent)) => sent,
+        let (keep_alive, rest) = self.0.lock().queue_response(response);
+        let sent = match (rest, poll_fn(|context| Poll::Ready(self.0.lock().wire.poll_flush(context))).await) {
+            (Some(Content::Stream(pieces)), _) => Box::pin(self.send_pieces(pieces)).await,
+            (Some(Content::Upgrade(take_over)), _) => Box::pin(self.hand_over(take_over)).await,
+            (_, Poll::Pending) => Box::pin(self.flush_to_slow_client()).await,
+            (_, Poll::Ready(sent)) => sent,
         };
         keep_alive && sent.is_ok()
     }
@@ -147,6 +148,16 @@ impl Connection {
         }
     }
 
+    /// Leaves a connection behind that has ended.
+    async fn hand_over(&self, take_over: TakeOver) -> io::Result<()> {
+        self.flush_to_slow_client().await?;
+        let wire = std::mem::replace(&mut self.0.lock().wire, Wire::new(Box::new(tokio::io::empty())));
+        let unread = io::Cursor::new(wire.input().to_vec());
+        let (reader, writer) = tokio::io::split(wire.stream);
+        take_over(Box::new(tokio::io::join(unread.chain(reader), writer))).await;
+        Ok(())
+    }
+
     /// A reader of a stream may pause for any time: its source decides what to do about that.
     async fn send_pieces(&self, mut pieces: BoxStream<'static, Bytes>) -> io::Result<()> {
         let is_chunked = !self.0.lock().exchange.is_http_10;
@@ -167,8 +178,8 @@ impl Connection {
 }
 
 impl State {
-    /// Returns whether the connection stays open, and the pieces of a body that is still to come.
-    fn queue_response(&mut self, response: Response) -> (bool, Option<BoxStream<'static, Bytes>>) {
+    /// Returns whether the connection stays open, and the content that is still to come.
+    fn queue_response(&mut self, response: Response) -> (bool, Option<Content>) {
         let Exchange { is_head, is_http_10, sent_ahead, .. } = self.exchange;
         let Response { status, headers, body, close } = response;
         let ends_by_close = is_http_10 && matches!(body, Content::Stream(_));
@@ -181,6 +192,10 @@ impl State {
         wire.queue(status.canonical_reason().unwrap_or("Unknown").as_bytes());
         wire.queue(b"\r\n");
         wire.queue(headers.lines());
+        if matches!(body, Content::Upgrade(_)) {
+            wire.queue(b"\r\n");
+            return (false, Some(body));
+        }
         if !keep_alive {
             wire.queue(b"connection: close\r\n");
         } else if is_http_10 {
@@ -191,13 +206,14 @@ impl State {
             Content::Full(bytes) => wire.queue_length(bytes.len()),
             Content::Omitted(bytes) => bytes.iter().for_each(|bytes| wire.queue_length(*bytes)),
             Content::Stream(_) => wire.queue(b"transfer-encoding: chunked\r\n"),
+            Content::Upgrade(_) => {}
         }
         wire.queue(b"\r\n");
         match body {
             _ if is_head || is_bodiless(status) => {}
             Content::Full(bytes) => wire.queue_body(&bytes),
-            Content::Stream(pieces) => return (keep_alive, Some(pieces)),
-            Content::Omitted(_) => {}
+            Content::Stream(_) => return (keep_alive, Some(body)),
+            Content::Omitted(_) | Content::Upgrade(_) => {}
         }
         (keep_alive, None)
     }

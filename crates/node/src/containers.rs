@@ -5,6 +5,7 @@ mod bundles;
 mod busy;
 mod cells;
 mod checks;
+pub(crate) mod commands;
 mod crashes;
 mod files;
 pub(crate) mod growth;
@@ -85,6 +86,9 @@ pub(crate) struct LocalContainer {
     end: SetOnce<String>,
     /// A service has refused a connection, so it has probably died.
     pub(crate) has_refused: AtomicBool,
+    /// It has no server whose readiness could be checked.
+    is_one_off: AtomicBool,
+    one_off: OnceLock<Weak<commands::OneOff>>,
     /// From a wake until a run has been answered.
     is_waking: AtomicBool,
     reported_swap_mb: AtomicU32,
@@ -360,6 +364,8 @@ impl Containers {
             excused_checks: AtomicU32::default(),
             end: SetOnce::new(),
             has_refused: AtomicBool::default(),
+            is_one_off: AtomicBool::default(),
+            one_off: OnceLock::new(),
             is_waking: AtomicBool::default(),
             reported_swap_mb: AtomicU32::default(),
             requests: AtomicU64::default(),
@@ -402,6 +408,7 @@ impl Containers {
                 // As in version 0.4, whose apps may leave orphans.
                 gets_init: !self.actions.is_strict(),
                 hurry: None,
+                one_off: None,
                 stop_timeout: stop_timeout_of(entry),
                 busy: self.serve_busy_socket(container, &grants),
                 settings,
@@ -455,12 +462,17 @@ impl Containers {
                 pause = (pause * 2).min(Duration::from_secs(10));
             }
             containers.log_end(container, removal.cause);
-            // Dropping the entry may be slow, so do it outside the lock.
-            let gone = (containers.write().remove(&container), containers.cells().remove(&container));
-            drop(gone);
-            containers.unmount_volume(container);
+            containers.forget(container);
             containers.context.step(ended);
         });
+    }
+
+    /// The engine no longer has the container.
+    fn forget(&self, container: u64) {
+        // Dropping the entry may be slow, so do it outside the lock.
+        let gone = (self.write().remove(&container), self.cells().remove(&container));
+        drop(gone);
+        self.unmount_volume(container);
     }
 
     pub(crate) fn longest_stop_timeout(&self) -> Duration {

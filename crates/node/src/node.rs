@@ -310,6 +310,7 @@ impl Parts {
             events: self.events.clone(),
             records: self.records.clone(),
             operations: self.operations.clone(),
+            services: self.services.clone(),
             membership: self.membership.clone(),
             security: self.security.clone(),
             rooms: self.rooms.clone(),

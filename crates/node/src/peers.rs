@@ -97,6 +97,9 @@ pub(crate) struct About {
     pub(crate) swapping_mesh: bool,
     #[serde(default)]
     pub(crate) has_bundles: bool,
+    /// It knows `embermesh exec`.
+    #[serde(default)]
+    pub(crate) runs_commands: bool,
     /// Those of its epochs whose containers it may have adopted, under the same numbers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) earlier_epochs: Vec<u64>,
@@ -243,6 +246,10 @@ impl Peers {
 
     pub(crate) fn has_hash_tree(&self, id: &NodeId) -> bool {
         self.lock().get(id).is_some_and(|p| p.about.has_hash_tree)
+    }
+
+    pub(crate) fn runs_commands(&self, id: &NodeId) -> bool {
+        self.lock().get(id).is_some_and(|p| p.about.runs_commands)
     }
 
     pub(crate) fn max_message_bytes(&self, id: &NodeId) -> usize {

@@ -9,6 +9,7 @@
 //! so that it can be cut while nobody reads it. Dropping a value hangs up: each one gives back what it holds.
 
 mod error;
+mod exec;
 mod holder;
 mod local;
 mod owner;
@@ -35,8 +36,10 @@ use futures::FutureExt as _;
 use http::{Request, Response, request};
 use hyper::body::Body as _;
 use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
 
 pub(crate) use self::error::Error;
+pub(crate) use self::exec::{Exec, Target};
 use self::pump::{Break, Sink, Tunnel, pump};
 use self::report::Report;
 use self::seats::Seats;
@@ -70,6 +73,8 @@ pub(crate) struct Services {
 struct Offer {
     head: request::Parts,
     upload: Upload,
+    /// It goes to the container's engine, and not to its server.
+    exec: Option<Box<Exec>>,
 }
 
 /// What follows the head of a response.
@@ -83,7 +88,7 @@ type Sent = Result<Option<Response<Rest>>, Error>;
 
 impl Offer {
     fn may_upgrade(&self) -> bool {
-        self.upload.whole().is_some() && self.head.headers.contains_key(http::header::UPGRADE)
+        self.exec.is_some() || (self.upload.whole().is_some() && self.head.headers.contains_key(http::header::UPGRADE))
     }
 }
 
@@ -137,7 +142,8 @@ impl Services {
         let (mut head, body) = request.into_parts();
         let upgrade = head.extensions.remove::<OnUpgrade>();
         let tokens = Tokens::take(&mut head.headers);
-        let offer = Offer { head, upload: Upload::read(body, Duration::from_millis(action.limits.timeout)).await? };
+        let upload = Upload::read(body, Duration::from_millis(action.limits.timeout)).await?;
+        let offer = Offer { head, upload, exec: None };
         let (response, slot) = self.dispatch(action, &offer, tokens, ticket.map(Arc::new), report).await?;
         let (head, rest) = response.into_parts();
         let body = match (rest, upgrade) {
@@ -152,7 +158,7 @@ impl Services {
                 let moved = slot.moved();
                 self.spawn_rest(slot, report.begin_answer(head.status), async move {
                     let caller = caller.await.map_err(|error| Break::Closed(error.into()))?;
-                    Tunnel::of(caller).join(program, &moved).await
+                    Tunnel::of(Box::new(TokioIo::new(caller))).join(program, &moved).await
                 });
                 Body::default()
             }
@@ -183,13 +189,19 @@ impl Services {
         let sticky = action.service().and_then(|service| service.sticky);
         let container = match tokens.chosen() {
             Some(token) if sticky != Some(false) => self.container_of(&name, token).await,
-            _ => None,
+            _ => offer.exec.as_ref().and_then(|exec| exec.container().cloned()),
         };
         let mut input =
             Input::InvokeRequested { activation, spec, body_bytes, attempt: 0, journaled: false, container };
         let charged = |slot: Slot| slot.charged_to(ticket.clone(), action.limits.memory);
         loop {
             let assignment = queue::wait(&self.context, activation, driver.step_for(input, activation)).await;
+            if let Some(exec) = &offer.exec
+                && let Err(error) = self.check_assignment(exec, &assignment)
+            {
+                driver.withdraw(assignment);
+                return Err(error);
+            }
             let (sent, slot, container) = match assignment {
                 Assignment::Local { run, container: number, served, cold, .. } => {
                     let container = self.context.identity().container_id(number);

@@ -81,7 +81,7 @@ fn broken_by(mutation: Mutation) -> &'static [&'static str] {
         Mutation::LoserDropsUncopied => &["A5_accepted_has_one_outcome"],
         Mutation::PromisedBeforeDisk | Mutation::JoinedRunsAgain | Mutation::RemovalForgotten => &[],
         Mutation::HeartbeatIsEnough | Mutation::NeverRelays | Mutation::OwnerUnasked => &[],
-        Mutation::SwitchWithoutPermit => &[],
+        Mutation::SwitchWithoutPermit | Mutation::AdoptedOnOldPermit => &[],
         Mutation::BrokenServerUnnoticed | Mutation::UnreadyStays | Mutation::MakesMissingFolder => &[],
         Mutation::HangUpUnnoticed
         | Mutation::SilentOriginKept

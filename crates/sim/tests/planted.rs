@@ -164,6 +164,12 @@ fn the_scenario_of_volumes_catches_a_second_writer_a_stale_copy_and_an_empty_fol
 }
 
 #[test]
+fn the_scenario_of_restarts_catches_a_container_that_serves_although_its_place_is_taken() {
+    let (_, findings) = examples::play_with(Some("AdoptedOnOldPermit"), "restarts", &[]);
+    assert!(findings.checks.iter().any(|check| check.name.starts_with("P1_") && check.is_violated()));
+}
+
+#[test]
 fn stalled_readers_delay_the_streams_that_share_their_window() {
     let (_, findings) = examples::play_with(Some("StreamsShareWindow"), "stalled-readers", &[]);
     assert!(examples::longest_delay_ms(&findings, "feed") > 1_000);

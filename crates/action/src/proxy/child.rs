@@ -39,10 +39,17 @@ impl ChildPid {
     }
 }
 
+#[derive(Debug, Clone)]
+struct Exit {
+    /// As in shells.
+    status: i32,
+    how: String,
+}
+
 #[derive(Debug)]
 pub(super) struct Children {
     /// Exit notifications for the running children, by pid.
-    known: Mutex<HashMap<i32, watch::Sender<Option<String>>>>,
+    known: Mutex<HashMap<i32, watch::Sender<Option<Exit>>>>,
     current: ChildPid,
 }
 
@@ -65,7 +72,10 @@ impl Children {
         let mut busy = 0;
         loop {
             match command.spawn() {
-                Ok(child) => return Ok(self.register(child.id())),
+                Ok(child) => {
+                    self.current.0.store(child.id().cast_signed(), Ordering::Release);
+                    return Ok(self.register(child.id()));
+                }
                 Err(e) if e.kind() == ErrorKind::ExecutableFileBusy && busy < BUSY_RETRIES => busy += 1,
                 Err(e) => return Err(spawn_error(&command, &e)),
             }
@@ -73,26 +83,32 @@ impl Children {
         }
     }
 
+    /// Starts a process on which the container's life does not depend.
+    pub(super) fn spawn_beside(&self, mut command: Command) -> io::Result<Child> {
+        command.spawn().map(|child| self.register(child.id()))
+    }
+
     fn register(&self, pid: u32) -> Child {
         let pid = pid.cast_signed();
         let (sender, exit) = watch::channel(None);
         self.known.lock().insert(pid, sender);
-        self.current.0.store(pid, Ordering::Release);
         Child { pid, exit }
     }
 
     fn reap_all(&self) {
         loop {
-            let (pid, how) = match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
-                Ok(WaitStatus::Exited(pid, code)) => (pid, format!("exit code {code}")),
-                Ok(WaitStatus::Signaled(pid, signal, _)) => (pid, killed_by(signal)),
+            let (pid, exit) = match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
+                Ok(WaitStatus::Exited(pid, code)) => (pid, Exit { status: code, how: format!("exit code {code}") }),
+                Ok(WaitStatus::Signaled(pid, signal, _)) => {
+                    (pid, Exit { status: 128 + signal as i32, how: killed_by(signal) })
+                }
                 Ok(WaitStatus::StillAlive) | Err(_) => return,
                 Ok(_) => continue,
             };
             let pid = pid.as_raw();
             let _ = self.current.0.compare_exchange(pid, 0, Ordering::AcqRel, Ordering::Relaxed);
             if let Some(sender) = self.known.lock().remove(&pid) {
-                sender.send_replace(Some(how));
+                sender.send_replace(Some(exit));
             }
         }
     }
@@ -112,7 +128,7 @@ fn killed_by(signal: Signal) -> String {
 #[derive(Debug, Clone)]
 pub(super) struct Child {
     pid: i32,
-    exit: watch::Receiver<Option<String>>,
+    exit: watch::Receiver<Option<Exit>>,
 }
 
 impl Child {
@@ -122,9 +138,16 @@ impl Child {
 
     /// Waits for the process to exit and returns how it did: `exit code 1`, `killed by SIGSEGV`.
     pub(super) async fn ended(&self) -> String {
-        let mut exit = self.exit.clone();
-        let ended = exit.wait_for(Option::is_some).await;
-        ended.ok().and_then(|how| how.clone()).unwrap_or_else(|| "exit status unknown".to_owned())
+        self.exit().await.map_or_else(|| "exit status unknown".to_owned(), |exit| exit.how)
+    }
+
+    /// Waits for the process to exit. For a signal, the status is 128 and its number.
+    pub(super) async fn status(&self) -> u8 {
+        self.exit().await.and_then(|exit| exit.status.try_into().ok()).unwrap_or(u8::MAX)
+    }
+
+    async fn exit(&self) -> Option<Exit> {
+        self.exit.clone().wait_for(Option::is_some).await.ok()?.clone()
     }
 
     pub(super) fn kill(&self) {

@@ -52,7 +52,7 @@ fn last_process_id(file: &File) -> io::Result<u64> {
 
 /// All other processes in the container, since orphans are reparented to this one. Returns their pids in `/proc`, which
 /// may belong to another PID namespace. Empty if the kernel does not list children.
-fn descendants() -> HashSet<String> {
+pub(super) fn descendants() -> HashSet<String> {
     let mut found = HashSet::new();
     let mut to_ask = vec![OWN.to_owned()];
     while let Some(pid) = to_ask.pop() {
@@ -68,18 +68,24 @@ fn descendants() -> HashSet<String> {
 
 /// All other processes in the container that still run.
 pub(super) fn all() -> impl Iterator<Item = Pid> {
-    let levels = |pid: &str| {
-        let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-        let numbers = status.lines().find_map(|line| line.strip_prefix("NSpid:")).unwrap_or_default();
-        Vec::from_iter(numbers.split_ascii_whitespace().filter_map(|number| number.parse().ok()))
-    };
-    // A process has a number in the namespace of `/proc`, and in each below that.
-    let own_level = levels(OWN).len().saturating_sub(1);
+    let level = own_level();
     let running = descendants().into_iter().filter(|pid| is_running(pid));
-    running.filter_map(move |pid| levels(&pid).get(own_level).copied().map(Pid::from_raw))
+    running.filter_map(move |pid| numbers(&pid, "NSpid:").get(level).copied())
 }
 
-fn is_running(pid: &str) -> bool {
+/// Which of the [`numbers`] is that of this process's PID namespace.
+pub(super) fn own_level() -> usize {
+    numbers(OWN, "NSpid:").len().saturating_sub(1)
+}
+
+/// A process, or its session, has a number in the namespace of `/proc`, and in each below that. `key` begins their line.
+pub(super) fn numbers(pid: &str, key: &str) -> Vec<Pid> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    let numbers = status.lines().find_map(|line| line.strip_prefix(key)).unwrap_or_default();
+    numbers.split_ascii_whitespace().filter_map(|number| number.parse().ok()).map(Pid::from_raw).collect()
+}
+
+pub(super) fn is_running(pid: &str) -> bool {
     fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| may_print(&stat))
 }
 

@@ -37,6 +37,8 @@ mod contents;
 mod diagnose;
 mod entry_advice;
 mod environment;
+mod exec;
+mod hang_up;
 mod launched;
 mod left_behind;
 mod line_buffer;
@@ -80,6 +82,8 @@ pub use code::{find_top, unpack_code};
 #[doc(hidden)]
 pub use contents::Contents;
 pub use diagnose::other_file;
+#[doc(hidden)]
+pub use hang_up::hang_up_from_outside;
 pub use options::{ContainerOptions, Runtime};
 
 pub(crate) use child::ChildPid;

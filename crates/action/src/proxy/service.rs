@@ -1,4 +1,6 @@
 //! A service's command. The proxy starts and stops it; the agent checks it and sends its requests straight to its port.
+//!
+//! A container without a command is there only for `embermesh exec`.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -6,18 +8,19 @@ use std::os::fd::IntoRawFd as _;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use std::{env, fs, io};
 
+use embermesh_http::TakeOver;
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 use tokio::task::AbortHandle;
 
-use super::{Host, Runtime, code, environment, left_behind};
+use super::{Host, Runtime, code, environment, exec, left_behind};
 use crate::contract::{InitRequest, Preparation};
 use crate::server::{Answer, Call, Initialised, Target, Task};
 
@@ -33,18 +36,48 @@ const MAX_SOCKET_PATH_BYTES: usize = 107;
 #[derive(Debug)]
 pub(super) struct Service {
     host: Host,
+    surroundings: OnceLock<Surroundings>,
     /// The command's process group, and the task that ends the container with the command.
     started: OnceLock<(Pid, AbortHandle)>,
     /// A second SIGTERM makes many programs exit at once.
     has_told_others: AtomicBool,
 }
 
+/// What each program of the service starts with, beside the proxy's own variables.
+#[derive(Debug)]
+struct Surroundings {
+    folder: PathBuf,
+    env: BTreeMap<OsString, OsString>,
+}
+
 impl Service {
     pub(super) fn new(host: Host) -> Self {
-        Self { host, started: OnceLock::new(), has_told_others: AtomicBool::default() }
+        Self { host, surroundings: OnceLock::new(), started: OnceLock::new(), has_told_others: AtomicBool::default() }
     }
 
     async fn start(&self, init: &InitRequest<'_>) -> Result<Initialised, String> {
+        let surroundings = self.prepare_surroundings(init).await?;
+        lock_volume().await.map_err(|error| format!("cannot lock its volume: {error}"))?;
+        let surroundings = self.surroundings.get_or_init(|| surroundings);
+        if init.main.as_str().is_empty() {
+            return Ok(Initialised::default());
+        }
+        let mut command = self.command("/bin/sh", surroundings);
+        command.args(["-c", init.main.as_str()]).stdin(Stdio::null()).process_group(0);
+        let (host, child) = (self.host.clone(), self.host.children.spawn(command).await?);
+        let group = child.pid();
+        let watcher = tokio::spawn(async move { host.ended(&child.ended().await) });
+        self.started.get_or_init(|| (group, watcher.abort_handle()));
+        Ok(Initialised::default())
+    }
+
+    fn command(&self, program: &str, Surroundings { folder, env }: &Surroundings) -> Command {
+        let mut command = self.host.command(Path::new(program));
+        command.current_dir(folder).envs(env);
+        command
+    }
+
+    async fn prepare_surroundings(&self, init: &InitRequest<'_>) -> Result<Surroundings, String> {
         let folder = match (&init.unpacked, code::archive_format(init)) {
             (Some(places), _) => places.source.clone(),
             (None, Some(format)) => {
@@ -70,25 +103,18 @@ impl Service {
         let mut python_path: Vec<_> = [folder.clone()].into_iter().chain(packages).collect();
         let mut env = init.env();
         env.remove("PORT");
-        let mut command = self.host.command(Path::new("/bin/sh"));
-        command.args(["-c", init.main.as_str()]).current_dir(&folder).stdin(Stdio::null()).process_group(0).envs(&env);
         let busy_socket = short_busy_socket().map_err(|error| format!("cannot reach ${BUSY_VARIABLE}: {error}"))?;
-        command.envs(busy_socket.map(|path| (BUSY_VARIABLE, path)));
+        let mut added = Vec::from_iter(busy_socket.map(|path| (BUSY_VARIABLE, path.into())));
         let path_files: Vec<_> = python_path.iter().flat_map(|folder| environment::path_files(folder)).collect();
         if !path_files.is_empty() {
             python_path.insert(0, self.write_site_hook()?);
-            command.envs([search_path("__EMBERMESH_PATH_FILES", path_files.into_iter(), &env)?]);
+            added.push(search_path("__EMBERMESH_PATH_FILES", path_files.into_iter(), &env)?);
         }
-        command.envs([
-            search_path("PATH", scripts.into_iter().chain([folder.join("node_modules/.bin")]), &env)?,
-            search_path("PYTHONPATH", python_path.into_iter(), &env)?,
-        ]);
-        lock_volume().await.map_err(|error| format!("cannot lock its volume: {error}"))?;
-        let (host, child) = (self.host.clone(), self.host.children.spawn(command).await?);
-        let group = child.pid();
-        let watcher = tokio::spawn(async move { host.ended(&child.ended().await) });
-        self.started.get_or_init(|| (group, watcher.abort_handle()));
-        Ok(Initialised::default())
+        added.push(search_path("PATH", scripts.into_iter().chain([folder.join("node_modules/.bin")]), &env)?);
+        added.push(search_path("PYTHONPATH", python_path.into_iter(), &env)?);
+        let given = env.into_iter().map(|(name, value)| (name.into(), value.into()));
+        let env = given.chain(added.into_iter().map(|(name, value)| (name.into(), value))).collect();
+        Ok(Surroundings { folder, env })
     }
 
     /// Programs find their data by `sys.prefix`, and start children without `PYTHONPATH`. If this fails, the command may still run.
@@ -122,6 +148,15 @@ impl Target for Service {
     fn run<'a>(&'a self, call: Call<'a>) -> Task<'a, Answer> {
         call.log.close_uncounted();
         Box::pin(async { Answer::error(502, "a service takes HTTP requests, and no invocations") })
+    }
+
+    fn exec(&self, command: embermesh_http::exec::Command) -> Option<TakeOver> {
+        let words = command.program_and_arguments();
+        let (name, arguments) = words.split_first()?;
+        let mut program = self.command(name, self.surroundings.get()?);
+        program.args(arguments);
+        let children = self.host.children.clone();
+        Some(Box::new(|connection| Box::pin(exec::run(children, program, command.terminal, connection))))
     }
 
     /// A shell passes no signal on, and ends before its children do. So the whole group is signalled and awaited. Then those

@@ -11,6 +11,7 @@ impl Node {
     pub(super) fn handle_changed(&mut self, spec: Arc<ActionSpec>) {
         self.want_cells(&spec, 0);
         let name = spec.action.clone();
+        self.end_one_offs(&name);
         let asks = &spec.constraints;
         // An action that is not in use on this node needs no state beyond the registry.
         if self.actions.contains_key(&name) || asks.min_warm > 0 || asks.tried_on.is_some() {
@@ -70,6 +71,7 @@ impl Node {
 
     pub(super) fn handle_deleted(&mut self, action: &ActionId, revision: &Revision) {
         self.void_price(action);
+        self.end_one_offs(action);
         if self.actions.get(action).is_some_and(|state| state.spec.revision < *revision) {
             self.end_action(action);
             self.abandon_switch(action);

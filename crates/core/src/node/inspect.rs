@@ -194,6 +194,10 @@ impl Node {
         !self.backlog.is_idle() || self.backlog.kept() > 0 || !self.requests.is_empty()
     }
 
+    pub fn is_adopting(&self, container: u64) -> bool {
+        self.pool.get(container).is_some_and(|container| container.state() == Lifecycle::Adopting)
+    }
+
     pub fn is_paused(&self, container: u64) -> bool {
         self.pool.get(container).is_some_and(|container| container.state() == Lifecycle::Paused)
     }

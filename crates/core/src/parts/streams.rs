@@ -11,11 +11,20 @@ use crate::time::Time;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Streams(BTreeMap<StreamId, Stream>);
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum StreamKind {
+    /// Its client opens it again after a cut.
+    Endless,
+    Transfer,
+    /// Its caller watches it, and can't take it up again.
+    Command,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Stream {
     began_at: Time,
     moved_at: Time,
-    is_transfer: bool,
+    kind: StreamKind,
     grace_ends: Option<Time>,
     timer: Option<Time>,
 }
@@ -25,8 +34,8 @@ impl Streams {
         self.0.keys().copied()
     }
 
-    pub(crate) fn add(&mut self, id: StreamId, is_transfer: bool, now: Time) {
-        self.0.insert(id, Stream { began_at: now, moved_at: now, is_transfer, grace_ends: None, timer: None });
+    pub(crate) fn add(&mut self, id: StreamId, kind: StreamKind, now: Time) {
+        self.0.insert(id, Stream { began_at: now, moved_at: now, kind, grace_ends: None, timer: None });
     }
 
     /// Returns when the stream's timer would have fired.
@@ -35,15 +44,15 @@ impl Streams {
     }
 
     /// Returns false if there is no such stream.
-    pub(crate) fn note_move(&mut self, id: StreamId, is_transfer: bool, now: Time) -> bool {
+    pub(crate) fn note_move(&mut self, id: StreamId, kind: StreamKind, now: Time) -> bool {
         let Some(stream) = self.0.get_mut(&id) else { return false };
         stream.moved_at = now;
-        stream.is_transfer = is_transfer;
+        stream.kind = kind;
         true
     }
 
     pub(crate) fn is_transfer_that_moved(&self, id: StreamId, since: Time) -> bool {
-        self.0.get(&id).is_some_and(|stream| stream.is_transfer && stream.moved_at >= since)
+        self.0.get(&id).is_some_and(|stream| stream.kind == StreamKind::Transfer && stream.moved_at >= since)
     }
 
     /// A grace that has begun is never extended. `None` calls it off.
@@ -57,8 +66,8 @@ impl Streams {
     pub(crate) fn end(&self, id: StreamId, cfg: &Config) -> Option<(Time, Cut)> {
         let stream = self.0.get(&id)?;
         let idle = (stream.moved_at + cfg.stream_idle_us + STREAM_REPORTS_US, Cut::Idle);
-        let old = (stream.began_at + cfg.stream_max_age_us, Cut::Age);
-        [idle, old].into_iter().chain(stream.grace_ends.map(|at| (at, Cut::Grace))).min_by_key(|(at, _)| *at)
+        let old = (stream.kind != StreamKind::Command).then_some((stream.began_at + cfg.stream_max_age_us, Cut::Age));
+        [idle].into_iter().chain(old).chain(stream.grace_ends.map(|at| (at, Cut::Grace))).min_by_key(|(at, _)| *at)
     }
 
     /// Returns when the stream's earlier timer would have fired.

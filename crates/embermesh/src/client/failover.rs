@@ -23,6 +23,11 @@ impl Client {
         let first = all.first()?.clone();
         Some(Self { failover: Some(Arc::new(Nodes { all, current: AtomicUsize::new(0) })), ..first })
     }
+
+    /// The client of the node that has answered last.
+    pub(crate) fn current(&self) -> &Self {
+        self.failover.as_ref().map_or(self, |nodes| &nodes.all[nodes.current.load(Ordering::Relaxed)])
+    }
 }
 
 impl Nodes {

@@ -12,20 +12,31 @@ use crate::output::Output;
 /// The exit codes that scripts rely on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Exit {
-    Ok = 0,
-    Failure = 1,
-    Usage = 2,
-    NotFound = 3,
+    Ok,
+    Failure,
+    Usage,
+    NotFound,
     /// Vetoed, or in conflict with existing state.
-    Conflict = 4,
+    Conflict,
     /// Unavailable or timed out.
-    Unavailable = 5,
-    NotAuthorised = 6,
+    Unavailable,
+    NotAuthorised,
+    /// That of a program in a container.
+    Program(u8),
 }
 
 impl From<Exit> for ExitCode {
     fn from(exit: Exit) -> Self {
-        Self::from(exit as u8)
+        Self::from(match exit {
+            Exit::Ok => 0,
+            Exit::Failure => 1,
+            Exit::Usage => 2,
+            Exit::NotFound => 3,
+            Exit::Conflict => 4,
+            Exit::Unavailable => 5,
+            Exit::NotAuthorised => 6,
+            Exit::Program(status) => status,
+        })
     }
 }
 
@@ -37,6 +48,7 @@ pub(crate) enum CommandError {
     Usage(String),
     /// A conflict with existing state.
     Conflict(String),
+    Unavailable(String),
     /// A file or input that can't be used.
     Input(String),
     /// Standard output can't be written.
@@ -49,6 +61,7 @@ impl CommandError {
             Self::Client(e) | Self::Hinted(e, _) => e.exit(),
             Self::Usage(_) => Exit::Usage,
             Self::Conflict(_) => Exit::Conflict,
+            Self::Unavailable(_) => Exit::Unavailable,
             Self::Input(_) => Exit::Failure,
             // The reader closed the pipe, as in `… | head -1`.
             Self::Output(e) if e.kind() == io::ErrorKind::BrokenPipe => Exit::Ok,
@@ -65,7 +78,7 @@ impl CommandError {
         let (code, hint) = match self {
             Self::Client(e) => (e.code(), e.hint()),
             Self::Hinted(e, hint) => (e.code(), Some(hint.clone())),
-            Self::Usage(_) | Self::Conflict(_) | Self::Input(_) | Self::Output(_) => (None, None),
+            _ => (None, None),
         };
         if let Some(code) = code {
             output.remark(&format!("code: {code}"));
@@ -94,7 +107,9 @@ impl fmt::Display for CommandError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Client(e) | Self::Hinted(e, _) => e.fmt(f),
-            Self::Usage(message) | Self::Conflict(message) | Self::Input(message) => f.write_str(message),
+            Self::Usage(message) | Self::Conflict(message) | Self::Unavailable(message) | Self::Input(message) => {
+                f.write_str(message)
+            }
             Self::Output(e) => write!(f, "standard output can't be written: {e}"),
         }
     }

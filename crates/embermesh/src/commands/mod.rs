@@ -15,6 +15,7 @@ mod deploy;
 mod doctor;
 mod env_file;
 mod error;
+mod exec;
 mod folder;
 mod in_hand;
 mod intent;
@@ -115,6 +116,7 @@ async fn dispatch(
         OperatorCommand::Trigger(command) => trigger::run(&connect.await?, command, output).await,
         OperatorCommand::Rule(command) => rule::run(&connect.await?, command, output).await,
         OperatorCommand::Invoke(args) => invoke::run(&connect.await?, args, output).await,
+        OperatorCommand::Exec(args) => exec::run(&connect.await?, args).await,
         OperatorCommand::Activation(command) => activation::run(&connect.await?, command, output).await,
         OperatorCommand::Status(nodes) => mesh::status(&connect.await?, &nodes, output).await,
         OperatorCommand::Ui(args) => ui::run(connect.await?, &args, output).await,

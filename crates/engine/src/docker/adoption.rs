@@ -5,13 +5,16 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 use std::{fs, io};
 
 use bollard::models::{ContainerSummary, ContainerSummaryStateEnum as State};
 use embermesh_host::data_dir::write_durably;
 
+use super::container::record::Record;
 use super::engine::Shared;
-use super::labels::{self, OUTBOUND};
+use super::keeper::{self, Absence};
+use super::labels::{self, OUTBOUND, VOLUME};
 use super::meter::Meter;
 use crate::memory::{Charge, Held};
 use crate::{ContainerSpec, EngineError, Found};
@@ -23,6 +26,13 @@ const IDLE: &str = "idle-at-last-stop";
 #[derive(Debug, Clone)]
 pub(super) struct Leftover {
     pub(super) label: String,
+    /// What a service that can be adopted has.
+    pub(super) record: Option<Record>,
+    /// Only a service has one.
+    pub(super) stop_timeout: Option<Duration>,
+    pub(super) volume: Option<String>,
+    pub(super) alone_since_ms: Option<u64>,
+    was_running: bool,
     pub(super) docker_id: String,
     pub(super) paused: bool,
     /// What a paused container holds, and its limit in MB.
@@ -36,15 +46,20 @@ pub(super) struct Leftover {
 }
 
 impl Leftover {
+    /// As [`Found`] has it.
+    pub(super) fn id(&self) -> &str {
+        self.record.as_ref().map_or(&self.label, |record| &record.id)
+    }
+
     pub(super) fn found(&self) -> Found {
         Found {
-            id: self.label.clone(),
+            id: self.id().to_owned(),
             namespace: self.namespace.clone(),
             action: self.action.clone(),
             revision: self.revision.clone(),
             paused: self.paused,
-            was_running: false,
-            epochs: Vec::new(),
+            was_running: self.was_running,
+            epochs: self.record.as_ref().map(|record| record.epochs.clone()).unwrap_or_default(),
             charge_mb: self.held.map(|(held, limit_mb)| Charge::new(held, limit_mb).mb),
             swap_mb: self.held.map_or(0, |(held, _)| held.swap_mb()),
         }
@@ -53,13 +68,13 @@ impl Leftover {
 
 impl Shared {
     /// Lists the containers that could be adopted. Removes those that have exited or serve no action.
-    pub(super) async fn list_leftovers(&self) -> Result<Vec<Leftover>, EngineError> {
+    pub(super) async fn list_leftovers(&self, absence: &Absence) -> Result<Vec<Leftover>, EngineError> {
         let record = fs::read_to_string(self.config.root.join(IDLE)).unwrap_or_default();
         let idle: BTreeSet<String> = record.lines().map(str::to_owned).collect();
         let (mut leftovers, mut useless) = (Vec::new(), Vec::new());
         for listed in self.api.list(&self.owner.filter()).await? {
             let Some(label) = self.owner.own_id(&listed) else { continue };
-            match self.read_leftover(&listed, label, &idle) {
+            match self.read_leftover(&listed, label, &idle, absence) {
                 Some(found) if found.paused => {
                     leftovers.push(Leftover { held: self.measure(&found.docker_id).await, ..found })
                 }
@@ -84,7 +99,13 @@ impl Shared {
         Some((held, limit_mb))
     }
 
-    fn read_leftover(&self, listed: &ContainerSummary, label: String, idle: &BTreeSet<String>) -> Option<Leftover> {
+    fn read_leftover(
+        &self,
+        listed: &ContainerSummary,
+        label: String,
+        idle: &BTreeSet<String>,
+        absence: &Absence,
+    ) -> Option<Leftover> {
         let paused = match listed.state? {
             State::RUNNING => false,
             State::PAUSED => true,
@@ -95,6 +116,11 @@ impl Shared {
         let (namespace, action) = action.split_once('/')?;
         Some(Leftover {
             docker_id: listed.id.clone()?,
+            record: Record::read(&self.folder(&label).ok()?),
+            stop_timeout: labels::stop_timeout(listed),
+            volume: listed.labels.as_ref()?.get(VOLUME).cloned(),
+            alone_since_ms: absence.began_ms(),
+            was_running: absence.was_running.contains(listed.id.as_ref()?),
             paused,
             held: None,
             idle: idle.contains(&label),
@@ -114,17 +140,29 @@ impl Shared {
                 "docker.outbound, services.reach or limits.strict has changed since its start".into(),
             ));
         }
-        let runs = container.adopt(self, spec, leftover.idle).await?;
-        container.enforce_allowance(self, spec);
-        Ok(runs)
+        let adopted = container.adopt(self, spec, &leftover).await;
+        match adopted {
+            Ok(_) => container.enforce_allowance(self, spec),
+            Err(_) => self.stop_if_service(&leftover).await,
+        }
+        adopted
+    }
+
+    async fn stop_if_service(&self, leftover: &Leftover) {
+        if let Some(stop_timeout) = leftover.stop_timeout
+            && let Err(error) = keeper::stop_service(&self.api, &leftover.docker_id, stop_timeout).await
+        {
+            tracing::warn!(was = leftover.id(), %error, "a service of an earlier agent run is killed");
+        }
     }
 
     pub(super) async fn discard(&self, found: &Found) -> Result<(), EngineError> {
-        let leftover = self.leftovers().iter().find(|leftover| leftover.label == found.id).cloned();
+        let leftover = self.leftovers().iter().find(|leftover| leftover.id() == found.id).cloned();
         let leftover = leftover.ok_or_else(|| EngineError::Unknown(found.id.clone()))?;
+        self.stop_if_service(&leftover).await;
         let removed = self.remove_unknown(&leftover.label, &leftover.docker_id).await;
         // Only now may the monitor take it for unknown. If the removal has failed, its next listing retries.
-        self.take_leftover(&found.id);
+        self.take_leftover(&leftover.label);
         removed
     }
 

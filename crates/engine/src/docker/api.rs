@@ -30,7 +30,7 @@ pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for a pause or an unpause.
 const PAUSE: Duration = Duration::from_secs(5);
 /// Timeout for a create, a start or a removal.
-const CHANGE: Duration = Duration::from_secs(30);
+pub(super) const CHANGE: Duration = Duration::from_secs(30);
 /// Poll interval while another call is removing the container.
 const REMOVED_POLL: Duration = Duration::from_millis(20);
 /// Bollard's own timeout for response headers. Longer than all timeouts here.

@@ -10,12 +10,14 @@
 
 mod adopted;
 mod cell;
+mod exec;
 mod files;
 mod freezer_state;
 mod growth;
 mod lines;
 mod outbound;
 mod pausing;
+pub(super) mod record;
 mod service;
 mod start;
 pub(super) mod volume;
@@ -32,6 +34,7 @@ use tokio::sync::{Mutex as AsyncMutex, SetOnce};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::DockerEngineConfig;
 use super::api::Failure;
 use super::engine::Shared;
 use super::meter::Meter;
@@ -74,6 +77,10 @@ pub(super) struct Container {
     has_firewall: bool,
     /// Only a service has one.
     pub(super) server: Option<Server>,
+    /// Its command is its first process, so Docker starts it only for that.
+    is_one_off: bool,
+    /// Of a service: the settings that it keeps for life.
+    terms: String,
     warden_id: OnceLock<String>,
     concurrency: usize,
     max_answer_bytes: usize,
@@ -105,7 +112,7 @@ pub(super) struct Container {
 }
 
 impl Container {
-    pub(super) fn new(spec: &ContainerSpec, folder: Folder) -> Self {
+    pub(super) fn new(spec: &ContainerSpec, folder: Folder, config: &DockerEngineConfig) -> Self {
         Self {
             id: spec.id.clone(),
             label: spec.id.clone(),
@@ -116,6 +123,8 @@ impl Container {
             custom_image: spec.runtime.is_image(),
             has_firewall: labels::outbound(spec).is_some(),
             server: Server::of(spec),
+            is_one_off: spec.one_off().is_some(),
+            terms: record::terms(spec, config),
             warden_id: OnceLock::new(),
             concurrency: spec.concurrency as usize,
             max_answer_bytes: call::max_answer_bytes(spec),
@@ -305,7 +314,8 @@ impl Container {
     }
 
     fn report_end(self: &Arc<Self>, engine: &Arc<Shared>, how: String, code: Option<i64>) {
-        if self.removal.is_cancelled() || self.has_ended() {
+        // The caller of a one-off command hears of its end, and then has the container removed.
+        if self.removal.is_cancelled() || self.has_ended() || self.is_one_off {
             return;
         }
         let (engine, container) = (engine.clone(), self.clone());

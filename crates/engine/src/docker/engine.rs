@@ -12,6 +12,8 @@ use bytes::Bytes;
 use embermesh_host::boxed::boxed;
 use embermesh_host::supervision::vital;
 use embermesh_host::{pace, processor};
+use embermesh_http::Stream;
+use embermesh_http::exec::Command;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use http::{Request, Response};
@@ -26,6 +28,7 @@ use super::container::{self, Container};
 use super::flavour::Flavour;
 use super::images::ImageStore;
 use super::isolation::Isolation;
+use super::keeper::{Absence, Keeper};
 use super::labels::{self, Owner};
 use super::parent::Parent;
 use super::subnet::Subnet;
@@ -46,6 +49,8 @@ use crate::{
 const OUTAGE_WAIT: Duration = Duration::from_secs(3);
 /// More concurrent removals would only queue inside the engine and delay starts.
 const PARALLEL_REMOVALS: usize = 4;
+/// Each needs a container that no limit or quota counts.
+const PARALLEL_HANG_UPS: usize = 4;
 /// Timeout for removing all containers at shutdown.
 const SHUTDOWN: Duration = Duration::from_secs(60);
 
@@ -54,6 +59,7 @@ const SHUTDOWN: Duration = Duration::from_secs(60);
 pub struct DockerEngine {
     shared: Arc<Shared>,
     growth_check: Result<(), String>,
+    keeper: Option<Keeper>,
 }
 
 /// State shared by the engine, the monitor and the container tasks.
@@ -72,6 +78,7 @@ pub(super) struct Shared {
     pub(super) owner: Owner,
     pub(super) images: ImageStore,
     pub(super) removals: Semaphore,
+    pub(super) hang_ups: Semaphore,
     /// Why the engine is unavailable, if it is.
     pub(super) trouble: watch::Sender<Option<String>>,
     pub(super) stop: CancellationToken,
@@ -125,6 +132,7 @@ impl DockerEngine {
             config,
             roots,
             removals: Semaphore::new(PARALLEL_REMOVALS),
+            hang_ups: Semaphore::new(PARALLEL_HANG_UPS),
             trouble: watch::Sender::new(None),
             stop: CancellationToken::new(),
             blocked_subnets: RwLock::default(),
@@ -134,7 +142,8 @@ impl DockerEngine {
             leftovers: Mutex::default(),
         });
         shared.try_refresh_blocked_subnets().await;
-        let leftovers = shared.list_leftovers().await?;
+        let (keeper, absence) = shared.start_keeper().await.unzip();
+        let leftovers = shared.list_leftovers(&absence.unwrap_or_default()).await?;
         shared
             .roots
             .clear(|name| leftovers.iter().any(|leftover| leftover.label == name))
@@ -144,7 +153,7 @@ impl DockerEngine {
         tokio::spawn(vital(meter::watch(shared.clone())));
         let engine = shared.clone();
         tokio::spawn(async move { engine.check_isolation_at_startup().await });
-        Ok(Self { shared, growth_check })
+        Ok(Self { shared, growth_check, keeper })
     }
 }
 
@@ -194,7 +203,7 @@ impl Engine for DockerEngine {
         let (caller, started) = oneshot::channel();
         let needs = Needs { links: spec.has_bundle, ..Needs::default() };
         let folder = self.shared.roots.new_folder(&spec.id, needs).await.map_err(EngineError::Refused)?;
-        let container = self.shared.table.insert(&spec.id, Container::new(&spec, folder))?;
+        let container = self.shared.table.insert(&spec.id, Container::new(&spec, folder, &self.shared.config))?;
         tokio::spawn(container::start_container(self.shared.clone(), container, spec, caller));
         started.await.unwrap_or_else(|_| Err(EngineError::shutting_down()))
     }
@@ -330,6 +339,10 @@ impl Services for DockerEngine {
         self.shared.table.get(id)?.request(request).await
     }
 
+    async fn exec(&self, id: &str, command: &Command) -> Result<Box<dyn Stream>, EngineError> {
+        self.shared.table.get(id)?.exec(self.shared.clone(), command).await
+    }
+
     async fn check_ready(&self, id: &str) -> Result<(), EngineError> {
         self.shared.table.get(id)?.check_ready().await
     }
@@ -439,12 +452,12 @@ impl Adoption for DockerEngine {
     }
 
     fn adopts_services(&self) -> bool {
-        false
+        self.keeper.is_some() && self.shared.config.max_absence.is_some_and(|it| !it.is_zero())
     }
 
-    async fn hand_over(&self, idle: &[String]) {
-        // A service's network ends with this agent.
-        let services = self.shared.table.close().into_iter().filter(|container| container.server.is_some());
+    async fn hand_over(&self, idle: &[String], with_services: bool) {
+        let all = self.shared.table.close().into_iter();
+        let services = all.filter(|container| container.server.is_some() && !with_services);
         let ends = services.map(|container| async move {
             container.stop(&self.shared, true).await;
             timeout(SHUTDOWN, container.remove(&self.shared)).await
@@ -457,6 +470,11 @@ impl Adoption for DockerEngine {
     async fn found(&self) -> Result<Vec<Found>, EngineError> {
         // Startup is now committed: the agent holds its ports and its node id.
         self.shared.forget_idle_record();
+        if let Some(keeper) = &self.keeper
+            && let Err(error) = keeper.end_absence().await
+        {
+            tracing::warn!(%error, "services may end as soon as this agent does");
+        }
         Ok(self.shared.leftovers().iter().map(Leftover::found).collect())
     }
 
@@ -474,6 +492,11 @@ impl Adoption for DockerEngine {
 }
 
 impl Shared {
+    async fn start_keeper(&self) -> Option<(Keeper, Absence)> {
+        let started = Keeper::start(&self.config, &self.api, self.config.max_absence?).await;
+        started.inspect_err(|error| tracing::warn!(%error, "services will not outlive a restart of this agent")).ok()
+    }
+
     /// Fails if this engine is known to be unable to run custom images.
     pub(super) fn supports_custom_images(&self) -> Result<(), EngineError> {
         if self.flavour.rootless {
@@ -548,14 +571,14 @@ impl Shared {
     pub(super) fn insert_leftover(
         &self,
         spec: &ContainerSpec,
-        label: &str,
+        id: &str,
     ) -> Result<(Arc<Container>, Leftover), EngineError> {
-        let folder = self.folder(label)?;
         let mut leftovers = self.leftovers();
-        let unknown = || EngineError::Unknown(label.to_owned());
-        let leftover = leftovers.iter().find(|leftover| leftover.label == label).cloned().ok_or_else(unknown)?;
-        let container = self.table.insert(&spec.id, Container::from_leftover(spec, &leftover, folder))?;
-        leftovers.retain(|leftover| leftover.label != label);
+        let unknown = || EngineError::Unknown(id.to_owned());
+        let leftover = leftovers.iter().find(|leftover| leftover.id() == id).cloned().ok_or_else(unknown)?;
+        let folder = self.folder(&leftover.label)?;
+        let container = self.table.insert(&spec.id, Container::from_leftover(spec, &leftover, folder, &self.config))?;
+        leftovers.retain(|other| other.label != leftover.label);
         Ok((container, leftover))
     }
 

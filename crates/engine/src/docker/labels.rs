@@ -1,8 +1,10 @@
 //! Names and labels: which containers are this agent's.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use bollard::models::ContainerSummary;
+use serde::{Deserialize, Serialize};
 
 use super::DockerEngineConfig;
 use crate::{ContainerSpec, Runtime};
@@ -21,13 +23,17 @@ pub(super) const UPLOAD: &str = "embermesh.upload";
 pub(super) const UPLOAD_OWNER: &str = "embermesh.upload.instance";
 /// Marks a function's container that has a network, with the exceptions of its firewall.
 pub(super) const OUTBOUND: &str = "embermesh.outbound";
+/// Marks a service's container, with its stop timeout in milliseconds.
+const STOP_TIMEOUT: &str = "embermesh.stop-timeout";
+/// On each container that has a volume, with its id.
+pub(super) const VOLUME: &str = "embermesh.volume";
 /// Marks a bridge that an agent created.
 pub(super) const NETWORK: &str = "embermesh.network";
 /// Marks isolation check containers. They belong to no agent and remove themselves.
 pub(super) const ISOLATION: &str = "embermesh.isolation";
 
 /// Who owns a container.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Owner {
     cluster: String,
     node_id: String,
@@ -42,6 +48,10 @@ impl Owner {
     /// The container's name on the engine.
     pub(super) fn name(&self, id: &str) -> String {
         format!("embermesh-{}-{id}", self.cluster)
+    }
+
+    pub(super) fn warden_name(&self, id: &str) -> String {
+        format!("{}-network", self.name(id))
     }
 
     pub(super) fn labels(&self, spec: &ContainerSpec) -> HashMap<String, String> {
@@ -59,7 +69,9 @@ impl Owner {
         ];
         let known = all.into_iter().filter(|(key, _)| !(spec.is_cell() && [ACTION, REVISION].contains(key)));
         let outbound = outbound(spec).map(|reach| (OUTBOUND.to_owned(), reach));
-        known.map(|(key, value)| (key.to_owned(), value.to_owned())).chain(outbound).collect()
+        let service =
+            spec.service.as_ref().map(|it| (STOP_TIMEOUT.to_owned(), it.stop_timeout.as_millis().to_string()));
+        known.map(|(key, value)| (key.to_owned(), value.to_owned())).chain(outbound).chain(service).collect()
     }
 
     /// Selects this agent's containers in the engine's listings and events.
@@ -86,6 +98,11 @@ impl Owner {
         let labels = listed.labels.as_ref()?;
         Some((labels.get(ACTION)?.clone(), labels.get(REVISION)?.clone()))
     }
+}
+
+/// `None` for a function, and for a service of version 0.5.
+pub(super) fn stop_timeout(listed: &ContainerSummary) -> Option<Duration> {
+    listed.labels.as_ref()?.get(STOP_TIMEOUT)?.parse().ok().map(Duration::from_millis)
 }
 
 /// The value of [`OUTBOUND`].

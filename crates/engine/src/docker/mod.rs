@@ -11,6 +11,7 @@
 //! - `container`: one container: its start, its calls, pause and resume, its end.
 //! - `spec`: the create request: limits, rights, mounts, command.
 //! - `adoption`: finds, adopts, discards and hands over containers across restarts of the agent.
+//! - `keeper`: the process that pauses the services while there is no agent.
 //! - `labels`: which containers are this agent's. Nothing else is ever touched.
 //! - `images`: chooses and pulls images; `executable` makes one of this program, and `uploads` loads those of users.
 //! - `tags`: when a tag is resolved again.
@@ -35,6 +36,7 @@ mod first_process;
 mod flavour;
 mod images;
 mod isolation;
+mod keeper;
 mod labels;
 mod meter;
 mod monitor;
@@ -54,6 +56,7 @@ pub use baseline::Baseline;
 pub use engine::{DockerEngine, remove_cluster};
 pub use executable::{executable_archive, executable_digest};
 pub use isolation::{NEIGHBOUR, neighbour};
+pub use keeper::{KEEPER, keep};
 
 /// How an engine is set up.
 #[derive(Debug, Clone)]
@@ -92,6 +95,8 @@ pub struct DockerEngineConfig {
     pub shared_limit: Option<SharedLimit>,
     /// Without it, each container unpacks its archive itself.
     pub unpack: Option<&'static dyn Unpack>,
+    /// How long services wait for the next agent. With it, `binary` has to know [`KEEPER`].
+    pub max_absence: Option<Duration>,
 }
 
 impl DockerEngineConfig {
@@ -122,6 +127,7 @@ impl DockerEngineConfig {
             max_files: 1024,
             shared_limit: None,
             unpack: None,
+            max_absence: None,
         }
     }
 }

@@ -19,7 +19,7 @@ pub(super) const PROGRAM: &str = "/embermesh";
 pub(super) const SOCKET_FOLDER: &str = "/run/embermesh";
 /// Where the proxy relays calls of the API, on the container's own loopback.
 const RELAYED_API_URL: &str = "http://127.0.0.1:3233";
-const WARDEN_MEMORY_BYTES: i64 = 64 << 20;
+const HELPER_MEMORY_BYTES: i64 = 64 << 20;
 const PYTHON: &str = "/usr/bin/python3";
 const NODEJS: &str = "/usr/bin/node";
 const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -105,7 +105,7 @@ pub(super) fn body(
     }
 }
 
-/// The create request for the warden of a service's network. It exits with its agent, and the engine then removes it.
+/// The create request for the warden of a service's network. The engine removes it when it exits.
 pub(super) fn warden_body(
     config: &DockerEngineConfig,
     flavour: Flavour,
@@ -126,7 +126,7 @@ pub(super) fn warden_body(
             network_mode: network,
             userns_mode: Some("host".to_owned()),
             auto_remove: Some(true),
-            memory: Some(WARDEN_MEMORY_BYTES),
+            memory: Some(HELPER_MEMORY_BYTES),
             readonly_rootfs: Some(true),
             binds,
             mounts,
@@ -134,6 +134,32 @@ pub(super) fn warden_body(
             // It gives these up once the firewall stands.
             cap_add: Some(["NET_ADMIN", "SETGID", "SETUID"].map(str::to_owned).into()),
             security_opt: Some(vec!["no-new-privileges".to_owned()]),
+            ..HostConfig::default()
+        }),
+        ..ContainerCreateBody::default()
+    }
+}
+
+/// The create request for a helper that ends the processes of a command, which Docker can't. The engine removes it afterwards.
+pub(super) fn hang_up_body(config: &DockerEngineConfig, image: String, command: Vec<String>) -> ContainerCreateBody {
+    ContainerCreateBody {
+        image: Some(image),
+        labels: Some(cluster_labels(&config.cluster)),
+        user: Some("0:0".to_owned()),
+        entrypoint: Some(vec![PROGRAM.to_owned()]),
+        cmd: Some(command),
+        host_config: Some(HostConfig {
+            network_mode: Some("none".to_owned()),
+            // Docker tells a command's pid only as the host sees it. Here no tenant's process sees the helper.
+            pid_mode: Some("host".to_owned()),
+            userns_mode: Some("host".to_owned()),
+            auto_remove: Some(true),
+            memory: Some(HELPER_MEMORY_BYTES),
+            readonly_rootfs: Some(true),
+            cap_drop: Some(vec!["ALL".to_owned()]),
+            // To read the variables of other users' processes, and to signal them.
+            cap_add: Some(["DAC_READ_SEARCH", "KILL", "SYS_PTRACE"].map(str::to_owned).into()),
+            security_opt: Some(vec!["no-new-privileges".to_owned(), "label=disable".to_owned()]),
             ..HostConfig::default()
         }),
         ..ContainerCreateBody::default()

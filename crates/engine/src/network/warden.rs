@@ -2,14 +2,17 @@
 //! passes through it. With Docker it is `__network` in a second container, and otherwise a thread of the supervisor.
 //!
 //! The warden first writes a line of JSON that says whether the network is up. Then it answers questions of one byte,
-//! and exits when the agent closes the connection or dies.
+//! until the agent closes the connection or dies. With Docker it then dials the next agent, since its exit ends the network.
 
 use std::io::{self, IoSlice, Read, Write};
 use std::net::Ipv4Addr;
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
 use nix::unistd::{setgid, setuid};
@@ -26,6 +29,7 @@ pub(super) const IPV4_SOCKET: u8 = b'4';
 pub(super) const IPV6_SOCKET: u8 = b'6';
 pub(super) const LISTENERS: u8 = b'l';
 const MOST_LISTENERS: usize = 1000;
+const DIAL_EVERY: Duration = Duration::from_millis(100);
 const DOCKERS_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 
 /// The argument of `__network`, as JSON.
@@ -35,6 +39,8 @@ pub(crate) struct Plan {
     pub(crate) socket: PathBuf,
     pub(crate) user: (u32, u32),
     pub(crate) firewall: Firewall,
+    /// How long it waits for the next agent.
+    pub(crate) patience: Duration,
 }
 
 /// `args` are those after `__network`. To be called before the process has any other thread.
@@ -48,11 +54,28 @@ pub fn run(mut args: impl Iterator<Item = String>) -> ExitCode {
     }
 }
 
-fn keep(Plan { socket, user: (user, group), firewall }: Plan) -> io::Result<()> {
+fn keep(Plan { socket, user: (user, group), firewall, patience }: Plan) -> io::Result<()> {
     let network = firewall.install().and_then(|()| visitor::add_routes());
     setgid(group.into())?;
     setuid(user.into())?;
-    serve(UnixStream::connect(socket)?, network)
+    let is_up = network.is_ok();
+    let mut served = serve(UnixStream::connect(&socket)?, network);
+    while is_up && let Some(agent) = next_agent(&socket, patience) {
+        served = serve(agent, Ok(()));
+    }
+    served
+}
+
+/// `None` if none has come, or the container's folder has been removed.
+fn next_agent(socket: &Path, patience: Duration) -> Option<UnixStream> {
+    let began = Instant::now();
+    while began.elapsed() < patience && socket.parent()?.metadata().ok()?.nlink() > 0 {
+        thread::sleep(DIAL_EVERY);
+        if let Ok(agent) = UnixStream::connect(socket) {
+            return Some(agent);
+        }
+    }
+    None
 }
 
 /// Answers for this process's network. `set_up` is the outcome of making it.

@@ -1,6 +1,7 @@
 //! One container as the agent sees it, and the calls to it. Its [`lifecycle`] task owns its processes.
 
 mod adopted;
+mod exec;
 pub(super) mod lifecycle;
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -40,6 +41,7 @@ pub(super) struct Container {
     used: Arc<MemoryUse>,
     /// Only a service has one.
     server: Option<Server>,
+    is_one_off: bool,
     /// A stem cell keeps this listener until it knows its namespace.
     siblings: Mutex<Option<TcpListener>>,
     /// Cancelled when no process is left.
@@ -86,6 +88,7 @@ impl Container {
             folder,
             used: spec.memory_use.clone(),
             server: Server::of(spec),
+            is_one_off: spec.one_off().is_some(),
             siblings: Mutex::default(),
             gone: CancellationToken::new(),
             action: OnceLock::new(),
@@ -136,6 +139,9 @@ impl Container {
         let began = Instant::now();
         let stalled_before = self.used.stalled();
         let reply = self.post("/init", body, patience, Connecting::UntilTimeout).await?;
+        if self.is_one_off {
+            return Ok(reply);
+        }
         if let Some(server) = self.server.as_ref().filter(|_| reply.status == 200) {
             let container = self.clone();
             let processes =

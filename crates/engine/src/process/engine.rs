@@ -12,6 +12,8 @@ use bytes::Bytes;
 use embermesh_host::boxed::boxed;
 use embermesh_host::supervision::vital;
 use embermesh_host::{pace, processor};
+use embermesh_http::Stream;
+use embermesh_http::exec::Command;
 use futures::future::{BoxFuture, join_all};
 use http::{Request, Response};
 use parking_lot::Mutex;
@@ -322,7 +324,7 @@ impl Adoption for ProcessEngine {
         !self.shared.config.max_absence.is_zero()
     }
 
-    async fn hand_over(&self, _idle: &[String]) {
+    async fn hand_over(&self, _idle: &[String], _with_services: bool) {
         self.shared.hands_over.store(true, Ordering::Release);
         self.remove_all(&self.shared.table.close()).await;
     }
@@ -410,6 +412,10 @@ impl Preparation for ProcessEngine {
 impl Services for ProcessEngine {
     async fn request(&self, id: &str, request: Request<Body>) -> Result<Response<Body>, EngineError> {
         self.shared.table.get(id)?.request(request).await
+    }
+
+    async fn exec(&self, id: &str, command: &Command) -> Result<Box<dyn Stream>, EngineError> {
+        self.shared.table.get(id)?.exec(command).await
     }
 
     async fn check_ready(&self, id: &str) -> Result<(), EngineError> {

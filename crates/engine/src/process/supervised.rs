@@ -103,7 +103,9 @@ impl Supervised {
     pub(super) fn kill(&mut self) {
         match &mut self.child {
             Some(child) => drop(child.start_kill()),
-            None => _ = kill(Pid::from_raw(self.pid), Signal::SIGKILL),
+            // Once its connection has closed, the pid may be another process's.
+            None if self.tether.is_some() => _ = kill(Pid::from_raw(self.pid), Signal::SIGKILL),
+            None => {}
         }
     }
 

@@ -75,6 +75,12 @@ pub(crate) struct Reached {
     asks_plainly: bool,
 }
 
+impl Reached {
+    pub(crate) fn port(self) -> u16 {
+        self.address.port()
+    }
+}
+
 /// Why a program is not ready.
 struct Unready {
     why: String,

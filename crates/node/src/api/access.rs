@@ -1,14 +1,18 @@
 //! Who may call a route of a secured node.
 
 use std::future::ready;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use embermesh_core::api_keys::{Denied, Right};
 use embermesh_http::{Content, Headers, Response};
 use futures::StreamExt as _;
+use futures::future::select;
 use http::StatusCode;
+use tokio::time::sleep;
 
 use super::error::ApiError;
 use super::request::Request;
@@ -17,6 +21,7 @@ use crate::telemetry::metrics::security::ApiRefusals;
 
 /// Room for a decoded key, which has 101 bytes.
 pub(super) const KEY_BYTES: usize = 128;
+const REVOCATION_POLL: Duration = Duration::from_secs(1);
 
 /// What a route demands. If its path has a `{namespace}`, the key must also be allowed there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,12 +80,23 @@ impl Guard {
         self.authenticator.identify(sent_key(headers, &mut [0; KEY_BYTES])?, is_local)
     }
 
-    /// Ends a streamed response when its key is revoked.
+    /// Ends a streamed response or an upgraded connection when its key is revoked.
     pub(super) fn until_revoked(&self, key: KeyKind, body: Content) -> Content {
         match (key, body) {
             (KeyKind::User(id), Content::Stream(pieces)) => {
                 let authenticator = self.authenticator.clone();
                 Content::Stream(pieces.take_while(move |_| ready(!authenticator.is_revoked(id))).boxed())
+            }
+            (KeyKind::User(id), Content::Upgrade(take_over)) => {
+                let authenticator = self.authenticator.clone();
+                let revoked = async move {
+                    while !authenticator.is_revoked(id) {
+                        sleep(REVOCATION_POLL).await;
+                    }
+                };
+                Content::Upgrade(Box::new(|connection| {
+                    Box::pin(async { drop(select(take_over(connection), pin!(revoked)).await) })
+                }))
             }
             (_, body) => body,
         }

@@ -24,6 +24,7 @@
 //! | `trust` | tokens, issuers, ejection and rotation |
 //! | `mesh`, `nodes`, `events` | mesh state, operator commands and the event stream |
 //! | `overview`, [`page`] | the mesh at a glance, and the page that shows it |
+//! | `exec` | commands in the containers of services |
 //! | `faults` | fault injection |
 //! | `health` | `/livez`, `/readyz`, `/metrics` |
 //! | `callback` | OpenWhisk's paths for actions in containers without a network |
@@ -53,6 +54,7 @@ use crate::invoke::Invoker;
 use crate::operate::Operations;
 use crate::peers::membership::Membership;
 use crate::security::Security;
+use crate::services::Services;
 
 mod about;
 mod acceptor;
@@ -71,6 +73,7 @@ mod deploy;
 mod entities;
 mod error;
 mod events;
+mod exec;
 mod faults;
 mod health;
 mod invoke;
@@ -127,6 +130,7 @@ pub(crate) struct Backend {
     pub(crate) events: Arc<Events>,
     pub(crate) records: Arc<Records>,
     pub(crate) operations: Arc<Operations>,
+    pub(crate) services: Arc<Services>,
     pub(crate) membership: Arc<Membership>,
     pub(crate) security: Arc<Security>,
     pub(crate) rooms: Arc<Rooms>,

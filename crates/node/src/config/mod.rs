@@ -202,7 +202,7 @@ pub struct EngineSection {
     pub cell_memory: Option<ByteSize>,
     /// The maximum number of concurrent container starts. Default 4.
     pub parallel_starts: u32,
-    /// How long the `process` engine's containers wait for an agent that restarts or has crashed. Default `5m`.
+    /// How long paused containers wait for an agent that restarts or has crashed. Default `5m`.
     #[serde(with = "values::duration")]
     pub max_absence: Duration,
     /// The most processes and threads of one container together. Default 1024.

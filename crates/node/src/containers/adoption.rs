@@ -109,18 +109,21 @@ impl Containers {
             Ok(spec) => spec,
             Err(why) => {
                 self.discard_in_engine(&found).await;
+                if !self.context.driver().look(|core| core.is_adopting(container)) {
+                    return self.forget(container);
+                }
                 return self.not_adopted(container, &found, &EngineError::Refused(why));
             }
         };
         let id = spec.id.clone();
         let adopted = async { self.adoption()?.adopt(&found, spec).await }.await;
-        if self.get(container).is_none() {
-            // The core has given it up before the engine knew it by that id. No other task would remove it.
+        if !self.context.driver().look(|core| core.is_adopting(container)) {
+            // The core has given it up, perhaps before the engine knew it by that id. No other task would remove it.
             if let Some(services) = self.engine().services() {
                 services.stop(&id, true).await;
             }
             self.engine().remove(&id).await.ok();
-            return;
+            return self.forget(container);
         }
         match adopted {
             Ok(0) => self.adopted(container, &found),

@@ -40,9 +40,10 @@ impl Serialize for Code<'_> {
     }
 }
 
-/// The body of `/init`. Source text is sent as it is, anything else as base64.
+/// The body of `/init`. Source text is sent as it is, anything else as base64. A one-off container has an empty `main`.
 pub(crate) fn init_body(
     action: &Action,
+    is_one_off: bool,
     variables: &BTreeMap<String, String>,
     code: Option<&[u8]>,
     unpacked: Option<Unpacked>,
@@ -53,6 +54,7 @@ pub(crate) fn init_body(
     let is_source = matches!(action.kind, Kind::Python | Kind::NodeJs | Kind::Blackbox)
         && action.code().is_none_or(|code| !code.archive);
     let command = action.service().and_then(|service| service.run.as_deref());
+    let command = if is_one_off { Some("") } else { command };
     let main = command.unwrap_or(action.program().map_or("", |program| &program.main));
     let code = code.map_or(Code::Text(""), |code| match std::str::from_utf8(code) {
         Ok(text) if is_source => Code::Text(text),
@@ -136,7 +138,7 @@ mod tests {
     #[test]
     fn an_image_is_told_the_name_of_the_usual_function() {
         for (kind, told) in [("blackbox", "main"), ("python:3", "")] {
-            let body = init_body(&action(kind), &BTreeMap::new(), None, None, None, 1);
+            let body = init_body(&action(kind), false, &BTreeMap::new(), None, None, None, 1);
             assert_eq!(serde_json::from_slice::<Value>(&body).unwrap()["value"]["main"], told, "{kind}");
         }
     }

@@ -31,6 +31,9 @@ impl LocalContainer {
 impl Containers {
     pub(super) async fn check_readiness(&self, container: u64) {
         let Some((local, engine)) = self.get(container).zip(self.engine.services()) else { return };
+        if local.is_one_off.load(Ordering::Relaxed) {
+            return self.context.step(Input::ReadinessChecked { container, outcome: Readiness::Ready });
+        }
         let stalled_before = local.memory_use.stalled();
         let faults_before = local.memory_use.faults();
         let waited_for_pages = || {
@@ -94,7 +97,7 @@ impl Containers {
         self.log_line(&local, &format!("the container has ended: {cause}"));
     }
 
-    fn log_line(&self, local: &LocalContainer, text: &str) {
+    pub(super) fn log_line(&self, local: &LocalContainer, text: &str) {
         let service = ActionId::new(&local.entry.namespace, &local.entry.name);
         self.service_logs.add(service, &local.id, &format!("embermesh: {text}"));
     }

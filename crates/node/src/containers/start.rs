@@ -5,7 +5,6 @@ use std::fs::File;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use embermesh_core::input::StartFailure;
 use embermesh_core::{ActionId, Input, Revision};
 use embermesh_engine::archives::{Archive, ArchiveError, Packed, Unpacked};
@@ -114,6 +113,9 @@ impl Containers {
     ) -> Result<(), Failure> {
         let newest = self.actions.registry().get_any(action.namespace(), action.name());
         let current = newest.as_ref().and_then(Action::of).filter(|entry| Revision::from(&entry.revision) == *revision);
+        // Read first: without it, a trial that has just ended would start its server.
+        let one_off = self.trials.one_off(action);
+        let is_one_off = one_off.is_some();
         let Some(entry) = current.cloned().or_else(|| self.trials.start(action)) else {
             // The action changed just after the call read it. Update the core, so that queued calls use the newest
             // revision.
@@ -130,7 +132,9 @@ impl Containers {
         };
         let asked = Instant::now();
         let mut spec = self.register_container(container, &entry, program, allowance_mb);
-        if self.trials.has(action) {
+        if let Some(command) = one_off {
+            self.make_one_off(container, command, &mut spec);
+        } else if self.trials.has(action) {
             self.hurry_switch(&entry, &mut spec);
         }
         let id = spec.id.clone();
@@ -168,16 +172,13 @@ impl Containers {
         let local = self.get(container).ok_or_else(given_up)?;
         let failed = |error: String| (StartFailure::Init, local.log.masked(&error));
         let variables = self.variables(container, &entry, volume.as_deref()).await?;
-        let body = self
-            .prepare_init(
-                entry.clone(),
-                variables,
-                code,
-                unpacked,
-                key.as_ref().map(|key| key.text.clone()),
-                deadline_ms,
-            )
-            .await?;
+        let (action, api_key) = (entry.clone(), key.as_ref().map(|key| key.text.clone()));
+        let encode = move || {
+            init_body(&action, is_one_off, &variables, code.as_deref(), unpacked, api_key.as_deref(), deadline_ms)
+        };
+        // Encoding large code would hold up other calls.
+        let body = self.context.lifecycle().blocking().run(encode).await;
+        let body = body.map_err(|_| (StartFailure::Engine, "this node is going down".to_owned()))?;
         let reply = self.engine().init(&id, body, longest).await.map_err(|e| match e {
             EngineError::Timeout(_) if local.memory_use.stalled() >= embermesh_engine::MOST_EXTENSION => {
                 (StartFailure::Busy, "Initialization timed out waiting for the node's memory to free up".to_owned())
@@ -302,25 +303,6 @@ impl Containers {
         Ok(unpacked
             .inspect_err(|error| tracing::info!(container = %spec.id, %error, "a container unpacks its own archive"))
             .ok())
-    }
-
-    /// Makes the body of `/init` on a blocking thread: encoding large code would hold up other calls.
-    async fn prepare_init(
-        &self,
-        action: Arc<Action>,
-        variables: BTreeMap<String, String>,
-        code: Option<Vec<u8>>,
-        unpacked: Option<Unpacked>,
-        api_key: Option<String>,
-        deadline_ms: u64,
-    ) -> Result<Bytes, Failure> {
-        let encode = move || init_body(&action, &variables, code.as_deref(), unpacked, api_key.as_deref(), deadline_ms);
-        self.context
-            .lifecycle()
-            .blocking()
-            .run(encode)
-            .await
-            .map_err(|_| (StartFailure::Engine, "this node is going down".to_owned()))
     }
 
     async fn why_not_started(&self, spec: &ContainerSpec, error: &EngineError, blocking: Blocking) -> StartFailure {

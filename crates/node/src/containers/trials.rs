@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use embermesh_core::output::TrialLapse;
 use embermesh_core::{ActionId, ActionSpec, Input};
+use embermesh_http::exec::Command;
 use embermesh_proto::v1::TrialReply;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
@@ -26,6 +27,8 @@ pub(super) struct Trials(Mutex<HashMap<ActionId, Trial>>);
 
 struct Trial {
     entry: Arc<Action>,
+    /// What its container runs in place of the server.
+    one_off: Option<Command>,
     verdict: Option<oneshot::Sender<Verdict>>,
     /// What each failed start would mean for the trial, while the core decides on it.
     failures: HashMap<u64, Verdict>,
@@ -45,11 +48,13 @@ impl Drop for Unbegun<'_> {
 impl Containers {
     /// The present revision, if its container has to stop before this one is tried.
     pub(crate) fn switches_from(&self, entry: &Arc<Action>) -> Option<Arc<ActionSpec>> {
-        let catalog = self.actions.catalog();
-        let published = self.actions.registry().get_any(&entry.namespace, &entry.name);
-        let published = published.as_ref().and_then(Action::of).map(|action| catalog.spec(action));
-        let new = catalog.spec(entry);
-        self.context.driver().look(|core| core.switches_from(published, &new))
+        self.switches_to(&self.actions.catalog().spec(entry))
+    }
+
+    fn switches_to(&self, new: &ActionSpec) -> Option<Arc<ActionSpec>> {
+        let published = self.actions.registry().get_any(new.action.namespace(), new.action.name());
+        let published = published.as_ref().and_then(Action::of).map(|action| self.actions.catalog().spec(action));
+        self.context.driver().look(|core| core.switches_from(published, new))
     }
 
     /// The longest that [`Self::try_revision`] takes.
@@ -66,17 +71,27 @@ impl Containers {
     pub(crate) async fn try_revision(self: Arc<Self>, entry: &Action, containers: u32) -> Verdict {
         let entry = Arc::new(entry.clone());
         let spec = self.actions.catalog().spec(&entry);
+        self.run_trial(entry, spec, None, containers).await
+    }
+
+    pub(super) async fn run_trial(
+        &self,
+        entry: Arc<Action>,
+        spec: Arc<ActionSpec>,
+        one_off: Option<Command>,
+        containers: u32,
+    ) -> Verdict {
         let trial = spec.action.on_trial(&spec.revision);
-        let verdict = self.trials.add(&trial, entry.clone())?;
+        let verdict = self.trials.add(&trial, entry.clone(), one_off)?;
         // A trial that is dropped before the core knows it would stay in the table.
-        let unbegun = Unbegun { containers: &self, trial: &trial };
-        let _code = if self.switches_from(&entry).is_some() {
+        let unbegun = Unbegun { containers: self, trial: &trial };
+        let _code = if self.switches_to(&spec).is_some() {
             Some(Box::pin(self.fetch_ahead(&trial, &entry)).await.map_err(|(_, why)| why)?)
         } else {
             None
         };
         std::mem::forget(unbegun);
-        self.context.step(match self.switches_from(&entry) {
+        self.context.step(match self.switches_to(&spec) {
             Some(old) => Input::SwitchBegan { old, new: spec },
             None => Input::TrialBegan { spec, containers },
         });
@@ -122,6 +137,10 @@ impl Trials {
         self.lock().get(trial).map(|trial| trial.entry.clone())
     }
 
+    pub(super) fn one_off(&self, trial: &ActionId) -> Option<Command> {
+        self.lock().get(trial)?.one_off.clone()
+    }
+
     /// Those of the code on trial, which this node's registry may not know.
     pub(super) fn hashes(&self) -> Vec<String> {
         let mut hashes = Vec::new();
@@ -149,7 +168,12 @@ impl Trials {
         }
     }
 
-    fn add(&self, trial: &ActionId, entry: Arc<Action>) -> Result<oneshot::Receiver<Verdict>, String> {
+    fn add(
+        &self,
+        trial: &ActionId,
+        entry: Arc<Action>,
+        one_off: Option<Command>,
+    ) -> Result<oneshot::Receiver<Verdict>, String> {
         let mut trials = self.lock();
         let waiting =
             trials.values().filter(|other| other.entry.namespace == entry.namespace && other.verdict.is_some());
@@ -157,7 +181,7 @@ impl Trials {
             return Err("the node is busy with other trials of the namespace".to_owned());
         }
         let (sender, receiver) = oneshot::channel();
-        trials.insert(trial.clone(), Trial { entry, verdict: Some(sender), failures: HashMap::new() });
+        trials.insert(trial.clone(), Trial { entry, one_off, verdict: Some(sender), failures: HashMap::new() });
         Ok(receiver)
     }
 

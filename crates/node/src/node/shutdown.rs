@@ -74,7 +74,7 @@ impl Parts {
             roster::forget(self.context.identity().data_dir());
         }
         if let Some(adoption) = adoption {
-            adoption.hand_over(&self.idle_containers()).await;
+            adoption.hand_over(&self.idle_containers(), with_services).await;
         } else {
             self.containers.engine().shutdown().await;
         }

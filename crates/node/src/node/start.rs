@@ -490,6 +490,7 @@ impl Parts {
             has_hash_tree: true,
             has_services: true,
             has_bundles: true,
+            runs_commands: true,
             orders_certificates: self.context.config().services.acme_directory().is_some(),
             new_mesh,
             strict_mesh,

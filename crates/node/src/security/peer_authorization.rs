@@ -52,6 +52,15 @@ pub(crate) trait Sender {
     }
 }
 
+/// Stands for a message that names no sender, on a connection that others than members might reach.
+pub(crate) struct AnyMember;
+
+impl Sender for AnyMember {
+    fn is_from(&self, _: &Identity) -> bool {
+        true
+    }
+}
+
 /// A holder's permission to repeat one request.
 pub(crate) struct Mandate<'a> {
     holder: &'a str,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use embermesh_core::ContainerId;
 use embermesh_core::cause::Lack;
 use embermesh_core::output::Refusal;
 use http::StatusCode;
@@ -15,6 +16,10 @@ pub(crate) enum Error {
     Refused(InvokeError),
     #[error("the request did not run: {0}")]
     NotRun(String),
+    #[error("the request did not run: the service did not start; `embermesh action logs` shows its owner why")]
+    NoStart,
+    #[error("the service has no container {0} with a free slot: see `embermesh containers --all-nodes`")]
+    NoContainer(ContainerId),
     #[error("the request did not run: the service's volume is on node {node}, which is away, drained, or can't run it")]
     VolumeAway { node: String },
     #[error("the request's body broke off: {0}")]
@@ -32,13 +37,15 @@ pub(crate) enum Error {
 impl Error {
     pub(crate) fn status(&self) -> StatusCode {
         match self {
-            Self::Refused(InvokeError::Deleted { .. }) => StatusCode::NOT_FOUND,
+            Self::Refused(InvokeError::Deleted { .. }) | Self::NoContainer(_) => StatusCode::NOT_FOUND,
             Self::Refused(
                 InvokeError::QueueFull { .. }
                 | InvokeError::Throttled(_)
                 | InvokeError::NoCapacity { lack: Lack::Limit { .. }, .. },
             ) => StatusCode::TOO_MANY_REQUESTS,
-            Self::Refused(_) | Self::NotRun(_) | Self::VolumeAway { .. } => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Refused(_) | Self::NotRun(_) | Self::NoStart | Self::VolumeAway { .. } => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
             Self::BrokenBody(_) => StatusCode::BAD_REQUEST,
             Self::SlowBody(_) => StatusCode::REQUEST_TIMEOUT,
             Self::Timeout { .. } => StatusCode::GATEWAY_TIMEOUT,
@@ -64,7 +71,7 @@ impl Error {
                 format!("the service needs {needs_mb} MB, more than this node's --memory")
             }
             Refusal::Aborted | Refusal::GivenUp => "it was cancelled".to_owned(),
-            _ => "the service did not start; `embermesh action logs` shows its owner why".to_owned(),
+            _ => return Self::NoStart,
         })
     }
 

@@ -31,6 +31,7 @@ const UNREACHABLE_PAUSE: Duration = Duration::from_millis(20);
 impl Services {
     pub(super) async fn send_leased(&self, send: &SendRun, offer: &Offer, slot: &mut Slot) -> Sent {
         let moved = slot.moved();
+        slot.runs_command = offer.exec.is_some();
         let Some((response, sender)) = self.begin_stream(send, offer, &moved).await else {
             slot.note(RemoteEnd::NeverSent);
             sleep(UNREACHABLE_PAUSE).await;
@@ -69,7 +70,7 @@ impl Services {
         offer: &Offer,
         moved: &Arc<Notify>,
     ) -> Option<(ResponseFuture, Sender)> {
-        let (peers, Offer { head, upload }) = (self.membership.peers(), offer);
+        let (peers, Offer { head, upload, exec }) = (self.membership.peers(), offer);
         if head.extensions.get::<Journaled>().is_some()
             && !Box::pin(owner_answers(peers, &send.to, send.owner_epoch)).await
         {
@@ -90,6 +91,7 @@ impl Services {
             headers: wire::header_messages(&head.headers),
             body_follows,
             body_bytes: body_follows.then(|| upload.lend(moved).size_hint().exact()).flatten(),
+            command: exec.as_ref().map(|exec| exec.to_message()),
         };
         let opened = owner.open_stream().await;
         let (response, stream) = opened.inspect_err(|error| tracing::debug!(%error, "no proxy connection")).ok()?;
@@ -105,7 +107,7 @@ fn is_broken_link(error: &BodyError) -> bool {
 }
 
 /// An error leaves it unknown whether the request has run.
-async fn read_reply(
+pub(super) async fn read_reply(
     response: ResponseFuture,
     sender: Sender,
     offer: &Offer,

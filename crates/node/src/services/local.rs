@@ -6,6 +6,7 @@ use std::time::Duration;
 use embermesh_core::Input;
 use embermesh_engine::EngineError;
 use http::{Request, StatusCode};
+use hyper_util::rt::TokioIo;
 use tokio::time::sleep;
 
 use super::pump::Tunnel;
@@ -23,7 +24,11 @@ impl Services {
         slot.enter(local.aborted.subscribe());
         slot.up_since = local.up_since();
         let moved = slot.moved();
+        slot.runs_command = offer.exec.is_some();
         let head = async {
+            if let Some(exec) = &offer.exec {
+                return Box::pin(self.exec_in(container, exec)).await;
+            }
             let Some(engine) = self.containers.engine().services() else { return Ok(None) };
             if local.requests.fetch_add(1, Ordering::Relaxed) == 1 {
                 Box::pin(self.containers.end_first_request(container)).await;
@@ -51,7 +56,7 @@ impl Services {
             }
             let connection =
                 hyper::upgrade::on(&mut response).await.map_err(|error| Error::Failed(error.to_string()))?;
-            Ok(Some(response.map(|_| Rest::Tunnel(Tunnel::of(connection)))))
+            Ok(Some(response.map(|_| Rest::Tunnel(Tunnel::of(Box::new(TokioIo::new(connection)))))))
         };
         let stalled_before = local.memory_use.stalled();
         let expiry = |length| local.memory_use.call_timeout(length).expiry();

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use embermesh_core::Input;
 use embermesh_core::message::Run;
 use embermesh_core::output::{Output, RunAnswer, RunRefusal};
+use embermesh_core::{ActionId, Input};
 use embermesh_engine::service::{Body, BodyError};
 use embermesh_proto::v1;
 use embermesh_proto::v1::proxy_reply::Reply;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream};
-use http::Request;
+use http::{Request, StatusCode};
 use hyper::body::Body as _;
 use parking_lot::Mutex;
 use tokio::time::timeout;
@@ -23,11 +23,11 @@ use super::slot::Slot;
 use super::sticky::Tokens;
 use super::upload::Upload;
 use super::wire::{self, Receiver, Replies};
-use super::{Error, Offer, Rest, Sent, Services, relay};
+use super::{Error, Exec, Offer, Rest, Sent, Services, relay};
 use crate::peers::net::{Accepted, Caller};
 use crate::peers::run_frame::Decoder;
 use crate::peers::{cluster, convert, proxy};
-use crate::security::peer_authorization::authorize;
+use crate::security::peer_authorization::{AnyMember, authorize};
 
 /// From the opening of a stream to the end of its first message.
 const FIRST_MESSAGE: Duration = Duration::from_secs(10);
@@ -36,6 +36,12 @@ const FIRST_MESSAGE: Duration = Duration::from_secs(10);
 struct Holder {
     caller: Caller,
     decoder: Mutex<Decoder>,
+}
+
+enum Asked {
+    Run(Run),
+    /// A container of that service for one command, which needs no lease.
+    OneOff(ActionId),
 }
 
 impl Services {
@@ -55,7 +61,12 @@ impl Services {
         mut respond: SendResponse<Bytes>,
     ) {
         let served = match self.read_request(&holder, stream).await {
-            Ok((run, offer, incoming)) => self.serve_request(run, offer, incoming, Replies::Unopened(respond)).await,
+            Ok((Asked::Run(run), offer, incoming)) => {
+                self.serve_request(run, offer, incoming, Replies::Unopened(respond)).await
+            }
+            Ok((Asked::OneOff(service), offer, incoming)) => {
+                Box::pin(self.serve_one_off(&service, offer, incoming, Replies::Unopened(respond))).await
+            }
             Err(error) => {
                 respond.send_reset(Reason::REFUSED_STREAM);
                 Err(error)
@@ -71,7 +82,7 @@ impl Services {
         &self,
         holder: &Holder,
         stream: Request<RecvStream>,
-    ) -> Result<(Run, Offer, Body), BodyError> {
+    ) -> Result<(Asked, Offer, Body), BodyError> {
         let own = &self.context.config().node.cluster;
         let theirs = stream.headers().get(cluster::HEADER).and_then(|name| name.to_str().ok()).unwrap_or_default();
         if theirs != own {
@@ -80,6 +91,14 @@ impl Services {
         }
         let mut receiver = Receiver::new(stream.into_body());
         let request: v1::ProxyRequest = timeout(FIRST_MESSAGE, receiver.message()).await??;
+        let fresh_of = request.command.as_ref().and_then(|command| command.fresh_of.split_once('/'));
+        let fresh_of = fresh_of.map(|(namespace, name)| ActionId::new(namespace, name));
+        let exec = request.command.map(|command| Box::new(Exec::from_message(command)));
+        if let Some(service) = fresh_of {
+            authorize(self.keyring.as_deref(), Some(&holder.caller), &AnyMember)?;
+            let offer = exec.ok_or("the request has no command")?.offer();
+            return Ok((Asked::OneOff(service), offer, receiver.into_body(None)));
+        }
         let decoded = holder.decoder.lock().decode(request.run);
         let (run, activation) = decoded.inspect_err(|_| self.context.metrics().malformed_calls.add())?;
         authorize(self.keyring.as_deref(), Some(&holder.caller), &run)?;
@@ -91,7 +110,36 @@ impl Services {
             body if request.body_follows => (Upload::streamed(body), Body::default()),
             incoming => (Upload::Whole(activation.body), incoming),
         };
-        Ok((run, Offer { head, upload }, incoming))
+        Ok((Asked::Run(run), Offer { head, upload, exec }, incoming))
+    }
+
+    async fn serve_one_off(
+        &self,
+        service: &ActionId,
+        offer: Offer,
+        incoming: Body,
+        mut replies: Replies,
+    ) -> Result<(), BodyError> {
+        let start = async {
+            self.actions.look_up_at_peers(service.namespace(), service.name()).await;
+            let action = self.actions.registry().get_as(service.namespace(), service.name());
+            self.exec_alone(&action.map_err(|error| Error::NotRun(error.to_string()))?, &offer).await
+        };
+        let started = tokio::select! {
+            started = start => started,
+            () = replies.closed() => return Err("the holder hung up".into()),
+        };
+        let mut sender = replies.open()?;
+        match started {
+            Ok(session) => {
+                let head =
+                    v1::ProxyHead { status: StatusCode::SWITCHING_PROTOCOLS.as_u16().into(), ..Default::default() };
+                sender.message(&bare(Reply::Head(head)), None)?;
+                session.join(Tunnel { incoming, outgoing: Sink::Peer(sender) }).await;
+                Ok(())
+            }
+            Err(error) => sender.message(&bare(failure(error)), Some(&[])),
+        }
     }
 
     async fn serve_request(&self, run: Run, offer: Offer, incoming: Body, replies: Replies) -> Result<(), BodyError> {

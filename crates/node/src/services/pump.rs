@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use embermesh_engine::service::{Body, BodyError};
+use embermesh_http::Stream;
 use futures::future::select;
 use futures::stream;
 use http::HeaderMap;
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::Frame;
-use hyper::upgrade::Upgraded;
-use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, WriteHalf};
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -26,7 +25,7 @@ const LINGER: Duration = Duration::from_secs(5);
 pub(super) enum Sink {
     Caller(relay::Pieces),
     Peer(wire::Sender),
-    Socket(WriteHalf<TokioIo<Upgraded>>),
+    Socket(WriteHalf<Box<dyn Stream>>),
 }
 
 /// One end of an upgraded connection.
@@ -69,8 +68,8 @@ pub(super) async fn pump(mut body: Body, mut sink: Sink, moved: &Notify) -> Resu
 }
 
 impl Tunnel {
-    pub(super) fn of(connection: Upgraded) -> Self {
-        let (reader, writer) = tokio::io::split(TokioIo::new(connection));
+    pub(super) fn of(connection: Box<dyn Stream>) -> Self {
+        let (reader, writer) = tokio::io::split(connection);
         let pieces = stream::try_unfold((reader, BytesMut::new()), |(mut reader, mut buffer)| async move {
             if buffer.capacity() < READ_BYTES / 8 {
                 buffer.reserve(READ_BYTES);

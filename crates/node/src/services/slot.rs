@@ -36,6 +36,7 @@ pub(super) struct Slot {
     stream: Option<(Instant, oneshot::Receiver<Cut>)>,
     /// The response is a WebSocket, an event stream or a call of gRPC, which may last for ever.
     is_endless: bool,
+    pub(super) runs_command: bool,
     /// With the action's memory in MB.
     ticket: Option<(Arc<Ticket>, u64)>,
     pub(super) seat: Option<Seat>,
@@ -80,6 +81,7 @@ impl Slot {
             moved: Arc::default(),
             stream: None,
             is_endless: false,
+            runs_command: false,
             ticket: None,
             seat: None,
             up_since: UpSince::default(),
@@ -198,7 +200,11 @@ impl Slot {
             Some((reported, _)) => *reported = now,
             None => self.stream = Some((now, self.context.driver().watch_stream(id))),
         }
-        self.context.step(if self.is_endless { Input::Streamed(id) } else { Input::Transferred(id) });
+        self.context.step(match (self.runs_command, self.is_endless) {
+            (true, _) => Input::CommandRuns(id),
+            (false, true) => Input::Streamed(id),
+            (false, false) => Input::Transferred(id),
+        });
     }
 
     /// Returns why the run has to end. It must not be called again after that.

@@ -111,7 +111,7 @@ impl Adoption for Outliving {
         false
     }
 
-    async fn hand_over(&self, _: &[String]) {}
+    async fn hand_over(&self, _: &[String], _: bool) {}
 
     async fn found(&self) -> Result<Vec<Found>, EngineError> {
         Ok(self.containers.lock().unwrap().values().cloned().collect())

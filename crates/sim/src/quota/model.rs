@@ -28,6 +28,7 @@ enum Fault {
     /// No message reaches or leaves the node from now on, while gossip still shows it.
     Mute(usize),
     Kill(usize),
+    /// Its container stays, paused, and wants its permit back before all others.
     Restart(usize),
 }
 
@@ -39,6 +40,8 @@ struct Want;
 struct State {
     cluster: Cluster<Want>,
     holder: Option<usize>,
+    /// The nodes whose container has outlived its agent, and has no permit yet.
+    adopting: Vec<usize>,
     last_permit_us: u64,
     muted: Vec<usize>,
     epochs: Vec<Epoch>,
@@ -52,8 +55,9 @@ impl Model {
             Config { permit_ttl_us: TTL_US, advert_interval_us: 0, decide_interval_us: SECOND, ..Config::default() };
         let mut cluster = Cluster::new(self.nodes, config);
         (0..self.nodes).for_each(|at| cluster.events.push(0, (at, Event::Own(Want))));
-        let (holder, last_permit_us, muted, faults) = Default::default();
-        self.explore(State { cluster, holder, last_permit_us, muted, epochs: vec![Epoch(1); self.nodes], faults })
+        let (holder, adopting, last_permit_us, muted, faults) = Default::default();
+        let epochs = vec![Epoch(1); self.nodes];
+        self.explore(State { cluster, holder, adopting, last_permit_us, muted, epochs, faults })
     }
 
     fn explore(self, mut state: State) -> Result<u64, String> {
@@ -77,10 +81,11 @@ impl Model {
 
     fn step(self, state: &mut State, at: usize, event: Event<Want>) -> Result<(), String> {
         let (action, is_muted) = (ActionId::new(NAMESPACE, "db"), state.muted.contains(&at));
+        let need = Need { was_held: state.adopting.contains(&at), ..NEED };
         let release = |node: &mut Quotas, holder: &mut Option<usize>| {
             holder.take_if(|holder| *holder == at);
             node.hold(&action, Holding::default());
-            node.want(&action, Some(NEED));
+            node.want(&action, Some(need));
         };
         // A muted node keeps its container until its permit lapses.
         if is_muted && matches!(event, Event::Message(_) | Event::Own(Want)) {
@@ -103,6 +108,7 @@ impl Model {
                 ));
             }
             node.hold(&action, Holding { instances: Some(1), containers: Amount::in_use(1), ..Holding::default() });
+            state.adopting.retain(|node| *node != at);
             state.last_permit_us = state.cluster.now;
             state.cluster.events.push(state.cluster.now + self.holds_us, (at, Event::Own(Want)));
         }
@@ -140,7 +146,7 @@ impl State {
     /// The nodes hear of it one after the other.
     fn replace(&mut self, at: usize, restarts: bool) {
         let Cluster { now, config, ids, nodes, events } = &mut self.cluster;
-        self.holder.take_if(|holder| *holder == at);
+        self.adopting.extend(self.holder.take_if(|holder| *holder == at));
         self.epochs[at].0 += 1;
         nodes[at] = restarts.then(|| {
             let mut node = Quotas::new(ids[at].clone(), self.epochs[at], config.clone());

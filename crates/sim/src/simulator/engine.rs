@@ -17,6 +17,8 @@ use embermesh_engine::{
     Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Found, Growth, HostSwap, Preparation, Reply, Runtime,
     Services, SharedLimit, Sleep,
 };
+use embermesh_http::Stream;
+use embermesh_http::exec::Command;
 use futures::future::BoxFuture;
 use futures::stream;
 use http_body_util::{BodyExt as _, StreamBody};
@@ -637,6 +639,10 @@ impl Services for SimulatedEngine {
         Ok(script.response().map(|body| until_death(body, life)))
     }
 
+    async fn exec(&self, _: &str, _: &Command) -> Result<Box<dyn Stream>, EngineError> {
+        Err(EngineError::lacks("commands"))
+    }
+
     /// A simulated program stays ready. The node's own fault table breaks servers.
     async fn check_ready(&self, _: &str) -> Result<(), EngineError> {
         Ok(())
@@ -721,7 +727,7 @@ impl Adoption for SimulatedEngine {
         true
     }
 
-    async fn hand_over(&self, _idle: &[String]) {
+    async fn hand_over(&self, _idle: &[String], _with_services: bool) {
         self.agent_died();
     }
 

@@ -15,7 +15,7 @@ use embermesh_chaos::scenario::{Action, Scenario};
 use embermesh_chaos::schedule;
 use embermesh_chaos::timetable::{Timetable, Turn};
 use embermesh_node::actions::registry::{ActionChange, Change, LIMITS_ENTRY, LimitsChange, Metadata};
-use embermesh_node::config::{ByteSize, EngineKind};
+use embermesh_node::config::ByteSize;
 use embermesh_node::telemetry::history;
 use embermesh_types::action::{KeyValue, Kind};
 use embermesh_types::event_api::{ScheduleBody, ScheduleView};
@@ -213,7 +213,7 @@ fn setting(scenario: &Scenario) -> Result<Setting, String> {
         ],
         actions: Vec::new(),
         latency_ms: 2,
-        adopts: mesh.engine == EngineKind::Docker,
+        adopts: true,
         charges_use: true,
         secured: mesh.secured,
         frozen: None,

@@ -20,7 +20,7 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
         _ => return Ok(()),
     };
     match before.container(record, number) {
-        Some(c) if (&c.action, &c.revision) != (action, revision) => Err(format!(
+        Some(c) if (&c.action, &c.revision) != (&action.published(), revision) => Err(format!(
             "container {number} was made for {} {} and is used for {action} {revision}",
             c.action, c.revision
         )),

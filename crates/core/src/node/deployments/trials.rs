@@ -2,12 +2,14 @@
 //!
 //! A trial is an action of its own that keeps one container warm, so it claims memory and permits like any other. No call
 //! can name it. When its revision is published, the container moves to the real action.
+//!
+//! A *one-off* trial is never published. Its container has no server, and lasts as long as the one run that its driver gives it.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::container::Lifecycle;
+use crate::container::{Container, Lifecycle};
 use crate::ids::{ActionId, ActionSpec, NodeId};
 use crate::input::{Advice, StartFailure};
 use crate::node::views::HostRank;
@@ -196,6 +198,27 @@ impl Node {
         match lapse {
             Some(lapse) => self.lapse_trial(trial, lapse),
             None => self.arm(self.now + LOOK_EVERY_US, Timer::Trial(trial.clone())),
+        }
+    }
+
+    pub(in crate::node) fn trial_hold_due(&mut self, trial: &ActionId) {
+        let is_used = |it: &Container| !it.runs().is_empty() || it.work.0.connections > 0;
+        let is_running = |action: &Action| self.pool.of(&action.containers).any(|(_, it)| is_used(it));
+        if self.actions.get(trial).is_some_and(is_running) {
+            self.arm(self.now + SECOND, Timer::TrialHold(trial.clone()));
+        } else {
+            self.end_trial(trial);
+        }
+    }
+
+    /// A one-off container has the code, the secrets and the rights of a revision that is no more.
+    pub(in crate::node) fn end_one_offs(&mut self, service: &ActionId) {
+        let own = self.actions.iter().filter(|(name, action)| {
+            action.spec.constraints.is_one_off && !action.deleted && name.published() == *service
+        });
+        for trial in Vec::from_iter(own.map(|(name, _)| name.clone())) {
+            self.lapse_trial(&trial, TrialLapse::Overtaken);
+            self.end_trial(&trial);
         }
     }
 

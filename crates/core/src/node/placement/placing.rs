@@ -48,8 +48,9 @@ impl Node {
 
     /// Retires the action's containers if it may no longer run here, and finds out how many this node keeps warm.
     pub(in crate::node) fn place_again(&mut self, name: &ActionId) {
-        if self.actions.get(name).is_some_and(|action| !self.hosts().belongs_here(&action.spec)) {
-            self.revoke_all(name, |_| true);
+        if let Some(action) = self.actions.get(name).filter(|action| !self.hosts().belongs_here(&action.spec)) {
+            let fits = self.hosts().fits(&action.spec);
+            self.revoke_all(name, |container| !(fits && container.is_adopted_soon()));
             self.deny_all_waiting(name, Denial::NoCapacity);
         }
         self.share_out_warmth(name);

@@ -13,7 +13,8 @@ impl Node {
     /// Takes a sample from a container of the newest revision, and brings the run time up to date.
     pub(in crate::node) fn measure(&mut self, number: u64, sample: Option<Sample>) {
         let Some(container) = self.pool.get(number) else { return };
-        if self.is_outdated(number) {
+        let is_one_off = self.actions.get(&container.action).is_some_and(|action| action.spec.constraints.is_one_off);
+        if is_one_off || self.is_outdated(number) {
             return;
         }
         let key = container.action.price_key();

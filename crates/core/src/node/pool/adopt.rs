@@ -9,6 +9,7 @@ use std::sync::Arc;
 use crate::container::{Container, Lifecycle};
 use crate::history::Fact;
 use crate::ids::{ActionId, ActionSpec};
+use crate::mutations::{Mutation, on};
 use crate::node::{Action, Node, Timer};
 use crate::output::{EndCause, Event, Output};
 use crate::parts::claims::Claim;
@@ -26,7 +27,8 @@ impl Node {
         let charge_mb = paused_mb.map_or(spec.memory_mb, |paused_mb| paused_mb.min(spec.memory_mb));
         let fits = charge_mb <= self.memory().vacant_mb(None) && spec.memory_mb <= self.cfg().memory_mb;
         let newest = self.actions.get(&spec.action).is_none_or(|a| !a.deleted && a.spec.revision <= spec.revision);
-        let belongs = self.hosts().belongs_here(&spec) && (paused_mb.is_some() || !self.quotas.is_limited(&spec));
+        let needs_peers = self.quotas.is_limited(&spec) || self.hosts().lacks_majority(&spec);
+        let belongs = self.hosts().fits(&spec) && (paused_mb.is_some() || !needs_peers);
         if !fits || !newest || !belongs || self.drain.is_some() {
             return self.emit(Output::DiscardFound { found });
         }
@@ -51,13 +53,13 @@ impl Node {
             // It was found paused, and may grow beyond its charge now.
             return self.fail_container(number);
         }
-        let is_counted = self.actions.get(&container.action).is_some_and(|it| self.quotas.counts_containers(&it.spec));
+        let needs_peers = self.actions.get(&container.action).is_some_and(|it| self.adoption_needs_peers(&it.spec));
         let grace_us = self.cfg().pause_after_us(container.slots);
         let Some(container) = self.pool.get_mut(number) else { return };
         if (was_running || container.never_pauses) && container.is_service {
             container.work.0.owed_us = grace_us;
         }
-        if paused && is_counted {
+        if paused && needs_peers {
             container.awaits_permit = true;
             self.seek_adoption_permit(number);
         } else {
@@ -65,7 +67,11 @@ impl Node {
         }
     }
 
-    /// Asks until the permit comes, or the home says that others have them all.
+    fn adoption_needs_peers(&self, spec: &ActionSpec) -> bool {
+        self.quotas.counts_containers(spec) || self.hosts().lacks_majority(spec)
+    }
+
+    /// Waits for a majority if the action needs one, and asks until the permit comes or the home says that others have them all.
     pub(in crate::node) fn seek_adoption_permit(&mut self, number: u64) {
         let Some(container) = self.pool.get(number).filter(|c| c.lacks_permit()) else { return };
         let name = container.action.clone();
@@ -73,8 +79,11 @@ impl Node {
         if self.is_adoptable(container) {
             return;
         }
-        if !self.quotas.counts_containers(&action.spec) {
+        if !self.adoption_needs_peers(&action.spec) {
             return self.end_adoption(number, true);
+        }
+        if let Some(most) = action.spec.constraints.instances.filter(|_| on(Mutation::AdoptedOnOldPermit)) {
+            return self.permit_adoption(&name, vec![(Limit::Instances, most)]);
         }
         let is_late = self.now.since(container.since) >= self.cfg().wait_out_us() + self.cfg().permit_ttl_us;
         let is_taken = self.quotas.obstacle(&name).is_some();
@@ -95,7 +104,9 @@ impl Node {
     pub(in crate::node) fn need_of_adoption(&self, action: &Action) -> Option<Need> {
         let instances = action.spec.constraints.instances;
         let need = Need { memory_mb: 0, starts: true, starves: true, instances, was_held: true };
-        self.pool.of(&action.containers).any(|(_, container)| container.lacks_permit()).then_some(need)
+        let is_awaited = self.pool.of(&action.containers).any(|(_, container)| container.lacks_permit());
+        (is_awaited && self.quotas.counts_containers(&action.spec) && !self.hosts().lacks_majority(&action.spec))
+            .then_some(need)
     }
 
     pub(in crate::node) fn permit_adoption(&mut self, name: &ActionId, limits: Vec<(Limit, u64)>) {
@@ -111,6 +122,9 @@ impl Node {
         self.moved(number, if paused { Lifecycle::Paused } else { Lifecycle::Warm });
         let Some(name) = self.pool.get(number).map(|c| c.action.clone()) else { return };
         self.note(Event::ContainerAdopted { container: number, action: name.clone() });
+        if self.actions.get(&name).is_some_and(|action| self.hosts().lacks_majority(&action.spec)) {
+            return self.place_again(&name);
+        }
         if self.drains(&name) || self.is_outdated(number) {
             return self.retire_or_keep(number);
         }

@@ -10,6 +10,7 @@ use crate::ids::{ActivationId, StreamId};
 use crate::mutations::{Mutation, on};
 use crate::node::{Node, Timer};
 use crate::output::{Cut, Output};
+use crate::parts::streams::StreamKind;
 use crate::time::Time;
 
 /// A grace is shortened at random by up to half, in this many steps.
@@ -18,21 +19,21 @@ const SCATTER_STEPS: u64 = 1_000;
 const GRACES_OF_PROGRESS: u64 = 3;
 
 impl Node {
-    pub(in crate::node) fn handle_streamed(&mut self, id: StreamId, is_transfer: bool) {
+    pub(in crate::node) fn handle_streamed(&mut self, id: StreamId, kind: StreamKind) {
         if let StreamId::Local { container, .. } = id {
             self.pool.get_mut(container).into_iter().for_each(|container| container.vitals.0.streamed_at = self.now);
         }
-        if self.streams.note_move(id, is_transfer, self.now) {
+        if self.streams.note_move(id, kind, self.now) {
             return;
         }
         let Some(activation) = self.mark_stream(id) else { return };
         if self.backlog.get(activation).is_some() {
             self.record(|_| Fact::Streams { activation });
         }
-        if let (StreamId::Local { container, .. }, false) = (id, is_transfer) {
+        if let (StreamId::Local { container, .. }, StreamKind::Endless) = (id, kind) {
             self.note_served(container);
         }
-        self.streams.add(id, is_transfer, self.now);
+        self.streams.add(id, kind, self.now);
         self.review_stream(id);
     }
 

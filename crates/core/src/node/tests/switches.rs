@@ -144,3 +144,45 @@ fn a_switch_whose_permit_never_comes_lapses_and_says_so() {
     assert!(out.iter().any(|output| matches!(output, Output::TrialLapsed { lapse: TrialLapse::NoPermit, .. })));
     assert_eq!(starts(&out), 0);
 }
+
+#[test]
+fn a_one_off_container_lasts_as_long_as_its_command_and_then_the_server_returns() {
+    let (mut rig, old, server) = Rig::new().with_warm(service(80));
+    let mut spec = ActionSpec::clone(&version(7, Some(1)));
+    spec.constraints.is_one_off = true;
+    let trial = spec.action.on_trial(&spec.revision);
+    rig.step(Input::SwitchBegan { old, new: Arc::new(spec.clone()) });
+    let container = started(&rig.step(Input::RemoveEnded { container: server })).unwrap();
+    rig.step(Input::ContainerCreated { container });
+    rig.step(Input::ContainerReady { container });
+    let out = rig.invoke(1, &Arc::new(ActionSpec { action: trial.clone(), ..spec }));
+    let run = pick!(&out, Output::RunLocal { run, .. } => *run).next().unwrap();
+    for _ in 0..100 {
+        rig.step(Input::CommandRuns(crate::ids::StreamId::Local { container, run }));
+        let out = rig.pass(60 * SECOND);
+        assert!(!removes(&out, container) && starts(&out) == 0);
+        assert_eq!(pick!(&out, Output::CutStream { .. } => ()).count(), 0);
+    }
+    rig.step(Input::RunFinished { container, run, end: RunEnd::Answered });
+    assert!(removes(&rig.step(Input::TrialCancelled { trial }), container));
+    assert_eq!(starts(&rig.step(Input::RemoveEnded { container })), 1);
+}
+
+#[test]
+fn a_one_off_container_ends_when_its_service_is_changed_or_deleted() {
+    let newer = version(9, None);
+    let deleted = Input::ActionDeleted { action: newer.action.clone(), revision: newer.revision.clone() };
+    for change in [Input::ActionChanged { spec: newer.clone() }, deleted] {
+        let mut rig = Rig::new();
+        let mut spec = ActionSpec::clone(&version(7, None));
+        spec.constraints.is_one_off = true;
+        let trial = spec.action.on_trial(&spec.revision);
+        let container = started(&rig.step(Input::TrialBegan { spec: Arc::new(spec.clone()), containers: 0 })).unwrap();
+        rig.comes_up(container);
+        let out = rig.invoke(1, &Arc::new(ActionSpec { action: trial, ..spec }));
+        let run = pick!(&out, Output::RunLocal { run, .. } => *run).next().unwrap();
+        rig.step(Input::CommandRuns(crate::ids::StreamId::Local { container, run }));
+        rig.step(change);
+        assert_eq!(pick!(&rig.pass(60 * SECOND), Output::CutStream { .. } => ()).count(), 1);
+    }
+}

@@ -152,6 +152,28 @@ fn a_member_that_has_only_stopped_still_counts_against_a_majority() {
 }
 
 #[test]
+fn a_container_that_was_found_paused_waits_for_the_majority_that_its_action_needs() {
+    for (others_join, expected) in [(true, Lifecycle::Paused), (false, Lifecycle::Removing)] {
+        let mut rig = Rig::new();
+        labelled(&mut rig, "n2", Some("any"));
+        rig.step(Input::PeerLeft { peer: NodeId::new("n2"), epoch: Some(Epoch(1)), for_good: false });
+        let spec = constrained(Constraints { needs_majority: true, ..Constraints::default() });
+        let out = rig.step(Input::ContainerFound { found: 7, number: 0, spec, paused_mb: Some(8), swap_mb: 0 });
+        let container = pick!(out, Output::AdoptContainer { container, .. } => *container).next().unwrap();
+        rig.step(Input::ContainerAdopted { container, paused: true, was_running: false });
+        labelled(&mut rig, "n3", Some("any"));
+        rig.step(Input::PeerLeft { peer: NodeId::new("n3"), epoch: Some(Epoch(1)), for_good: false });
+        assert_eq!(rig.state(container), Some(Lifecycle::Adopting));
+        if others_join {
+            ["n4", "n5"].into_iter().for_each(|peer| labelled(&mut rig, peer, Some("any")));
+        }
+        let config = Config::default();
+        rig.pass(config.wait_out_us() + config.permit_ttl_us + config.decide_interval_us);
+        assert_eq!(rig.state(container), Some(expected));
+    }
+}
+
+#[test]
 fn a_removal_that_hangs_gives_its_permit_back() {
     let (mut pool, spec) =
         (pool(Config::default()), constrained(Constraints { instances: Some(1), ..Constraints::default() }));

@@ -73,7 +73,12 @@ impl<'n> Hosts<'n> {
     }
 
     pub(in crate::node) fn belongs_here(&self, spec: &ActionSpec) -> bool {
-        self.profile.fits(self.wishes(spec)) && !self.lacks_majority(spec)
+        self.fits(spec) && !self.lacks_majority(spec)
+    }
+
+    /// Whether the action belongs here, given a majority.
+    pub(in crate::node) fn fits(&self, spec: &ActionSpec) -> bool {
+        self.profile.fits(self.wishes(spec))
     }
 
     /// Whether only peers that drain could run the action.

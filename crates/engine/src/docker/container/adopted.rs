@@ -16,7 +16,7 @@ use super::{Container, Pausing};
 use crate::docker::adoption::Leftover;
 use crate::docker::engine::Shared;
 use crate::docker::meter::Meter;
-use crate::docker::spec;
+use crate::docker::{DockerEngineConfig, spec};
 use crate::folder::{API_SOCKET, Folder, SIBLINGS_SOCKET};
 use crate::http::{Address, Client, Connecting};
 use crate::network::siblings::{self, Listener};
@@ -24,14 +24,19 @@ use crate::{ContainerSpec, EngineError, call};
 
 impl Container {
     /// Represents a container that already exists on the engine.
-    pub(in crate::docker) fn from_leftover(spec: &ContainerSpec, leftover: &Leftover, folder: Folder) -> Self {
+    pub(in crate::docker) fn from_leftover(
+        spec: &ContainerSpec,
+        leftover: &Leftover,
+        folder: Folder,
+        config: &DockerEngineConfig,
+    ) -> Self {
         let container = Self {
             label: leftover.label.as_str().into(),
             docker_id: OnceLock::from(leftover.docker_id.clone()),
             pausing: Arc::new(AsyncMutex::new(Pausing::new(leftover.paused))),
             wants_pause: AtomicBool::new(leftover.paused),
-            adoption_pending: AtomicBool::new(leftover.paused),
-            ..Self::new(spec, folder)
+            adoption_pending: AtomicBool::new(leftover.paused && spec.service.is_none()),
+            ..Self::new(spec, folder, config)
         };
         if let Some((held, _)) = leftover.held {
             container.account.charge(held);
@@ -45,15 +50,15 @@ impl Container {
         self: &Arc<Self>,
         engine: &Arc<Shared>,
         spec: &ContainerSpec,
-        was_idle: bool,
+        leftover: &Leftover,
     ) -> Result<u32, EngineError> {
         if self.server.is_some() {
-            return Err(EngineError::Refused("a service's network has ended with the previous agent run".into()));
+            self.find_warden(engine).await;
         }
         let id = self.docker_id().ok_or_else(|| EngineError::Unknown(self.id.to_string()))?;
         self.find_meter(engine, id).await;
         self.connect(engine, id, spec).await?;
-        let paused = self.adoption_pending.load(Ordering::Acquire);
+        let paused = leftover.paused;
         if paused && Freezer::of(&engine.api, id).await.is_some_and(|freezer| freezer.is_thawed()) {
             // A run may have started in the container.
             return Err(EngineError::Refused("the previous agent run was resuming the container".into()));
@@ -68,7 +73,9 @@ impl Container {
             let released = brake.release(paused);
             released.map_err(|error| EngineError::Refused(format!("its allowance could not be lifted: {error}")))?;
         }
-        if self.custom_image && !paused && !was_idle {
+        if self.server.is_some() {
+            Box::pin(self.take_over_service(engine, spec, leftover)).await?;
+        } else if self.custom_image && !paused && !leftover.idle {
             return Err(EngineError::Refused("a custom image can't report whether it is idle".into()));
         }
         let runs = match if paused { Ok(0) } else { self.attach_and_fence(engine).await } {

@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 use std::thread;
+use std::time::Duration;
 
 use nix::sched::{CloneFlags, setns};
 use serde_json::Value;
@@ -49,7 +50,8 @@ impl Container {
         if let Some(installed) = self.in_network(move || copy.install()).await {
             return installed.map_err(no_network);
         }
-        let awaits_warden = self.start_warden(engine, firewall, Some(format!("container:{id}"))).await?;
+        let awaits_warden =
+            self.start_warden(engine, firewall, Some(format!("container:{id}")), Duration::ZERO).await?;
         Door::accept(awaits_warden).await.map(drop).map_err(no_network)
     }
 

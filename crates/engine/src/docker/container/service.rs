@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Container;
 use super::outbound::{firewall_of, no_network};
-use crate::docker::api::{Failure, QUERY_TIMEOUT};
+use crate::docker::api::{CHANGE, Failure, QUERY_TIMEOUT};
 use crate::docker::engine::Shared;
 use crate::docker::first_process;
 use crate::docker::spec::{self, Access};
@@ -49,16 +49,12 @@ impl Container {
         let siblings_address = siblings::address(Some(port));
         let host = body.host_config.get_or_insert_default();
         if self.warden_id.get().is_none() {
-            let awaits_warden = self.start_warden(engine, firewall_of(spec).await?, host.network_mode.take()).await?;
-            let door = Arc::new(Door::accept(awaits_warden).await.map_err(no_network)?);
-            let listener = door.clone().listen(siblings_address).await.map_err(no_network)?;
-            siblings::spawn(spec, Listener::Tcp(listener), self.gone.clone());
+            // A server that is stopped after an absence may need its network to save its work.
+            let patience = engine.config.max_absence.map(|it| it + service.stop_timeout + CHANGE).unwrap_or_default();
+            let network = host.network_mode.take();
+            let awaits_warden = self.start_warden(engine, firewall_of(spec).await?, network, patience).await?;
+            let door = self.open_door(awaits_warden, port, spec, service).await?;
             self.server.iter().for_each(|server| server.set_place(Place { port, door: Some(door.clone()) }));
-            let (folder, service) = (self.folder.clone(), service.clone());
-            let listening = spawn_blocking(move || folder.listen_for_busy(&service))
-                .await
-                .unwrap_or_else(|error| Err(error.into()));
-            listening.map_err(|error| Failure::Refused(format!("its busy socket can't be made: {error}")))?;
         }
         host.network_mode = self.warden_id.get().map(|id| format!("container:{id}"));
         // Read-only, so that the program can put no file on the node's disk.
@@ -86,27 +82,55 @@ impl Container {
         Ok(())
     }
 
+    /// Waits for the warden, and makes the sockets that the program calls.
+    pub(super) async fn open_door(
+        &self,
+        awaits_warden: UnixListener,
+        port: u16,
+        spec: &ContainerSpec,
+        service: &ServiceSpec,
+    ) -> Result<Arc<Door>, Failure> {
+        let door = Arc::new(Door::accept(awaits_warden).await.map_err(no_network)?);
+        let listener = door.clone().listen(siblings::address(Some(port))).await.map_err(no_network)?;
+        siblings::spawn(spec, Listener::Tcp(listener), self.gone.clone());
+        let (folder, service) = (self.folder.clone(), service.clone());
+        let listening =
+            spawn_blocking(move || folder.listen_for_busy(&service)).await.unwrap_or_else(|error| Err(error.into()));
+        listening.map_err(|error| Failure::Refused(format!("its busy socket can't be made: {error}")))?;
+        Ok(door)
+    }
+
     /// Returns the socket to which it will connect.
     pub(super) async fn start_warden(
         &self,
         engine: &Shared,
         firewall: Firewall,
         network: Option<String>,
+        patience: Duration,
     ) -> Result<UnixListener, Failure> {
         let image = engine.images.of_this_program().await.map_err(no_network)?;
-        let plan =
-            Plan { socket: [spec::SOCKET_FOLDER, WARDEN_SOCKET].iter().collect(), user: spec::owner(), firewall };
+        let plan = Plan {
+            socket: [spec::SOCKET_FOLDER, WARDEN_SOCKET].iter().collect(),
+            user: spec::owner(),
+            firewall,
+            patience,
+        };
         let command = [warden::COMMAND.to_owned(), serde_json::to_string(&plan).map_err(no_network)?];
         let listener = self.listen(WARDEN_SOCKET).await.map_err(no_network)?;
         let body = spec::warden_body(&engine.config, engine.flavour, image, command.into(), &self.folder, network);
-        let id = engine.api.create(&format!("{}-network", engine.owner.name(&self.id)), body).await?;
+        let id = engine.api.create(&engine.owner.warden_name(&self.id), body).await?;
         engine.api.start(self.warden_id.get_or_init(|| id)).await?;
         Ok(listener)
     }
 
     /// Returns when a service is ready. `None` for a function.
     pub(in crate::docker) async fn await_service(&self, patience: Duration) -> Option<Result<Reply, EngineError>> {
-        let ready = self.server.as_ref()?.await_readiness(&self.ended, patience, Vec::new).await;
+        let server = self.server.as_ref()?;
+        let ready =
+            if self.is_one_off { Ok(()) } else { server.await_readiness(&self.ended, patience, Vec::new).await };
+        if ready.is_ok() {
+            self.leave_record(Vec::new()).await;
+        }
         Some(ready.map(|()| Reply { status: 200, body: Default::default(), log_lines: None }))
     }
 
@@ -132,6 +156,7 @@ impl Container {
             let is_first = !self.removal.is_cancelled();
             self.removal.cancel();
             if is_first {
+                self.withdraw_record().await;
                 if may_thaw {
                     self.lift_allowance();
                 }

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::lines::read_lines;
-use super::{Container, describe_exit};
+use super::{Container, describe_exit, exec};
 use crate::docker::api::{Failure, QUERY_TIMEOUT};
 use crate::docker::engine::Shared;
 use crate::docker::images::Image;
@@ -103,6 +103,9 @@ async fn create_and_start(
     };
     let id = id.map_err(|failure| with_likely_cause(failure, container, &image))?;
     let id = container.docker_id.get_or_init(|| id).clone();
+    if container.is_one_off {
+        return Ok(());
+    }
     let output = engine.api.attach(&id).await?.output;
     tokio::spawn(read_lines(engine.api.clone(), container.clone(), output));
     unless_removed(container, async { Ok(()) }).await?;
@@ -144,7 +147,9 @@ async fn create(
         }
     }
     let name = engine.owner.name(&spec.id);
-    if spec.service.as_ref().is_some_and(|service| service.gets_init) {
+    if let Some(command) = spec.one_off() {
+        exec::replace_server(&mut body, command);
+    } else if spec.service.as_ref().is_some_and(|service| service.gets_init) {
         return Box::pin(create_with_init(engine, &name, body)).await;
     }
     engine.api.create(&name, body).await

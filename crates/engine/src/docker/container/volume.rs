@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
 use std::io;
 use std::path::{Component, Path, PathBuf};
+use std::time::Duration;
 
 use bollard::models::{
     ContainerCreateBody, HostConfig, Mount, MountTypeEnum, MountVolumeOptions, MountVolumeOptionsDriverConfig,
@@ -14,14 +15,14 @@ use embermesh_host::remove_tree::remove_tree;
 use nix::unistd::{AccessFlags, access, syncfs};
 use tokio::fs;
 use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
 
-use crate::docker::api::{Failure, QUERY_TIMEOUT};
+use crate::docker::api::{CHANGE, Failure, QUERY_TIMEOUT};
 use crate::docker::engine::Shared;
-use crate::docker::labels::cluster_labels;
+use crate::docker::labels::{VOLUME, cluster_labels};
 use crate::service::VolumeSpec;
 
-/// On each container that has a volume, with its id.
-const LABEL: &str = "embermesh.volume";
+const LEFTOVER_POLL: Duration = Duration::from_millis(50);
 
 /// The paths of a volume and those that its image declares, each with where the image's links lead it.
 type RealPaths = BTreeMap<PathBuf, PathBuf>;
@@ -33,9 +34,16 @@ struct Source {
     below: PathBuf,
 }
 
-/// Removes the containers that have the volume, since they outlive a crashed agent.
+/// Removes the containers that have the volume, since they outlive a crashed agent. One that is being stopped gets its time.
 pub(in super::super) async fn release(engine: &Shared, volume: &str) -> Result<(), Failure> {
-    let filter = HashMap::from([("label".to_owned(), vec![format!("{LABEL}={volume}")])]);
+    let stop_timeout = || engine.leftovers().iter().find(|it| it.volume.as_deref() == Some(volume))?.stop_timeout;
+    let stopped = async {
+        while stop_timeout().is_some() {
+            sleep(LEFTOVER_POLL).await;
+        }
+    };
+    timeout(stop_timeout().unwrap_or_default() + CHANGE, stopped).await.ok();
+    let filter = HashMap::from([("label".to_owned(), vec![format!("{VOLUME}={volume}")])]);
     for id in engine.api.list(&filter).await?.into_iter().filter_map(|container| container.id) {
         engine.api.remove(&id).await?;
     }
@@ -45,7 +53,7 @@ pub(in super::super) async fn release(engine: &Shared, volume: &str) -> Result<(
 /// Adds the volume to a create request.
 pub(super) async fn mount(engine: &Shared, volume: &VolumeSpec, body: &mut ContainerCreateBody) -> Result<(), Failure> {
     release(engine, &volume.id).await?;
-    body.labels.get_or_insert_default().insert(LABEL.to_owned(), volume.id.clone());
+    body.labels.get_or_insert_default().insert(VOLUME.to_owned(), volume.id.clone());
     let image = engine.api.docker.inspect_image(body.image.as_deref().unwrap_or_default());
     let declared = engine.api.within(QUERY_TIMEOUT, image).await?.config.and_then(|config| config.volumes);
     let declared = declared.unwrap_or_default();
@@ -213,7 +221,7 @@ async fn create_unstarted(
     mounts: Vec<Mount>,
 ) -> Result<String, Failure> {
     let mut labels = cluster_labels(&engine.config.cluster);
-    labels.insert(LABEL.to_owned(), volume.to_owned());
+    labels.insert(VOLUME.to_owned(), volume.to_owned());
     let host = HostConfig { mounts: Some(mounts), network_mode: Some("none".to_owned()), ..HostConfig::default() };
     let body = ContainerCreateBody {
         image,

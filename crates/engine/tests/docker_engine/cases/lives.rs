@@ -85,7 +85,7 @@ async fn a_taken_name_fails_the_start_and_its_holder_stays(bench: &Bench) {
 /// As after a crash: nothing was removed, and a new agent comes on the same data folder.
 async fn next_life(bench: &Bench) -> (DockerEngine, Found) {
     // A first life that still watched would undo a resume, and the thaw before a removal.
-    bench.engine.hand_over(&[]).await;
+    bench.engine.hand_over(&[], false).await;
     std::fs::remove_file(bench.config.root.join("idle-at-last-stop")).unwrap();
     let next = bench.other(|config| {
         config.root.clone_from(&bench.config.root);

@@ -43,6 +43,7 @@ impl Specs {
                 idempotent: entry.idempotent(),
                 start_timeout_us: entry.start_timeout_ms().saturating_mul(1000),
                 constraints: Constraints {
+                    is_one_off: false,
                     instances: entry.limits.instances(),
                     min_warm: entry.limits.min_warm().unwrap_or(0).min(MOST_WARM) as u32,
                     needs_majority: entry.has_flag(NEEDS_MAJORITY),

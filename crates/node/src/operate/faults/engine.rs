@@ -13,6 +13,8 @@ use embermesh_engine::{
     Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Files, Found, Growth, HostSwap, Images, NeededImages,
     Preparation, ProcessorTimes, Reply, Runtime, Services, Sleep, UploadedImage,
 };
+use embermesh_http::Stream;
+use embermesh_http::exec::Command;
 use embermesh_types::fault_api::Symptom;
 use futures::future::BoxFuture;
 use tokio::time::sleep;
@@ -192,6 +194,10 @@ impl Services for FaultyEngine {
         }
     }
 
+    async fn exec(&self, id: &str, command: &Command) -> Result<Box<dyn Stream>, EngineError> {
+        offered(self.inner.services())?.exec(id, command).await
+    }
+
     async fn check_ready(&self, id: &str) -> Result<(), EngineError> {
         let symptom = self.faults.servers.lock().symptom(id);
         match symptom {
@@ -267,9 +273,9 @@ impl Adoption for FaultyEngine {
         self.inner.adoption().is_some_and(Adoption::adopts_services)
     }
 
-    async fn hand_over(&self, idle: &[String]) {
+    async fn hand_over(&self, idle: &[String], with_services: bool) {
         if let Some(inner) = self.inner.adoption() {
-            inner.hand_over(idle).await;
+            inner.hand_over(idle, with_services).await;
         }
     }
 

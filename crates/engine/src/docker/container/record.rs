@@ -1,0 +1,120 @@
+//! What an agent leaves in the folder of a service that is ready, and how the next one takes that service over.
+
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bollard::query_parameters::LogsOptionsBuilder;
+use embermesh_core::ContainerId;
+use serde::{Deserialize, Serialize};
+
+use super::lines::read_lines;
+use super::outbound::no_network;
+use super::{Container, exec};
+use crate::docker::DockerEngineConfig;
+use crate::docker::adoption::Leftover;
+use crate::docker::api::QUERY_TIMEOUT;
+use crate::docker::engine::Shared;
+use crate::folder::{Folder, WARDEN_SOCKET};
+use crate::service::server::{Reached, Server};
+use crate::{ContainerSpec, EngineError, MOST_EPOCHS};
+
+/// An agent adopts only services of its own version. It covers the record and the warden's protocol.
+const VERSION: u32 = 1;
+/// Docker's log is read from so long before the absence began, since the last agent may have lagged.
+const OVERLAP_MS: u64 = 1000;
+const MOST_MISSED_LINES: &str = "1000";
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(in crate::docker) struct Record {
+    version: u32,
+    /// Under its last agent.
+    pub(in crate::docker) id: String,
+    /// Of its latest agents.
+    pub(in crate::docker) epochs: Vec<u64>,
+    terms: String,
+    server: Reached,
+}
+
+impl Record {
+    /// Blocks.
+    pub(in crate::docker) fn read(folder: &Folder) -> Option<Self> {
+        serde_json::from_slice(&fs::read(file_in(folder)).ok()?).ok().filter(|it: &Self| it.version == VERSION)
+    }
+}
+
+pub(super) fn terms(spec: &ContainerSpec, config: &DockerEngineConfig) -> String {
+    spec.service
+        .as_ref()
+        .map(|it| serde_json::json!((&spec.rule, spec.guards, it.gets_init, config.max_processes)).to_string())
+        .unwrap_or_default()
+}
+
+fn file_in(folder: &Folder) -> PathBuf {
+    folder.path().join("record")
+}
+
+impl Container {
+    /// `epochs` are those of its earlier agents.
+    pub(super) async fn leave_record(&self, mut epochs: Vec<u64>) {
+        let Some(server) = self.server.as_ref().and_then(Server::reached) else { return };
+        epochs.extend(self.id.parse::<ContainerId>().map(|id| id.epoch.0));
+        epochs.drain(..epochs.len().saturating_sub(MOST_EPOCHS));
+        let record = Record { version: VERSION, id: self.id.to_string(), epochs, terms: self.terms.clone(), server };
+        let json = serde_json::to_vec(&record).unwrap_or_default();
+        if let Err(error) = tokio::fs::write(file_in(&self.folder), json).await {
+            tracing::warn!(container = %self.id, %error, "a container will end with this agent");
+        }
+    }
+
+    /// A server that has been told to stop must not serve again.
+    pub(super) async fn withdraw_record(&self) {
+        tokio::fs::remove_file(file_in(&self.folder)).await.ok();
+    }
+
+    /// The container stays paused.
+    pub(super) async fn take_over_service(
+        self: &Arc<Self>,
+        engine: &Arc<Shared>,
+        spec: &ContainerSpec,
+        leftover: &Leftover,
+    ) -> Result<(), EngineError> {
+        let refused = |why: &str| EngineError::Refused(why.to_owned());
+        let (server, service) = self.server.as_ref().zip(spec.service.as_ref()).ok_or_else(EngineError::no_service)?;
+        let record = leftover.record.clone().filter(|_| leftover.paused);
+        let record = record.ok_or_else(|| refused("it was starting or stopping, or is of another version"))?;
+        if record.terms != self.terms {
+            return Err(refused("settings that it was started with have changed, such as its network's rules"));
+        }
+        if self.warden_id.get().is_none() {
+            return Err(refused("its network has ended"));
+        }
+        let awaits_warden = self.listen(WARDEN_SOCKET).await.map_err(no_network)?;
+        server.adopt(record.server, Some(self.open_door(awaits_warden, record.server.port(), spec, service).await?));
+        let since = (leftover.alone_since_ms.unwrap_or(0).saturating_sub(OVERLAP_MS) / 1000).try_into().unwrap_or(0);
+        let logs = LogsOptionsBuilder::new().follow(true).stdout(true).stderr(true);
+        let logs = logs.since(since).tail(MOST_MISSED_LINES).build();
+        let output = Box::pin(engine.api.docker.logs(&leftover.docker_id, Some(logs)));
+        tokio::spawn(read_lines(engine.api.clone(), self.clone(), output));
+        tokio::spawn(end_commands(engine.clone(), leftover.docker_id.clone(), record.id));
+        self.leave_record(record.epochs).await;
+        Ok(())
+    }
+
+    pub(super) async fn find_warden(&self, engine: &Shared) {
+        if let Some(id) = engine.api.inspect(&engine.owner.warden_name(&self.label)).await.ok().and_then(|it| it.id) {
+            self.warden_id.get_or_init(|| id);
+        }
+    }
+}
+
+/// The callers of the last agent's commands have gone with it.
+async fn end_commands(engine: Arc<Shared>, container: String, earlier_id: String) -> Result<(), EngineError> {
+    for exec in engine.api.inspect(&container).await?.exec_ids.unwrap_or_default() {
+        let state = engine.api.within(QUERY_TIMEOUT, engine.api.docker.inspect_exec(&exec)).await?;
+        if state.running == Some(true) {
+            exec::hang_up(&engine, &container, &exec::marks_of(&earlier_id), state.pid).await?;
+        }
+    }
+    Ok(())
+}
