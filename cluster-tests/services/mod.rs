@@ -47,7 +47,10 @@ pub(crate) struct Site {
 impl Site {
     #[track_caller]
     pub(crate) fn start(plan: Plan) -> Self {
-        let mesh = plan.arg("--ingress=127.0.0.1:0").start();
+        Self::of(plan.arg("--ingress=127.0.0.1:0").start())
+    }
+
+    fn of(mesh: Mesh) -> Self {
         let user = User::of(&mesh);
         user.saves("web/server.py", SERVER);
         Self { mesh, user }

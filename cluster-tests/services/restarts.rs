@@ -8,19 +8,22 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use super::{SERVER, Site};
+use crate::support::agent::free_address;
 use crate::support::{Mesh, Plan, Start as _, expect_words, until};
 
 const LOGIN: &str = "'/?header=Set-Cookie:+login=1' -c jar";
 
 impl Site {
-    /// Requests at the second node go on during `work`. Returns the servers that have answered them.
-    fn instances_during(&self, arguments: &str, work: impl FnOnce()) -> Vec<Value> {
+    /// Requests at a node go on during `work`. Returns the servers that have answered them.
+    fn instances_during(&self, node: usize, arguments: &str, work: impl FnOnce()) -> Vec<Value> {
         let is_over = AtomicBool::new(false);
+        let curl = format!("curl -sSf -m 60 --connect-to ::{} http://{}{arguments}", self.ingress(node), super::HOST);
         let visit = || {
             let mut instances = Vec::new();
             loop {
                 let is_last = is_over.load(Ordering::Relaxed);
-                instances.push(self.about(2, arguments)["instance"].take());
+                let answer: Value = serde_json::from_str(&self.user.types(0, &curl)).unwrap();
+                instances.push(answer["instance"].clone());
                 if is_last {
                     instances.dedup();
                     return instances;
@@ -61,7 +64,7 @@ fn requests_at_a_peer_wait_through_a_restart_for_the_same_server() {
         let site = Site::at_first_of_two(options);
         let home = site.about(2, "/")["instance"].take();
         let restart_twice = || (0..2).for_each(|_| site.mesh[1].restart_in_place());
-        assert_eq!(site.instances_during("/", restart_twice), [home], "{options}");
+        assert_eq!(site.instances_during(2, "/", restart_twice), [home], "{options}");
     }
 }
 
@@ -72,7 +75,7 @@ fn a_visitor_keeps_its_session_through_a_restart_and_a_crash() {
     site.deploy("--min-warm 2");
     site.await_two_containers();
     let home = site.about(1, LOGIN)["instance"].take();
-    assert_eq!(site.instances_during("/ -b jar", || site.mesh[1].restart_in_place()), std::slice::from_ref(&home));
+    assert_eq!(site.instances_during(2, "/ -b jar", || site.mesh[1].restart_in_place()), std::slice::from_ref(&home));
     let mut waiting = site.user.shell(&format!(
         "curl -sS -m 60 --connect-to ::{} http://{}/ -b jar > answer",
         site.ingress(2),
@@ -85,6 +88,16 @@ fn a_visitor_keeps_its_session_through_a_restart_and_a_crash() {
     assert!(waiting.wait().unwrap().success());
     expect_words(&site.user.types(0, "cat answer"), &[home.as_str().unwrap()]);
     assert_eq!(site.about(1, "/ -b jar")["instance"], home);
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn visitors_of_the_node_itself_wait_through_its_restart() {
+    let site = Site::of(Plan::nodes(1).set("EMBERMESH_LISTEN_INGRESS", &free_address().to_string()).start());
+    site.deploy("");
+    let home = site.about(1, "/")["instance"].take();
+    let restart_often = || (0..3).for_each(|_| site.mesh[1].restart_in_place());
+    assert_eq!(site.instances_during(1, "/", restart_often), [home]);
 }
 
 #[test]

@@ -25,7 +25,10 @@ restart() {
 systemctl daemon-reload
 for unit in $(systemctl list-unit-files --no-legend 'embermesh*.service' | cut -d' ' -f1); do
   if [ "$1" = removing ]; then
-    runs_packaged "$unit" && systemctl disable --quiet --now "$unit"
+    runs_packaged "$unit" || continue
+    systemctl disable --quiet --now "$unit"
+    # It is still there if containers wait for an agent that has failed.
+    systemctl stop "${unit%.service}-containers.scope" 2>/dev/null
   elif runs_packaged "$unit"; then
     restart "$unit" || echo "$unit did not start again: see journalctl -u $unit" >&2
   else

@@ -118,7 +118,7 @@ at systemctl start docker || failed 'Docker'
 try_contents /usr
 try_images
 
-embermesh init --node-id n1 >/dev/null || failed 'init'
+embermesh init --node-id n1 --ingress 127.0.0.1:8080 >/dev/null || failed 'init'
 expect "\`init\` uses the package's unit" "$(property FragmentPath | sed 's|^/usr||') $(property UnitFileState)" \
   '/lib/systemd/system/embermesh.service enabled'
 printf 'import os\ndef main(args): return {"hello": os.environ["NAME"]}\n' >"$host/hello.py"
@@ -126,13 +126,16 @@ echo Ada | embermesh secret set NAME >/dev/null
 embermesh deploy /hello.py --secret NAME >/dev/null
 greets 'a function runs'
 
-pid="$(property MainPID)"
+deploy_site
+server="$(visit)"
 dpkg_there --install /next.deb
-[ "$(property MainPID)" != "$pid" ] || failed 'an upgrade leaves the old agent running'
-greets 'an upgrade restarts the node with its data'
+expect 'an upgrade runs the new program' "$(at readlink "/proc/$(property MainPID)/exe")" /usr/bin/embermesh
+expect 'with the same server' "$(visit)" "$server"
+greets 'and its data'
 
 dpkg_there --purge embermesh
 expect 'a removal stops it' "$(property ActiveState)" inactive
+soon 10 'and its containers' has_no_scope
 dpkg_there --install /next.deb
 embermesh init >/dev/null || failed 'init after a removal'
 greets 'and keeps its data'

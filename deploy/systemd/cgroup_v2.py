@@ -206,6 +206,10 @@ def try_guards() -> None:
     )
     expect("its log tells of that", lambda: "has killed a process" in sh("embermesh action logs site"), 30)
     expect("zram serves as swap", lambda: "of swap are taken" in sh("embermesh doctor"))
+    servers = sh("pgrep -f '^python3 -m http'")
+    sh("systemctl restart embermesh")
+    expect("after a restart it answers", lambda: "200" in sh("embermesh invoke --result guarded"), 60)
+    expect("from the same confined server", lambda: sh("pgrep -f '^python3 -m http'") == servers != "")
     sh("systemctl stop embermesh; swapoff --all")
 
 
@@ -237,11 +241,21 @@ def try_service() -> None:
     expect("it sleeps", lambda: falls_asleep("web"), 300)
     expect("and wakes", lambda: page() == first)
     expect("it sleeps again", lambda: falls_asleep("web"), 300)
-    sh("systemctl reload embermesh")
-    expect("a reload adopts it", lambda: "is taken over" in sh("journalctl -u embermesh -n 30 -o cat"), 120)
-    expect("the unit is active again", lambda: sh("systemctl is-active embermesh") == "active\n", 60)
-    expect("with the same server, and its swap", lambda: "web" in sleepers() and page() == first, 60)
+    for command in ["reload", "restart", "kill --kill-whom=main --signal=KILL"]:
+        try_adoption(command, first)
     sh("systemctl stop embermesh embermesh-swap")
+    expect("a stop ends the scope", lambda: sh("systemctl is-active embermesh-containers.scope") == "inactive\n", 30)
+
+
+def try_adoption(command: str, first_page: bytes) -> None:
+    def adoptions() -> int:
+        return sh("journalctl -u embermesh -o cat").count("is taken over")
+
+    before, limits = adoptions(), parent_limits()
+    sh(f"systemctl {command} embermesh")
+    expect(f"`systemctl {command}` adopts it", lambda: adoptions() > before, 120)
+    expect("the unit is active again", lambda: sh("systemctl is-active embermesh") == "active\n", 60)
+    expect("with the same server and limits", lambda: page() == first_page and parent_limits() == limits)
 
 
 def try_after_boot() -> None:

@@ -10,7 +10,7 @@ started_again() { [ "$(property NRestarts)" -gt "$restarts" ] && [ "$(property A
 own_host "$(realpath "${1:-$here/../../target/release/embermesh}")"
 at ip link set lo up
 at systemctl enable --quiet --now docker
-at embermesh init --node-id n1 --engine docker --memory 1GiB >/dev/null || failed 'init'
+at embermesh init --node-id n1 --engine docker --memory 1GiB --ingress 127.0.0.1:8080 >/dev/null || failed 'init'
 at systemd-analyze verify /etc/systemd/system/embermesh.service || failed 'systemd-analyze verify'
 passed 'systemd-analyze verify finds nothing'
 ready || failed 'started, and not ready'
@@ -66,7 +66,30 @@ at systemctl revert embermesh 2>/dev/null
 sed -i 's/"docker"/"process"/' "$host/var/lib/embermesh/agent.toml"
 at systemctl start embermesh
 [ -n "$(born)" ] || failed 'no answer from an action of the process engine'
+deploy_site
+server="$(visit)"
+at systemctl reload embermesh
+soon 10 'a reload ends' ready
+expect 'and keeps a service' "$(visit)" "$server"
+at systemctl restart embermesh
+expect 'so does a restart' "$(visit)" "$server"
+at systemctl kill --kill-whom=main --signal=KILL embermesh
+expect 'a visitor waits through a crash, for the same server' "$(visit)" "$server"
+sed -i 's/127.0.0.1:8080/0.0.0.0:8080/' "$host/var/lib/embermesh/agent.toml"
+at systemctl restart embermesh
+expect 'a held port gives way to another address' "$(at ss -Hlnt 'sport = :8080' | awk '{ print $4 }') $(visit)" "0.0.0.0:8080 $server"
+
+at systemctl set-property --runtime embermesh MemoryMax=2G
+at systemctl restart embermesh
+[ "$(visit)" != "$server" ] || failed 'a service stays outside of a limit on the unit'
+soon 10 'with a limit on the unit, containers leave the scope' has_no_scope
+at systemctl set-property --runtime embermesh MemoryMax=infinity
+at systemctl restart embermesh
+visit >/dev/null
+
 at systemctl stop embermesh
+expect 'a stop closes the ports' "$(at ss --no-header --listening --tcp)" ''
+soon 10 'and ends the scope' has_no_scope
 expect 'so it is with the process engine' "$(property Result) $(property ExecMainStatus)" 'success 0'
 # The one remaining process is the idle Docker container.
 expect 'whose containers end' "$(at pgrep --count embermesh || true)" 1

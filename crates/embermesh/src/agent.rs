@@ -1,6 +1,7 @@
 //! `embermesh agent`: configures one node, runs it and shuts it down.
 
 mod formats;
+mod ports;
 mod restart;
 
 use std::env;
@@ -15,7 +16,7 @@ use anyhow::Context as _;
 use embermesh_action::proxy::{self, Runtime};
 use embermesh_engine::docker::{DockerEngine, DockerEngineConfig, Images, Pull};
 use embermesh_engine::process::{ProcessEngine, ProcessEngineConfig};
-use embermesh_engine::{Engine, usable_swap_mb};
+use embermesh_engine::{Engine, ScopeUnit, usable_swap_mb};
 use embermesh_host::blocking::Blocking;
 use embermesh_host::clock::{Clock, wall_us};
 use embermesh_host::data_dir::{DataDir, is_full, is_secured};
@@ -37,6 +38,7 @@ use nix::sys::signal::{Signal, raise};
 use nix::unistd::geteuid;
 use tokio::signal::unix::signal;
 
+use self::ports::Ports;
 use self::restart::{Restarted, restarted};
 use crate::cli::{AgentArgs, LogFormat};
 use crate::open_store::open_store;
@@ -96,6 +98,7 @@ pub(crate) fn run_with(
     again: impl FnOnce(&mut Command),
     configure: impl FnOnce() -> anyhow::Result<Settings>,
 ) -> ExitCode {
+    let ports = Arc::new(Ports::inherit());
     if let Err(error) = log::to_stderr(args.log_format.unwrap_or(LogFormat::Text)) {
         eprintln!("error: {error}");
         return ExitCode::from(USAGE);
@@ -122,7 +125,7 @@ pub(crate) fn run_with(
             return ExitCode::FAILURE;
         }
     };
-    let ended = runtime.block_on(serve(settings, args));
+    let ended = runtime.block_on(serve(settings, args, &ports));
     runtime.shutdown_timeout(Duration::from_secs(2));
     match ended {
         Ok(End::Exit(code)) => code,
@@ -130,15 +133,19 @@ pub(crate) fn run_with(
         Ok(End::Moved(_)) if service::restarts() => ExitCode::FAILURE,
         Ok(End::Moved(mut command)) => {
             again(&mut command);
+            ports.pass_on(&mut command);
             eprintln!("error: the agent can't start again at the host's new address ({}): start it", command.exec());
             ExitCode::FAILURE
         }
         Ok(End::Restarts(mut command)) => {
             again(&mut command);
+            ports.pass_on(&mut command);
             eprintln!("error: the agent can't start again ({}): start it, and it finds its containers", command.exec());
             ExitCode::FAILURE
         }
         Err(error) => {
+            // Clients should not wait for an agent that may fail again and again.
+            ports.release();
             eprintln!("error: {}", with_causes(&error));
             match error.downcast_ref() {
                 Some(StartError::Taken(_)) => ExitCode::from(REPLACED),
@@ -157,7 +164,7 @@ pub(crate) fn allow_all_files() {
     }
 }
 
-async fn serve(Settings { config, detected }: Settings, args: &AgentArgs) -> anyhow::Result<End> {
+async fn serve(Settings { config, detected }: Settings, args: &AgentArgs, ports: &Arc<Ports>) -> anyhow::Result<End> {
     // Install the handlers first, so that a signal during startup is not lost.
     let mut signals = StopSignals::watch().context("signal handlers can't be installed")?;
     let restarts = signal(restart::SIGNAL).context("signal handlers can't be installed")?;
@@ -165,8 +172,9 @@ async fn serve(Settings { config, detected }: Settings, args: &AgentArgs) -> any
         tracing::warn!("{notice}");
     }
     let (outdated, first) = (detected.outdated(config.clone()), config.clone());
+    let scope = open_scope();
     let (node, _registration) = tokio::select! {
-        started = start(config, args) => started?,
+        started = start(config, args, ports.clone(), scope.clone()) => started?,
         // Containers that wait for this agent are better stopped by a node that runs.
         () = signals.first(), if restarted().is_none() => return Ok(End::Exit(ExitCode::SUCCESS)),
     };
@@ -186,12 +194,19 @@ async fn serve(Settings { config, detected }: Settings, args: &AgentArgs) -> any
         () = restart::is_due(restarts, &first, args) => return Ok(restart::carry_out(&node, signals).await),
         () = service::watchdog(node.clone()) => None,
         why = node.left() => Some(why),
-        () = signals.first() => None,
+        () = signals.first() => {
+            if restart::is_asked_by_systemd(scope, &first, args).await {
+                restart::hand_over(&node, &mut signals).await;
+                return Ok(End::Exit(ExitCode::SUCCESS));
+            }
+            None
+        }
         () = std::future::ready(()), if restarted() == Some(Restarted::ToStop) => None,
         () = stdin_closes(args.until_stdin_closes) => None,
     };
     tracing::info!(?why, "the node is shutting down; a second signal ends it at once");
     service::stopping(node.longest_stop_timeout());
+    ports.release();
     let second_signal = async {
         // The first one calls the new start off.
         if successor.is_some() {
@@ -214,6 +229,13 @@ async fn serve(Settings { config, detected }: Settings, args: &AgentArgs) -> any
         }
         _ => Ok(successor.map_or(End::Exit(ExitCode::SUCCESS), End::Moved)),
     }
+}
+
+fn open_scope() -> Option<Arc<ScopeUnit>> {
+    let refused = |why: &std::io::Error| {
+        tracing::warn!(%why, "of restarts under systemd, only `systemctl reload` keeps this node's services");
+    };
+    ScopeUnit::open().inspect_err(refused).ok()?.map(Arc::new)
 }
 
 /// By its path, which gives the process its name, unless an upgrade has replaced the file.
@@ -285,11 +307,17 @@ fn check_addresses(config: &NodeConfig) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn start(mut config: NodeConfig, args: &AgentArgs) -> anyhow::Result<(Node, Option<Registration>)> {
+async fn start(
+    mut config: NodeConfig,
+    args: &AgentArgs,
+    ports: Arc<Ports>,
+    scope: Option<Arc<ScopeUnit>>,
+) -> anyhow::Result<(Node, Option<Registration>)> {
     check_addresses(&config)?;
     config.tracing.variables = OtelVariables::among(env::vars_os());
+    ports.keep_only(&config.listen);
     // Hold both reservations at once, so that the ports differ.
-    let ports = [&mut config.listen.api, &mut config.listen.mesh].map(|address| {
+    let reserved = [&mut config.listen.api, &mut config.listen.mesh].map(|address| {
         let port = chosen_port(*address);
         *address = port.as_ref().and_then(|port| port.local_addr().ok()).unwrap_or(*address);
         port
@@ -315,11 +343,11 @@ async fn start(mut config: NodeConfig, args: &AgentArgs) -> anyhow::Result<(Node
     let store = open_store(data_dir.store_file()).await?;
     let (engine, confined, isolation): (Arc<dyn Engine>, _, _) = match config.engine.kind {
         EngineKind::Process => {
-            let engine = process_engine(&config, &data_dir)?;
+            let engine = process_engine(&config, &data_dir, scope)?;
             let (confined, isolation) = (engine.confines(), engine.isolation().to_string());
             (Arc::new(engine), confined, Some(isolation))
         }
-        EngineKind::Docker => (Arc::new(docker_engine(&config, &data_dir).await?), true, None),
+        EngineKind::Docker => (Arc::new(docker_engine(&config, &data_dir, scope).await?), true, None),
     };
     check_swap(&mut config.engine, &given, engine.as_ref());
     let (clock, faults) = clock_and_faults(args, &config.node.id);
@@ -328,7 +356,7 @@ async fn start(mut config: NodeConfig, args: &AgentArgs) -> anyhow::Result<(Node
         check_code,
         store: Arc::new(store),
         policies: args.policies.clone(),
-        net: Arc::new(HostNet),
+        net: ports,
         datagrams: Arc::new(HostNet),
         clock,
         data_dir,
@@ -337,7 +365,7 @@ async fn start(mut config: NodeConfig, args: &AgentArgs) -> anyhow::Result<(Node
         history: None,
         on_core_panic: exit_after_core_panic,
     };
-    drop(ports);
+    drop(reserved);
     let node = Node::start(config, dependencies).await?;
     if let Some(registration) = &mut registration {
         registration.mark_serving(confined, isolation).context(NOT_REGISTERED)?;
@@ -427,7 +455,11 @@ fn halt(how: Halt) {
     }
 }
 
-fn process_engine(config: &NodeConfig, data_dir: &DataDir) -> anyhow::Result<ProcessEngine> {
+fn process_engine(
+    config: &NodeConfig,
+    data_dir: &DataDir,
+    scope: Option<Arc<ScopeUnit>>,
+) -> anyhow::Result<ProcessEngine> {
     let mut process = ProcessEngineConfig::new(
         OWN_PROGRAM,
         [data_dir.containers_dir(), data_dir.spare_containers_dir()],
@@ -436,7 +468,7 @@ fn process_engine(config: &NodeConfig, data_dir: &DataDir) -> anyhow::Result<Pro
     );
     process.unpack = Some(&formats::Formats);
     process.shared_limit = config.engine.shared_limit();
-    process.max_absence = config.engine.max_absence;
+    (process.max_absence, process.scope) = (config.engine.max_absence, scope);
     (process.confine, process.hidden) = (confinement::is_wanted(config), confinement::secrets(config));
     let engine = ProcessEngine::new(process).context("the process engine can't run here")?;
     confinement::enforce(config, &engine)?;
@@ -453,7 +485,11 @@ fn process_engine(config: &NodeConfig, data_dir: &DataDir) -> anyhow::Result<Pro
     Ok(engine)
 }
 
-async fn docker_engine(config: &NodeConfig, data_dir: &DataDir) -> anyhow::Result<DockerEngine> {
+async fn docker_engine(
+    config: &NodeConfig,
+    data_dir: &DataDir,
+    scope: Option<Arc<ScopeUnit>>,
+) -> anyhow::Result<DockerEngine> {
     let DockerSection { socket, pull, pull_timeout, start_timeout, network, pids, images, .. } = config.docker.clone();
     let mut docker = DockerEngineConfig::new(
         OWN_PROGRAM,
@@ -465,7 +501,7 @@ async fn docker_engine(config: &NodeConfig, data_dir: &DataDir) -> anyhow::Resul
     );
     docker.unpack = Some(&formats::Formats);
     docker.shared_limit = config.engine.shared_limit();
-    docker.max_absence = Some(config.engine.max_absence);
+    (docker.max_absence, docker.scope) = (Some(config.engine.max_absence), scope);
     docker.socket = socket;
     docker.images = Images { native: images.native, python: images.python, nodejs: images.nodejs };
     docker.pull = match pull {

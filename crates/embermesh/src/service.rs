@@ -1,11 +1,13 @@
 //! Reports readiness, liveness and shutdown to the service manager, if any, using systemd's notify protocol.
 
+use std::os::fd::BorrowedFd;
 use std::time::Duration;
 
 use embermesh_node::Node;
 use sd_notify::NotifyState;
 
 const USUAL_STOP: Duration = Duration::from_secs(80);
+const LISTENER: NotifyState<'_> = NotifyState::FdName("listener");
 
 /// Asks for another minute of startup time.
 pub(crate) fn still_starting(status: &str) {
@@ -34,6 +36,17 @@ pub(crate) fn stopping(longest_stop: Duration) {
 /// Gives the next agent the watchdog's whole time for its start.
 pub(crate) fn reloading() {
     notify(&[NotifyState::Reloading, NotifyState::Watchdog, NotifyState::Status("restarting in place")]);
+}
+
+/// The service manager keeps one copy of it until the unit stops, and gives that to the next agent.
+pub(crate) fn store_listener(listener: BorrowedFd<'_>) {
+    if let Err(error) = sd_notify::notify_with_fds(&[NotifyState::FdStore, LISTENER], &[listener]) {
+        tracing::debug!(%error, "the service manager could not be given a listener");
+    }
+}
+
+pub(crate) fn forget_listeners() {
+    notify(&[NotifyState::FdStoreRemove, LISTENER]);
 }
 
 /// Pings the watchdog at half its timeout. Each ping first reads the status from the node's core, so a hung core stops

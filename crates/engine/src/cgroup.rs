@@ -12,6 +12,8 @@ use serde::{Deserialize, Serialize};
 use crate::shared_limit::{PROTECTED_SWAPPINESS, SWAPPINESS};
 use crate::zswap::Zswap;
 
+/// In v2, a cgroup whose children have a memory controller can't hold processes. The agent's go into this child.
+pub(super) const AGENT_LEAF: &str = "embermesh-agent";
 /// By so much `memory.stat` may lag behind what a cgroup holds.
 const UNLISTED_BYTES: u64 = 1 << 20;
 /// V1 shows the lack of a limit as a number near `i64::MAX`.
@@ -25,11 +27,13 @@ pub fn own_memory_limit() -> Option<u64> {
 }
 
 /// The folders of one process's cgroups.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Placement {
     pub(super) memory_v1: Option<PathBuf>,
     pub(super) cpu_v1: Option<PathBuf>,
     pub(super) pids_v1: Option<PathBuf>,
+    /// Without v2, systemd tracks a unit's processes there.
+    pub(super) systemd_v1: Option<PathBuf>,
     /// In the v2 hierarchy. Beside v1 it has a freezer, but no memory controller.
     pub(super) unified: Option<PathBuf>,
 }
@@ -37,8 +41,17 @@ pub(super) struct Placement {
 impl Placement {
     /// `process` is a pid, or `self`.
     pub(super) fn of(process: impl Display) -> Self {
-        let read = |path: &str| String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
-        Self::parse(&read(&format!("/proc/{process}/cgroup")), &read("/proc/self/mountinfo"))
+        Self::parse(&read_lossy(&format!("/proc/{process}/cgroup")), &read_lossy("/proc/self/mountinfo"))
+    }
+
+    /// The folders that exist of the cgroup with that path.
+    pub(super) fn of_group(path: &str) -> Self {
+        let groups = ["memory", "cpu", "pids", "name=systemd", ""].map(|controller| format!(":{controller}:{path}\n"));
+        let Self { memory_v1, cpu_v1, pids_v1, systemd_v1, unified } =
+            Self::parse(&groups.concat(), &read_lossy("/proc/self/mountinfo"));
+        let [memory_v1, cpu_v1, pids_v1, systemd_v1, unified] =
+            [memory_v1, cpu_v1, pids_v1, systemd_v1, unified].map(|folder| folder.filter(|folder| folder.is_dir()));
+        Self { memory_v1, cpu_v1, pids_v1, systemd_v1, unified }
     }
 
     fn parse(groups: &str, mounts: &str) -> Self {
@@ -62,6 +75,7 @@ impl Placement {
             memory_v1: v1("memory"),
             cpu_v1: v1("cpu"),
             pids_v1: v1("pids"),
+            systemd_v1: v1("name=systemd"),
             unified: folder(&str::is_empty, &|kind, _| kind == "cgroup2"),
         }
     }
@@ -75,6 +89,10 @@ impl Placement {
         let v1 = self.memory_v1.clone().map(|folder| MemoryController { folder, version: Version::V1 });
         v1.or_else(|| self.unified.clone().map(|folder| MemoryController { folder, version: Version::V2 }))
     }
+}
+
+fn read_lossy(path: &str) -> String {
+    String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

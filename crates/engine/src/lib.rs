@@ -23,6 +23,7 @@ mod output_rate;
 pub mod process;
 mod processors;
 mod resident;
+mod scope_unit;
 pub mod service;
 mod shared_limit;
 mod start_pages;
@@ -34,6 +35,7 @@ pub use abilities::{Adoption, Files, Growth, Images, Preparation, Services, Slee
 pub use cgroup::own_memory_limit;
 pub use host_swap::HostSwap;
 pub use processors::ProcessorTimes;
+pub use scope_unit::ScopeUnit;
 
 use std::net::IpAddr;
 use std::sync::Arc;

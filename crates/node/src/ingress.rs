@@ -35,6 +35,7 @@ use crate::security::api_keys::Authenticator;
 use crate::security::caches;
 use crate::services::seats::Seats;
 use crate::services::{Services, most_connections};
+use tokio_util::sync::CancellationToken;
 
 mod access;
 mod activity;
@@ -58,6 +59,7 @@ pub(crate) struct Ingress {
     sibling_seats: Seats,
     services: Arc<Services>,
     context: Arc<Context>,
+    has_settled: CancellationToken,
 }
 
 impl Ingress {
@@ -69,7 +71,15 @@ impl Ingress {
         context: Arc<Context>,
     ) -> Self {
         let sibling_seats = Seats::among(most_connections() / 4);
-        Self { certificates, authenticator, actions, sibling_seats, services, context }
+        Self {
+            certificates,
+            authenticator,
+            actions,
+            sibling_seats,
+            services,
+            context,
+            has_settled: CancellationToken::new(),
+        }
     }
 
     async fn answer(

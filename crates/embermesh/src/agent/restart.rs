@@ -1,13 +1,16 @@
-//! Restarts the agent in its process, with the program and the settings of now. Its containers stay.
+//! Restarts the agent with the program and the settings of now, in its process or through systemd. Its containers stay.
 
 use std::env;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::Arc;
 
 use anyhow::ensure;
+use embermesh_engine::ScopeUnit;
 use embermesh_node::Node;
 use embermesh_node::config::NodeConfig;
 use tokio::signal::unix::{Signal, SignalKind};
+use tokio::task::spawn_blocking;
 
 use super::{End, check_addresses, program_at};
 use crate::cli::AgentArgs;
@@ -42,15 +45,41 @@ pub(super) async fn is_due(mut signals: Signal, running: &NodeConfig, args: &Age
     }
 }
 
-fn check_settings(running: &NodeConfig, args: &AgentArgs) -> anyhow::Result<()> {
+/// Whether the signal to stop is part of a `systemctl restart`, after which the next agent can adopt the containers. They also
+/// wait while the operator mends a mistake in the settings.
+pub(super) async fn is_asked_by_systemd(scope: Option<Arc<ScopeUnit>>, running: &NodeConfig, args: &AgentArgs) -> bool {
+    let Some(scope) = scope else { return false };
+    let becomes_another = settings_of_now(args).is_ok_and(|config| !is_same_node(&config, running));
+    !becomes_another && spawn_blocking(move || scope.is_agent_restarted()).await.unwrap_or(false)
+}
+
+/// Ends the node for an agent that systemd starts next.
+pub(super) async fn hand_over(node: &Node, signals: &mut StopSignals) {
+    tracing::info!("systemd restarts the node, which keeps its containers");
+    service::stopping(node.longest_stop_timeout());
+    tokio::select! {
+        () = node.shutdown_for_restart() => {}
+        () = signals.second() => tracing::warn!("ended at once"),
+    }
+}
+
+fn settings_of_now(args: &AgentArgs) -> anyhow::Result<NodeConfig> {
     let Written { config, detected, .. } = settings::read(args)?;
-    let Settings { config, .. } = Settings::new(config, detected);
-    membership::check(&config, args)?;
-    config.validate()?;
+    Ok(Settings::new(config, detected).config)
+}
+
+fn is_same_node(one: &NodeConfig, other: &NodeConfig) -> bool {
     let fixed =
         |it: &NodeConfig| (it.node.id.clone(), it.node.cluster.clone(), it.node.data_dir.clone(), it.engine.kind);
+    fixed(one) == fixed(other)
+}
+
+fn check_settings(running: &NodeConfig, args: &AgentArgs) -> anyhow::Result<()> {
+    let config = settings_of_now(args)?;
+    membership::check(&config, args)?;
+    config.validate()?;
     ensure!(
-        fixed(&config) == fixed(running),
+        is_same_node(&config, running),
         "node.id, node.cluster, node.data_dir or engine.kind has changed: stop the agent, and start it"
     );
     check_addresses(&config)

@@ -81,6 +81,9 @@ impl Keeper {
         // In a group of its own, so that a Ctrl-C stops only the agent.
         let process =
             command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0).spawn()?;
+        if let Some((scope, pid)) = config.scope.as_ref().zip(process.id()) {
+            scope.admit(pid)?;
+        }
         let last = std::mem::replace(&mut absence.keeper, process.id().unwrap_or(0));
         if last != 0 && last != absence.keeper {
             // It is this process's child, if the agent has restarted in place.

@@ -48,10 +48,11 @@ mod tags;
 mod uploads;
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
-use crate::SharedLimit;
 use crate::archives::Unpack;
+use crate::{ScopeUnit, SharedLimit};
 pub use baseline::Baseline;
 pub use engine::{DockerEngine, remove_cluster};
 pub use executable::{executable_archive, executable_digest};
@@ -97,6 +98,8 @@ pub struct DockerEngineConfig {
     pub unpack: Option<&'static dyn Unpack>,
     /// How long services wait for the next agent. With it, `binary` has to know [`KEEPER`].
     pub max_absence: Option<Duration>,
+    /// Holds the keeper, in place of the agent's cgroup.
+    pub scope: Option<Arc<ScopeUnit>>,
 }
 
 impl DockerEngineConfig {
@@ -128,6 +131,7 @@ impl DockerEngineConfig {
             shared_limit: None,
             unpack: None,
             max_absence: None,
+            scope: None,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Gives each container a cgroup below the agent's own. If containers may swap, their shared limit lies in between.
+//! Gives each container a cgroup below the agent's own, or in its [`ScopeUnit`]. If containers may swap, their shared limit lies in between.
 //!
 //! The memory controller is that of v1 or v2, whichever has it. The freezer is always that of v2, which most hosts
 //! mount beside v1. Processes that v1 has frozen can't be killed, so they could outlive their agent. The
@@ -17,20 +17,18 @@ use serde::{Deserialize, Serialize};
 
 use super::freeze::signal_all;
 use crate::allowance::Brake;
-use crate::cgroup::{MemoryController, Placement, Version, value_of, write};
+use crate::cgroup::{AGENT_LEAF, MemoryController, Placement, Version, value_of, write};
 use crate::cpu_weight::{CpuWeight, MOST_WEIGHT};
 use crate::shared_limit::check_swappiness;
-use crate::{HostSwap, SharedLimit};
+use crate::{HostSwap, ScopeUnit, SharedLimit};
 
-/// In v2, a cgroup whose children have a memory controller can't hold processes. The agent moves into this child.
-const AGENT: &str = "embermesh-agent";
 /// Ends the name of the cgroup that has the shared limit.
 const ALL: &str = "all";
 /// How long a cgroup may take to freeze, or to empty.
 const DEADLINE: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_micros(100);
 
-/// The agent's own cgroups, as parents of its containers'.
+/// The parents of the containers' cgroups.
 #[derive(Debug)]
 pub(super) struct Cgroups {
     own: Cgroup,
@@ -43,10 +41,13 @@ pub(super) struct Cgroups {
 impl Cgroups {
     /// Removes the cgroups of earlier incarnations, except those of the containers in `stay`. The error says why this agent
     /// can't have any.
-    pub(super) fn open(containers_folder: &Path, stay: &[&str]) -> io::Result<Self> {
+    pub(super) fn open(containers_folder: &Path, stay: &[&str], scope: Option<&ScopeUnit>) -> io::Result<Self> {
+        if let Some(scope) = scope {
+            return Self::below(scope.placement.clone(), containers_folder, stay);
+        }
         let mut placement = Placement::of("self");
         // An earlier agent of this process has moved there, or systemd has put it there.
-        if let Some(own) = placement.unified.as_mut().filter(|own| own.ends_with(AGENT)) {
+        if let Some(own) = placement.unified.as_mut().filter(|own| own.ends_with(AGENT_LEAF)) {
             own.pop();
         }
         if Path::new("/run/systemd/system").is_dir() && !placement.unified.as_deref().is_some_and(is_delegated) {
@@ -285,7 +286,7 @@ fn is_delegated(folder: &Path) -> bool {
     is_set("trusted.delegate") || is_set("user.delegate")
 }
 
-/// Gives the children of the agent's v2 cgroup a memory controller. Changes nothing if other processes share it.
+/// Gives the children of a v2 cgroup a memory controller. Changes nothing if it has other processes than the agent.
 fn enable_memory_below(own: &Path) -> io::Result<()> {
     let lists_memory =
         |file| fs::read_to_string(own.join(file)).map(|list| list.split_whitespace().any(|name| name == "memory"));
@@ -296,18 +297,20 @@ fn enable_memory_below(own: &Path) -> io::Result<()> {
         return Err(io::Error::other(format!("{} has no memory controller", own.display())));
     }
     let pid = std::process::id();
-    if fs::read_to_string(own.join("cgroup.procs"))?.trim() != pid.to_string() {
+    let members = fs::read_to_string(own.join("cgroup.procs"))?;
+    if members.trim() == pid.to_string() {
+        fs::create_dir_all(own.join(AGENT_LEAF))?;
+        write(&own.join(AGENT_LEAF).join("cgroup.procs"), pid)?;
+    } else if !members.is_empty() {
         return Err(io::Error::other(format!("the agent shares {} with other processes", own.display())));
     }
-    fs::create_dir_all(own.join(AGENT))?;
-    write(&own.join(AGENT).join("cgroup.procs"), pid)?;
     write(&own.join("cgroup.subtree_control"), "+memory")
 }
 
 /// All threads of the agent then compete as one with each container, so the agent gets the weight of many.
 fn enable_cpu_below(own: &Path) -> io::Result<()> {
     write(&own.join("cgroup.subtree_control"), "+memory +cpu")?;
-    write(&own.join(AGENT).join("cpu.weight"), MOST_WEIGHT / 10)
+    write(&own.join(AGENT_LEAF).join("cpu.weight"), MOST_WEIGHT / 10)
 }
 
 #[cfg(test)]
@@ -319,7 +322,7 @@ mod tests {
     /// Plain files in the place of a v2 cgroup.
     fn v2(controllers: &str, processes: &str) -> (tempfile::TempDir, io::Result<Cgroups>) {
         let own = tempfile::tempdir().unwrap();
-        fs::create_dir(own.path().join(AGENT)).unwrap();
+        fs::create_dir(own.path().join(AGENT_LEAF)).unwrap();
         for (file, text) in [
             ("cgroup.controllers", controllers),
             ("cgroup.procs", processes),

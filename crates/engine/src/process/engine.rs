@@ -104,11 +104,14 @@ impl ProcessEngine {
         let confinement_refused = checked.map_err(|error| refused("probe confinement with", &config.binary, &error))?;
         let confines = config.confine && confinement_refused.is_none();
         let isolation = if confines { confinement.isolation } else { binary.strongest_isolation(config.isolation) };
-        let (mut cgroups, cgroups_refused) =
-            match config.cgroups.then(|| binary.usable_cgroups(roots.usual(), &stay)).transpose() {
-                Ok(cgroups) => (cgroups, None),
-                Err(error) => (None, Some(error.to_string())),
-            };
+        let (mut cgroups, cgroups_refused) = match config
+            .cgroups
+            .then(|| binary.usable_cgroups(roots.usual(), &stay, config.scope.as_deref()))
+            .transpose()
+        {
+            Ok(cgroups) => (cgroups, None),
+            Err(error) => (None, Some(error.to_string())),
+        };
         let swap_refused = match (cgroups.as_mut().zip(config.shared_limit), &cgroups_refused) {
             (Some((cgroups, limit)), _) => cgroups.share(limit).err().map(|error| error.to_string()),
             (None, Some(why)) => Some(format!("containers have no cgroups, since {why}")),
@@ -530,7 +533,7 @@ impl Shared {
         let hidden = self.confines.then_some(&self.config.hidden);
         let of_function = spec.service.is_none().then_some((&self.config.api_url, spec.max_result_bytes));
         let network = (has_network.then_some(&spec.rule), on_host);
-        let cgroups = self.cgroups.as_ref().map(Cgroups::shared);
+        let cgroups = (self.cgroups.as_ref().map(Cgroups::shared), self.config.scope.is_some());
         serde_json::json!((hidden, self.isolation, spec.guards, network, cgroups, of_function)).to_string()
     }
 

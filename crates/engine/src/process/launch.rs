@@ -24,7 +24,7 @@ use super::tether::{Role, Tether};
 use super::{Isolation, volume_link};
 use crate::folder::{BUSY_SOCKET, Folder};
 use crate::service::{BUSY_VARIABLE, USUAL_ENV, VOLUME_VARIABLE};
-use crate::{ContainerSpec, Runtime};
+use crate::{ContainerSpec, Runtime, ScopeUnit};
 
 /// In the `work` folder of a Python container.
 pub(super) const COMPILED_LAUNCHER: &str = ".embermesh-launcher.pyc";
@@ -91,8 +91,13 @@ impl Binary {
     }
 
     /// The parents of containers' cgroups, if a process can run in such a cgroup.
-    pub(super) fn usable_cgroups(&self, containers_folder: &Path, stay: &[&str]) -> io::Result<Cgroups> {
-        let cgroups = Cgroups::open(containers_folder, stay)?;
+    pub(super) fn usable_cgroups(
+        &self,
+        containers_folder: &Path,
+        stay: &[&str],
+        scope: Option<&ScopeUnit>,
+    ) -> io::Result<Cgroups> {
+        let cgroups = Cgroups::open(containers_folder, stay, scope)?;
         let cgroup = cgroups.create("probe", CHECK_MEMORY_MB)?;
         let mut command = self.program(Some(&cgroup));
         let refusal =
@@ -164,6 +169,7 @@ pub(super) fn start(
     command
         .args(engine.batch.then_some("--batch"))
         .args(["--isolation", isolation.as_str()])
+        .args(config.scope.iter().flat_map(|scope| scope.entrances()).flat_map(|entrance| ["--scope".into(), entrance]))
         .args(cgroup_arguments(cgroup))
         .args(["--files", &spec.max_files(config.max_files).to_string()])
         .args(["--processes", &spec.guards.tasks.unwrap_or(config.max_processes).to_string()])

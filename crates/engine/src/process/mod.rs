@@ -48,12 +48,13 @@ mod watcher;
 use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::SharedLimit;
 use crate::archives::Unpack;
+use crate::{ScopeUnit, SharedLimit};
 pub use engine::ProcessEngine;
 
 /// How an engine is set up.
@@ -88,6 +89,8 @@ pub struct ProcessEngineConfig {
     pub hidden: Vec<PathBuf>,
     /// How long containers wait for the next agent. With zero they end with this one.
     pub max_absence: Duration,
+    /// Holds the containers and their supervisors, in place of the agent's cgroup.
+    pub scope: Option<Arc<ScopeUnit>>,
 }
 
 impl ProcessEngineConfig {
@@ -112,6 +115,7 @@ impl ProcessEngineConfig {
             confine: false,
             hidden: Vec::new(),
             max_absence: Duration::ZERO,
+            scope: None,
         }
     }
 }

@@ -7,7 +7,7 @@
 //! after entering a PID namespace, so the threads of a network begin in between. The main thread starts the proxy, whose
 //! parent-death signal is tied to it.
 //!
-//! Arguments: `[PLACE] [--batch] [--network RULE] --isolation NAME --processes N -- ARGUMENTS`; the last are for
+//! Arguments: `[PLACE] [--scope FILE]… [--batch] [--network RULE] --isolation NAME --processes N -- ARGUMENTS`; the last are for
 //! `__container`. `PLACE` is `[--cgroup FILE]… [--confine JSON] [--files N]`. `[PLACE] --probe NAME` exits with 0 if this host
 //! allows that isolation and confinement, `--probe-network NAME` if it allows a network, and `--probe-batch` batch scheduling.
 //! `PLACE --enter ARGUMENTS` joins the cgroups, confines the process, and then runs this program with the arguments.
@@ -112,6 +112,8 @@ struct Place {
 struct Options {
     isolation: Isolation,
     place: Place,
+    /// The files through which the supervisor leaves the agent's cgroups.
+    scope: Vec<String>,
     batch: bool,
     /// The [`Rule`] of its own network, as JSON.
     network: Option<String>,
@@ -122,13 +124,14 @@ struct Options {
 impl Task {
     fn parse(mut args: impl Iterator<Item = String>) -> Result<Task, String> {
         let (mut isolation, mut place, mut batch) = (None, Place::default(), false);
-        let (mut processes, mut network) = (None, None);
+        let (mut processes, mut network, mut scope) = (None, None, Vec::new());
         while let Some(name) = args.next() {
             if name == "--" {
                 let missing = || "an option is missing: --isolation, --processes".to_owned();
                 return Ok(Task::Run(Options {
                     isolation: isolation.ok_or_else(missing)?,
                     place,
+                    scope,
                     batch,
                     network,
                     processes: processes.ok_or_else(missing)?,
@@ -153,6 +156,7 @@ impl Task {
                 "--probe-network" => return Ok(Task::CheckNetwork(value.parse()?)),
                 "--confine" => place.confinement = Some(value),
                 "--cgroup" => place.cgroups.push(value),
+                "--scope" => scope.push(value),
                 "--network" => network = Some(value),
                 "--files" => place.files = Some(number()?),
                 "--processes" => processes = Some(number()?),
@@ -238,6 +242,9 @@ fn prepare(options: &Options) -> Result<(), String> {
     let _ = prctl::set_name(c"embermesh-sup");
     // Detach from the agent's terminal and its Ctrl-C. Fails only if this process is already a group leader.
     let _ = setsid();
+    for entrance in &options.scope {
+        cgroups::join(Path::new(entrance)).map_err(|error| format!("cannot join {entrance}: {error}"))?;
+    }
     let _ = fs::write("/proc/self/oom_score_adj", OOM_SCORE);
     // Huge pages would round small heaps up, and the kernel would go on forming them in a paused container.
     let _ = prctl::set_thp_disable(true);

@@ -19,18 +19,35 @@ use crate::services::most_connections;
 const THIN_OUT_EVERY: Duration = Duration::from_secs(1);
 /// For the last bytes of responses. Their runs have ended with the drain that comes before a stop.
 const LAST_WRITES: Duration = Duration::from_secs(3);
+/// For a request that is on its way, and again for it to be placed.
+const LAST_CALLS: Duration = Duration::from_millis(250);
 
 impl Ingress {
     /// Closes the port as soon as the node begins to stop, because any client may safely repeat a refused connection elsewhere.
+    /// In a restart, the agent has kept a copy of the listener.
     pub(crate) async fn serve(self: Arc<Self>, listener: TcpListener, port_80: Option<TcpListener>) {
         let lifecycle = self.context.lifecycle();
         let (mut connections, closing) = (JoinSet::new(), CancellationToken::new());
         tokio::select! {
-            () = lifecycle.shutdown_begun() => closing.cancel(),
+            () = lifecycle.shutdown_begun() => {}
             () = self.accept(listener, port_80, &mut connections, &closing) => {}
         }
+        tokio::select! {
+            () = lifecycle.drain_begun() => {}
+            () = await_ends(&mut connections, LAST_CALLS) => {}
+        }
+        closing.cancel();
+        await_ends(&mut connections, LAST_CALLS).await;
+        self.has_settled.cancel();
         lifecycle.stopped().await;
-        timeout(LAST_WRITES, async { while connections.join_next().await.is_some() {} }).await.ok();
+        await_ends(&mut connections, LAST_WRITES).await;
+    }
+
+    /// Waits in a shutdown until the requests of accepted connections have come in. A drain that begins sooner refuses them.
+    pub(crate) async fn settled(&self) {
+        if self.context.config().listen.ingress.is_some() {
+            self.has_settled.cancelled().await;
+        }
     }
 
     async fn accept(
@@ -83,6 +100,10 @@ impl Ingress {
             }
         }
     }
+}
+
+async fn await_ends(connections: &mut JoinSet<()>, within: Duration) {
+    timeout(within, async { while connections.join_next().await.is_some() {} }).await.ok();
 }
 
 async fn accept_either(one: &TcpListener, other: Option<&TcpListener>) -> io::Result<(TcpStream, SocketAddr)> {

@@ -43,6 +43,9 @@ impl Parts {
         self.journal.promise_no_more();
         // Injected faults must not delay the shutdown.
         self.operations.end_faults();
+        if restarts {
+            self.ingress.settled().await;
+        }
         if let Err(reason) = self.events.cursors.hand_over().await {
             tracing::warn!(reason, "this node stops with schedules that no peer has taken over");
         }
