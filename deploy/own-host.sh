@@ -102,20 +102,21 @@ born() {
   embermesh invoke hello --output json | grep --only-matching '"started_at_us": *[0-9]*' | head -1
 }
 
-# Deploys a service that answers with a random name of its process, and prints `saved` when it is stopped.
+# Deploys a service that answers with a random name of its process, and saves a file in its volume when it is stopped.
 deploy_site() {
   mkdir -p "$host/site"
   cat >"$host/site/server.py" <<'PYTHON'
 import http.server, os, signal, socketserver
 os.chdir(os.environ["TMPDIR"])
 open("index.html", "w").write(os.urandom(8).hex())
-signal.signal(signal.SIGTERM, lambda *_: (print("saved", flush=True), os._exit(0)))
+signal.signal(signal.SIGTERM, lambda *_: (open(os.environ["EMBERMESH_VOLUME"] + "/saved", "w"), os._exit(0)))
 socketserver.TCPServer(("", int(os.environ["PORT"])), http.server.SimpleHTTPRequestHandler).serve_forever()
 PYTHON
-  embermesh deploy /site --public --memory 128 --run 'exec python3 server.py' >/dev/null || failed 'a service is deployed'
+  embermesh deploy /site --public --volume --memory 128 --run 'exec python3 server.py' >/dev/null || failed 'a service is deployed'
 }
 # The node needs --ingress 127.0.0.1:8080.
 visit() { at curl --silent --show-error --fail --max-time 60 --header 'Host: site.guest.localhost' 127.0.0.1:8080; }
+has_saved() { [ -n "$(at find /var/lib/embermesh -name saved -print -delete)" ]; }
 has_no_scope() { ! at systemctl is-active --quiet embermesh-containers.scope; }
 
 # own_host BINARY: boots the isolated host, with BINARY as /usr/local/bin/embermesh.

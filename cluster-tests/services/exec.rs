@@ -131,6 +131,17 @@ fn a_command_wakes_its_container_and_has_its_folder_variables_volume_and_network
 
 #[test]
 #[ignore = "needs Python"]
+fn a_command_keeps_its_container_awake() {
+    let graces = [("EMBERMESH_PROTOCOL_PAUSE_GRACE", "100ms"), ("EMBERMESH_PROTOCOL_CONCURRENT_GRACE", "100ms")];
+    let site = Site::start(graces.into_iter().fold(Plan::nodes(1), |plan, (name, value)| plan.set(name, value)));
+    site.deploy("");
+    until("it is paused", || site.mesh[1].containers()[0]["state"] == "paused");
+    assert_eq!(site.user.types(0, "timeout 60 embermesh exec web -- sh -c 'sleep 3; echo awake'"), "awake\n");
+    until("it is paused again", || site.mesh[1].containers()[0]["state"] == "paused");
+}
+
+#[test]
+#[ignore = "needs Python"]
 fn a_command_ends_although_it_leaves_a_process_with_its_output() {
     let site = Site::start(Plan::nodes(1));
     site.deploy("");

@@ -102,6 +102,47 @@ fn visitors_of_the_node_itself_wait_through_its_restart() {
 
 #[test]
 #[ignore = "needs Python"]
+fn a_node_serves_its_visitors_while_a_slow_request_holds_its_restart_up() {
+    let site = Site::start(Plan::nodes(1));
+    site.deploy("");
+    let (before, ingress) = (site.mesh[1].status()["epoch"].take(), site.ingress(1));
+    let curl = |path| format!("curl -sSf -m 20 --connect-to ::{ingress} http://{}{path}", super::HOST);
+    let mut held = site.user.shell(&curl("/held -o /dev/null")).spawn().unwrap();
+    until("it has come", || site.curl(1, 0, "/").contains("/held"));
+    // Makes that request a slow one.
+    site.about(1, "/?sleep=1.1");
+    site.mesh[1].signal(Signal::SIGUSR2);
+    until("the restart has begun", || site.mesh[1].status()["ready"] == false);
+    site.user.types(0, &curl("/"));
+    // Its own answer may be overtaken by the restart.
+    site.user.types(0, &format!("{} || true", curl("/release")));
+    assert!(held.wait().unwrap().success());
+    site.mesh[1].await_agent_after(&before);
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn an_adopted_server_ends_in_good_order_when_its_node_is_interrupted() {
+    let site = Site::saving_in(Plan::nodes(1), 1, "");
+    let count = site.count_file();
+    site.mesh[1].restart_in_place();
+    site.mesh[1].signal(Signal::SIGINT);
+    site.await_no_containers();
+    assert_eq!(fs::read(count).unwrap(), b"x");
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_server_whose_service_was_deleted_meanwhile_is_removed() {
+    let mut site = Site::at_first_of_two("");
+    site.mesh.agent(1).kill();
+    site.user.types(0, "embermesh action delete web --api $n2");
+    site.rejoin_first();
+    site.await_no_containers();
+}
+
+#[test]
+#[ignore = "needs Python"]
 fn requests_to_a_volume_wait_while_its_agent_is_stopped_and_started() {
     let mut site = Site::at_first_of_two("--volume");
     assert_eq!(site.about(2, "/count"), 1);

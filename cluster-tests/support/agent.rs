@@ -233,9 +233,14 @@ impl Agent {
     pub(crate) fn restart_in_place(&self) {
         let before = self.status()["epoch"].clone();
         self.signal(Signal::SIGUSR2);
+        self.await_agent_after(&before);
+    }
+
+    #[track_caller]
+    pub(crate) fn await_agent_after(&self, epoch: &serde_json::Value) {
         until("the next agent is ready", || {
             let status = self.api.try_call("GET", "/mesh/v1/status", b"").map(|answer| answer.json());
-            status.is_ok_and(|status| status["epoch"] != before && status["ready"] == true)
+            status.is_ok_and(|status| status["epoch"] != *epoch && status["ready"] == true)
         });
     }
 

@@ -136,6 +136,7 @@ greets 'and its data'
 dpkg_there --purge embermesh
 expect 'a removal stops it' "$(property ActiveState)" inactive
 soon 10 'and its containers' has_no_scope
+check 'in good order' has_saved
 dpkg_there --install /next.deb
 embermesh init >/dev/null || failed 'init after a removal'
 greets 'and keeps its data'

@@ -6,6 +6,8 @@ here="$(cd "$(dirname "$0")" && pwd)"
 
 property() { at systemctl show --property "$1" --value embermesh; }
 started_again() { [ "$(property NRestarts)" -gt "$restarts" ] && [ "$(property ActiveState)" = active ]; }
+is_held_up() { [ "$(property SubState)" = start-pre ]; }
+visit_quietly() { visit &>/dev/null; }
 
 own_host "$(realpath "${1:-$here/../../target/release/embermesh}")"
 at ip link set lo up
@@ -35,6 +37,8 @@ at systemctl kill --kill-whom=main --signal=KILL embermesh
 soon 10 'an agent that is killed is started again' started_again
 soon 10 'and is ready' ready
 expect 'with its container' "$(born)" "$first"
+
+expect "Docker's keeper lies outside of the unit" "$(at systemctl status embermesh-containers.scope | grep --count __keep)" 1
 
 pid="$(property MainPID)"
 at systemctl restart docker
@@ -66,18 +70,27 @@ at systemctl revert embermesh 2>/dev/null
 sed -i 's/"docker"/"process"/' "$host/var/lib/embermesh/agent.toml"
 at systemctl start embermesh
 [ -n "$(born)" ] || failed 'no answer from an action of the process engine'
+embermesh forget n2 >/dev/null
 deploy_site
 server="$(visit)"
 at systemctl reload embermesh
 soon 10 'a reload ends' ready
 expect 'and keeps a service' "$(visit)" "$server"
-at systemctl restart embermesh
-expect 'so does a restart' "$(visit)" "$server"
+at systemctl restart --no-block embermesh
+expect 'visitors wait through a restart, for the same server' "$(for _ in $(seq 100); do visit && echo || echo failed; done | uniq)" "$server"
 at systemctl kill --kill-whom=main --signal=KILL embermesh
 expect 'a visitor waits through a crash, for the same server' "$(visit)" "$server"
 sed -i 's/127.0.0.1:8080/0.0.0.0:8080/' "$host/var/lib/embermesh/agent.toml"
 at systemctl restart embermesh
-expect 'a held port gives way to another address' "$(at ss -Hlnt 'sport = :8080' | awk '{ print $4 }') $(visit)" "0.0.0.0:8080 $server"
+expect 'a held port gives way to another address' "$(at ss -Hlnt 'sport = :8080' | awk '{ print $4 }')" 0.0.0.0:8080
+# Containers' network rules name that address, so the server is replaced.
+visit >/dev/null
+soon 1 'which ends the server in good order' has_saved
+
+at systemctl stop embermesh-containers.scope
+soon 20 'an agent whose scope is stopped makes another' visit_quietly
+soon 1 'its server has ended in good order' has_saved
+server="$(visit)"
 
 at systemctl set-property --runtime embermesh MemoryMax=2G
 at systemctl restart embermesh
@@ -86,9 +99,23 @@ soon 10 'with a limit on the unit, containers leave the scope' has_no_scope
 at systemctl set-property --runtime embermesh MemoryMax=infinity
 at systemctl restart embermesh
 visit >/dev/null
+has_saved
+
+mkdir "$host/etc/systemd/system/embermesh.service.d"
+printf '[Service]\nExecStartPre=sleep 60\n' >"$host/etc/systemd/system/embermesh.service.d/slow.conf"
+at systemctl daemon-reload
+at systemctl kill --kill-whom=main --signal=KILL embermesh
+soon 10 'the next agent is held up' is_held_up
+at systemctl stop embermesh
+soon 20 'a stop between two agents ends their services in good order' has_saved
+soon 20 'and their scope' has_no_scope
+at systemctl revert embermesh 2>/dev/null
+at systemctl start embermesh
+visit >/dev/null
 
 at systemctl stop embermesh
-expect 'a stop closes the ports' "$(at ss --no-header --listening --tcp)" ''
+soon 1 'a stop ends a service in good order' has_saved
+expect 'closes the ports' "$(at ss -Hlnt 'sport = :8080 or sport = :3233')" ''
 soon 10 'and ends the scope' has_no_scope
 expect 'so it is with the process engine' "$(property Result) $(property ExecMainStatus)" 'success 0'
 # The one remaining process is the idle Docker container.

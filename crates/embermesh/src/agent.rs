@@ -172,7 +172,7 @@ async fn serve(Settings { config, detected }: Settings, args: &AgentArgs, ports:
         tracing::warn!("{notice}");
     }
     let (outdated, first) = (detected.outdated(config.clone()), config.clone());
-    let scope = open_scope();
+    let scope = open_scope(config.engine.kind);
     let (node, _registration) = tokio::select! {
         started = start(config, args, ports.clone(), scope.clone()) => started?,
         // Containers that wait for this agent are better stopped by a node that runs.
@@ -184,6 +184,7 @@ async fn serve(Settings { config, detected }: Settings, args: &AgentArgs, ports:
     );
     node.monitor_links();
     service::ready(&node);
+    let is_restarted_by_systemd = restart::is_asked_by_systemd(scope.clone(), &first, args);
     let mut successor = None;
     let why = tokio::select! {
         () = outdated => {
@@ -191,11 +192,13 @@ async fn serve(Settings { config, detected }: Settings, args: &AgentArgs, ports:
             successor = Some(Box::new(program_at(env::current_exe().ok(), &signals)));
             None
         }
-        () = restart::is_due(restarts, &first, args) => return Ok(restart::carry_out(&node, signals).await),
+        () = restart::is_due(restarts, scope.as_deref(), &first, args) => {
+            return Ok(restart::carry_out(&node, signals, is_restarted_by_systemd).await);
+        }
         () = service::watchdog(node.clone()) => None,
         why = node.left() => Some(why),
         () = signals.first() => {
-            if restart::is_asked_by_systemd(scope, &first, args).await {
+            if is_restarted_by_systemd.await {
                 restart::hand_over(&node, &mut signals).await;
                 return Ok(End::Exit(ExitCode::SUCCESS));
             }
@@ -231,11 +234,11 @@ async fn serve(Settings { config, detected }: Settings, args: &AgentArgs, ports:
     }
 }
 
-fn open_scope() -> Option<Arc<ScopeUnit>> {
+fn open_scope(engine: EngineKind) -> Option<Arc<ScopeUnit>> {
     let refused = |why: &std::io::Error| {
         tracing::warn!(%why, "of restarts under systemd, only `systemctl reload` keeps this node's services");
     };
-    ScopeUnit::open().inspect_err(refused).ok()?.map(Arc::new)
+    ScopeUnit::open(engine == EngineKind::Process).inspect_err(refused).ok()?.map(Arc::new)
 }
 
 /// By its path, which gives the process its name, unless an upgrade has replaced the file.

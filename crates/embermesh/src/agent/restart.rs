@@ -9,6 +9,7 @@ use anyhow::ensure;
 use embermesh_engine::ScopeUnit;
 use embermesh_node::Node;
 use embermesh_node::config::NodeConfig;
+use futures::future::OptionFuture;
 use tokio::signal::unix::{Signal, SignalKind};
 use tokio::task::spawn_blocking;
 
@@ -34,8 +35,18 @@ pub(super) fn restarted() -> Option<Restarted> {
     env::var_os(VARIABLE).map(|why| if why == "stop" { Restarted::ToStop } else { Restarted::ToServe })
 }
 
+/// Waits for a signal, or for the end of the scope, without which no container can start.
+pub(super) async fn is_due(signals: Signal, scope: Option<&ScopeUnit>, running: &NodeConfig, args: &AgentArgs) {
+    tokio::select! {
+        () = is_signalled(signals, running, args) => {}
+        Some(Ok(())) = OptionFuture::from(scope.map(ScopeUnit::ended)) => {
+            tracing::warn!("the scope of this node's containers has been stopped");
+        }
+    }
+}
+
 /// Waits for a signal that finds settings with which the next agent can start.
-pub(super) async fn is_due(mut signals: Signal, running: &NodeConfig, args: &AgentArgs) {
+async fn is_signalled(mut signals: Signal, running: &NodeConfig, args: &AgentArgs) {
     loop {
         signals.recv().await;
         match check_settings(running, args) {
@@ -85,13 +96,17 @@ fn check_settings(running: &NodeConfig, args: &AgentArgs) -> anyhow::Result<()> 
     check_addresses(&config)
 }
 
-pub(super) async fn carry_out(node: &Node, mut signals: StopSignals) -> End {
+pub(super) async fn carry_out(
+    node: &Node,
+    mut signals: StopSignals,
+    is_restarted_by_systemd: impl Future<Output = bool>,
+) -> End {
     tracing::info!("the node restarts, and keeps its containers");
     service::reloading();
-    let mut why = "serve";
+    let mut is_stopped = false;
     let second_signal = async {
         signals.first().await;
-        why = "stop";
+        is_stopped = true;
         signals.second().await;
     };
     tokio::select! {
@@ -99,9 +114,12 @@ pub(super) async fn carry_out(node: &Node, mut signals: StopSignals) -> End {
         () = service::watchdog(node.clone()) => {}
         () = second_signal => return End::Exit(ExitCode::SUCCESS),
     }
+    if is_stopped && is_restarted_by_systemd.await {
+        return End::Exit(ExitCode::SUCCESS);
+    }
     service::reloading();
     let mut command = program_at(installed_path(), &signals);
-    command.env(VARIABLE, why);
+    command.env(VARIABLE, if is_stopped { "stop" } else { "serve" });
     End::Restarts(Box::new(command))
 }
 

@@ -107,3 +107,22 @@ impl Leftover {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_supervisor_of_another_version_is_not_adopted_but_asked_to_stop_in_good_order() {
+        let (supervisor, socket) = Tether::pair().unwrap();
+        let head = Head { version: tether::VERSION + 1, label: "n1-1-1".into(), supervisor: 1, stop_timeout: None };
+        let record = serde_json::json!({"head": head, "of_a_later_version": true});
+        supervisor.send(tether::PAUSED, record.to_string().as_bytes(), &[]).unwrap();
+        let leftover = Leftover::greeted(socket, Instant::now() + GREETINGS).unwrap();
+        assert!(leftover.found().is_none());
+        drop(leftover.stop());
+        assert_eq!(supervisor.receive().await.unwrap().kind, tether::STOP);
+    }
+}

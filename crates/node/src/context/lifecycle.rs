@@ -1,6 +1,7 @@
 //! A node's background tasks, and the signals that end them: drain, leave and stop.
 
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use embermesh_core::output::DrainEnd;
@@ -35,6 +36,8 @@ pub(crate) struct Lifecycle {
     leaving: watch::Sender<Option<Leaving>>,
     /// Set during shutdown. Queued asynchronous activations then stay in the journal for the next start.
     stopping: CancellationToken,
+    /// The next agent follows that shutdown at once.
+    restarts: AtomicBool,
     stop: CancellationToken,
 }
 
@@ -48,6 +51,7 @@ impl Lifecycle {
             drained: watch::channel(None).0,
             leaving: watch::channel(None).0,
             stopping: CancellationToken::new(),
+            restarts: AtomicBool::default(),
             stop: CancellationToken::new(),
         }
     }
@@ -134,6 +138,10 @@ impl Lifecycle {
         self.stopping.is_cancelled()
     }
 
+    pub(crate) fn restarts(&self) -> bool {
+        self.restarts.load(Ordering::Acquire)
+    }
+
     pub(crate) async fn shutdown_begun(&self) {
         self.stopping.cancelled().await;
     }
@@ -147,7 +155,8 @@ impl Lifecycle {
         self.stop.clone().cancelled_owned()
     }
 
-    pub(crate) fn begin_shutdown(&self) {
+    pub(crate) fn begin_shutdown(&self, restarts: bool) {
+        self.restarts.store(restarts, Ordering::Release);
         self.stopping.cancel();
     }
 

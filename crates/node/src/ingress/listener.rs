@@ -21,6 +21,10 @@ const THIN_OUT_EVERY: Duration = Duration::from_secs(1);
 const LAST_WRITES: Duration = Duration::from_secs(3);
 /// For a request that is on its way, and again for it to be placed.
 const LAST_CALLS: Duration = Duration::from_millis(250);
+const LOOK_EVERY: Duration = Duration::from_millis(5);
+
+/// That of the ingress, and that of port 80.
+type Listeners = (TcpListener, Option<TcpListener>);
 
 impl Ingress {
     /// Closes the port as soon as the node begins to stop, because any client may safely repeat a refused connection elsewhere.
@@ -28,10 +32,12 @@ impl Ingress {
     pub(crate) async fn serve(self: Arc<Self>, listener: TcpListener, port_80: Option<TcpListener>) {
         let lifecycle = self.context.lifecycle();
         let (mut connections, closing) = (JoinSet::new(), CancellationToken::new());
+        let listeners = (listener, port_80);
         tokio::select! {
             () = lifecycle.shutdown_begun() => {}
-            () = self.accept(listener, port_80, &mut connections, &closing) => {}
+            () = self.accept(&listeners, &mut connections, &closing) => {}
         }
+        let listeners = Some(listeners).filter(|_| lifecycle.restarts());
         tokio::select! {
             () = lifecycle.drain_begun() => {}
             () = await_ends(&mut connections, LAST_CALLS) => {}
@@ -39,8 +45,30 @@ impl Ingress {
         closing.cancel();
         await_ends(&mut connections, LAST_CALLS).await;
         self.has_settled.cancel();
+        if let Some(listeners) = listeners {
+            tokio::select! {
+                () = lifecycle.stopped() => {}
+                () = self.serve_on(&listeners, &mut connections) => {}
+            }
+        }
         lifecycle.stopped().await;
         await_ends(&mut connections, LAST_WRITES).await;
+    }
+
+    /// Accepts again for as long as slow work holds a restart up, and services go on serving.
+    async fn serve_on(self: &Arc<Self>, listeners: &Listeners, connections: &mut JoinSet<()>) {
+        self.context.lifecycle().drain_begun().await;
+        let services_close = async {
+            while self.context.driver().look(|core| core.holds_restart_up()) {
+                sleep(LOOK_EVERY).await;
+            }
+        };
+        let closing = CancellationToken::new();
+        tokio::select! {
+            biased;
+            () = services_close => closing.cancel(),
+            () = self.accept(listeners, connections, &closing) => {}
+        }
     }
 
     /// Waits in a shutdown until the requests of accepted connections have come in. A drain that begins sooner refuses them.
@@ -52,8 +80,7 @@ impl Ingress {
 
     async fn accept(
         self: &Arc<Self>,
-        listener: TcpListener,
-        port_80: Option<TcpListener>,
+        (listener, port_80): &Listeners,
         connections: &mut JoinSet<()>,
         closing: &CancellationToken,
     ) {
@@ -63,7 +90,7 @@ impl Ingress {
         let (mut crowd, mut thin_out_at, mut fails) = (Crowd::new(), Instant::now(), false);
         loop {
             let next =
-                async { (places.clone().acquire_owned().await, accept_either(&listener, port_80.as_ref()).await) };
+                async { (places.clone().acquire_owned().await, accept_either(listener, port_80.as_ref()).await) };
             let (place, accepted) = tokio::select! {
                 biased;
                 Some(ended) = connections.join_next_with_id() => {

@@ -39,7 +39,7 @@ impl Node {
 impl Parts {
     async fn stop(&self, restarts: bool) {
         // In this order, so that a concurrent `undrain` can't reopen the journal.
-        self.context.lifecycle().begin_shutdown();
+        self.context.lifecycle().begin_shutdown(restarts);
         self.journal.promise_no_more();
         // Injected faults must not delay the shutdown.
         self.operations.end_faults();

@@ -141,6 +141,11 @@ impl Node {
             && self.actions.get(name).is_some_and(|action| action.spec.constraints.is_service)
     }
 
+    /// Whether slow work holds a restart up, so that services still take new requests.
+    pub fn holds_restart_up(&self) -> bool {
+        self.drain.as_ref().is_some_and(|drain| drain.serves_on)
+    }
+
     /// New requests are served only by the next agent from now on, so that begins only when the rest is quick.
     fn close_services_if_due(&mut self) {
         let Some(drain) = self.drain.as_ref().filter(|drain| drain.serves_on) else { return };
