@@ -58,7 +58,7 @@ fn a_replay_counts_containers_and_failed_calls_and_refuses_a_node_that_is_not_th
 #[test]
 fn an_interrupted_demo_fails_and_leaves_nothing_running() {
     let _turn = take_turn("demo");
-    for step in ["start", "reuse"] {
+    for step in ["start", "reuse", "latency"] {
         let mut demo = started(&["demo"]);
         let cluster = format!("demo-{}", demo.id());
         let mut told = BufReader::new(demo.stderr.take().unwrap()).lines().map_while(Result::ok);

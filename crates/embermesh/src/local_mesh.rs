@@ -21,9 +21,12 @@ use embermesh_node::config::DockerSection;
 use embermesh_types::mesh_api::Members;
 use futures::future::join_all;
 use hyper::Method;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use tempfile::TempDir;
 
 use crate::client::{BaseUrl, Client};
+use crate::harness::processes::{Process, processes_of};
 use crate::harness::{AgentProcess, AgentSettings, eventually};
 
 /// The limit for each API call, and for the mesh to form.
@@ -210,6 +213,10 @@ impl LocalMesh {
 
     /// Removes what killed agents left on the host. Returns the number of Docker containers removed.
     pub(crate) async fn clean_up(&self) -> anyhow::Result<usize> {
+        // Their containers would wait for a next agent.
+        let supervisors = || processes_of(&self.path).into_iter().filter(Process::is_supervisor);
+        supervisors().for_each(|supervisor| _ = kill(Pid::from_raw(supervisor.pid), Signal::SIGTERM));
+        eventually(DEADLINE, async || supervisors().next().is_none()).await;
         for node in &self.nodes {
             clear_host(&node.data_dir, &node.id, &self.cluster);
         }
