@@ -146,6 +146,13 @@ impl Docker {
         listed.lines().filter_map(pair).collect()
     }
 
+    /// The names of the containers that check the bridge's isolation.
+    pub(crate) fn probes(&self) -> Vec<String> {
+        let name = format!("--filter=name={}", self.name(""));
+        let listed = docker(&["ps", "-a", "--filter=label=embermesh.isolation", &name, "--format={{.Names}}"]);
+        listed.lines().map(str::to_owned).collect()
+    }
+
     /// Docker's name of a container.
     pub(crate) fn name(&self, container: &str) -> String {
         format!("embermesh-{}-{container}", self.cluster)
@@ -159,6 +166,7 @@ impl Docker {
     /// Removes the cluster's leftovers and returns their names.
     pub(crate) fn sweep(&self) -> Vec<String> {
         let mut left: Vec<String> = self.containers().into_iter().map(|(name, _)| name).collect();
+        left.extend(self.probes());
         for name in &left {
             // The warden of a service's network may be removing itself.
             try_docker(&["rm", "-f", name]).ok();

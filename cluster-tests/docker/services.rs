@@ -268,3 +268,41 @@ fn a_server_ends_in_good_order_if_its_agent_stays_away_or_returns_with_other_rul
     assert_eq!(get(&mesh, "/count"), 4);
     User::of(&mesh).types(0, "embermesh action delete web && embermesh volume delete web --yes");
 }
+
+#[test]
+#[ignore = "needs Docker and Python"]
+fn a_paused_image_gets_its_stop_timeout_and_its_log_tells_of_a_kill() {
+    let prelude = "import os, signal, time
+signal.signal(15, lambda *_: (time.sleep(12), open('/data/count', 'ab', buffering=0).write(b'x'), os._exit(0)))
+";
+    let python = Image::of_python_alone("stops");
+    let image = python.running(&(prelude.to_owned() + include_str!("../services/server.py")), &[]);
+    let mesh = DockerMesh::with(1, |node| {
+        node.arg("--ingress=127.0.0.1:0").set("EMBERMESH_PROTOCOL_CONCURRENT_GRACE", "200ms")
+    });
+    let user = User::of(&mesh);
+    let deploy = format!("embermesh deploy web --no-upload --image {} --volume /data", image.0);
+    user.types(0, &format!("{deploy} --stop-timeout 1m"));
+    until("it is paused", || is_paused(&mesh));
+    user.types(0, &format!("{deploy} --stop-timeout 1s"));
+    assert_eq!(get(&mesh, "/count"), 2);
+
+    user.types(0, "embermesh action restart web");
+    until("the log tells of it", || user.types(0, "embermesh action logs web").contains("--stop-timeout allows more"));
+    assert_eq!(get(&mesh, "/count"), 3);
+    user.types(0, "embermesh action delete web && embermesh volume delete web --yes");
+}
+
+#[test]
+#[ignore = "needs Docker and Python"]
+fn the_next_agent_removes_the_containers_of_a_probe_that_was_cut_off() {
+    let (mesh, [image, _python]) = saving_mesh("probed", "5m");
+    let server = mesh.docker.name(mesh[1].containers()[0]["container_id"].as_str().unwrap());
+    let label =
+        docker(&["inspect", "-f", r#"embermesh.isolation={{index .Config.Labels "embermesh.instance"}}"#, &server]);
+    docker(&["create", "--label", &label, "--name", &mesh.docker.name("n1-neighbour-1-1"), &image.0]);
+    assert_eq!(mesh.docker.probes().len(), 1);
+    mesh[1].restart_in_place();
+    until("it is gone", || mesh.docker.probes().is_empty());
+    User::of(&mesh).types(0, "embermesh action delete web && embermesh volume delete web --yes");
+}

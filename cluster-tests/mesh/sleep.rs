@@ -141,7 +141,7 @@ fn a_woken_container_has_its_memory_whole_and_meets_its_limit_with_what_is_still
 
 #[test]
 #[ignore = "needs Docker, root, Python, and a host without swap"]
-fn a_docker_image_that_serves_sleeps_wakes_whole_and_meets_its_limit_with_what_is_still_in_swap() {
+fn a_docker_image_that_serves_sleeps_through_a_restart_wakes_whole_and_meets_its_limit_with_what_is_still_in_swap() {
     let program = "import http.server, os, socketserver, time
 time.sleep(4)
 held = os.urandom(200 << 20)
@@ -154,11 +154,13 @@ socketserver.TCPServer(('', 8123), Handler).serve_forever()";
     let image = python.running(program, &["--expose=8123"]);
     let _swap = Swap::of(2048);
     let mesh = DockerMesh::with(1, |node| with_budget("2GiB")(node).arg("--ingress=127.0.0.1:0"));
-    let (user, ingress) = (User::of(&mesh), &mesh[1].status()["ingress_addr"]);
-    let take = |mb: u64| format!("curl -sf -m 60 -H 'Host: web.guest.localhost' {ingress}/{mb}");
+    let user = User::of(&mesh);
+    let take = |mb| format!("curl -sf -m 60 -H 'Host: web.guest.localhost' {}/{mb}", mesh[1].status()["ingress_addr"]);
     user.types(0, &format!("embermesh deploy web --no-upload --image {} --memory 320 --timeout 5m", image.0));
     let first = user.types(0, &take(0));
     put_to_sleep(&mesh[1], &["web"]);
+    mesh[1].restart_in_place();
+    until("it is adopted asleep", || sleepers(&mesh[1]).iter().any(|container| container["action"] == "web"));
     assert_eq!(user.types(0, &take(0)), first, "{}", mesh[1].log());
     user.types(0, &format!("! {}", take(200)));
     until("its end is explained", || mesh[1].log().contains("out of memory: over the limit of 320 MB"));

@@ -3,8 +3,9 @@
 use std::io::Write as _;
 use std::net::TcpListener;
 
+use super::stops::SAVES;
 use super::{SERVER, Site, read_until};
-use crate::support::swap::{Swap, put_to_sleep};
+use crate::support::swap::{Swap, put_to_sleep, sleepers};
 use crate::support::{Plan, SOON, Settings, until};
 
 /// Makes the server large and slow to start. It sends a database the first bytes that it gets from there.
@@ -35,6 +36,25 @@ fn a_sleeping_service_keeps_its_connections() {
     database.write_all(&b"news\n".repeat(10_000)).unwrap();
     assert_eq!(site.about(1, "/")["instance"], first["instance"], "{}", site.mesh[1].log());
     assert_eq!(read_until(&mut database, "\n"), "news\n");
+}
+
+#[test]
+#[ignore = "needs root, Python, and a host without swap"]
+fn a_sleeping_service_is_adopted_asleep_and_gets_its_stop_timeout() {
+    let _swap = Swap::of(1024);
+    let plan = Plan::nodes(1).memory_of(1, "400MiB").set("EMBERMESH_ENGINE_SWAP", "1GiB");
+    let mut site = Site::start(plan.set("EMBERMESH_PROTOCOL_CONCURRENT_GRACE", "1s"));
+    let program = SAVES.replace("SECONDS", "12") + "held = os.urandom(200 << 20)\n" + SERVER;
+    site.user.saves("web/server.py", &program);
+    site.deploy("--volume --memory 320 --stop-timeout 1m");
+    let count = site.count_file();
+    put_to_sleep(&site.mesh[1], &["web"]);
+
+    site.mesh[1].restart_in_place();
+
+    until("it is adopted asleep", || sleepers(&site.mesh[1]).iter().any(|container| container["action"] == "web"));
+    site.mesh.agent(1).stop();
+    assert_eq!(std::fs::read(count).unwrap(), b"x");
 }
 
 #[test]

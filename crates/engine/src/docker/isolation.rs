@@ -15,7 +15,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::engine::Shared;
+use super::api::Failure;
+use super::engine::{Shared, remove_all};
 use super::labels::ISOLATION;
 use super::spec::PROGRAM;
 use crate::EngineError;
@@ -79,11 +80,21 @@ impl Isolation {
             return Ok(result.isolated);
         }
         let began = Instant::now();
+        if let Err(error) = remove_earlier_neighbours(engine).await {
+            tracing::debug!(%error, "the containers of an earlier probe could not be removed");
+        }
         let isolated = !Box::pin(neighbours_connect(engine, network)).await?;
         tracing::info!(network, isolated, took = ?began.elapsed(), "probed the bridge's container isolation");
         *result = Some(CheckResult { network: network.to_owned(), at: Instant::now(), isolated });
         Ok(isolated)
     }
+}
+
+/// A restart or a crash may have cut a check off. A container that it had not started yet would stay for ever.
+async fn remove_earlier_neighbours(engine: &Shared) -> Result<usize, Failure> {
+    let filter = HashMap::from([("label".to_owned(), vec![format!("{ISOLATION}={}", engine.config.instance)])]);
+    let earlier = engine.api.list(&filter).await?;
+    remove_all(&engine.api, earlier.into_iter().filter_map(|container| container.id)).await
 }
 
 /// Whether one container reaches another.
@@ -124,7 +135,7 @@ impl Neighbour {
             entrypoint: Some(vec![PROGRAM.to_owned()]),
             cmd: Some(vec![NEIGHBOUR.to_owned()]),
             stop_timeout: Some(0),
-            labels: Some(HashMap::from([(ISOLATION.to_owned(), "true".to_owned())])),
+            labels: Some(HashMap::from([(ISOLATION.to_owned(), engine.config.instance.clone())])),
             host_config: Some(HostConfig {
                 network_mode: Some(network.to_owned()),
                 auto_remove: Some(true),

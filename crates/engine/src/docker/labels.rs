@@ -29,7 +29,7 @@ const STOP_TIMEOUT: &str = "embermesh.stop-timeout";
 pub(super) const VOLUME: &str = "embermesh.volume";
 /// Marks a bridge that an agent created.
 pub(super) const NETWORK: &str = "embermesh.network";
-/// Marks isolation check containers. They belong to no agent and remove themselves.
+/// Marks isolation check containers, with their agent's instance.
 pub(super) const ISOLATION: &str = "embermesh.isolation";
 
 /// Who owns a container.
