@@ -1,7 +1,7 @@
 //! `__supervise`: the program between an agent and a container.
 //!
 //! The supervisor stays outside the container's PID namespace, process group and cgroup, so a pause does not stop
-//! it. Its stdin is the [`Tether`] to its agent, and its [`Keeper`] says when the container ends.
+//! it. Its stdin is the `Tether` to its agent, and its `Keeper` says when the container ends.
 //!
 //! The order of its steps matters. Only a process with one thread can enter a user namespace, and no thread can be created
 //! after entering a PID namespace, so the threads of a network begin in between. The main thread starts the proxy, whose
