@@ -151,7 +151,10 @@ fn compare_traces(processes: usize, seeds: &[(&str, &str)]) {
 #[test]
 fn seeds_that_have_failed_keep_every_invariant() {
     all_hold(Mode::Safety, [57]);
-    all_hold(Mode::Liveness, [6, 30, 57, 62, 72, 107, 132, 137, 141, 10_105, 10_965, 1_000_025, 1_000_584, 1_000_735]);
+    all_hold(
+        Mode::Liveness,
+        [6, 9, 30, 57, 62, 72, 107, 132, 137, 141, 10_105, 10_965, 1_000_025, 1_000_584, 1_000_735],
+    );
 }
 
 #[test]

@@ -138,7 +138,7 @@ impl Node {
             StreamId::Leased { .. } => false,
         };
         let moves = self.streams.is_transfer_that_moved(id, self.now - GRACES_OF_PROGRESS * grace_us);
-        grace_us > 0 && moves && has_time && !holds_up_others
+        grace_us > 0 && moves && has_time && !holds_up_others && !self.blocks_service(id)
     }
 
     /// Whether somebody waits for the memory or the instance of a container that has to go.

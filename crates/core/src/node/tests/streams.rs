@@ -295,6 +295,17 @@ fn a_transfer_whose_memory_is_needed_gets_one_grace() {
 }
 
 #[test]
+fn a_restart_cuts_a_transfer_at_once_that_has_stalled_for_a_grace() {
+    let cuts_after = [10, 30].map(|stalled_s| {
+        let (mut rig, _, container, run) = Rig::new().with_run(service(2));
+        rig.step(Input::Transferred(StreamId::Local { container, run }));
+        rig.pass(stalled_s * SECOND);
+        cuts(&rig.step(Input::HandOverRequested { deadline_us: 5 * MINUTE, with_services: true }))
+    });
+    assert_eq!(cuts_after, [vec![], vec![Cut::Grace]]);
+}
+
+#[test]
 fn after_a_link_has_broken_under_a_request_the_next_one_starts_a_container_and_probes_are_large() {
     let (mut rig, spec, first) = Rig::new().with_request_sent();
     rig.run_ended(&first.request, 0);
