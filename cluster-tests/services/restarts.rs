@@ -123,10 +123,11 @@ fn a_node_serves_its_visitors_while_a_slow_request_holds_its_restart_up() {
 #[test]
 #[ignore = "needs Python"]
 fn an_adopted_server_ends_in_good_order_when_its_node_is_interrupted() {
-    let site = Site::saving_in(Plan::nodes(1), 1, "");
+    let mut site = Site::saving_in(Plan::nodes(1), 1, "");
     let count = site.count_file();
     site.mesh[1].restart_in_place();
     site.mesh[1].signal(Signal::SIGINT);
+    site.mesh.agent(1).expect_clean_end();
     site.await_no_containers();
     assert_eq!(fs::read(count).unwrap(), b"x");
 }
