@@ -298,12 +298,13 @@ pub(crate) fn container_folders(data_dir: &Path) -> Vec<String> {
         .collect()
 }
 
-/// An address of loopback that is free for TCP and UDP, and was not given to another test.
+/// An address of loopback that is free for TCP and UDP, and was not given to another test. It lies below the ports that the
+/// kernel gives to outgoing connections, one of which could take it while its agent restarts.
 pub(crate) fn free_address() -> SocketAddr {
     for _ in 0..1000 {
-        let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let address = udp.local_addr().unwrap();
-        if TcpListener::bind(address).is_ok() && reserve_port(address.port()) {
+        let any = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let address = SocketAddr::new(any.ip(), 22_000 + any.port() % 10_000);
+        if reserve_port(address.port()) && UdpSocket::bind(address).is_ok() && TcpListener::bind(address).is_ok() {
             return address;
         }
     }

@@ -3,7 +3,7 @@
 //! Writers only touch this map under a short lock; the gossip task takes what changed and, after a restart of
 //! chitchat, everything.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
@@ -19,7 +19,8 @@ pub(super) struct OwnKeys {
 #[derive(Debug, Default)]
 struct Inner {
     values: BTreeMap<String, String>,
-    unpublished: BTreeSet<String>,
+    /// In the order of their last changes, in which peers then hear of them.
+    unpublished: Vec<String>,
     closed: bool,
 }
 
@@ -78,7 +79,8 @@ impl OwnKeys {
 impl Inner {
     fn put(&mut self, key: &str, value: &str) {
         self.values.insert(key.to_owned(), value.to_owned());
-        self.unpublished.insert(key.to_owned());
+        self.unpublished.retain(|other| other != key);
+        self.unpublished.push(key.to_owned());
     }
 }
 
@@ -97,6 +99,15 @@ mod tests {
         own.set("n", "2").unwrap();
         assert!(own.take_changes().is_empty(), "an unchanged value is no news");
         assert_eq!(own.take_all().len(), 1);
+    }
+
+    #[test]
+    fn changes_are_published_in_their_order() {
+        let own = OwnKeys::default();
+        for (key, value) in [("a/0", "warm"), ("e", "restart"), ("a/0", "none")] {
+            own.set(key, value).unwrap();
+        }
+        assert!(own.take_changes().iter().map(|(key, _)| key).eq(["e", "a/0"]));
     }
 
     #[test]

@@ -16,6 +16,18 @@ pub(crate) enum Exit {
     Stop,
     /// It keeps its containers, which are of these actions.
     Restart(BTreeSet<ActionHash>),
+    /// It no longer answers, or another has its place. News of a restart that keeps these actions may be on its way.
+    Untold(BTreeSet<ActionHash>),
+}
+
+impl Exit {
+    /// The actions whose containers the next agent may have.
+    pub(crate) fn kept(&self) -> Option<&BTreeSet<ActionHash>> {
+        match self {
+            Self::Restart(actions) | Self::Untold(actions) => Some(actions),
+            Self::Silent | Self::Stop => None,
+        }
+    }
 }
 
 #[derive(Debug, Clone)]

@@ -174,6 +174,7 @@ impl Node {
                 self.came_back(id);
             }
         }
+        self.note_refusal(&reserve, Some(denial));
         self.back_off(&reserve, Some(denial));
         self.touch(&name);
     }
@@ -195,6 +196,7 @@ impl Node {
         }
         self.close_request(request.number);
         let name = reserve.send.action.clone();
+        self.note_refusal(&reserve, None);
         self.back_off(&reserve, None);
         match reserve.run {
             Some(id) if unsure => self.indeterminate(id),

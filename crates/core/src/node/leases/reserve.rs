@@ -421,9 +421,6 @@ impl Node {
     /// Backs off from a peer that denied a Reserve, or (`None`) gave no usable answer.
     pub(in crate::node) fn back_off(&mut self, reserve: &OutReserve, denial: Option<Denial>) {
         let send = &reserve.send;
-        if denial == Some(Denial::Restarting) {
-            self.on_peer_goes(&send.to, send.owner_epoch, true);
-        }
         if let Some(number) = send.container {
             return self.on_visit_denied(send, number, denial);
         }

@@ -168,3 +168,43 @@ fn requests_wait_through_a_second_restart_that_comes_before_the_adverts() {
     rig.step(Input::PeerGoes { peer: n2(), epoch: Epoch(2), restarts: true });
     assert_eq!(starts(&[rig.invoke(1, &service(1)), rig.pass(9 * SECOND)].concat()), 0);
 }
+
+#[test]
+fn a_request_whose_owner_fails_to_answer_waits_for_the_news_of_a_restart_and_no_longer() {
+    let fail = |rig: &mut Rig, out: Vec<Output>| {
+        let failure = reserved(&out).map(|it| Input::ReserveFailed { request: it.request.clone(), never_sent: true });
+        starts(&out) + failure.map_or(0, |failure| starts(&rig.step(failure)))
+    };
+    let waits = [true, false].map(|restarts| {
+        let mut rig = beside_owner(&service(1));
+        let out = rig.invoke(1, &service(1));
+        let early = fail(&mut rig, out) + starts(&rig.pass(SECOND));
+        if restarts {
+            rig.step(goes(true));
+        }
+        let out = rig.pass(SECOND);
+        [early, fail(&mut rig, out)]
+    });
+    assert_eq!(waits, [[0, 0], [0, 1]]);
+}
+
+#[test]
+fn a_request_waits_for_the_adverts_of_a_peer_that_has_restarted_unannounced() {
+    let mut rig = beside_owner(&service(1));
+    rig.step(Input::PeerUp { peer: n2(), epoch: Epoch(2) });
+    let early = [rig.invoke(1, &service(1)), rig.pass(SECOND)].concat();
+    assert_eq!([starts(&early), starts(&rig.pass(SECOND))], [0, 1]);
+}
+
+#[test]
+fn a_request_waits_for_a_restarting_owner_that_is_known_only_by_its_grant() {
+    let (mut rig, spec) = (beside_owner(&service(1)), service(1));
+    let reserve = reserved(&rig.invoke(1, &spec)).unwrap();
+    rig.advert("n2", &spec, Advert::EMPTY);
+    rig.grant_held(&reserve, 1);
+    rig.run_ended(&reserve.request, 0);
+    rig.step(goes(true));
+    rig.step(down());
+    rig.pass(5 * SECOND);
+    assert_eq!(starts(&[rig.invoke(2, &spec), rig.pass(SECOND)].concat()), 0);
+}
