@@ -1,11 +1,13 @@
 //! Finds a process's cgroups, and reads and sets the memory controller of either cgroup version.
 //!
-//! The kernel answers from memory, so a call blocks for only microseconds unless it changes the hierarchy.
+//! The kernel answers from memory, so a call blocks for only microseconds unless it changes the hierarchy or reclaims.
 
 use std::fmt::Display;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +22,9 @@ const UNLISTED_BYTES: u64 = 1 << 20;
 const NO_LIMIT_BYTES: u64 = 1 << 62;
 /// The kernel may take more than it is asked for, so it is asked for this much at a time.
 const RECLAIM_STEP_BYTES: u64 = 8 << 20;
+/// How long a step waits for the writes of the one before, and how often it looks.
+const WRITES_WITHIN: Duration = Duration::from_secs(2);
+const LOOK_AT_WRITES_EVERY: Duration = Duration::from_millis(10);
 
 /// The bytes that this process's cgroup and those above it allow, as set by systemd's `MemoryMax` or Docker's `--memory`.
 pub fn own_memory_limit() -> Option<u64> {
@@ -246,11 +251,24 @@ impl MemoryController {
     pub(super) fn bytes_of(&self, pages: Pages) -> io::Result<u64> {
         let stat = self.read("memory.stat")?;
         let bytes = |key| value_of(&stat, key).unwrap_or(0);
-        Ok(match (pages, self.version) {
-            (Pages::Anonymous, Version::V1) => bytes("rss"),
-            (Pages::Anonymous, Version::V2) => bytes("anon"),
-            (Pages::Files, _) => bytes("active_file") + bytes("inactive_file"),
+        Ok(match pages {
+            // With those on their way to the swap, which no process maps any more.
+            Pages::Anonymous => (bytes("active_anon") + bytes("inactive_anon")).saturating_sub(bytes("shmem")),
+            Pages::Files => bytes("active_file") + bytes("inactive_file"),
         })
+    }
+
+    /// A page stays in memory until a reclaim finds it written. One that comes too early takes used pages instead.
+    fn await_writes(&self) -> io::Result<()> {
+        let key = match self.version {
+            Version::V1 => "writeback",
+            Version::V2 => "file_writeback",
+        };
+        let began = Instant::now();
+        while value_of(&self.read("memory.stat")?, key) >= Some(UNLISTED_BYTES) && began.elapsed() < WRITES_WITHIN {
+            thread::sleep(LOOK_AT_WRITES_EVERY);
+        }
+        Ok(())
     }
 
     /// Has the kernel take the least used pages of that kind, until about `kept_bytes` are left.
@@ -259,6 +277,9 @@ impl MemoryController {
         let swappiness = if pages == Pages::Anonymous { 200 } else { PROTECTED_SWAPPINESS + 1 };
         // The program may grow meanwhile, and an older kernel takes pages of both kinds.
         for _ in 0..=self.total()? / RECLAIM_STEP_BYTES {
+            if pages == Pages::Anonymous {
+                self.await_writes()?;
+            }
             let bytes = self.bytes_of(pages)?.saturating_sub(kept_bytes).min(RECLAIM_STEP_BYTES);
             if bytes < UNLISTED_BYTES {
                 break;
