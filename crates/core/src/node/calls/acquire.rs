@@ -73,6 +73,10 @@ impl Node {
         self.serve_waiting(name);
         self.serve_visitors(name, u64::MAX);
         self.acquire_for_visitors(name);
+        // The line may wait for a first start that the home has only just allowed.
+        if self.actions.get(name).is_some_and(|a| !a.waiting.is_empty() && a.containers.is_empty()) {
+            self.acquire(name);
+        }
         self.shorten_line(name);
         self.acquire(name);
         self.resume_for_waiting(name);

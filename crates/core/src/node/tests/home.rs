@@ -52,6 +52,16 @@ fn a_first_start_is_told_to_the_home_and_waits_for_its_word() {
 }
 
 #[test]
+fn a_reserve_that_overtakes_the_homes_word_keeps_its_place_in_the_line() {
+    let mut rig = beside_a_peer();
+    let spec = Arc::new(ActionSpec { concurrency: 20, ..(*action_with_home_here(false)).clone() });
+    rig.invoke(1, &spec);
+    assert_eq!(answered(&rig.reserve_out("n3", &spec, Ask { wait_us: SECOND, ..ASK })), None);
+    let out = rig.step(Input::NoticeAnswered { hash: spec.action_hash(), advice: Advice::Start });
+    assert_eq!((starts(&out), answered(&out)), (1, None));
+}
+
+#[test]
 fn where_the_home_sends_a_long_queue_no_more_slots_are_asked_for_than_one_reserve_may() {
     let (mut rig, spec) =
         (beside_a_peer(), Arc::new(ActionSpec { concurrency: 200, ..(*action_with_home_here(false)).clone() }));
