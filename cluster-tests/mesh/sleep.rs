@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use crate::docker::engine::{DockerMesh, Image, born};
-use crate::support::swap::{SWEEPS, Swap, put_to_sleep, sleepers};
+use crate::support::swap::{SWEEPS, Swap, Zswap, put_to_sleep, sleepers};
 use crate::support::user::User;
 use crate::support::{Agent, Browser, Mesh, Plan, Settings, expect_words, until};
 
@@ -184,6 +184,52 @@ fn under_pressure_an_idle_app_gives_up_what_only_its_start_touched_and_keeps_wha
     }
     let waited = Vec::from_iter(APPS[4..].iter().map(|name| waits(name)));
     assert!(waited.iter().all(|pages| *pages < 200), "{waited:?}");
+}
+
+/// Its start fills 80 MB, which compress well. A call reads the first `mb` of them.
+const LOADS: &str = "import os, zlib
+loaded = bytearray(80 << 20)
+for at in range(0, len(loaded), 4096):
+    loaded[at:at + 256] = os.urandom(256)
+def main(args):
+    return {'sum': zlib.crc32(memoryview(loaded)[:args['mb'] << 20])}
+";
+
+#[test]
+#[ignore = "needs root, Python, zswap, and a host without swap"]
+fn starts_stay_compressed_until_more_apps_come_and_then_only_what_no_call_has_touched_goes_to_the_disk() {
+    let swap = Swap::of(4096);
+    let _zswap = Zswap::before(&swap);
+    let mesh = Plan::nodes(1).each(with_budget("4GiB")).start();
+    let node = &mesh[1];
+    let sum = |app: usize, mb: u64| node.run(&format!("app{app}"), &json!({"mb": mb})).result["sum"].as_u64().unwrap();
+    let add = |app: usize| {
+        node.create(
+            &format!("app{app}"),
+            &json!({"exec": {"kind": "python:3", "code": LOADS}, "limits": {"memory": 160}}),
+        );
+        sum(app, 1);
+    };
+    let are_swapped = |apps| node.containers().iter().filter(|it| it["swap_mb"].as_u64() >= Some(70)).count() == apps;
+    (0..6).for_each(add);
+    until("what the starts have left is in swap", || are_swapped(6));
+    let visited = sum(0, 30);
+    assert!(swap.read_and_written_mb().iter().all(|mb| *mb < 20), "{:?}", swap.read_and_written_mb());
+
+    node.restart_in_place();
+    (6..16).for_each(add);
+    until("all starts are on the disk", || swap.read_and_written_mb()[1] > 1000 && !has_compressed_starts(node));
+    let [before_mb, _] = swap.read_and_written_mb();
+    assert_eq!(sum(0, 30), visited);
+    let [between_mb, _] = swap.read_and_written_mb();
+    sum(0, 80);
+    let read_mb = [between_mb - before_mb, swap.read_and_written_mb()[0] - between_mb];
+    assert!(read_mb[0] < 10 && read_mb[1] > 30, "{read_mb:?}");
+}
+
+fn has_compressed_starts(node: &Agent) -> bool {
+    let mut files = std::fs::read_dir(node.data_dir().join("containers")).unwrap();
+    files.any(|file| file.unwrap().path().extension().is_some_and(|ending| ending == "compressed"))
 }
 
 #[test]

@@ -32,6 +32,7 @@ pub(crate) struct Swap {
     device: String,
     /// The device below it. The kernel throttles no writes that it knows to be swap.
     disk: String,
+    traffic_before_mb: [u64; 2],
     _file: NamedTempFile,
     _turn: File,
 }
@@ -45,7 +46,8 @@ impl Swap {
         File::set_len(file.as_file(), mb << 20).unwrap();
         let attach = |path: &str| run("losetup", &["--find", "--show", "--direct-io=on", path]).trim().to_owned();
         let disk = attach(file.path().to_str().unwrap());
-        let swap = Self { device: attach(&disk), disk, _file: file, _turn: turn };
+        let device = attach(&disk);
+        let swap = Self { traffic_before_mb: traffic_mb(&device), device, disk, _file: file, _turn: turn };
         run("mkswap", &[&swap.device]);
         run("swapon", &[&swap.device]);
         swap
@@ -53,6 +55,12 @@ impl Swap {
 
     pub(crate) fn turn_off(&self) {
         run("swapoff", &[&self.device]);
+    }
+
+    /// What has reached the device so far, which leaves out zswap's pool.
+    pub(crate) fn read_and_written_mb(&self) -> [u64; 2] {
+        let now_mb = traffic_mb(&self.device);
+        [0, 1].map(|way| now_mb[way] - self.traffic_before_mb[way])
     }
 
     /// Runs `work`, whose first read from the swap takes so long. Needs cgroup v1.
@@ -87,6 +95,29 @@ impl Drop for Swap {
     }
 }
 
+/// The host's zswap as `embermesh swap on` leaves it, until this value is dropped.
+pub(crate) struct Zswap {
+    settings_before: [(&'static str, String); 2],
+}
+
+impl Zswap {
+    const CONSENT: &str = "/run/embermesh-swap.zswap";
+
+    pub(crate) fn before(_turn: &Swap) -> Self {
+        let files = ["/sys/module/zswap/parameters/enabled", "/sys/module/zswap/parameters/max_pool_percent"];
+        let zswap = Self { settings_before: files.map(|file| (file, fs::read_to_string(file).unwrap())) };
+        fs::write(files[0], "Y").and(fs::write(Self::CONSENT, "33")).unwrap();
+        zswap
+    }
+}
+
+impl Drop for Zswap {
+    fn drop(&mut self) {
+        fs::remove_file(Self::CONSENT).ok();
+        self.settings_before.iter().for_each(|(file, value)| drop(fs::write(file, value)));
+    }
+}
+
 /// Takes most of a node's 400 MB again and again, until the containers of these actions are asleep.
 #[track_caller]
 pub(crate) fn put_to_sleep(at: &Agent, names: &[&str]) {
@@ -102,6 +133,12 @@ pub(crate) fn put_to_sleep(at: &Agent, names: &[&str]) {
 
 pub(crate) fn sleepers(at: &Agent) -> Vec<Value> {
     at.containers().into_iter().filter(|container| container["asleep"] == true).collect()
+}
+
+/// What has been read from a loop device and written to it, also by its earlier users.
+fn traffic_mb(device: &str) -> [u64; 2] {
+    let stat = fs::read_to_string(device.replace("/dev/", "/sys/block/") + "/stat").unwrap();
+    [2, 6].map(|field| stat.split_whitespace().nth(field).unwrap().parse::<u64>().unwrap() >> 11)
 }
 
 #[track_caller]

@@ -28,6 +28,7 @@ use crate::ids::{ActionId, ActivationId, Epoch, Fence, NodeId, Revision, RunId};
 use crate::input::RunFailure;
 use crate::mutations::{Mutation, on};
 use crate::output::{EndCause, IntentKind, RunRefusal, Served};
+use crate::parts::swap::{Compressed, StartPages};
 use crate::policy::VetoReason;
 use crate::time::{Micros, SECOND, Time};
 use crate::usage::Used;
@@ -65,8 +66,8 @@ pub struct Container {
     pub swap_mb: u64,
     /// The engine has been told to page others out first.
     pub(crate) is_protected: Aside<bool>,
-    /// The engine has paged out what only the start has touched.
-    pub(crate) is_start_paged_out: Aside<bool>,
+    pub(crate) start_pages: Aside<StartPages>,
+    pub(crate) compressed: Aside<Compressed>,
     pub(crate) pace: Aside<Box<Pace>>,
     pub(crate) vitals: Aside<Box<Vitals>>,
     pub(crate) work: Aside<Box<Work>>,
@@ -231,7 +232,8 @@ impl Container {
             paused_mb: 0,
             swap_mb: 0,
             is_protected: Aside::default(),
-            is_start_paged_out: Aside::default(),
+            start_pages: Aside::default(),
+            compressed: Aside::default(),
             pace: Aside::default(),
             vitals: Aside::default(),
             work: Aside(Box::new(Work::new(now))),

@@ -8,6 +8,7 @@ use crate::ids::{
     StreamId,
 };
 use crate::message::{Demand, Granted, Notice, Recall, Release, Reserve, Run, StartAhead};
+use crate::node::PageOut;
 use crate::output::{Advert, Denial, IntentKind, IntentNotice, Room, RunRefusal};
 use crate::placement::Profile;
 use crate::policy::VetoReason;
@@ -409,9 +410,15 @@ pub enum Input {
         /// How often the containers have waited for a page since then.
         faults: u64,
     },
-    /// The engine has done what [`Node::start_to_page_out`](crate::Node::start_to_page_out) asked for, as far as it could.
-    StartPagedOut {
+    ZswapMeasured {
+        /// The memory that the containers' compressed pages take. `None` if the engine can't move pages from there to the disk.
+        pool_mb: Option<u64>,
+    },
+    /// The engine has done what [`Node::next_page_out`](crate::Node::next_page_out) asked for, as far as it could.
+    PagedOut {
         container: u64,
+        what: PageOut,
+        has_more: bool,
     },
     /// The part of what a container holds that is in swap.
     SwapMeasured {

@@ -84,6 +84,7 @@ use views::{Costs, Hosts, Memory};
 pub use inspect::{ContainerView, IntentView, LeaseView, UnfinishedView};
 pub use placement::bottleneck::Bottleneck;
 pub use placement::forecast::FORECAST_US;
+pub use pool::page_outs::PageOut;
 pub use pool::sleep::SleepView;
 pub use services::outages::Outage;
 
@@ -479,7 +480,8 @@ impl Node {
                 self.handle_host_swap_measured(size_mb, written_mb, faults)
             }
             Input::SwapMeasured { container, swap_mb } => self.handle_swap_measured(container, swap_mb),
-            Input::StartPagedOut { container } => self.handle_start_paged_out(container),
+            Input::ZswapMeasured { pool_mb } => self.swap.pool_mb.0 = pool_mb,
+            Input::PagedOut { container, what, has_more } => self.handle_paged_out(container, what, has_more),
             Input::ResumeEnded { container, ok } => self.handle_resume_ended(container, ok),
             Input::RemoveEnded { container } => self.handle_remove_ended(container),
             Input::ContainerFound { found, number, spec, paused_mb, swap_mb } => {

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use embermesh_core::node::PageOut;
 use embermesh_http::Stream;
 use embermesh_http::exec::Command;
 use http::{Request, Response};
@@ -69,11 +70,20 @@ pub trait Sleep: Send + Sync {
     /// Comes before a service's second request. Its start ends only now, if the first has touched most of its memory.
     fn end_first_request(&self, id: &str);
 
-    /// Pages out what the container has not touched since its start ended.
-    fn page_out_start(&self, id: &str);
+    fn page_out(&self, id: &str, what: PageOut) -> Paged;
 
     /// Brings the [`MemoryUse`](crate::MemoryUse) of the paused containers up to date.
     fn measure_paused(&self);
+}
+
+/// What has come of a [`PageOut`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Paged {
+    /// Enough memory is free.
+    Needless,
+    Partly,
+    /// The container has no more of that, has gone, or the kernel takes no more.
+    Wholly,
 }
 
 /// Holds a running container to an *allowance* below its limit.

@@ -22,6 +22,8 @@ const UNLISTED_BYTES: u64 = 1 << 20;
 const NO_LIMIT_BYTES: u64 = 1 << 62;
 /// The kernel may take more than it is asked for, so it is asked for this much at a time.
 const RECLAIM_STEP_BYTES: u64 = 8 << 20;
+/// A program that grows during a squeeze meets its lowered limit. The kernel would kill it if it found nothing to take.
+const UNSQUEEZED_BYTES: u64 = 2 << 20;
 /// How long a step waits for the writes of the one before, and how often it looks.
 const WRITES_WITHIN: Duration = Duration::from_secs(2);
 const LOOK_AT_WRITES_EVERY: Duration = Duration::from_millis(10);
@@ -229,6 +231,15 @@ impl MemoryController {
         self.folder.ancestors().filter_map(allowed).min().unwrap_or(u64::MAX) >> 20
     }
 
+    /// The limit and the total of each cgroup above it that has a limit.
+    pub(super) fn limits_above(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.folder.ancestors().skip(1).filter_map(|folder| {
+            let above = Self { folder: folder.to_owned(), version: self.version };
+            let limit = above.number(self.limit_file()).ok().filter(|bytes| *bytes < NO_LIMIT_BYTES)?;
+            Some((limit, above.total().ok()?))
+        })
+    }
+
     pub(super) fn parent(&self) -> Self {
         Self { folder: self.folder.parent().unwrap_or(&self.folder).to_owned(), version: self.version }
     }
@@ -301,6 +312,8 @@ impl MemoryController {
 
     /// V1 reclaims only for a lower limit. It sets that once it has succeeded, and kills nothing for it.
     fn squeeze(&self, bytes: u64, swappiness: u8) -> io::Result<()> {
+        let pageable_bytes = self.bytes_of(Pages::Anonymous)? + self.bytes_of(Pages::Files)?;
+        let bytes = bytes.min(pageable_bytes.saturating_sub(UNSQUEEZED_BYTES));
         let limit_bytes = self.number("memory.limit_in_bytes")?;
         let usual = self.number("memory.swappiness")?;
         let file = self.folder.join("memory.swappiness");
@@ -313,6 +326,14 @@ impl MemoryController {
             write(&file, usual)?;
         }
         restored.and(squeezed)
+    }
+
+    /// Undoes what an agent has set that died during a page-out.
+    pub(super) fn end_page_out(&self, limit_bytes: u64) -> io::Result<()> {
+        match self.version {
+            Version::V1 => self.set_limit(limit_bytes),
+            Version::V2 => write(&self.folder.join("memory.zswap.max"), "max"),
+        }
     }
 
     /// V2 has the file since Linux 5.19.
@@ -375,11 +396,14 @@ impl MemoryController {
 
     /// A limit below the present usage makes the kernel drop pages, or kill.
     pub(super) fn set_limit(&self, bytes: u64) -> io::Result<()> {
-        let file = match self.version {
+        write(&self.folder.join(self.limit_file()), bytes)
+    }
+
+    fn limit_file(&self) -> &'static str {
+        match self.version {
             Version::V1 => "memory.limit_in_bytes",
             Version::V2 => "memory.max",
-        };
-        write(&self.folder.join(file), bytes)
+        }
     }
 
     /// At the limit the kernel then kills one process instead of all, as it always does with v1.

@@ -12,6 +12,7 @@
 //! ROOT/ID/work/tmp  TMPDIR
 //! ROOT/ID/tmp       /tmp of a confined process
 //! ROOT/ID.binding   the action of a container that began as a stem cell (Docker engine)
+//! ROOT/ID.compressed  the pages of its start that lie in zswap
 //! ROOT/.PID.supervisor  where a supervisor awaits the next agent (process engine)
 //! ROOT/.absence     what passes between agents and their keepers (Docker engine)
 //! ROOT/.archives    the unpacked archives, which outlive the agent
@@ -45,6 +46,7 @@ const DISK_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 const MAKE_TRIES: u32 = 10;
 
 const BINDING: &str = ".binding";
+const COMPRESSED: &str = ".compressed";
 /// The names of the agent's sockets in a container's folder.
 pub(super) const API_SOCKET: &str = "api";
 pub(super) const WARDEN_SOCKET: &str = "warden";
@@ -184,10 +186,19 @@ impl Folder {
         self.path.join("socket")
     }
 
-    /// It lies beside the folder, where the container can't change it.
     pub(super) fn binding(&self) -> PathBuf {
+        self.beside(BINDING)
+    }
+
+    /// A container without a folder may have it too.
+    pub(super) fn compressed_pages(&self) -> PathBuf {
+        self.beside(COMPRESSED)
+    }
+
+    /// The container can't change such a file.
+    fn beside(&self, ending: &str) -> PathBuf {
         let mut path = self.path.clone().into_os_string();
-        path.push(BINDING);
+        path.push(ending);
         path.into()
     }
 
@@ -279,6 +290,7 @@ impl Folder {
 
     fn remove_now(&self) -> io::Result<()> {
         fs::remove_file(self.binding()).ok();
+        fs::remove_file(self.compressed_pages()).ok();
         remove_tree(&self.path)?;
         if let Some(spare) = &self.spare {
             // Fails harmlessly if other folders remain.
@@ -294,6 +306,9 @@ fn clear_root(root: &Path, stay: impl Fn(&str) -> bool) -> io::Result<()> {
         let stays = entry.file_name().to_str().is_some_and(|name| name == crate::archives::FOLDER || stay(name));
         if entry.file_type()?.is_dir() && !stays {
             Folder { path: entry.path(), spare: None }.remove_now()?;
+        } else if entry.file_name().to_str().and_then(|name| name.strip_suffix(COMPRESSED)).is_some_and(|id| !stay(id))
+        {
+            fs::remove_file(entry.path()).ok();
         }
     }
     Ok(())

@@ -33,6 +33,8 @@ pub struct HostSwap {
     /// The memory that holds compressed pages of any program.
     pub zram_mb: u64,
     pub zswap_mb: u64,
+    /// Whether this engine can move chosen pages from zswap to the disk.
+    pub empties_zswap: bool,
 }
 
 impl HostSwap {
@@ -40,8 +42,7 @@ impl HostSwap {
     pub fn read() -> Self {
         let memory = read("/proc/meminfo");
         let mb = |key| value_of(&memory, key).unwrap_or(0) >> 10;
-        let page_bytes = sysconf(SysconfVar::PAGE_SIZE).ok().flatten().map_or(4096, i64::unsigned_abs);
-        let written_bytes = value_of(&read("/proc/vmstat"), "pswpout").unwrap_or(0) * page_bytes;
+        let written_bytes = value_of(&read("/proc/vmstat"), "pswpout").unwrap_or(0) * page_bytes();
         let swaps = read("/proc/swaps");
         let of_zram = |file: &str, field: usize| -> u64 {
             let number =
@@ -71,6 +72,10 @@ impl HostSwap {
         };
         paths.filter(|path| !is_safe(path)).collect()
     }
+}
+
+pub(crate) fn page_bytes() -> u64 {
+    sysconf(SysconfVar::PAGE_SIZE).ok().flatten().map_or(4096, i64::unsigned_abs)
 }
 
 fn read(file: impl AsRef<Path>) -> String {

@@ -3,9 +3,9 @@
 
 use std::{fs, io};
 
-use crate::HostSwap;
 use crate::cgroup::{MemoryController, Placement, Version, write};
 use crate::zswap::{self, Zswap};
+use crate::{HostSwap, compressed_pages};
 
 /// With cgroup v1, unless the host has more: a page in swap costs no more than a cached file that has to be read again.
 pub(crate) const SWAPPINESS: u8 = 100;
@@ -23,12 +23,12 @@ impl SharedLimit {
     /// take comes off that, where the kernel charges it to no cgroup.
     pub(crate) fn review(self, parent: &MemoryController, may_swap: bool) -> (HostSwap, Self) {
         let host = HostSwap { own_mb: parent.swapped_mb(), faults: parent.faults(), ..HostSwap::read() };
-        if may_swap && parent.can_pass_zswap() {
-            Zswap::of_host().review(self.memory_mb, host.own_mb, host.memory_mb);
-        }
+        let is_steered =
+            may_swap && parent.can_pass_zswap() && Zswap::of_host().review(self.memory_mb, host.own_mb, host.memory_mb);
+        let empties_zswap = is_steered && compressed_pages::can_move();
         let uncharged_mb = self.uncharged_mb(host, parent.version);
         let limit = Self { memory_mb: self.memory_mb - uncharged_mb, swap_mb: if may_swap { self.swap_mb } else { 0 } };
-        (HostSwap { compressed_mb: uncharged_mb + parent.zswap_mb(), ..host }, limit)
+        (HostSwap { compressed_mb: uncharged_mb + parent.zswap_mb(), empties_zswap, ..host }, limit)
     }
 
     fn uncharged_mb(self, host: HostSwap, version: Version) -> u64 {

@@ -30,15 +30,23 @@ pub(crate) fn end_first_request(pids: &[i32]) {
     }
 }
 
-pub(crate) fn page_out(memory: &MemoryController, pids: &[i32]) -> io::Result<()> {
+pub(crate) fn to_disk(memory: &MemoryController, pids: &[i32]) -> io::Result<()> {
     let marks = Marks::of(pids)?;
-    let anonymous_bytes = memory.bytes_of(Pages::Anonymous)?;
-    let used_bytes = ((anonymous_bytes >> 10) * marks.used_anonymous / marks.anonymous.max(1)) << 10;
-    memory.past_zswap(|| memory.reclaim(Pages::Anonymous, used_bytes))?;
+    memory.past_zswap(|| marks.reclaim_unused(memory))?;
     memory.reclaim(Pages::Files, marks.used_files << 10)
 }
 
+/// The cached files stay, since they would have to be read from the disk again.
+pub(crate) fn to_zswap(memory: &MemoryController, pids: &[i32]) -> io::Result<()> {
+    Marks::of(pids)?.reclaim_unused(memory)
+}
+
 impl Marks {
+    fn reclaim_unused(&self, memory: &MemoryController) -> io::Result<()> {
+        let anonymous_kb = memory.bytes_of(Pages::Anonymous)? >> 10;
+        memory.reclaim(Pages::Anonymous, (anonymous_kb * self.used_anonymous / self.anonymous.max(1)) << 10)
+    }
+
     fn of(pids: &[i32]) -> io::Result<Self> {
         let mut marks = Self::default();
         for pid in pids {

@@ -1,7 +1,7 @@
 //! Steers the host's zswap, if `embermesh swap on` has set that up. Otherwise the settings are the operator's, and stay.
 //!
-//! A pool that is full writes single pages to the disk, which is slower than having none. So it gets only what runs touch, and
-//! may grow for that. All calls block.
+//! A pool that is full writes single pages to the disk, which is slower than having none. So it may grow for what runs touch, and
+//! the rest passes it by when that needs the room. All calls block.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -13,7 +13,7 @@ use crate::cgroup::write;
 /// Up to so many times the memory in swap, the pool may take `MOST_PERCENT` of the memory. With real servers it then holds all
 /// that their visits touch. Beyond that it overflows anyway, so it shrinks by the further swap divided by `SHRINK_DIVISOR`.
 const PAYS_UP_TO_TIMES: u64 = 4;
-pub(crate) const MOST_PERCENT: u64 = 60;
+pub(crate) const MOST_PERCENT: u64 = 66;
 const SHRINK_DIVISOR: u64 = 5;
 
 pub(crate) struct Zswap<'p> {
@@ -38,14 +38,15 @@ impl Zswap<'_> {
     }
 
     /// Sizes the pool for a node of `memory_mb`, and turns zswap on after an agent that has died with it off.
-    pub(crate) fn review(&self, memory_mb: u64, swapped_mb: u64, host_mb: u64) {
+    /// Returns whether the kernel has taken the size from this agent.
+    pub(crate) fn review(&self, memory_mb: u64, swapped_mb: u64, host_mb: u64) -> bool {
         let least = fs::read_to_string(self.consent).ok().and_then(|text| text.trim().parse::<u64>().ok());
-        let Some(least_percent) = least else { return };
+        let Some(least_percent) = least else { return false };
         let beyond_mb = swapped_mb.saturating_sub(PAYS_UP_TO_TIMES * memory_mb);
         let pool_mb = (memory_mb * MOST_PERCENT / 100).saturating_sub(beyond_mb / SHRINK_DIVISOR);
         let percent = (100 * pool_mb).div_ceil(host_mb.max(1)).min(MOST_PERCENT).max(least_percent);
-        write(&self.settings.join("max_pool_percent"), percent).ok();
         self.turn_on();
+        write(&self.settings.join("max_pool_percent"), percent).is_ok()
     }
 
     fn turn_on(&self) {
@@ -84,7 +85,7 @@ mod tests {
     fn no_setting_changes_on_a_host_without_swap_on() {
         with_host(|zswap| {
             fs::remove_file(zswap.consent).unwrap();
-            zswap.review(7000, 0, 8000);
+            assert!(!zswap.review(7000, 0, 8000));
             assert_eq!(zswap.while_off(|| ["enabled", "max_pool_percent"].map(|it| setting(zswap, it))), ["Y", "33"]);
         });
     }
@@ -117,7 +118,7 @@ mod tests {
                     zswap.review(memory_mb, swapped_mb, 8000);
                     setting(zswap, "max_pool_percent")
                 });
-            assert_eq!(percents, ["53", "43", "33", "33"]);
+            assert_eq!(percents, ["58", "48", "33", "33"]);
         });
     }
 }

@@ -23,6 +23,7 @@ mod claims;
 mod engine;
 mod growth;
 mod memory;
+pub(super) mod page_outs;
 mod permits;
 mod planning;
 mod protection;

@@ -22,8 +22,26 @@ pub(crate) struct Swap {
     /// When the writes so far will have been earned.
     earned_at: Time,
     faults: Aside<Faults>,
+    /// As in [`Input::ZswapMeasured`](crate::Input::ZswapMeasured).
+    pub(crate) pool_mb: Aside<Option<u64>>,
     /// The starts after evictions that a wake would have replaced, less those wakes.
     pub(crate) missed_us: Aside<Micros>,
+}
+
+/// Where the engine has put what only a container's start has touched.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum StartPages {
+    #[default]
+    InMemory,
+    InZswap,
+    OnDisk,
+}
+
+/// How much of a container the engine has compressed for headroom, since so many of its runs had ended.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Compressed {
+    pub(crate) after_runs: u64,
+    pub(crate) mb: u64,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -39,6 +57,7 @@ impl Swap {
             room_mb: room_in_mb(cfg.swap_mb, cfg),
             earned_at: Time::default(),
             faults: Aside::default(),
+            pool_mb: Aside::default(),
             missed_us: Aside::default(),
         }
     }

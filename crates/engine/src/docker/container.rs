@@ -28,6 +28,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use embermesh_core::node::PageOut;
 use embermesh_host::write_batching::Cohort;
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, SetOnce};
@@ -47,9 +48,10 @@ use crate::http::{Address, Answer, Client, Connecting};
 use crate::last_lines::{AFTER_EXIT, AFTER_FAILED_START, LastLines};
 use crate::memory::OOM_EXIT_WINDOW;
 use crate::memory::{Account, Held};
+use crate::page_out::page_out;
 use crate::service::server::Server;
 use crate::start_pages;
-use crate::{ContainerSpec, EngineError, Reply, call};
+use crate::{ContainerSpec, EngineError, Paged, Reply, call};
 use freezer_state::Freezer;
 use pausing::Pausing;
 
@@ -237,12 +239,13 @@ impl Container {
         }
     }
 
-    pub(super) fn page_out_start(&self) {
-        let Some(meter) = self.meter.get() else { return };
-        if let Err(error) = start_pages::page_out(&meter.memory, &meter.processes()) {
-            tracing::debug!(container = %self.id, %error, "cannot page out all that a start has left");
+    pub(super) fn page_out(&self, what: PageOut) -> Paged {
+        let Some(meter) = self.meter.get() else { return Paged::Wholly };
+        let paged = page_out(what, &meter.memory, || meter.processes(), &self.folder.compressed_pages());
+        if paged == Paged::Wholly {
+            self.sample_memory();
         }
-        self.sample_memory();
+        paged
     }
 
     pub(super) fn protect(&self, is_protected: bool) {
@@ -267,8 +270,9 @@ impl Container {
     pub(super) fn check_memory(self: &Arc<Self>, engine: &Arc<Shared>) {
         let Some(held) = self.held() else { return };
         self.account.note(held);
-        if engine.flavour.cgroup_version == Version::V1 || held.swapped == 0 || held.used_mb() <= self.account.limit_mb
-        {
+        let is_over = |held: Held| held.swapped > 0 && held.used_mb() > self.account.limit_mb;
+        // Pages that go to the swap during a sample count twice.
+        if engine.flavour.cgroup_version == Version::V1 || !is_over(held) || !self.held().is_some_and(is_over) {
             return;
         }
         if self.server.is_none() {
@@ -394,6 +398,8 @@ impl Container {
         }
         if self.has_folder() {
             self.folder.remove().await.map_err(EngineError::Indeterminate)?;
+        } else {
+            tokio::fs::remove_file(self.folder.compressed_pages()).await.ok();
         }
         engine.table.remove(&self.id);
         Ok(())

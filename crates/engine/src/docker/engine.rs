@@ -9,6 +9,7 @@ use std::{fmt, io};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use embermesh_core::node::PageOut;
 use embermesh_host::boxed::boxed;
 use embermesh_host::supervision::vital;
 use embermesh_host::{pace, processor};
@@ -42,7 +43,7 @@ use crate::service::{Body, Work};
 use crate::table::ContainerTable;
 use crate::{
     Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Files, Found, Growth, HostSwap, Images, NeededImages,
-    Preparation, ProcessorTimes, Reply, Runtime, Services, Sleep, UploadedImage, start_pages,
+    Paged, Preparation, ProcessorTimes, Reply, Runtime, Services, Sleep, UploadedImage, start_pages,
 };
 
 /// How long a start waits for an unavailable engine to recover.
@@ -399,10 +400,8 @@ impl Sleep for DockerEngine {
         }
     }
 
-    fn page_out_start(&self, id: &str) {
-        if let Ok(container) = self.shared.table.get(id) {
-            container.page_out_start();
-        }
+    fn page_out(&self, id: &str, what: PageOut) -> Paged {
+        self.shared.table.get(id).map_or(Paged::Wholly, |container| container.page_out(what))
     }
 
     fn measure_paused(&self) {

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
+use embermesh_core::node::PageOut;
 use nix::sys::signal::Signal;
 use parking_lot::Mutex;
 use tokio::sync::mpsc::Sender;
@@ -17,9 +18,10 @@ use crate::allowance::Allowance;
 use crate::cgroup::Version;
 use crate::cpu_weight::CpuWeight;
 use crate::memory::{Account, Held, OOM_EXIT_WINDOW};
+use crate::page_out::page_out;
 use crate::resident::{self, Resident};
 use crate::waking::let_catch_up;
-use crate::{ContainerSpec, EngineEvent, start_pages};
+use crate::{ContainerSpec, EngineEvent, Paged, start_pages};
 
 #[derive(Debug)]
 pub(super) struct Control {
@@ -115,6 +117,7 @@ impl Control {
             cgroup.memory.throttle_above(None).ok();
             if cgroup.may_swap {
                 cgroup.memory.protect(false).ok();
+                cgroup.memory.end_page_out(spec.memory_mb << 20).ok();
             }
             cgroup.cpu_weight(spec.memory_mb).set(1);
         }
@@ -139,9 +142,12 @@ impl Control {
         self.cgroup.as_ref().is_some_and(|cgroup| cgroup.may_swap)
     }
 
-    pub(super) fn page_out_start(&self) -> io::Result<()> {
-        let paged = self.cgroup.iter().try_for_each(|it| start_pages::page_out(&it.memory, &it.processes()?));
-        self.measure();
+    pub(super) fn page_out(&self, what: PageOut, list: &Path) -> Paged {
+        let Some(cgroup) = &self.cgroup else { return Paged::Wholly };
+        let paged = page_out(what, &cgroup.memory, || cgroup.processes().unwrap_or_default(), list);
+        if paged == Paged::Wholly {
+            self.measure();
+        }
         paged
     }
 

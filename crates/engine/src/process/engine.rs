@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use embermesh_core::node::PageOut;
 use embermesh_host::boxed::boxed;
 use embermesh_host::supervision::vital;
 use embermesh_host::{pace, processor};
@@ -37,7 +38,7 @@ use crate::http::Connecting;
 use crate::service::{Body, Work};
 use crate::table::ContainerTable;
 use crate::{
-    Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Files, Found, Growth, HostSwap, Preparation,
+    Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Files, Found, Growth, HostSwap, Paged, Preparation,
     ProcessorTimes, Reply, Runtime, Services, Sleep, start_pages,
 };
 
@@ -486,11 +487,11 @@ impl Sleep for ProcessEngine {
         }
     }
 
-    fn page_out_start(&self, id: &str) {
-        let Ok(container) = self.shared.table.get(id) else { return };
-        if let Some(Err(error)) = container.control().map(Control::page_out_start) {
-            tracing::debug!(container = id, %error, "cannot page out all that a start has left");
-        }
+    fn page_out(&self, id: &str, what: PageOut) -> Paged {
+        let Ok(container) = self.shared.table.get(id) else { return Paged::Wholly };
+        container
+            .control()
+            .map_or(Paged::Wholly, |control| control.page_out(what, &container.folder.compressed_pages()))
     }
 
     fn measure_paused(&self) {

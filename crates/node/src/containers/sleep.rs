@@ -5,8 +5,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use embermesh_core::Input;
+use embermesh_core::node::PageOut;
 use embermesh_core::time::SECOND;
-use embermesh_engine::{EngineError, HostSwap};
+use embermesh_engine::{EngineError, HostSwap, Paged};
 use embermesh_types::mesh_api::{Problem, Sleep};
 use tokio::time::{Instant, sleep};
 
@@ -15,6 +16,7 @@ use super::Containers;
 const MEASURE_EVERY: Duration = Duration::from_secs(1);
 /// Leaves the disk time for reads.
 const BETWEEN_PAGE_OUTS: Duration = Duration::from_millis(500);
+const LOOK_AT_HEADROOM_EVERY: Duration = Duration::from_millis(50);
 /// Each container lengthens the time between two measurements of the paused ones by this, which bounds their share of a core.
 const REST_PER_CONTAINER: Duration = Duration::from_millis(10);
 /// Less time lost to evictions is not worth a swap.
@@ -43,6 +45,9 @@ impl Containers {
                 measured = (host, Instant::now());
             }
             numbers.into_iter().for_each(|container| self.report_swap(container));
+            if pool_mb(host) != pool_mb(last) {
+                self.context.step(Input::ZswapMeasured { pool_mb: pool_mb(host) });
+            }
             if let Some(input) = news_of(host, std::mem::replace(&mut last, host), limit.swap_mb) {
                 self.context.step(input);
             }
@@ -69,16 +74,22 @@ impl Containers {
     }
 
     /// One container at a time, so that a slow disk ties up one thread.
-    pub(crate) async fn page_out_starts(self: Arc<Self>) {
+    pub(crate) async fn page_out(self: Arc<Self>) {
         if self.context.config().engine.shared_limit().is_none() {
             return;
         }
         loop {
-            sleep(BETWEEN_PAGE_OUTS).await;
-            let Some(container) = self.context.driver().look(|core| core.start_to_page_out()) else { continue };
-            let id = self.id_of(container);
-            self.with_sleep(move |sleep| sleep.page_out_start(&id)).await;
-            self.context.step(Input::StartPagedOut { container });
+            let (next, compresses) =
+                self.context.driver().look(|core| (core.next_page_out(), core.keeps_starts_compressed()));
+            if let Some((container, what)) = next {
+                let id = self.id_of(container);
+                let paged = self.with_sleep(move |sleep| sleep.page_out(&id, what)).await;
+                if paged != Some(Paged::Needless) {
+                    self.context.step(Input::PagedOut { container, what, has_more: paged == Some(Paged::Partly) });
+                }
+            }
+            let is_watchful = compresses && next.is_none_or(|(_, what)| what == PageOut::Headroom);
+            sleep(if is_watchful { LOOK_AT_HEADROOM_EVERY } else { BETWEEN_PAGE_OUTS }).await;
         }
     }
 
@@ -155,9 +166,12 @@ impl Containers {
         if may_swap { host.ok() } else { Some(HostSwap::default()) }
     }
 
-    async fn with_sleep(&self, work: impl FnOnce(&dyn embermesh_engine::Sleep) + Send + 'static) {
+    async fn with_sleep<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&dyn embermesh_engine::Sleep) -> T + Send + 'static,
+    ) -> Option<T> {
         let engine = self.engine.clone();
-        self.context.lifecycle().blocking().run(move || engine.sleep().map(work)).await.ok();
+        self.context.lifecycle().blocking().run(move || engine.sleep().map(work)).await.ok()?
     }
 }
 
@@ -173,6 +187,10 @@ fn news_of(host: Option<HostSwap>, last: Option<HostSwap>, budget_mb: u64) -> Op
         written_mb: host.written_mb.saturating_sub(before_mb),
         faults: last.map_or(0, |last| host.faults.saturating_sub(last.faults)),
     })
+}
+
+fn pool_mb(host: Option<HostSwap>) -> Option<u64> {
+    host.filter(|host| host.empties_zswap).map(|host| host.compressed_mb)
 }
 
 fn lack_of(host: &HostSwap, budget_mb: u64) -> Option<String> {
@@ -198,6 +216,7 @@ mod tests {
         compressed_mb: 0,
         zram_mb: 0,
         zswap_mb: 0,
+        empties_zswap: false,
     };
 
     fn figures(host: Option<HostSwap>, last: Option<HostSwap>) -> Option<(u64, u64)> {

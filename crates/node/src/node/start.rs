@@ -361,7 +361,7 @@ impl Node {
         parts.containers.adopt_found().await;
         let membership = parts.membership.clone();
         lifecycle.until_stopped(parts.containers.clone().watch_swap(move || membership.may_swap()));
-        lifecycle.until_stopped(parts.containers.clone().page_out_starts());
+        lifecycle.until_stopped(parts.containers.clone().page_out());
         parts.events.cursors.resume(cursors);
         parts.listen(mesh_listener, api_listener, certificate);
         parts.spawn_maintenance();

@@ -11,11 +11,12 @@ use bytes::Bytes;
 use embermesh_chaos::counter;
 use embermesh_chaos::evidence::Note;
 use embermesh_chaos::stream::Script;
+use embermesh_core::node::PageOut;
 use embermesh_engine::archives::{Archives, CodeFolder};
 use embermesh_engine::service::{Body, VolumeSpec, Work};
 use embermesh_engine::{
-    Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Found, Growth, HostSwap, Preparation, Reply, Runtime,
-    Services, SharedLimit, Sleep,
+    Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Found, Growth, HostSwap, Paged, Preparation, Reply,
+    Runtime, Services, SharedLimit, Sleep,
 };
 use embermesh_http::Stream;
 use embermesh_http::exec::Command;
@@ -678,11 +679,13 @@ impl Sleep for SimulatedEngine {
     /// A simulated program touches the same part at each request.
     fn end_first_request(&self, _: &str) {}
 
-    fn page_out_start(&self, id: &str) {
+    /// The simulated kernel has no zswap, so it is asked only for a start.
+    fn page_out(&self, id: &str, _: PageOut) -> Paged {
         let Table { containers, kernel, .. } = &mut *self.table();
         if let Some((kernel, container)) = kernel.as_mut().zip(containers.get_mut(id)) {
             kernel.page_out_untouched(container.held_mb(), &mut container.pages);
         }
+        Paged::Wholly
     }
 
     /// The simulated kernel shows what it pages at once.

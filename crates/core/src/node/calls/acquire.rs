@@ -74,7 +74,7 @@ impl Node {
         self.serve_visitors(name, u64::MAX);
         self.acquire_for_visitors(name);
         // The line may wait for a first start that the home has only just allowed.
-        if self.actions.get(name).is_some_and(|a| !a.waiting.is_empty() && a.containers.is_empty()) {
+        if self.actions.get(name).is_some_and(|a| !a.waiting.is_empty() && a.staying(&self.pool).next().is_none()) {
             self.acquire(name);
         }
         self.shorten_line(name);

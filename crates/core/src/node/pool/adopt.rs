@@ -13,6 +13,7 @@ use crate::mutations::{Mutation, on};
 use crate::node::{Action, Node, Timer};
 use crate::output::{EndCause, Event, Output};
 use crate::parts::claims::Claim;
+use crate::parts::swap::StartPages;
 use crate::quota::{Limit, Need};
 
 impl Node {
@@ -40,7 +41,8 @@ impl Node {
         container.charge_mb = charge_mb;
         container.is_frozen = paused_mb.is_some();
         container.swap_mb = swap_mb.min(charge_mb);
-        container.is_start_paged_out.0 = true;
+        // The engine knows whether there is any.
+        container.start_pages.0 = StartPages::InZswap;
         self.add_container(number, container);
         self.record(|_| Fact::Moved { container: number, to: Lifecycle::Adopting });
         self.emit(Output::AdoptContainer { found, container: number });

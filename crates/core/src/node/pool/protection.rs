@@ -1,13 +1,14 @@
 //! The kernel knows no teams, so one that sweeps through much memory would page out the others' busy containers. While
 //! several namespaces are busy, each therefore has its busy containers *protected*, up to its share.
 //!
-//! A team that is alone has its new containers protected, so that the kernel leaves their pages for `sleep` to sort.
+//! A team that is alone has its new containers protected, so that the kernel leaves their pages for `page_outs` to sort.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::container::{Container, Lifecycle};
 use crate::node::Node;
 use crate::output::Output;
+use crate::parts::swap::StartPages;
 use crate::time::{Micros, SECOND};
 
 /// A container counts as busy for so long after a run, which covers a visitor's next click.
@@ -64,6 +65,6 @@ impl Node {
 
     fn is_new(&self, container: &Container) -> bool {
         let is_young = container.is_starting() || self.now.since(container.since) < BUSY_US;
-        self.is_overfilled() && is_young && !container.is_start_paged_out.0
+        self.is_overfilled() && is_young && container.start_pages.0 == StartPages::InMemory
     }
 }

@@ -1,11 +1,9 @@
 //! What the core knows of the swap. The kernel decides which pages go there, under one limit for all containers. So the
-//! swap only adds to the room for charges, and the other rules make room when that is spent. Once the kernel has to page,
-//! the node tells it which memory only a start has touched.
+//! swap only adds to the room for charges, and the other rules make room when that is spent.
 //!
 //! A *sleeper* is a paused container that is mostly in swap. A claim resumes it like any other.
 
 use crate::cause::ColdCause;
-use crate::container::{Container, Lifecycle};
 use crate::history::Fact;
 use crate::ids::NodeId;
 use crate::node::Node;
@@ -13,7 +11,7 @@ use crate::output::Event;
 use crate::time::Micros;
 
 /// A smaller container would not be worth a swap.
-const LEAST_SLEEPER_MB: u64 = 16;
+pub(super) const LEAST_SLEEPER_MB: u64 = 16;
 
 /// What a node shows of its swap.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -55,32 +53,6 @@ impl Node {
         self.swap.note_faults(faults, self.now);
         self.review_protection();
         self.relieve_paging();
-    }
-
-    /// The container that should now give up what it has not touched since its start ended. Each has its turn once: between
-    /// two runs, which have shown what it needs, or when it has been paused.
-    pub fn start_to_page_out(&self) -> Option<u64> {
-        if !self.is_overfilled() || self.swap.lacks_writes(self.now) {
-            return None;
-        }
-        let is_due = |c: &Container| {
-            // A service's first request may still be part of its start.
-            let has_run = c.runs_ended > u64::from(c.is_service);
-            let rests = c.state() == Lifecycle::Warm && has_run && c.busy_since().is_none();
-            (rests || c.state() == Lifecycle::Paused) && !c.is_start_paged_out.0 && c.resident_mb() >= LEAST_SLEEPER_MB
-        };
-        self.pool.iter().find(|(_, container)| is_due(container)).map(|(number, _)| number)
-    }
-
-    pub fn is_start_paged_out(&self, number: u64) -> bool {
-        self.pool.get(number).is_some_and(|container| container.is_start_paged_out.0)
-    }
-
-    pub(in crate::node) fn handle_start_paged_out(&mut self, number: u64) {
-        if let Some(container) = self.pool.get_mut(number) {
-            container.is_start_paged_out.0 = true;
-            self.review_protection();
-        }
     }
 
     /// Charges include headroom, so the kernel must also have begun to page.

@@ -2,6 +2,7 @@
 
 use super::pool::{Pool, functions};
 use super::*;
+use crate::node::PageOut;
 use crate::output::{Event, Fit, IntentKind};
 
 const HOUR: Micros = 3_600 * SECOND;
@@ -206,23 +207,89 @@ fn each_team_has_its_busy_containers_protected_up_to_its_share_while_another_is_
     assert_eq!(protections(&mut pool), [(1, false), (7, false)]);
 }
 
+/// Carries out all that the node asks for.
+fn page_outs(pool: &mut Pool) -> Vec<(u64, PageOut)> {
+    Vec::from_iter(std::iter::from_fn(|| {
+        let (container, what) = pool.rig.node.next_page_out()?;
+        pool.step(Input::PagedOut { container, what, has_more: false });
+        Some((container, what))
+    }))
+}
+
+/// Five containers whose starts are in zswap, and which have nothing more to compress.
+fn with_compressed_starts(all: &[Arc<ActionSpec>]) -> Pool {
+    let mut pool = with_swap(8192);
+    round(&mut pool, &all[..5]);
+    pool.pass(2 * SECOND);
+    pool.step(Input::SwapMeasured { container: 1, swap_mb: 5 });
+    pool.step(Input::ZswapMeasured { pool_mb: Some(0) });
+    let each = |what| [1, 2, 3, 4, 5].map(|container| (container, what));
+    assert_eq!(page_outs(&mut pool), [each(PageOut::StartToZswap), each(PageOut::Headroom)].concat());
+    pool
+}
+
 #[test]
 fn what_starts_have_left_is_paged_out_once_between_runs_and_only_when_the_kernel_has_to_page() {
     let (mut pool, all) = (with_swap(8192), functions::<5>());
-    let paged = |pool: &mut Pool| {
-        Vec::from_iter(std::iter::from_fn(|| {
-            let container = pool.rig.node.start_to_page_out()?;
-            pool.step(Input::StartPagedOut { container });
-            Some(container)
-        }))
-    };
     round(&mut pool, &all[..3]);
     pool.step(Input::SwapMeasured { container: 1, swap_mb: 5 });
-    assert_eq!(paged(&mut pool), []);
+    assert_eq!(page_outs(&mut pool), []);
     all[3..].iter().for_each(|spec| drop(pool.call(spec)));
-    assert_eq!(paged(&mut pool), [1, 2, 3]);
+    assert_eq!(page_outs(&mut pool), [1, 2, 3].map(|container| (container, PageOut::StartToDisk)));
     pool.end(&all[4]);
-    assert_eq!(paged(&mut pool), [5]);
+    assert_eq!(page_outs(&mut pool), [(5, PageOut::StartToDisk)]);
+}
+
+#[test]
+fn while_the_pool_is_large_compressed_starts_go_to_the_disk_and_that_with_the_most_runs_first() {
+    let all = functions::<5>();
+    let mut pool = with_compressed_starts(&all);
+    round(&mut pool, &all[2..3]);
+    pool.step(Input::ZswapMeasured { pool_mb: Some(700) });
+    for has_more in [true, false] {
+        assert_eq!(pool.rig.node.next_page_out(), Some((3, PageOut::ZswapToDisk)));
+        pool.step(Input::PagedOut { container: 3, what: PageOut::ZswapToDisk, has_more });
+    }
+    assert_eq!(pool.rig.node.next_page_out(), Some((5, PageOut::ZswapToDisk)));
+    pool.step(Input::ZswapMeasured { pool_mb: Some(600) });
+    assert_eq!(page_outs(&mut pool), []);
+}
+
+#[test]
+fn beyond_three_times_the_memory_all_starts_go_to_the_disk_however_small_the_pool_is() {
+    let all = functions::<16>();
+    let mut pool = with_compressed_starts(&all);
+    round(&mut pool, &all[5..]);
+    let paged = page_outs(&mut pool);
+    let count = |kind| paged.iter().filter(|(_, what)| *what == kind).count();
+    assert_eq!((count(PageOut::StartToDisk), count(PageOut::ZswapToDisk), paged.len()), (11, 5, 16));
+}
+
+#[test]
+fn headroom_comes_from_the_container_that_has_been_idle_longest_while_a_processor_has_no_run() {
+    let all = functions::<5>();
+    let mut pool = with_compressed_starts(&all);
+    round(&mut pool, &all[3..4]);
+    assert_eq!(page_outs(&mut pool), []);
+    round(&mut pool, &all[1..2]);
+    pool.pass(SECOND);
+    pool.call(&all[0]);
+    assert_eq!(page_outs(&mut pool), []);
+    pool.end(&all[0]);
+    assert_eq!(page_outs(&mut pool), [(4, PageOut::Headroom), (2, PageOut::Headroom)]);
+}
+
+#[test]
+fn a_container_that_keeps_touching_its_pages_gives_only_its_size_for_headroom() {
+    let all = functions::<5>();
+    let mut pool = with_compressed_starts(&all);
+    round(&mut pool, &all[..1]);
+    pool.pass(HOUR);
+    let steps = (0..1000).map_while(|_| {
+        let (container, what) = pool.rig.node.next_page_out()?;
+        Some(pool.step(Input::PagedOut { container, what, has_more: true }))
+    });
+    assert_eq!(steps.count() as u64 * PageOut::HEADROOM_MB, 200);
 }
 
 #[test]
@@ -233,7 +300,7 @@ fn a_new_container_of_an_overfilled_node_is_protected_until_its_start_has_been_p
     pool.step(Input::SwapMeasured { container: 1, swap_mb: 180 });
     let out = pool.run(&all[6]);
     assert!(out.contains(&Output::Protect { container: 7, is_protected: true }), "{out:?}");
-    let out = pool.step(Input::StartPagedOut { container: 7 });
+    let out = pool.step(Input::PagedOut { container: 7, what: PageOut::StartToDisk, has_more: false });
     assert!(out.contains(&Output::Protect { container: 7, is_protected: false }), "{out:?}");
 }
 

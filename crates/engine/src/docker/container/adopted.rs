@@ -67,7 +67,10 @@ impl Container {
             if meter.parent.is_some() != engine.parent.is_some() {
                 return Err(EngineError::Refused("it was started with another engine.swap, or by version 0.5".into()));
             }
-            engine.parent.iter().for_each(|parent| parent.note(Some(meter)));
+            if let Some(parent) = &engine.parent {
+                parent.note(Some(meter));
+                meter.memory.end_page_out(spec.memory_mb << 20).ok();
+            }
         }
         if let Some(Ok(brake)) = self.meter.get().map(Meter::brake) {
             let released = brake.release(paused);

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use embermesh_core::node::PageOut;
 use embermesh_engine::archives::{Archives, CodeFolder};
 use embermesh_engine::service::{Body, Work};
 use embermesh_engine::{
     Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Files, Found, Growth, HostSwap, Images, NeededImages,
-    Preparation, ProcessorTimes, Reply, Runtime, Services, Sleep, UploadedImage,
+    Paged, Preparation, ProcessorTimes, Reply, Runtime, Services, Sleep, UploadedImage,
 };
 use embermesh_http::Stream;
 use embermesh_http::exec::Command;
@@ -237,8 +238,8 @@ impl Sleep for FaultyEngine {
         self.inner.sleep().into_iter().for_each(|sleep| sleep.end_first_request(id));
     }
 
-    fn page_out_start(&self, id: &str) {
-        self.inner.sleep().into_iter().for_each(|sleep| sleep.page_out_start(id));
+    fn page_out(&self, id: &str, what: PageOut) -> Paged {
+        self.inner.sleep().map_or(Paged::Wholly, |sleep| sleep.page_out(id, what))
     }
 
     fn measure_paused(&self) {

@@ -1,0 +1,112 @@
+//! Which pages go before the kernel takes any, once it has to page. Only the node knows when a start has ended, and which
+//! containers are idle.
+//!
+//! What only a start has touched goes first. A later visit needs a little of that, so it is compressed while the memory can
+//! spare the room, and lies on the disk beyond that.
+
+use super::sleep::LEAST_SLEEPER_MB;
+use crate::container::{Container, Lifecycle};
+use crate::node::Node;
+use crate::parts::swap::{Compressed, StartPages};
+use crate::time::{Micros, SECOND};
+
+/// Starts stay compressed while the charges are at most so many times the memory. Beyond that, visits need their room.
+const COMPRESSED_UP_TO_TIMES: u64 = 3;
+/// That also ends when zswap's pool takes this much of the memory, which is before it overflows.
+const POOL_PERCENT: u64 = 62;
+/// A container counts as idle after so long without a run.
+const IDLE_US: Micros = 2 * SECOND;
+
+/// What a container gives up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum PageOut {
+    /// What it has not touched since its start ended goes into zswap.
+    StartToZswap,
+    /// The same goes past zswap.
+    StartToDisk,
+    /// A part of what has lain in zswap since [`Self::StartToZswap`] goes on to the disk.
+    ZswapToDisk,
+    /// Up to [`Self::HEADROOM_MB`] are compressed if little memory is free, so that no request has to wait for that.
+    Headroom,
+}
+
+impl PageOut {
+    /// A request that comes meanwhile shares the processor with that work.
+    pub const HEADROOM_MB: u64 = 4;
+}
+
+impl Node {
+    pub fn next_page_out(&self) -> Option<(u64, PageOut)> {
+        if !self.is_overfilled() || self.swap.lacks_writes(self.now) {
+            return None;
+        }
+        let compresses = self.keeps_starts_compressed();
+        let resting = |start| self.pool.iter().filter(move |(_, c)| c.start_pages.0 == start && rests(c));
+        if let Some((number, _)) = resting(StartPages::InMemory).find(|(_, c)| c.resident_mb() >= LEAST_SLEEPER_MB) {
+            return Some((number, if compresses { PageOut::StartToZswap } else { PageOut::StartToDisk }));
+        }
+        self.swap.pool_mb.0?;
+        if compresses {
+            return self.to_compress().map(|number| (number, PageOut::Headroom));
+        }
+        // The container with the most runs is the least likely to need more of its start.
+        let (number, _) = resting(StartPages::InZswap)
+            .filter(|(_, c)| !c.is_protected.0)
+            .max_by_key(|(_, container)| container.runs_ended)?;
+        Some((number, PageOut::ZswapToDisk))
+    }
+
+    pub fn is_start_paged_out(&self, number: u64) -> bool {
+        self.pool.get(number).is_some_and(|container| container.start_pages.0 != StartPages::InMemory)
+    }
+
+    /// Whether [`PageOut::Headroom`] may soon be due.
+    pub fn keeps_starts_compressed(&self) -> bool {
+        let memory_mb = self.cfg().memory_mb;
+        self.is_overfilled()
+            && self.pool.charged_mb() <= COMPRESSED_UP_TO_TIMES * memory_mb
+            && self.swap.pool_mb.0.is_some_and(|pool_mb| pool_mb < memory_mb * POOL_PERCENT / 100)
+    }
+
+    pub(in crate::node) fn handle_paged_out(&mut self, number: u64, what: PageOut, has_more: bool) {
+        let Some(container) = self.pool.get_mut(number) else { return };
+        match what {
+            PageOut::StartToZswap => container.start_pages.0 = StartPages::InZswap,
+            PageOut::ZswapToDisk if has_more => {}
+            PageOut::StartToDisk | PageOut::ZswapToDisk => container.start_pages.0 = StartPages::OnDisk,
+            PageOut::Headroom => {
+                let mb = if has_more { compressed_mb(container) + PageOut::HEADROOM_MB } else { container.memory_mb };
+                container.compressed.0 = Compressed { after_runs: container.runs_ended, mb };
+            }
+        }
+        self.review_protection();
+    }
+
+    /// The container that has been idle longest, while a processor has no run to work on.
+    fn to_compress(&self) -> Option<u64> {
+        let busy = self.pool.active().filter(|(_, c)| c.busy_since().is_some() || c.is_starting()).count();
+        if 100 * busy as u64 >= u64::from(self.env.processors.available_percent).max(100) {
+            return None;
+        }
+        // A program may touch its pages again without a run, so it gives its size at most.
+        let is_due = |c: &Container| {
+            rests(c) && self.now.since(c.idle_since) >= IDLE_US && !c.is_protected.0 && compressed_mb(c) < c.charge_mb
+        };
+        self.pool.iter().filter(|(_, c)| is_due(c)).min_by_key(|(_, c)| c.idle_since).map(|(number, _)| number)
+    }
+}
+
+/// Whether it is paused, or between runs that have shown what it needs. A service's first request may still be part of its start.
+fn rests(container: &Container) -> bool {
+    let has_run = container.runs_ended > u64::from(container.is_service);
+    match container.state() {
+        Lifecycle::Warm => has_run && container.busy_since().is_none(),
+        state => state == Lifecycle::Paused,
+    }
+}
+
+/// What it has given for headroom since its last run.
+fn compressed_mb(container: &Container) -> u64 {
+    let Compressed { after_runs, mb } = container.compressed.0;
+    if after_runs == container.runs_ended { mb } else { 0 }
+}
