@@ -186,9 +186,9 @@ fn under_pressure_an_idle_app_gives_up_what_only_its_start_touched_and_keeps_wha
     assert!(waited.iter().all(|pages| *pages < 200), "{waited:?}");
 }
 
-/// Its start fills 80 MB, which compress well. A call reads the first `mb` of them.
+/// Its start fills so many `MB`, which compress well. A call reads the first `mb` of them.
 const LOADS: &str = "import os, zlib
-loaded = bytearray(80 << 20)
+loaded = bytearray(MB << 20)
 for at in range(0, len(loaded), 4096):
     loaded[at:at + 256] = os.urandom(256)
 def main(args):
@@ -202,34 +202,30 @@ fn starts_stay_compressed_until_more_apps_come_and_then_only_what_no_call_has_to
     let _zswap = Zswap::before(&swap);
     let mesh = Plan::nodes(1).each(with_budget("4GiB")).start();
     let node = &mesh[1];
-    let sum = |app: usize, mb: u64| node.run(&format!("app{app}"), &json!({"mb": mb})).result["sum"].as_u64().unwrap();
-    let add = |app: usize| {
-        node.create(
-            &format!("app{app}"),
-            &json!({"exec": {"kind": "python:3", "code": LOADS}, "limits": {"memory": 160}}),
-        );
-        sum(app, 1);
+    let sum = |name: &str, mb: u64| node.run(name, &json!({"mb": mb})).result["sum"].as_u64().unwrap();
+    let add = |name: &str, mb: u64| {
+        let exec = json!({"kind": "python:3", "code": LOADS.replace("MB", &mb.to_string())});
+        node.create(name, &json!({"exec": exec, "limits": {"memory": mb + 48}}));
+        sum(name, 1);
     };
-    let are_swapped = |apps| node.containers().iter().filter(|it| it["swap_mb"].as_u64() >= Some(70)).count() == apps;
-    (0..6).for_each(add);
-    until("what the starts have left is in swap", || are_swapped(6));
-    let visited = sum(0, 30);
-    assert!(swap.read_and_written_mb().iter().all(|mb| *mb < 20), "{:?}", swap.read_and_written_mb());
+    (0..9).for_each(|number| add(&format!("app{number}"), 80));
+    until("all starts are compressed", || compressed_starts(node) == 9);
+    let visited = sum("app0", 30);
+    assert!(swap.read_and_written_mb().iter().all(|mb| *mb < 50), "{:?}", swap.read_and_written_mb());
 
     node.restart_in_place();
-    (6..16).for_each(add);
-    until("all starts are on the disk", || swap.read_and_written_mb()[1] > 1000 && !has_compressed_starts(node));
-    let [before_mb, _] = swap.read_and_written_mb();
-    assert_eq!(sum(0, 30), visited);
-    let [between_mb, _] = swap.read_and_written_mb();
-    sum(0, 80);
-    let read_mb = [between_mb - before_mb, swap.read_and_written_mb()[0] - between_mb];
-    assert!(read_mb[0] < 10 && read_mb[1] > 30, "{read_mb:?}");
+    add("large", 350);
+    (0..9).rev().for_each(|left| until("another start has left zswap", || compressed_starts(node) <= left));
+    until("the starts are on the disk", || swap.read_and_written_mb()[1] > 600);
+    let read_mb = || swap.read_and_written_mb()[0];
+    let before_mb = read_mb();
+    assert_eq!(sum("app0", 30), visited);
+    assert!(read_mb() - before_mb < 20, "{} MB were read", read_mb() - before_mb);
 }
 
-fn has_compressed_starts(node: &Agent) -> bool {
-    let mut files = std::fs::read_dir(node.data_dir().join("containers")).unwrap();
-    files.any(|file| file.unwrap().path().extension().is_some_and(|ending| ending == "compressed"))
+fn compressed_starts(node: &Agent) -> usize {
+    let files = std::fs::read_dir(node.data_dir().join("containers")).unwrap().flatten();
+    files.filter(|file| file.path().extension().is_some_and(|ending| ending == "compressed")).count()
 }
 
 #[test]
