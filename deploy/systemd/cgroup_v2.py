@@ -31,6 +31,14 @@ def main(args):
     time.sleep(30 if more else 0)
     return {}
 """
+LOADS = """
+import os, zlib
+loaded = bytearray(MB << 20)
+for at in range(0, len(loaded), 4096):
+    loaded[at:at + 256] = os.urandom(256)
+def main(args):
+    return {"sum": zlib.crc32(memoryview(loaded)[:args["mb"] << 20])}
+"""
 # Small, since an emulated processor encrypts only some MB a second.
 SERVER = """
 import http.server, os, socketserver
@@ -66,6 +74,7 @@ const limit_mb = require('v8').getHeapStatistics().heap_size_limit / 2 ** 20;
 if (limit_mb > 150) require('http').createServer((_, response) => response.end()).listen(process.env.PORT);
 """
 ZSWAP = "/sys/module/zswap/parameters/enabled"
+CONSENT = "/run/embermesh-swap.zswap"
 TUNED = f"{ZSWAP} /sys/module/zswap/parameters/*_percent /proc/sys/vm/swappiness"
 UNTUNED = "/var/untuned"
 APPS = ["a", "b", "c", "d", "e"]
@@ -126,7 +135,7 @@ def try_engine(engine: str) -> None:
     expect("all share one limit", lambda: parent_limits() == [[str(400 << 20), str(900 << 20)]])
     sh("systemctl daemon-reload")
     expect("also after systemd has reloaded", lambda: parent_limits() == [[str(400 << 20), str(900 << 20)]], 10)
-    limit = f"grep -lx {240 << 20} $(find /sys/fs/cgroup -name memory.zswap.max)"
+    limit = f"grep -lx {264 << 20} $(find /sys/fs/cgroup -name memory.zswap.max)"
     expect("their compressed pages are bounded", lambda: sh(limit).count("memory.zswap.max") == 1)
     expect("what the starts have left goes to the swap", lambda: len(sleepers()) == len(APPS), 120)
     expect("the kernel pages one out", lambda: falls_asleep("a"), 120)
@@ -153,6 +162,40 @@ def try_engine(engine: str) -> None:
     expect("sleepers go with the swap", lambda: not sleepers(), 30)
     expect("calls go on", births)
     sh("systemctl stop embermesh")
+
+
+def try_starts() -> None:
+    """Without encryption, which would be too slow."""
+
+    def call(name: str, mb: int) -> int:
+        return int(json.loads(sh(f"embermesh invoke --result {name} -p mb {mb} 2> /dev/null"))["sum"])
+
+    def add(name: str, mb: int) -> None:
+        Path("/tmp/loads.py").write_text(LOADS.replace("MB", str(mb)))
+        sh(f"embermesh action create {name} /tmp/loads.py -m {mb + 48} -t 300s")
+        call(name, 1)
+
+    def compressed() -> int:
+        return len(list(DATA.glob("containers/*.compressed")))
+
+    def traffic_mb() -> list[int]:
+        stat = Path("/sys/block/vdb/stat").read_text().split()
+        return [int(stat[field]) >> 11 for field in (2, 6)]
+
+    print("== compressed starts")
+    sh(f"swapon /dev/vdb; echo 20 > {CONSENT}")
+    written_mb = traffic_mb()[1]
+    start("process", swap="2000MiB")
+    for number in range(8):
+        add(f"app{number}", 80)
+    expect("the starts stay in zswap", lambda: compressed() == 8 and traffic_mb()[1] < written_mb + 50, 300)
+    visited = call("app0", 30)
+    add("large", 300)
+    add("larger", 300)
+    expect("with more apps they go to the disk", lambda: not compressed() and traffic_mb()[1] > written_mb + 900, 600)
+    read_mb = traffic_mb()[0]
+    expect("what a call has touched stays", lambda: call("app0", 30) == visited and traffic_mb()[0] < read_mb + 20)
+    sh(f"systemctl stop embermesh; swapoff /dev/vdb; rm {CONSENT}; echo N > {ZSWAP}")
 
 
 def try_heap() -> None:
@@ -274,6 +317,7 @@ else:
     if shutil.which("dockerd"):
         try_growth("process")
         try_engine("process")
+        try_starts()
         try_service()
         sh("systemctl start docker")
         try_growth("docker")

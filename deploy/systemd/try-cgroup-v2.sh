@@ -37,7 +37,7 @@ StandardOutput=tty
 TTYPath=/dev/ttyS0
 UNIT
 mkfs.ext4 -q -d "$root" "$work/disk" 5G
-truncate -s 1G "$work/swap"
+truncate -s 2G "$work/swap"
 
 # A login prompt would take the console.
 options='systemd.unit=try.service systemd.mask=serial-getty@ttyS0.service'
