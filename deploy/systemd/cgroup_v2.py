@@ -190,8 +190,8 @@ def try_starts() -> None:
         add(f"app{number}", 80)
     expect("the starts stay in zswap", lambda: compressed() == 8 and traffic_mb()[1] < written_mb + 50, 300)
     visited = call("app0", 30)
-    add("large", 300)
-    add("larger", 300)
+    add("big", 300)
+    add("second", 300)
     expect("with more apps they go to the disk", lambda: not compressed() and traffic_mb()[1] > written_mb + 900, 600)
     read_mb = traffic_mb()[0]
     expect("what a call has touched stays", lambda: call("app0", 30) == visited and traffic_mb()[0] < read_mb + 20)
