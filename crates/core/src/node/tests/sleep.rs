@@ -284,12 +284,13 @@ fn a_container_that_keeps_touching_its_pages_gives_only_its_size_for_headroom() 
     let all = functions::<5>();
     let mut pool = with_compressed_starts(&all);
     round(&mut pool, &all[..1]);
-    pool.pass(HOUR);
+    pool.pass(2 * SECOND);
+    let charge_mb = pool.rig.node.pool[1].charge_mb;
     let steps = (0..1000).map_while(|_| {
         let (container, what) = pool.rig.node.next_page_out()?;
         Some(pool.step(Input::PagedOut { container, what, has_more: true }))
     });
-    assert_eq!(steps.count() as u64 * PageOut::HEADROOM_MB, 200);
+    assert_eq!(steps.count() as u64, charge_mb.div_ceil(PageOut::HEADROOM_MB));
 }
 
 #[test]
