@@ -74,7 +74,11 @@ impl Node {
         self.serve_visitors(name, u64::MAX);
         self.acquire_for_visitors(name);
         // The line may wait for a first start that the home has only just allowed.
-        if self.actions.get(name).is_some_and(|a| !a.waiting.is_empty() && a.staying(&self.pool).next().is_none()) {
+        let may_begin = |a: &Action| {
+            let has_none = a.claims.count() == 0 && a.staying(&self.pool).next().is_none();
+            !a.waiting.is_empty() && matches!(a.home, HomeStep::Cleared { .. }) && has_none
+        };
+        if self.actions.get(name).is_some_and(may_begin) {
             self.acquire(name);
         }
         self.shorten_line(name);
