@@ -36,7 +36,7 @@ pub(crate) fn to_disk(memory: &MemoryController, pids: &[i32]) -> io::Result<()>
     memory.reclaim(Pages::Files, marks.used_files << 10)
 }
 
-/// The cached files stay, since they would have to be read from the disk again.
+/// Asks for no cached files, which would have to be read from the disk again. The kernel may still take inactive ones.
 pub(crate) fn to_zswap(memory: &MemoryController, pids: &[i32]) -> io::Result<()> {
     Marks::of(pids)?.reclaim_unused(memory)
 }
