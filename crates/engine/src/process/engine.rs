@@ -96,6 +96,7 @@ impl ProcessEngine {
         let leftovers = leftover::connect_all(roots.usual()).map_err(unprepared)?;
         let stay = Vec::from_iter(leftovers.iter().map(|leftover| leftover.head.label.as_str()));
         roots.clear(|label| stay.contains(&label)).map_err(unprepared)?;
+        super::volume_link::remove_unused();
         if roots.usual().to_str().is_none() {
             return Err(refused("use the folder", &config.root, &"its path is not UTF-8; choose another data folder"));
         }

@@ -20,6 +20,7 @@ use super::cgroups::Cgroup;
 use super::freeze;
 use super::members::{Scope, Stat, members};
 use super::tether::{self, Message, Record, Role, Tether};
+use super::volume_link;
 
 /// How often it looks whether its socket is still there. No agent comes once the data folder has been deleted.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
@@ -105,6 +106,7 @@ impl Keeper {
         if let Some(record) = self.record().filter(|_| self.is_alone()) {
             remove_tree(&record.folder).ok();
             fs::remove_file(&record.socket).ok();
+            volume_link::remove_unused();
         }
         self.agent.iter().for_each(|agent| drop(agent.send(tether::EXIT, &[status], &[])));
     }
