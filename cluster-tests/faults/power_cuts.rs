@@ -115,6 +115,54 @@ fn after_a_power_cut_at_any_sync_of_a_move_the_volume_is_whole_and_of_its_genera
 }
 
 #[test]
+#[ignore = "needs strace and Python"]
+fn after_a_power_cut_at_any_sync_of_a_fill_a_restore_or_an_undo_the_files_and_each_snapshot_are_whole() {
+    let place = Place::new();
+    let trace = place.file("trace");
+    let mut site = Site::start(Plan::nodes(1).each(|node| Settings { wrapper: strace(&trace), ..node }));
+    site.deploy("--volume");
+    // The trace lacks the program's own writes, so the agent makes all that stay.
+    let fill = |bytes| format!("yes | head -c {bytes} > count; tar -c count | embermesh volume fill web - --yes");
+    let words = ["filled", "refilled", "restored", "undone"];
+    for word in words {
+        site.types(&match word {
+            "filled" => fill(20_000),
+            "refilled" => fill(40_000),
+            "restored" => format!("embermesh volume restore web {} --yes", site.snapshots()[2]["id"]),
+            _ => "! embermesh deploy web --run ': > $EMBERMESH_VOLUME/count; exit 1'".to_owned(),
+        });
+        site.mesh[1].put(&format!("{SECRETS}/{word}"), &json!({"value": "done"})).expect(200);
+    }
+    let root = site.mesh[1].data_dir().join("volumes");
+    let mut undos = 0;
+    for (image, steps) in stop_and_cut(site.mesh.agent(1), &trace, &root, &words) {
+        restore(&root, &image);
+        let Some(volume) = StoredVolume::all(&root).unwrap().pop().transpose().unwrap() else { continue };
+        let sizes_of_snapshots = volume.kept_snapshots().unwrap().oldest_first.into_iter().map(|snapshot| {
+            let (listing, mut packs) = volume.read_snapshot(snapshot.taken.at_ms).unwrap();
+            packs.check(&listing.hashes().copied().collect()).unwrap();
+            listing.bytes()
+        });
+        let sizes_of_snapshots = Vec::from_iter(sizes_of_snapshots);
+        assert!([0, 0, 20_000, 40_000, 20_000].starts_with(&sizes_of_snapshots), "{sizes_of_snapshots:?}");
+        assert!(steps == 0 || sizes_of_snapshots.len() > steps, "{sizes_of_snapshots:?} after {steps} steps");
+        if let Some(undo) = volume.pending_undo().unwrap() {
+            undos += usize::from(steps == 3);
+            volume.undo(&undo, 0).unwrap().unwrap();
+        }
+        volume.apply_journal().unwrap();
+        let count = fs::read(root.join(&volume.id).join("data/count")).unwrap_or_default();
+        let sizes: [&[usize]; 5] = [&[0, 20_000], &[20_000, 40_000], &[40_000, 20_000], &[20_000], &[20_000]];
+        assert!(
+            sizes[steps].contains(&count.len()) && !count.contains(&0),
+            "{} bytes after {steps} steps",
+            count.len()
+        );
+    }
+    assert!(undos > 0, "no cut has met the failed deployment");
+}
+
+#[test]
 fn calls_that_strace_has_split_in_two_lines_are_replayed() {
     let trace = r#"
 7 openat(AT_FDCWD<\x2f>, "\x2f\x66", O_RDWR|O_CREAT, 0666 <unfinished ...>

@@ -46,6 +46,11 @@ pub(super) fn visit(tour: &Tour) {
     host.send(200, "POST /mesh/v1/trust/rotate", &json!({"certificates": false}));
     host.call(200, "POST /mesh/v1/trust/seal");
     host.get("/mesh/v1/trust/backup");
+    let secret = json!({"namespace": "guest", "name": "word", "value": "hush"});
+    host.send(200, "PUT /mesh/v1/backup/secrets?overwrite=true", &secret);
+    host.call(204, "POST /mesh/v1/backup");
+    assert_eq!(host.get("/mesh/v1/backup")["secrets"], json!([secret]));
+    host.find("/mesh/v1/status", "/last_backup_ms");
     host.send(404, "POST /mesh/v1/trust/issuers", &json!({"node_id": "nobody"}));
     host.send(200, "POST /mesh/v1/trust/issuers", &json!({"node_id": "n2"}));
     n2.stop();

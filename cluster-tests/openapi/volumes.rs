@@ -25,7 +25,14 @@ pub(super) fn visit(node: &Client<'_>, mesh: &Mesh) {
     node.get(&format!("{path}/save/{save}?offset={}", tar.len()));
     let fill = text(&node.call(200, &format!("POST {path}/fill")), "transfer");
     node.send_bytes(204, &format!("PUT {path}/fill/{fill}?offset=0"), &tar);
-    node.call(204, &format!("POST {path}/fill/{fill}"));
+    node.call(204, &format!("POST {path}/fill/{fill}?check=false"));
+
+    let pull = text(&node.call(200, &format!("POST {path}/pull")), "transfer");
+    node.send_bytes(204, &format!("PUT {path}/pull/{pull}"), &[1; 16]);
+    node.get(&format!("{path}/pull/{pull}?part=0"));
+    node.call(200, &format!("POST {path}/fill?pieces=true"));
+    let snapshot = node.find(&format!("{path}/snapshots"), "/snapshots/0/id");
+    node.send(200, &format!("POST {path}/restore"), &json!({"snapshot": snapshot, "force": false}));
 
     for to in ["n2", "n3"] {
         node.send(200, &format!("POST {path}/move"), &json!({"to": to}));

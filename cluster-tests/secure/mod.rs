@@ -1,6 +1,7 @@
 //! Secured meshes on hosts in network namespaces, made with the commands that users type.
 
 mod actions;
+mod backups;
 mod capture;
 mod doctor;
 mod figures;

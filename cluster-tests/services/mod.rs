@@ -2,6 +2,7 @@
 
 mod access;
 mod acme;
+mod backups;
 mod certificates;
 mod deploying;
 pub(crate) mod exec;
@@ -19,6 +20,7 @@ mod schedules;
 pub(crate) mod siblings;
 mod sign_in;
 mod sleep;
+mod snapshots;
 mod stops;
 mod streams;
 mod switches;
@@ -34,7 +36,7 @@ use serde_json::Value;
 use crate::support::user::User;
 use crate::support::{Mesh, Plan, SOON};
 
-const SERVER: &str = include_str!("server.py");
+pub(crate) const SERVER: &str = include_str!("server.py");
 const DEPLOY: &str = "embermesh deploy web --run 'exec python3 server.py'";
 const HOST: &str = "web.guest.localhost";
 

@@ -199,3 +199,74 @@ fn a_drain_whose_move_outlasts_its_deadline_begins_only_by_force() {
     site.user.types(0, "embermesh undrain");
     assert_eq!(site.about(1, "/count"), 2);
 }
+
+#[test]
+#[ignore = "needs Python"]
+fn the_node_of_a_copy_hands_it_on_before_it_leaves_and_stays_with_the_last() {
+    let mut site = Site::with_volume(Plan::nodes(4));
+    site.await_copy();
+    let holder = |site: &Site| site.volume()["copy"]["node"].as_str().unwrap()[1..].parse::<usize>().unwrap();
+    let first = holder(&site);
+    site.types_at(first, "embermesh leave");
+    site.mesh.agent(first).expect_clean_end();
+    let last = holder(&site);
+    assert_ne!(first, last);
+    site.mesh.agent(1).kill();
+    until("its node is away", || site.mesh.sees(last, "n1", "dead"));
+    expect_words(&site.types_at(last, "! embermesh leave"), &["has the copy of guest/web", "volume recover"]);
+    site.types_at(last, "embermesh volume recover web --yes");
+    assert_eq!(site.about(last, "/count"), 2);
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_leave_asks_before_it_gives_up_a_copy() {
+    let mut site = Site::with_volume(Plan::nodes(2));
+    site.await_copy();
+    let said = site.types("! echo n | script -qec 'embermesh leave --node n2' /dev/null");
+    expect_words(&said, &["no node can have a copy of the volumes of guest/web", "Go on?", "nothing was changed"]);
+    expect_words(&site.types("embermesh leave --node n2 --force"), &["loses what n2 has: the copy of guest/web"]);
+    site.mesh.agent(2).expect_clean_end();
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn one_command_recovers_the_volumes_of_a_lost_node_in_all_namespaces() {
+    let mut site = Site::with_volume(Plan::nodes(2));
+    site.await_copy();
+    site.deploy("--name /team/web --volume --prefer node=n1");
+    until("both have a copy", || site.mesh[2].status()["volume_copies"].as_array().is_some_and(|all| all.len() == 2));
+    site.mesh.agent(1).kill();
+    until("its node is away", || site.mesh.sees(2, "n1", "dead"));
+    expect_words(
+        &site.types_at(2, "! embermesh volume recover --node n3 --yes"),
+        &["no volume is away on a node `n3`"],
+    );
+    expect_words(&site.types_at(2, "! embermesh volume recover --node n1"), &["newest copy of web", "--yes"]);
+    let said = site.types_at(2, "embermesh volume recover --node n1 --yes");
+    expect_words(&said, &["/guest/web is on n2", "/team/web is on n2"]);
+    assert_eq!(site.about(2, "/count"), 2);
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_copy_is_recovered_if_the_node_has_lost_only_the_files() {
+    let site = Site::with_volume(Plan::nodes(2));
+    site.await_copy();
+    fs::remove_dir_all(site.count_file().parent().unwrap()).unwrap();
+    site.types("embermesh volume recover web --yes");
+    assert_eq!(site.snapshots().last().unwrap()["cause"], "recovery");
+    assert_eq!(site.about(1, "/count"), 2);
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_copy_that_has_lost_its_files_gets_them_again() {
+    let site = Site::with_volume(Plan::nodes(2));
+    site.await_copy();
+    let copy = site.mesh[2].data_dir().join("volumes").join(site.volume()["id"].as_str().unwrap()).join("data");
+    fs::remove_dir_all(&copy).unwrap();
+    assert_eq!(site.about(1, "/count"), 2);
+    site.await_copy();
+    assert_eq!(fs::read(copy.join("count")).unwrap(), b"xx");
+}

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::requests::owner_and_holder;
 use super::{DEPLOY, Site};
-use crate::support::{Plan, expect_words, until};
+use crate::support::{Place, Plan, Settings, expect_words, until};
 
 impl Site {
     /// Its count stands at 1.
@@ -116,6 +116,48 @@ fn a_volume_that_outgrows_its_size_stops_its_service_and_loses_nothing() {
     site.deploy("--volume-size 5MiB");
     assert_eq!(site.about(1, "/count"), 2_000_002);
     assert_eq!([&site.volume()["used_mb"], &site.volume()["size_mb"]], [2, 5]);
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn doctor_and_a_metric_warn_of_a_nearly_full_volume_whose_size_is_raised_without_its_source() {
+    let site = Site::start(Plan::nodes(1));
+    site.deploy("--volume --volume-size 10MiB --env GREETING=kept");
+    let is_counted = || String::from_utf8(site.mesh[1].get("/metrics").body).unwrap().contains("volumes_nearly_full 1");
+    assert!(!is_counted());
+    site.about(1, "/count?bytes=9000000");
+    until("the metric counts it", is_counted);
+    let said = site.types("rm -r web; embermesh doctor || true");
+    expect_words(&site.types("! embermesh volume resize web 5MiB"), &["holds 9 M"]);
+    site.types(said.split('`').find(|mend| mend.contains("volume resize")).unwrap());
+    assert!(!is_counted() && site.about(1, "/")["greeting"] == "kept" && site.about(1, "/count") == 9_000_001);
+}
+
+#[test]
+#[ignore = "needs strace and Python"]
+fn the_agent_opens_nothing_in_the_volume_of_a_paused_service() {
+    let place = Place::new();
+    let trace = place.file("trace");
+    let wrapper = ["strace", "-Dfqy", "-bexecve", "-etrace=openat", "-o", trace.to_str().unwrap()].map(str::to_owned);
+    let site = Site::with_volume(Plan::nodes(1).each(|node| Settings { wrapper: wrapper.to_vec(), ..node }));
+    let paused = site.volume()["id"].as_str().unwrap().to_owned();
+    site.types(&format!("embermesh pause --force {}", site.mesh[1].containers()[0]["container_id"]));
+    site.types(&format!("{DEPLOY} --name awake --volume --no-pause"));
+    // Each measurement opens the folder of the other service.
+    until("one measurement follows another with no look at the paused volume", || {
+        let trace = fs::read_to_string(&trace).unwrap();
+        let since = trace.rsplit(&paused).next().unwrap();
+        since.lines().filter(|line| line.contains("/data\", O_RDONLY|O_NONBLOCK")).count() >= 3
+    });
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_container_that_ends_without_its_agent_leaves_no_link_behind() {
+    let mut site = Site::with_volume(Plan::nodes(1).set("EMBERMESH_ENGINE_MAX_ABSENCE", "0s"));
+    let path = std::path::PathBuf::from(site.curl(1, 0, "/volume"));
+    site.mesh.agent(1).kill();
+    until("the link has gone", || path.ancestors().nth(2).is_some_and(|folder| !folder.exists()));
 }
 
 #[test]

@@ -34,6 +34,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .bytes(".embermesh.v1.VolumePieces")
         .bytes(".embermesh.v1.VolumeChanges")
         .bytes(".embermesh.v1.VolumeFile")
+        .bytes(".embermesh.v1.VolumePart")
         .bytes(".embermesh.v1.TarPart")
         .compile_fds(descriptors)?;
     Ok(())

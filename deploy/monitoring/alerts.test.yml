@@ -20,6 +20,7 @@ tests:
       - {series: 'embermesh_schedules', values: 2+0x30}
       - {series: 'embermesh_schedules_here', values: 2+0x30}
       - {series: 'embermesh_volumes_uncopied', values: 0+0x30}
+      - {series: 'embermesh_volumes_nearly_full', values: 0+0x30}
       - {series: 'embermesh_records_dropped_total', values: 3+0x30}
       - {series: 'embermesh_incidents', values: 0+0x30}
       - {series: 'embermesh_tls_problems', values: 0+0x30}
@@ -49,6 +50,7 @@ tests:
       - {series: 'embermesh_schedules', values: 2+0x30}
       - {series: 'embermesh_schedules_here', values: 1+0x30}
       - {series: 'embermesh_volumes_uncopied', values: 1+0x30}
+      - {series: 'embermesh_volumes_nearly_full', values: 1+0x30}
       - {series: 'embermesh_records_dropped_total', values: 0+1x30}
       - {series: 'embermesh_incidents', values: 1+0x30}
       - {series: 'embermesh_tls_problems', values: 1+0x30}
@@ -69,6 +71,7 @@ tests:
           - {labels: '{alertname="EmbermeshActivationsDisputed"}', value: 1}
           - {labels: '{alertname="EmbermeshSchedulesStopped"}', value: 1}
           - {labels: '{alertname="EmbermeshVolumeUncopied"}', value: 1}
+          - {labels: '{alertname="EmbermeshVolumeNearlyFull"}', value: 1}
           - {labels: '{alertname="EmbermeshRecordsDropped"}', value: 1}
           - {labels: '{alertname="EmbermeshIncident"}', value: 1}
           - {labels: '{alertname="EmbermeshCertificateExpires"}', value: 1}

@@ -56,6 +56,11 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations: {summary: 'A volume of {{ $labels.instance }} has no recent copy. Run `embermesh doctor` there.'}
+      - alert: EmbermeshVolumeNearlyFull
+        expr: embermesh_volumes_nearly_full > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: 'A volume of {{ $labels.instance }} is nearly full, and its service will stop. Run `embermesh doctor` there.'}
       - alert: EmbermeshRecordsDropped
         expr: increase(embermesh_records_dropped_total[10m]) > 0
         labels: {severity: warning}

@@ -11,6 +11,7 @@
 //! Each change returns the next title. The driver makes that durable before it tells anyone.
 
 pub mod pace;
+pub mod snapshots;
 
 use std::fmt;
 
@@ -195,12 +196,19 @@ impl Title {
         match self.role {
             _ if self.is_primary_at(own) && self.term.generation > generation => Ok(self.clone()),
             Role::Superseded => Err(Objection::KnowsLaterTerm),
-            Role::Copy if self.copy.is_none() => Err(Objection::LacksCopy),
-            Role::Primary | Role::Given | Role::Copy => {
-                let generation = (self.term.generation.max(generation) / ERA + 1).saturating_mul(ERA);
-                Ok(Self::new(Term { generation, node: own.clone() }, Role::Primary, None))
-            }
+            _ if self.awaits_copy() => Err(Objection::LacksCopy),
+            Role::Primary | Role::Given | Role::Copy => Ok(self.of_next_era(own, generation)),
         }
+    }
+
+    /// Whether no copy has reached this folder yet.
+    pub fn awaits_copy(&self) -> bool {
+        self.role == Role::Copy && self.copy.is_none()
+    }
+
+    /// Like [`Title::recovered`], for a volume that is lost with all its copies. The operator has brought the files.
+    pub fn refilled(&self, own: &NodeId, generation: u64) -> Result<Self, Objection> {
+        if self.awaits_copy() { Ok(self.of_next_era(own, generation)) } else { Err(Objection::HasOwnFiles) }
     }
 
     pub fn superseded(&self) -> Self {
@@ -218,6 +226,11 @@ impl Title {
     pub fn is_outdated_by(&self, peer: &Self) -> bool {
         let as_of_ms = peer.copy.as_ref().map_or(0, |copy| copy.as_of_ms);
         self.role == Role::Primary && (&self.term, self.offered_ms) < (&peer.term, as_of_ms)
+    }
+
+    fn of_next_era(&self, own: &NodeId, generation: u64) -> Self {
+        let generation = (self.term.generation.max(generation) / ERA + 1).saturating_mul(ERA);
+        Self::new(Term { generation, node: own.clone() }, Role::Primary, None)
     }
 
     /// The recovered copy may have been older than this one.

@@ -312,10 +312,10 @@ pub(crate) enum OperatorCommand {
     Limits(limits::LimitsCommand),
     /// Show calls and memory by namespace and action, and what nodes lent to each other
     Usage(limits::UsageArgs),
-    /// Write a backup of all actions, packages and limits, with their parameters and code
+    /// Write all actions, packages and limits to a file, with their parameters and code
     Export(ExportArgs),
 
-    /// Create the actions, packages and limits of a backup
+    /// Create the actions, packages and limits that `export` wrote
     Import(ImportArgs),
 
     #[command(flatten)]

@@ -1,5 +1,7 @@
 //! `init`, `join` and `restore`: each gives the data folder its credentials, and then starts the node.
 
+mod whole;
+
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -25,8 +27,8 @@ use embermesh_types::text;
 use serde_json::{Value, json};
 
 use crate::cli::trust::{EnrolCommand, InitArgs, JoinArgs, RestoreArgs};
-use crate::cli::{Format, LaunchArgs};
-use crate::commands::Exit;
+use crate::cli::{Format, LaunchArgs, TargetArgs};
+use crate::commands::{CommandError, Exit};
 use crate::confinement::UNCONFINED;
 use crate::output::{utc, with_causes};
 use crate::secret_file::SecretFile;
@@ -65,18 +67,17 @@ impl Ready {
 #[error("{0}")]
 struct Usage(String);
 
-pub(crate) fn run(command: &EnrolCommand, format: Format) -> ExitCode {
-    let ready = match command {
-        EnrolCommand::Init(args) => init(args),
-        EnrolCommand::Join(args) => join(args),
-        EnrolCommand::Restore(args) => restore(args),
+pub(crate) fn run(command: &EnrolCommand, target: &TargetArgs) -> ExitCode {
+    let started = |ready: anyhow::Result<Ready>| start(ready?, command.launch(), target.format);
+    let ended = match command {
+        EnrolCommand::Init(args) => started(init(args)),
+        EnrolCommand::Join(args) => started(join(args)),
+        EnrolCommand::Restore(args) => match &args.password_file {
+            Some(password_file) => whole::restore(args, password_file, target),
+            None => started(restore(args)),
+        },
     };
-    if let Ok(Ready { settings, .. }) = &ready {
-        for warning in settings::warnings(&settings.config.node.data_dir, &command.launch().agent) {
-            eprintln!("warning: {warning}");
-        }
-    }
-    ready.and_then(|ready| start(ready, command.launch(), format)).unwrap_or_else(|error| {
+    ended.unwrap_or_else(|error| {
         eprintln!("error: {}", with_causes(&error));
         exit_of(&error).into()
     })
@@ -99,12 +100,15 @@ fn exit_of(error: &anyhow::Error) -> Exit {
         Some(TrustError::OtherFamily { .. }) => Exit::Usage,
         Some(TrustError::Refused { .. } | TrustError::Untrusted { .. }) => Exit::NotAuthorised,
         _ if error.is::<Usage>() => Exit::Usage,
-        _ => Exit::Failure,
+        _ => error.downcast_ref().map_or(Exit::Failure, CommandError::exit),
     }
 }
 
 fn start(Ready { settings, text, json }: Ready, args: &LaunchArgs, format: Format) -> anyhow::Result<ExitCode> {
     let config = &settings.config;
+    for warning in settings::warnings(&config.node.data_dir, &args.agent) {
+        eprintln!("warning: {warning}");
+    }
     // Printed first: the API key is shown only once, even if the node does not start.
     writeln!(io::stdout(), "{}", if format == Format::Json { json.to_string() } else { text }).ok();
     if enrolled(&config.node.data_dir)?.is_some_and(|folder| folder.is_open) {
@@ -277,19 +281,32 @@ fn read_token(args: &JoinArgs) -> anyhow::Result<Token> {
 }
 
 fn restore(args: &RestoreArgs) -> anyhow::Result<Ready> {
+    ensure!(!args.file.is_dir(), Usage(format!("{} is a folder: add its --password-file FILE", args.file.display())));
     let backup: Backup = serde_json::from_str(&read_text(&args.file)?).with_context(|| {
         format!("{} is not from `embermesh backup` (`import` reads the files of `export`)", args.file.display())
     })?;
+    restore_identity(args, backup, None, true)
+}
+
+/// Without `seeks_members`, the node is the first of its mesh.
+fn restore_identity(
+    args: &RestoreArgs,
+    backup: Backup,
+    age_marks: Option<[bool; 3]>,
+    seeks_members: bool,
+) -> anyhow::Result<Ready> {
     let mut settings = launch::plan(&args.launch, None, None)?;
     let config = &mut settings.config;
     take_cluster(config, backup.cluster.clone());
     eprintln!("{}", restoration::warning(&backup));
     // Without a terminal the warning has to do: a container restores unattended, and keys can be revoked again.
     ensure!(args.yes || question::goes_on() != Some(false), "nothing was restored");
-    restoration::choose_seeds(config, &backup, &args.launch.agent.join);
+    if seeks_members {
+        restoration::choose_seeds(config, &backup, &args.launch.agent.join);
+    }
     let folder = open_folder(config)?;
     Enrolment { config, folder: &folder, now_ms: wall_ms() }.restore(backup)?;
-    mesh_age::note_restore(&folder).context("the data folder can't be written")?;
+    mesh_age::note_restore(&folder, age_marks).context("the data folder can't be written")?;
     let mut ready = Ready::new(settings, "is now an issuer of");
     ready.text += " If an issuer is lost, eject it and make a new backup.";
     Ok(ready)

@@ -87,7 +87,7 @@ pub fn main_with(policies: Policies) -> ExitCode {
     match cli.command {
         Command::Enrol(mut command) => {
             command.launch_mut().agent.policies = policies;
-            enrol::run(&command, cli.target.format)
+            enrol::run(&command, &cli.target)
         }
         Command::Agent(args) => agent::run(AgentArgs { policies, ..args }),
         Command::Swap(command) => swap::run(&command),

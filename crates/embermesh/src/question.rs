@@ -11,3 +11,11 @@ pub(crate) fn goes_on() -> Option<bool> {
     let mut answer = String::new();
     Some(stdin().read_line(&mut answer).is_ok() && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
 }
+
+/// Goes on at once without a terminal.
+pub(crate) fn await_enter(prompt: &str) {
+    if stdin().is_terminal() {
+        eprint!("{prompt} ");
+        stdin().read_line(&mut String::new()).ok();
+    }
+}

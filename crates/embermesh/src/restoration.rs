@@ -26,6 +26,11 @@ pub(crate) fn warning(backup: &Backup) -> String {
     )
 }
 
+/// Whether anything answers at the address of one of the backup's members.
+pub(crate) fn has_survivors(backup: &Backup) -> bool {
+    !answering(&backup.peers).is_empty()
+}
+
 /// Leaves out of `join` the backup's addresses that are out of date, unless the user has `given` them. If no address
 /// answers, the members may just be down: then only the issuer that made the backup counts as gone.
 pub(crate) fn choose_seeds(config: &mut NodeConfig, backup: &Backup, given: &[String]) {

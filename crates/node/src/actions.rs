@@ -84,8 +84,9 @@ pub enum ActionError {
     BadCode(String),
     #[error("the action fits no node: {0}")]
     FitsNoNode(String),
-    #[error("the new revision does not start on node {node}, so nothing was changed. {error}")]
-    TrialFailed { node: NodeId, error: String, logs: Vec<String> },
+    /// `outcome` says what has become of the service.
+    #[error("the new revision does not start on node {node}, {outcome}. {error}")]
+    TrialFailed { node: NodeId, outcome: String, error: String, logs: Vec<String> },
     #[error(
         "no node could try the new revision, so nothing was changed: {0}. `action update` and `action rollback --force` need no trial"
     )]

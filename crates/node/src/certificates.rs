@@ -28,6 +28,7 @@ use tokio::time::sleep;
 
 use self::certificate::Certificate;
 pub(crate) use self::folder::Folder;
+pub(crate) use self::records::is_order;
 use self::records::{Issued, Record as _, Records};
 use crate::actions::Actions;
 use crate::actions::registry::entity::Secret;

@@ -199,7 +199,7 @@ pub(crate) struct Containers {
     trials: trials::Trials,
     /// The latest epochs of this node in which containers have served that it has found.
     earlier_epochs: OnceLock<Vec<u64>>,
-    mounts: volumes::Mounts,
+    mounts: Arc<volumes::Mounts>,
     /// Held while the processor is measured.
     measuring: tokio::sync::Mutex<()>,
     swap: Mutex<sleep::SwapState>,
@@ -234,7 +234,7 @@ impl Containers {
             cells: Mutex::default(),
             trials: trials::Trials::default(),
             earlier_epochs: OnceLock::new(),
-            mounts: volumes::Mounts::default(),
+            mounts: Arc::default(),
             measuring: tokio::sync::Mutex::default(),
             swap: Mutex::default(),
             start_errors: Mutex::default(),

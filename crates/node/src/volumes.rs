@@ -4,60 +4,70 @@
 //! | --- | --- |
 //! | `duties` | what each folder needs from time to time |
 //! | `restart` | whether a folder is still the newest |
-//! | `snapshot`, `sending`, `receiving` | the files of one moment, and their way to a peer |
+//! | `capture`, `sending`, `receiving` | the files of one moment, and their way to a peer |
 //! | `moving`, `evacuation`, `offers` | giving one volume away, all of them, and one for want of memory |
-//! | `tars` | saves and fills |
-//! | `link` | the calls between nodes |
+//! | `leaving` | handing this node's copies on |
+//! | `saving`, `pulling`, `filling` | the files' way out as a tar or as pieces, and their way in |
+//! | `snapshots` | the daily ones, and going back to one |
+//! | `link`, `session` | the calls between nodes, and the transfers that take several |
 //!
-//! Locks are taken in this order: a volume's `job`, its turn among the containers, its `session`.
+//! Locks are taken in this order: a volume's `job`, its turn among the containers, its snapshots, its `session`.
 
+mod capture;
 mod duties;
 pub(crate) mod evacuation;
+mod filling;
+mod leaving;
 pub(crate) mod link;
 mod moving;
 mod offers;
+mod pulling;
 mod receiving;
 mod restart;
+mod saving;
 mod sending;
-mod snapshot;
-mod tars;
+mod session;
+mod snapshots;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use embermesh_core::volume::pace::Pace;
-use embermesh_core::volume::{Duty, Objection, Role, Term, Title};
-use embermesh_core::{ActionId, ActionSpec, NodeId};
-use embermesh_store::volumes::{Marker, Scan, Spool, StoredVolume, TarWriter};
+use embermesh_core::volume::{Objection, Role, Term, Title};
+use embermesh_core::{ActionId, ActionSpec, NodeId, Time};
+use embermesh_store::volumes::{Marker, Scan, StoredVolume};
 use embermesh_types::volume::{CopyView, Place, State, VolumeView};
 use parking_lot::Mutex;
-use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, timeout};
+use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard, Semaphore};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
+use self::duties::{Chore, Failure};
+use self::sending::Copied;
+use self::session::Session;
 use crate::actions::registry::entity::Action;
 use crate::actions::{ActionError, Actions};
 use crate::containers::Containers;
-use crate::containers::volumes::EXIT_PATIENCE;
+use crate::containers::volumes::{EXIT_PATIENCE, LIST_TIMEOUT, Rest, VolumeIndex};
 use crate::context::Context;
 use crate::peers::membership::Membership;
 
 const MOST_OF_A_NAMESPACE: usize = 1_000;
 /// Bounds the waits that grow with a volume's size.
 pub(crate) const LONGEST_JOB: Duration = Duration::from_secs(3_600);
-const LIST_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) struct Volumes {
     by_id: Mutex<BTreeMap<String, Tended>>,
-    last_views: Mutex<Vec<VolumeView>>,
     evacuations: Mutex<evacuation::Evacuations>,
+    /// The evacuation of a leave that is under way.
+    leaving: Mutex<Weak<CancellationToken>>,
     /// Held while an offered volume moves.
     offering: Arc<AsyncMutex<()>>,
-    changed: Notify,
-    tars: Arc<Semaphore>,
+    transfers: Arc<Semaphore>,
     creating: Arc<Mutex<()>>,
     actions: Arc<Actions>,
     containers: Arc<Containers>,
@@ -79,6 +89,8 @@ pub(crate) enum Error {
     Other(String),
     #[error("node {node} refuses: {why}")]
     Refused { node: NodeId, why: String },
+    #[error("node {0} runs an older version, which can't do this: upgrade it")]
+    Older(NodeId),
     #[error("node {0} is draining")]
     PeerDrains(NodeId),
     #[error("node {node} did not answer ({why})")]
@@ -94,29 +106,22 @@ pub(crate) struct VolumeKey {
 /// What this epoch keeps in memory for one folder.
 #[derive(Default)]
 struct Tended {
-    /// Held for a whole copy, move, save, fill or deletion.
+    /// Held for a whole chore, move, save, fill, restore or deletion.
     job: Arc<AsyncMutex<()>>,
     /// Also held for each change of the title.
     session: Arc<AsyncMutex<Option<Session>>>,
     pace: Pace,
-    /// The last duty, and when it may be repeated. Copies have their `pace`.
-    rest: Option<(Duty, Instant)>,
-    problem: Option<String>,
+    copied: Option<Copied>,
+    /// When a copy's node asks whether it is still needed.
+    asks_at: Time,
+    /// The earliest time for a daily snapshot, and the rest in which the last one was made.
+    daily_at: Option<Time>,
+    daily_in: Option<Rest>,
+    /// With its end.
+    last_chore: Option<(Chore, Time)>,
+    failures: Vec<Failure>,
     /// Its service does not start at the heir, so this node takes it back although it drains.
     is_returning: bool,
-}
-
-/// A transfer that takes several calls.
-struct Session {
-    number: u64,
-    used_at: Instant,
-    transfer: Transfer,
-}
-
-enum Transfer {
-    Copy { term: Term, present: Scan, spool: Spool },
-    Save { writer: Box<TarWriter>, offset: u64, _place: OwnedSemaphorePermit },
-    Fill { upload: Spool, _place: OwnedSemaphorePermit },
 }
 
 impl Volumes {
@@ -128,11 +133,10 @@ impl Volumes {
     ) -> Self {
         Self {
             by_id: Mutex::default(),
-            last_views: Mutex::default(),
             evacuations: Mutex::default(),
+            leaving: Mutex::default(),
             offering: Arc::default(),
-            changed: Notify::new(),
-            tars: Arc::new(Semaphore::new(tars::AT_ONCE)),
+            transfers: Arc::new(Semaphore::new(session::AT_ONCE)),
             creating: Arc::default(),
             actions,
             containers,
@@ -160,25 +164,43 @@ impl Volumes {
                 None => StoredVolume::create(root, new_id(), marker, title),
             }
         };
-        Ok(place_of(&self.containers.in_volumes(create).await?))
+        let volume = self.containers.in_volumes(create).await?;
+        self.index().note_change(&volume.id);
+        Ok(place_of(&volume))
     }
 
-    /// Each folder here, as if no other node had one of its volume.
+    /// Each folder here, as if no other node had one of its volume. It reads the disk, so the index learns what was done by hand.
     pub(crate) async fn list(&self, namespace: &str) -> io::Result<embermesh_types::volume::Volumes> {
         let mut list = embermesh_types::volume::Volumes::default();
-        for volume in self.all().await? {
-            match volume {
-                Ok(volume) if volume.marker.namespace == namespace => list.volumes.push(self.view_of(&volume)),
-                Ok(_) => {}
+        let mut unseen = BTreeSet::from_iter(self.index().all().iter().map(|folder| folder.volume.id.clone()));
+        let read = |root: &Path| {
+            let with_state = |volume: StoredVolume| (volume.has_folders(), volume);
+            Ok(Vec::from_iter(StoredVolume::all(root)?.into_iter().map(|volume| volume.map(with_state))))
+        };
+        for found in timeout(LIST_TIMEOUT, self.containers.in_volumes(read)).await?? {
+            match found {
+                Ok((has_files, volume)) => {
+                    unseen.remove(&volume.id);
+                    let known = self.index().get(&volume.id);
+                    if known.is_none_or(|known| known.has_files != has_files || known.volume.title != volume.title) {
+                        self.index().note_change(&volume.id);
+                    }
+                    if volume.marker.namespace == namespace {
+                        list.volumes.push(self.view_of(&volume, has_files));
+                    }
+                }
                 Err(error) => list.errors.push(format!("node {} can't read {error}", self.context.id())),
             }
         }
+        unseen.iter().for_each(|id| self.index().note_change(id));
         Ok(list)
     }
 
-    /// Those that are no mere copies, as of some seconds ago.
-    pub(crate) fn last_views(&self) -> Vec<VolumeView> {
-        self.last_views.lock().clone()
+    /// Those that are no mere copies, as of some moments ago.
+    pub(crate) fn views(&self) -> Vec<VolumeView> {
+        let all = self.index().all();
+        let own = all.iter().filter(|folder| folder.volume.title.role != Role::Copy);
+        own.map(|folder| self.view_of(&folder.volume, folder.has_files)).collect()
     }
 
     /// Fails while its service exists.
@@ -201,10 +223,16 @@ impl Volumes {
     }
 
     async fn all(&self) -> io::Result<Vec<io::Result<StoredVolume>>> {
-        if !self.containers.volumes_folder().try_exists()? {
-            return Ok(Vec::new());
-        }
         timeout(LIST_TIMEOUT, self.containers.in_volumes(StoredVolume::all)).await?
+    }
+
+    fn index(&self) -> &Arc<VolumeIndex> {
+        self.containers.volume_index()
+    }
+
+    async fn last_scan(&self, volume: &StoredVolume) -> io::Result<Scan> {
+        let epoch = self.context.epoch().0;
+        self.on_disk(volume, move |volume| Ok(volume.last_scan(epoch))).await
     }
 
     async fn open(&self, key: &VolumeKey) -> io::Result<StoredVolume> {
@@ -225,7 +253,16 @@ impl Volumes {
         let session = self.tended(&key.id, |it| it.session.clone());
         let mut session = timeout(LONGEST_JOB, session.lock_owned()).await.map_err(busy)?;
         let VolumeKey { namespace, id } = key.clone();
-        let edit = move |root: &Path| Ok(work(&mut StoredVolume::open_in(root, &namespace, &id)?, &mut session));
+        let index = self.index().clone();
+        let edit = move |root: &Path| {
+            let mut volume = StoredVolume::open_in(root, &namespace, &id)?;
+            let title = volume.title.clone();
+            let outcome = work(&mut volume, &mut session);
+            if volume.title != title || outcome.is_err() || !volume.marker_file().exists() {
+                index.note_change(&id);
+            }
+            Ok(outcome)
+        };
         self.containers.in_volumes(edit).await?
     }
 
@@ -235,7 +272,7 @@ impl Volumes {
         key: &VolumeKey,
         next: impl FnOnce(&Title) -> Result<Title, Objection> + Send + 'static,
     ) -> Result<StoredVolume, Error> {
-        let retitled = self.edit(key, |volume, session| {
+        self.edit(key, |volume, session| {
             let title = next(&volume.title)?;
             if title.role == Role::Primary && volume.title.role != Role::Primary {
                 *session = None;
@@ -244,8 +281,8 @@ impl Volumes {
             }
             volume.set_title(title)?;
             Ok(volume.clone())
-        });
-        retitled.await.inspect(|_| self.changed.notify_one())
+        })
+        .await
     }
 
     async fn on_disk<T: Send + 'static>(
@@ -273,6 +310,10 @@ impl Volumes {
         Ok(self.actions.catalog().spec(&self.service_of(volume).ok_or_else(undeployed)?))
     }
 
+    fn size_mb(&self, volume: &StoredVolume) -> u64 {
+        self.containers.published_volume(volume).map_or(0, |it| it.size_mb)
+    }
+
     fn published_term(&self, volume: &StoredVolume) -> Option<Term> {
         Some(self.containers.published_volume(volume)?.place?.term())
     }
@@ -286,16 +327,29 @@ impl Volumes {
         if self.is_primary(volume) { Ok(()) } else { Err(Objection::KnowsLaterTerm) }
     }
 
+    /// Files that were set aside can be read too.
+    fn check_readable(&self, volume: &StoredVolume) -> Result<(), Objection> {
+        if volume.title.role == Role::Superseded { Ok(()) } else { self.check_primary(volume) }
+    }
+
     async fn publish(&self, volume: &StoredVolume) -> Result<(), Error> {
         Ok(self.actions.relocate(service_id(volume), place_of(volume)).await?)
     }
 
-    fn view_of(&self, volume: &StoredVolume) -> VolumeView {
+    fn view_of(&self, volume: &StoredVolume, has_files: bool) -> VolumeView {
         let own = self.context.id().to_string();
-        let last =
-            volume.title.copy.as_ref().map(|it| CopyView { node: it.node.to_string(), as_of_ms: Some(it.as_of_ms) });
+        let last = volume.title.copy.as_ref().map(|copy| {
+            let confirmed_ms = self.tended(&volume.id, |it| it.copied.as_ref()?.confirmed_ms(copy));
+            CopyView { node: copy.node.to_string(), as_of_ms: confirmed_ms.max(Some(copy.as_of_ms)) }
+        });
+        let problem = match has_files {
+            true => self.tended(&volume.id, |it| it.failures.first().map(|failure| failure.problem.clone())),
+            false => Some(format!("node {own} has lost the folder with its files")),
+        };
+        let snapshot_bytes = self.index().get(&volume.id).map(|folder| folder.snapshots.bytes).filter(|it| *it > 0);
         let mut place = place_of(volume);
         let (state, copy) = match volume.title.role {
+            Role::Primary | Role::Given | Role::Copy if !has_files => (State::Away, None),
             _ if self.is_primary(volume) => (State::Present, last),
             Role::Primary => (State::Away, Some(CopyView { node: own, as_of_ms: None })),
             Role::Given | Role::Copy => (State::Away, last.map(|copy| CopyView { node: own, ..copy })),
@@ -307,9 +361,11 @@ impl Volumes {
         VolumeView {
             namespace: volume.marker.namespace.clone(),
             service: volume.marker.service.clone(),
+            paths: volume.marker.paths.clone(),
             used_mb: self.containers.volume_used_mb(&volume.id),
             size_mb: self.service_of(volume).and_then(|service| service.volume()).map(|it| it.size_mb),
-            problem: self.tended(&volume.id, |it| it.problem.clone()),
+            snapshots_mb: snapshot_bytes.map(|bytes| bytes.div_ceil(1 << 20)),
+            problem,
             place,
             state,
             copy,
@@ -320,32 +376,6 @@ impl Volumes {
 impl VolumeKey {
     fn of(volume: &StoredVolume) -> Self {
         Self { namespace: volume.marker.namespace.clone(), id: volume.id.clone() }
-    }
-}
-
-impl Session {
-    /// Ends the last one. Returns the number.
-    fn begin(open: &mut Option<Self>, transfer: Transfer) -> u64 {
-        open.insert(Self { number: Uuid::new_v4().as_u64_pair().1, used_at: Instant::now(), transfer }).number
-    }
-
-    fn find(open: &mut Option<Self>, number: u64) -> Option<&mut Transfer> {
-        let session = open.as_mut().filter(|session| session.number == number)?;
-        session.used_at = Instant::now();
-        Some(&mut session.transfer)
-    }
-
-    fn end(open: &mut Option<Self>, number: u64) -> Option<Transfer> {
-        open.take_if(|session| session.number == number).map(|session| session.transfer)
-    }
-
-    /// A primary may scan for long between two calls.
-    fn is_abandoned(&self) -> bool {
-        self.used_at.elapsed() > if matches!(self.transfer, Transfer::Copy { .. }) { LONGEST_JOB } else { tars::IDLE }
-    }
-
-    fn lost() -> Error {
-        Error::Other("the transfer was broken off by another one, or by a restart: begin it again".to_owned())
     }
 }
 

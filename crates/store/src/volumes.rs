@@ -7,17 +7,27 @@
 //! ROOT/ID/index         the hashes of the files, valid for one epoch
 //! ROOT/ID/journal       committed changes that the folders may still lack
 //! ROOT/ID/spool-*       pieces on their way
+//! ROOT/ID/snapshots     a file TIME.json for each, and their pieces in `packs`
+//! ROOT/ID/undo*.json    the snapshot to go back to, unless the revision on trial serves
 //! ```
 
 mod attributes;
 mod beneath;
+mod blobs;
 mod journal;
 mod listing;
+mod packs;
+mod parts;
+mod patch;
 mod scan;
+mod snapshots;
 mod spool;
 mod tar_file;
+mod tar_top;
+mod tar_writer;
 #[cfg(test)]
 mod tests;
+mod undo;
 
 use std::fs::{self, File};
 use std::io;
@@ -32,10 +42,15 @@ use embermesh_host::remove_tree::remove_tree;
 use embermesh_types::volume::is_id;
 use serde::{Deserialize, Serialize};
 
-pub use self::listing::{Hash, Listing, MAX_LISTING_BYTES, PIECE_BYTES, PieceAt, hash_of};
+pub use self::blobs::{Blob, Live};
+pub use self::listing::{Hash, Listing, MAX_LISTING_BYTES, PIECE_BYTES, PIECES_PER_BATCH, PieceAt, hash_of};
+pub use self::packs::Packs;
+pub use self::parts::{PartReader, part_of_pieces, parts_of_listing};
+pub use self::patch::Patch;
 pub use self::scan::{Scan, Writers};
+pub use self::snapshots::{Kept, Snapshot, Snapshots, is_disk_full};
 pub use self::spool::Spool;
-pub use self::tar_file::TarWriter;
+pub use self::tar_writer::TarWriter;
 
 const MARKER: &str = "volume.json";
 const TITLE: &str = "title.json";
@@ -77,7 +92,7 @@ impl StoredVolume {
         }
         create_folder_durably(root, 0o700)?;
         create_folder_durably(&volume.path, 0o700)?;
-        volume.folders().try_for_each(|folder| create_folder_durably(&folder, 0o755))?;
+        volume.make_folders()?;
         volume.set_title(title)?;
         write_durably(&volume.marker_file(), &serde_json::to_vec(&volume.marker)?)?;
         Ok(volume)
@@ -89,7 +104,7 @@ impl StoredVolume {
         if volume.marker.namespace == namespace { Ok(volume) } else { Err(nix::errno::Errno::ENOENT.into()) }
     }
 
-    fn open(root: &Path, id: &str) -> io::Result<Self> {
+    pub fn open(root: &Path, id: &str) -> io::Result<Self> {
         if !is_id(id) {
             return Err(io::ErrorKind::NotFound.into());
         }
@@ -99,18 +114,19 @@ impl StoredVolume {
         Ok(Self { id: id.to_owned(), marker, title: serde_json::from_slice(&title)?, path })
     }
 
+    /// Those that the folders in `root` are named by.
+    pub fn ids(root: &Path) -> io::Result<Vec<String>> {
+        Ok(packs::names_in(root)?.into_iter().filter(|name| is_id(name)).collect())
+    }
+
     /// With an error for each that can not be read.
     pub fn all(root: &Path) -> io::Result<Vec<io::Result<Self>>> {
-        let entries = match fs::read_dir(root) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            entries => entries?.collect::<io::Result<Vec<_>>>()?,
-        };
-        let open = |entry: &fs::DirEntry| match Self::open(root, entry.file_name().to_str()?) {
+        let open = |id: &String| match Self::open(root, id) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            Err(error) => Some(Err(io::Error::other(format!("{}: {error}", entry.path().display())))),
+            Err(error) => Some(Err(io::Error::other(format!("{}: {error}", root.join(id).display())))),
             Ok(volume) => Some(Ok(volume)),
         };
-        Ok(entries.iter().filter_map(open).collect())
+        Ok(Self::ids(root)?.iter().filter_map(open).collect())
     }
 
     pub fn set_title(&mut self, title: Title) -> io::Result<()> {
@@ -161,14 +177,23 @@ impl StoredVolume {
         self.folder_names().map(|name| self.path.join(name))
     }
 
+    /// Whether none of its folders is lost. It reads none of them.
+    pub fn has_folders(&self) -> bool {
+        self.folders().all(|folder| folder.symlink_metadata().is_ok_and(|found| found.is_dir()))
+    }
+
+    /// Only for a volume whose title lets no service start on it.
+    pub fn make_folders(&self) -> io::Result<()> {
+        self.folders().try_for_each(|folder| create_folder_durably(&folder, 0o755))
+    }
+
     /// A command's files belong to whichever user runs it on this host.
     fn keeps_owners(&self) -> bool {
         !self.marker.paths.is_empty()
     }
 
     fn folder_names(&self) -> impl Iterator<Item = String> + use<> {
-        let further = (2..=self.marker.paths.len()).map(|nth| format!("data{nth}"));
-        ["data".to_owned()].into_iter().chain(further)
+        folder_names(self.marker.paths.len())
     }
 
     /// Follows no link, and leaves out what this user can't read.
@@ -198,4 +223,8 @@ impl StoredVolume {
         remove_durably(&self.marker_file())?;
         remove_tree(&self.path)
     }
+}
+
+fn folder_names(paths: usize) -> impl Iterator<Item = String> {
+    ["data".to_owned()].into_iter().chain((2..=paths).map(|nth| format!("data{nth}")))
 }

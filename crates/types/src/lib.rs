@@ -2,6 +2,7 @@
 
 pub mod action;
 pub mod annotations;
+pub mod backup;
 pub mod bundle;
 pub mod calls;
 pub mod deploy_api;

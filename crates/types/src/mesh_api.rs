@@ -287,6 +287,15 @@ pub struct Status {
     /// The volumes that this node has, or has set aside.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<crate::volume::VolumeView>,
+    /// The services whose volumes have a copy here.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub volume_copies: Vec<String>,
+    /// The services whose volumes could have no copy without this node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub needed_for_copies: Vec<String>,
+    /// The Unix time at which the mesh's last whole backup ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_backup_ms: Option<u64>,
     /// Counters since start: activations by how served, and what the protocol did.
     pub served: Served,
 }

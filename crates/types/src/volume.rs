@@ -12,6 +12,7 @@ pub const MAX_PART_BYTES: u64 = 4 << 20;
 const USUAL_SIZE_MB: u64 = 10 << 10;
 /// JavaScript still reads it exactly.
 const MAX_GENERATION: u64 = 1 << 52;
+const NEARLY_FULL_PERCENT: u64 = 80;
 const MOST_PATHS: usize = 8;
 const MAX_PATH_BYTES: usize = 256;
 /// The engine mounts these itself.
@@ -53,6 +54,9 @@ pub struct VolumeView {
     pub place: Place,
     pub namespace: String,
     pub service: String,
+    /// Where an image has its folders, in the order that they have on the node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub paths: Vec<String>,
     pub state: State,
     /// Left out until it has been measured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -60,9 +64,12 @@ pub struct VolumeView {
     /// Left out if no service has the volume now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size_mb: Option<u64>,
+    /// The room that its snapshots take on that node. Left out if it has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub snapshots_mb: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy: Option<CopyView>,
-    /// Why the last copy, or a step of a move, has failed.
+    /// Why the last copy or daily snapshot, or a step of a move, has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
 }
@@ -100,13 +107,60 @@ pub struct RecoverRequest {
     pub copy: Option<CopyView>,
 }
 
-/// Names a save or a fill in the requests for its parts.
+/// The JSON of `GET …/volumes/{id}/snapshots`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct SnapshotList {
+    /// The oldest first.
+    pub snapshots: Vec<SnapshotView>,
+    /// The room that they take together.
+    pub bytes: u64,
+    /// One for each member that did not answer.
+    pub errors: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SnapshotView {
+    /// The Unix time in ms at which it was made.
+    pub id: u64,
+    /// The node that keeps it.
+    pub node: String,
+    /// `daily`, or what it was made before: `deployment`, `fill`, `recovery` or `restore`.
+    pub cause: String,
+    /// The version of the service that had the files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
+    /// Of its files.
+    pub bytes: u64,
+}
+
+/// The body of `POST …/volumes/{id}/restore`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct RestoreRequest {
+    pub snapshot: u64,
+    /// Go on even if the present files can't be kept as a snapshot.
+    pub force: bool,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Restored {
+    /// The snapshot of the files that were replaced.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub undo: Option<u64>,
+}
+
+/// Names a save, a pull or a fill in the requests for its parts.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Transfer {
     pub transfer: String,
 }
 
 impl VolumeView {
+    pub fn is_nearly_full(&self) -> bool {
+        let sizes = self.used_mb.zip(self.size_mb).filter(|_| self.state == State::Present);
+        sizes.is_some_and(|(used_mb, size_mb)| used_mb * 100 > size_mb.saturating_mul(NEARLY_FULL_PERCENT))
+    }
+
     /// The volume of a deleted service is not copied any more.
     pub fn lacks_recent_copy(&self, now_ms: u64) -> bool {
         let as_of_ms = self.copy.as_ref().and_then(|copy| copy.as_of_ms);

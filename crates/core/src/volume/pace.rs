@@ -1,4 +1,4 @@
-//! When a volume is copied, and when its program is frozen for that.
+//! When a volume is copied, when its program is frozen for that, and when other work on it is repeated.
 
 use crate::time::{Micros, SECOND, Time};
 
@@ -16,6 +16,13 @@ const TRIES_PER_PEER: u32 = 2;
 /// One core hashes this in about 50 ms.
 const BRIEF_FREEZE_BYTES: u64 = 96 << 20;
 const MOST_PASSES: u32 = 8;
+/// Looking at so many files freezes a program for some milliseconds.
+const FEW_FILES: usize = 1_000;
+/// A program that keeps changing old files defeats each patch.
+const LAST_PATCHED_PASS: u32 = 4;
+/// Work that keeps failing is repeated after a quarter of the time since its first failure, and at least after this.
+const LEAST_BACKOFF_US: Micros = 2 * SECOND;
+const MOST_FAILING_US: Micros = 3_600 * SECOND;
 /// A gigabit link carries this in 0.3 s.
 const SMALL_COPY_BYTES: u64 = 32 << 20;
 const MOST_COPIES_AHEAD: u32 = 3;
@@ -38,6 +45,32 @@ pub enum NextPass {
     Frozen {
         most_bytes: u64,
     },
+    /// The same, but only the files that have changed lately are looked at. It may turn out that others have changed too.
+    Patched {
+        most_bytes: u64,
+    },
+}
+
+/// The failures in a row of some work other than a copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Backoff {
+    first: Time,
+    last: Time,
+}
+
+impl Backoff {
+    pub fn after_failure(earlier: Option<Self>, now: Time) -> Self {
+        Self { first: earlier.map_or(now, |earlier| earlier.first), last: now }
+    }
+
+    pub fn is_over(&self, now: Time) -> bool {
+        now.since(self.last) >= (self.last.since(self.first) / 4).clamp(LEAST_BACKOFF_US, PERIOD_US)
+    }
+
+    /// Whether a live heir has refused its volume for so long that an operator has to act.
+    pub fn is_exhausted(&self) -> bool {
+        self.last.since(self.first) >= MOST_FAILING_US
+    }
 }
 
 impl Pace {
@@ -76,11 +109,12 @@ impl Pace {
 }
 
 /// The second pass shows whether the program writes at all. After that it is frozen once no large file has changed.
-pub fn next_pass(passes: u32, last_hashed_bytes: u64) -> NextPass {
+pub fn next_pass(passes: u32, last_hashed_bytes: u64, files: usize) -> NextPass {
     match passes {
         MOST_PASSES.. => NextPass::Frozen { most_bytes: u64::MAX },
-        2.. if last_hashed_bytes <= BRIEF_FREEZE_BYTES => NextPass::Frozen { most_bytes: BRIEF_FREEZE_BYTES },
-        _ => NextPass::Running,
+        _ if passes < 2 || last_hashed_bytes > BRIEF_FREEZE_BYTES => NextPass::Running,
+        ..=LAST_PATCHED_PASS if files > FEW_FILES => NextPass::Patched { most_bytes: BRIEF_FREEZE_BYTES },
+        _ => NextPass::Frozen { most_bytes: BRIEF_FREEZE_BYTES },
     }
 }
 
@@ -120,6 +154,25 @@ mod tests {
     fn a_holder_that_is_away_is_replaced_after_a_minute() {
         let mut pace = after_copy();
         assert_eq!([5, 64, 65].map(|seconds| pace.begins(at(seconds), true)), [false, false, true]);
+    }
+
+    #[test]
+    fn a_handover_that_keeps_failing_is_tried_ever_less_often_and_given_up_after_an_hour() {
+        let mut backoff = Backoff::after_failure(None, at(0));
+        let mut tries = Vec::new();
+        for second in 1..2 * 3_600 {
+            if backoff.is_over(at(second)) && !backoff.is_exhausted() {
+                backoff = Backoff::after_failure(Some(backoff), at(second));
+                tries.push(second);
+            }
+        }
+        assert!(tries.starts_with(&[2, 4]) && tries.len() < 40 && backoff.is_exhausted(), "{tries:?}");
+    }
+
+    #[test]
+    fn a_volume_of_many_files_is_frozen_for_a_whole_scan_only_after_three_patches() {
+        let is_patched = |passes| matches!(next_pass(passes, 0, 50_000), NextPass::Patched { .. });
+        assert_eq!([1, 2, 4, 5].map(is_patched), [false, true, true, false]);
     }
 
     #[test]

@@ -15,7 +15,7 @@ const GROUPS: [(&str, &[&str]); 10] = [
     ("Test and measure", &["chaos", "bench"]),
     ("Control access", &["key", "limits", "trust", "rotate", "eject"]),
     ("Take nodes out of service", &["drain", "undrain", "leave", "forget"]),
-    ("Back up and restore", &["export", "import", "backup", "restore"]),
+    ("Back up and restore", &["backup", "restore", "export", "import"]),
     // clap adds `help` at the end.
     ("Get help", &["completions"]),
 ];

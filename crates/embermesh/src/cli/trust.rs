@@ -19,8 +19,11 @@ pub(crate) enum EnrolCommand {
     #[command(after_help = "On a node that is a member already, this only starts it.")]
     Join(JoinArgs),
 
-    /// Make this host an issuer of the mesh that `backup` saved, and start its node
-    #[command(after_help = "The host may be new, or a member whose agent is stopped.")]
+    /// Bring back what `backup` saved: make this host an issuer, start its node, and restore the apps
+    #[command(
+        after_help = "The host may be new, or a member whose agent is stopped. If its node runs, a folder's apps \
+                            are restored into that node's mesh."
+    )]
     Restore(RestoreArgs),
 }
 
@@ -83,9 +86,25 @@ pub(crate) struct JoinArgs {
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct RestoreArgs {
-    /// The file that `backup` wrote
-    #[arg(value_parser = values::path())]
+    /// The folder that `backup` wrote, an older backup in its `backups`, or a file with the identity alone
+    #[arg(value_name = "PATH", value_parser = values::path())]
     pub(crate) file: PathBuf,
+
+    /// The file with the folder's password
+    #[arg(long, value_name = "FILE", value_parser = values::path())]
+    pub(crate) password_file: Option<PathBuf>,
+
+    /// Restore only this service or function, with its secrets, schedules and volume
+    #[arg(long, value_name = "NAME", requires = "password_file")]
+    pub(crate) service: Option<values::ActionName>,
+
+    /// Replace the actions, secrets and volumes that the mesh has too
+    #[arg(long, requires = "password_file")]
+    pub(crate) overwrite: bool,
+
+    /// Only read the whole backup, and say whether it is damaged
+    #[arg(long, requires = "password_file")]
+    pub(crate) check: bool,
 
     /// Do not ask before the backup's API keys and members become valid; nothing is asked without a terminal
     #[arg(short, long)]
@@ -148,14 +167,18 @@ pub(crate) enum SecurityCommand {
         certificates: bool,
     },
 
-    /// Save the mesh's identity, for `restore` (on an issuer); `export` saves the actions
+    /// Save the whole mesh into a folder, for `restore` (on an issuer)
     Backup {
-        /// The file to write; standard output if `-`. Its holder controls the mesh
-        #[arg(value_parser = values::path())]
+        /// The folder. Without --password-file: a file for the identity alone, unencrypted, or `-` for standard output
+        #[arg(value_name = "PATH", value_parser = values::path())]
         file: PathBuf,
 
-        /// Replace FILE if it exists
-        #[arg(long)]
+        /// The file with the folder's password. The first backup makes it if it is missing
+        #[arg(long, value_name = "FILE", value_parser = values::path())]
+        password_file: Option<PathBuf>,
+
+        /// Replace the identity's file if it exists
+        #[arg(long, conflicts_with = "password_file")]
         overwrite: bool,
     },
 

@@ -21,8 +21,34 @@ pub(crate) enum VolumeCommand {
         to: Option<String>,
     },
 
-    /// After the loss of its node, bring a service back on the copy of its volume
-    Recover(ConfirmedArgs),
+    /// Change how much a volume may hold; its service restarts
+    Resize {
+        #[command(flatten)]
+        volume: VolumeArgs,
+
+        /// Such as 20GiB
+        #[arg(value_name = "SIZE", value_parser = embermesh_types::quantity::megabytes)]
+        size_mb: u64,
+    },
+
+    /// List the earlier states of a volume's files
+    Snapshots(VolumeArgs),
+
+    /// Go back to a snapshot; the present files become one too
+    Restore {
+        #[command(flatten)]
+        args: ConfirmedArgs,
+
+        /// Its number, as `volume snapshots` shows it
+        snapshot: u64,
+
+        /// Go on even if there is no room to keep the present files
+        #[arg(long)]
+        force: bool,
+    },
+
+    /// After the loss of a node, bring services back on the copies of their volumes
+    Recover(RecoverArgs),
 
     /// Save a volume's files as a tar, while its service runs
     Save {
@@ -59,6 +85,24 @@ pub(crate) struct VolumeArgs {
 pub(crate) struct ConfirmedArgs {
     #[command(flatten)]
     pub(crate) volume: VolumeArgs,
+
+    /// Do not ask
+    #[arg(long)]
+    pub(crate) yes: bool,
+}
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct RecoverArgs {
+    /// The name of its service, or its id
+    #[arg(required_unless_present = "node")]
+    pub(crate) name: Option<String>,
+
+    /// Recover all volumes of this lost node instead, in all namespaces that the key reaches
+    #[arg(long, value_name = "NODE", conflicts_with = "name")]
+    pub(crate) node: Option<String>,
+
+    #[command(flatten)]
+    pub(crate) place: NamespaceArgs,
 
     /// Do not ask
     #[arg(long)]

@@ -1,7 +1,13 @@
-//! `export` and `import`: back up and restore the entities and limits of all namespaces through a running node's API.
+//! `export` and `import`: carry the entities and limits of all namespaces in one file, through a running node's API.
+//!
+//! A whole backup does the same with a `folder`, and adds the identity, the secrets and the volumes: see `saving` and `restoring`.
 
 mod bundles;
 mod file;
+mod folder;
+mod password;
+mod restoring;
+mod saving;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -14,18 +20,21 @@ use embermesh_types::action::{Collection, KeyValue, Limits};
 use embermesh_types::json::Json;
 use embermesh_types::mesh_api::{Entities, EntityRef};
 use embermesh_types::name::EntityName;
+use embermesh_types::volume::Volume;
 use hyper::{Method, StatusCode};
 use serde::Serialize;
 use serde_json::json;
 use tempfile::NamedTempFile;
 
-use super::bundle::{Download, TRANSFER, resending};
+use super::bundle::{Bundle, Download, TRANSFER, resending};
 use super::error::HintOn as _;
 use super::{CommandError, Exit, Parts, limits, schedule};
 use crate::cli::{ExportArgs, ImportArgs};
 use crate::client::{Client, ClientError, encoded};
 use crate::output::Output;
 use file::{Backup, Body, FORMAT, Line};
+pub(crate) use restoring::CheckedBackup;
+pub(super) use saving::save;
 
 #[derive(Debug, Default, Serialize)]
 struct Imported {
@@ -83,44 +92,85 @@ pub(super) async fn import(client: &Client, args: &ImportArgs, output: &mut Outp
     for entity in backup.entities() {
         let (id, body) = entity.map_err(unreadable)?;
         let bundles = backup.bundles_of(&body).map_err(unreadable)?;
-        let restoring = resending(output, async |output| {
-            // Also for an action that is there already, since the mesh may have lost its pieces.
-            for bundle in &bundles {
-                bundle.upload(client, &id.namespace, output).await?;
-            }
-            Ok(restore(client, &id, body.clone(), args.overwrite, output).await?)
-        });
-        let restored = match restoring.await {
-            Ok(is_written) => Ok(is_written),
-            Err(CommandError::Client(error)) => Err(error),
-            Err(CommandError::Hinted(error, hint)) => {
-                output.remark(&format!("hint: {hint}"));
-                Err(error)
-            }
-            Err(other) => return Err(other),
-        };
-        match restored {
-            Ok(true) => imported.written += 1,
-            Ok(false) => imported.unchanged += 1,
-            Err(error) if error.status() == Some(StatusCode::CONFLICT) && !args.overwrite => {
-                imported.conflicts += 1;
-                output.remark(&format!("{id} exists with other content and stays; --overwrite replaces it"));
-            }
-            Err(error) if error.status().is_some() => {
-                imported.refused += 1;
-                output.remark(&format!("{id} was refused: {error}"));
-            }
-            Err(error) => return Err(error.into()),
+        let has_volume = volume_of(&body).is_some();
+        let written = imported.written;
+        imported.add(client, &id, body, &bundles, args.overwrite, output).await?;
+        if has_volume && imported.written > written {
+            output
+                .remark(&format!("note: if the mesh lacks the volume of {id}, `embermesh volume fill` brings it back"));
         }
     }
-    let Imported { written, unchanged, conflicts, refused } = imported;
-    let text = || format!("imported {written}, unchanged {unchanged}, in conflict {conflicts}, refused {refused}");
-    output.answer(json!(imported).to_string().as_bytes(), text)?;
-    Ok(match (refused, conflicts) {
-        (0, 0) => Exit::Ok,
-        (0, _) => Exit::Conflict,
-        _ => Exit::Failure,
-    })
+    imported.report("imported", output)
+}
+
+impl Imported {
+    /// Returns whether the mesh has an entity of that name now.
+    async fn add(
+        &mut self,
+        client: &Client,
+        id: &EntityRef,
+        body: Body,
+        bundles: &[Bundle],
+        overwrite: bool,
+        output: &mut Output<'_>,
+    ) -> Result<bool, CommandError> {
+        let restoring = resending(output, async |output| {
+            // Also for an action that is there already, since the mesh may have lost its pieces.
+            for bundle in bundles {
+                bundle.upload(client, &id.namespace, output).await?;
+            }
+            Ok(restore(client, id, body.clone(), overwrite, output).await?)
+        });
+        let restored = match restoring.await {
+            Err(CommandError::Client(error) | CommandError::Hinted(error, _))
+                if error.status() == Some(StatusCode::CONFLICT) && !overwrite =>
+            {
+                Ok(None)
+            }
+            restored => restored.map(Some),
+        };
+        let is_there = restored.is_ok();
+        self.count(&id.to_string(), restored, output).map(|()| is_there)
+    }
+
+    /// `outcome` says whether it was written, and is `None` for a conflict. Fails if the node is gone, or the input is bad.
+    fn count(
+        &mut self,
+        what: &str,
+        outcome: Result<Option<bool>, CommandError>,
+        output: &mut Output<'_>,
+    ) -> Result<(), CommandError> {
+        match outcome {
+            Ok(Some(true)) => self.written += 1,
+            Ok(Some(false)) => self.unchanged += 1,
+            Ok(None) => {
+                self.conflicts += 1;
+                output.remark(&format!("{what} exists with other content and stays; --overwrite replaces it"));
+            }
+            Err(CommandError::Hinted(error, hint)) => {
+                output.remark(&format!("hint: {hint}"));
+                return self.count(what, Err(error.into()), output);
+            }
+            Err(CommandError::Client(error)) if error.status().is_none() => return Err(error.into()),
+            Err(error @ (CommandError::Client(_) | CommandError::Unavailable(_))) => {
+                self.refused += 1;
+                output.remark(&format!("{what} was refused: {error}"));
+            }
+            Err(other) => return Err(other),
+        }
+        Ok(())
+    }
+
+    fn report(&self, done: &str, output: &mut Output<'_>) -> Result<Exit, CommandError> {
+        let Self { written, unchanged, conflicts, refused } = self;
+        let text = || format!("{done} {written}, unchanged {unchanged}, in conflict {conflicts}, refused {refused}");
+        output.answer(json!(self).to_string().as_bytes(), text)?;
+        Ok(match (refused, conflicts) {
+            (0, 0) => Exit::Ok,
+            (0, _) => Exit::Conflict,
+            _ => Exit::Failure,
+        })
+    }
 }
 
 /// Returns the number of entities.
@@ -151,11 +201,7 @@ async fn write_backup(
         };
         match with_bundles.await {
             Ok(body) => {
-                if body
-                    .get("exec")
-                    .and_then(|exec| exec.read::<serde_json::Value>())
-                    .is_some_and(|exec| exec["service"]["volume"].is_object())
-                {
+                if volume_of(&body).is_some() {
                     output.remark(&format!(
                         "note: the backup lacks the files in the volume of {id}: save them with `embermesh volume save`"
                     ));
@@ -252,6 +298,10 @@ fn replacement(present: &Body, code_is_lost: bool, wanted: &Body) -> Body {
     update
 }
 
+fn volume_of(body: &Body) -> Option<Volume> {
+    body.get("exec")?.read::<Body>()?.get("service")?.read::<Body>()?.get("volume")?.read()
+}
+
 /// Omits empty code, because a container gets the same `/init` with empty code as with none.
 fn exec_of(body: &Body) -> Option<Body> {
     let mut exec: Body = body.get("exec")?.read()?;
@@ -280,7 +330,14 @@ async fn fetch(client: &Client, id: &EntityRef, with_code: bool) -> Result<Body,
 fn content(body: &Body) -> Body {
     let mut fields = body.clone();
     fields.remove("updated");
-    fields.extend(exec_of(body).map(|exec| ("exec".to_owned(), Json::of(&exec))));
+    if let Some(mut exec) = exec_of(body) {
+        // A volume moves without a change of its service.
+        if let Some((mut service, volume)) = exec.get("service").and_then(Json::read::<Body>).zip(volume_of(body)) {
+            service.insert("volume".to_owned(), Json::of(&Volume { place: None, ..volume }));
+            exec.insert("service".to_owned(), Json::of(&service));
+        }
+        fields.insert("exec".to_owned(), Json::of(&exec));
+    }
     fields.into_iter().map(|(field, value)| (field, value.compact())).collect()
 }
 

@@ -41,7 +41,8 @@ use crate::client::{Answer, Client, encoded};
 use crate::output::{Output, table, utc, visible};
 
 /// Code may load for as long as the longest timeout, after its container has waited for room, and the old one has had as long to stop.
-const TRIAL: Duration = Duration::from_secs(22 * 60);
+/// A volume's snapshot and its undo may add five minutes each.
+const TRIAL: Duration = Duration::from_secs(33 * 60);
 /// What containers call a single source file.
 const SOURCES: [&str; 2] = ["/main__.py", "/main__.js"];
 
@@ -348,7 +349,7 @@ fn name_of(file: &str) -> Result<ActionName, CommandError> {
     name.ok_or_else(|| CommandError::Usage(format!("`{file}` suggests no name for the action: give --name")))
 }
 
-async fn show(
+pub(super) async fn show(
     answer: Answer,
     client: &Client,
     file: Option<&str>,

@@ -202,7 +202,7 @@ async fn ask_node(client: &Client, findings: &mut Vec<Finding>) -> Result<Status
         findings
             .push(Finding::ok("sleep", format!("{swap_mb} of {budget_mb} MB of swap are taken; sleepers: {sleepers}")));
     }
-    findings.extend(status.volumes.iter().map(volumes::check));
+    findings.extend(volumes::check(&status));
     let Members { members } = client.get("/mesh/v1/members").await?.parse()?;
     let of_hosts = |ailment: &&Ailment| matches!(&*ailment.cause, "starved" | "runtime");
     for Ailment { problem, .. } in members.iter().flat_map(|member| &member.ailments).filter(of_hosts) {

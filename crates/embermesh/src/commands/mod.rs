@@ -51,10 +51,13 @@ mod watch;
 use std::io;
 use std::process::ExitCode;
 
+use embermesh_host::local_nodes::LocalNode;
+
 use crate::cli::{DrainArgs, OperatorCommand, TargetArgs};
 
 use crate::output::Output;
 
+pub(crate) use backup::CheckedBackup;
 pub(crate) use code::{exec_of, public_server_exec};
 use connect::{Environment, Reach, client};
 pub(crate) use error::{CommandError, Exit};
@@ -66,6 +69,31 @@ pub(crate) async fn run(target: &TargetArgs, command: OperatorCommand) -> ExitCo
     let mut output = Output::new(target.format, &mut answers, &mut remarks);
     let environment = Environment::of_process();
     run_with(target, environment, command, &mut output).await.into()
+}
+
+/// Restores a backup through a node of this host, after it has invited `hosts` others. Must be called outside an async runtime.
+pub(crate) fn restore_at(
+    node: &LocalNode,
+    target: &TargetArgs,
+    backup: &CheckedBackup,
+    overwrite: bool,
+    hosts: usize,
+) -> anyhow::Result<ExitCode> {
+    let target = TargetArgs { api: Some(node.api.to_string()), auth: None, ca: None, context: None, ..target.clone() };
+    let (mut answers, mut remarks) = (io::stdout(), io::stderr());
+    let mut output = Output::new(target.format, &mut answers, &mut remarks);
+    let restored = async {
+        let client = client(&target, &Environment::default(), Reach::First).await?;
+        if hosts > 0 {
+            trust::invite(&client, hosts, &mut output).await?;
+            crate::question::await_enter(
+                "The volumes are spread over the hosts that have joined. Press Enter to restore them.",
+            );
+        }
+        backup.restore(&client, overwrite, &mut output).await
+    };
+    let restored = tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(Box::pin(restored));
+    Ok(restored.inspect_err(|error| error.report(&mut output)).unwrap_or_else(|error| error.exit()).into())
 }
 
 async fn run_with(

@@ -79,6 +79,7 @@ pub(super) async fn leave(
         }
         return answers.print(output, &["STATE"], |()| vec!["leaving".to_owned()]);
     }
+    super::volume::ask_before_leave(client, nodes.node.as_deref(), force, output).await?;
     let answer = send(path(nodes.node.as_deref(), "leave")).await?;
     let node = nodes.node.as_deref().unwrap_or("the node");
     confirm(&answer, output, || format!("{node} leaves the mesh; its agent ends once it is empty"))

@@ -26,13 +26,16 @@ pub(super) async fn run(
         SecurityCommand::Token { command, create } => {
             return token(client, command.unwrap_or(TokenCommand::Create(create)), output).await;
         }
-        SecurityCommand::Backup { file, overwrite } => return backup(client, &file, overwrite, output).await,
+        SecurityCommand::Backup { file, password_file: Some(password_file), .. } => {
+            return Box::pin(super::backup::save(client, &file, &password_file, output)).await;
+        }
+        SecurityCommand::Backup { file, overwrite, .. } => return backup(client, &file, overwrite, output).await,
         SecurityCommand::Trust(TrustCommand::Status) => return status(client, output).await,
-        SecurityCommand::Eject { node_id, yes } => (
-            if yes { "eject" } else { "eject?keep_ca=true" },
-            format!("{node_id} is ejected"),
-            json!(NodeRequest { node_id }),
-        ),
+        SecurityCommand::Eject { node_id, yes } => {
+            super::volume::ask_before_ejection(client, &node_id, yes, output).await?;
+            let path = if yes { "eject" } else { "eject?keep_ca=true" };
+            (path, format!("{node_id} is ejected"), json!(NodeRequest { node_id }))
+        }
         SecurityCommand::Rotate { certificates } => {
             let also = if certificates { ", and all nodes renew their certificates" } else { "" };
             ("rotate", format!("the gossip key has changed{also}"), json!(RotateRequest { certificates }))
@@ -94,6 +97,15 @@ async fn token(client: &Client, command: TokenCommand, output: &mut Output<'_>) 
     Ok(Exit::Ok)
 }
 
+/// Prints the line with which that many hosts join.
+pub(super) async fn invite(client: &Client, hosts: usize, output: &mut Output<'_>) -> Result<(), CommandError> {
+    let terms = TokenTerms { uses: hosts, ..TokenTerms::default() };
+    let NewToken { token, address, expires_ms, .. } = client.post(&format!("{TRUST}/tokens"), &terms).await?.parse()?;
+    let line = join_line(address, &token);
+    output.remark(&format!("To add {hosts} host(s), run this there before {}:\n\n  {line}\n", utc(expires_ms)));
+    Ok(())
+}
+
 async fn status(client: &Client, output: &mut Output<'_>) -> Result<Exit, CommandError> {
     let answer = client.get(TRUST).await?.ok()?;
     let view: TrustView = answer.parse()?;
@@ -114,6 +126,10 @@ async fn status(client: &Client, output: &mut Output<'_>) -> Result<Exit, Comman
 }
 
 async fn backup(client: &Client, file: &Path, overwrite: bool, output: &mut Output<'_>) -> Result<Exit, CommandError> {
+    if file.is_dir() || file.as_os_str().as_encoded_bytes().ends_with(b"/") {
+        let why = format!("{} is a folder: for a backup of the whole mesh, add --password-file FILE", file.display());
+        return Err(CommandError::Usage(why));
+    }
     let answer = client.get(&format!("{TRUST}/backup")).await?.ok()?;
     if file == Path::new("-") {
         output.line(&String::from_utf8_lossy(&answer.body))?;
@@ -125,5 +141,6 @@ async fn backup(client: &Client, file: &Path, overwrite: bool, output: &mut Outp
     }
     output
         .remark("note: the backup holds the CA's private key, unencrypted. Keep it off this host, and keep it secret");
+    output.remark("note: it has no apps and no data. With --password-file, a backup has the whole mesh");
     Ok(Exit::Ok)
 }

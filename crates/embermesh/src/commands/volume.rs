@@ -1,15 +1,19 @@
-//! `volume list|move|recover|delete`.
+//! `volume list|move|resize|delete`, and what the other commands for volumes share.
 
+pub(super) mod pieces;
+mod recover;
+mod snapshots;
 mod tar;
 
 use std::time::Duration;
 
 use embermesh_host::clock::wall_ms;
-use embermesh_types::volume::{CopyView, State, Volume, VolumeView, Volumes};
+use embermesh_types::mesh_api::{Member, Status};
+use embermesh_types::volume::{CopyView, RestoreRequest, State, Transfer, Volume, VolumeView, Volumes};
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use super::{CommandError, Exit};
+use super::{CommandError, Exit, action, all_nodes, code, deploy};
 use crate::cli::values::ActionName;
 use crate::cli::volume::{ConfirmedArgs, VolumeArgs, VolumeCommand};
 use crate::client::{Answer, Client, encoded};
@@ -29,7 +33,7 @@ pub(super) async fn run(
             let answer = list(client, &place.namespace).await?;
             let Volumes { volumes, errors } = answer.parse()?;
             output.answer(&answer.body, || {
-                table(&["SERVICE", "NODE", "USED", "SIZE", "COPY", "ID"], volumes.iter().cloned().map(row))
+                table(&["SERVICE", "NODE", "USED", "SIZE", "SNAPSHOTS", "COPY", "ID"], volumes.iter().cloned().map(row))
             })?;
             for VolumeView { service, problem, .. } in &volumes {
                 problem.iter().for_each(|problem| output.remark(&format!("warning: {service}: {problem}")));
@@ -42,7 +46,12 @@ pub(super) async fn run(
                 post(client, &format!("{}/move", path_of(&find(client, &volume).await?)), json!({"to": to})).await?;
             tell_place(&answer, output)
         }
-        VolumeCommand::Recover(args) => recover(client, args, output).await,
+        VolumeCommand::Resize { volume, size_mb } => resize(client, &volume, size_mb, output).await,
+        VolumeCommand::Snapshots(volume) => snapshots::show(client, &volume, output).await,
+        VolumeCommand::Restore { args, snapshot, force } => {
+            snapshots::restore(client, args, RestoreRequest { snapshot, force }, output).await
+        }
+        VolumeCommand::Recover(args) => recover::run(client, args, output).await,
         VolumeCommand::Save { volume, file } => tar::save(client, &find(client, &volume).await?, &file, output).await,
         VolumeCommand::Fill { args, file } => tar::fill(client, args, &file, output).await,
         VolumeCommand::Delete(args) => delete(client, args, output).await,
@@ -74,7 +83,68 @@ pub(super) async fn tell_of_earlier(
     Ok(())
 }
 
-async fn list(client: &Client, namespace: &str) -> Result<Answer, CommandError> {
+/// A volume whose copy has nowhere else to go is worth a question, and so is all that `force` leaves behind.
+pub(super) async fn ask_before_leave(
+    client: &Client,
+    node: Option<&str>,
+    force: bool,
+    output: &mut Output<'_>,
+) -> Result<(), CommandError> {
+    let Some(status) = status_of(client, node).await else { return Ok(()) };
+    match force {
+        true => warn_of_files(&status, true, output),
+        false if status.needed_for_copies.is_empty() => Ok(()),
+        false => {
+            let names = status.needed_for_copies.join(", ");
+            ask(
+                &format!("without {}, no node can have a copy of the volumes of {names}", status.node_id),
+                false,
+                output,
+            )
+        }
+    }
+}
+
+pub(super) async fn ask_before_ejection(
+    client: &Client,
+    node: &str,
+    yes: bool,
+    output: &mut Output<'_>,
+) -> Result<(), CommandError> {
+    let is_live = |member: &Member| member.node_id == node && !member.is_self && member.state != "dead";
+    if !all_nodes::members(client).await.is_ok_and(|members| members.iter().any(is_live)) {
+        return Ok(());
+    }
+    status_of(client, Some(node)).await.map_or(Ok(()), |status| warn_of_files(&status, yes, output))
+}
+
+async fn status_of(client: &Client, node: Option<&str>) -> Option<Status> {
+    client.get(&all_nodes::path(node, "status")).await.ok()?.parse().ok()
+}
+
+fn warn_of_files(status: &Status, yes: bool, output: &mut Output<'_>) -> Result<(), CommandError> {
+    let own = status.volumes.iter().map(|volume| format!("the volume of {}/{}", volume.namespace, volume.service));
+    let all = Vec::from_iter(own.chain(status.volume_copies.iter().map(|service| format!("the copy of {service}"))));
+    if all.is_empty() {
+        return Ok(());
+    }
+    ask(
+        &format!("the mesh loses what {} has: {}. A plain `leave` hands that on", status.node_id, all.join(", ")),
+        yes,
+        output,
+    )
+}
+
+/// Without a terminal the warning has to do, since scripts have always got through.
+fn ask(warning: &str, yes: bool, output: &mut Output<'_>) -> Result<(), CommandError> {
+    output.remark(&format!("warning: {warning}"));
+    if !yes && question::goes_on() == Some(false) {
+        return Err(CommandError::Conflict("nothing was changed".to_owned()));
+    }
+    Ok(())
+}
+
+pub(super) async fn list(client: &Client, namespace: &str) -> Result<Answer, CommandError> {
     client.get(&path(namespace)).await.map_err(|error| match error.status() {
         Some(StatusCode::NOT_FOUND) => {
             CommandError::Conflict("this node is older than version 0.5, which volumes need: upgrade it".to_owned())
@@ -86,30 +156,46 @@ async fn list(client: &Client, namespace: &str) -> Result<Answer, CommandError> 
 /// Such as `on n2, 3m old`.
 pub(super) fn describe_copy(CopyView { node, as_of_ms }: &CopyView) -> String {
     match as_of_ms {
-        Some(ms) => {
-            format!("on {node}, {} old", human_duration(Duration::from_secs(wall_ms().saturating_sub(*ms) / 1_000)))
-        }
+        Some(ms) => format!("on {node}, {} old", age_of(*ms)),
         None => format!("on {node}, of unknown age"),
     }
 }
 
-async fn recover(client: &Client, args: ConfirmedArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
-    let volume = find(client, &args.volume).await?;
-    // Otherwise the node says why there is nothing to recover.
-    let copy = volume.copy.as_ref().filter(|_| volume.state == State::Away);
-    if let Some(copy) = copy.map(describe_copy) {
-        for absence in list(client, &volume.namespace).await?.parse::<Volumes>()?.errors {
-            output.remark(&format!("note: {absence}, and may have newer files"));
-        }
-        let VolumeView { service, place, .. } = &volume;
-        let warning = format!(
-            "the newest copy of {service} is {copy}. The service will lack what it has written since on {}. \
-             Make sure that it no longer runs there",
-            place.node
-        );
-        confirm(&warning, args.yes, output)?;
+pub(super) fn age_of(unix_ms: u64) -> String {
+    human_duration(Duration::from_secs(wall_ms().saturating_sub(unix_ms) / 1_000))
+}
+
+/// Deploys the same code with another size.
+async fn resize(
+    client: &Client,
+    args: &VolumeArgs,
+    size_mb: u64,
+    output: &mut Output<'_>,
+) -> Result<Exit, CommandError> {
+    let VolumeView { namespace, service, used_mb, .. } = find(client, args).await?;
+    if let Some(used_mb) = used_mb.filter(|used_mb| *used_mb > size_mb) {
+        return Err(CommandError::Usage(format!(
+            "the volume holds {} already: give more than that",
+            human_mb(used_mb)
+        )));
     }
-    tell_place(&post(client, &format!("{}/recover", path_of(&volume)), json!({"copy": copy})).await?, output)
+    let mut settings = service_of(client, &namespace, &service).await?["exec"]["service"].take();
+    if !settings["volume"].is_object() {
+        return Err(CommandError::Conflict(format!(
+            "`{service}` does not have the volume now: deploy it with --volume"
+        )));
+    }
+    settings["volume"]["size_mb"] = size_mb.into();
+    let change = json!({"exec": code::service_exec(settings, None, None)?});
+    let name = ActionName { namespace, name: service };
+    let answer = client.send(Method::PUT, &deploy::path("deploy", &name), Some(&change), PATIENCE).await?;
+    deploy::show(answer, client, None, output).await
+}
+
+/// Its JSON, without the code.
+async fn service_of(client: &Client, namespace: &str, service: &str) -> Result<Value, CommandError> {
+    let name = ActionName { namespace: namespace.to_owned(), name: service.to_owned() };
+    Ok(client.get(&format!("{}?code=false", action::path(&name))).await?.parse()?)
 }
 
 async fn delete(client: &Client, args: ConfirmedArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
@@ -120,7 +206,7 @@ async fn delete(client: &Client, args: ConfirmedArgs, output: &mut Output<'_>) -
             "the service still has its volume: run `embermesh action delete {service}` first"
         )));
     }
-    confirm(&format!("this deletes {}", describe_files(&volume)), args.yes, output)?;
+    confirm(&format!("this deletes {}, and its snapshots", describe_files(&volume)), args.yes, output)?;
     client.send(Method::DELETE, &path_of(&volume), None::<&()>, PATIENCE).await?.ok()?;
     output.answer(json!(volume).to_string().as_bytes(), || format!("deleted the volume of {service}"))?;
     Ok(Exit::Ok)
@@ -141,6 +227,12 @@ async fn find(client: &Client, VolumeArgs { name, place }: &VolumeArgs) -> Resul
 
 async fn post(client: &Client, path: &str, body: Value) -> Result<Answer, CommandError> {
     Ok(client.send(Method::POST, path, Some(&body), PATIENCE).await?.ok()?)
+}
+
+/// Begins a transfer for the volume at `path`, and returns the path for its parts.
+async fn begin(client: &Client, path: &str, verb: &str) -> Result<String, CommandError> {
+    let Transfer { transfer } = post(client, &format!("{path}/{verb}"), json!({})).await?.parse()?;
+    Ok(format!("{path}/{verb}/{}", encoded(&transfer)))
 }
 
 fn confirm(warning: &str, yes: bool, output: &mut Output<'_>) -> Result<(), CommandError> {
@@ -167,16 +259,20 @@ fn path(namespace: &str) -> String {
 }
 
 fn path_of(volume: &VolumeView) -> String {
-    format!("{}/{}", path(&volume.namespace), volume.place.id)
+    path_by_id(&volume.namespace, &volume.place.id)
 }
 
-fn row(VolumeView { place, service, state, used_mb, size_mb, copy, .. }: VolumeView) -> Vec<String> {
+pub(super) fn path_by_id(namespace: &str, id: &str) -> String {
+    format!("{}/{id}", path(namespace))
+}
+
+fn row(VolumeView { place, service, state, used_mb, size_mb, snapshots_mb, copy, .. }: VolumeView) -> Vec<String> {
     let service = match (state, size_mb) {
         (State::Superseded, _) => format!("{service} (superseded)"),
         (_, None) => format!("{service} (not deployed)"),
         (_, Some(_)) => service,
     };
     let node = if state == State::Away { format!("{} (away)", place.node) } else { place.node };
-    let [used, size] = [used_mb, size_mb].map(|mb| mb.map_or("-".to_owned(), human_mb));
-    vec![service, node, used, size, copy.as_ref().map_or("none".to_owned(), describe_copy), place.id]
+    let [used, size, snapshots] = [used_mb, size_mb, snapshots_mb].map(|mb| mb.map_or("-".to_owned(), human_mb));
+    vec![service, node, used, size, snapshots, copy.as_ref().map_or("none".to_owned(), describe_copy), place.id]
 }

@@ -62,6 +62,7 @@ mod access;
 pub mod action_json;
 mod actions;
 mod activations;
+mod backup;
 mod body;
 mod bundles;
 pub(crate) mod callback;

@@ -5,8 +5,9 @@ use http::Method;
 use super::access::Access::{Administer, AnyKey, Host, Invoke, Public, Write};
 use super::router::{Route, route};
 use super::{
-    Front, about, actions, activations, bundles, calls, deploy, entities, events, exec, faults, health, invoke, keys,
-    mesh, nodes, openapi, overview, packages, page, rules, schedules, secrets, tenants, triggers, trust, volumes, web,
+    Front, about, actions, activations, backup, bundles, calls, deploy, entities, events, exec, faults, health, invoke,
+    keys, mesh, nodes, openapi, overview, packages, page, rules, schedules, secrets, tenants, triggers, trust, volumes,
+    web,
 };
 
 pub(super) const GET: &[Method] = &[Method::GET, Method::HEAD];
@@ -60,6 +61,9 @@ fn mesh_api() -> Vec<Route<Front>> {
         route(POST, "/mesh/v1/trust/issuers", Host, trust::add_issuer),
         route(POST, "/mesh/v1/trust/eject", Host, trust::eject),
         route(GET, "/mesh/v1/trust/backup", Host, trust::backup),
+        route(GET, "/mesh/v1/backup", Host, backup::extras),
+        route(POST, "/mesh/v1/backup", Host, backup::note_done),
+        route(PUT, "/mesh/v1/backup/secrets", Host, backup::restore_secret),
         route(GET, "/mesh/v1/events", Administer, events::events),
         route(GET, "/mesh/v1/keys", Administer, keys::list),
         route(POST, "/mesh/v1/keys", Administer, keys::create),
@@ -98,6 +102,11 @@ fn mesh_api() -> Vec<Route<Front>> {
         route(POST, "/mesh/v1/namespaces/{namespace}/volumes/{id}/recover", Write, volumes::recover),
         route(POST, "/mesh/v1/namespaces/{namespace}/volumes/{id}/save", Write, volumes::begin_save),
         route(GET, "/mesh/v1/namespaces/{namespace}/volumes/{id}/save/{transfer}", Write, volumes::read_part),
+        route(POST, "/mesh/v1/namespaces/{namespace}/volumes/{id}/pull", Write, volumes::begin_pull),
+        route(PUT, "/mesh/v1/namespaces/{namespace}/volumes/{id}/pull/{transfer}", Write, volumes::add_known),
+        route(GET, "/mesh/v1/namespaces/{namespace}/volumes/{id}/pull/{transfer}", Write, volumes::pull_part),
+        route(GET, "/mesh/v1/namespaces/{namespace}/volumes/{id}/snapshots", Write, volumes::snapshots),
+        route(POST, "/mesh/v1/namespaces/{namespace}/volumes/{id}/restore", Write, volumes::restore),
         route(POST, "/mesh/v1/namespaces/{namespace}/volumes/{id}/fill", Write, volumes::begin_fill),
         route(PUT, "/mesh/v1/namespaces/{namespace}/volumes/{id}/fill/{transfer}", Write, volumes::write_part),
         route(POST, "/mesh/v1/namespaces/{namespace}/volumes/{id}/fill/{transfer}", Write, volumes::fill),

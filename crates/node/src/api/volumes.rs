@@ -1,5 +1,6 @@
-//! `…/volumes`. A deployment makes them. A tar goes up or down in parts.
+//! `…/volumes`. A deployment makes them. Their files go up or down in parts.
 
+use bytes::Bytes;
 use embermesh_proto::v1::TarPart;
 use embermesh_proto::v1::volume_request::Step;
 use embermesh_types::volume::{MAX_PART_BYTES, MoveRequest, RecoverRequest};
@@ -37,28 +38,62 @@ pub(super) async fn begin_save(front: Shared, request: Request) -> Answer {
 }
 
 pub(super) async fn begin_fill(front: Shared, request: Request) -> Answer {
-    json(StatusCode::OK, &front.node.operations.begin_transfer(&key(&request)?, Step::Write(TarPart::default())).await?)
+    let of_pieces = request.query().flag("pieces", false)?;
+    json(StatusCode::OK, &front.node.operations.begin_fill(&key(&request)?, of_pieces).await?)
+}
+
+pub(super) async fn snapshots(front: Shared, request: Request) -> Answer {
+    let _turn = front.surveys.turn(request.grant()?).await?;
+    json(StatusCode::OK, &front.node.operations.snapshots(&key(&request)?).await?)
+}
+
+pub(super) async fn restore(front: Shared, mut request: Request) -> Answer {
+    let wanted = mesh::body(&mut request).await?;
+    json(StatusCode::OK, &front.node.operations.restore_snapshot(&key(&request)?, wanted).await?)
+}
+
+pub(super) async fn begin_pull(front: Shared, request: Request) -> Answer {
+    json(StatusCode::OK, &front.node.operations.begin_transfer(&key(&request)?, Step::Pull(0)).await?)
+}
+
+pub(super) async fn add_known(front: Shared, mut request: Request) -> Answer {
+    let _turn = front.piece_turns.take(request.namespace()?).await?;
+    let step = Step::Known(part(&mut request).await?.into());
+    front.node.operations.continue_transfer(key(&request)?, request.path("transfer")?, step).await?;
+    Ok(empty(StatusCode::NO_CONTENT))
+}
+
+pub(super) async fn pull_part(front: Shared, request: Request) -> Answer {
+    let step = Step::PullPart(request.query().number("part", 0..=u64::MAX)?.unwrap_or(0));
+    send_part(&front, &request, step).await
 }
 
 pub(super) async fn read_part(front: Shared, request: Request) -> Answer {
-    let _turn = front.piece_turns.take(request.namespace()?).await?;
-    let step = Step::Read(offset(&request)?);
-    let reply = front.node.operations.continue_transfer(key(&request)?, request.path("transfer")?, step).await?;
-    Ok(with_body(StatusCode::OK, "application/octet-stream", reply.data))
+    send_part(&front, &request, Step::Read(offset(&request)?)).await
 }
 
 pub(super) async fn write_part(front: Shared, mut request: Request) -> Answer {
     let _turn = front.piece_turns.take(request.namespace()?).await?;
-    let data =
-        request.read_bytes(&intake("the part", MAX_PART_BYTES, "cut smaller parts"), &mut Booking::Needless).await?;
+    let data = part(&mut request).await?;
     let step = Step::Write(TarPart { offset: offset(&request)?, data });
     front.node.operations.continue_transfer(key(&request)?, request.path("transfer")?, step).await?;
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
 pub(super) async fn fill(front: Shared, request: Request) -> Answer {
-    front.node.operations.continue_transfer(key(&request)?, request.path("transfer")?, Step::Fill(true)).await?;
+    let step = Step::Fill(request.query().flag("check", true)?);
+    front.node.operations.continue_transfer(key(&request)?, request.path("transfer")?, step).await?;
     Ok(empty(StatusCode::NO_CONTENT))
+}
+
+async fn send_part(front: &Shared, request: &Request, step: Step) -> Answer {
+    let _turn = front.piece_turns.take(request.namespace()?).await?;
+    let reply = front.node.operations.continue_transfer(key(request)?, request.path("transfer")?, step).await?;
+    Ok(with_body(StatusCode::OK, "application/octet-stream", reply.data))
+}
+
+async fn part(request: &mut Request) -> Result<Bytes, ApiError> {
+    request.read_bytes(&intake("the part", MAX_PART_BYTES, "cut smaller parts"), &mut Booking::Needless).await
 }
 
 fn key(request: &Request) -> Result<VolumeKey, ApiError> {

@@ -82,6 +82,11 @@ impl Record for Issued {
     const PREFIX: &str = "certificate.";
 }
 
+/// Whether the mesh's own secret of that name is an order, which a backup leaves out.
+pub(crate) fn is_order(name: &str) -> bool {
+    name.starts_with(Order::PREFIX)
+}
+
 impl Records {
     pub(super) fn secret<R: Record>(&self, subject: &str) -> Option<Arc<Secret>> {
         Secret::of(&self.0.registry().get_any(MESH_NAMESPACE, &Secret::entry_name(&R::name(subject)))?).cloned()
@@ -93,7 +98,7 @@ impl Records {
 
     pub(super) fn orders(&self) -> Vec<Order> {
         let all = self.0.registry().collection::<Secret>(MESH_NAMESPACE);
-        all.iter().filter(|it| it.shown_name().starts_with(Order::PREFIX)).filter_map(|it| Order::read(it)).collect()
+        all.iter().filter(|it| is_order(it.shown_name())).filter_map(|it| Order::read(it)).collect()
     }
 
     pub(super) async fn ask_peers<R: Record>(&self, subject: &str) {

@@ -45,6 +45,7 @@ impl Containers {
             let Err(failure) = containers.start_container(container, &action, &revision, cell, allowance_mb).await
             else {
                 containers.report_held(container);
+                containers.note_start_on_volume(container, Ok(()));
                 return containers.context.step(Input::ContainerReady { container });
             };
             let (failure, error) = containers.blame(container, failure).await;
@@ -52,6 +53,7 @@ impl Containers {
             containers.note_end(container, format!("it did not start: {error}"));
             if failure == StartFailure::Init {
                 containers.note_crash(container);
+                containers.note_start_on_volume(container, Err(error.clone()));
             }
             let logs = match failure {
                 StartFailure::Init => containers.start_logs(container).await,
@@ -60,7 +62,11 @@ impl Containers {
             if !containers.trials.has(&action) {
                 containers.note_start_error(action.namespace(), action.name(), error, logs);
             } else if failure == StartFailure::Init {
-                containers.trials.note_failure(&action, container, Ok(TrialReply { error, logs }));
+                containers.trials.note_failure(
+                    &action,
+                    container,
+                    Ok(TrialReply { error, logs, ..TrialReply::default() }),
+                );
             } else {
                 containers.trials.note_failure(&action, container, Err(error));
             }
@@ -131,6 +137,7 @@ impl Containers {
             return Err((StartFailure::Init, "Missing main/no code to execute.".to_owned()));
         };
         let asked = Instant::now();
+        let is_trial = current.is_none() && !is_one_off;
         let mut spec = self.register_container(container, &entry, program, allowance_mb);
         if let Some(command) = one_off {
             self.make_one_off(container, command, &mut spec);
@@ -142,7 +149,7 @@ impl Containers {
         let archive = archive_of(&entry);
         let mut code = if archive.is_some() { None } else { self.code_of(action, &entry).await? };
         if let Some((service, volume)) = spec.service.as_mut().zip(entry.volume()) {
-            service.volume = Some(Box::pin(self.mount_volume(container, &entry, &volume)).await?);
+            service.volume = Some(Box::pin(self.mount_volume(container, &entry, &volume, is_trial)).await?);
         }
         let volume = spec.service.as_ref().and_then(|service| Some(service.volume.as_ref()?.path_in_container()));
         if let Some(service) = spec.service.as_mut().filter(|_| program.image.is_some()) {

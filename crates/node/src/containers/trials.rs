@@ -12,6 +12,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use super::Containers;
+use super::volumes::UNDO_PATIENCE;
 use crate::actions::registry::entity::{Action, Collected as _};
 
 /// How many trials of one namespace may wait for their start.
@@ -57,7 +58,7 @@ impl Containers {
         self.context.driver().look(|core| core.switches_from(published, new))
     }
 
-    /// The longest that [`Self::try_revision`] takes.
+    /// The longest that a trial takes.
     pub(crate) fn trial_patience(&self, entry: &Arc<Action>) -> Duration {
         let timeout_us = entry.start_timeout_ms().saturating_mul(1_000);
         let old = self.switches_from(entry);
@@ -67,11 +68,18 @@ impl Containers {
             + Duration::from_secs(entry.bundle_bytes() / LEAST_BYTES_PER_SECOND)
     }
 
+    /// The longest that [`Self::try_revision`] takes.
+    pub(crate) fn revision_patience(&self, entry: &Arc<Action>) -> Duration {
+        self.trial_patience(entry) + entry.volume().map_or(Duration::ZERO, |_| UNDO_PATIENCE)
+    }
+
     /// `containers` is 0 for one, if no other node starts any. Otherwise the revision waits for those nodes too.
     pub(crate) async fn try_revision(self: Arc<Self>, entry: &Action, containers: u32) -> Verdict {
         let entry = Arc::new(entry.clone());
         let spec = self.actions.catalog().spec(&entry);
-        self.run_trial(entry, spec, None, containers).await
+        Box::pin(self.prepare_undo(&entry)).await;
+        let verdict = self.run_trial(entry.clone(), spec, None, containers).await;
+        Box::pin(self.conclude_undo(&entry, verdict)).await
     }
 
     pub(super) async fn run_trial(

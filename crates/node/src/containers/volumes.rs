@@ -1,6 +1,11 @@
-//! Gives this node's volumes to their containers, one at a time, and keeps them within their sizes.
+//! Gives this node's volumes to their containers, one at a time.
 //!
 //! A container has its volume until the engine has confirmed its removal. The engines fence off those of earlier epochs.
+
+mod index;
+mod sizes;
+mod snapshots;
+mod undo;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -8,18 +13,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use embermesh_core::Input;
 use embermesh_core::input::StartFailure;
 use embermesh_core::mutations::{Mutation, on};
-use embermesh_core::output::IntentKind;
 use embermesh_core::volume::Title;
 use embermesh_engine::service::{VolumeSpec, Work};
-use embermesh_store::volumes::{Marker, StoredVolume};
+use embermesh_store::volumes::{Marker, StoredVolume, is_disk_full};
 use embermesh_types::volume::Volume;
 use parking_lot::Mutex;
-use tokio::sync::OwnedMutexGuard;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
+use tokio::time::{sleep, timeout};
 
+pub(crate) use self::index::{Folder, VolumeIndex};
+pub(crate) use self::snapshots::OpenSnapshots;
+pub(super) use self::undo::UNDO_PATIENCE;
 use super::Containers;
 use super::start::Failure;
 use crate::actions::registry::entity::Action;
@@ -28,26 +34,70 @@ use crate::actions::registry::entity::Action;
 const FOLDER: &str = "volumes";
 /// How long a start or a deletion waits for the last container to go.
 pub(crate) const EXIT_PATIENCE: Duration = Duration::from_secs(30);
-/// The pause between two measurements is at least this, and so many times as long as the last one took.
-const LEAST_PAUSE: Duration = Duration::from_secs(5);
-const PAUSE_FACTOR: u32 = 50;
+pub(crate) const LIST_TIMEOUT: Duration = Duration::from_secs(20);
 const LOCK_POLL: Duration = Duration::from_millis(20);
 
 #[derive(Default)]
 pub(super) struct Mounts {
-    /// By id. Whoever holds a volume's turn may change its files.
-    turns: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
-    /// By the number of their container.
-    mounted: Mutex<BTreeMap<u64, Mounted>>,
-    used_mb: Mutex<BTreeMap<String, u64>>,
+    index: Arc<VolumeIndex>,
+    refreshing: Arc<AsyncMutex<()>>,
+    by_id: Mutex<BTreeMap<String, Mount>>,
+    /// The id of each container's volume.
+    of_containers: Mutex<BTreeMap<u64, String>>,
     /// The volumes whose containers were paused, or have ended.
     resting: Mutex<BTreeSet<String>>,
 }
 
-struct Mounted {
-    id: String,
+/// Names a time in which nothing changes a volume's files.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Rest(u64);
+
+/// What this epoch knows of the use of one volume.
+#[derive(Default)]
+struct Mount {
+    /// Whoever holds it may change the files.
+    turn: Arc<AsyncMutex<()>>,
+    /// Held for each change of the snapshots or of a pending undo. It is taken after the turn.
+    snapshots: Arc<AsyncMutex<()>>,
+    user: Option<User>,
+    rest: Rest,
+    used_mb: Option<u64>,
+    measured_in: Option<Rest>,
+    /// That of the last container, if it was published.
+    last_version: Option<String>,
+    /// A revision whose changes can't be undone, and why.
+    no_undo: Option<(String, String)>,
+    /// Whether a container has started since the files were replaced, or else why the last has not.
+    start: Option<Result<(), String>>,
+}
+
+struct User {
+    container: u64,
     size_mb: u64,
     _turn: OwnedMutexGuard<()>,
+}
+
+impl Mounts {
+    fn with<T>(&self, id: &str, work: impl FnOnce(&mut Mount) -> T) -> T {
+        let mut all = self.by_id.lock();
+        match all.get_mut(id) {
+            Some(mount) => work(mount),
+            None => work(all.entry(id.to_owned()).or_default()),
+        }
+    }
+
+    fn id_of(&self, container: u64) -> Option<String> {
+        self.of_containers.lock().get(&container).cloned()
+    }
+}
+
+impl Mount {
+    /// Something else than a container has changed the files.
+    fn note_change(&mut self) {
+        self.rest.0 += 1;
+        self.used_mb = None;
+        self.start = None;
+    }
 }
 
 impl Containers {
@@ -57,12 +107,15 @@ impl Containers {
         container: u64,
         service: &Action,
         wanted: &Volume,
+        is_trial: bool,
     ) -> Result<VolumeSpec, Failure> {
         let refusal = |why: String| (StartFailure::Init, why);
         let Some(place) = &wanted.place else {
             return Err(refusal("its volume does not exist yet: `embermesh deploy` makes it".to_owned()));
         };
         let id = &place.id;
+        // An operator may have brought the folder, or removed it.
+        self.mounts.index.note_change(id);
         if on(Mutation::MakesMissingFolder) {
             let marker = Marker {
                 namespace: service.namespace.clone(),
@@ -99,49 +152,74 @@ impl Containers {
         }
         let spec =
             VolumeSpec { id: id.clone(), lock: volume.marker_file(), folders: volume.folders().collect(), paths };
+        Box::pin(self.settle_undo(&volume, true)).await.map_err(unusable)?;
         let checked = volume.clone();
         let turn = self.in_volumes(move |_| make_whole(&checked).map(|()| turn)).await.map_err(unusable)?;
         // An operator may have deleted files since.
         if self.excess(id, wanted.size_mb).is_some() {
-            self.measure_volume(volume).await;
+            self.measure_volume(volume.clone()).await;
         }
         if let Some(excess) = self.excess(id, wanted.size_mb) {
             return Err(refusal(excess));
         }
+        Box::pin(self.snapshot_for(service, &volume, wanted.size_mb, is_trial)).await;
         // Under this lock, the container's removal can't miss the entry.
         let containers = self.read();
         containers.get(&container).ok_or_else(super::start::given_up)?;
-        self.mounts.mounted.lock().insert(container, Mounted { id: id.clone(), size_mb: wanted.size_mb, _turn: turn });
+        self.mounts.with(id, |it| it.user = Some(User { container, size_mb: wanted.size_mb, _turn: turn }));
+        self.mounts.of_containers.lock().insert(container, id.clone());
         Ok(spec)
     }
 
     /// The engine has removed the container.
     pub(super) fn unmount_volume(&self, container: u64) {
         self.note_volume_rests(container);
-        self.mounts.mounted.lock().remove(&container);
+        let id = self.mounts.of_containers.lock().remove(&container);
+        id.inspect(|id| self.mounts.with(id, |it| it.user = None));
     }
 
     pub(super) fn note_volume_rests(&self, container: u64) {
-        let id = self.mounts.mounted.lock().get(&container).map(|mounted| mounted.id.clone());
-        self.mounts.resting.lock().extend(id);
+        if let Some(id) = self.mounts.id_of(container) {
+            self.mounts.with(&id, |it| it.rest.0 += 1);
+            self.mounts.resting.lock().insert(id);
+        }
     }
 
     pub(crate) fn take_resting_volumes(&self) -> BTreeSet<String> {
         std::mem::take(&mut self.mounts.resting.lock())
     }
 
-    /// The container that has the volume.
-    pub(crate) fn volume_user(&self, id: &str) -> Option<u64> {
-        self.mounts.mounted.lock().iter().find(|(_, mounted)| mounted.id == id).map(|(container, _)| *container)
+    /// `None` while a program may write. Between two calls with the same result, the files have not changed.
+    pub(crate) fn volume_rest(&self, id: &str) -> Option<Rest> {
+        let is_paused = |container| self.context.driver().look(|core| core.is_paused(container));
+        self.volume_user(id).is_none_or(is_paused).then(|| self.mounts.with(id, |it| it.rest))
     }
 
-    pub(crate) fn volume_used_mb(&self, id: &str) -> Option<u64> {
-        self.mounts.used_mb.lock().get(id).copied()
+    /// The container that has the volume.
+    pub(crate) fn volume_user(&self, id: &str) -> Option<u64> {
+        self.mounts.with(id, |it| it.user.as_ref().map(|user| user.container))
     }
 
     /// Its files have changed, though no container has it.
-    pub(crate) fn measure_volume_again(&self, id: &str) {
-        self.mounts.used_mb.lock().remove(id);
+    pub(crate) fn note_volume_changed(&self, id: &str) {
+        self.mounts.with(id, Mount::note_change);
+        self.mounts.index.note_change(id);
+    }
+
+    /// Another node has had the volume, and has made the snapshots before its deployments.
+    pub(crate) fn note_volume_arrived(&self, id: &str) {
+        self.mounts.with(id, |it| it.last_version = None);
+    }
+
+    pub(super) fn note_start_on_volume(&self, container: u64, outcome: Result<(), String>) {
+        if let Some(id) = self.mounts.id_of(container) {
+            self.mounts.with(&id, |it| it.start = it.start.take().filter(Result::is_ok).or(Some(outcome)));
+        }
+    }
+
+    /// Whether a container has started since the files were replaced, or else why the last has not.
+    pub(crate) fn start_on_volume(&self, id: &str) -> Option<Result<(), String>> {
+        self.mounts.with(id, |it| it.start.clone())
     }
 
     /// What its service, or that one's tombstone, says of this volume.
@@ -159,6 +237,13 @@ impl Containers {
         let user = self.volume_user(&volume.id).and_then(|container| self.get(container));
         let stop_timeout = user.and_then(|local| local.entry.stop_timeout_ms()).map(Duration::from_millis);
         let turn = self.turn_at(&volume.id, patience + stop_timeout.unwrap_or_default()).await?;
+        self.end_earlier_users(volume).await?;
+        Box::pin(self.settle_undo(volume, true)).await?;
+        Ok(turn)
+    }
+
+    /// The caller has the turn, so only a container of an earlier epoch can have the volume.
+    async fn end_earlier_users(&self, volume: &StoredVolume) -> io::Result<()> {
         if let Some(services) = self.engine.services().filter(|_| !volume.marker.paths.is_empty()) {
             services.release_volume(&volume.id).await.map_err(io::Error::other)?;
         }
@@ -166,7 +251,7 @@ impl Containers {
             loop {
                 let volume = volume.clone();
                 if !self.in_volumes(move |_| volume.is_locked()).await? {
-                    return Ok(turn);
+                    return Ok(());
                 }
                 sleep(LOCK_POLL).await;
             }
@@ -187,46 +272,25 @@ impl Containers {
         }
     }
 
-    /// Measures each volume once, and those of containers again and again. Stops a container whose volume is too large.
-    pub(crate) async fn keep_volumes_measured(&self) {
-        loop {
-            let began = Instant::now();
-            let all = Vec::from_iter(self.in_volumes(StoredVolume::all).await.into_iter().flatten().flatten());
-            let ids = BTreeSet::from_iter(all.iter().map(|volume| &volume.id));
-            self.mounts.turns.lock().retain(|id, turn| ids.contains(id) || Arc::strong_count(turn) > 1);
-            self.mounts.used_mb.lock().retain(|id, _| ids.contains(id));
-            for volume in all {
-                let id = volume.id.clone();
-                let user =
-                    self.mounts.mounted.lock().iter().find(|(_, it)| it.id == id).map(|(n, it)| (*n, it.size_mb));
-                let is_known = self.mounts.used_mb.lock().contains_key(&id);
-                if user.is_some() || !is_known {
-                    self.measure_volume(volume).await;
-                }
-                if let Some((container, size_mb)) = user
-                    && let Some(excess) = self.excess(&id, size_mb)
-                {
-                    self.note_end(container, excess);
-                    self.context.step(Input::IntentRequested { container, kind: IntentKind::Remove, force: true });
-                }
-            }
-            sleep(LEAST_PAUSE.max(PAUSE_FACTOR * began.elapsed())).await;
-        }
+    pub(crate) fn volume_index(&self) -> &Arc<VolumeIndex> {
+        &self.mounts.index
     }
 
-    async fn measure_volume(&self, volume: StoredVolume) {
-        if let Ok((used_mb, id)) = self.in_volumes(move |_| Ok((volume.used_mb(), volume.id))).await {
-            self.mounts.used_mb.lock().insert(id, used_mb);
-        }
+    /// Brings the index up to date, unless the disk hangs. Returns the folders that were read for that.
+    pub(crate) async fn refresh_volumes(&self) -> Vec<Arc<Folder>> {
+        let index = self.mounts.index.clone();
+        let Some(alone) = self.mounts.refreshing.clone().try_lock_owned().ok().filter(|_| index.is_stale()) else {
+            return Vec::new();
+        };
+        let refreshed = self.in_volumes(move |root| {
+            let _alone = alone;
+            index.refresh(root)
+        });
+        timeout(LIST_TIMEOUT, refreshed).await.ok().and_then(Result::ok).unwrap_or_default()
     }
 
-    fn excess(&self, id: &str, size_mb: u64) -> Option<String> {
-        let used_mb = *self.mounts.used_mb.lock().get(id)?;
-        (used_mb > size_mb).then(|| {
-            format!(
-                "its volume holds {used_mb} MiB, more than its {size_mb} MiB: deploy it with a higher --volume-size"
-            )
-        })
+    pub(crate) async fn is_disk_of_volumes_full(&self) -> bool {
+        matches!(timeout(LIST_TIMEOUT, self.in_volumes(|root| Ok(is_disk_full(root)))).await, Ok(Ok(true)))
     }
 
     pub(crate) async fn open_volume(&self, namespace: &str, id: &str) -> io::Result<StoredVolume> {
@@ -235,7 +299,7 @@ impl Containers {
     }
 
     pub(crate) async fn turn_at(&self, id: &str, patience: Duration) -> io::Result<OwnedMutexGuard<()>> {
-        let turn = self.mounts.turns.lock().entry(id.to_owned()).or_default().clone();
+        let turn = self.mounts.with(id, |it| it.turn.clone());
         timeout(patience, turn.lock_owned()).await.map_err(|_| io::Error::other("a container still has it"))
     }
 
@@ -253,10 +317,11 @@ impl Containers {
 }
 
 fn make_whole(volume: &StoredVolume) -> io::Result<()> {
+    volume.apply_journal()?;
     for folder in volume.folders() {
         if !folder.symlink_metadata()?.is_dir() {
             return Err(io::ErrorKind::NotADirectory.into());
         }
     }
-    volume.apply_journal()
+    Ok(())
 }

@@ -22,40 +22,46 @@ use crate::containers::trials::Verdict;
 
 const MOST_NODES: usize = 3;
 
+struct Published {
+    entry: Arc<Action>,
+    warning: Option<String>,
+}
+
 impl Operations {
     /// Dropping the future during the trial changes nothing, except in a switch. `force` skips the trial.
     pub(crate) async fn deploy(self: &Arc<Self>, draft: Draft, force: bool) -> Result<Deployed, ActionError> {
         let before = draft.replaces().cloned();
-        let (outcome, entry) = match &before {
+        let (outcome, published) = match &before {
             Some(before) if draft.entry.changes_since(before).is_empty() && !before.follows_tag() => {
-                ("unchanged", before.clone())
+                ("unchanged", Published { entry: before.clone(), warning: None })
             }
             Some(_) => ("updated", self.try_and_publish(draft, force).await?),
             None => ("created", self.try_and_publish(draft, force).await?),
         };
-        Ok(self.deployed(outcome, &entry, before.as_deref()).await)
+        Ok(self.deployed(outcome, published, before.as_deref()).await)
     }
 
     /// Deploys a draft that changes nothing, so that all containers get successors.
     pub(crate) async fn restart(self: &Arc<Self>, draft: Draft) -> Result<Deployed, ActionError> {
-        let entry = self.try_and_publish(draft, false).await?;
-        Ok(self.deployed("restarted", &entry, None).await)
+        let published = self.try_and_publish(draft, false).await?;
+        Ok(self.deployed("restarted", published, None).await)
     }
 
-    async fn deployed(&self, outcome: &str, entry: &Arc<Action>, before: Option<&Action>) -> Deployed {
+    async fn deployed(&self, outcome: &str, published: Published, before: Option<&Action>) -> Deployed {
+        let entry = &published.entry;
         let of_certificates = self.certificates.await_hosts_of(entry).await;
         Deployed {
             action: format!("{}/{}", entry.namespace, entry.name),
             outcome: outcome.to_owned(),
             current: entry.view(before),
-            warnings: [self.actions.warnings(entry), of_certificates].concat(),
+            warnings: [self.actions.warnings(entry), of_certificates, Vec::from_iter(published.warning)].concat(),
             urls: self.actions.urls(entry),
             ingress_addr: entry.service().and(self.context.config().listen.ingress),
             private: self.keyring.is_some() && entry.service().is_some_and(|service| !service.public),
         }
     }
 
-    async fn try_and_publish(self: &Arc<Self>, draft: Draft, force: bool) -> Result<Arc<Action>, ActionError> {
+    async fn try_and_publish(self: &Arc<Self>, draft: Draft, force: bool) -> Result<Published, ActionError> {
         let is_switch = self.containers.switches_from(&draft.entry).is_some();
         let operations = self.clone();
         let deployment = Box::pin(async move {
@@ -63,21 +69,29 @@ impl Operations {
             if is_switch {
                 operations.actions.spread_code(&draft.entry).await;
             }
-            let tried_on = match force || !draft.entry.kind.has_containers() {
+            let tried = match force || !draft.entry.kind.has_containers() {
                 true => None,
                 false => Some(operations.try_somewhere(&draft.entry, draft.replaces()).await?),
             };
             if !is_switch {
                 operations.actions.spread_code(&draft.entry).await;
             }
-            Ok(operations.actions.publish(draft, tried_on).await?.typed()?)
+            let (tried_on, reply) = tried.unzip();
+            let why_no_undo = reply.map(|reply| reply.why_no_undo).filter(|why| !why.is_empty());
+            let warning =
+                why_no_undo.map(|why| format!("its volume has no snapshot from before this deployment: {why}"));
+            Ok(Published { entry: operations.actions.publish(draft, tried_on).await?.typed()?, warning })
         });
         // A switch that is abandoned would leave its service down until the trial's hold ends.
         if is_switch { Detached::new(deployment).await } else { deployment.await }
     }
 
     /// Returns the node on which the code has loaded, once the successors are ready or the start timeout has passed.
-    async fn try_somewhere(&self, entry: &Arc<Action>, before: Option<&Arc<Action>>) -> Result<NodeId, ActionError> {
+    async fn try_somewhere(
+        &self,
+        entry: &Arc<Action>,
+        before: Option<&Arc<Action>>,
+    ) -> Result<(NodeId, v1::TrialReply), ActionError> {
         self.containers.measure_bundles(entry).await;
         let catalog = self.actions.catalog();
         let (spec, old) = (catalog.spec(entry), before.map(|before| catalog.spec(before)));
@@ -101,8 +115,8 @@ impl Operations {
             };
             for node in nodes.into_iter().take(MOST_NODES) {
                 match planned.get(&node).cloned().unwrap_or_else(|| trial(&node)).await {
-                    Ok(reply) if reply.error.is_empty() => return Ok(node),
-                    Ok(v1::TrialReply { error, logs }) => return Err(ActionError::TrialFailed { node, error, logs }),
+                    Ok(reply) if reply.error.is_empty() => return Ok((node, reply)),
+                    Ok(reply) => return Err(failed_trial(entry, node, reply)),
                     Err(why) => obstacles.push(format!("on {node}, {why}")),
                 }
             }
@@ -130,13 +144,13 @@ impl Operations {
         let request = v1::TrialRequest { entry: wire::encode(&Entity::Action(entry.clone())), containers };
         let mut client = self.membership.peers().client_for(node, request.entry.len()).ok_or("the node is gone")?;
         let reply = tokio::select! {
-            reply = timeout(self.containers.trial_patience(entry) + CALL_TIMEOUT, client.trial(request)) => reply,
-            () = self.loss_of(node), if entry.has_bundle() => return Err("the node is gone".to_owned()),
+            reply = timeout(self.containers.revision_patience(entry) + CALL_TIMEOUT, client.trial(request)) => reply,
+            () = self.loss_of(node), if entry.has_bundle() || entry.volume().is_some() => return Err("the node is gone".to_owned()),
         };
         Ok(reply.map_err(|_| "the node did not answer")?.map_err(|status| status.message().to_owned())?.into_inner())
     }
 
-    /// A host that loses its power closes no connection, and the patience for a bundle may be hours.
+    /// A host that loses its power closes no connection, and the patience for a bundle or a volume is long.
     async fn loss_of(&self, node: &NodeId) {
         let peers = self.membership.peers();
         let epoch = peers.epoch(node);
@@ -144,4 +158,17 @@ impl Operations {
             sleep(CALL_TIMEOUT).await;
         }
     }
+}
+
+fn failed_trial(entry: &Action, node: NodeId, reply: v1::TrialReply) -> ActionError {
+    let v1::TrialReply { error, logs, volume_is_unchanged, why_no_undo } = reply;
+    let outcome = match entry.volume() {
+        None => "so nothing was changed".to_owned(),
+        Some(_) if volume_is_unchanged => "so nothing was changed, also in its volume".to_owned(),
+        Some(_) => format!(
+            "but it has had the volume, and its changes there stay. No snapshot could undo them: {}",
+            if why_no_undo.is_empty() { "the node's version makes none" } else { &why_no_undo }
+        ),
+    };
+    ActionError::TrialFailed { node, outcome, error, logs }
 }

@@ -216,7 +216,10 @@ impl Operations {
             gossip_dropped: stats.dropped_total() + self.context.metrics().malformed_gossip.load(Ordering::Relaxed),
             gossip_restarts,
             gossip_overflowed: stats.overflowed,
-            volumes: self.volumes.last_views(),
+            volumes: self.volumes.views(),
+            volume_copies: self.volumes.copies_here(),
+            needed_for_copies: self.volumes.irreplaceable(),
+            last_backup_ms: self.actions.registry().last_backup_ms(),
             gossip_buffer: stats.small_buffer(),
             served: self.context.metrics().served_view(),
         }
@@ -276,6 +279,7 @@ impl Operations {
         gauges.running.set(status.running as f64);
         let now_ms = self.context.wall_ms();
         gauges.volumes_uncopied.set(status.volumes.iter().filter(|it| it.lacks_recent_copy(now_ms)).count() as f64);
+        gauges.volumes_nearly_full.set(status.volumes.iter().filter(|it| it.is_nearly_full()).count() as f64);
         gauges.tls_problems.set(status.certificate_problems.len() as f64);
         gauges.tls_expiry.set((self.certificates.first_expiry_ms().unwrap_or(0) / 1000) as f64);
         gauges.owed.set(status.owed as f64);

@@ -1,5 +1,7 @@
 //! Operators' commands for the volumes of the mesh, at any node.
 
+mod replacing;
+
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -59,21 +61,11 @@ impl Operations {
         }
         // The catalog keeps what it is shown, and a draft that lives on would keep its code.
         let service = Arc::new(service.clone());
-        let spec = self.actions.catalog().spec(&service);
-        let mut pinned_mb = BTreeMap::new();
-        for other in self.actions.registry().all::<Action>(|action| action.volume().is_some()) {
-            if let Some(place) = other.volume().and_then(|volume| volume.place) {
-                *pinned_mb.entry(NodeId::new(&place.node)).or_default() += other.limits.memory;
-            }
-        }
         let best = match self.containers.switches_from(&service) {
             Some(_) => self.trial_nodes(&service).into_iter().next(),
-            None => self.context.driver().look(|core| core.volume_node(&spec, &pinned_mb)),
+            None => self.node_for_volume(&service),
         };
-        let Some(node) = best else {
-            let why = self.actions.fits_nowhere(&service).unwrap_or("the nodes that it fits are draining".to_owned());
-            return Err(OperatorError::Unavailable(format!("no node can take the volume: {why}")));
-        };
+        let node = best.ok_or_else(|| self.no_node_for_volume(&service))?;
         let command =
             v1::CreateVolumeCommand { namespace: service.namespace.clone(), service: service.name.clone(), paths };
         Member::find(self, node.as_str())?.run(Command::CreateVolume(command), DISK_TIMEOUT).await
@@ -111,7 +103,7 @@ impl Operations {
             _ if survey.silent.contains(&NodeId::new(&node)) => {
                 format!("node {node} is live, and may still have the volume: stop it, or try again")
             }
-            None => "no live node has a whole copy: bring a node back, or fill a new volume from a tar".to_owned(),
+            None => "no live node has a whole copy: bring a node back, or see `embermesh volume snapshots`, `volume fill` and `restore`".to_owned(),
             Some(copy) if agreed.as_ref() != Some(&copy) => {
                 "the confirmed copy is not the newest: see `embermesh volume list`, and try again".to_owned()
             }
@@ -126,13 +118,17 @@ impl Operations {
         Err(OperatorError::Conflict(why))
     }
 
-    /// Begins a save or a fill. The result names the node too, which spares each part a search.
+    /// Begins a save or a pull.
     pub(crate) async fn begin_transfer(
         self: &Arc<Self>,
         key: &VolumeKey,
         step: Step,
     ) -> Result<Transfer, OperatorError> {
-        let node = self.node_with(key).await?;
+        self.begin_transfer_at(self.node_with(key).await?, key, step).await
+    }
+
+    /// The result names the node too, which spares each part a search.
+    async fn begin_transfer_at(&self, node: NodeId, key: &VolumeKey, step: Step) -> Result<Transfer, OperatorError> {
         let reply = self.volumes.link(&node, key.clone()).call(step, LONGEST_JOB).await?;
         Ok(Transfer { transfer: format!("{}-{node}", reply.session) })
     }
@@ -192,11 +188,38 @@ impl Operations {
 
     pub(super) async fn move_volumes_for_leave(&self, evacuation: &Evacuation) -> Result<(), String> {
         let evacuees = self.volumes.evacuate(evacuation, None).await;
-        evacuees.iter().find(|it| !matches!(it.fate, Fate::Moved(_))).map_or(Ok(()), |unmoved| Err(no_leave(unmoved)))
+        if let Some(unmoved) = evacuees.iter().find(|it| !matches!(it.fate, Fate::Moved(_))) {
+            return Err(no_leave(unmoved));
+        }
+        self.volumes.hand_copies_on(evacuation).await.map_err(no_leave)
     }
 
     pub(super) async fn check_leaves_no_volume(&self) -> Result<(), OperatorError> {
-        self.volumes.immovable().await.map_or(Ok(()), |volume| Err(OperatorError::Conflict(no_leave(volume))))
+        if let Some(volume) = self.volumes.immovable().await {
+            return Err(OperatorError::Conflict(no_leave(volume)));
+        }
+        self.volumes.check_has_no_last_copy().await.map_err(|why| OperatorError::Conflict(no_leave(why)))
+    }
+
+    fn node_for_volume(&self, service: &Arc<Action>) -> Option<NodeId> {
+        let spec = self.actions.catalog().spec(service);
+        let mut pinned_mb = BTreeMap::new();
+        for other in self.actions.registry().all::<Action>(|action| action.volume().is_some()) {
+            if let Some(place) = other.volume().and_then(|volume| volume.place) {
+                *pinned_mb.entry(NodeId::new(&place.node)).or_default() += other.limits.memory;
+            }
+        }
+        self.context.driver().look(|core| core.volume_node(&spec, &pinned_mb))
+    }
+
+    fn no_node_for_volume(&self, service: &Arc<Action>) -> OperatorError {
+        // That of a lost volume fits no node because of the volume itself.
+        let is_placed = service.volume().is_some_and(|volume| volume.place.is_some());
+        let why = match self.actions.fits_nowhere(service) {
+            _ if is_placed => "no serving node has the engine, labels and memory that its service needs".to_owned(),
+            why => why.unwrap_or("the nodes that it fits are draining".to_owned()),
+        };
+        OperatorError::Unavailable(format!("no node can take the volume: {why}"))
     }
 
     async fn left_volume(self: &Arc<Self>, service: &Action) -> Result<Option<Place>, OperatorError> {

@@ -24,9 +24,17 @@ const SWAPPING: [&str; 2] = ["swapping-mesh", "In this mesh, engine.swap default
 const RESTORED: [&str; 2] =
     ["restored-mesh", "This folder was restored from a backup, whose mesh may be an upgraded one.\n"];
 
-/// A restored node may find no peer that would tell it the mesh's age, so it does not swap unasked.
-pub fn note_restore(folder: &DataDir) -> io::Result<()> {
-    write_durably(&folder.path().join(RESTORED[0]), RESTORED[1].as_bytes())
+/// With it, a folder gets no marks but those that it has.
+const MARKED: [&str; 2] = ["restored-marks", "This folder has got the marks of its mesh's age from a backup.\n"];
+
+/// A restored node may find no peer that would tell it the mesh's age, so it does not swap unasked. A whole backup has the `marks`.
+pub fn note_restore(folder: &DataDir, marks: Option<[bool; 3]>) -> io::Result<()> {
+    let mut files = vec![RESTORED];
+    if let Some(marks) = marks.filter(|_| folder.is_unused()) {
+        files.extend([LARGE, STRICT, SWAPPING].into_iter().zip(marks).filter(|(_, is_set)| *is_set).map(|(it, _)| it));
+        files.push(MARKED);
+    }
+    files.into_iter().try_for_each(|[name, text]| write_durably(&folder.path().join(name), text.as_bytes()))
 }
 
 /// Whether the folder's node has yet to hear of one from before version 0.6.
@@ -53,9 +61,10 @@ impl MeshAge {
     pub(crate) fn load(config: &NodeConfig, folder: &DataDir) -> Result<Self, DataDirError> {
         let is_first = config.join.iter().all(|seed| seed.parse() == Ok(config.listen.advertised()));
         let is_known = is_first || !saved_peers(folder.path()).is_empty();
+        let may_make = !folder.path().join(MARKED[0]).exists();
         Ok(Self {
-            large: Mark::load(folder, LARGE, true)?,
-            strict: Mark::load(folder, STRICT, true)?,
+            large: Mark::load(folder, LARGE, may_make)?,
+            strict: Mark::load(folder, STRICT, may_make)?,
             swapping: Mark::load(folder, SWAPPING, swaps_by_default(folder))?,
             is_known: is_known.into(),
         })
@@ -84,6 +93,10 @@ impl Mark {
 }
 
 impl Membership {
+    pub(crate) fn age_marks(&self) -> [bool; 3] {
+        self.age.marks()
+    }
+
     pub(crate) fn is_new_mesh(&self) -> bool {
         self.age.is_known.load(Ordering::Acquire) && self.age.large.is_set()
     }

@@ -95,6 +95,7 @@ pub(crate) struct Gauges {
     pub(crate) tls_problems: Gauge,
     pub(crate) tls_expiry: Gauge,
     pub(crate) volumes_uncopied: Gauge,
+    pub(crate) volumes_nearly_full: Gauge,
     pub(crate) volume_sent_bytes: Counter,
     pub(crate) journal_copies: Gauge,
     pub(crate) disputed: Gauge,
@@ -221,6 +222,7 @@ impl Metrics {
                 tls_problems: r.register_gauge(&key("embermesh_tls_problems", "", ""), &META),
                 tls_expiry: r.register_gauge(&key("embermesh_tls_expiry_timestamp_seconds", "", ""), &META),
                 volumes_uncopied: r.register_gauge(&key("embermesh_volumes_uncopied", "", ""), &META),
+                volumes_nearly_full: r.register_gauge(&key("embermesh_volumes_nearly_full", "", ""), &META),
                 volume_sent_bytes: r.register_counter(&key("embermesh_volume_sent_bytes_total", "", ""), &META),
                 owed: r.register_gauge(&key("embermesh_owed_activations", "", ""), &META),
                 journal_copies: r.register_gauge(&key("embermesh_journal_copies", "", ""), &META),
@@ -389,10 +391,11 @@ const COUNTERS: [(&str, &str); 30] = [
     ("embermesh_records_dropped_total", "Activation records that the store could not keep up with."),
 ];
 
-const GAUGES: [(&str, &str); 18] = [
+const GAUGES: [(&str, &str); 19] = [
     ("embermesh_tls_problems", "Certificates for users that expire soon, can't be read, or could not be ordered."),
     ("embermesh_tls_expiry_timestamp_seconds", "When the first certificate for users expires, or 0 without any."),
     ("embermesh_volumes_uncopied", "Volumes of services at this node without a copy of the last 15 minutes."),
+    ("embermesh_volumes_nearly_full", "Volumes of services at this node that hold over 80 % of their size."),
     ("embermesh_incidents", "Panics, damage to the store and lost changes that `embermesh status` reports."),
     ("embermesh_schedules", "Schedules of the whole mesh."),
     ("embermesh_schedules_here", "Schedules that this node fires."),

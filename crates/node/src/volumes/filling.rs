@@ -1,114 +1,220 @@
-//! Saves a volume as a tar while its service runs, and fills one from a tar between two of its containers.
+//! Replaces a volume's files between two of its containers, with those of a tar or a backup.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use embermesh_core::volume::Role;
-use embermesh_proto::v1::TarPart;
-use embermesh_store::volumes::{Listing, Scan, StoredVolume, TarWriter, Writers};
-use parking_lot::Mutex;
-use tokio::sync::OwnedSemaphorePermit;
+use embermesh_core::volume::Title;
+use embermesh_core::volume::snapshots::Cause;
+use embermesh_proto::v1::{BeginFill, TarPart};
+use embermesh_store::volumes::{Listing, Marker, PartReader, Spool, StoredVolume, Writers};
+use tokio::time::{sleep, timeout};
 
-use super::snapshot::{Sink, Snapshot};
-use super::{Error, Session, Transfer, VolumeKey, Volumes};
+use super::session::{Session, Transfer, check_offset};
+use super::{Error, VolumeKey, Volumes};
+use crate::actions::ActionError;
+use crate::actions::registry::entity::Action;
+use crate::services::queue::try_for_slot;
 
-/// Each save and fill takes memory and disk until it ends, or has been idle for so long.
-pub(super) const AT_ONCE: usize = 4;
-pub(super) const IDLE: Duration = Duration::from_secs(300);
 /// Heads and holes make a tar larger than its files.
 const MOST_TAR_FACTOR: u64 = 4;
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// What has arrived for a fill.
+pub(super) struct Upload {
+    /// The tar, or the pieces.
+    spool: Spool,
+    /// `None` for a tar.
+    parts: Option<PartReader>,
+    bytes: u64,
+    /// The folder gets the title of a volume that is lost.
+    revives: bool,
+}
 
 impl Volumes {
-    pub(super) async fn begin_save(&self, key: &VolumeKey) -> Result<u64, Error> {
-        let (volume, _job) = self.begin_job(key).await?;
-        if volume.title.role != Role::Superseded {
+    pub(super) async fn begin_fill(&self, key: &VolumeKey, begin: BeginFill) -> Result<u64, Error> {
+        if !begin.lost_by.is_empty() {
+            self.create_for_lost(key, begin.lost_by.clone()).await?;
+        }
+        let volume = self.open(key).await?;
+        let revives = !begin.lost_by.is_empty() && volume.title.awaits_copy();
+        if !revives {
             self.check_primary(&volume)?;
         }
-        let _place = self.place_for_tar()?;
-        let spool = Arc::new(Mutex::new(self.on_disk(&volume, StoredVolume::new_spool).await?));
-        let mut snapshot = Snapshot::new(self, &volume, Scan::default(), Listing::default());
-        Box::pin(snapshot.take(Sink::Spool(&spool))).await?;
-        let listing = Arc::unwrap_or_clone(snapshot.scan).listing;
-        let spool = Arc::into_inner(spool).ok_or_else(Session::lost)?.into_inner();
-        let writer = Box::new(TarWriter::new(volume, listing, spool));
-        self.edit(key, |_, session| Ok(Session::begin(session, Transfer::Save { writer, offset: 0, _place }))).await
-    }
-
-    pub(super) async fn read_part(&self, key: &VolumeKey, number: u64, at: u64) -> Result<Vec<u8>, Error> {
-        self.edit(key, move |_, session| {
-            let Some(Transfer::Save { writer, offset, .. }) = Session::find(session, number) else {
-                return Err(Session::lost());
+        self.spec_of(&volume)?;
+        let place = self.place_for_transfer()?;
+        self.edit(key, move |volume, session| {
+            let upload = Upload {
+                spool: volume.new_spool()?,
+                parts: begin.of_pieces.then(PartReader::default),
+                bytes: 0,
+                revives,
             };
-            check_offset(at, *offset)?;
-            let part = writer.next_part().inspect(|part| *offset += part.len() as u64);
-            session.take_if(|_| !part.as_ref().is_ok_and(|part| !part.is_empty()));
-            Ok(part?)
+            Ok(Session::begin(session, Transfer::Fill(upload), Some(place)))
         })
         .await
     }
 
-    /// Session 0 begins a fill.
+    /// Session 0 begins the fill from a tar.
     pub(super) async fn write_part(&self, key: &VolumeKey, mut number: u64, part: TarPart) -> Result<u64, Error> {
-        let most_bytes = self.fillable_bytes(&self.open(key).await?)?.saturating_mul(MOST_TAR_FACTOR);
-        let place = (number == 0).then(|| self.place_for_tar()).transpose()?;
-        self.edit(key, move |volume, session| {
-            if let Some(_place) = place {
-                number = Session::begin(session, Transfer::Fill { upload: volume.new_spool()?, _place });
-            }
-            let Some(Transfer::Fill { upload, .. }) = Session::find(session, number) else {
-                return Err(Session::lost());
-            };
-            check_offset(part.offset, upload.bytes())?;
-            if upload.bytes() > most_bytes {
-                *session = None;
-                return Err(Error::Other(
-                    "the tar exceeds the volume's size: deploy with a higher --volume-size".to_owned(),
-                ));
-            }
-            upload.append(&part.data).inspect_err(|_| *session = None)?;
+        if number == 0 {
+            number = self.begin_fill(key, BeginFill::default()).await?;
+        }
+        let most_bytes = self.size_mb(&self.open(key).await?).saturating_mul(MOST_TAR_FACTOR << 20);
+        self.edit(key, move |_, session| {
+            let Some(Transfer::Fill(upload)) = Session::find(session, number) else { return Err(Session::lost()) };
+            check_offset(part.offset, upload.bytes)?;
+            upload.add(part, most_bytes).inspect_err(|_| *session = None)?;
             Ok(number)
         })
         .await
     }
 
-    pub(super) async fn fill(&self, key: &VolumeKey, number: u64) -> Result<(), Error> {
+    /// With `checks`, it succeeds only if the service starts on the new files.
+    pub(super) async fn fill(self: &Arc<Self>, key: &VolumeKey, number: u64, checks: bool) -> Result<(), Error> {
         let (volume, _job) = self.begin_job(key).await?;
-        let most_bytes = self.fillable_bytes(&volume)?;
+        self.spec_of(&volume)?;
+        let size_mb = self.size_mb(&volume);
         let read = self.edit(key, move |volume, session| {
-            let Some(Transfer::Fill { upload, _place }) = Session::end(session, number) else {
+            let Some((Transfer::Fill(upload), place)) = Session::end(session, number) else {
                 return Err(Session::lost());
             };
-            Ok((volume.read_tar(&upload, most_bytes)?, _place))
+            Ok((upload.revives, upload.into_files(volume, size_mb.saturating_mul(1 << 20))?, place))
         });
-        let ((wanted, spool), _place) = read.await?;
-        let _hold = self.hold(&volume).await?;
-        let filled = self.on_disk(&volume, move |volume| {
-            volume.apply_journal()?;
-            volume.commit(&volume.scan(&Scan::default(), Writers::Gone)?.listing, &wanted, spool)?;
-            volume.apply_journal()
+        let (revives, (wanted, spool), _place) = read.await?;
+        let before = if revives {
+            self.revive(&volume, wanted, spool).await.map(|()| None)?
+        } else {
+            self.check_primary(&volume)?;
+            self.containers.store_ahead(&volume, size_mb, None).await.ok();
+            let _hold = self.hold(&volume).await?;
+            let before = self.containers.take_snapshot(&volume, size_mb, Cause::Fill, None).await;
+            let had_content = self.replace_files(&volume, wanted, spool).await?;
+            before.ok().filter(|_| had_content)
+        };
+        if checks { Box::pin(self.check_start(key, before)).await } else { Ok(()) }
+    }
+
+    /// No process has the volume. Returns whether it had any files.
+    pub(super) async fn replace_files(
+        &self,
+        volume: &StoredVolume,
+        wanted: Listing,
+        spool: Spool,
+    ) -> Result<bool, Error> {
+        let epoch = self.context.epoch().0;
+        let replaced = self.on_disk(volume, move |volume| replace(volume, epoch, &wanted, spool)).await;
+        self.containers.note_volume_changed(&volume.id);
+        self.tended(&volume.id, |it| it.pace.note_pause());
+        Ok(replaced?)
+    }
+
+    /// The folder has the title of an empty copy until it is filled, so no service starts on it.
+    async fn create_for_lost(&self, key: &VolumeKey, service: String) -> Result<(), Error> {
+        self.actions.look_up_at_peers(&key.namespace, &service).await;
+        let entry = self.actions.registry().get_as::<Action>(&key.namespace, &service).map_err(ActionError::from)?;
+        let named = entry.volume().and_then(|it| Some((it.place.filter(|place| place.id == key.id)?, it.paths)));
+        let (place, paths) = named.ok_or_else(|| Error::Other(format!("`{service}` has another volume now")))?;
+        let marker = Marker { namespace: key.namespace.clone(), service, paths };
+        Ok(self.create_for_copy(key.id.clone(), marker, Title::awaiting_copy(place.term())).await?)
+    }
+
+    async fn revive(self: &Arc<Self>, volume: &StoredVolume, wanted: Listing, spool: Spool) -> Result<(), Error> {
+        let key = VolumeKey::of(volume);
+        let own = self.context.id().clone();
+        let generation = self.published_term(volume).map_or(0, |term| term.generation);
+        let epoch = self.context.epoch().0;
+        let revived = self.edit(&key, move |volume, session| {
+            let title = volume.title.refilled(&own, generation)?;
+            *session = None;
+            replace(volume, epoch, &wanted, spool)?;
+            volume.set_title(title)?;
+            Ok(volume.clone())
         });
-        filled.await?;
-        self.containers.measure_volume_again(&key.id);
-        self.tended(&key.id, |it| it.pace.note_pause());
+        let volume = revived.await?;
+        tracing::warn!(
+            volume = key.id,
+            service = volume.marker.service,
+            "an operator has filled a volume that was lost"
+        );
+        self.containers.note_volume_changed(&key.id);
+        self.publish(&volume).await?;
+        self.pass_on_if_draining(&key);
         Ok(())
     }
 
-    fn place_for_tar(&self) -> Result<OwnedSemaphorePermit, Error> {
-        let full = |_| Error::Other(format!("{AT_ONCE} saves or fills are under way: try again in some minutes"));
-        self.tars.clone().try_acquire_owned().map_err(full)
+    /// Goes back to the snapshot from `before` if the program refuses the files.
+    async fn check_start(&self, key: &VolumeKey, before: Option<u64>) -> Result<(), Error> {
+        let volume = self.open(key).await?;
+        self.await_start(&volume).await?;
+        let error = match self.containers.start_on_volume(&key.id) {
+            Some(Ok(())) => return Ok(()),
+            Some(Err(error)) => error,
+            None => {
+                let why = "the volume is filled, but its service has not started: call it to see the cause";
+                return Err(Error::Other(why.to_owned()));
+            }
+        };
+        let failed =
+            |outcome: &str| Error::Other(format!("the service does not start on these files, {outcome}. {error}"));
+        let Some(before) = before else { return Err(failed("which the volume now has")) };
+        let _hold = self.hold(&volume).await?;
+        // A later start has succeeded, and may have served someone.
+        if self.containers.start_on_volume(&key.id) == Some(Ok(())) {
+            return Ok(());
+        }
+        match self.containers.go_back(&volume, before).await {
+            Ok(()) => Err(failed("so it has its earlier ones again")),
+            Err(error) => Err(failed(&format!("and its earlier ones were not put back ({error})"))),
+        }
     }
 
-    fn fillable_bytes(&self, volume: &StoredVolume) -> Result<u64, Error> {
-        self.check_primary(volume)?;
-        self.spec_of(volume)?;
-        Ok(self.containers.published_volume(volume).map_or(0, |it| it.size_mb).saturating_mul(1 << 20))
+    /// Asks for a container as a request would. A request may be refused while the start goes on.
+    async fn await_start(&self, volume: &StoredVolume) -> Result<(), Error> {
+        let spec = self.spec_of(volume)?;
+        let patience = self.context.driver().look(|core| core.trial_patience_us(spec.start_timeout_us));
+        let started = async {
+            loop {
+                try_for_slot(self.context.clone(), spec.clone()).await.ok();
+                let is_under_way = self.containers.volume_user(&volume.id).is_some();
+                if self.containers.start_on_volume(&volume.id).is_some() || !is_under_way {
+                    return;
+                }
+                sleep(LOOK_EVERY).await;
+            }
+        };
+        timeout(Duration::from_micros(patience), started).await.ok();
+        Ok(())
     }
 }
 
-fn check_offset(given: u64, next: u64) -> Result<(), Error> {
-    if given == next {
+impl Upload {
+    fn add(&mut self, part: TarPart, most_bytes: u64) -> Result<(), Error> {
+        if self.bytes > most_bytes {
+            return Err(too_large());
+        }
+        self.bytes += part.data.len() as u64;
+        match &mut self.parts {
+            Some(parts) => drop(self.spool.add(&parts.read(part.data)?)?),
+            None => self.spool.append(&part.data)?,
+        }
         Ok(())
-    } else {
-        Err(Error::Other(format!("the tar's next part is at offset {next}, and not at {given}")))
     }
+
+    fn into_files(self, volume: &StoredVolume, most_bytes: u64) -> Result<(Listing, Spool), Error> {
+        let Some(parts) = self.parts else { return Ok(volume.read_tar(&self.spool, most_bytes)?) };
+        let listing = parts.into_listing()?;
+        if listing.bytes() > most_bytes { Err(too_large()) } else { Ok((listing, self.spool)) }
+    }
+}
+
+/// Returns whether the volume had any files.
+fn replace(volume: &StoredVolume, epoch: u64, wanted: &Listing, spool: Spool) -> std::io::Result<bool> {
+    volume.apply_journal()?;
+    let present = volume.scan_remains(&volume.last_scan(epoch), Writers::Gone)?.listing;
+    volume.commit(&present, wanted, spool)?;
+    volume.apply_journal().map(|()| present.has_content())
+}
+
+fn too_large() -> Error {
+    Error::Other("the files exceed the volume's size: raise that with `embermesh volume resize`".to_owned())
 }

@@ -12,6 +12,7 @@ use embermesh_proto::v1::volumes_server::{self, VolumesServer};
 use embermesh_proto::v1::{VolumeReply, VolumeRequest};
 use embermesh_store::volumes::MAX_LISTING_BYTES;
 use prost::Message as _;
+use serde_json::json;
 use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status};
 
@@ -55,7 +56,7 @@ impl Link {
             let why = status.message().to_owned();
             match status.code() {
                 Code::FailedPrecondition => Error::Refused { node, why },
-                Code::Unimplemented => Error::Refused { node, why: "it is older than version 0.5".to_owned() },
+                Code::Unimplemented => Error::Older(node),
                 Code::Aborted => Error::PeerDrains(node),
                 _ => Error::Silent { node, why },
             }
@@ -98,19 +99,30 @@ impl Volumes {
     async fn answer(self: &Arc<Self>, key: &VolumeKey, session: u64, step: Step) -> Result<VolumeReply, Error> {
         let mut reply = VolumeReply { session, ..VolumeReply::default() };
         match step {
-            Step::Begin(begin) => (reply.session, reply.present) = self.on_begin(key, begin).await?,
+            Step::Begin(begin) => {
+                (reply.session, reply.present) = self.on_begin(key, begin).await?;
+                reply.reuses_pieces = true;
+            }
             Step::Pieces(sent) => self.on_pieces(key, session, sent.pieces).await?,
             Step::Commit(commit) => self.on_commit(key, session, commit).await?,
             Step::Intent(service) => Box::pin(self.on_intent(key, &service)).await?,
             Step::Gift(gift) => self.on_gift(key, gift).await?,
-            Step::Inspect(_) => reply.data = serde_json::json!(self.open(key).await?.title).to_string().into(),
+            Step::Inspect(_) => reply.data = json!(self.open(key).await?.title).to_string().into(),
             Step::MoveTo(node) => Box::pin(self.move_by_hand(key, &node)).await?,
-            Step::Recover(generation) => self.recover(key, generation).await?,
+            Step::Recover(generation) => Box::pin(self.recover(key, generation)).await?,
             Step::Delete(_) => self.delete(key).await?,
             Step::Save(_) => reply.session = self.begin_save(key).await?,
             Step::Read(offset) => reply.data = self.read_part(key, session, offset).await?.into(),
             Step::Write(part) => reply.session = self.write_part(key, session, part).await?,
-            Step::Fill(_) => self.fill(key, session).await?,
+            Step::Fill(checks) => Box::pin(self.fill(key, session, checks)).await?,
+            Step::BeginFill(begin) => reply.session = self.begin_fill(key, begin).await?,
+            Step::Pull(snapshot) => reply.session = self.begin_pull(key, snapshot).await?,
+            Step::Known(hashes) => self.add_known(key, session, hashes).await?,
+            Step::PullPart(number) => reply.data = self.pull_part(key, session, number).await?,
+            Step::Snapshots(_) => reply.data = json!(self.snapshots(key).await?).to_string().into(),
+            Step::Restore(from) => reply.data = json!(Box::pin(self.restore(key, from)).await?).to_string().into(),
+            Step::HasCopy(as_of_ms) => self.on_has_copy(key, as_of_ms).await?,
+            Step::Relieve(leaver) => self.relieve(key, NodeId::new(&leaver)).await?,
         }
         Ok(reply)
     }

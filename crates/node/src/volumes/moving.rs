@@ -21,8 +21,8 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::capture::Sink;
 use super::link::CALL_TIMEOUT;
-use super::snapshot::Sink;
 use super::{Error, VolumeKey, Volumes, service_id};
 use crate::context::Context;
 use crate::services::queue::try_for_slot;
@@ -85,7 +85,7 @@ impl Volumes {
         self.tell(volume, heir, MoveStep::Intended);
         let given = Box::pin(self.give(volume, heir, undone)).await;
         let (given, hold, had_container) = given.inspect_err(|error| {
-            let is_veto = matches!(error, Error::Refused { .. } | Error::PeerDrains(_));
+            let is_veto = matches!(error, Error::Refused { .. } | Error::Older(_) | Error::PeerDrains(_));
             self.tell(volume, heir, if is_veto { MoveStep::Vetoed } else { MoveStep::Failed }(error.to_string()));
         })?;
         self.context.record_history(Fact::VolumeGiven { heir: heir.clone() });
@@ -159,16 +159,16 @@ impl Volumes {
                     break;
                 }
             }
-            let (link, mut snapshot) = self.begin_copy(volume, heir, false).await?;
+            let (link, mut capture) = self.begin_copy(volume, heir, false).await?;
             self.intend(volume, heir).await?;
-            snapshot.pass(Sink::Peer(&link), Writers::Running).await?;
+            capture.pass(Sink::Peer(&link), Writers::Running).await?;
             let had_container = self.containers.volume_user(&volume.id).is_some();
-            Ok::<_, Error>((link, snapshot, had_container, self.hold(volume).await?))
+            Ok::<_, Error>((link, capture, had_container, self.hold(volume).await?))
         }));
-        let (link, mut snapshot, had_container, hold) = ahead.await.ok_or(Error::Undone)??;
+        let (link, mut capture, had_container, hold) = ahead.await.ok_or(Error::Undone)??;
         self.context.record_history(Fact::VolumeHeld);
-        let last_copy = match snapshot.pass(Sink::Peer(&link), Writers::Gone).await {
-            Ok(_) => self.commit_copy(volume, &link, &snapshot, true).await,
+        let last_copy = match capture.pass(Sink::Peer(&link), Writers::Gone).await {
+            Ok(_) => self.commit_copy(volume, &link, &capture, true).await,
             Err(error) => Err(error),
         };
         let own = self.context.id().clone();

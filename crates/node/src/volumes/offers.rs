@@ -4,12 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::{ActionId, NodeId};
-use embermesh_types::volume::{State, VolumeView};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::moving::Arrival;
-use super::{Error, VolumeKey, Volumes};
+use super::{Error, VolumeKey, Volumes, service_id};
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
@@ -27,18 +26,11 @@ impl Volumes {
     }
 
     async fn offer(self: &Arc<Self>, service: &ActionId, heir: &NodeId) -> Result<(), Error> {
-        let is_its = |view: &&VolumeView| view.namespace == service.namespace() && view.service == service.name();
-        let Some(id) = self
-            .last_views
-            .lock()
-            .iter()
-            .filter(|it| it.state == State::Present)
-            .find(is_its)
-            .map(|it| it.place.id.clone())
-        else {
+        let all = self.index().all();
+        let mut volumes = all.iter().map(|folder| &folder.volume);
+        let Some(key) = volumes.find(|it| service_id(it) == *service && self.is_primary(it)).map(VolumeKey::of) else {
             return Ok(());
         };
-        let key = VolumeKey { namespace: service.namespace().to_owned(), id };
         let (volume, _job) = self.begin_job(&key).await?;
         let undone = CancellationToken::new();
         let until_visited = async {

@@ -7,13 +7,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 use embermesh_core::NodeId;
 use embermesh_core::history::Fact;
-use embermesh_core::volume::{Objection, Replica, Term, Title};
+use embermesh_core::volume::snapshots::Cause;
+use embermesh_core::volume::{Objection, Replica, Role, Term, Title};
 use embermesh_proto::v1::{BeginCopy, CommitCopy, VolumeChanges, VolumeGift};
 use embermesh_store::volumes::{Listing, Marker, Scan, StoredVolume, Writers};
 
-use super::{Error, Session, Transfer, VolumeKey, Volumes};
+use super::duties::ASK_AFTER_US;
+use super::session::{Session, Transfer};
+use super::{Error, VolumeKey, Volumes};
 use crate::actions::ActionError;
 use crate::actions::registry::entity::Action;
+use crate::containers::volumes::EXIT_PATIENCE;
 
 impl Volumes {
     /// Returns the session, and the present files unless the primary knows them.
@@ -24,19 +28,26 @@ impl Volumes {
     ) -> Result<(u64, Option<VolumeChanges>), Error> {
         let BeginCopy { service, paths, primary, generation, digest, verify } = begin;
         let term = Term { generation, node: NodeId::new(&primary) };
+        if self.is_leaving() && self.index().get(&key.id).is_none() {
+            return Err(Objection::Draining.into());
+        }
         let marker = Marker { namespace: key.namespace.clone(), service, paths };
         self.create_for_copy(key.id.clone(), marker, Title::awaiting_copy(term.clone())).await?;
         let epoch = self.context.epoch().0;
         self.edit(key, move |volume, session| {
             volume.title.check_receives(&term)?;
             *session = None;
+            if !volume.has_folders() {
+                volume.set_title(Title::awaiting_copy(term.clone()))?;
+                volume.make_folders()?;
+            }
             volume.apply_journal()?;
             let present =
                 volume.scan(&if verify { Scan::default() } else { volume.last_scan(epoch) }, Writers::Gone)?;
             volume.keep_scan(epoch, &present);
             let unknown =
                 (present.listing.digest() != digest).then(|| present.listing.changes_since(&Listing::default()));
-            Ok((Session::begin(session, Transfer::Copy { term, present, spool: volume.new_spool()? }), unknown))
+            Ok((Session::begin(session, Transfer::Copy { term, present, spool: volume.new_spool()? }, None), unknown))
         })
         .await
     }
@@ -57,7 +68,7 @@ impl Volumes {
         let copy = Replica { node: self.context.id().clone(), as_of_ms: commit.as_of_ms };
         let epoch = self.context.epoch().0;
         let committed = self.edit(key, move |volume, session| {
-            let Some(Transfer::Copy { term, present, spool }) = Session::end(session, number) else {
+            let Some((Transfer::Copy { term, present, spool }, _)) = Session::end(session, number) else {
                 return Err(Session::lost());
             };
             let title = volume.title.received(term, copy)?;
@@ -72,8 +83,24 @@ impl Volumes {
             Ok(())
         });
         committed.await?;
-        self.containers.measure_volume_again(&key.id);
+        self.containers.note_volume_changed(&key.id);
+        self.containers.note_volume_arrived(&key.id);
+        self.tended(&key.id, |it| it.asks_at = self.now() + ASK_AFTER_US);
         if commit.is_last && self.would_give_away(key) { Err(Objection::Draining.into()) } else { Ok(()) }
+    }
+
+    /// Looks whether the folders are there, and opens none.
+    pub(super) async fn on_has_copy(&self, key: &VolumeKey, as_of_ms: u64) -> Result<(), Error> {
+        let is_it = |StoredVolume { marker, title, .. }: &StoredVolume| {
+            let is_of_that_time = title.copy.as_ref().is_some_and(|copy| copy.as_of_ms == as_of_ms);
+            marker.namespace == key.namespace && title.role == Role::Copy && is_of_that_time
+        };
+        let folder = self.index().get(&key.id).filter(|folder| is_it(&folder.volume)).ok_or(Objection::LacksCopy)?;
+        if !self.on_disk(&folder.volume, |volume| Ok(volume.has_folders() && volume.marker_file().exists())).await? {
+            return Err(Objection::LacksCopy.into());
+        }
+        self.tended(&key.id, |it| it.asks_at = self.now() + ASK_AFTER_US);
+        Ok(())
     }
 
     /// An error is a veto.
@@ -104,7 +131,18 @@ impl Volumes {
 
     pub(super) async fn recover(self: &Arc<Self>, key: &VolumeKey, generation: u64) -> Result<(), Error> {
         let own = self.context.id().clone();
+        let copy = self.open(key).await?;
+        let size_mb = self.size_mb(&copy);
+        self.containers.store_ahead(&copy, size_mb, None).await.ok();
+        let fence = self.containers.fence_volume(&copy, EXIT_PATIENCE).await;
         let volume = self.retitle(key, move |title| title.recovered(&own, generation)).await?;
+        let snapshot = match fence {
+            Ok(_fence) => self.containers.take_snapshot(&volume, size_mb, Cause::Recovery, None).await,
+            Err(error) => Err(error),
+        };
+        if let Err(error) = snapshot {
+            tracing::warn!(volume = key.id, %error, "a volume is recovered without a snapshot");
+        }
         tracing::warn!(
             volume = key.id,
             service = volume.marker.service,
@@ -116,13 +154,13 @@ impl Volumes {
         Ok(())
     }
 
-    async fn create_for_copy(&self, id: String, marker: Marker, title: Title) -> io::Result<()> {
-        let creating = self.creating.clone();
+    pub(super) async fn create_for_copy(&self, id: String, marker: Marker, title: Title) -> io::Result<()> {
+        let (creating, index) = (self.creating.clone(), self.index().clone());
         let create = move |root: &Path| {
             let _alone = creating.lock();
             match StoredVolume::create(root, id, marker, title) {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-                outcome => outcome.map(drop),
+                outcome => outcome.map(|volume| index.note_change(&volume.id)),
             }
         };
         self.containers.in_volumes(create).await

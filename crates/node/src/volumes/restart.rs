@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::NodeId;
-use embermesh_core::volume::Title;
+use embermesh_core::volume::{Role, Title};
 use embermesh_proto::v1::volume_request::Step;
 use embermesh_store::volumes::StoredVolume;
 use futures::future::join_all;
@@ -28,6 +28,7 @@ pub(crate) struct Unchecked(StoredVolume, OwnedMutexGuard<()>);
 impl Volumes {
     /// Comes before the first request, and the first call of a peer.
     pub(crate) async fn hold_back_primaries(&self) -> Vec<Unchecked> {
+        self.containers.refresh_volumes().await;
         let mut held = Vec::new();
         for volume in self.all().await.into_iter().flatten().flatten() {
             self.on_disk(&volume, StoredVolume::remove_spools).await.ok();
@@ -57,17 +58,16 @@ impl Volumes {
         stream::iter(held).for_each_concurrent(CHECKS_AT_ONCE, check).await;
     }
 
-    /// Gives up this node's title if the peer has newer files.
+    /// Gives up this node's title if the peer has newer files. Also fails if another check has just done that.
     pub(super) async fn check_against(self: &Arc<Self>, volume: &StoredVolume, peer: &NodeId) -> Result<(), Error> {
         let key = VolumeKey::of(volume);
         let Some(theirs) = self.title_at(peer, &key).await? else { return Ok(()) };
         let outdated = Error::Other(format!("node {peer} has newer files: see `embermesh volume recover`"));
         self.edit(&key, move |volume, _| {
-            if !volume.title.is_outdated_by(&theirs) {
-                return Ok(());
+            if volume.title.is_outdated_by(&theirs) {
+                volume.set_title(volume.title.superseded())?;
             }
-            volume.set_title(volume.title.superseded())?;
-            Err(outdated)
+            if volume.title.role == Role::Primary { Ok(()) } else { Err(outdated) }
         })
         .await
     }
@@ -75,7 +75,7 @@ impl Volumes {
     /// `None` if the node has no folder of the volume.
     pub(super) async fn title_at(self: &Arc<Self>, node: &NodeId, key: &VolumeKey) -> Result<Option<Title>, Error> {
         match self.link(node, key.clone()).call(Step::Inspect(true), CALL_TIMEOUT).await {
-            Err(Error::Refused { .. }) => Ok(None),
+            Err(Error::Refused { .. } | Error::Older(_)) => Ok(None),
             reply => Ok(serde_json::from_slice(&reply?.data).ok()),
         }
     }

@@ -47,7 +47,7 @@ pub enum NoRoom {
 
 #[derive(Clone, Copy)]
 pub(crate) struct Disk {
-    total_bytes: u64,
+    pub(crate) total_bytes: u64,
     pub(crate) usable_bytes: u64,
 }
 

@@ -3,6 +3,7 @@
 //! The spool gets the list of changes at its end, and is renamed to `journal`. That is the commit. Applying a journal may be cut
 //! off and repeated at any point.
 
+use std::collections::HashSet;
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -21,7 +22,7 @@ use nix::unistd::geteuid;
 use prost::Message;
 
 use super::beneath::{at, if_present, named};
-use super::listing::{HOLE, Kind, Listing, PIECE_BYTES, PieceAt, hash_of, hashes};
+use super::listing::{HOLE, Hash, Kind, Listing, PIECES_PER_BATCH, PieceAt, hash_of, hashes};
 use super::spool::{Spool, check_room, damaged};
 use super::{LEAST_FILE_BYTES, StoredVolume, attributes};
 
@@ -41,11 +42,18 @@ struct Record {
 
 impl StoredVolume {
     /// Commits the change from `present` to `wanted`, which [`Self::apply_journal`] then makes. No program may have the volume.
+    /// The spool may lack the pieces that the present files have anywhere.
     pub fn commit(&self, present: &Listing, wanted: &Listing, mut spool: Spool) -> io::Result<()> {
-        [present, wanted].into_iter().try_for_each(|listing| self.check_fits(listing))?;
+        self.check_owners(present)?;
+        self.check_fits(wanted)?;
         let changes = wanted.changes_since(present);
         if changes == VolumeChanges::default() {
             return Ok(());
+        }
+        let lacking: HashSet<_> =
+            changes.files.iter().flat_map(hashes).filter(|hash| !spool.places.contains_key(*hash)).collect();
+        for moved in present.missing(&Listing::default(), |hash| !lacking.contains(hash)).chunks(PIECES_PER_BATCH) {
+            spool.add(&self.read_pieces(moved)?)?;
         }
         let mut offsets = Vec::new();
         let mut bytes = changes.files.len() as u64 * LEAST_FILE_BYTES;
@@ -70,8 +78,23 @@ impl StoredVolume {
     pub fn apply_journal(&self) -> io::Result<()> {
         let Some(journal) = if_present(File::open(self.path.join(JOURNAL)))? else { return Ok(()) };
         sync_folder_of(&self.path.join(JOURNAL))?;
+        let Record { changes, offsets } = read_record(&journal)?;
+        let mut offsets = offsets.into_iter();
+        self.apply(changes, |_, bytes| {
+            let mut piece = vec![0; bytes];
+            journal.read_exact_at(&mut piece, offsets.next().ok_or_else(damaged)?)?;
+            Ok(piece.into())
+        })?;
+        remove_durably(&self.path.join(JOURNAL))
+    }
+
+    /// Makes the changes durable. `read` gets the hash and the length of each changed piece but holes, in their order.
+    pub(super) fn apply(
+        &self,
+        VolumeChanges { removed, files }: VolumeChanges,
+        mut read: impl FnMut(&Hash, usize) -> io::Result<Bytes>,
+    ) -> io::Result<()> {
         self.forget_scan();
-        let Record { changes: VolumeChanges { removed, files }, offsets } = read_record(&journal)?;
         let of_kind = |kind| files.iter().filter(move |file| Kind::of(file) == Some(kind));
         for folder in of_kind(Kind::Folder) {
             at(&self.path, &folder.path, make_folder)?;
@@ -83,9 +106,8 @@ impl StoredVolume {
         for path in removed.iter().filter(|path| !is_folder_now(*path)) {
             if_present(at(&self.path, path, remove))?;
         }
-        let mut offsets = offsets.into_iter();
         for file in of_kind(Kind::File) {
-            at(&self.path, &file.path, |path| write_file(path, file, &journal, &mut offsets))?;
+            at(&self.path, &file.path, |path| write_file(path, file, &mut read))?;
         }
         for link in of_kind(Kind::SymbolicLink) {
             at(&self.path, &link.path, |path| {
@@ -98,17 +120,20 @@ impl StoredVolume {
                 at(&self.path, &link.target, |first| fs::hard_link(first, path))
             })?;
         }
-        self.finish(&files)?;
-        remove_durably(&self.path.join(JOURNAL))
+        self.finish(&files)
     }
 
     /// A journal that can't be applied would leave the files half changed.
     pub(super) fn check_fits(&self, wanted: &Listing) -> io::Result<()> {
         wanted.check(&Vec::from_iter(self.folder_names()))?;
+        self.check_owners(wanted)
+    }
+
+    pub(super) fn check_owners(&self, listing: &Listing) -> io::Result<()> {
         let own = self.path.metadata()?;
         let is_foreign =
             |it: &&VolumeFile| Kind::of(it) != Some(Kind::HardLink) && (it.uid, it.gid) != (own.uid(), own.gid());
-        match wanted.files.values().find(is_foreign) {
+        match listing.files.values().find(is_foreign) {
             Some(file) if self.keeps_owners() && !geteuid().is_root() => {
                 Err(named(&file.path)(io::Error::other("only an agent that runs as root can give it its owner")))
             }
@@ -172,8 +197,7 @@ fn make_folder(path: &Path) -> io::Result<()> {
 fn write_file(
     path: &Path,
     wanted: &VolumeFile,
-    journal: &File,
-    offsets: &mut impl Iterator<Item = u64>,
+    read: &mut impl FnMut(&Hash, usize) -> io::Result<Bytes>,
 ) -> io::Result<()> {
     match if_present(path.symlink_metadata())? {
         Some(found) if found.is_file() => fs::set_permissions(path, Permissions::from_mode(0o600))?,
@@ -181,22 +205,18 @@ fn write_file(
     }
     let file = File::options().write(true).create(true).truncate(false).open(path)?;
     file.set_len(wanted.size)?;
-    let mut buffer = [0; PIECE_BYTES];
     for (number, hash) in wanted.changed.iter().zip(hashes(wanted)) {
         let PieceAt { offset, bytes, .. } = PieceAt::of(wanted, *number);
-        let content = &mut buffer[..bytes];
         let punch = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
-        if *hash != HOLE {
-            journal.read_exact_at(content, offsets.next().ok_or_else(damaged)?)?;
-        } else if fallocate(&file, punch, offset as i64, bytes as i64).is_ok() {
-            continue;
-        } else {
-            content.fill(0);
-        }
-        if hash_of(content) != *hash {
+        let content = match *hash {
+            HOLE if fallocate(&file, punch, offset as i64, bytes as i64).is_ok() => continue,
+            HOLE => vec![0; bytes].into(),
+            _ => read(hash, bytes)?,
+        };
+        if hash_of(&content) != *hash {
             return Err(damaged());
         }
-        file.write_all_at(content, offset)?;
+        file.write_all_at(&content, offset)?;
     }
     Ok(())
 }

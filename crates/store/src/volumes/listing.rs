@@ -12,6 +12,8 @@ use super::beneath::{named, split};
 
 /// The smallest size at which BLAKE3 has its full speed. A database changes pages all over its file.
 pub const PIECE_BYTES: usize = 16 << 10;
+/// So many are read, and sent, together.
+pub const PIECES_PER_BATCH: usize = 64;
 /// Enough for 190 GiB, or half a million files.
 pub const MAX_LISTING_BYTES: usize = 240 << 20;
 /// In memory, beside its path and hashes.
@@ -59,19 +61,64 @@ pub fn hash_of(piece: &[u8]) -> Hash {
 }
 
 impl Listing {
+    /// Each file has all its hashes.
+    pub(super) fn of_files(all: impl IntoIterator<Item = VolumeFile>) -> io::Result<Self> {
+        let mut budget = Budget::default();
+        let mut files = BTreeMap::new();
+        for file in all {
+            budget.take(&file)?;
+            let has_all =
+                file.hashes.len() as u64 == pieces(&file) * size_of::<Hash>() as u64 && file.changed.is_empty();
+            if !has_all || (file.size > 0 && Kind::of(&file) != Some(Kind::File)) {
+                return Err(named(&file.path)(io::ErrorKind::InvalidData.into()));
+            }
+            files.insert(file.path.clone(), file);
+        }
+        Ok(Self { files })
+    }
+
+    pub(super) fn decode(encoded: Vec<u8>) -> io::Result<Self> {
+        Self::of_files(VolumeChanges::decode(Bytes::from(encoded))?.files)
+    }
+
+    pub(super) fn encode(&self) -> Bytes {
+        VolumeChanges { files: self.files.values().cloned().collect(), removed: Vec::new() }.encode_to_vec().into()
+    }
+
+    /// The number of files, folders and links.
+    pub fn count(&self) -> usize {
+        self.files.len()
+    }
+
+    /// Whether it has more than the volume's own folders.
+    pub fn has_content(&self) -> bool {
+        self.files.keys().any(|path| path.contains(&b'/'))
+    }
+
+    /// Those of all pieces but holes. One may come several times.
+    pub fn hashes(&self) -> impl Iterator<Item = &Hash> {
+        self.files.values().flat_map(hashes).filter(|hash| **hash != HOLE)
+    }
+
+    /// Of the files, without holes.
+    pub fn bytes(&self) -> u64 {
+        let of_file = |file| changed_pieces(file, None).map(move |(number, _)| PieceAt::of(file, number).bytes as u64);
+        self.files.values().flat_map(of_file).sum()
+    }
+
     pub fn digest(&self) -> Vec<u8> {
         let mut hasher = blake3::Hasher::new();
         self.files.values().for_each(|file| _ = hasher.update(&file.encode_length_delimited_to_vec()));
         hasher.finalize().as_bytes().to_vec()
     }
 
-    /// The pieces that `base` lacks at their place, and that are not among the `sent` ones.
-    pub fn missing(&self, base: &Self, sent: &HashSet<Hash>) -> Vec<PieceAt> {
+    /// The pieces that `base` lacks at their place, and that are not known otherwise.
+    pub fn missing(&self, base: &Self, is_known: impl Fn(&Hash) -> bool) -> Vec<PieceAt> {
         let mut seen = HashSet::from([HOLE]);
         let mut missing = Vec::new();
         for file in self.files.values() {
-            let new = changed_pieces(file, base.files.get(&file.path))
-                .filter(|(_, it)| !sent.contains(it) && seen.insert(*it));
+            let new =
+                changed_pieces(file, base.files.get(&file.path)).filter(|(_, it)| !is_known(it) && seen.insert(*it));
             missing.extend(new.map(|(number, _)| PieceAt::of(file, number)));
         }
         missing

@@ -35,7 +35,7 @@ const MOST_THREADS: usize = 8;
 pub struct Scan {
     pub listing: Listing,
     pub hashed_bytes: u64,
-    stamps: BTreeMap<Bytes, Stamp>,
+    pub(super) stamps: BTreeMap<Bytes, Stamp>,
 }
 
 /// Who may write during a scan.
@@ -50,14 +50,14 @@ pub enum Writers {
 }
 
 #[derive(Clone, Copy, Message)]
-struct Stamp {
+pub(super) struct Stamp {
     #[prost(uint64, tag = 1)]
-    inode: u64,
+    pub(super) inode: u64,
     #[prost(sfixed64, tag = 2)]
-    changed_ns: i64,
+    pub(super) changed_ns: i64,
     /// Any write since the hashes were made has changed the stamp.
     #[prost(bool, tag = 3)]
-    is_reliable: bool,
+    pub(super) is_reliable: bool,
     #[prost(uint64, tag = 4)]
     device: u64,
 }
@@ -78,14 +78,24 @@ impl Scan {
         self.listing == other.listing && self.stamps.values().zip(other.stamps.values()).all(|(a, b)| a.is_same(b))
     }
 
-    fn hashes_of(&self, file: &VolumeFile, stamp: &Stamp) -> Option<Bytes> {
-        self.stamps.get(&file.path).filter(|known| known.is_reliable && known.is_same(stamp))?;
-        self.listing.files.get(&file.path).filter(|known| known.size == file.size).map(|known| known.hashes.clone())
+    pub(super) fn insert(&mut self, file: VolumeFile, stamp: Stamp) {
+        self.stamps.insert(file.path.clone(), stamp);
+        self.listing.files.insert(file.path.clone(), file);
+    }
+
+    pub(super) fn is_unchanged(&self, path: &[u8], stamp: &Stamp) -> bool {
+        self.stamps.get(path).is_some_and(|known| known.is_reliable && known.is_same(stamp))
+    }
+
+    /// The regular file at that path, if it is known to be the same.
+    fn unchanged_file(&self, path: &[u8], stamp: &Stamp, size: u64) -> Option<&VolumeFile> {
+        let known = self.listing.files.get(path).filter(|_| self.is_unchanged(path, stamp));
+        known.filter(|known| Kind::of(known) == Some(Kind::File) && known.size == size)
     }
 }
 
 impl Stamp {
-    fn of(found: &Metadata) -> Self {
+    pub(super) fn of(found: &Metadata) -> Self {
         Self {
             inode: found.ino(),
             device: found.dev(),
@@ -94,7 +104,7 @@ impl Stamp {
         }
     }
 
-    fn is_same(&self, other: &Self) -> bool {
+    pub(super) fn is_same(&self, other: &Self) -> bool {
         self.inode == other.inode && self.changed_ns == other.changed_ns
     }
 
@@ -107,25 +117,47 @@ impl Stamp {
 
 impl StoredVolume {
     pub fn scan(&self, last: &Scan, writers: Writers) -> io::Result<Scan> {
+        self.check_scannable()?;
+        self.scan_remains(last, writers)
+    }
+
+    /// Only for replacing the files: a lost folder is left out.
+    pub fn scan_remains(&self, last: &Scan, writers: Writers) -> io::Result<Scan> {
+        let began_ns = UNIX_EPOCH.elapsed().map_or(0, |since| since.as_nanos() as i64);
+        let mut scan = self.walk(last)?;
+        self.hash(&mut scan, last, writers, began_ns)?;
+        Ok(scan)
+    }
+
+    pub(super) fn check_scannable(&self) -> io::Result<()> {
         if self.path.join(JOURNAL).try_exists()? {
             return Err(io::Error::other("it is half filled, and the next start of its service completes that"));
         }
-        let now_ns = UNIX_EPOCH.elapsed().map_or(0, |since| since.as_nanos() as i64);
+        self.check_settled()?;
+        // A lost folder must not pass for an empty one.
+        let mut names = self.folder_names();
+        names.try_for_each(|name| Handle::folder(&self.path, name.as_bytes()).map(drop).map_err(named(name.as_bytes())))
+    }
+
+    /// Gives the files of a walk that began at that time their hashes.
+    pub(super) fn hash(&self, scan: &mut Scan, last: &Scan, writers: Writers, began_ns: i64) -> io::Result<()> {
         // A write to a mapped page changes the stamp only if the page was synced before, and in memory never.
         let sees_mapped_writes =
             !matches!(writers, Writers::Frozen { .. }) && statfs(&self.path)?.filesystem_type() != TMPFS_MAGIC;
-        let mut scan = self.walk()?;
         let mut first_names = HashMap::new();
         let mut changed = Vec::new();
-        let all = scan.listing.files.values_mut().zip(scan.stamps.values_mut());
-        for (file, stamp) in all.filter(|(file, _)| Kind::of(file) == Some(Kind::File)) {
+        for (file, stamp) in scan.listing.files.values_mut().zip(scan.stamps.values_mut()) {
+            if Kind::of(file) != Some(Kind::File) {
+                stamp.is_reliable = stamp.is_settled(began_ns);
+                continue;
+            }
             let first = first_names.entry((stamp.device, stamp.inode)).or_insert_with(|| file.path.clone());
             if *first != file.path {
                 *file = hard_link(file.path.clone(), first.clone());
-            } else if let Some(hashes) = last.hashes_of(file, stamp) {
-                file.hashes = hashes;
+            } else if let Some(known) = last.unchanged_file(&file.path, stamp, file.size) {
+                file.hashes = known.hashes.clone();
             } else {
-                stamp.is_reliable = sees_mapped_writes && stamp.is_settled(now_ns);
+                stamp.is_reliable = sees_mapped_writes && stamp.is_settled(began_ns);
                 scan.hashed_bytes += file.size;
                 changed.push((file, stamp));
             }
@@ -146,7 +178,7 @@ impl StoredVolume {
             stamp.is_reliable &= after.is_some_and(|after| after.is_same(stamp));
             file.hashes = hashes.into_flattened().into();
         }
-        Ok(scan)
+        Ok(())
     }
 
     /// The pieces as they are now, without those whose files have gone.
@@ -170,8 +202,7 @@ impl StoredVolume {
         let whole = index.filter(|index| index.epoch == epoch && index.files.len() == index.stamps.len());
         let mut scan = Scan::default();
         for (file, stamp) in whole.into_iter().flat_map(|index| index.files.into_iter().zip(index.stamps)) {
-            scan.stamps.insert(file.path.clone(), stamp);
-            scan.listing.files.insert(file.path.clone(), file);
+            scan.insert(file, stamp);
         }
         scan
     }
@@ -182,7 +213,9 @@ impl StoredVolume {
         let index = Index { epoch, files, stamps: scan.stamps.values().copied().collect() }.encode_to_vec();
         let path = self.path.join(INDEX);
         if !fs::read(&path).is_ok_and(|present| present == index) {
-            fs::write(path, index).ok();
+            // A copy and a snapshot may both be at it.
+            let written = self.new_spool().and_then(|mut spool| spool.append(&index).map(|()| spool.file));
+            written.and_then(|file| Ok(file.persist(path)?)).ok();
         }
     }
 
@@ -223,22 +256,24 @@ impl StoredVolume {
         })
     }
 
-    /// Without hashes.
-    fn walk(&self) -> io::Result<Scan> {
+    /// Without the hashes of the files that have changed since the last scan.
+    pub(super) fn walk(&self, last: &Scan) -> io::Result<Scan> {
         let mut scan = Scan::default();
         let mut budget = Budget::default();
         let mut add = |path: Bytes, found: &Metadata, at: PathBuf| {
-            let Some(file) = if_present(self.describe(path, found, &at))? else { return Ok(()) };
+            let stamp = Stamp::of(found);
+            // Reading the attributes would take longer than all the rest.
+            let known = last.unchanged_file(&path, &stamp, found.len()).cloned().map(Ok);
+            let Some(file) = if_present(known.unwrap_or_else(|| self.describe(path, found, &at)))? else {
+                return Ok(());
+            };
             budget.take(&file)?;
             if Kind::of(&file).is_some() {
-                scan.stamps.insert(file.path.clone(), Stamp::of(found));
-                scan.listing.files.insert(file.path.clone(), file);
+                scan.insert(file, stamp);
             }
             io::Result::Ok(())
         };
         let mut folders = Vec::from_iter(self.folder_names().map(Bytes::from));
-        // A lost folder must not pass for an empty one.
-        folders.iter().try_for_each(|name| Handle::folder(&self.path, name).map(drop).map_err(named(name)))?;
         while let Some(path) = folders.pop() {
             let Some(folder) = if_present(Handle::folder(&self.path, &path)).map_err(named(&path))? else { continue };
             add(path.clone(), &folder.0.metadata()?, folder.path().join("."))?;

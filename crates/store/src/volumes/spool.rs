@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tempfile::NamedTempFile;
 
 use super::StoredVolume;
-use super::listing::{HOLE, Hash, PIECE_BYTES, hash_of};
+use super::listing::{HOLE, Hash, hash_of};
 use crate::bundles::room::Disk;
 
 const PREFIX: &str = "spool-";
@@ -27,6 +27,11 @@ impl StoredVolume {
         Ok(Spool { file: NamedTempFile::with_prefix_in(PREFIX, &self.path)?, bytes: 0, places: HashMap::new() })
     }
 
+    /// Fails unless the disk could take a spool of that size.
+    pub fn check_room(&self, bytes: u64) -> io::Result<()> {
+        check_room(&self.path, bytes)
+    }
+
     /// Removes those that a crash has left.
     pub fn remove_spools(&self) -> io::Result<()> {
         let entries = fs::read_dir(&self.path)?.map_while(Result::ok);
@@ -41,9 +46,13 @@ impl Spool {
         self.bytes
     }
 
+    pub fn hashes(&self) -> impl Iterator<Item = &Hash> {
+        self.places.keys()
+    }
+
     /// Returns their hashes.
     pub fn add(&mut self, pieces: &[Bytes]) -> io::Result<Vec<Hash>> {
-        check_room(self.file.path(), (pieces.len() * PIECE_BYTES) as u64)?;
+        check_room(self.file.path(), pieces.iter().map(|piece| piece.len() as u64).sum())?;
         let hashes = Vec::from_iter(pieces.iter().map(|piece| hash_of(piece)));
         for (hash, piece) in hashes.iter().zip(pieces) {
             if *hash != HOLE && !self.places.contains_key(hash) {

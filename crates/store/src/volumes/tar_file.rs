@@ -1,88 +1,22 @@
-//! A volume as a tar. That of one folder has the folder's content at its top. That of several has each at its path in the image.
+//! Reads a volume from a tar. That of one folder has the folder's content at its top. That of several has each at its path in the image.
 
 use std::cell::Cell;
-use std::collections::btree_map;
-use std::ffi::OsStr;
 use std::io::{self, BufReader, Read};
-use std::os::unix::ffi::OsStrExt as _;
 
 use bytes::Bytes;
 use embermesh_proto::v1::VolumeFile;
 use nix::libc::{S_IFDIR, S_IFLNK, S_IFREG};
-use tar::{Archive, Builder, EntryType, Header};
+use tar::{Archive, EntryType};
 
-use super::StoredVolume;
 use super::beneath::{named, split};
-use super::listing::{Budget, HOLE, Kind, Listing, PieceAt, hard_link, hashes, pieces};
-use super::scan::NS_PER_SECOND;
+use super::listing::{Budget, HOLE, Listing, PieceAt, hard_link, pieces};
+use super::scan::{NS_PER_SECOND, Scan};
 use super::spool::Spool;
+use super::tar_top::{below, unwrapped};
+use super::{StoredVolume, folder_names};
 
-const BLOCK_BYTES: u64 = 512;
-const PART_BYTES: usize = 2 << 20;
 /// The library reads long names and other extensions into memory.
 const MAX_HEAD_BYTES: u64 = 1 << 20;
-
-/// Makes the tar of a listing whose pieces are in a spool, part by part.
-#[derive(Debug)]
-pub struct TarWriter {
-    volume: StoredVolume,
-    files: btree_map::IntoValues<Bytes, VolumeFile>,
-    spool: Spool,
-    /// The file whose head is written, and its next piece.
-    current: (VolumeFile, u32),
-    has_ended: bool,
-}
-
-impl TarWriter {
-    pub fn new(volume: StoredVolume, listing: Listing, spool: Spool) -> Self {
-        Self { volume, files: listing.files.into_values(), spool, current: Default::default(), has_ended: false }
-    }
-
-    /// Empty after the end.
-    pub fn next_part(&mut self) -> io::Result<Vec<u8>> {
-        let mut builder = Builder::new(Vec::new());
-        while builder.get_ref().len() < PART_BYTES && !self.has_ended {
-            let (file, number) = &mut self.current;
-            let part = builder.get_mut();
-            if let Some(hash) = hashes(file).get(*number as usize) {
-                let end = part.len() + PieceAt::of(file, *number).bytes.next_multiple_of(BLOCK_BYTES as usize);
-                if *hash != HOLE {
-                    part.extend_from_slice(&self.spool.read(hash).map_err(named(&file.path))?);
-                }
-                part.resize(end, 0);
-                *number += 1;
-            } else if let Some(next) = self.files.next() {
-                self.write_head(&mut builder, &next).map_err(named(&next.path))?;
-                self.current = (next, 0);
-            } else {
-                builder.finish()?;
-                self.has_ended = true;
-            }
-        }
-        Ok(std::mem::take(builder.get_mut()))
-    }
-
-    fn write_head(&self, builder: &mut Builder<Vec<u8>>, file: &VolumeFile) -> io::Result<()> {
-        let mut head = Header::new_gnu();
-        head.set_mode(file.mode & 0o7777);
-        head.set_uid(file.uid.into());
-        head.set_gid(file.gid.into());
-        head.set_mtime((file.mtime_ns / NS_PER_SECOND).try_into().unwrap_or(0));
-        head.set_size(file.size);
-        let (entry_type, target) = match Kind::of(file) {
-            Some(Kind::Folder) => (EntryType::Directory, None),
-            Some(Kind::SymbolicLink) => (EntryType::Symlink, Some(file.target.to_vec())),
-            Some(Kind::HardLink) => (EntryType::Link, Some(self.volume.name_in_tar(&file.target))),
-            Some(Kind::File) | None => (EntryType::Regular, None),
-        };
-        head.set_entry_type(entry_type);
-        let name = self.volume.name_in_tar(&file.path);
-        match target {
-            Some(target) => builder.append_link(&mut head, OsStr::from_bytes(&name), OsStr::from_bytes(&target)),
-            None => builder.append_data(&mut head, OsStr::from_bytes(&name), io::empty()),
-        }
-    }
-}
 
 impl StoredVolume {
     /// Reads the tar in `upload`, and changes no file of the volume.
@@ -108,7 +42,7 @@ impl StoredVolume {
                 bytes += if all.last() == Some(&HOLE) { 0 } else { length };
                 if bytes > most_bytes {
                     return Err(io::Error::other(
-                        "its files exceed the volume's size: deploy with a higher --volume-size",
+                        "its files exceed the volume's size: raise that with `embermesh volume resize`",
                     ));
                 }
             }
@@ -120,9 +54,26 @@ impl StoredVolume {
         if listing.files.is_empty() || rest.peek().is_none() || !rest.all(|byte| matches!(byte, Ok(0))) {
             return Err(no_tar());
         }
-        self.add_folders(&mut listing, &mut budget)?;
+        Ok((self.completed(listing, &mut budget)?, spool))
+    }
+
+    fn completed(&self, mut listing: Listing, budget: &mut Budget) -> io::Result<Listing> {
+        let present = self.walk(&Scan::default())?.listing;
+        let has_top = listing.files.contains_key(&b"data"[..]);
+        for (folder, top) in tops(&self.marker.paths) {
+            let within =
+                |listing: &Listing| listing.files.keys().filter(|it| below(it, folder.as_bytes()).is_some()).count();
+            if within(&listing) == 0 && within(&present) > 1 {
+                return Err(io::Error::other(format!("it lacks {top}, whose files would be deleted: add that folder")));
+            }
+        }
+        self.add_folders(&mut listing, &present, budget)?;
         self.check_fits(&listing)?;
-        Ok((listing, spool))
+        if !has_top && self.marker.paths.len() <= 1 {
+            listing = unwrapped(listing, &present, self.marker.paths.first().map(String::as_str))?;
+            self.check_fits(&listing)?;
+        }
+        Ok(listing)
     }
 
     /// `None` for what a volume does not keep.
@@ -161,10 +112,11 @@ impl StoredVolume {
     }
 
     /// A tar may leave folders out. The volume's own then stay as they are, and others get the owner of a file in them.
-    fn add_folders(&self, listing: &mut Listing, budget: &mut Budget) -> io::Result<()> {
-        for (name, folder) in self.folder_names().zip(self.folders()) {
-            let present = self.describe(name.into(), &folder.symlink_metadata()?, &folder)?;
-            listing.files.entry(present.path.clone()).or_insert(present);
+    fn add_folders(&self, listing: &mut Listing, present: &Listing, budget: &mut Budget) -> io::Result<()> {
+        for path in self.folder_names().map(Bytes::from) {
+            let lost = VolumeFile { path: path.clone(), mode: S_IFDIR | 0o755, ..Default::default() };
+            let own = present.files.get(&path).cloned().unwrap_or(lost);
+            listing.files.entry(path).or_insert(own);
         }
         for VolumeFile { mut path, uid, gid, mtime_ns, .. } in Vec::from_iter(listing.files.values().cloned()) {
             path.truncate(split(&path).0.len());
@@ -179,22 +131,11 @@ impl StoredVolume {
         Ok(())
     }
 
-    /// Each folder's name here, and its path in a tar.
-    fn tops(&self) -> impl Iterator<Item = (String, &str)> {
-        let paths = self.marker.paths.iter().filter(|_| self.marker.paths.len() > 1);
-        self.folder_names().zip(paths.map(String::as_str).chain([""]))
-    }
-
-    fn name_in_tar(&self, path: &[u8]) -> Vec<u8> {
-        let mut names =
-            self.tops().filter_map(|(folder, top)| Some([b".", top.as_bytes(), below(path, &folder)?].concat()));
-        names.next().unwrap_or_default()
-    }
-
     fn path_in_volume(&self, name: &[u8]) -> Option<Bytes> {
         let parts = name.split(|byte| *byte == b'/').filter(|part| !matches!(*part, b"" | b"."));
         let name = Vec::from_iter(parts.flat_map(|part| [b"/", part])).concat();
-        let fitting = self.tops().filter_map(|(folder, top)| Some((folder, below(&name, top)?)));
+        let fitting =
+            tops(&self.marker.paths).filter_map(|(folder, top)| Some((folder, below(&name, top.as_bytes())?)));
         let (folder, rest) = fitting.min_by_key(|(_, rest)| rest.len())?;
         Some([folder.as_bytes(), rest].concat().into())
     }
@@ -211,9 +152,9 @@ impl<R: Read> Read for Rationed<'_, R> {
     }
 }
 
-/// The rest of a path in that folder, with its slash.
-fn below<'p>(path: &'p [u8], folder: &str) -> Option<&'p [u8]> {
-    path.strip_prefix(folder.as_bytes()).filter(|rest| rest.is_empty() || rest.starts_with(b"/"))
+/// Each folder's name in a listing, and its path in a tar.
+pub(super) fn tops(paths: &[String]) -> impl Iterator<Item = (String, &str)> {
+    folder_names(paths.len()).zip(paths.iter().filter(|_| paths.len() > 1).map(String::as_str).chain([""]))
 }
 
 fn no_tar() -> io::Error {

@@ -1,5 +1,8 @@
 #![allow(clippy::unwrap_used)]
 
+mod patches;
+mod snapshots;
+
 use std::collections::HashSet;
 use std::process::Command;
 
@@ -46,7 +49,8 @@ impl Folder {
     }
 
     fn spool_for(&self, copy: &Self) -> Spool {
-        let missing = self.listing().missing(&copy.listing(), &HashSet::new());
+        let known = HashSet::<_>::from_iter(copy.listing().hashes().copied());
+        let missing = self.listing().missing(&Listing::default(), |hash| known.contains(hash));
         let mut spool = copy.volume.new_spool().unwrap();
         spool.add(&self.volume.read_pieces(&missing).unwrap()).unwrap();
         spool
@@ -63,6 +67,14 @@ impl Folder {
             assert_eq!((self.listing(), self.as_tar()), (copy.listing(), copy.as_tar()));
         }
         bytes
+    }
+
+    fn save(&self) -> Vec<u8> {
+        let mut spool = self.volume.new_spool().unwrap();
+        spool.add(&self.volume.read_pieces(&self.listing().missing(&Listing::default(), |_| false)).unwrap()).unwrap();
+        let mut writer = TarWriter::new(self.volume.marker.paths.clone(), self.listing());
+        let parts = std::iter::repeat_with(|| writer.next_part(|hash| spool.read(hash)).unwrap());
+        Vec::from_iter(parts.take_while(|part| !part.is_empty())).concat()
     }
 
     fn fill(&self, tar: &[u8]) -> io::Result<()> {
@@ -110,6 +122,14 @@ fn only_the_changed_piece_of_a_file_is_sent() {
 }
 
 #[test]
+fn a_renamed_folder_is_not_sent_again() {
+    let (primary, copy) = (Folder::after("mkdir a; seq 300000 > a/db"), Folder::after(""));
+    primary.copy_to(&copy);
+    primary.run("mv a b");
+    assert_eq!(primary.copy_to(&copy), 0);
+}
+
+#[test]
 fn a_damaged_piece_leaves_the_copy_as_it_was() {
     let (primary, copy) = (Folder::after("echo new > db"), Folder::after("echo old > db"));
     let spool = Folder::after("echo nev > db").spool_for(&copy);
@@ -122,7 +142,7 @@ fn a_damaged_piece_leaves_the_copy_as_it_was() {
 #[test]
 fn a_link_that_replaces_a_folder_after_the_scan_is_not_followed() {
     let primary = Folder::after("mkdir a ../outside; echo own > a/file; echo key > ../outside/file");
-    let wanted = primary.listing().missing(&Listing::default(), &HashSet::new());
+    let wanted = primary.listing().missing(&Listing::default(), |_| false);
     primary.run("rm -r a; ln -s ../outside a");
     assert_eq!((wanted.len(), primary.volume.read_pieces(&wanted).unwrap().len()), (1, 0));
 }
@@ -140,10 +160,8 @@ fn a_saved_tar_fills_another_volume_with_the_same_files() {
     for paths in [&[][..], &["/data"], &["/var/lib/app", "/etc/app"]] {
         let [saved, filled] = [(); 2].map(|()| Folder::with_paths(paths));
         saved.run(&format!("{VARIED}; echo second > ../data2/file"));
-        let mut writer = TarWriter::new(saved.volume.clone(), saved.listing(), saved.spool_for(&filled));
-        let parts = std::iter::repeat_with(|| writer.next_part().unwrap()).take_while(|part| !part.is_empty());
         filled.run("mkdir hard; touch a gone");
-        filled.fill(&Vec::from_iter(parts).concat()).unwrap();
+        filled.fill(&saved.save()).unwrap();
         assert_eq!(saved.as_tar(), filled.as_tar(), "{paths:?}");
     }
 }
@@ -159,6 +177,69 @@ fn the_tars_of_other_programs_fill_a_volume() {
 }
 
 #[test]
+fn a_saved_tar_keeps_holes_and_the_exact_targets_of_links() {
+    let saved = Folder::after(
+        "ln -s a//b/. short; ln -s $(printf 'a//%.0s' $(seq 50)) long; truncate -s 5M empty
+         for at in $(seq 0 2 60); do echo x | dd of=many bs=1M seek=$at conv=notrunc; done; truncate -s 70M many",
+    );
+    let (tar, unpacked, filled) = (saved.save(), Folder::after(""), Folder::after(""));
+    fs::write(unpacked.root.path().join("saved.tar"), &tar).unwrap();
+    unpacked.run("tar -xf ../../saved.tar");
+    filled.fill(&tar).unwrap();
+    let state = |folder: &Folder| folder.run("readlink short long; cksum empty many");
+    assert!(tar.len() < 1 << 20, "it has {} bytes", tar.len());
+    assert_eq!([state(&unpacked), state(&filled)], [state(&saved), state(&saved)]);
+}
+
+#[test]
+fn a_saved_tar_with_a_single_folder_is_taken_as_it_is() {
+    let filled = Folder::with_paths(&["/data"]);
+    filled.run("touch db");
+    filled.fill(&Folder::after("mkdir data; echo new > data/db").save()).unwrap();
+    assert_eq!(filled.run("ls; cat data/db"), b"data\nnew\n");
+}
+
+#[test]
+fn a_fill_finds_the_volumes_files_in_a_folder_of_the_tar() {
+    let source = Folder::after(
+        "for top in app var/lib/app home/me/wiki x/volume/data .; do mkdir -p $top/db; echo new > $top/db/a; ln $top/db/a $top/db/b; done
+         touch ._app",
+    );
+    for (paths, present, packed) in [
+        (&["/var/lib/app"][..], "", "app"),
+        (&["/var/lib/app"], "", "./app ._app"),
+        (&["/var/lib/app"], "", "var/lib/app"),
+        (&["/var/lib/app"], "mkdir db", "home/me/wiki"),
+        (&["/var/lib/app"], "mkdir db", "app/db/a app/db/b"),
+        (&[], "touch other", "x/volume/data"),
+        (&[], "mkdir db", "db"),
+        (&[], "", "db"),
+        (&["/db"], "touch a", "-C app ."),
+    ] {
+        let filled = Folder::with_paths(paths);
+        filled.run(present);
+        filled.fill(&source.run(&format!("tar -c {packed}"))).unwrap();
+        assert_eq!(filled.run("ls -A; cat db/b"), b"db\nnew\n", "{packed} over `{present}`");
+    }
+}
+
+#[test]
+fn a_tar_that_might_leave_the_service_without_its_files_is_refused() {
+    let source = Folder::after("mkdir -p data/db etc wiki; touch data/db/a etc/passwd wiki/other");
+    for (paths, present, packed, cause) in [
+        (&["/data"][..], "", "wiki", "whether the tar's folder `wiki` is the volume"),
+        (&["/data"], "mkdir db", "data etc", "whether the tar's folder `data` is the volume"),
+        (&["/data"], "mkdir -p db data/db", "data", "whether the tar's folder `data` is the volume"),
+        (&["/data", "/etc"], "touch ../data2/passwd", "data", "it lacks /etc"),
+    ] {
+        let filled = Folder::with_paths(paths);
+        filled.run(&format!("echo old > kept; {present}"));
+        let error = filled.fill(&source.run(&format!("tar -c {packed}"))).unwrap_err();
+        assert!(error.to_string().contains(cause) && filled.run("cat kept") == b"old\n", "{packed}: {error}");
+    }
+}
+
+#[test]
 fn a_bad_tar_is_refused_with_its_cause_and_changes_nothing() {
     let (source, filled) =
         (Folder::after("echo x > x; ln -s .. up; seq 300000 > large"), Folder::after("echo old > db"));
@@ -170,7 +251,7 @@ fn a_bad_tar_is_refused_with_its_cause_and_changes_nothing() {
         ("tar -c x up | head -c 1024", "cut off"),
         ("tar -cP ../title.json", "leads out of the volume"),
         ("tar -c up up/title.json", "behind a link"),
-        ("tar -c large", "--volume-size"),
+        ("tar -c large", "volume resize"),
     ] {
         let error = filled.fill(&source.run(script)).unwrap_err();
         assert!(error.to_string().contains(cause), "{script}: {error}");

@@ -21,6 +21,7 @@ impl Node {
     /// Where a new volume goes. It pins its service, which may grow, so a node takes it only while the limits of all such
     /// services fit its memory. Otherwise the least loaded does. `pinned_mb` has those limits by node.
     pub fn volume_node(&self, spec: &ActionSpec, pinned_mb: &BTreeMap<NodeId, u64>) -> Option<NodeId> {
+        let spec = &without_volume(spec);
         let profiles = BTreeMap::from_iter(self.profiles().filter_map(|(node, profile)| Some((node, profile?))));
         let burden = |node: &NodeId| {
             let profile = profiles.get(node)?;

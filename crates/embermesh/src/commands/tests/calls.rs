@@ -461,7 +461,9 @@ async fn veto_release_and_leave_confirm_what_they_did() {
     assert_eq!((ran.exit, ran.answers.as_str()), (Exit::Ok, ""));
     assert_eq!(run_line(&server.url, "leave").await.exit, Exit::Ok);
     assert_eq!(run_line(&server.url, "leave --force").await.exit, Exit::Ok);
-    let asked = server.received();
+    let mut asked = server.received();
+    // A leave first looks whether the node has volumes.
+    asked.retain(|request| request.line != "GET /mesh/v1/status");
     assert_eq!(asked[0].line, "POST /mesh/v1/intents/n1-7-1-r1/veto");
     assert_eq!(asked[0].body, json!({"hold_ms": 20000}));
     assert_eq!(asked[1].line, "POST /mesh/v1/leases/n1-7-L4/release");

@@ -299,6 +299,9 @@ async fn intents_as_table_and_json() {
 async fn status_as_table_and_json() {
     let view = Status {
         volumes: Vec::new(),
+        volume_copies: Vec::new(),
+        needed_for_copies: Vec::new(),
+        last_backup_ms: None,
         cells: 1,
         cells_mb: 8,
         sleep: Default::default(),

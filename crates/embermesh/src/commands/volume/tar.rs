@@ -1,20 +1,22 @@
 //! `volume save|fill`.
 
+use std::collections::HashSet;
 use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, IsTerminal as _, Read, Write as _};
 use std::path::Path;
 
 use embermesh_host::data_dir::DurableFile;
-use embermesh_types::volume::{MAX_PART_BYTES, Transfer, VolumeView};
+use embermesh_store::volumes::{Packs, TarWriter};
+use embermesh_types::volume::{MAX_PART_BYTES, State, Volume, VolumeView};
 use flate2::Compression;
 use flate2::bufread::MultiGzDecoder;
 use flate2::write::GzEncoder;
-use hyper::Method;
+use hyper::{Method, StatusCode};
 use serde_json::json;
 
-use super::{PATIENCE, confirm, describe_files, find, path_of, post};
-use crate::cli::volume::ConfirmedArgs;
-use crate::client::{Client, encoded};
+use super::{PATIENCE, begin, confirm, describe_files, find, path_of, pieces, post, service_of, snapshots};
+use crate::cli::volume::{ConfirmedArgs, VolumeArgs};
+use crate::client::Client;
 use crate::commands::{CommandError, Exit};
 use crate::output::{Output, human_bytes};
 
@@ -29,20 +31,21 @@ pub(super) async fn save(
         if io::stdout().is_terminal() {
             return Err(CommandError::Usage("a tar is not for a terminal: name a file, or add a pipe".to_owned()));
         }
-        download(client, volume, |part| Ok(output.bytes(part)?)).await?;
+        download(client, volume, &std::env::temp_dir(), |part| Ok(output.bytes(part)?)).await?;
         return Ok(Exit::Ok);
     }
     if file.symlink_metadata().is_ok() {
         return Err(CommandError::Usage(format!("{} exists: name a new file, or delete it first", file.display())));
     }
+    let beside = &file.with_file_name(".");
     let mut saved = DurableFile::with_mode(file, 0o600).map_err(failed)?;
     let bytes = if file.extension().is_some_and(|ending| ending == "gz" || ending == "tgz") {
         let mut packer = GzEncoder::new(&mut saved, Compression::fast());
-        let bytes = download(client, volume, |part| packer.write_all(part).map_err(failed)).await?;
+        let bytes = download(client, volume, beside, |part| packer.write_all(part).map_err(failed)).await?;
         packer.finish().map_err(failed)?;
         bytes
     } else {
-        download(client, volume, |part| saved.write_all(part).map_err(failed)).await?
+        download(client, volume, beside, |part| saved.write_all(part).map_err(failed)).await?
     };
     saved.commit().map_err(failed)?;
     report(&format!("saved the volume of {} to {}", volume.service, file.display()), bytes, output)
@@ -56,9 +59,23 @@ pub(super) async fn fill(
 ) -> Result<Exit, CommandError> {
     let failed = |error| CommandError::Usage(format!("cannot read {}: {error}", file.display()));
     let mut tar = open(file).map_err(failed)?;
-    let volume = find(client, &args.volume).await?;
-    confirm(&format!("this replaces {}", describe_files(&volume)), args.yes, output)?;
-    let path = begin(client, &volume, "fill").await?;
+    let volume = match find(client, &args.volume).await {
+        Ok(volume) => volume,
+        Err(error) => lost_volume(client, &args.volume).await.ok_or(error)?,
+    };
+    let warning = match volume.state {
+        State::Away => format!(
+            "no live node has the files of {}, so its volume begins anew. If {} returns with them, they are set aside",
+            volume.service, volume.place.node
+        ),
+        _ => format!("this replaces {}", describe_files(&volume)),
+    };
+    // Otherwise the node says that the copy is to be recovered.
+    if volume.state != State::Away || volume.copy.is_none() {
+        confirm(&warning, args.yes, output)?;
+    }
+    let last_snapshot = snapshots::newest(client, &volume).await;
+    let path = begin(client, &path_of(&volume), "fill").await?;
     let mut offset = 0;
     loop {
         let mut part = Vec::new();
@@ -70,15 +87,51 @@ pub(super) async fn fill(
         offset += bytes;
     }
     post(client, &path, json!({})).await?;
+    if volume.state == State::Present {
+        let snapshot = snapshots::newest(client, &volume).await;
+        snapshots::tell_undo(&volume, snapshot.filter(|_| snapshot != last_snapshot), output);
+    }
     report(&format!("filled the volume of {} from {}", volume.service, file.display()), offset, output)
 }
 
+/// That which the service names, though no live node has a folder of it.
+async fn lost_volume(client: &Client, VolumeArgs { name, place }: &VolumeArgs) -> Option<VolumeView> {
+    let mut service = service_of(client, &place.namespace, name).await.ok()?;
+    let Volume { place: named, size_mb, paths } =
+        serde_json::from_value(service["exec"]["service"]["volume"].take()).ok()?;
+    Some(VolumeView {
+        place: named?,
+        namespace: place.namespace.clone(),
+        service: name.clone(),
+        paths,
+        state: State::Away,
+        used_mb: None,
+        size_mb: Some(size_mb),
+        snapshots_mb: None,
+        copy: None,
+        problem: None,
+    })
+}
+
+/// If the node has no room for the files, they wait in a temporary folder in `spare`.
 async fn download(
     client: &Client,
     volume: &VolumeView,
+    spare: &Path,
     mut write: impl FnMut(&[u8]) -> Result<(), CommandError>,
 ) -> Result<u64, CommandError> {
-    let path = begin(client, volume, "save").await?;
+    let path = match begin(client, &path_of(volume), "save").await {
+        Err(CommandError::Client(refusal)) if refusal.status() == Some(StatusCode::CONFLICT) => {
+            return match Box::pin(download_pieces(client, volume, spare, write)).await {
+                // The node is older than version 0.6.
+                Err(CommandError::Client(error)) if error.status() == Some(StatusCode::NOT_FOUND) => {
+                    Err(refusal.into())
+                }
+                outcome => outcome,
+            };
+        }
+        begun => begun?,
+    };
     let mut offset = 0;
     loop {
         let part =
@@ -91,11 +144,28 @@ async fn download(
     }
 }
 
-/// Returns the path for the parts.
-async fn begin(client: &Client, volume: &VolumeView, verb: &str) -> Result<String, CommandError> {
-    let path = format!("{}/{verb}", path_of(volume));
-    let Transfer { transfer } = post(client, &path, json!({})).await?.parse()?;
-    Ok(format!("{path}/{}", encoded(&transfer)))
+async fn download_pieces(
+    client: &Client,
+    volume: &VolumeView,
+    spare: &Path,
+    mut write: impl FnMut(&[u8]) -> Result<(), CommandError>,
+) -> Result<u64, CommandError> {
+    let failed =
+        |error| CommandError::Input(format!("cannot use {} for the files on their way: {error}", spare.display()));
+    let folder = tempfile::Builder::new().prefix(".embermesh-save-").tempdir_in(spare).map_err(failed)?;
+    let mut packs = Packs::open(folder.path(), None).map_err(failed)?;
+    let listing = pieces::pull(client, &path_of(volume), &mut packs, &HashSet::new()).await?;
+    packs.flush().map_err(failed)?;
+    let mut writer = TarWriter::new(volume.paths.clone(), listing);
+    let mut bytes = 0;
+    loop {
+        let part = writer.next_part(|hash| packs.read(hash)).map_err(failed)?;
+        if part.is_empty() {
+            return Ok(bytes);
+        }
+        write(&part)?;
+        bytes += part.len() as u64;
+    }
 }
 
 fn open(file: &Path) -> io::Result<Box<dyn Read + Send>> {

@@ -58,6 +58,8 @@ pub use referrers::{Referrer, Referrers, Role};
 
 /// The namespace of the mesh's own secrets. No key has it and no request can name it, since it stands for the caller's there.
 pub(crate) const MESH_NAMESPACE: &str = "_";
+/// The secret of that namespace whose revision says when the last whole backup ended.
+pub(crate) const LAST_BACKUP: &str = "last-backup";
 /// A node that misses more deletions than this may bring the oldest of them back. It is no setting, because nodes that
 /// keep different tombstones never agree on a digest.
 const TOMBSTONES_MAX: usize = 50_000;

@@ -10,7 +10,7 @@ use embermesh_types::json::Json;
 
 use super::codec::SecretForm;
 use super::entity::{Action, Collected as _, Entity, Head, Secret};
-use super::{Deleted, Registry, RegistryError, check_name};
+use super::{Deleted, LAST_BACKUP, MESH_NAMESPACE, Registry, RegistryError, check_name};
 
 const NAME_MAX_BYTES: usize = 128;
 const MOST_PER_ACTION: usize = 64;
@@ -29,6 +29,10 @@ impl Registry {
         }
         views.values_mut().for_each(|view| view.actions.dedup());
         views.into_values().collect()
+    }
+
+    pub(crate) fn last_backup_ms(&self) -> Option<u64> {
+        Some(self.get(MESH_NAMESPACE, &Secret::entry_name(LAST_BACKUP))?.updated_ms)
     }
 
     /// Deletes a secret that no action uses. Blocks.

@@ -1,0 +1,300 @@
+//! The folder of whole backups. All but its header is encrypted, and no file changes once it has its name.
+//!
+//! ```text
+//! embermesh-backup.json   the format, and how the key comes from the password
+//! packs/                  the pieces of all backups
+//! backups/NUMBER-TIME     names the contents of one backup; written last
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::num::NonZeroU32;
+use std::path::{Path, PathBuf};
+
+use embermesh_host::aead::{Aead, NONCE_BYTES};
+use embermesh_host::data_dir::{create_folder_durably, remove_durably, write_durably};
+use embermesh_store::volumes::{Blob, Live, Packs};
+use embermesh_types::backup::Extras;
+use embermesh_types::bundle::Manifest;
+use embermesh_types::json::Json;
+use embermesh_types::mesh_api::EntityRef;
+use ring::pbkdf2;
+use ring::rand::{SecureRandom as _, SystemRandom};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::output::utc;
+
+const HEADER: &str = "embermesh-backup.json";
+const BACKUPS: &str = "backups";
+const FORMAT: u32 = 1;
+/// OWASP's number for PBKDF2 with HMAC-SHA256.
+const ROUNDS: NonZeroU32 = NonZeroU32::new(600_000).unwrap();
+/// The newest backups stay, and so does the last of each of the newest days that have one.
+const NEWEST_KEPT: usize = 3;
+const DAYS_KEPT: usize = 7;
+
+#[derive(Serialize, Deserialize)]
+struct Header {
+    format: u32,
+    #[serde(with = "hex")]
+    salt: [u8; 16],
+    rounds: NonZeroU32,
+    /// Nothing, sealed. It shows whether a password is right.
+    #[serde(with = "hex")]
+    check: Vec<u8>,
+}
+
+/// What one backup has.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Contents {
+    /// That of `backup FILE`. An open mesh has none.
+    pub(super) identity: Option<Json>,
+    pub(super) extras: Extras,
+    /// In an order in which they can be created.
+    pub(super) entities: Vec<Entity>,
+    /// Each is a [`Bundle`], by its hash.
+    pub(super) bundles: BTreeMap<String, Blob>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Entity {
+    pub(super) id: EntityRef,
+    /// Its JSON, as the API has it.
+    pub(super) body: Blob,
+    pub(super) bundles: Vec<String>,
+    /// `None` also if the volume could never be saved.
+    pub(super) volume: Option<SavedVolume>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct SavedVolume {
+    pub(super) listing: Blob,
+    /// Before that of the backup if the volume was away then.
+    pub(super) saved_ms: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Bundle {
+    pub(super) manifest: Manifest,
+    /// By their hashes.
+    pub(super) pieces: BTreeMap<String, Blob>,
+}
+
+#[derive(Debug)]
+pub(super) struct Folder {
+    pub(super) packs: Packs,
+    path: PathBuf,
+    cipher: Aead,
+    _lock: File,
+}
+
+impl Folder {
+    pub(super) fn exists(path: &Path) -> bool {
+        path.join(HEADER).exists()
+    }
+
+    /// Makes the folder if there is none. Nobody else uses it while the result lives.
+    pub(super) fn open_to_write(path: &Path, password: &str) -> io::Result<Self> {
+        if !Self::exists(path) {
+            Self::check_unused(path)?;
+            create_folder_durably(path, 0o700)?;
+            let salt = random()?;
+            let check = seal(&Aead::new(&key(password, &salt, ROUNDS)), Vec::new())?;
+            let mut header = tempfile::Builder::new().suffix(".tmp").tempfile_in(path)?;
+            serde_json::to_writer(&mut header, &Header { format: FORMAT, salt, rounds: ROUNDS, check })?;
+            header.as_file().sync_all()?;
+            // Another backup may be making it just now, with another salt.
+            header.persist_noclobber(path.join(HEADER))?;
+        }
+        // NFS locks only a file that is open for writing.
+        let lock = File::options().read(true).write(true).open(path.join(HEADER))?;
+        lock.try_lock().map_err(in_use)?;
+        Self::open(path, password, lock)
+    }
+
+    pub(super) fn open_to_read(path: &Path, password: &str) -> io::Result<Self> {
+        let lock = File::open(path.join(HEADER))?;
+        lock.try_lock_shared().map_err(in_use)?;
+        Self::open(path, password, lock)
+    }
+
+    /// Fails for a file, and for a folder with other files.
+    pub(super) fn check_unused(path: &Path) -> io::Result<()> {
+        let is_foreign = |name: &String| name != "lost+found" && !name.starts_with('.');
+        match names_in(path)?.into_iter().find(is_foreign) {
+            Some(name) => {
+                Err(io::Error::other(format!("it has `{name}`, and no {HEADER}: name an empty or new folder")))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// The folder of a path that names it or one of its backups, and then that backup.
+    pub(super) fn split(path: &Path) -> (&Path, Option<&str>) {
+        let backups = path.parent().filter(|parent| parent.ends_with(BACKUPS) && !Self::exists(path));
+        match backups.and_then(Path::parent).filter(|folder| Self::exists(folder)) {
+            Some(folder) => (folder, path.file_name().and_then(|name| name.to_str())),
+            None => (path, None),
+        }
+    }
+
+    /// The oldest first.
+    pub(super) fn backups(&self) -> io::Result<Vec<String>> {
+        let mut names = names_in(&self.path.join(BACKUPS))?;
+        names.retain(|name| number_of(name).is_some() && name.ends_with('Z'));
+        names.sort_by_key(|name| number_of(name));
+        Ok(names)
+    }
+
+    pub(super) fn path_of(&self, backup: &str) -> PathBuf {
+        self.path.join(BACKUPS).join(backup)
+    }
+
+    pub(super) fn contents(&mut self, backup: &str) -> io::Result<Contents> {
+        let root = self.root(backup)?;
+        self.get(&root)
+    }
+
+    pub(super) fn get<T: DeserializeOwned>(&mut self, blob: &Blob) -> io::Result<T> {
+        Ok(serde_json::from_slice(&self.packs.get(blob)?)?)
+    }
+
+    pub(super) fn put(&mut self, value: &impl Serialize) -> io::Result<Blob> {
+        self.packs.put(&serde_json::to_vec(value)?)
+    }
+
+    /// Adds a backup whose pieces have been put. Returns its name.
+    pub(super) fn commit(&mut self, contents: &Contents, now_ms: u64) -> io::Result<String> {
+        let root = self.put(contents)?;
+        self.packs.flush()?;
+        let number = self.backups()?.last().and_then(|name| number_of(name)).unwrap_or(0) + 1;
+        let time = utc(now_ms).replace(':', "-");
+        let name = format!("{number:06}-{}Z", time.split('.').next().unwrap_or_default());
+        create_folder_durably(&self.path.join(BACKUPS), 0o700)?;
+        write_durably(&self.path_of(&name), &seal(&self.cipher, serde_json::to_vec(&root)?)?)?;
+        Ok(name)
+    }
+
+    /// Removes the old backups, and the pieces that only they need.
+    pub(super) fn prune(&mut self) -> io::Result<()> {
+        let all = self.backups()?;
+        let kept = kept(&all);
+        if kept.len() == all.len() {
+            return Ok(());
+        }
+        all.iter().filter(|name| !kept.contains(*name)).try_for_each(|name| remove_durably(&self.path_of(name)))?;
+        let mut live = Live::default();
+        for name in kept {
+            let root = self.root(name)?;
+            live.add(&root);
+            let contents = self.get(&root)?;
+            self.add_needs(&contents, &mut live)?;
+        }
+        self.packs.collect(&live.hashes)
+    }
+
+    /// Adds the pieces of its entities, with their bundles and volumes.
+    pub(super) fn add_needs(&mut self, contents: &Contents, live: &mut Live) -> io::Result<()> {
+        for Entity { id, body, bundles, volume } in &contents.entities {
+            let mut add = || {
+                live.add(body);
+                for blob in bundles.iter().filter_map(|hash| contents.bundles.get(hash)) {
+                    live.add(blob);
+                    self.get::<Bundle>(blob)?.pieces.values().for_each(|piece| live.add(piece));
+                }
+                volume.iter().try_for_each(|volume| live.add_listing(&mut self.packs, &volume.listing))
+            };
+            add().map_err(|error| io::Error::new(error.kind(), format!("{id}: {error}")))?;
+        }
+        Ok(())
+    }
+
+    fn open(path: &Path, password: &str, lock: File) -> io::Result<Self> {
+        #[derive(Deserialize)]
+        struct AnyFormat {
+            format: u32,
+        }
+        let json = fs::read(path.join(HEADER))?;
+        let damaged = |error| io::Error::other(format!("{HEADER} is damaged ({error})"));
+        let AnyFormat { format } = serde_json::from_slice(&json).map_err(damaged)?;
+        if format != FORMAT {
+            return Err(io::Error::other(format!("it has format {format}: use the newer version that wrote it")));
+        }
+        let Header { salt, rounds, check, .. } = serde_json::from_slice(&json).map_err(damaged)?;
+        let key = key(password, &salt, rounds);
+        let cipher = Aead::new(&key);
+        unseal(&cipher, check).ok_or_else(|| io::Error::other("the password is not that of this folder"))?;
+        let packs = Packs::open(&path.join("packs"), Some(Aead::new(&key)))?;
+        Ok(Self { packs, path: path.to_owned(), cipher, _lock: lock })
+    }
+
+    fn root(&self, backup: &str) -> io::Result<Blob> {
+        let damaged = || io::Error::new(io::ErrorKind::InvalidData, format!("{BACKUPS}/{backup} is damaged"));
+        Ok(serde_json::from_slice(&unseal(&self.cipher, fs::read(self.path_of(backup))?).ok_or_else(damaged)?)?)
+    }
+}
+
+pub(super) fn random<const N: usize>() -> io::Result<[u8; N]> {
+    let mut bytes = [0; N];
+    SystemRandom::new().fill(&mut bytes).map_err(|_| io::Error::other("the host gives no random numbers"))?;
+    Ok(bytes)
+}
+
+fn kept(oldest_first: &[String]) -> BTreeSet<&String> {
+    let day = |name: &String| name.split_once('-').and_then(|(_, time)| time.split_once('T')).map(|it| it.0.to_owned());
+    let last_of_days = oldest_first.chunk_by(|a, b| day(a) == day(b)).rev().take(DAYS_KEPT).filter_map(<[_]>::last);
+    oldest_first.iter().rev().take(NEWEST_KEPT).chain(last_of_days).collect()
+}
+
+fn number_of(backup: &str) -> Option<u64> {
+    backup.split_once('-')?.0.parse().ok()
+}
+
+/// None if the folder is missing.
+fn names_in(folder: &Path) -> io::Result<Vec<String>> {
+    match fs::read_dir(folder) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        entries => entries?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect(),
+    }
+}
+
+fn key(password: &str, salt: &[u8], rounds: NonZeroU32) -> [u8; 32] {
+    let mut key = [0; 32];
+    pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, rounds, salt, password.as_bytes(), &mut key);
+    key
+}
+
+/// A random nonce, the ciphertext and the tag.
+fn seal(cipher: &Aead, mut text: Vec<u8>) -> io::Result<Vec<u8>> {
+    let nonce = random::<NONCE_BYTES>()?;
+    let tag = cipher.seal(&nonce, &[], &mut text);
+    Ok([&nonce[..], &text, &tag].concat())
+}
+
+fn unseal(cipher: &Aead, mut sealed: Vec<u8>) -> Option<Vec<u8>> {
+    let (nonce, rest) = sealed.split_first_chunk_mut()?;
+    let (text, tag) = rest.split_last_chunk_mut()?;
+    cipher.open(nonce, &[], text, tag).map(<[u8]>::to_vec)
+}
+
+fn in_use(error: TryLockError) -> io::Error {
+    match error {
+        TryLockError::WouldBlock => io::Error::other("another backup or restore is using it: wait for its end"),
+        TryLockError::Error(error) => error,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hourly_backups_leave_the_last_three_and_one_of_each_of_seven_days() {
+        let name = |hour: u64| format!("{hour:06}-2027-01-{:02}T{:02}-00-00Z", 1 + hour / 24, hour % 24);
+        let all = Vec::from_iter((0..=220).map(name));
+        let kept = Vec::from_iter(kept(&all).into_iter().filter_map(|name| number_of(name)));
+        assert_eq!(kept, [95, 119, 143, 167, 191, 215, 218, 219, 220]);
+    }
+}

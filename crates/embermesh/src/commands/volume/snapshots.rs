@@ -1,0 +1,80 @@
+//! `volume snapshots|restore`.
+
+use embermesh_types::volume::{RestoreRequest, Restored, SnapshotList, SnapshotView, VolumeView};
+use hyper::StatusCode;
+use serde_json::json;
+
+use super::{age_of, confirm, describe_files, find, path_of, post, service_of};
+use crate::cli::volume::{ConfirmedArgs, VolumeArgs};
+use crate::client::{Answer, Client};
+use crate::commands::error::HintOn as _;
+use crate::commands::{CommandError, Exit};
+use crate::output::{Output, human_bytes, table, utc};
+
+pub(super) async fn show(client: &Client, args: &VolumeArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
+    let answer = list(client, &find(client, args).await?).await?;
+    let SnapshotList { snapshots, bytes, errors } = answer.parse()?;
+    let row = |SnapshotView { id, node, cause, version, bytes }: SnapshotView| {
+        let cause = if cause == "daily" { cause } else { format!("before a {cause}") };
+        vec![id.to_string(), utc(id), cause, version.unwrap_or("-".to_owned()), human_bytes(bytes), node]
+    };
+    output.answer(&answer.body, || {
+        let rows = table(&["SNAPSHOT", "MADE", "WHY", "VERSION", "FILES", "NODE"], snapshots.into_iter().map(row));
+        format!("{}\ntogether they take {}", rows.trim_end(), human_bytes(bytes))
+    })?;
+    errors.iter().for_each(|error| output.remark(&format!("snapshots may be missing: {error}")));
+    Ok(if errors.is_empty() { Exit::Ok } else { Exit::Unavailable })
+}
+
+pub(super) async fn restore(
+    client: &Client,
+    args: ConfirmedArgs,
+    request: RestoreRequest,
+    output: &mut Output<'_>,
+) -> Result<Exit, CommandError> {
+    let volume = find(client, &args.volume).await?;
+    let service = &volume.service;
+    let SnapshotList { snapshots, .. } = list(client, &volume).await?.parse()?;
+    let unknown = || {
+        format!(
+            "{service} has no snapshot {} on a live node: see `embermesh volume snapshots {service}`",
+            request.snapshot
+        )
+    };
+    let snapshot =
+        snapshots.iter().find(|it| it.id == request.snapshot).ok_or_else(|| CommandError::Usage(unknown()))?;
+    let running = service_of(client, &volume.namespace, service).await.ok();
+    if let Some(version) = snapshot.version.as_deref().filter(|it| running.is_some_and(|now| now["version"] != *it)) {
+        output.remark(&format!(
+            "note: these are the files of version {version}. If the present version would change them again at its start, run \
+             `embermesh action rollback {service} {version} --force` first"
+        ));
+    }
+    confirm(
+        &format!("this replaces {} with those of {} ago", describe_files(&volume), age_of(snapshot.id)),
+        args.yes,
+        output,
+    )?;
+    let answer = post(client, &format!("{}/restore", path_of(&volume)), json!(request)).await?;
+    let Restored { undo } = answer.parse()?;
+    output.answer(&answer.body, || format!("the volume of {service} has the files of {}", utc(snapshot.id)))?;
+    tell_undo(&volume, undo, output);
+    Ok(Exit::Ok)
+}
+
+/// `None` if it has none, or its node does not say.
+pub(super) async fn newest(client: &Client, volume: &VolumeView) -> Option<u64> {
+    Some(list(client, volume).await.ok()?.parse::<SnapshotList>().ok()?.snapshots.last()?.id)
+}
+
+pub(super) fn tell_undo(volume: &VolumeView, snapshot: Option<u64>, output: &mut Output<'_>) {
+    output.remark(&match snapshot {
+        Some(id) => format!("note: `embermesh volume restore {} {id}` undoes this", volume.service),
+        None => "note: no snapshot has the earlier files, so this can't be undone".to_owned(),
+    });
+}
+
+async fn list(client: &Client, volume: &VolumeView) -> Result<Answer, CommandError> {
+    let listed = client.get(&format!("{}/snapshots", path_of(volume))).await;
+    listed.hint_on(StatusCode::NOT_FOUND, || "snapshots need nodes of version 0.6".to_owned())
+}

@@ -1,0 +1,121 @@
+//! Makes a snapshot between two containers. Most of it is stored *ahead*, while the old one still serves.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use embermesh_core::volume::snapshots::{Cause, Taken, Undo};
+use embermesh_store::volumes::{Snapshots, StoredVolume, Writers};
+use tokio::sync::OwnedMutexGuard;
+use tokio::time::timeout;
+
+use super::index::VolumeIndex;
+use crate::containers::Containers;
+
+/// What has been stored by then counts for the next snapshot.
+pub(super) const AHEAD_PATIENCE: Duration = Duration::from_secs(300);
+/// The visitors of a stopped service wait so long at most.
+pub(super) const STOPPED_PATIENCE: Duration = Duration::from_secs(30);
+/// A volume's snapshots may take so many times its size.
+const ROOM_FACTOR: u64 = 2;
+
+/// Nobody else adds or removes a snapshot while it lives, and no deployment begins.
+pub(crate) struct OpenSnapshots {
+    pub(crate) snapshots: Snapshots,
+    _lock: SnapshotsLock,
+}
+
+/// Blocking work takes it along, since that goes on if its caller does not.
+pub(super) struct SnapshotsLock {
+    id: String,
+    index: Arc<VolumeIndex>,
+    _guard: OwnedMutexGuard<()>,
+}
+
+impl Drop for SnapshotsLock {
+    fn drop(&mut self) {
+        self.index.note_change(&self.id);
+    }
+}
+
+impl Containers {
+    pub(crate) async fn open_snapshots(&self, volume: &StoredVolume, size_mb: u64) -> io::Result<OpenSnapshots> {
+        let lock = self.lock_snapshots(&volume.id).await?;
+        let volume = volume.clone();
+        let most_bytes = size_mb.saturating_mul(ROOM_FACTOR << 20);
+        self.in_volumes(move |_| Ok(OpenSnapshots { snapshots: Snapshots::open(&volume, most_bytes)?, _lock: lock }))
+            .await
+    }
+
+    /// Stores the pieces of the present files. The `pinned` snapshot does not give way to them.
+    pub(crate) async fn store_ahead(
+        &self,
+        volume: &StoredVolume,
+        size_mb: u64,
+        pinned: Option<u64>,
+    ) -> io::Result<OpenSnapshots> {
+        let stored = async {
+            self.await_settled(volume).await?;
+            let mut open = self.open_snapshots(volume, size_mb).await?;
+            open.snapshots.pinned = pinned;
+            let volume = volume.clone();
+            let epoch = self.context.epoch().0;
+            self.in_volumes(move |_| {
+                let scan = volume.scan(&volume.last_scan(epoch), Writers::Running)?;
+                volume.keep_scan(epoch, &scan);
+                open.snapshots.catch_up(&scan.listing).map(|()| open)
+            })
+            .await
+        };
+        timeout(AHEAD_PATIENCE, stored).await.map_err(|_| too_slow(AHEAD_PATIENCE))?
+    }
+
+    /// Returns its id. The caller has the volume's turn, and no process has the volume. `undo` gets the id, and is begun.
+    pub(crate) async fn take_snapshot(
+        &self,
+        volume: &StoredVolume,
+        size_mb: u64,
+        cause: Cause,
+        undo: Option<Undo>,
+    ) -> io::Result<u64> {
+        let epoch = self.context.epoch().0;
+        let stored = async {
+            let mut open = self.open_snapshots(volume, size_mb).await?;
+            let volume = volume.clone();
+            self.in_volumes(move |_| {
+                let scan = volume.scan(&volume.last_scan(epoch), Writers::Gone)?;
+                open.snapshots.catch_up(&scan.listing).map(|()| (open, scan))
+            })
+            .await
+        };
+        // After the timeout a program may write, so what goes on must keep nothing.
+        let (mut open, scan) = timeout(STOPPED_PATIENCE, stored).await.map_err(|_| too_slow(STOPPED_PATIENCE))??;
+        let taken = Taken { at_ms: self.context.wall_ms(), cause };
+        let version = self.version_with(volume);
+        let volume = volume.clone();
+        self.in_volumes(move |_| {
+            let open = &mut open;
+            let snapshot = open.snapshots.keep(&scan.listing, taken, version)?;
+            undo.map_or(Ok(()), |undo| volume.begin_undo(&Undo { snapshot, ..undo }))?;
+            Ok(snapshot)
+        })
+        .await
+    }
+
+    /// The version of the service that has had the files last.
+    pub(crate) fn version_with(&self, volume: &StoredVolume) -> Option<String> {
+        let published =
+            || Some(self.actions.registry().get(&volume.marker.namespace, &volume.marker.service)?.version.clone());
+        self.mounts.with(&volume.id, |it| it.last_version.clone()).or_else(published)
+    }
+
+    pub(super) async fn lock_snapshots(&self, id: &str) -> io::Result<SnapshotsLock> {
+        let lock = self.mounts.with(id, |it| it.snapshots.clone());
+        let guard = timeout(AHEAD_PATIENCE, lock.lock_owned()).await.map_err(|_| too_slow(AHEAD_PATIENCE))?;
+        Ok(SnapshotsLock { id: id.to_owned(), index: self.mounts.index.clone(), _guard: guard })
+    }
+}
+
+pub(super) fn too_slow(patience: Duration) -> io::Error {
+    io::Error::new(io::ErrorKind::TimedOut, format!("it takes longer than {patience:?}"))
+}

@@ -1,0 +1,133 @@
+//! Packs, snapshots and the undo.
+
+use embermesh_core::volume::snapshots::{Cause, Taken, Undo};
+use embermesh_host::aead::Aead;
+
+use super::*;
+
+const ROOM: u64 = 1 << 30;
+
+impl Folder {
+    fn snapshot(&self, most_bytes: u64) -> io::Result<u64> {
+        let mut snapshots = Snapshots::open(&self.volume, most_bytes)?;
+        snapshots.catch_up(&self.listing())?;
+        snapshots.keep(&self.listing(), Taken { at_ms: 1, cause: Cause::Deployment }, None)
+    }
+
+    fn begin_undo(&self, snapshot: u64) -> Undo {
+        let undo = Undo { snapshot, tried: "2@n1".to_owned(), published: None, epoch: 1, has_passed: false };
+        self.volume.begin_undo(&undo).unwrap();
+        undo
+    }
+
+    fn go_back(&self, snapshot: u64) -> io::Result<()> {
+        self.volume.undo(&self.begin_undo(snapshot), 1).unwrap()
+    }
+
+    fn ids(&self) -> Vec<u64> {
+        self.volume.kept_snapshots().unwrap().taken().iter().map(|taken| taken.at_ms).collect()
+    }
+
+    fn room(&self) -> u64 {
+        self.volume.kept_snapshots().unwrap().bytes
+    }
+}
+
+#[test]
+fn an_undo_brings_back_modes_times_links_and_holes() {
+    let folder = Folder::after(VARIED);
+    let (before, snapshot) = (folder.as_tar(), folder.snapshot(ROOM).unwrap());
+    folder.run("rm -rf a out; seq 9 > holes; mkdir out; rmdir empty; touch empty new");
+    folder.go_back(snapshot).unwrap();
+    assert_eq!((folder.as_tar(), folder.volume.used_mb()), (before, 1));
+}
+
+#[test]
+fn an_undo_brings_back_a_folder_that_is_lost() {
+    let folder = Folder::after("echo old > db");
+    let snapshot = folder.snapshot(ROOM).unwrap();
+    folder.run("rm -r ../data");
+    folder.go_back(snapshot).unwrap();
+    assert_eq!(folder.run("cat db"), b"old\n");
+}
+
+#[test]
+fn a_damaged_snapshot_changes_no_file() {
+    let folder = Folder::after("head -c 100000 /dev/urandom > db; echo old > other");
+    let snapshot = folder.snapshot(ROOM).unwrap();
+    folder.run(
+        "for pack in $(find ../snapshots/packs -size +50k); do echo x | dd of=$pack bs=1 seek=70000 conv=notrunc; done",
+    );
+    folder.run("echo new > db; echo new > other");
+    let error = folder.go_back(snapshot).unwrap_err();
+    assert!(error.to_string().ends_with("is damaged"), "{error}");
+    assert_eq!((folder.run("cat *"), folder.volume.pending_undo().unwrap()), (b"new\nnew\n".to_vec(), None));
+}
+
+#[test]
+fn files_that_may_yet_be_undone_reach_no_copy_and_no_snapshot() {
+    let folder = Folder::after("echo old > db");
+    folder.begin_undo(folder.snapshot(ROOM).unwrap());
+    folder.volume.note_trial_passed().unwrap();
+    let errors =
+        [folder.volume.scan(&Scan::default(), Writers::Running).err(), Snapshots::open(&folder.volume, ROOM).err()];
+    assert_eq!(errors.map(|error| error.unwrap().kind()), [io::ErrorKind::ResourceBusy; 2]);
+}
+
+#[test]
+fn a_small_change_among_many_files_takes_little_room() {
+    let folder = Folder::after("head -c 4000000 /dev/urandom > db; seq 3000 | xargs touch");
+    folder.snapshot(ROOM).unwrap();
+    let first = folder.room();
+    folder.run("echo x | dd of=db bs=1 seek=2000000 conv=notrunc; touch 1500a");
+    folder.snapshot(ROOM).unwrap();
+    assert!(folder.room() - first < 3 * PIECE_BYTES as u64, "{first} became {}", folder.room());
+}
+
+#[test]
+fn the_oldest_snapshots_make_room_but_not_for_one_that_would_not_fit() {
+    let folder = Folder::after("");
+    for _ in 0..4 {
+        folder.run("head -c 100000 /dev/urandom > db");
+        folder.snapshot(250_000).unwrap();
+    }
+    assert!(folder.ids() == [3, 4] && folder.room() < 250_000, "{:?} take {}", folder.ids(), folder.room());
+    folder.run("head -c 300000 /dev/urandom > db");
+    assert_eq!(folder.snapshot(250_000).unwrap_err().kind(), io::ErrorKind::StorageFull);
+    folder.go_back(3).unwrap();
+}
+
+#[test]
+fn encrypted_packs_show_no_content_and_open_only_with_their_key() {
+    let folder = tempfile::tempdir().unwrap();
+    let open = |key: u8| Packs::open(folder.path(), Some(Aead::new(&[key; 32]))).unwrap();
+    let content = [&[0; PIECE_BYTES][..], b"hush-hush", &[0; 2 * PIECE_BYTES]].concat();
+    let mut packs = open(1);
+    let blob = packs.put(&content).unwrap();
+    packs.flush().unwrap();
+    let stored = fs::read(fs::read_dir(folder.path()).unwrap().next().unwrap().unwrap().path()).unwrap();
+    assert!(!stored.windows(4).any(|word| word == b"hush"));
+    assert_eq!((open(1).get(&blob).unwrap(), open(2).get(&blob).is_err()), (content, true));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(12))]
+
+    #[test]
+    fn each_snapshot_stays_whole_when_others_go(
+        rounds in prop::collection::vec((prop::collection::vec(edit(), 1..8), any::<bool>()), 4),
+    ) {
+        let folder = Folder::after("");
+        let made = Vec::from_iter(rounds.iter().map(|(edits, goes)| {
+            folder.run(&edits.join("\n"));
+            (folder.snapshot(ROOM).unwrap(), folder.as_tar(), *goes)
+        }));
+        let gone = Vec::from_iter(made.iter().filter(|(.., goes)| *goes).map(|(id, ..)| *id));
+        Snapshots::open(&folder.volume, ROOM).unwrap().remove(&gone).unwrap();
+        for (id, files, _) in made.iter().filter(|(.., goes)| !goes) {
+            folder.go_back(*id).unwrap();
+            prop_assert_eq!(folder.as_tar(), *files);
+        }
+        prop_assert_eq!(folder.room() == 0, gone.len() == made.len());
+    }
+}
