@@ -92,6 +92,7 @@ fn a_volume_that_is_away_fails_the_backup_by_name_which_keeps_its_earlier_files(
 fn damage_and_a_wrong_password_are_found_before_anything_is_restored() {
     let (old, new) = (Site::with_secret(Plan::nodes(1)), Site::of_other_name());
     old.types(&format!("head -c 100000 /dev/urandom > {:?}", old.count_file().with_file_name("photo")));
+    old.types("embermesh action create other builtin:echo");
     old.back_up();
     let restore = new.restore_of(&old, "saved");
     let password = fs::read_to_string(old.user.home.join("password")).unwrap();
@@ -101,8 +102,10 @@ fn damage_and_a_wrong_password_are_found_before_anything_is_restored() {
     old.user.saves("password", &format!("\u{feff}{}\r\n", password.trim()));
     new.types(&format!("{restore} --check"));
     old.types("printf damage | dd of=$(ls saved/packs/*) bs=1 seek=50000 conv=notrunc");
-    expect_words(&new.user.types(1, &restore), &["nothing was changed", "saved/packs/", "is damaged"]);
+    expect_words(&new.user.types(1, &restore), &["nothing was changed", "guest/web", "saved/packs/", "is damaged"]);
     new.types("! embermesh action get web && ! embermesh secret list | grep WORD");
+    expect_words(&new.user.types(1, &format!("{restore} --skip-damaged")), &["is left out", "refused 1"]);
+    new.types("! embermesh action get web && embermesh action get other");
     old.types(&format!("rm saved/packs/*; {BACKUP}"));
     new.types(&restore);
     assert_eq!(new.about(1, "/count"), 2);
@@ -124,6 +127,22 @@ fn a_backup_that_is_killed_spoils_no_earlier_one_and_no_later_one() {
     fs::remove_file(photos).unwrap();
     (0..4).for_each(|_| drop(site.back_up()));
     site.types(&format!("{check} && [ $(du -sm saved | cut -f 1) = 1 ]"));
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_volume_that_had_outgrown_its_size_comes_back_and_a_new_mesh_does_not_push_its_backup_out() {
+    let (old, new) = (Site::with_volume(Plan::nodes(1)), Site::of_other_name());
+    old.types("embermesh volume resize web 1MiB");
+    old.types(&format!("head -c 6000000 /dev/urandom > {:?}", old.count_file().with_file_name("photo")));
+    old.back_up();
+    let backup = format!("{BACKUP} --api {}", new.mesh[1].settings.api);
+    expect_words(&old.user.types(4, &backup), &["this mesh has no apps"]);
+    let restore = new.restore_of(&old, "saved");
+    expect_words(&new.user.types(1, &restore), &["volume resize"]);
+    new.types("embermesh volume resize web 10MiB");
+    expect_words(&new.user.types(4, &restore), &["exists with other content and stays", "has the files of"]);
+    assert_eq!(new.about(1, "/count"), 2);
 }
 
 #[test]

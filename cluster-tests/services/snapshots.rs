@@ -106,10 +106,11 @@ fn a_restore_at_the_heir_goes_back_to_the_former_nodes_snapshot_and_can_be_undon
 #[test]
 #[ignore = "needs Python"]
 fn a_version_without_a_trial_gets_a_snapshot_and_a_restart_gets_none() {
-    let site = Site::with_volume(Plan::nodes(1));
+    let mut site = Site::with_volume(Plan::nodes(1).set("EMBERMESH_ENGINE_MAX_ABSENCE", "0s"));
     site.types("embermesh action restart web");
     assert_eq!(site.snapshots().len(), 1);
-    site.types("embermesh action update web --env GREETING=new");
+    site.mesh.agent(1).kill_and_restart();
+    site.types(&format!("embermesh action update web --env GREETING=new --api {}", site.mesh[1].settings.api));
     assert_eq!(site.about(1, "/count"), 2);
     assert_eq!(site.snapshots()[1]["bytes"], 1);
 }
@@ -166,8 +167,10 @@ fn a_migration_that_fills_the_disk_is_undone() {
     let place = Place::new();
     let disk = Disk::in_memory(&place, "8m");
     let site = Site::on_small_disk(&disk, Plan::nodes(1));
-    site.types("! embermesh deploy web --run 'cat /dev/zero > $EMBERMESH_VOLUME/count'");
-    assert_eq!(site.about(1, "/count"), 2);
+    let album = site.count_file().with_file_name("album");
+    site.types(&format!("head -c 100000 /dev/urandom > {album:?}"));
+    site.types("! embermesh deploy web --run 'cd $EMBERMESH_VOLUME; rm album; cat /dev/zero > count'");
+    assert_eq!((site.about(1, "/count"), album.metadata().unwrap().len()), (json!(2), 100_000));
 }
 
 #[test]

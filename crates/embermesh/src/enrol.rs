@@ -105,12 +105,16 @@ fn exit_of(error: &anyhow::Error) -> Exit {
 }
 
 fn start(Ready { settings, text, json }: Ready, args: &LaunchArgs, format: Format) -> anyhow::Result<ExitCode> {
+    // Printed first: the API key is shown only once, even if the node does not start.
+    writeln!(io::stdout(), "{}", if format == Format::Json { json.to_string() } else { text }).ok();
+    start_node(settings, args, format)
+}
+
+fn start_node(settings: Settings, args: &LaunchArgs, format: Format) -> anyhow::Result<ExitCode> {
     let config = &settings.config;
     for warning in settings::warnings(&config.node.data_dir, &args.agent) {
         eprintln!("warning: {warning}");
     }
-    // Printed first: the API key is shown only once, even if the node does not start.
-    writeln!(io::stdout(), "{}", if format == Format::Json { json.to_string() } else { text }).ok();
     if enrolled(&config.node.data_dir)?.is_some_and(|folder| folder.is_open) {
         eprintln!(
             "note: the mesh stays open to anybody until all its nodes have joined, or until `embermesh trust seal`"

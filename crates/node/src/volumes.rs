@@ -41,12 +41,13 @@ use embermesh_core::{ActionId, ActionSpec, NodeId, Time};
 use embermesh_store::volumes::{Marker, Scan, StoredVolume};
 use embermesh_types::volume::{CopyView, Place, State, VolumeView};
 use parking_lot::Mutex;
-use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard, Semaphore};
+use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use self::duties::{Chore, Failure};
+use self::pulling::Pull;
 use self::sending::Copied;
 use self::session::Session;
 use crate::actions::registry::entity::Action;
@@ -55,6 +56,7 @@ use crate::containers::Containers;
 use crate::containers::volumes::{EXIT_PATIENCE, LIST_TIMEOUT, Rest, VolumeIndex};
 use crate::context::Context;
 use crate::peers::membership::Membership;
+use crate::tenants::shared_room::SharedRoom;
 
 const MOST_OF_A_NAMESPACE: usize = 1_000;
 /// Bounds the waits that grow with a volume's size.
@@ -67,7 +69,7 @@ pub(crate) struct Volumes {
     leaving: Mutex<Weak<CancellationToken>>,
     /// Held while an offered volume moves.
     offering: Arc<AsyncMutex<()>>,
-    transfers: Arc<Semaphore>,
+    transfers: SharedRoom,
     creating: Arc<Mutex<()>>,
     actions: Arc<Actions>,
     containers: Arc<Containers>,
@@ -110,6 +112,8 @@ struct Tended {
     job: Arc<AsyncMutex<()>>,
     /// Also held for each change of the title.
     session: Arc<AsyncMutex<Option<Session>>>,
+    /// One of the present files, and one of a snapshot. They change nothing, so they run beside the session.
+    pulls: Vec<Pull>,
     pace: Pace,
     copied: Option<Copied>,
     /// When a copy's node asks whether it is still needed.
@@ -136,7 +140,7 @@ impl Volumes {
             evacuations: Mutex::default(),
             leaving: Mutex::default(),
             offering: Arc::default(),
-            transfers: Arc::new(Semaphore::new(session::AT_ONCE)),
+            transfers: SharedRoom::new(session::AT_ONCE, session::OF_NAMESPACE),
             creating: Arc::default(),
             actions,
             containers,
@@ -158,9 +162,7 @@ impl Volumes {
             others.retain(|other| other.marker.namespace == marker.namespace && other.title.role == Role::Primary);
             match others.iter().find(|other| other.marker.service == marker.service) {
                 Some(present) => Ok(present.clone()),
-                None if others.len() >= MOST_OF_A_NAMESPACE => Err(io::Error::other(format!(
-                    "the namespace has {MOST_OF_A_NAMESPACE} volumes here: delete unused ones"
-                ))),
+                None if others.len() >= MOST_OF_A_NAMESPACE => Err(too_many()),
                 None => StoredVolume::create(root, new_id(), marker, title),
             }
         };
@@ -389,6 +391,10 @@ fn place_of(volume: &StoredVolume) -> Place {
 
 fn new_id() -> String {
     Uuid::new_v4().simple().to_string()
+}
+
+fn too_many() -> io::Error {
+    io::Error::other(format!("the namespace has {MOST_OF_A_NAMESPACE} volumes here: delete unused ones"))
 }
 
 fn busy<E>(_: E) -> Error {

@@ -8,6 +8,7 @@
 //! ROOT/ID/journal       committed changes that the folders may still lack
 //! ROOT/ID/spool-*       pieces on their way
 //! ROOT/ID/snapshots     a file TIME.json for each, and their pieces in `packs`
+//! ROOT/ID/version       that of the service which has had the files last
 //! ROOT/ID/undo*.json    the snapshot to go back to, unless the revision on trial serves
 //! ```
 
@@ -34,7 +35,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use embermesh_core::volume::Title;
+use embermesh_core::volume::{Role, Title};
 use embermesh_host::data_dir::{
     create_folder_durably, is_full, overwrite, remove_durably, sync_folder_of, write_durably,
 };
@@ -48,7 +49,7 @@ pub use self::packs::Packs;
 pub use self::parts::{PartReader, part_of_pieces, parts_of_listing};
 pub use self::patch::Patch;
 pub use self::scan::{Scan, Writers};
-pub use self::snapshots::{Kept, Snapshot, Snapshots, is_disk_full};
+pub use self::snapshots::{Kept, Room, Snapshot, Snapshots, is_disk_full};
 pub use self::spool::Spool;
 pub use self::tar_writer::TarWriter;
 
@@ -130,6 +131,9 @@ impl StoredVolume {
     }
 
     pub fn set_title(&mut self, title: Title) -> io::Result<()> {
+        if self.title.role == Role::Primary && title.role != Role::Primary {
+            self.note_left_behind();
+        }
         let path = self.path.join(TITLE);
         let json = format!("{:SECTOR_BYTES$}", serde_json::to_string(&title)?);
         match write_durably(&path, json.as_bytes()) {

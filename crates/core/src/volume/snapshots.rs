@@ -4,6 +4,7 @@ use std::fmt;
 
 const DAY_MS: u64 = 86_400_000;
 const MOST_DAILY: usize = 7;
+const MOST_UNDONE: usize = 2;
 const MOST_OTHERS: usize = 10;
 /// How long a node keeps the snapshots of a volume that has moved away.
 const LEFT_BEHIND_MS: u64 = 7 * DAY_MS;
@@ -12,6 +13,9 @@ const LEFT_BEHIND_MS: u64 = 7 * DAY_MS;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
     Deployment,
+    /// A deployment that was undone.
+    #[cfg_attr(feature = "serde", serde(rename = "failed deployment"))]
+    FailedDeployment,
     Fill,
     Recovery,
     Restore,
@@ -53,6 +57,7 @@ impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Deployment => "deployment",
+            Self::FailedDeployment => "failed deployment",
             Self::Fill => "fill",
             Self::Recovery => "recovery",
             Self::Restore => "restore",
@@ -61,17 +66,19 @@ impl fmt::Display for Cause {
     }
 }
 
-/// The ids of those that go. Daily ones are counted apart, so that many deployments in a row leave them.
-pub fn expired(oldest_first: &[Taken], now_ms: u64, is_copy: bool) -> Vec<u64> {
-    let (mut daily, mut others) = (0, 0);
+/// The ids of those that go. Each kind is counted apart, so that many deployments in a row leave the others.
+/// `away_ms` is the time since the volume has moved away.
+pub fn expired(oldest_first: &[Taken], away_ms: u64) -> Vec<u64> {
+    let (mut daily, mut undone, mut others) = (0, 0, 0);
     let mut expired = Vec::new();
     for taken in oldest_first.iter().rev() {
         let (count, most) = match taken.cause {
             Cause::Daily => (&mut daily, MOST_DAILY),
+            Cause::FailedDeployment => (&mut undone, MOST_UNDONE),
             _ => (&mut others, MOST_OTHERS),
         };
         *count += 1;
-        if *count > most || (is_copy && now_ms.saturating_sub(taken.at_ms) > LEFT_BEHIND_MS) {
+        if *count > most || away_ms > LEFT_BEHIND_MS {
             expired.push(taken.at_ms);
         }
     }
@@ -99,12 +106,18 @@ mod tests {
     #[test]
     fn many_deployments_push_out_no_daily_snapshot() {
         let all = [taken(Cause::Daily, 1..=8), taken(Cause::Deployment, 11..=22)].concat();
-        assert_eq!(expired(&all, 30 * DAY_MS, false), [12, 11, 1]);
+        assert_eq!(expired(&all, 0), [12, 11, 1]);
     }
 
     #[test]
-    fn the_snapshots_that_a_move_has_left_behind_go_after_a_week() {
-        assert_eq!(expired(&taken(Cause::Fill, [0, DAY_MS]), 8 * DAY_MS, true), [0]);
+    fn failed_deployments_push_out_only_each_other() {
+        let all = [taken(Cause::Deployment, 1..=10), taken(Cause::FailedDeployment, 11..=14)].concat();
+        assert_eq!(expired(&all, 0), [12, 11]);
+    }
+
+    #[test]
+    fn the_snapshots_that_a_move_has_left_behind_go_a_week_after_it() {
+        assert_eq!([7, 8].map(|days| expired(&taken(Cause::Fill, [1, 2]), days * DAY_MS).len()), [0, 2]);
     }
 
     #[test]

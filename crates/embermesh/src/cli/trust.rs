@@ -102,6 +102,10 @@ pub(crate) struct RestoreArgs {
     #[arg(long, requires = "password_file")]
     pub(crate) overwrite: bool,
 
+    /// Leave out the apps whose code or volume is damaged in the backup, and restore the others
+    #[arg(long, requires = "password_file", conflicts_with = "check")]
+    pub(crate) skip_damaged: bool,
+
     /// Only read the whole backup, and say whether it is damaged
     #[arg(long, requires = "password_file")]
     pub(crate) check: bool,

@@ -87,7 +87,7 @@ pub(crate) fn restore_at(
         if hosts > 0 {
             trust::invite(&client, hosts, &mut output).await?;
             crate::question::await_enter(
-                "The volumes are spread over the hosts that have joined. Press Enter to restore them.",
+                "Volumes can go only to hosts that have joined. Press Enter to restore the apps.",
             );
         }
         backup.restore(&client, overwrite, &mut output).await

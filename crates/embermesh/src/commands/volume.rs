@@ -2,7 +2,7 @@
 
 pub(super) mod pieces;
 mod recover;
-mod snapshots;
+pub(super) mod snapshots;
 mod tar;
 
 use std::time::Duration;
@@ -172,7 +172,7 @@ async fn resize(
     size_mb: u64,
     output: &mut Output<'_>,
 ) -> Result<Exit, CommandError> {
-    let VolumeView { namespace, service, used_mb, .. } = find(client, args).await?;
+    let VolumeView { namespace, service, used_mb, state, .. } = find(client, args).await?;
     if let Some(used_mb) = used_mb.filter(|used_mb| *used_mb > size_mb) {
         return Err(CommandError::Usage(format!(
             "the volume holds {} already: give more than that",
@@ -188,6 +188,12 @@ async fn resize(
     settings["volume"]["size_mb"] = size_mb.into();
     let change = json!({"exec": code::service_exec(settings, None, None)?});
     let name = ActionName { namespace, name: service };
+    // No trial could pass without the files.
+    if state == State::Away {
+        let answer = client.put(&format!("{}?overwrite=true&code=false", action::path(&name)), &change).await?;
+        output.answer(&answer.body, || format!("the volume of {} may hold {}", name.name, human_mb(size_mb)))?;
+        return Ok(Exit::Ok);
+    }
     let answer = client.send(Method::PUT, &deploy::path("deploy", &name), Some(&change), PATIENCE).await?;
     deploy::show(answer, client, None, output).await
 }

@@ -6,15 +6,20 @@ use std::process::ExitCode;
 use anyhow::{Context as _, ensure};
 use embermesh_host::local_nodes::{self, LocalNode, running_on};
 
-use super::{Usage, restore_identity, start};
+use super::{Usage, restore_identity, start, start_node};
 use crate::cli::trust::RestoreArgs;
 use crate::cli::{AgentArgs, TargetArgs};
 use crate::commands::{self, CheckedBackup};
 use crate::{host_node, question, restoration, settings};
 
 pub(super) fn restore(args: &RestoreArgs, password_file: &Path, target: &TargetArgs) -> anyhow::Result<ExitCode> {
-    let backup = CheckedBackup::open(&args.file, password_file, args.service.as_ref())?;
-    eprintln!("{} is whole", backup.path.display());
+    let elsewhere = "`restore` works on the host of a node, so it takes neither --context nor --auth";
+    ensure!(target.context.is_none() && target.auth.is_none(), Usage(elsewhere.to_owned()));
+    let backup = CheckedBackup::open(args, password_file)?;
+    backup.damaged.iter().for_each(|damage| eprintln!("warning: {damage}, so that is left out"));
+    if backup.damaged.is_empty() {
+        eprintln!("{} is whole", backup.path.display());
+    }
     if args.check {
         return Ok(ExitCode::SUCCESS);
     }
@@ -33,15 +38,24 @@ pub(super) fn restore(args: &RestoreArgs, password_file: &Path, target: &TargetA
     let others = identity.members().len().saturating_sub(1);
     // The members have newer data than the backup, which would also bring back what was deleted.
     let has_survivors = restoration::has_survivors(&identity) || !args.launch.agent.join.is_empty();
+    if !has_survivors && others > 0 {
+        eprintln!(
+            "warning: no member of the backup answers, so all count as lost. If one is only stopped, start it first: \
+             otherwise the backup takes the place of its newer data"
+        );
+    }
     let ready = restore_identity(args, identity, Some(backup.age_marks()), has_survivors)?;
     let data_dir = ready.settings.config.node.data_dir.clone();
     if has_survivors || args.launch.foreground {
         eprintln!(
             "note: this restores only the identity. For what the mesh lacks, repeat the command once the node runs"
         );
+        // Its lock would keep all later backups out.
+        drop(backup);
         return start(ready, &args.launch, target.format);
     }
-    start(ready, &args.launch, target.format)?;
+    eprintln!("{}", ready.text);
+    start_node(ready.settings, &args.launch, target.format)?;
     let node = running_on(&data_dir).context("the node has ended: see its log, and repeat this command")?;
     commands::restore_at(&node, target, &backup, args.overwrite, others.max(1))
 }
@@ -49,9 +63,13 @@ pub(super) fn restore(args: &RestoreArgs, password_file: &Path, target: &TargetA
 /// The one of that data folder, else the one at that address, else the one that other commands would call.
 fn running_node(args: &AgentArgs) -> anyhow::Result<Option<LocalNode>> {
     let own = running_on(&settings::resolve(args)?.node.data_dir);
+    // A node that listens on all addresses is called at another one.
+    let has_port = |node: &LocalNode, api: &str| api.ends_with(&format!(":{}", node.api.port()));
     Ok(match &args.api {
         _ if args.data_dir.is_some() || args.config.is_some() => own,
-        Some(api) => local_nodes::running().into_iter().find(|node| node.api.to_string() == *api),
+        Some(api) => own
+            .filter(|own| has_port(own, api))
+            .or_else(|| local_nodes::running().into_iter().find(|node| node.api.to_string() == *api)),
         None => own.map_or_else(|| host_node::find(false).map_err(Usage), |own| Ok(Some(own)))?,
     })
 }

@@ -63,8 +63,6 @@ struct Mount {
     rest: Rest,
     used_mb: Option<u64>,
     measured_in: Option<Rest>,
-    /// That of the last container, if it was published.
-    last_version: Option<String>,
     /// A revision whose changes can't be undone, and why.
     no_undo: Option<(String, String)>,
     /// Whether a container has started since the files were replaced, or else why the last has not.
@@ -204,11 +202,6 @@ impl Containers {
     pub(crate) fn note_volume_changed(&self, id: &str) {
         self.mounts.with(id, Mount::note_change);
         self.mounts.index.note_change(id);
-    }
-
-    /// Another node has had the volume, and has made the snapshots before its deployments.
-    pub(crate) fn note_volume_arrived(&self, id: &str) {
-        self.mounts.with(id, |it| it.last_version = None);
     }
 
     pub(super) fn note_start_on_volume(&self, container: u64, outcome: Result<(), String>) {

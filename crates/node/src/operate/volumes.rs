@@ -63,7 +63,7 @@ impl Operations {
         let service = Arc::new(service.clone());
         let best = match self.containers.switches_from(&service) {
             Some(_) => self.trial_nodes(&service).into_iter().next(),
-            None => self.node_for_volume(&service),
+            None => self.node_for_volume(&service, &[]),
         };
         let node = best.ok_or_else(|| self.no_node_for_volume(&service))?;
         let command =
@@ -201,9 +201,10 @@ impl Operations {
         self.volumes.check_has_no_last_copy().await.map_err(|why| OperatorError::Conflict(no_leave(why)))
     }
 
-    fn node_for_volume(&self, service: &Arc<Action>) -> Option<NodeId> {
+    /// Those where it has `failed` count as full.
+    fn node_for_volume(&self, service: &Arc<Action>, failed: &[&NodeId]) -> Option<NodeId> {
         let spec = self.actions.catalog().spec(service);
-        let mut pinned_mb = BTreeMap::new();
+        let mut pinned_mb = BTreeMap::from_iter(failed.iter().map(|&node| (node.clone(), u64::from(u32::MAX))));
         for other in self.actions.registry().all::<Action>(|action| action.volume().is_some()) {
             if let Some(place) = other.volume().and_then(|volume| volume.place) {
                 *pinned_mb.entry(NodeId::new(&place.node)).or_default() += other.limits.memory;

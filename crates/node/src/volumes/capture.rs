@@ -109,7 +109,11 @@ impl<'v> Capture<'v> {
     pub(super) async fn keep_scan(&self) -> io::Result<()> {
         let scan = self.scan.clone();
         let epoch = self.volumes.context.epoch().0;
-        self.volumes.on_disk(self.volume, move |volume| Ok(volume.keep_scan(epoch, &scan))).await
+        let keep = move |volume: &StoredVolume| {
+            volume.keep_scan(epoch, &scan);
+            Ok(())
+        };
+        self.volumes.on_disk(self.volume, keep).await
     }
 
     async fn frozen_pass(&mut self, sink: Sink<'_>, most_bytes: u64) -> Result<(), Error> {

@@ -100,6 +100,7 @@ impl Volumes {
 
     fn tidy(&self) {
         self.by_id.lock().retain(|id, it| {
+            it.pulls.retain(|pull| !pull.is_abandoned());
             let is_open = it.session.try_lock().is_ok_and(|mut session| {
                 session.take_if(|session| session.is_abandoned());
                 session.is_some()
@@ -141,7 +142,9 @@ impl Volumes {
     }
 
     fn expired_of(&self, folder: &Folder) -> Vec<u64> {
-        expired(&folder.snapshots.taken(), self.context.wall_ms(), folder.volume.title.role == Role::Copy)
+        let left_at = folder.snapshots.changed_at.filter(|_| folder.volume.title.role == Role::Copy);
+        let away = left_at.and_then(|left_at| left_at.elapsed().ok()).unwrap_or_default();
+        expired(&folder.snapshots.taken(), away.as_millis() as u64)
     }
 
     fn begin_chore(self: &Arc<Self>, folder: &Arc<Folder>, places: &SharedRoom) -> Result<(), NoPlace> {

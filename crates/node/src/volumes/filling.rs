@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use embermesh_core::volume::Title;
 use embermesh_core::volume::snapshots::Cause;
+use embermesh_core::volume::{Objection, Role, Title};
 use embermesh_proto::v1::{BeginFill, TarPart};
-use embermesh_store::volumes::{Listing, Marker, PartReader, Spool, StoredVolume, Writers};
+use embermesh_store::volumes::{Listing, Marker, PartReader, Room, Spool, StoredVolume, Writers};
 use tokio::time::{sleep, timeout};
 
 use super::session::{Session, Transfer, check_offset};
-use super::{Error, VolumeKey, Volumes};
+use super::{Error, MOST_OF_A_NAMESPACE, VolumeKey, Volumes, too_many};
 use crate::actions::ActionError;
 use crate::actions::registry::entity::Action;
 use crate::services::queue::try_for_slot;
@@ -41,7 +41,7 @@ impl Volumes {
             self.check_primary(&volume)?;
         }
         self.spec_of(&volume)?;
-        let place = self.place_for_transfer()?;
+        let place = self.place_for_transfer(key)?;
         self.edit(key, move |volume, session| {
             let upload = Upload {
                 spool: volume.new_spool()?,
@@ -85,9 +85,10 @@ impl Volumes {
             self.revive(&volume, wanted, spool).await.map(|()| None)?
         } else {
             self.check_primary(&volume)?;
-            self.containers.store_ahead(&volume, size_mb, None).await.ok();
+            let room = Room::of_volume(size_mb).before(&wanted, &spool);
+            self.containers.store_ahead(&volume, room).await.ok();
             let _hold = self.hold(&volume).await?;
-            let before = self.containers.take_snapshot(&volume, size_mb, Cause::Fill, None).await;
+            let before = self.containers.take_snapshot(&volume, room, Cause::Fill, None).await;
             let had_content = self.replace_files(&volume, wanted, spool).await?;
             before.ok().filter(|_| had_content)
         };
@@ -110,6 +111,16 @@ impl Volumes {
 
     /// The folder has the title of an empty copy until it is filled, so no service starts on it.
     async fn create_for_lost(&self, key: &VolumeKey, service: String) -> Result<(), Error> {
+        if self.is_evacuated() {
+            return Err(Objection::Draining.into());
+        }
+        let mut others = self.index().all();
+        others.retain(|it| it.volume.marker.namespace == key.namespace && it.volume.id != key.id);
+        if others.iter().filter(|it| it.volume.title.role != Role::Copy || it.volume.title.awaits_copy()).count()
+            >= MOST_OF_A_NAMESPACE
+        {
+            return Err(too_many().into());
+        }
         self.actions.look_up_at_peers(&key.namespace, &service).await;
         let entry = self.actions.registry().get_as::<Action>(&key.namespace, &service).map_err(ActionError::from)?;
         let named = entry.volume().and_then(|it| Some((it.place.filter(|place| place.id == key.id)?, it.paths)));
@@ -156,7 +167,9 @@ impl Volumes {
         };
         let failed =
             |outcome: &str| Error::Other(format!("the service does not start on these files, {outcome}. {error}"));
-        let Some(before) = before else { return Err(failed("which the volume now has")) };
+        let Some(before) = before else {
+            return Err(failed("which the volume now has, since no snapshot has earlier ones"));
+        };
         let _hold = self.hold(&volume).await?;
         // A later start has succeeded, and may have served someone.
         if self.containers.start_on_volume(&key.id) == Some(Ok(())) {
@@ -203,7 +216,8 @@ impl Upload {
     fn into_files(self, volume: &StoredVolume, most_bytes: u64) -> Result<(Listing, Spool), Error> {
         let Some(parts) = self.parts else { return Ok(volume.read_tar(&self.spool, most_bytes)?) };
         let listing = parts.into_listing()?;
-        if listing.bytes() > most_bytes { Err(too_large()) } else { Ok((listing, self.spool)) }
+        // A backup may have a volume that had outgrown its size.
+        if listing.bytes() / MOST_TAR_FACTOR > most_bytes { Err(too_large()) } else { Ok((listing, self.spool)) }
     }
 }
 

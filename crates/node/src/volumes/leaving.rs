@@ -25,7 +25,8 @@ impl Volumes {
     pub(crate) fn irreplaceable(&self) -> Vec<String> {
         let mut all = self.index().all();
         all.retain(|it| self.is_primary(&it.volume) || is_whole_copy(&it.volume));
-        all.retain(|it| self.copiers_of(&it.volume).is_ok_and(|peers| peers.len() < 2));
+        // The volume of a deleted service gets no new copy.
+        all.retain(|it| self.copiers_of(&it.volume).map_or(is_whole_copy(&it.volume), |peers| peers.len() < 2));
         all.iter().map(|it| service_id(&it.volume).to_string()).collect()
     }
 

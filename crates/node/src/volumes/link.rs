@@ -117,7 +117,7 @@ impl Volumes {
             Step::Fill(checks) => Box::pin(self.fill(key, session, checks)).await?,
             Step::BeginFill(begin) => reply.session = self.begin_fill(key, begin).await?,
             Step::Pull(snapshot) => reply.session = self.begin_pull(key, snapshot).await?,
-            Step::Known(hashes) => self.add_known(key, session, hashes).await?,
+            Step::Known(hashes) => self.add_known(key, session, &hashes)?,
             Step::PullPart(number) => reply.data = self.pull_part(key, session, number).await?,
             Step::Snapshots(_) => reply.data = json!(self.snapshots(key).await?).to_string().into(),
             Step::Restore(from) => reply.data = json!(Box::pin(self.restore(key, from)).await?).to_string().into(),

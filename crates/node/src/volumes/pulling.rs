@@ -11,11 +11,13 @@ use embermesh_store::volumes::{
 };
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, mpsc};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
+use uuid::Uuid;
 
 use super::capture::{Capture, Sink};
-use super::session::{Session, Transfer, check_offset};
+use super::session::{IDLE, Session, check_offset};
 use super::{Error, VolumeKey, Volumes};
+use crate::tenants::shared_room::Taken;
 
 const PARTS_AHEAD: usize = 4;
 /// A caller that reads nothing for so long loses its pull, which keeps copies and moves waiting.
@@ -27,9 +29,13 @@ const MOST_KNOWN: usize = MAX_LISTING_BYTES / size_of::<Hash>();
 /// With whether it is the last.
 type Part = Result<(Bytes, bool), Error>;
 
+/// Dropping it ends its stream.
 pub(super) struct Pull {
+    number: u64,
+    namespace: String,
+    used_at: Instant,
     /// `None` once the first part has been asked for.
-    unbegun: Option<(Parts, HashSet<Hash>)>,
+    unbegun: Option<(Parts, HashSet<Hash>, Taken)>,
     /// 0 for the present files.
     snapshot: u64,
     parts: Arc<AsyncMutex<mpsc::Receiver<Part>>>,
@@ -44,40 +50,57 @@ impl Parts {
     }
 }
 
+impl Pull {
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.used_at.elapsed() > IDLE
+    }
+}
+
 impl Volumes {
+    /// Ends the last one of its kind, whose caller may have been killed.
     pub(super) async fn begin_pull(&self, key: &VolumeKey, snapshot: u64) -> Result<u64, Error> {
+        self.open(key).await?;
         let (sender, receiver) = mpsc::channel(PARTS_AHEAD);
-        let unbegun = Some((Parts(sender), HashSet::new()));
-        let pull = Pull { unbegun, snapshot, parts: Arc::new(receiver.into()), next_part: 0 };
-        let place = self.place_for_transfer()?;
-        self.edit(key, |_, session| Ok(Session::begin(session, Transfer::Pull(pull), Some(place)))).await
+        let number = Uuid::new_v4().as_u64_pair().1;
+        self.tended(&key.id, |it| {
+            it.pulls.retain(|last| (last.snapshot == 0) != (snapshot == 0));
+            it.pulls.push(Pull {
+                number,
+                namespace: key.namespace.clone(),
+                used_at: Instant::now(),
+                unbegun: Some((Parts(sender), HashSet::new(), self.place_for_transfer(key)?)),
+                snapshot,
+                parts: Arc::new(receiver.into()),
+                next_part: 0,
+            });
+            Ok(number)
+        })
     }
 
-    pub(super) async fn add_known(&self, key: &VolumeKey, number: u64, hashes: Vec<u8>) -> Result<(), Error> {
-        self.edit(key, move |_, session| {
-            let Some(Transfer::Pull(Pull { unbegun: Some((_, known)), .. })) = Session::find(session, number) else {
-                return Err(Session::lost());
-            };
+    pub(super) fn add_known(&self, key: &VolumeKey, number: u64, hashes: &[u8]) -> Result<(), Error> {
+        self.with_pull(key, number, |pull| {
+            let (_, known, _) = pull.unbegun.as_mut().ok_or_else(Session::lost)?;
             // Further ones are only sent again.
             known.extend(hashes.as_chunks().0.iter().take(MOST_KNOWN.saturating_sub(known.len())));
             Ok(())
         })
-        .await
     }
 
     pub(super) async fn pull_part(self: &Arc<Self>, key: &VolumeKey, number: u64, part: u64) -> Result<Bytes, Error> {
-        let found = self.edit(key, move |_, session| {
-            let Some(Transfer::Pull(pull)) = Session::find(session, number) else { return Err(Session::lost()) };
+        let (parts, unbegun, snapshot) = self.with_pull(key, number, |pull| {
             check_offset(part, pull.next_part)?;
             pull.next_part += 1;
             Ok((pull.parts.clone(), pull.unbegun.take(), pull.snapshot))
-        });
-        let (parts, unbegun, snapshot) = found.await?;
-        if let Some((parts, known)) = unbegun {
+        })?;
+        if let Some((parts, known, place)) = unbegun {
             let (volumes, key) = (self.clone(), key.clone());
             self.context.lifecycle().for_one_call(Box::pin(async move {
-                if let Err(error) = volumes.stream(&key, snapshot, known, &parts).await {
-                    parts.0.send_timeout(Err(error), READ_PATIENCE).await.ok();
+                let _place = place;
+                tokio::select! {
+                    Err(error) = volumes.stream(&key, snapshot, known, &parts) => {
+                        parts.0.send_timeout(Err(error), READ_PATIENCE).await.ok();
+                    }
+                    () = parts.0.closed() => {}
                 }
             }));
         }
@@ -86,9 +109,23 @@ impl Volumes {
         };
         let next = next.unwrap_or_else(|| Err(Session::lost()));
         if !matches!(next, Ok((_, false))) {
-            self.edit(key, move |_, session| Ok(drop(Session::end(session, number)))).await?;
+            self.tended(&key.id, |it| it.pulls.retain(|pull| pull.number != number));
         }
         Ok(next?.0)
+    }
+
+    fn with_pull<T>(
+        &self,
+        key: &VolumeKey,
+        number: u64,
+        work: impl FnOnce(&mut Pull) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        self.tended(&key.id, |it| {
+            let pull = it.pulls.iter_mut().find(|pull| pull.number == number && pull.namespace == key.namespace);
+            let pull = pull.ok_or_else(Session::lost)?;
+            pull.used_at = Instant::now();
+            work(pull)
+        })
     }
 
     async fn stream(&self, key: &VolumeKey, snapshot: u64, known: HashSet<Hash>, parts: &Parts) -> Result<(), Error> {

@@ -10,7 +10,7 @@ use embermesh_core::history::Fact;
 use embermesh_core::volume::snapshots::Cause;
 use embermesh_core::volume::{Objection, Replica, Role, Term, Title};
 use embermesh_proto::v1::{BeginCopy, CommitCopy, VolumeChanges, VolumeGift};
-use embermesh_store::volumes::{Listing, Marker, Scan, StoredVolume, Writers};
+use embermesh_store::volumes::{Listing, Marker, Room, Scan, StoredVolume, Writers};
 
 use super::duties::ASK_AFTER_US;
 use super::session::{Session, Transfer};
@@ -84,7 +84,6 @@ impl Volumes {
         });
         committed.await?;
         self.containers.note_volume_changed(&key.id);
-        self.containers.note_volume_arrived(&key.id);
         self.tended(&key.id, |it| it.asks_at = self.now() + ASK_AFTER_US);
         if commit.is_last && self.would_give_away(key) { Err(Objection::Draining.into()) } else { Ok(()) }
     }
@@ -120,6 +119,11 @@ impl Volumes {
         let at_giver = Replica { node: NodeId::new(&gift.giver), as_of_ms: gift.as_of_ms };
         // The giver has a copy, and another would delay the start.
         self.note_copy(&key.id, self.now(), false);
+        let copy = self.open(key).await?;
+        if copy.title.role != Role::Primary {
+            // The giver has made the snapshots before its deployments.
+            self.containers.set_last_version(&copy, self.containers.published_version(&copy)).await;
+        }
         let volume = self.retitle(key, |title| title.taken(term, at_giver)).await?;
         if self.is_primary(&volume) {
             self.context.record_history(Fact::VolumeTaken { giver: NodeId::new(&gift.giver) });
@@ -132,12 +136,15 @@ impl Volumes {
     pub(super) async fn recover(self: &Arc<Self>, key: &VolumeKey, generation: u64) -> Result<(), Error> {
         let own = self.context.id().clone();
         let copy = self.open(key).await?;
-        let size_mb = self.size_mb(&copy);
-        self.containers.store_ahead(&copy, size_mb, None).await.ok();
+        let room = Room::of_volume(self.size_mb(&copy));
+        self.containers.store_ahead(&copy, room).await.ok();
         let fence = self.containers.fence_volume(&copy, EXIT_PATIENCE).await;
         let volume = self.retitle(key, move |title| title.recovered(&own, generation)).await?;
         let snapshot = match fence {
-            Ok(_fence) => self.containers.take_snapshot(&volume, size_mb, Cause::Recovery, None).await,
+            Ok(_fence) => {
+                self.containers.set_last_version(&volume, self.containers.published_version(&volume)).await;
+                self.containers.take_snapshot(&volume, room, Cause::Recovery, None).await
+            }
             Err(error) => Err(error),
         };
         if let Err(error) = snapshot {

@@ -4,35 +4,34 @@ use std::time::Duration;
 
 use embermesh_core::volume::Term;
 use embermesh_store::volumes::{Scan, Spool, TarWriter};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::filling::Upload;
-use super::pulling::Pull;
-use super::{Error, LONGEST_JOB, Volumes};
+use super::{Error, LONGEST_JOB, VolumeKey, Volumes};
+use crate::tenants::shared_room::Taken;
 
 /// Each transfer but a copy takes memory and disk until it ends, or has been idle for so long.
-pub(super) const AT_ONCE: usize = 4;
-const IDLE: Duration = Duration::from_secs(300);
+pub(super) const AT_ONCE: u32 = 6;
+pub(super) const OF_NAMESPACE: u32 = 4;
+pub(super) const IDLE: Duration = Duration::from_secs(300);
 
 pub(super) struct Session {
     number: u64,
     used_at: Instant,
     transfer: Transfer,
-    place: Option<OwnedSemaphorePermit>,
+    place: Option<Taken>,
 }
 
 pub(super) enum Transfer {
     Copy { term: Term, present: Scan, spool: Spool },
     Save { writer: Box<TarWriter>, spool: Spool, offset: u64 },
-    Pull(Pull),
     Fill(Upload),
 }
 
 impl Session {
     /// Ends the last one. Returns the number.
-    pub(super) fn begin(open: &mut Option<Self>, transfer: Transfer, place: Option<OwnedSemaphorePermit>) -> u64 {
+    pub(super) fn begin(open: &mut Option<Self>, transfer: Transfer, place: Option<Taken>) -> u64 {
         open.insert(Self { number: Uuid::new_v4().as_u64_pair().1, used_at: Instant::now(), transfer, place }).number
     }
 
@@ -42,7 +41,7 @@ impl Session {
         Some(&mut session.transfer)
     }
 
-    pub(super) fn end(open: &mut Option<Self>, number: u64) -> Option<(Transfer, Option<OwnedSemaphorePermit>)> {
+    pub(super) fn end(open: &mut Option<Self>, number: u64) -> Option<(Transfer, Option<Taken>)> {
         open.take_if(|session| session.number == number).map(|session| (session.transfer, session.place))
     }
 
@@ -57,9 +56,9 @@ impl Session {
 }
 
 impl Volumes {
-    pub(super) fn place_for_transfer(&self) -> Result<OwnedSemaphorePermit, Error> {
-        let full = |_| Error::Other(format!("{AT_ONCE} saves or fills are under way: try again in some minutes"));
-        self.transfers.clone().try_acquire_owned().map_err(full)
+    pub(super) fn place_for_transfer(&self, key: &VolumeKey) -> Result<Taken, Error> {
+        let full = || Error::Other(format!("{OF_NAMESPACE} saves or fills are under way: try again in some minutes"));
+        self.transfers.try_take_one(&key.namespace).ok_or_else(full)
     }
 }
 

@@ -7,7 +7,7 @@ use embermesh_core::NodeId;
 use embermesh_core::volume::snapshots::{Cause, Taken};
 use embermesh_proto::v1::RestoreSnapshot;
 use embermesh_proto::v1::volume_request::Step;
-use embermesh_store::volumes::{Hash, Listing, PartReader, Snapshot, Spool, StoredVolume, Writers};
+use embermesh_store::volumes::{Hash, Listing, PartReader, Room, Snapshot, Spool, StoredVolume, Writers};
 use embermesh_types::volume::{MAX_PART_BYTES, Restored, SnapshotList, SnapshotView};
 use parking_lot::Mutex;
 use tokio::time::timeout;
@@ -32,20 +32,20 @@ impl Volumes {
 
     /// The caller holds the volume's job.
     pub(super) async fn take_daily(&self, volume: &StoredVolume) -> Result<(), Error> {
-        let open = self.containers.store_ahead(volume, self.size_mb(volume), None).await?;
+        let open = self.containers.store_ahead(volume, Room::of_volume(self.size_mb(volume))).await?;
         let known = open.snapshots.packs.hashes();
         let open = Arc::new(Mutex::new(open));
         let mut capture = Capture::new(self, volume, self.last_scan(volume).await?, Listing::default(), known);
         capture.take(Sink::Snapshots(&open)).await?;
         let taken = Taken { at_ms: capture.as_of_ms, cause: Cause::Daily };
-        let (scan, version) = (capture.scan, self.containers.version_with(volume));
+        let (scan, version) = (capture.scan, self.containers.published_version(volume));
         self.on_disk(volume, move |_| open.lock().snapshots.keep(&scan.listing, taken, version)).await?;
         Ok(())
     }
 
     pub(super) async fn remove_snapshots(&self, volume: &StoredVolume, ids: Vec<u64>) -> Result<(), Error> {
         self.containers.await_settled(volume).await?;
-        let mut open = self.containers.open_snapshots(volume, 0).await?;
+        let mut open = self.containers.open_snapshots(volume, Room::default()).await?;
         let remove = move |_: &StoredVolume| {
             let open = &mut open;
             open.snapshots.remove(&ids)
@@ -57,13 +57,13 @@ impl Volumes {
         let (volume, _job) = self.begin_job(key).await?;
         self.check_primary(&volume)?;
         self.spec_of(&volume)?;
-        let size_mb = self.size_mb(&volume);
+        let room = Room { pinned: Some(from.snapshot), ..Room::of_volume(self.size_mb(&volume)) };
         let spool = self.on_disk(&volume, StoredVolume::new_spool).await?;
-        let (_, spool) = self.fetch_snapshot(&volume, &from, spool, Writers::Running).await?;
-        self.containers.store_ahead(&volume, size_mb, Some(from.snapshot)).await.ok();
+        let (wanted, spool) = self.fetch_snapshot(&volume, &from, spool, Writers::Running).await?;
+        self.containers.store_ahead(&volume, room.before(&wanted, &spool)).await.ok();
         let _hold = self.hold(&volume).await?;
         let (wanted, spool) = self.fetch_snapshot(&volume, &from, spool, Writers::Gone).await?;
-        let undo = self.containers.take_snapshot(&volume, size_mb, Cause::Restore, None).await;
+        let undo = self.containers.take_snapshot(&volume, room.before(&wanted, &spool), Cause::Restore, None).await;
         let has_files = self.on_disk(&volume, |volume| Ok(volume.has_folders())).await?;
         if let Some(error) = undo.as_ref().err().filter(|_| has_files && !from.force) {
             return Err(Error::Other(format!(

@@ -96,15 +96,19 @@ impl StoredVolume {
     ) -> io::Result<()> {
         self.forget_scan();
         let of_kind = |kind| files.iter().filter(move |file| Kind::of(file) == Some(kind));
-        for folder in of_kind(Kind::Folder) {
-            at(&self.path, &folder.path, make_folder)?;
+        // What gives room back comes first, since the disk may be full.
+        for file in of_kind(Kind::Folder).chain(of_kind(Kind::File)) {
+            if_present(at(&self.path, &file.path, |path| unlock_and_shorten(path, file)))?;
         }
-        // A path that has become a folder was replaced just now.
+        // A path that becomes a folder is replaced below.
         let is_folder_now = |path| {
             files.binary_search_by(|it| it.path.cmp(path)).is_ok_and(|at| Kind::of(&files[at]) == Some(Kind::Folder))
         };
         for path in removed.iter().filter(|path| !is_folder_now(*path)) {
             if_present(at(&self.path, path, remove))?;
+        }
+        for folder in of_kind(Kind::Folder) {
+            at(&self.path, &folder.path, make_folder)?;
         }
         for file in of_kind(Kind::File) {
             at(&self.path, &file.path, |path| write_file(path, file, &mut read))?;
@@ -183,6 +187,19 @@ fn remove(path: &Path) -> io::Result<()> {
         Some(found) if found.is_dir() => remove_tree(path),
         Some(_) => fs::remove_file(path),
         None => Ok(()),
+    }
+}
+
+fn unlock_and_shorten(path: &Path, wanted: &VolumeFile) -> io::Result<()> {
+    let found = path.symlink_metadata()?;
+    match Kind::of(wanted) {
+        Some(Kind::Folder) if found.is_dir() => fs::set_permissions(path, Permissions::from_mode(0o700)),
+        // Another name of the file may be about to get its own content.
+        Some(Kind::File) if found.is_file() && found.nlink() == 1 && found.len() > wanted.size => {
+            fs::set_permissions(path, Permissions::from_mode(0o600))?;
+            File::options().write(true).open(path)?.set_len(wanted.size)
+        }
+        _ => Ok(()),
     }
 }
 

@@ -33,6 +33,7 @@ pub struct Packs {
     places: HashMap<Hash, Place>,
     next: Unwritten,
     written_bytes: u64,
+    damaged: Option<PathBuf>,
     last_read: Option<(Uuid, File)>,
     compressor: zstd::bulk::Compressor<'static>,
     decompressor: zstd::bulk::Decompressor<'static>,
@@ -62,6 +63,7 @@ impl Packs {
             places: HashMap::new(),
             next: Unwritten::new(),
             written_bytes: 0,
+            damaged: None,
             last_read: None,
             compressor: zstd::bulk::Compressor::new(ZSTD_LEVEL)?,
             decompressor: zstd::bulk::Decompressor::new()?,
@@ -98,6 +100,11 @@ impl Packs {
     /// Since it was opened.
     pub fn written_bytes(&self) -> u64 {
         self.written_bytes
+    }
+
+    /// A pack in which a read has found damage. Its pieces still count as being here.
+    pub fn damaged(&self) -> Option<&Path> {
+        self.damaged.as_deref()
     }
 
     /// The piece is on the disk, and can be read, after the next [`Self::flush`].
@@ -142,8 +149,10 @@ impl Packs {
             (&COMPRESSED, rest) => self.decompressor.decompress(rest, PIECE_BYTES).ok(),
             (_, rest) => Some(rest.to_vec()),
         });
-        let piece = piece.filter(|piece| hash_of(piece) == *hash);
-        piece.map(Bytes::from).ok_or_else(|| invalid(format!("{} is damaged", self.path_of(pack).display())))
+        piece.filter(|piece| hash_of(piece) == *hash).map(Bytes::from).ok_or_else(|| {
+            let path = self.path_of(pack);
+            invalid(format!("{} is damaged", self.damaged.insert(path).display()))
+        })
     }
 
     /// Reads all these pieces, in their order on the disk.

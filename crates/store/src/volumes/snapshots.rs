@@ -1,23 +1,27 @@
 //! The earlier states of a volume's files that its node keeps. Each is a listing, whose pieces they share.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use embermesh_core::volume::snapshots::{Cause, Taken};
 use embermesh_host::data_dir::{create_folder_durably, is_full, sync_folder_of, write_durably};
 use serde::{Deserialize, Serialize};
 
-use super::StoredVolume;
 use super::beneath::if_present;
 use super::blobs::{Blob, Live};
 use super::listing::{Listing, PIECES_PER_BATCH};
 use super::packs::{Packs, names_in};
+use super::{LEAST_FILE_BYTES, Spool, StoredVolume};
 use crate::bundles::room::Disk;
 
 /// Snapshots leave this to the programs, beside the store's reserve; a tenth of a small disk.
 const MARGIN_BYTES: u64 = 5 << 30;
+/// A volume's snapshots may take so many times its size.
+const ROOM_FACTOR: u64 = 2;
+const VERSION: &str = "version";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
@@ -36,22 +40,43 @@ pub struct Kept {
     pub oldest_first: Vec<Snapshot>,
     /// The room that they take together.
     pub bytes: u64,
+    /// When the last came or went, or the volume has moved away.
+    pub changed_at: Option<SystemTime>,
+}
+
+/// What a volume's snapshots may take.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Room {
+    pub most_bytes: u64,
+    /// What they leave free of the disk, if not the margin.
+    pub spare_bytes: Option<u64>,
+    /// The one that does not go for want of room.
+    pub pinned: Option<u64>,
 }
 
 /// Adds and removes the snapshots of a folder. There may be only one at a time.
 #[derive(Debug)]
 pub struct Snapshots {
-    /// The one that does not go for want of room.
-    pub pinned: Option<u64>,
     pub packs: Packs,
     oldest_first: Vec<Snapshot>,
-    most_bytes: u64,
+    room: Room,
     volume: StoredVolume,
 }
 
 /// Whether the disk has no more left than the store's reserve.
 pub fn is_disk_full(folder: &Path) -> bool {
     Disk::at(folder).is_ok_and(|disk| disk.usable_bytes == 0)
+}
+
+impl Room {
+    pub fn of_volume(size_mb: u64) -> Self {
+        Self { most_bytes: size_mb.saturating_mul(ROOM_FACTOR << 20), ..Self::default() }
+    }
+
+    /// The only copy of the files that these replace is worth the margin.
+    pub fn before(self, wanted: &Listing, spool: &Spool) -> Self {
+        Self { spare_bytes: Some(spool.bytes() + wanted.count() as u64 * LEAST_FILE_BYTES), ..self }
+    }
 }
 
 impl Kept {
@@ -71,7 +96,39 @@ impl StoredVolume {
         kept.oldest_first.sort_by_key(|snapshot: &Snapshot| snapshot.taken.at_ms);
         let packs = names_in(&self.packs_folder())?;
         kept.bytes = packs.iter().flat_map(|name| self.packs_folder().join(name).metadata()).map(|it| it.len()).sum();
+        kept.changed_at = self.snapshots_folder().metadata().and_then(|folder| folder.modified()).ok();
         Ok(kept)
+    }
+
+    /// That of the service which has had the files last, if this node knows it.
+    pub fn last_version(&self) -> Option<String> {
+        fs::read_to_string(self.path.join(VERSION)).ok()
+    }
+
+    /// If it can't be written, it is unknown.
+    pub fn set_last_version(&self, version: Option<&str>) {
+        let file = self.path.join(VERSION);
+        if self.last_version().as_deref() != version
+            && version.is_none_or(|version| write_durably(&file, version.as_bytes()).is_err())
+        {
+            fs::remove_file(file).ok();
+        }
+    }
+
+    /// The time for which the snapshots stay counts from now.
+    pub(super) fn note_left_behind(&self) {
+        File::open(self.snapshots_folder()).and_then(|folder| folder.set_modified(SystemTime::now())).ok();
+    }
+
+    /// The files are those of that snapshot again. An error is harmless, and likely on a full disk.
+    pub(super) fn note_undone(&self, id: u64) -> io::Result<()> {
+        let mut snapshot: Snapshot = serde_json::from_slice(&fs::read(self.snapshot_file(id))?)?;
+        self.set_last_version(snapshot.version.as_deref());
+        if snapshot.taken.cause == Cause::Deployment {
+            snapshot.taken.cause = Cause::FailedDeployment;
+            write_durably(&self.snapshot_file(id), &serde_json::to_vec(&snapshot)?)?;
+        }
+        Ok(())
     }
 
     /// Its listing, and the packs with the pieces.
@@ -97,14 +154,13 @@ impl StoredVolume {
 }
 
 impl Snapshots {
-    /// Together they may take `most_bytes`. Fails while a deployment may still need one of them.
-    pub fn open(volume: &StoredVolume, most_bytes: u64) -> io::Result<Self> {
+    /// Fails while a deployment may still need one of them.
+    pub fn open(volume: &StoredVolume, room: Room) -> io::Result<Self> {
         volume.check_settled()?;
         Ok(Self {
-            pinned: None,
             packs: Packs::open(&volume.packs_folder(), None)?,
             oldest_first: volume.kept_snapshots()?.oldest_first,
-            most_bytes,
+            room,
             volume: volume.clone(),
         })
     }
@@ -113,7 +169,7 @@ impl Snapshots {
     pub fn catch_up(&mut self, listing: &Listing) -> io::Result<()> {
         let missing = listing.missing(&Listing::default(), |hash| self.packs.has(hash));
         let needed = missing.iter().map(|piece| piece.bytes as u64).sum();
-        if needed > self.room()? {
+        if needed > 0 && self.lack(needed)? > 0 {
             self.make_room(listing, needed)?;
         }
         for wanted in missing.chunks(PIECES_PER_BATCH) {
@@ -123,14 +179,15 @@ impl Snapshots {
     }
 
     pub fn add(&mut self, pieces: &[Bytes]) -> io::Result<()> {
-        if pieces.iter().map(|piece| piece.len() as u64).sum::<u64>() > self.room()? {
+        if self.lack(pieces.iter().map(|piece| piece.len() as u64).sum())? > 0 {
             return Err(self.no_room());
         }
         pieces.iter().try_for_each(|piece| self.packs.add(piece).map(drop))
     }
 
     /// Makes a snapshot of files whose pieces are here, and returns its id. A daily one like the last is not made.
-    pub fn keep(&mut self, listing: &Listing, taken: Taken, version: Option<String>) -> io::Result<u64> {
+    /// `published` is the service's version, which counts if the last one is unknown.
+    pub fn keep(&mut self, listing: &Listing, taken: Taken, published: Option<String>) -> io::Result<u64> {
         self.volume.check_fits(listing)?;
         let blob = self.packs.put_listing(listing)?;
         self.packs.flush()?;
@@ -139,6 +196,7 @@ impl Snapshots {
             return Ok(same.taken.at_ms);
         }
         let at_ms = self.oldest_first.last().map_or(0, |last| last.taken.at_ms + 1).max(taken.at_ms);
+        let version = self.volume.last_version().or(published);
         let snapshot = Snapshot { taken: Taken { at_ms, ..taken }, version, bytes: listing.bytes(), listing: blob };
         create_folder_durably(&self.volume.snapshots_folder(), 0o700)?;
         write_durably(&self.volume.snapshot_file(at_ms), &serde_json::to_vec(&snapshot)?)?;
@@ -152,13 +210,14 @@ impl Snapshots {
     }
 
     fn make_room(&mut self, listing: &Listing, needed: u64) -> io::Result<()> {
-        let spared = self.packs.bytes_of(listing.hashes());
-        if needed > self.room()? + self.packs.bytes().saturating_sub(spared) {
+        let pinned = self.room.pinned;
+        let spared = self.needs_of(listing, |id| Some(id) == pinned)?;
+        if self.lack(needed)? > self.packs.bytes().saturating_sub(self.packs.bytes_of(spared.hashes.iter())) {
             return Err(self.no_room());
         }
         self.remove_sparing(&[], listing)?;
-        while needed > self.room()? {
-            let oldest = self.oldest_first.iter().map(|it| it.taken.at_ms).find(|id| Some(*id) != self.pinned);
+        while self.lack(needed)? > 0 {
+            let oldest = self.oldest_first.iter().map(|it| it.taken.at_ms).find(|id| Some(*id) != pinned);
             self.remove_sparing(&[oldest.ok_or_else(|| self.no_room())?], listing)?;
         }
         Ok(())
@@ -169,25 +228,33 @@ impl Snapshots {
             let file = self.volume.snapshot_file(snapshot.taken.at_ms);
             fs::remove_file(&file).and_then(|()| sync_folder_of(&file))?;
         }
-        let mut live = Live::default();
-        live.hashes.extend(spared.hashes());
-        for snapshot in &self.oldest_first {
-            match live.add_listing(&mut self.packs, &snapshot.listing) {
-                // It can't be restored, and must not keep the disk full.
-                Err(error) if error.kind() == io::ErrorKind::InvalidData => {}
-                added => added?,
-            }
-        }
+        let live = self.needs_of(spared, |_| true)?;
         match self.packs.collect(&live.hashes) {
             Err(error) if is_full(&error) => Ok(()),
             collected => collected,
         }
     }
 
-    fn room(&self) -> io::Result<u64> {
+    /// The pieces of the listing, and of the snapshots that stay.
+    fn needs_of(&mut self, listing: &Listing, stays: impl Fn(u64) -> bool) -> io::Result<Live> {
+        let mut live = Live::default();
+        live.hashes.extend(listing.hashes());
+        for snapshot in self.oldest_first.iter().filter(|it| stays(it.taken.at_ms)) {
+            match live.add_listing(&mut self.packs, &snapshot.listing) {
+                // It can't be restored, and must not keep the disk full.
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => {}
+                added => added?,
+            }
+        }
+        Ok(live)
+    }
+
+    /// What has to be freed before so many bytes can be added.
+    fn lack(&self, bytes: u64) -> io::Result<u64> {
         let disk = Disk::at(&self.volume.path).map_err(io::Error::other)?;
-        let on_disk = disk.usable_bytes.saturating_sub(MARGIN_BYTES.min(disk.total_bytes / 10));
-        Ok(on_disk.min(self.most_bytes.saturating_sub(self.packs.bytes())))
+        let spare = self.room.spare_bytes.unwrap_or(MARGIN_BYTES.min(disk.total_bytes / 10));
+        let on_disk = (bytes + spare).saturating_sub(disk.usable_bytes);
+        Ok(on_disk.max((bytes + self.packs.bytes()).saturating_sub(self.room.most_bytes)))
     }
 
     fn no_room(&self) -> io::Error {

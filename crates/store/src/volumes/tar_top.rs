@@ -13,6 +13,8 @@ const ROOT: &[u8] = b"data";
 const MOST_DEPTH: usize = 16;
 /// `$EMBERMESH_VOLUME` ends with it.
 const OF_COMMAND: &[u8] = b"/volume/data";
+/// The folder of a named volume on a Docker host.
+const OF_DOCKER: &[u8] = b"/_data";
 
 /// For the tar of a single folder that has no entry `.`. The files that the volume has now show where they are in the tar,
 /// and so does `path`, where an image has the volume.
@@ -20,6 +22,7 @@ pub(super) fn unwrapped(tar: Listing, present: &Listing, path: Option<&str>) -> 
     let matches = matches(&tar, present);
     let count = |folder: &[u8]| matches.get(folder).copied().unwrap_or(0);
     let is_named = |folder: &[u8]| match path.map(str::as_bytes) {
+        _ if folder.ends_with(OF_DOCKER) => true,
         Some(path) => folder.len() > ROOT.len() && path.ends_with(&folder[ROOT.len()..]),
         None => folder.ends_with(OF_COMMAND),
     };
@@ -30,8 +33,8 @@ pub(super) fn unwrapped(tar: Listing, present: &Listing, path: Option<&str>) -> 
         Some(best) if count(best) > count(ROOT) || (count(best) > 0 && is_named(best)) => return Err(unclear(best)),
         Some(best) if count(ROOT) == 0 && present.files.len() > 1 => return Err(unclear(best)),
         // That of a container's whole file system.
-        _ => match matches.keys().find(|folder| count(ROOT) == 0 && is_named(folder)) {
-            Some(named) => return Err(unclear(named)),
+        _ => match matches.keys().filter(|_| count(ROOT) == 0).max_by_key(|it| (is_named(it), count(it))) {
+            Some(likely) => return Err(unclear(likely)),
             None => ROOT,
         },
     };

@@ -202,7 +202,7 @@ fn a_saved_tar_with_a_single_folder_is_taken_as_it_is() {
 #[test]
 fn a_fill_finds_the_volumes_files_in_a_folder_of_the_tar() {
     let source = Folder::after(
-        "for top in app var/lib/app home/me/wiki x/volume/data .; do mkdir -p $top/db; echo new > $top/db/a; ln $top/db/a $top/db/b; done
+        "for top in app var/lib/app home/me/wiki x/volume/data x/_data .; do mkdir -p $top/db; echo new > $top/db/a; ln $top/db/a $top/db/b; done
          touch ._app",
     );
     for (paths, present, packed) in [
@@ -212,6 +212,7 @@ fn a_fill_finds_the_volumes_files_in_a_folder_of_the_tar() {
         (&["/var/lib/app"], "mkdir db", "home/me/wiki"),
         (&["/var/lib/app"], "mkdir db", "app/db/a app/db/b"),
         (&[], "touch other", "x/volume/data"),
+        (&["/var/lib/app"], "", "x/_data"),
         (&[], "mkdir db", "db"),
         (&[], "", "db"),
         (&["/db"], "touch a", "-C app ."),
@@ -229,6 +230,7 @@ fn a_tar_that_might_leave_the_service_without_its_files_is_refused() {
     for (paths, present, packed, cause) in [
         (&["/data"][..], "", "wiki", "whether the tar's folder `wiki` is the volume"),
         (&["/data"], "mkdir db", "data etc", "whether the tar's folder `data` is the volume"),
+        (&[], "mkdir db", "data etc", "whether the tar's folder `data` is the volume"),
         (&["/data"], "mkdir -p db data/db", "data", "whether the tar's folder `data` is the volume"),
         (&["/data", "/etc"], "touch ../data2/passwd", "data", "it lacks /etc"),
     ] {

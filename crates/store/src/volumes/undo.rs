@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io;
+use std::io::ErrorKind::{InvalidData, Other, PermissionDenied};
 
 use embermesh_core::volume::snapshots::Undo;
 use embermesh_host::data_dir::{remove_durably, sync_folder_of, write_durably};
@@ -56,9 +57,13 @@ impl StoredVolume {
             Ok((changes, packs))
         });
         let outcome = match checked {
-            Ok((changes, mut packs)) => Ok(self.apply(changes, |hash, _| packs.read(hash))?),
-            Err(error) if error.raw_os_error().is_some() => return Err(error),
-            Err(error) => Err(error),
+            Ok((changes, mut packs)) => {
+                self.apply(changes, |hash, _| packs.read(hash))?;
+                self.note_undone(undo.snapshot).ok();
+                Ok(())
+            }
+            Err(error) if matches!(error.kind(), InvalidData | PermissionDenied | Other) => Err(error),
+            Err(error) => return Err(error),
         };
         remove_durably(&self.path.join(TRYING))?;
         Ok(outcome)

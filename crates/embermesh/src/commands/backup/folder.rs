@@ -185,30 +185,34 @@ impl Folder {
             return Ok(());
         }
         all.iter().filter(|name| !kept.contains(*name)).try_for_each(|name| remove_durably(&self.path_of(name)))?;
+        self.collect()
+    }
+
+    /// Removes the pieces that no backup needs.
+    pub(super) fn collect(&mut self) -> io::Result<()> {
         let mut live = Live::default();
-        for name in kept {
-            let root = self.root(name)?;
+        for name in self.backups()? {
+            let root = self.root(&name)?;
             live.add(&root);
-            let contents = self.get(&root)?;
-            self.add_needs(&contents, &mut live)?;
+            let Contents { entities, bundles, .. } = self.get(&root)?;
+            entities.iter().try_for_each(|entity| self.add_needs(entity, &bundles, &mut live))?;
         }
         self.packs.collect(&live.hashes)
     }
 
-    /// Adds the pieces of its entities, with their bundles and volumes.
-    pub(super) fn add_needs(&mut self, contents: &Contents, live: &mut Live) -> io::Result<()> {
-        for Entity { id, body, bundles, volume } in &contents.entities {
-            let mut add = || {
-                live.add(body);
-                for blob in bundles.iter().filter_map(|hash| contents.bundles.get(hash)) {
-                    live.add(blob);
-                    self.get::<Bundle>(blob)?.pieces.values().for_each(|piece| live.add(piece));
-                }
-                volume.iter().try_for_each(|volume| live.add_listing(&mut self.packs, &volume.listing))
-            };
-            add().map_err(|error| io::Error::new(error.kind(), format!("{id}: {error}")))?;
+    /// Adds the pieces of an entity, with its bundles and its volume.
+    pub(super) fn add_needs(
+        &mut self,
+        entity: &Entity,
+        bundles: &BTreeMap<String, Blob>,
+        live: &mut Live,
+    ) -> io::Result<()> {
+        live.add(&entity.body);
+        for blob in entity.bundles.iter().filter_map(|hash| bundles.get(hash)) {
+            live.add(blob);
+            self.get::<Bundle>(blob)?.pieces.values().for_each(|piece| live.add(piece));
         }
-        Ok(())
+        entity.volume.iter().try_for_each(|volume| live.add_listing(&mut self.packs, &volume.listing))
     }
 
     fn open(path: &Path, password: &str, lock: File) -> io::Result<Self> {

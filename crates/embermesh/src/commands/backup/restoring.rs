@@ -20,6 +20,7 @@ use serde_json::json;
 use super::file::Body;
 use super::folder::{self, Contents, Entity, Folder, SavedVolume};
 use super::{Imported, fetch, password, volume_of};
+use crate::cli::trust::RestoreArgs;
 use crate::cli::values::ActionName;
 use crate::client::Client;
 use crate::commands::all_nodes::members;
@@ -32,11 +33,14 @@ pub(crate) struct CheckedBackup {
     pub(crate) path: PathBuf,
     folder: Arc<Mutex<Folder>>,
     contents: Contents,
+    /// The entities that are left out, and why.
+    pub(crate) damaged: Vec<String>,
 }
 
 impl CheckedBackup {
-    /// `path` is a folder, for its newest backup, or one of its backups.
-    pub(crate) fn open(path: &Path, password_file: &Path, service: Option<&ActionName>) -> Result<Self, CommandError> {
+    /// `args.file` is a folder, for its newest backup, or one of its backups.
+    pub(crate) fn open(args: &RestoreArgs, password_file: &Path) -> Result<Self, CommandError> {
+        let (path, service) = (&args.file, args.service.as_ref());
         let (place, named) = Folder::split(path);
         if !Folder::exists(place) {
             let why = format!(
@@ -51,16 +55,16 @@ impl CheckedBackup {
         let name = named.map(str::to_owned).or_else(|| all.pop()).filter(|name| folder.path_of(name).exists());
         let name = name.ok_or_else(|| unreadable(io::Error::other("no such backup has been completed")))?;
         let path = folder.path_of(&name);
-        let damaged = |error: io::Error| {
+        let refusal = |why: String| {
             CommandError::Input(format!(
-                "{} can't be restored, and nothing was changed: {error}. Name an older backup beside it, or another --service. \
-                 Once a damaged file is deleted, the next backup is whole",
+                "{} can't be restored, and nothing was changed: {why}. Once a damaged file is deleted, the next backup is whole",
                 path.display()
             ))
         };
-        let mut contents = folder.contents(&name).map_err(damaged)?;
+        let unusable = |error: io::Error| refusal(format!("{error}. Name an older backup beside it"));
+        let mut contents = folder.contents(&name).map_err(unusable)?;
         if let Some(service) = service {
-            narrow(&mut contents, service, &mut folder).map_err(damaged)?;
+            narrow(&mut contents, service, &mut folder).map_err(unusable)?;
         }
         if let Some(service) = service.filter(|_| contents.entities.is_empty()) {
             return Err(CommandError::Usage(format!(
@@ -68,9 +72,12 @@ impl CheckedBackup {
                 path.display()
             )));
         }
-        let mut live = Live::default();
-        folder.add_needs(&contents, &mut live).and_then(|()| folder.packs.check(&live.hashes)).map_err(damaged)?;
-        Ok(Self { path, folder: Arc::new(folder.into()), contents })
+        let damaged = drop_damaged(&mut contents, &mut folder);
+        if !damaged.is_empty() && !args.skip_damaged {
+            let all = damaged.join("; ");
+            return Err(refusal(format!("{all}. Name an older backup beside it, or give --skip-damaged")));
+        }
+        Ok(Self { path, folder: Arc::new(folder.into()), contents, damaged })
     }
 
     pub(crate) fn identity(&self) -> Option<Backup> {
@@ -87,7 +94,7 @@ impl CheckedBackup {
         overwrite: bool,
         output: &mut Output<'_>,
     ) -> Result<Exit, CommandError> {
-        let mut imported = Imported::default();
+        let mut imported = Imported { refused: self.damaged.len(), ..Imported::default() };
         for secret in &self.contents.extras.secrets {
             let restored = restore_secret(client, secret, overwrite).await;
             imported.count(&format!("the secret /{}/{}", secret.namespace, secret.name), restored, output)?;
@@ -106,7 +113,7 @@ impl CheckedBackup {
                 imported.count(&format!("the volume of {}", entity.id), restored, output)?;
             }
         }
-        if imported.refused > 0 {
+        if imported.refused > self.damaged.len() {
             output.remark("hint: mend the causes, and repeat this command. It leaves alone what is there");
         }
         imported.report("restored", output)
@@ -145,16 +152,37 @@ impl CheckedBackup {
         let SavedVolume { listing, saved_ms } = saved.as_ref().ok_or_else(lacking)?;
         if let Some(absence) = errors.first().filter(|_| !overwrite) {
             return Err(CommandError::Unavailable(format!(
-                "{absence}, and may have newer files: bring it back, or give --overwrite"
+                "{absence}, and may have newer files: bring it back, `forget` it, or restore this --service with --overwrite"
             )));
         }
         let listing =
             self.folder.lock().packs.get_listing(listing).map_err(|error| CommandError::Input(error.to_string()))?;
+        let place_path = volume::path_by_id(&id.namespace, &place.id);
         let read = |hash: &_| self.folder.lock().packs.read(hash);
-        volume::pieces::push(client, &volume::path_by_id(&id.namespace, &place.id), &listing, read).await?;
+        let replaced = found.filter(|volume| volume.state == State::Present);
+        let push = volume::pieces::push(client, &place_path, &listing, read);
+        volume::snapshots::with_undo(client, replaced, push, output).await?;
         output.remark(&format!("the volume of {id} has the files of {}", utc(*saved_ms)));
         Ok(Some(true))
     }
+}
+
+/// Reads all pieces. Takes the entities that need a damaged one out, and names them.
+fn drop_damaged(contents: &mut Contents, folder: &mut Folder) -> Vec<String> {
+    let mut check = |entities: &[Entity]| {
+        let mut live = Live::default();
+        entities.iter().try_for_each(|entity| folder.add_needs(entity, &contents.bundles, &mut live))?;
+        folder.packs.check(&live.hashes)
+    };
+    let mut damaged = Vec::new();
+    // Entities share pieces, so one pass over all of them is quicker.
+    if check(&contents.entities).is_err() {
+        contents.entities.retain(|entity| {
+            let checked = check(std::slice::from_ref(entity));
+            checked.inspect_err(|error| damaged.push(format!("for {}, {error}", entity.id))).is_ok()
+        });
+    }
+    damaged
 }
 
 /// `None` for a conflict.

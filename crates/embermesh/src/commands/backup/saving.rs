@@ -51,22 +51,26 @@ pub(in crate::commands) async fn save(
     let folder =
         Folder::open_to_write(path, &password::read_or_make(password_file, path, output)?).map_err(unusable)?;
     let mut saving = Saving::new(client, folder, contents, output).map_err(unusable)?;
-    let mut vanished = Vec::new();
-    for id in listed.entities {
-        if !saving.add(&id).await? {
-            vanished.push(id);
-        }
+    // An emptied mesh would push all earlier backups out within days.
+    if listed.entities.is_empty() && !saving.earlier.is_empty() {
+        return Err(CommandError::Conflict(format!(
+            "this mesh has no apps, and the last backup in {} has some: `embermesh restore` them, or name another folder",
+            path.display()
+        )));
     }
-    // Only an entity that is no longer listed was deleted meanwhile.
-    let still_listed = HashSet::<_>::from_iter(list(client).await?.entities.iter().map(ToString::to_string));
-    for id in vanished.iter().filter(|id| still_listed.contains(&id.to_string())) {
-        saving.keep_earlier(id, "the node does not find it");
+    let added = saving.add_all(listed.entities).await;
+    let Saving { mut folder, contents, mut failures, .. } = saving;
+    let committed = added.and_then(|()| folder.commit(&contents, wall_ms()).map_err(unusable));
+    if matches!(committed, Err(CommandError::Input(_))) {
+        // What it has written may have filled the disk.
+        folder.collect().ok();
     }
-    let Saving { mut folder, contents, failures, .. } = saving;
-    let name = folder.commit(&contents, wall_ms()).map_err(unusable)?;
+    let name = committed?;
     if let Err(error) = folder.prune() {
         output.remark(&format!("warning: the room of old backups was not freed: {error}"));
     }
+    let damaged = folder.packs.damaged().map(Path::display);
+    failures.extend(damaged.map(|file| format!("{file} is damaged: delete it, and repeat the backup")));
     report(&folder, &name, &contents, &failures, output)?;
     if !failures.is_empty() {
         return Ok(Exit::Unavailable);
@@ -89,6 +93,21 @@ impl<'a> Saving<'a> {
         let is_here = |(_, blob): &(String, Blob)| blob.hashes().iter().all(|hash| folder.packs.has(hash));
         let pieces = bundles.into_iter().flat_map(|bundle| bundle.pieces).filter(is_here).collect();
         Ok(Self { client, folder, contents, earlier, earlier_bundles, pieces, failures: Vec::new() })
+    }
+
+    async fn add_all(&mut self, ids: Vec<EntityRef>) -> Result<(), CommandError> {
+        let mut vanished = Vec::new();
+        for id in ids {
+            if !self.add(&id).await? {
+                vanished.push(id);
+            }
+        }
+        // Only an entity that is no longer listed was deleted meanwhile.
+        let still_listed = HashSet::<_>::from_iter(list(self.client).await?.entities.iter().map(ToString::to_string));
+        for id in vanished.iter().filter(|id| still_listed.contains(&id.to_string())) {
+            self.keep_earlier(id, "the node does not find it");
+        }
+        Ok(())
     }
 
     /// Returns whether the node has it.

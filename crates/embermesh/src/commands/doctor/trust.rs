@@ -24,8 +24,7 @@ pub(super) fn check(view: &TrustView, now_ms: u64) -> Vec<Finding> {
     let lone = (issuers.len() == 1).then(|| {
         let found =
             format!("{} is the only issuer: without it no node joins, and certificates expire", issuers[0].node_id);
-        let mend =
-            "there, run `embermesh trust add-issuer NODE`, or keep a fresh `embermesh backup FILE` off that host";
+        let mend = "there, run `embermesh trust add-issuer NODE`, or keep a fresh `embermesh backup` off that host";
         Finding::warning("trust", found, mend)
     });
     open.or(unlisted).into_iter().chain(lone).chain([certificate(view.certificate_expires_ms, now_ms)]).collect()

@@ -62,16 +62,36 @@ pub(super) async fn restore(
     Ok(Exit::Ok)
 }
 
+/// Does the work, and then says how to get the `replaced` files back.
+pub(in crate::commands) async fn with_undo(
+    client: &Client,
+    replaced: Option<&VolumeView>,
+    work: impl Future<Output = Result<(), CommandError>>,
+    output: &mut Output<'_>,
+) -> Result<(), CommandError> {
+    let Some(volume) = replaced else { return work.await };
+    let before = newest(client, volume).await;
+    work.await?;
+    tell_undo(volume, newest(client, volume).await.filter(|it| Some(*it) != before), output);
+    Ok(())
+}
+
 /// `None` if it has none, or its node does not say.
-pub(super) async fn newest(client: &Client, volume: &VolumeView) -> Option<u64> {
+async fn newest(client: &Client, volume: &VolumeView) -> Option<u64> {
     Some(list(client, volume).await.ok()?.parse::<SnapshotList>().ok()?.snapshots.last()?.id)
 }
 
-pub(super) fn tell_undo(volume: &VolumeView, snapshot: Option<u64>, output: &mut Output<'_>) {
+fn tell_undo(volume: &VolumeView, snapshot: Option<u64>, output: &mut Output<'_>) {
     output.remark(&match snapshot {
-        Some(id) => format!("note: `embermesh volume restore {} {id}` undoes this", volume.service),
+        Some(id) => {
+            format!("note: `embermesh volume restore {} {id}{}` undoes this", volume.service, option_of(volume))
+        }
         None => "note: no snapshot has the earlier files, so this can't be undone".to_owned(),
     });
+}
+
+fn option_of(VolumeView { namespace, .. }: &VolumeView) -> String {
+    if namespace == "guest" { String::new() } else { format!(" --namespace {namespace}") }
 }
 
 async fn list(client: &Client, volume: &VolumeView) -> Result<Answer, CommandError> {

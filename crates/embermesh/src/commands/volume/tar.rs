@@ -74,7 +74,6 @@ pub(super) async fn fill(
     if volume.state != State::Away || volume.copy.is_none() {
         confirm(&warning, args.yes, output)?;
     }
-    let last_snapshot = snapshots::newest(client, &volume).await;
     let path = begin(client, &path_of(&volume), "fill").await?;
     let mut offset = 0;
     loop {
@@ -86,11 +85,8 @@ pub(super) async fn fill(
         client.put_bytes(&format!("{path}?offset={offset}"), part.into(), PATIENCE).await?.ok()?;
         offset += bytes;
     }
-    post(client, &path, json!({})).await?;
-    if volume.state == State::Present {
-        let snapshot = snapshots::newest(client, &volume).await;
-        snapshots::tell_undo(&volume, snapshot.filter(|_| snapshot != last_snapshot), output);
-    }
+    let fill = async { post(client, &path, json!({})).await.map(drop) };
+    snapshots::with_undo(client, Some(&volume).filter(|it| it.state == State::Present), fill, output).await?;
     report(&format!("filled the volume of {} from {}", volume.service, file.display()), offset, output)
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::volume::snapshots::{Cause, Taken, Undo};
-use embermesh_store::volumes::{Snapshots, StoredVolume, Writers};
+use embermesh_store::volumes::{Room, Snapshots, StoredVolume, Writers};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
 
@@ -16,8 +16,6 @@ use crate::containers::Containers;
 pub(super) const AHEAD_PATIENCE: Duration = Duration::from_secs(300);
 /// The visitors of a stopped service wait so long at most.
 pub(super) const STOPPED_PATIENCE: Duration = Duration::from_secs(30);
-/// A volume's snapshots may take so many times its size.
-const ROOM_FACTOR: u64 = 2;
 
 /// Nobody else adds or removes a snapshot while it lives, and no deployment begins.
 pub(crate) struct OpenSnapshots {
@@ -39,25 +37,17 @@ impl Drop for SnapshotsLock {
 }
 
 impl Containers {
-    pub(crate) async fn open_snapshots(&self, volume: &StoredVolume, size_mb: u64) -> io::Result<OpenSnapshots> {
+    pub(crate) async fn open_snapshots(&self, volume: &StoredVolume, room: Room) -> io::Result<OpenSnapshots> {
         let lock = self.lock_snapshots(&volume.id).await?;
         let volume = volume.clone();
-        let most_bytes = size_mb.saturating_mul(ROOM_FACTOR << 20);
-        self.in_volumes(move |_| Ok(OpenSnapshots { snapshots: Snapshots::open(&volume, most_bytes)?, _lock: lock }))
-            .await
+        self.in_volumes(move |_| Ok(OpenSnapshots { snapshots: Snapshots::open(&volume, room)?, _lock: lock })).await
     }
 
-    /// Stores the pieces of the present files. The `pinned` snapshot does not give way to them.
-    pub(crate) async fn store_ahead(
-        &self,
-        volume: &StoredVolume,
-        size_mb: u64,
-        pinned: Option<u64>,
-    ) -> io::Result<OpenSnapshots> {
+    /// Stores the pieces of the present files.
+    pub(crate) async fn store_ahead(&self, volume: &StoredVolume, room: Room) -> io::Result<OpenSnapshots> {
         let stored = async {
             self.await_settled(volume).await?;
-            let mut open = self.open_snapshots(volume, size_mb).await?;
-            open.snapshots.pinned = pinned;
+            let mut open = self.open_snapshots(volume, room).await?;
             let volume = volume.clone();
             let epoch = self.context.epoch().0;
             self.in_volumes(move |_| {
@@ -74,13 +64,13 @@ impl Containers {
     pub(crate) async fn take_snapshot(
         &self,
         volume: &StoredVolume,
-        size_mb: u64,
+        room: Room,
         cause: Cause,
         undo: Option<Undo>,
     ) -> io::Result<u64> {
         let epoch = self.context.epoch().0;
         let stored = async {
-            let mut open = self.open_snapshots(volume, size_mb).await?;
+            let mut open = self.open_snapshots(volume, room).await?;
             let volume = volume.clone();
             self.in_volumes(move |_| {
                 let scan = volume.scan(&volume.last_scan(epoch), Writers::Gone)?;
@@ -91,7 +81,7 @@ impl Containers {
         // After the timeout a program may write, so what goes on must keep nothing.
         let (mut open, scan) = timeout(STOPPED_PATIENCE, stored).await.map_err(|_| too_slow(STOPPED_PATIENCE))??;
         let taken = Taken { at_ms: self.context.wall_ms(), cause };
-        let version = self.version_with(volume);
+        let version = self.published_version(volume);
         let volume = volume.clone();
         self.in_volumes(move |_| {
             let open = &mut open;
@@ -102,11 +92,8 @@ impl Containers {
         .await
     }
 
-    /// The version of the service that has had the files last.
-    pub(crate) fn version_with(&self, volume: &StoredVolume) -> Option<String> {
-        let published =
-            || Some(self.actions.registry().get(&volume.marker.namespace, &volume.marker.service)?.version.clone());
-        self.mounts.with(&volume.id, |it| it.last_version.clone()).or_else(published)
+    pub(crate) fn published_version(&self, StoredVolume { marker, .. }: &StoredVolume) -> Option<String> {
+        Some(self.actions.registry().get(&marker.namespace, &marker.service)?.version.clone())
     }
 
     pub(super) async fn lock_snapshots(&self, id: &str) -> io::Result<SnapshotsLock> {

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use embermesh_core::volume::snapshots::{Cause, Undo};
 use embermesh_proto::v1::TrialReply;
-use embermesh_store::volumes::StoredVolume;
+use embermesh_store::volumes::{Room, StoredVolume};
 use tokio::time::{sleep, timeout};
 
 use super::snapshots::{AHEAD_PATIENCE, STOPPED_PATIENCE, too_slow};
@@ -34,7 +34,7 @@ impl Containers {
             return;
         }
         // Another try would only keep the visitors waiting.
-        if let Err(error) = self.store_ahead(&volume, size_mb, None).await
+        if let Err(error) = self.store_ahead(&volume, Room::of_volume(size_mb)).await
             && matches!(error.kind(), io::ErrorKind::TimedOut | io::ErrorKind::StorageFull)
         {
             self.note_no_undo(&volume.id, service.revision.to_string(), &error);
@@ -47,22 +47,33 @@ impl Containers {
         let is_new = match is_trial {
             true => !self.is_restart(service) && self.why_no_undo(&volume.id, &tried).is_none(),
             false => {
-                self.mounts.with(&volume.id, |it| it.last_version.as_ref().is_some_and(|it| *it != service.version))
+                let volume = volume.clone();
+                let last = self.in_volumes(move |_| Ok(volume.last_version())).await;
+                last.is_ok_and(|last| last.is_some_and(|last| last != service.version))
             }
         };
         if is_new {
             let undo = is_trial.then(|| self.undo_to(0, volume, tried.clone()));
             let taken = async {
                 self.end_earlier_users(volume).await?;
-                self.take_snapshot(volume, size_mb, Cause::Deployment, undo).await
+                self.take_snapshot(volume, Room::of_volume(size_mb), Cause::Deployment, undo).await
             };
             if let Err(error) = taken.await {
                 self.note_no_undo(&volume.id, tried, &error);
             }
         }
         if !is_trial {
-            self.mounts.with(&volume.id, |it| it.last_version = Some(service.version.clone()));
+            self.set_last_version(volume, Some(service.version.clone())).await;
         }
+    }
+
+    pub(crate) async fn set_last_version(&self, volume: &StoredVolume, version: Option<String>) {
+        let volume = volume.clone();
+        let set = self.in_volumes(move |_| {
+            volume.set_last_version(version.as_deref());
+            Ok(())
+        });
+        set.await.ok();
     }
 
     /// Adds what has become of the volume. A revision that could still be undone as untried must not be published.
@@ -71,7 +82,8 @@ impl Containers {
         let tried = service.revision.to_string();
         if verdict.as_ref().is_ok_and(|reply| reply.error.is_empty()) {
             self.note_trial_passed(service).await.map_err(|error| format!("its volume can't be written: {error}"))?;
-            self.mounts.with(&id, |it| it.last_version = Some(service.version.clone()));
+        } else if verdict.is_ok() && self.is_restart(service) {
+            self.note_no_undo(&id, tried.clone(), &io::Error::other("a restart makes none"));
         } else if let Ok(Some((volume, _))) = self.volume_of(service).await
             && self.pending_undo(&volume).await.is_ok_and(|undo| undo.is_some_and(|undo| undo.tried == tried))
             && let Err(error) = self.await_settled(&volume).await
@@ -141,7 +153,6 @@ impl Containers {
             let failure = volume.undo(&undo, epoch)?.err();
             mounts.with(&volume.id, |it| {
                 it.note_change();
-                it.last_version = None;
                 it.no_undo = failure.map(|error| (undo.tried, error.to_string())).or(it.no_undo.take());
             });
             Ok(())
@@ -151,6 +162,7 @@ impl Containers {
 
     async fn note_trial_passed(&self, service: &Action) -> io::Result<()> {
         let Some((volume, _)) = self.volume_of(service).await? else { return Ok(()) };
+        self.set_last_version(&volume, Some(service.version.clone())).await;
         let tried = service.revision.to_string();
         if self.pending_undo(&volume).await?.is_none_or(|undo| undo.tried != tried) {
             return Ok(());

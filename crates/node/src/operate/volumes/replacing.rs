@@ -60,9 +60,11 @@ impl Operations {
             let why = format!("node {silent} does not answer, and may have the volume: try again, or stop that node");
             return Err(OperatorError::Unavailable(why));
         }
-        let node = match survey.nodes_with(key).next() {
-            Some(node) => node.clone(),
-            None => self.node_for_volume(&service).ok_or_else(|| self.no_node_for_volume(&service))?,
+        // A folder without the title is left from an earlier fill, which may have lacked room there.
+        let with_folder = Vec::from_iter(survey.nodes_with(key));
+        let node = match with_folder.iter().find(|node| found.as_ref().is_ok_and(|it| it.place.node == node.as_str())) {
+            Some(&node) => node.clone(),
+            None => self.node_for_volume(&service, &with_folder).ok_or_else(|| self.no_node_for_volume(&service))?,
         };
         self.begin_transfer_at(node, key, Step::BeginFill(BeginFill { of_pieces, lost_by: service.name.clone() })).await
     }

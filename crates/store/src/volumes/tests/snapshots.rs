@@ -9,7 +9,11 @@ const ROOM: u64 = 1 << 30;
 
 impl Folder {
     fn snapshot(&self, most_bytes: u64) -> io::Result<u64> {
-        let mut snapshots = Snapshots::open(&self.volume, most_bytes)?;
+        self.snapshot_in(Room { most_bytes, ..Room::default() })
+    }
+
+    fn snapshot_in(&self, room: Room) -> io::Result<u64> {
+        let mut snapshots = Snapshots::open(&self.volume, room)?;
         snapshots.catch_up(&self.listing())?;
         snapshots.keep(&self.listing(), Taken { at_ms: 1, cause: Cause::Deployment }, None)
     }
@@ -69,8 +73,10 @@ fn files_that_may_yet_be_undone_reach_no_copy_and_no_snapshot() {
     let folder = Folder::after("echo old > db");
     folder.begin_undo(folder.snapshot(ROOM).unwrap());
     folder.volume.note_trial_passed().unwrap();
-    let errors =
-        [folder.volume.scan(&Scan::default(), Writers::Running).err(), Snapshots::open(&folder.volume, ROOM).err()];
+    let errors = [
+        folder.volume.scan(&Scan::default(), Writers::Running).err(),
+        Snapshots::open(&folder.volume, Room::default()).err(),
+    ];
     assert_eq!(errors.map(|error| error.unwrap().kind()), [io::ErrorKind::ResourceBusy; 2]);
 }
 
@@ -95,6 +101,35 @@ fn the_oldest_snapshots_make_room_but_not_for_one_that_would_not_fit() {
     folder.run("head -c 300000 /dev/urandom > db");
     assert_eq!(folder.snapshot(250_000).unwrap_err().kind(), io::ErrorKind::StorageFull);
     folder.go_back(3).unwrap();
+}
+
+#[test]
+fn no_snapshot_goes_if_the_disk_or_the_pinned_one_would_leave_no_room_anyway() {
+    let folder = Folder::after("");
+    for bytes in [1_000, 100_000] {
+        folder.run(&format!("head -c {bytes} /dev/urandom > db"));
+        folder.snapshot(ROOM).unwrap();
+    }
+    folder.run("head -c 60000 /dev/urandom > db");
+    let rooms = [
+        Room { most_bytes: ROOM, spare_bytes: Some(1 << 60), pinned: None },
+        Room { most_bytes: 150_000, spare_bytes: None, pinned: Some(2) },
+    ];
+    for room in rooms {
+        assert_eq!(folder.snapshot_in(room).unwrap_err().kind(), io::ErrorKind::StorageFull);
+        assert_eq!(folder.ids(), [1, 2]);
+    }
+}
+
+#[test]
+fn an_undo_marks_its_snapshot_and_brings_the_version_back() {
+    let folder = Folder::after("echo old > db");
+    folder.volume.set_last_version(Some("0.0.1"));
+    let snapshot = folder.snapshot(ROOM).unwrap();
+    folder.volume.set_last_version(Some("0.0.2"));
+    folder.go_back(snapshot).unwrap();
+    let cause = folder.volume.kept_snapshots().unwrap().taken()[0].cause;
+    assert_eq!((cause, folder.volume.last_version().unwrap().as_str()), (Cause::FailedDeployment, "0.0.1"));
 }
 
 #[test]
@@ -123,7 +158,7 @@ proptest! {
             (folder.snapshot(ROOM).unwrap(), folder.as_tar(), *goes)
         }));
         let gone = Vec::from_iter(made.iter().filter(|(.., goes)| *goes).map(|(id, ..)| *id));
-        Snapshots::open(&folder.volume, ROOM).unwrap().remove(&gone).unwrap();
+        Snapshots::open(&folder.volume, Room::default()).unwrap().remove(&gone).unwrap();
         for (id, files, _) in made.iter().filter(|(.., goes)| !goes) {
             folder.go_back(*id).unwrap();
             prop_assert_eq!(folder.as_tar(), *files);
