@@ -117,6 +117,16 @@ fn a_version_without_a_trial_gets_a_snapshot_and_a_restart_gets_none() {
 
 #[test]
 #[ignore = "needs Python"]
+fn a_version_that_first_starts_after_a_move_gets_its_snapshot_at_the_heir() {
+    let site = Site::with_volume(Plan::nodes(2));
+    site.types("embermesh action update web --env GREETING=new; embermesh volume move web");
+    assert_eq!(site.about(1, "/count"), 2);
+    let last = site.snapshots().pop().unwrap();
+    assert_eq!((&last["version"], &last["bytes"]), (&json!("0.0.1"), &json!(1)));
+}
+
+#[test]
+#[ignore = "needs Python"]
 fn a_snapshot_brings_back_the_files_that_a_single_node_has_lost() {
     let site = Site::with_volume(Plan::nodes(1));
     site.deploy("--env GREETING=new");

@@ -1,5 +1,6 @@
 //! `restore FOLDER`: gives a host without a node the mesh's identity and starts its node. Then it brings the rest back.
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -63,13 +64,13 @@ pub(super) fn restore(args: &RestoreArgs, password_file: &Path, target: &TargetA
 /// The one of that data folder, else the one at that address, else the one that other commands would call.
 fn running_node(args: &AgentArgs) -> anyhow::Result<Option<LocalNode>> {
     let own = running_on(&settings::resolve(args)?.node.data_dir);
-    // A node that listens on all addresses is called at another one.
-    let has_port = |node: &LocalNode, api: &str| api.ends_with(&format!(":{}", node.api.port()));
+    let is_at = |node: &LocalNode, api: &str| {
+        let is_all = |at: SocketAddr| at.ip().is_unspecified() && at.port() == node.api.port();
+        node.api.to_string() == api || api.parse().is_ok_and(is_all)
+    };
     Ok(match &args.api {
         _ if args.data_dir.is_some() || args.config.is_some() => own,
-        Some(api) => own
-            .filter(|own| has_port(own, api))
-            .or_else(|| local_nodes::running().into_iter().find(|node| node.api.to_string() == *api)),
+        Some(api) => local_nodes::running().into_iter().find(|node| is_at(node, api)),
         None => own.map_or_else(|| host_node::find(false).map_err(Usage), |own| Ok(Some(own)))?,
     })
 }

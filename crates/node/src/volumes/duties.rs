@@ -134,7 +134,7 @@ impl Volumes {
         let chores = [
             folder.is_unsettled.then_some(Chore::Settle),
             duty.filter(|_| !is_served).map(Chore::Duty),
-            (!self.expired_of(folder).is_empty()).then_some(Chore::Prune),
+            (!folder.is_unsettled && !self.expired_of(folder).is_empty()).then_some(Chore::Prune),
             is_served.then_some(Chore::Duty(Duty::Copy)),
             (is_served && is_daily_due(&folder.snapshots.taken(), self.context.wall_ms())).then_some(Chore::Daily),
         ];

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::volume::snapshots::Cause;
-use embermesh_core::volume::{Objection, Role, Title};
+use embermesh_core::volume::{Objection, Role, Term, Title};
 use embermesh_proto::v1::{BeginFill, TarPart};
 use embermesh_store::volumes::{Listing, Marker, PartReader, Room, Spool, StoredVolume, Writers};
 use tokio::time::{sleep, timeout};
@@ -26,8 +26,8 @@ pub(super) struct Upload {
     /// `None` for a tar.
     parts: Option<PartReader>,
     bytes: u64,
-    /// The folder gets the title of a volume that is lost.
-    revives: bool,
+    /// The term of a lost volume, whose title the folder gets.
+    revives: Option<Term>,
 }
 
 impl Volumes {
@@ -36,8 +36,8 @@ impl Volumes {
             self.create_for_lost(key, begin.lost_by.clone()).await?;
         }
         let volume = self.open(key).await?;
-        let revives = !begin.lost_by.is_empty() && volume.title.awaits_copy();
-        if !revives {
+        let revives = self.published_term(&volume).filter(|_| !begin.lost_by.is_empty() && volume.title.awaits_copy());
+        if revives.is_none() {
             self.check_primary(&volume)?;
         }
         self.spec_of(&volume)?;
@@ -78,14 +78,14 @@ impl Volumes {
             let Some((Transfer::Fill(upload), place)) = Session::end(session, number) else {
                 return Err(Session::lost());
             };
-            Ok((upload.revives, upload.into_files(volume, size_mb.saturating_mul(1 << 20))?, place))
+            Ok((upload.revives.clone(), upload.into_files(volume, size_mb.saturating_mul(1 << 20))?, place))
         });
         let (revives, (wanted, spool), _place) = read.await?;
-        let before = if revives {
-            self.revive(&volume, wanted, spool).await.map(|()| None)?
+        let before = if let Some(lost) = revives {
+            self.revive(&volume, lost, wanted, spool).await.map(|()| None)?
         } else {
             self.check_primary(&volume)?;
-            let room = Room::of_volume(size_mb).before(&wanted, &spool);
+            let (room, wanted, spool) = self.room_before(&volume, wanted, spool).await?;
             self.containers.store_ahead(&volume, room).await.ok();
             let _hold = self.hold(&volume).await?;
             let before = self.containers.take_snapshot(&volume, room, Cause::Fill, None).await;
@@ -93,6 +93,24 @@ impl Volumes {
             before.ok().filter(|_| had_content)
         };
         if checks { Box::pin(self.check_start(key, before)).await } else { Ok(()) }
+    }
+
+    /// The room for a snapshot of the files that these replace. Their only copy is worth the disk's margin.
+    pub(super) async fn room_before(
+        &self,
+        volume: &StoredVolume,
+        wanted: Listing,
+        spool: Spool,
+    ) -> Result<(Room, Listing, Spool), Error> {
+        let room = Room::of_volume(self.size_mb(volume));
+        let epoch = self.context.epoch().0;
+        let measured = self.on_disk(volume, move |volume| {
+            let scan = volume.scan_remains(&volume.last_scan(epoch), Writers::Running).ok();
+            scan.iter().for_each(|scan| volume.keep_scan(epoch, scan));
+            let spare_bytes = scan.map(|scan| spool.room_to_commit(&scan.listing, &wanted));
+            Ok((Room { spare_bytes, ..room }, wanted, spool))
+        });
+        Ok(measured.await?)
     }
 
     /// No process has the volume. Returns whether it had any files.
@@ -111,11 +129,14 @@ impl Volumes {
 
     /// The folder has the title of an empty copy until it is filled, so no service starts on it.
     async fn create_for_lost(&self, key: &VolumeKey, service: String) -> Result<(), Error> {
+        if self.open(key).await.is_ok() {
+            return Ok(());
+        }
         if self.is_evacuated() {
             return Err(Objection::Draining.into());
         }
         let mut others = self.index().all();
-        others.retain(|it| it.volume.marker.namespace == key.namespace && it.volume.id != key.id);
+        others.retain(|it| it.volume.marker.namespace == key.namespace);
         if others.iter().filter(|it| it.volume.title.role != Role::Copy || it.volume.title.awaits_copy()).count()
             >= MOST_OF_A_NAMESPACE
         {
@@ -129,13 +150,21 @@ impl Volumes {
         Ok(self.create_for_copy(key.id.clone(), marker, Title::awaiting_copy(place.term())).await?)
     }
 
-    async fn revive(self: &Arc<Self>, volume: &StoredVolume, wanted: Listing, spool: Spool) -> Result<(), Error> {
+    async fn revive(
+        self: &Arc<Self>,
+        volume: &StoredVolume,
+        lost: Term,
+        wanted: Listing,
+        spool: Spool,
+    ) -> Result<(), Error> {
         let key = VolumeKey::of(volume);
         let own = self.context.id().clone();
-        let generation = self.published_term(volume).map_or(0, |term| term.generation);
+        if self.published_term(volume).is_some_and(|now| now != lost) {
+            return Err(Error::Other("the volume has come back meanwhile, and keeps its files".to_owned()));
+        }
         let epoch = self.context.epoch().0;
         let revived = self.edit(&key, move |volume, session| {
-            let title = volume.title.refilled(&own, generation)?;
+            let title = volume.title.refilled(&own, lost.generation)?;
             *session = None;
             replace(volume, epoch, &wanted, spool)?;
             volume.set_title(title)?;

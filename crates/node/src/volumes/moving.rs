@@ -117,8 +117,13 @@ impl Volumes {
         if self.published_term(volume).is_none_or(|published| published <= term) {
             self.on_disk(volume, StoredVolume::sync_title).await?;
             let copy = volume.title.copy.as_ref().ok_or(Objection::LacksCopy)?;
-            let gift =
-                VolumeGift { generation: term.generation, giver: copy.node.to_string(), as_of_ms: copy.as_of_ms };
+            let version = self.on_disk(volume, |volume| Ok(volume.last_version())).await?.unwrap_or_default();
+            let gift = VolumeGift {
+                generation: term.generation,
+                giver: copy.node.to_string(),
+                as_of_ms: copy.as_of_ms,
+                version,
+            };
             self.link(&term.node, key.clone()).call(Step::Gift(gift), CALL_TIMEOUT).await?;
         }
         self.retitle(&key, move |title| Ok(title.delivered(&term))).await.map(drop)

@@ -121,8 +121,7 @@ impl Volumes {
         self.note_copy(&key.id, self.now(), false);
         let copy = self.open(key).await?;
         if copy.title.role != Role::Primary {
-            // The giver has made the snapshots before its deployments.
-            self.containers.set_last_version(&copy, self.containers.published_version(&copy)).await;
+            self.containers.set_last_version(&copy, Some(gift.version).filter(|it| !it.is_empty())).await;
         }
         let volume = self.retitle(key, |title| title.taken(term, at_giver)).await?;
         if self.is_primary(&volume) {

@@ -57,13 +57,14 @@ impl Volumes {
         let (volume, _job) = self.begin_job(key).await?;
         self.check_primary(&volume)?;
         self.spec_of(&volume)?;
-        let room = Room { pinned: Some(from.snapshot), ..Room::of_volume(self.size_mb(&volume)) };
         let spool = self.on_disk(&volume, StoredVolume::new_spool).await?;
         let (wanted, spool) = self.fetch_snapshot(&volume, &from, spool, Writers::Running).await?;
-        self.containers.store_ahead(&volume, room.before(&wanted, &spool)).await.ok();
+        let (room, _, spool) = self.room_before(&volume, wanted, spool).await?;
+        let room = Room { pinned: Some(from.snapshot), ..room };
+        self.containers.store_ahead(&volume, room).await.ok();
         let _hold = self.hold(&volume).await?;
         let (wanted, spool) = self.fetch_snapshot(&volume, &from, spool, Writers::Gone).await?;
-        let undo = self.containers.take_snapshot(&volume, room.before(&wanted, &spool), Cause::Restore, None).await;
+        let undo = self.containers.take_snapshot(&volume, room, Cause::Restore, None).await;
         let has_files = self.on_disk(&volume, |volume| Ok(volume.has_folders())).await?;
         if let Some(error) = undo.as_ref().err().filter(|_| has_files && !from.force) {
             return Err(Error::Other(format!(

@@ -40,6 +40,18 @@ struct Record {
     offsets: Vec<u64>,
 }
 
+impl Spool {
+    /// What [`StoredVolume::commit`] needs of the disk. It spools the pieces that it finds at other places.
+    pub fn room_to_commit(&self, present: &Listing, wanted: &Listing) -> u64 {
+        let of_file = |file: &VolumeFile| {
+            let pieces = file.changed.iter().zip(hashes(file)).filter(|(_, hash)| **hash != HOLE);
+            let times = |hash| if self.places.contains_key(hash) { 1 } else { 2 };
+            pieces.map(|(number, hash)| times(hash) * PieceAt::of(file, *number).bytes as u64).sum::<u64>()
+        };
+        wanted.changes_since(present).files.iter().map(|file| LEAST_FILE_BYTES + of_file(file)).sum()
+    }
+}
+
 impl StoredVolume {
     /// Commits the change from `present` to `wanted`, which [`Self::apply_journal`] then makes. No program may have the volume.
     /// The spool may lack the pieces that the present files have anywhere.

@@ -10,11 +10,11 @@ use embermesh_core::volume::snapshots::{Cause, Taken};
 use embermesh_host::data_dir::{create_folder_durably, is_full, sync_folder_of, write_durably};
 use serde::{Deserialize, Serialize};
 
+use super::StoredVolume;
 use super::beneath::if_present;
 use super::blobs::{Blob, Live};
 use super::listing::{Listing, PIECES_PER_BATCH};
 use super::packs::{Packs, names_in};
-use super::{LEAST_FILE_BYTES, Spool, StoredVolume};
 use crate::bundles::room::Disk;
 
 /// Snapshots leave this to the programs, beside the store's reserve; a tenth of a small disk.
@@ -71,11 +71,6 @@ pub fn is_disk_full(folder: &Path) -> bool {
 impl Room {
     pub fn of_volume(size_mb: u64) -> Self {
         Self { most_bytes: size_mb.saturating_mul(ROOM_FACTOR << 20), ..Self::default() }
-    }
-
-    /// The only copy of the files that these replace is worth the margin.
-    pub fn before(self, wanted: &Listing, spool: &Spool) -> Self {
-        Self { spare_bytes: Some(spool.bytes() + wanted.count() as u64 * LEAST_FILE_BYTES), ..self }
     }
 }
 
@@ -217,7 +212,8 @@ impl Snapshots {
         }
         self.remove_sparing(&[], listing)?;
         while self.lack(needed)? > 0 {
-            let oldest = self.oldest_first.iter().map(|it| it.taken.at_ms).find(|id| Some(*id) != pinned);
+            let others = self.oldest_first.iter().map(|it| it.taken).filter(|it| Some(it.at_ms) != pinned);
+            let oldest = others.min_by_key(|it| it.cause != Cause::FailedDeployment).map(|it| it.at_ms);
             self.remove_sparing(&[oldest.ok_or_else(|| self.no_room())?], listing)?;
         }
         Ok(())

@@ -60,10 +60,11 @@ impl Operations {
             let why = format!("node {silent} does not answer, and may have the volume: try again, or stop that node");
             return Err(OperatorError::Unavailable(why));
         }
-        // A folder without the title is left from an earlier fill, which may have lacked room there.
+        // Any other folder than that of a primary without its files is left from a fill, which may have lacked room there.
         let with_folder = Vec::from_iter(survey.nodes_with(key));
-        let node = match with_folder.iter().find(|node| found.as_ref().is_ok_and(|it| it.place.node == node.as_str())) {
-            Some(&node) => node.clone(),
+        let primary = found.ok().filter(|volume| volume.problem.is_some()).map(|volume| volume.place.term().node);
+        let node = match primary.filter(|primary| with_folder.contains(&primary)) {
+            Some(primary) => primary,
             None => self.node_for_volume(&service, &with_folder).ok_or_else(|| self.no_node_for_volume(&service))?,
         };
         self.begin_transfer_at(node, key, Step::BeginFill(BeginFill { of_pieces, lost_by: service.name.clone() })).await

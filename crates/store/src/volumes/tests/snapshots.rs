@@ -122,6 +122,20 @@ fn no_snapshot_goes_if_the_disk_or_the_pinned_one_would_leave_no_room_anyway() {
 }
 
 #[test]
+fn the_snapshot_of_a_failed_deployment_makes_room_before_an_older_one() {
+    let folder = Folder::after("");
+    for nth in 1..=3 {
+        folder.run("head -c 100000 /dev/urandom > db");
+        let snapshot = folder.snapshot(250_000).unwrap();
+        if nth == 2 {
+            folder.go_back(snapshot).unwrap();
+        }
+    }
+    assert_eq!(folder.ids(), [1, 2]);
+    assert!(folder.volume.kept_snapshots().unwrap().taken().iter().all(|taken| taken.cause == Cause::Deployment));
+}
+
+#[test]
 fn an_undo_marks_its_snapshot_and_brings_the_version_back() {
     let folder = Folder::after("echo old > db");
     folder.volume.set_last_version(Some("0.0.1"));
