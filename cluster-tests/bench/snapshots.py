@@ -1,14 +1,16 @@
 #!/usr/bin/env python3
 """Measures snapshots, the freeze of a volume with many files, a repeated backup, and an idle agent.
 
-Needs root, restic, strace, iproute2, an idle machine, and room for 6 times --size in /var/tmp.
+Needs root, restic, iproute2, an idle machine, and room for 6 times --size in /var/tmp.
 """
 
 import argparse
+import ctypes
 import json
 import os
 import random
 import shutil
+import struct
 import subprocess
 import sys
 import tempfile
@@ -25,6 +27,7 @@ from volumes import APP, TIMES, cause_copy, command, get, grow, longest_wait_ms
 
 FILES_PER_FOLDER = 250
 INSERTS_APART = "/100/1"
+IN_OPEN = 0x20
 Row = list[str]
 
 
@@ -154,9 +157,26 @@ def repeated_backups(program: str, what: str, size_mb: int, count: int) -> list[
     ]
 
 
+def opens_in(folders: list[Path], seconds: int) -> int:
+    """Counts how often anyone opens these folders, or a file in them. Equal events in a row count once."""
+    libc = ctypes.CDLL(None)
+    with open(libc.inotify_init1(os.O_NONBLOCK), "rb", buffering=0) as queue:
+        if any(libc.inotify_add_watch(queue.fileno(), bytes(folder), IN_OPEN) < 0 for folder in folders):
+            raise SystemExit("error: inotify can't watch the volumes")
+        time.sleep(seconds)
+        events = queue.read(16 * MB) or b""
+    count = offset = 0
+    while offset < len(events):
+        _, _, _, name_bytes = struct.unpack_from("iIII", events, offset)
+        count, offset = count + 1, offset + 16 + name_bytes
+    return count
+
+
 def idle(program: str, far: Host, count: int, seconds: int) -> list[Row]:
     """Counts the files and folders in volumes that the agent and the peer with the copies open."""
     options = ["--memory=1000GiB"]
+    # A container may write as it ends, so its removal is followed by a copy.
+    os.environ["EMBERMESH_PROTOCOL_IDLE_TIMEOUT"] = "8h"
     with (
         node(program, Host(NEAR), *options) as first,
         node(program, far, f"--join={first.mesh}") as second,
@@ -177,11 +197,8 @@ def idle(program: str, far: Host, count: int, seconds: int) -> list[Row]:
         volumes = json.loads(first.ask("GET", "/mesh/v1/namespaces/guest/volumes"))["volumes"]
         if sum("copy" in volume for volume in volumes) < count:
             raise SystemExit("error: not all volumes have a copy")
-        trace = ["strace", "-fy", "-etrace=openat", *(f"-p{at.process.pid}" for at in (first, second))]
-        said = subprocess.run(["timeout", str(seconds), *trace], capture_output=True, text=True, check=False).stderr
-        if "attached" not in said:
-            raise SystemExit(f"error: {said}")
-        opened = sum("/volumes/" in line for line in said.splitlines())
+        patterns = ["volumes", "volumes/*", "volumes/*/data"]
+        opened = opens_in([it for at in (first, second) for name in patterns for it in at.data.glob(name)], seconds)
         paused = sum(it["state"] == "paused" for it in command(first, "containers")["containers"])
     return [[f"opens in {count} volumes, {paused} with paused containers, in {seconds} s", str(opened), "", ""]]
 
