@@ -124,7 +124,7 @@ pub struct SnapshotView {
     pub id: u64,
     /// The node that keeps it.
     pub node: String,
-    /// `daily`, or what it was made before: `deployment`, `fill`, `recovery` or `restore`.
+    /// `daily`, or what it was made before: `deployment`, `failed deployment`, `fill`, `recovery` or `restore`.
     pub cause: String,
     /// The version of the service that had the files.
     #[serde(default, skip_serializing_if = "Option::is_none")]

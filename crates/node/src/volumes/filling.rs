@@ -159,14 +159,16 @@ impl Volumes {
     ) -> Result<(), Error> {
         let key = VolumeKey::of(volume);
         let own = self.context.id().clone();
-        if self.published_term(volume).is_some_and(|now| now != lost) {
-            return Err(Error::Other("the volume has come back meanwhile, and keeps its files".to_owned()));
-        }
+        let volumes = self.clone();
         let epoch = self.context.epoch().0;
         let revived = self.edit(&key, move |volume, session| {
             let title = volume.title.refilled(&own, lost.generation)?;
             *session = None;
             replace(volume, epoch, &wanted, spool)?;
+            // Another fill may have ended while this one wrote.
+            if volumes.published_term(volume).is_some_and(|now| now != lost) {
+                return Err(Error::Other("the volume has come back meanwhile, and keeps its files".to_owned()));
+            }
             volume.set_title(title)?;
             Ok(volume.clone())
         });
