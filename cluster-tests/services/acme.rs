@@ -115,3 +115,20 @@ fn deploy_and_doctor_show_why_a_host_that_leads_elsewhere_gets_no_certificate() 
         "only the first try falls back to HTTP, and pebble checks three times"
     );
 }
+
+#[test]
+#[ignore = "needs root, Python and pebble"]
+fn a_restored_mesh_serves_the_certificate_of_its_backup_and_orders_none() {
+    let hosts = Hosts::new(3);
+    let [lost, restored, ca] = hosts.all() else { panic!() };
+    start_ca(ca, lost, 443, 90 * 86_400);
+    enrol(lost, "embermesh init", ca);
+    lost.sh(&format!("embermesh limits set guest --domains example; {DEPLOY} --host a.example"));
+    assert!(serves(lost, "a.example", ca));
+    lost.sh("embermesh backup ../saved --password-file ../password");
+    lost.stop();
+    // The name still leads to the lost host, so no order could succeed.
+    enrol(restored, "embermesh restore ../saved --password-file ../password", ca);
+    until("it serves the host", || serves(restored, "a.example", ca));
+    assert_eq!(logged(ca, "Issued certificate"), 1);
+}
