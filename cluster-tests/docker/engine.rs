@@ -82,6 +82,15 @@ impl DockerMesh {
         Self { mesh: Some(plan.start()), docker }
     }
 
+    /// Nodes that run images in Docker, and all else as processes.
+    #[track_caller]
+    pub(crate) fn of_both_engines(count: usize, set: impl Fn(Settings) -> Settings) -> Self {
+        Self::with(count, |mut node| {
+            node.args.iter_mut().filter(|arg| *arg == "docker").for_each(|arg| *arg = "both".into());
+            set(node)
+        })
+    }
+
     /// One node that runs each of these kinds of action in its image.
     #[track_caller]
     pub(crate) fn with_images(images: &[(&str, &Image)]) -> Self {

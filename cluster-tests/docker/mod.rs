@@ -2,6 +2,7 @@
 
 mod adoption;
 mod agents;
+mod both;
 mod disks;
 pub(crate) mod engine;
 mod exec;

@@ -114,6 +114,25 @@ fn dockers_containers_sleep_are_adopted_asleep_and_go_when_the_swap_does() {
 }
 
 #[test]
+#[ignore = "needs Docker, root, Python, and a host without swap"]
+fn the_containers_of_docker_and_of_processes_stay_within_one_nodes_memory_together() {
+    let program = "import os\nheld = os.urandom(100 << 20)\n".to_owned() + crate::services::SERVER;
+    let python = Image::of_python_alone("halves");
+    let image = python.running(&program, &[]);
+    let _swap = Swap::of(2048);
+    let mesh = DockerMesh::of_both_engines(1, with_budget("2GiB"));
+    for name in ["x", "y", "z"] {
+        User::of(&mesh).types(0, &format!("embermesh deploy {name} --no-upload --image {} --memory 160", image.0));
+    }
+    create(&mesh[1], 0);
+    APPS[..3].iter().for_each(|name| drop(mesh[1].run(name, &json!({}))));
+    let sum_mb = |field| mesh[1].containers().iter().filter_map(|it| it[field].as_u64()).sum::<u64>();
+    // Each engine's containers alone would fit. The figures include the supervisors and wardens.
+    until("the rest is in swap", || sum_mb("swap_mb") >= 200 && sum_mb("memory_used_mb") <= 480);
+    assert_eq!(mesh[1].containers().len(), 6);
+}
+
+#[test]
 #[ignore = "needs root, and a host without swap"]
 fn nothing_is_paged_out_while_all_fits_and_then_the_containers_stay_within_the_nodes_memory() {
     let _swap = Swap::of(2048);

@@ -291,6 +291,7 @@ pub(crate) fn container_folders(data_dir: &Path) -> Vec<String> {
     let spare = format!("containers-{}", instance.trim_matches('"'));
     let roots = runtime_folders().map(|folder| folder.join(&spare));
     let roots = std::iter::once(data_dir.join("containers")).chain(roots);
+    let roots = roots.flat_map(|root| [root.with_extension("docker"), root]);
     let entries = roots.flat_map(|root| fs::read_dir(root).into_iter().flatten());
     entries
         .map(|entry| entry.unwrap().file_name().to_string_lossy().into_owned())

@@ -1,5 +1,6 @@
 //! `embermesh agent`: configures one node, runs it and shuts it down.
 
+mod engines;
 mod formats;
 mod ports;
 mod restart;
@@ -14,8 +15,6 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use embermesh_action::proxy::{self, Runtime};
-use embermesh_engine::docker::{DockerEngine, DockerEngineConfig, Images, Pull};
-use embermesh_engine::process::{ProcessEngine, ProcessEngineConfig};
 use embermesh_engine::{Engine, ScopeUnit, usable_swap_mb};
 use embermesh_host::blocking::Blocking;
 use embermesh_host::clock::{Clock, wall_us};
@@ -23,9 +22,7 @@ use embermesh_host::data_dir::{DataDir, is_full, is_secured};
 use embermesh_host::local_nodes::{LocalNode, Registration};
 use embermesh_host::{allocator, supervision};
 use embermesh_node::config::address::connectable;
-use embermesh_node::config::{
-    ByteSize, DockerSection, EngineKind, EngineSection, NodeConfig, OtelVariables, PullPolicy,
-};
+use embermesh_node::config::{ByteSize, EngineKind, EngineSection, NodeConfig, OtelVariables};
 use embermesh_node::operate::faults::Faults;
 use embermesh_node::peers::mesh_age::swaps_by_default;
 use embermesh_node::peers::net::HostNet;
@@ -38,6 +35,7 @@ use nix::sys::signal::{Signal, raise};
 use nix::unistd::geteuid;
 use tokio::signal::unix::signal;
 
+use self::engines::Opened;
 use self::ports::Ports;
 use self::restart::{Restarted, restarted};
 use crate::cli::{AgentArgs, LogFormat};
@@ -45,7 +43,7 @@ use crate::open_store::open_store;
 use crate::output::with_causes;
 use crate::settings::{Settings, Written};
 use crate::signals::StopSignals;
-use crate::{confinement, host_node, interfaces, log, membership, service, settings, swap};
+use crate::{host_node, interfaces, log, membership, service, settings, swap};
 
 /// Exit code for an invalid command line or configuration, and for lost credentials. systemd does not restart after it.
 const USAGE: u8 = 2;
@@ -238,7 +236,7 @@ fn open_scope(engine: EngineKind) -> Option<Arc<ScopeUnit>> {
     let refused = |why: &std::io::Error| {
         tracing::warn!(%why, "of restarts under systemd, only `systemctl reload` keeps this node's services");
     };
-    ScopeUnit::open(engine == EngineKind::Process).inspect_err(refused).ok()?.map(Arc::new)
+    ScopeUnit::open(engine.has_processes()).inspect_err(refused).ok()?.map(Arc::new)
 }
 
 /// By its path, which gives the process its name, unless an upgrade has replaced the file.
@@ -344,14 +342,7 @@ async fn start(
     };
     log_memory_shares();
     let store = open_store(data_dir.store_file()).await?;
-    let (engine, confined, isolation): (Arc<dyn Engine>, _, _) = match config.engine.kind {
-        EngineKind::Process => {
-            let engine = process_engine(&config, &data_dir, scope)?;
-            let (confined, isolation) = (engine.confines(), engine.isolation().to_string());
-            (Arc::new(engine), confined, Some(isolation))
-        }
-        EngineKind::Docker => (Arc::new(docker_engine(&config, &data_dir, scope).await?), true, None),
-    };
+    let Opened { engine, confined, isolation } = engines::open(&config, &data_dir, scope).await?;
     check_swap(&mut config.engine, &given, engine.as_ref());
     let (clock, faults) = clock_and_faults(args, &config.node.id);
     let dependencies = Dependencies {
@@ -384,7 +375,8 @@ fn take_hosts_swap(settings: &mut EngineSection, data_dir: &DataDir) {
     let usable_mb = match settings.kind {
         EngineKind::Process => usable_swap_mb(true),
         EngineKind::Docker if geteuid().is_root() => usable_swap_mb(false),
-        EngineKind::Docker => 0,
+        EngineKind::Both if geteuid().is_root() => usable_swap_mb(true),
+        EngineKind::Docker | EngineKind::Both => 0,
     };
     // The core leaves so much of the swap spare.
     if usable_mb > settings.memory_or_share().as_mb() / 8 {
@@ -456,68 +448,6 @@ fn halt(how: Halt) {
         Halt::Stop => drop(raise(Signal::SIGSTOP)),
         Halt::Cut => {}
     }
-}
-
-fn process_engine(
-    config: &NodeConfig,
-    data_dir: &DataDir,
-    scope: Option<Arc<ScopeUnit>>,
-) -> anyhow::Result<ProcessEngine> {
-    let mut process = ProcessEngineConfig::new(
-        OWN_PROGRAM,
-        [data_dir.containers_dir(), data_dir.spare_containers_dir()],
-        config.node.id.clone(),
-        format!("http://{}", config.listen.api),
-    );
-    process.unpack = Some(&formats::Formats);
-    process.shared_limit = config.engine.shared_limit();
-    (process.max_absence, process.scope) = (config.engine.max_absence, scope);
-    (process.confine, process.hidden) = (confinement::is_wanted(config), confinement::secrets(config));
-    let engine = ProcessEngine::new(process).context("the process engine can't run here")?;
-    confinement::enforce(config, &engine)?;
-    tracing::info!(isolation = %engine.isolation(), confined = engine.confines(), "containers are processes of this host");
-    if let Some(why) = engine.network_refused().filter(|_| is_secured(&config.node.data_dir)) {
-        tracing::warn!(why, "containers get no network of their own, so they reach all that this host does");
-    }
-    if let Some(why) = engine.cgroups_refused() {
-        tracing::info!(
-            why,
-            "containers get no cgroups: their memory is sampled, so they can briefly exceed their limits"
-        );
-    }
-    Ok(engine)
-}
-
-async fn docker_engine(
-    config: &NodeConfig,
-    data_dir: &DataDir,
-    scope: Option<Arc<ScopeUnit>>,
-) -> anyhow::Result<DockerEngine> {
-    let DockerSection { socket, pull, pull_timeout, start_timeout, network, pids, images, .. } = config.docker.clone();
-    let mut docker = DockerEngineConfig::new(
-        OWN_PROGRAM,
-        [data_dir.containers_dir(), data_dir.spare_containers_dir()],
-        data_dir.instance().to_string(),
-        config.node.cluster.clone(),
-        config.node.id.clone(),
-        format!("http://{}", config.listen.api),
-    );
-    docker.unpack = Some(&formats::Formats);
-    docker.shared_limit = config.engine.shared_limit();
-    (docker.max_absence, docker.scope) = (Some(config.engine.max_absence), scope);
-    docker.socket = socket;
-    docker.images = Images { native: images.native, python: images.python, nodejs: images.nodejs };
-    docker.pull = match pull {
-        PullPolicy::Missing => Pull::Missing,
-        PullPolicy::Never => Pull::Never,
-        PullPolicy::Always => Pull::Always,
-    };
-    (docker.pull_timeout, docker.start_timeout) = (pull_timeout, start_timeout);
-    docker.parallel_starts = config.engine.parallel_starts as usize;
-    (docker.network, docker.max_processes) = (network, pids.unwrap_or(config.engine.tasks).into());
-    let engine = DockerEngine::connect(docker).await.context("the Docker engine can't be used")?;
-    tracing::info!(socket = %config.docker.socket.display(), "containers run on the Docker engine");
-    Ok(engine)
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ pub(crate) fn configure(args: &LaunchArgs, peer: Option<&str>) -> anyhow::Result
 pub(crate) fn plan(launch: &LaunchArgs, peer: Option<&str>, route: Option<&str>) -> anyhow::Result<Settings> {
     let mut args = launch.agent.clone();
     args.join.extend(peer.map(str::to_owned));
-    let Written { mut config, mut detected, saved, mesh_is_given, api_is_given } = settings::read(&args)?;
+    let Written { mut config, mut detected, saved, mesh_is_given, api_is_given } = settings::read_new(&args)?;
     let is_saved = settings::are_saved(&config.node.data_dir);
     // With `--foreground`, the same line runs at each start, and must not take the port of another server after an upgrade.
     if args.acme.is_some() && config.services.acme_directory().is_some() && !(is_saved && launch.foreground) {

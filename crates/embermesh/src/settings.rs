@@ -7,8 +7,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{self, Path, PathBuf};
 
 use anyhow::Context as _;
+use embermesh_engine::docker;
 use embermesh_host::data_dir::{self, write_if_changed};
-use embermesh_node::config::{ListenSection, NodeConfig, host};
+use embermesh_node::config::{EngineKind, ListenSection, NodeConfig, host};
 use embermesh_types::text;
 use toml::{Table, Value};
 
@@ -89,8 +90,23 @@ pub(crate) fn resolve(args: &AgentArgs) -> anyhow::Result<NodeConfig> {
 }
 
 pub(crate) fn read(args: &AgentArgs) -> anyhow::Result<Written> {
+    read_over(NodeConfig::default(), args)
+}
+
+/// The same for a node that is being set up. It gets both engines where Docker answers, unless one is named.
+pub(crate) fn read_new(args: &AgentArgs) -> anyhow::Result<Written> {
+    let written = read(args)?;
+    if are_saved(&written.config.node.data_dir) || !docker::answers(&written.config.docker.socket) {
+        return Ok(written);
+    }
+    let mut defaults = NodeConfig::default();
+    defaults.engine.kind = EngineKind::Both;
+    read_over(defaults, args)
+}
+
+fn read_over(defaults: NodeConfig, args: &AgentArgs) -> anyhow::Result<Written> {
     let mut saved = ListenSection::default();
-    let mut config = resolve_in(&env::vars_os().collect::<Vec<_>>(), args, |base| {
+    let mut config = resolve_in(defaults, &env::vars_os().collect::<Vec<_>>(), args, |base| {
         saved = base.listen.clone();
         (base.listen.mesh, base.listen.api) = (UNSET, UNSET);
     })?;
@@ -110,11 +126,11 @@ pub(crate) fn read(args: &AgentArgs) -> anyhow::Result<Written> {
 
 /// `adjust` may change the defaults and saved settings before the user's are applied.
 fn resolve_in(
+    mut base: NodeConfig,
     variables: &[(OsString, OsString)],
     args: &AgentArgs,
     adjust: impl FnOnce(&mut NodeConfig),
 ) -> anyhow::Result<NodeConfig> {
-    let mut base = NodeConfig::default();
     base.node.data_dir = host::standard_data_dir().unwrap_or_default();
     let folder = given_over(&base, variables, args)?.node.data_dir;
     // A node keeps its id when the host gets another name.
@@ -229,7 +245,7 @@ mod tests {
     use super::*;
 
     fn resolve(args: &AgentArgs) -> anyhow::Result<NodeConfig> {
-        resolve_in(&[], args, |_| {})
+        resolve_in(NodeConfig::default(), &[], args, |_| {})
     }
 
     #[test]

@@ -5,6 +5,7 @@
 mod abilities;
 mod allowance;
 pub mod archives;
+mod both;
 pub mod bundle;
 mod call;
 mod cgroup;
@@ -34,6 +35,7 @@ mod waking;
 mod zswap;
 
 pub use abilities::{Adoption, Files, Growth, Images, Paged, Preparation, Services, Sleep};
+pub use both::BothEngines;
 pub use cgroup::own_memory_limit;
 pub use host_swap::HostSwap;
 pub use processors::ProcessorTimes;
@@ -237,8 +239,13 @@ pub struct Reply {
 /// Takes containers through their life cycle. Each call may be slow, fail, or have an unknown outcome.
 #[async_trait]
 pub trait Engine: Send + Sync + 'static {
-    /// As shown by `status`: `process`, `docker`.
+    /// As shown by `status`: `process`, `docker`, `both`.
     fn name(&self) -> &'static str;
+
+    /// The engines that it consists of, which become the node's labels.
+    fn members(&self) -> Vec<&'static str> {
+        vec![self.name()]
+    }
 
     /// Whether this host can run that runtime (e.g. has its interpreter); the error says what is missing.
     fn supports(&self, runtime: Runtime, concurrency: u32) -> Result<(), EngineError>;
@@ -298,7 +305,7 @@ pub trait Engine: Send + Sync + 'static {
         None
     }
 
-    /// A warning if the engine is available but slow.
+    /// A warning if the engine is available, but slow or only in part.
     fn slow(&self) -> Option<String> {
         None
     }

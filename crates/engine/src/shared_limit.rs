@@ -18,16 +18,30 @@ pub struct SharedLimit {
     pub swap_mb: u64,
 }
 
+/// One engine's part of the memory, where a node has [two](crate::BothEngines).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Portion {
+    pub(crate) permille: u64,
+    /// What the other engine's containers have in swap.
+    pub(crate) others_swap_mb: u64,
+}
+
+impl Portion {
+    pub(crate) const WHOLE: Self = Self { permille: 1000, others_swap_mb: 0 };
+}
+
 impl SharedLimit {
     /// Sizes zswap's pool, and returns the swap's figures with the limit that is due now. The memory that the containers' compressed pages
     /// take comes off that, where the kernel charges it to no cgroup.
-    pub(crate) fn review(self, parent: &MemoryController, may_swap: bool) -> (HostSwap, Self) {
+    pub(crate) fn review(self, parent: &MemoryController, portion: Portion, may_swap: bool) -> (HostSwap, Self) {
         let host = HostSwap { own_mb: parent.swapped_mb(), faults: parent.faults(), ..HostSwap::read() };
+        let swapped_mb = host.own_mb + portion.others_swap_mb;
         let is_steered =
-            may_swap && parent.can_pass_zswap() && Zswap::of_host().review(self.memory_mb, host.own_mb, host.memory_mb);
+            may_swap && parent.can_pass_zswap() && Zswap::of_host().review(self.memory_mb, swapped_mb, host.memory_mb);
         let empties_zswap = is_steered && compressed_pages::can_move();
-        let uncharged_mb = self.uncharged_mb(host, parent.version);
-        let limit = Self { memory_mb: self.memory_mb - uncharged_mb, swap_mb: if may_swap { self.swap_mb } else { 0 } };
+        let own = Self { memory_mb: self.memory_mb * portion.permille / 1000, ..self };
+        let uncharged_mb = own.uncharged_mb(host, parent.version);
+        let limit = Self { memory_mb: own.memory_mb - uncharged_mb, swap_mb: if may_swap { self.swap_mb } else { 0 } };
         (HostSwap { compressed_mb: uncharged_mb + parent.zswap_mb(), empties_zswap, ..host }, limit)
     }
 

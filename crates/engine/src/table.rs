@@ -49,6 +49,10 @@ impl<C> ContainerTable<C> {
         self.read().containers.get(id).cloned().ok_or_else(|| EngineError::Unknown(id.to_owned()))
     }
 
+    pub(super) fn contains(&self, id: &str) -> bool {
+        self.read().containers.contains_key(id)
+    }
+
     pub(super) fn find(&self, matches: impl Fn(&C) -> bool) -> Option<Arc<C>> {
         self.read().containers.values().find(|container| matches(container)).cloned()
     }

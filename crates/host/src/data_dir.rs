@@ -34,6 +34,7 @@ const LOCK: &str = "agent.lock";
 /// Clock readings from the year 2100 on are ignored: epochs only rise, and gossip can't represent much later ones.
 const LATEST_CLOCK_US: u64 = 4_102_444_800_000_000;
 const HOST_LOCK_PATIENCE: Duration = Duration::from_secs(20);
+const OF_IMAGES: &str = "docker";
 const HOST_LOCK_POLL: Duration = Duration::from_millis(20);
 
 /// A node's data folder, held by this process.
@@ -103,7 +104,10 @@ pub fn clear_host(folder: &Path, node_id: &str, cluster: &str) {
     crate::local_nodes::running();
     let identity = read_identity(folder).ok().flatten();
     if let Some(instance) = identity.and_then(|identity| Uuid::parse_str(&identity.instance).ok()) {
-        crate::remove_tree::remove_tree(&spare_containers_dir(&lock, instance)).ok();
+        let spare = spare_containers_dir(&lock, instance);
+        for folder in [spare.with_extension(OF_IMAGES), spare] {
+            crate::remove_tree::remove_tree(&folder).ok();
+        }
     }
 }
 
@@ -152,6 +156,11 @@ impl DataDir {
     /// The fallback for `containers_dir` when the disk is full. It is in the host's runtime directory.
     pub fn spare_containers_dir(&self) -> PathBuf {
         spare_containers_dir(&self.host_lock, self.instance)
+    }
+
+    /// Both of these for Docker, where that runs beside the `process` engine.
+    pub fn image_containers_dirs(&self) -> [PathBuf; 2] {
+        [self.containers_dir(), self.spare_containers_dir()].map(|folder| folder.with_extension(OF_IMAGES))
     }
 
     /// Action code, by content hash.

@@ -47,6 +47,18 @@ pub enum EngineKind {
     Process,
     /// Containers run in this host's Docker engine.
     Docker,
+    /// Images run in Docker, and all else as processes.
+    Both,
+}
+
+impl EngineKind {
+    pub fn has_processes(self) -> bool {
+        self != Self::Docker
+    }
+
+    pub fn has_docker(self) -> bool {
+        self != Self::Process
+    }
 }
 
 /// This agent's entry. It is removed on drop.

@@ -60,7 +60,8 @@ pub(crate) struct AgentArgs {
     #[arg(long, value_name = "ADDR:PORT", value_parser = values::advertised_address)]
     pub(crate) advertise: Option<SocketAddr>,
 
-    /// What runs containers: processes of this host, or its Docker engine [default: process]
+    /// What runs containers: processes of this host, its Docker engine, or both, with Docker for images
+    /// [default: process; for `init` and `join`, both where Docker answers]
     #[arg(long, value_parser = engine_kind(), ignore_case = true, value_name = "ENGINE")]
     pub(crate) engine: Option<EngineKind>,
 
@@ -150,8 +151,11 @@ pub(crate) enum LogFormat {
 
 /// Parses `--engine`, which takes the same names as `engine.kind` in the configuration.
 pub(super) fn engine_kind() -> impl TypedValueParser<Value = EngineKind> {
-    PossibleValuesParser::new(["process", "docker"])
-        .try_map(|name| EngineKind::deserialize(toml::Value::from(name.to_lowercase())))
+    engine_among(&["process", "docker", "both"])
+}
+
+pub(super) fn engine_among(names: &[&'static str]) -> impl TypedValueParser<Value = EngineKind> + use<> {
+    PossibleValuesParser::new(names).try_map(|name| EngineKind::deserialize(toml::Value::from(name.to_lowercase())))
 }
 
 #[derive(Debug, Clone, Args)]

@@ -10,7 +10,7 @@ use embermesh_chaos::examples;
 use embermesh_chaos::fault::{Kind, Way};
 use embermesh_node::config::EngineKind;
 
-use super::agent::engine_kind;
+use super::agent::engine_among;
 use super::values;
 
 #[derive(Debug, Clone, Subcommand)]
@@ -163,7 +163,7 @@ pub(crate) struct ScenarioArgs {
     pub(crate) seed: Option<u64>,
 
     /// What runs the containers [default: process]
-    #[arg(long, value_parser = engine_kind(), ignore_case = true, value_name = "ENGINE")]
+    #[arg(long, value_parser = engine_among(&["process", "docker"]), ignore_case = true, value_name = "ENGINE")]
     pub(crate) engine: Option<EngineKind>,
 
     /// A scenario file (TOML), instead of faults generated from the seed

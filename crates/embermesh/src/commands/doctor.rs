@@ -74,9 +74,11 @@ pub(super) async fn run(client: &Client, args: DoctorArgs, output: &mut Output<'
     let mut local = settings::resolve(&args).ok().and_then(|config| local_nodes::running_on(&config.node.data_dir));
     let (mut findings, mut is_running, mut view) = (Vec::new(), local.is_some(), None::<OwnView>);
     let mut swap_budget_mb = None;
+    let mut lacks_docker = false;
     if !names_a_node || local.is_some() {
         match ask_node(client, &mut findings).await {
-            Ok(Status { node_id, cluster, sleep, .. }) => {
+            Ok(Status { node_id, cluster, sleep, engine: in_use, .. }) => {
+                lacks_docker = in_use == "process";
                 swap_budget_mb = Some(sleep.budget_mb);
                 let asked =
                     local_nodes::running().into_iter().find(|it| it.node_id == node_id && it.cluster == cluster);
@@ -119,6 +121,7 @@ pub(super) async fn run(client: &Client, args: DoctorArgs, output: &mut Output<'
     let seen = host::Seen {
         is_running,
         swap_budget_mb,
+        lacks_docker: lacks_docker && engine.is_none(),
         isolation: local.as_ref().and_then(|node| node.isolation.as_deref()?.parse().ok()),
         missing_runtimes: view.filter(|_| engine.is_none()).map(|view| view.missing_runtimes),
     };

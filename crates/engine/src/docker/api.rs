@@ -2,8 +2,9 @@
 
 use std::collections::HashMap;
 use std::error::Error as _;
-use std::io;
+use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,6 +66,18 @@ pub(super) enum Failure {
     /// The engine may have carried out the request.
     #[error("{0}")]
     Unknown(String),
+}
+
+/// Whether an engine answers this user at that socket. Blocks.
+pub fn answers(socket: &Path) -> bool {
+    let ping = || {
+        let mut connection = UnixStream::connect(socket)?;
+        connection.set_read_timeout(Some(QUERY_TIMEOUT))?;
+        connection.write_all(b"GET /_ping HTTP/1.0\r\n\r\n")?;
+        let mut status = [0; b"HTTP/1.0 200".len()];
+        connection.read_exact(&mut status).map(|()| status.ends_with(b" 200"))
+    };
+    ping().unwrap_or(false)
 }
 
 impl From<Failure> for EngineError {

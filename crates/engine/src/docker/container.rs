@@ -68,7 +68,7 @@ pub(super) struct Container {
     pub(super) id: Arc<str>,
     /// The id given by the incarnation that created the container. The labels and the folder use this id.
     pub(super) label: Arc<str>,
-    account: Account,
+    pub(super) account: Account,
     pub(super) allowance: Allowance,
     allowance_lack: OnceLock<String>,
     /// Set once the container has started, if its cgroup is readable.

@@ -35,11 +35,13 @@ use super::parent::Parent;
 use super::subnet::Subnet;
 use super::{DockerEngineConfig, Pull, meter, monitor, network, spec};
 use crate::archives::{Archives, CodeFolder};
+use crate::both::Demand;
 use crate::cpu_weight::Starts;
 use crate::files::{self, Disks, Footprint};
 use crate::folder::{Folder, Needs, Roots};
 use crate::http::Connecting;
 use crate::service::{Body, Work};
+use crate::shared_limit::Portion;
 use crate::table::ContainerTable;
 use crate::{
     Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Files, Found, Growth, HostSwap, Images, NeededImages,
@@ -156,6 +158,33 @@ impl DockerEngine {
         tokio::spawn(async move { engine.check_isolation_at_startup().await });
         Ok(Self { shared, growth_check, keeper })
     }
+
+    pub(crate) fn has(&self, id: &str) -> bool {
+        self.shared.table.contains(id)
+    }
+
+    pub(crate) fn all_processes(&self) -> Vec<i32> {
+        self.shared.table.all().iter().flat_map(|container| container.processes()).collect()
+    }
+
+    pub(crate) fn processes_of(&self, id: &str) -> Vec<i32> {
+        self.shared.table.get(id).map(|container| container.processes()).unwrap_or_default()
+    }
+
+    pub(crate) fn demand(&self) -> Demand {
+        let mut demand = Demand::default();
+        for container in self.shared.table.all() {
+            demand.add(&container.account.used, container.wants_pause());
+        }
+        demand
+    }
+
+    /// [`Sleep::host_swap`] for a part of the memory.
+    pub(crate) fn impose(&self, portion: Portion, may_swap: bool) -> Result<HostSwap, EngineError> {
+        let lack = || self.growth_check.clone().err().unwrap_or_else(|| "containers may not swap".to_owned());
+        let parent = self.shared.parent.as_ref().ok_or_else(lack);
+        parent.and_then(|it| it.host_swap(portion, may_swap)).map_err(EngineError::Refused)
+    }
 }
 
 impl Drop for DockerEngine {
@@ -185,13 +214,12 @@ impl Engine for DockerEngine {
     }
 
     fn processor_percent(&self) -> Option<u32> {
-        processor::percent(|| self.shared.table.all().iter().flat_map(|container| container.processes()).collect())
+        processor::percent(|| self.all_processes())
     }
 
     fn processor_times(&self, ids: &[String]) -> Option<ProcessorTimes> {
-        let processes = |id: &String| self.shared.table.get(id).map(|container| container.processes());
         // Docker's containers are outside the agent's quota.
-        ProcessorTimes::read(None, ids.iter().map(|id| processes(id).unwrap_or_default()))
+        ProcessorTimes::read(None, ids.iter().map(|id| self.processes_of(id)))
     }
 
     async fn start(&self, spec: ContainerSpec) -> Result<(), EngineError> {
@@ -384,8 +412,7 @@ impl Files for DockerEngine {
 
 impl Sleep for DockerEngine {
     fn host_swap(&self, may_swap: bool) -> Result<HostSwap, EngineError> {
-        let lack = || self.growth_check.clone().err().unwrap_or_else(|| "containers may not swap".to_owned());
-        self.shared.parent.as_ref().ok_or_else(lack).and_then(|it| it.host_swap(may_swap)).map_err(EngineError::Refused)
+        self.impose(Portion::WHOLE, may_swap)
     }
 
     fn protect(&self, id: &str, is_protected: bool) {
@@ -615,7 +642,7 @@ impl Shared {
 
 pub(super) fn runs_no_commands() -> EngineError {
     EngineError::Refused(
-        "the Docker engine runs a service only from an image: give --image, or start a node with --engine process"
+        "the Docker engine runs a service only from an image: give --image, or start a node with --engine both"
             .to_owned(),
     )
 }

@@ -53,6 +53,7 @@ use std::time::Duration;
 
 use crate::archives::Unpack;
 use crate::{ScopeUnit, SharedLimit};
+pub use api::answers;
 pub use baseline::Baseline;
 pub use engine::{DockerEngine, remove_cluster};
 pub use executable::{executable_archive, executable_digest};

@@ -4,7 +4,6 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use bollard::models::HostConfig;
 use parking_lot::Mutex;
@@ -12,7 +11,7 @@ use parking_lot::Mutex;
 use super::flavour::Flavour;
 use super::meter::Meter;
 use crate::cgroup::{MemoryController, Version};
-use crate::shared_limit::{SWAPPINESS, check_swappiness};
+use crate::shared_limit::{Portion, SWAPPINESS, check_swappiness};
 use crate::{HostSwap, SharedLimit};
 
 const PREFIX: &str = "embermesh_";
@@ -25,8 +24,8 @@ pub(super) struct Parent {
     flavour: Flavour,
     /// Known from the first container on, unless the agent can't see that.
     found: Mutex<Option<Result<MemoryController, String>>>,
-    /// As the node said last.
-    may_swap: AtomicBool,
+    /// Its part of the limit, and whether it may swap, as the node said last.
+    terms: Mutex<(Portion, bool)>,
 }
 
 impl Parent {
@@ -34,7 +33,7 @@ impl Parent {
         // In the name of a slice, a dash would begin a child.
         let id = String::from_iter(instance.chars().filter(char::is_ascii_alphanumeric));
         let name = format!("{PREFIX}{id}{}", if flavour.has_slices { ".slice" } else { "" });
-        Self { limit, name, flavour, found: Mutex::default(), may_swap: AtomicBool::new(true) }
+        Self { limit, name, flavour, found: Mutex::default(), terms: Mutex::new((Portion::WHOLE, true)) }
     }
 
     /// Completes the request that creates a container.
@@ -58,8 +57,8 @@ impl Parent {
             *known = Some(found);
         }
         drop(known);
-        let may_swap = self.may_swap.load(Ordering::Relaxed);
-        self.host_swap(may_swap).ok();
+        let (portion, may_swap) = *self.terms.lock();
+        self.host_swap(portion, may_swap).ok();
         // Docker takes no swappiness above 100, and an earlier agent may have left a protection.
         if let Some(meter) = meter.filter(|_| may_swap) {
             meter.memory.protect(false).ok();
@@ -67,13 +66,13 @@ impl Parent {
     }
 
     /// Writes the limit again, since systemd resets that of a slice when it reloads. Fails with what the host lacks.
-    pub(super) fn host_swap(&self, may_swap: bool) -> Result<HostSwap, String> {
-        self.may_swap.store(may_swap, Ordering::Relaxed);
+    pub(super) fn host_swap(&self, portion: Portion, may_swap: bool) -> Result<HostSwap, String> {
+        *self.terms.lock() = (portion, may_swap);
         let found = self.found.lock().clone().transpose()?.filter(|it| it.folder.exists());
         let host = found.map_or_else(
             || Ok(HostSwap::read()),
             |parent| {
-                let (host, limit) = self.limit.review(&parent, may_swap);
+                let (host, limit) = self.limit.review(&parent, portion, may_swap);
                 limit.impose(&parent).map(|()| host)
             },
         );

@@ -19,7 +19,7 @@ use super::freeze::signal_all;
 use crate::allowance::Brake;
 use crate::cgroup::{AGENT_LEAF, MemoryController, Placement, Version, value_of, write};
 use crate::cpu_weight::{CpuWeight, MOST_WEIGHT};
-use crate::shared_limit::check_swappiness;
+use crate::shared_limit::{Portion, check_swappiness};
 use crate::{HostSwap, ScopeUnit, SharedLimit};
 
 /// Ends the name of the cgroup that has the shared limit.
@@ -110,8 +110,8 @@ impl Cgroups {
     }
 
     /// Brings the limit up to date, once it is shared. Fails with what this host lacks.
-    pub(super) fn host_swap(&self, limit: SharedLimit, may_swap: bool) -> io::Result<HostSwap> {
-        let (host, limit) = limit.review(&self.own.memory, may_swap);
+    pub(super) fn host_swap(&self, limit: SharedLimit, portion: Portion, may_swap: bool) -> io::Result<HostSwap> {
+        let (host, limit) = limit.review(&self.own.memory, portion, may_swap);
         limit.impose(&self.own.memory).and(check_swappiness(self.own.memory.version)).map(|()| host)
     }
 

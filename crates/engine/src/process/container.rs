@@ -38,7 +38,7 @@ pub(super) struct Container {
     id: Arc<str>,
     pub(super) folder: Folder,
     client: Client,
-    used: Arc<MemoryUse>,
+    pub(super) used: Arc<MemoryUse>,
     /// Only a service has one.
     server: Option<Server>,
     is_one_off: bool,

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -30,12 +30,14 @@ use super::launch::{Binary, COMPILED_LAUNCHER};
 use super::leftover::{self, Leftover};
 use super::{Isolation, ProcessEngineConfig, watcher};
 use crate::archives::{Archives, CodeFolder};
+use crate::both::Demand;
 use crate::cgroup::Placement;
 use crate::cpu_weight::Starts;
 use crate::files::{self, Disks, Footprint};
 use crate::folder::{Folder, Needs, Roots};
 use crate::http::Connecting;
 use crate::service::{Body, Work};
+use crate::shared_limit::Portion;
 use crate::table::ContainerTable;
 use crate::{
     Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Files, Found, Growth, HostSwap, Paged, Preparation,
@@ -173,6 +175,35 @@ impl ProcessEngine {
         self.shared.isolation
     }
 
+    pub(crate) fn cpu_cgroup(&self) -> Option<&Path> {
+        self.cpu_cgroup.as_deref()
+    }
+
+    pub(crate) fn all_processes(&self) -> Vec<i32> {
+        let processes = |container: Arc<Container>| container.control()?.processes().ok();
+        self.shared.table.all().into_iter().filter_map(processes).flatten().collect()
+    }
+
+    pub(crate) fn processes_of(&self, id: &str) -> Vec<i32> {
+        self.shared.table.get(id).ok().and_then(|it| it.control()?.processes().ok()).unwrap_or_default()
+    }
+
+    pub(crate) fn demand(&self) -> Demand {
+        let mut demand = Demand::default();
+        for container in self.shared.table.all() {
+            demand.add(&container.used, container.activity().is_none());
+        }
+        demand
+    }
+
+    /// [`Sleep::host_swap`] for a part of the memory.
+    pub(crate) fn impose(&self, portion: Portion, may_swap: bool) -> Result<HostSwap, EngineError> {
+        self.swap_refused.clone().map_or(Ok(()), Err).map_err(EngineError::Refused)?;
+        let shared = self.shared.cgroups.as_ref().zip(self.shared.config.shared_limit);
+        let (cgroups, limit) = shared.ok_or_else(|| EngineError::lacks("cgroups"))?;
+        cgroups.host_swap(limit, portion, may_swap).map_err(|error| EngineError::Refused(error.to_string()))
+    }
+
     /// Starts the container's lifecycle, and returns when it accepts calls.
     async fn add(&self, spec: ContainerSpec, folder: Folder, leftover: Option<Leftover>) -> Result<(), EngineError> {
         let (caller, started) = oneshot::channel();
@@ -229,13 +260,11 @@ impl Engine for ProcessEngine {
     }
 
     fn processor_percent(&self) -> Option<u32> {
-        let processes = |container: Arc<Container>| container.control()?.processes().ok();
-        processor::percent(|| self.shared.table.all().into_iter().filter_map(processes).flatten().collect())
+        processor::percent(|| self.all_processes())
     }
 
     fn processor_times(&self, ids: &[String]) -> Option<ProcessorTimes> {
-        let processes = |id: &String| self.shared.table.get(id).ok()?.control()?.processes().ok();
-        ProcessorTimes::read(self.cpu_cgroup.as_deref(), ids.iter().map(|id| processes(id).unwrap_or_default()))
+        ProcessorTimes::read(self.cpu_cgroup(), ids.iter().map(|id| self.processes_of(id)))
     }
 
     async fn start(&self, spec: ContainerSpec) -> Result<(), EngineError> {
@@ -468,10 +497,7 @@ impl Files for ProcessEngine {
 
 impl Sleep for ProcessEngine {
     fn host_swap(&self, may_swap: bool) -> Result<HostSwap, EngineError> {
-        self.swap_refused.clone().map_or(Ok(()), Err).map_err(EngineError::Refused)?;
-        let shared = self.shared.cgroups.as_ref().zip(self.shared.config.shared_limit);
-        let (cgroups, limit) = shared.ok_or_else(|| EngineError::lacks("cgroups"))?;
-        cgroups.host_swap(limit, may_swap).map_err(|error| EngineError::Refused(error.to_string()))
+        self.impose(Portion::WHOLE, may_swap)
     }
 
     fn protect(&self, id: &str, is_protected: bool) {

@@ -78,7 +78,7 @@ impl Actions {
     fn without_network(&self, entry: &Action) -> Option<String> {
         let (node, namespace) = (self.context.id(), &entry.namespace);
         let runs_docker = || {
-            self.context.driver().look(|core| core.profiles().any(|(_, p)| p.is_some_and(|p| p.has("engine=docker"))))
+            self.context.driver().look(|core| core.profiles().any(|(_, p)| p.is_some_and(|p| !p.has("engine=process"))))
         };
         (entry.is_outbound() && !self.context.config().docker.lets_out(namespace) && runs_docker()).then(|| {
             format!("docker.outbound of {node} does not name {namespace}, so the function gets no network on Docker")

@@ -24,7 +24,7 @@ pub(super) fn cores() -> usize {
 pub(super) fn memory_bytes(engine: EngineKind, taken: u64) -> u64 {
     let host = physical_memory_bytes();
     let group = match engine {
-        EngineKind::Process => embermesh_engine::own_memory_limit(),
+        EngineKind::Process | EngineKind::Both => embermesh_engine::own_memory_limit(),
         // Docker's containers are outside the agent's unit. Only a limit on the whole hierarchy may hold for them.
         EngineKind::Docker => fs::read_to_string("/sys/fs/cgroup/memory.max").unwrap_or_default().trim().parse().ok(),
     };

@@ -179,7 +179,7 @@ pub struct ListenSection {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct EngineSection {
-    /// Default `process`.
+    /// Default `process`. `init` and `join` save `both` where Docker answers.
     #[serde(deserialize_with = "values::word")]
     pub kind: EngineKind,
     /// Total memory for containers. Default: most of the host's memory ([`EngineSection::memory_or_share`]).
@@ -234,7 +234,7 @@ pub enum ConfinementPolicy {
     Off,
 }
 
-/// The Docker engine, where `engine.kind` is `docker`.
+/// The Docker engine, where `engine.kind` is `docker` or `both`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct DockerSection {

@@ -10,8 +10,8 @@ use embermesh_types::payload::MAX_SETTING_BYTES;
 
 use super::address::{self, MESH_PORT};
 use super::{
-    ByteSize, ConfigError, DockerSection, EngineKind, JournalSection, LimitsSection, ListenSection, NodeConfig,
-    NodeSection, ProtocolSection, TracingSection,
+    ByteSize, ConfigError, DockerSection, JournalSection, LimitsSection, ListenSection, NodeConfig, NodeSection,
+    ProtocolSection, TracingSection,
 };
 
 pub(super) const NAME_MAX: usize = 32;
@@ -71,7 +71,7 @@ impl NodeConfig {
         problems.of_docker(&self.docker);
         // A remote DOCKER_HOST may be set for other tools. It is an error only if this node uses the Docker engine.
         let socket = self.docker.socket.to_string_lossy();
-        problems.unless(self.engine.kind != EngineKind::Docker || !socket.contains("://"), || {
+        problems.unless(!self.engine.kind.has_docker() || !socket.contains("://"), || {
             format!(
                 "docker.socket (or DOCKER_HOST) {socket} is no path: give a Unix socket, mostly /var/run/docker.sock"
             )

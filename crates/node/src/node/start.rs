@@ -514,8 +514,9 @@ impl Parts {
 fn core_config(config: &NodeConfig, engine: &dyn Engine) -> embermesh_core::Config {
     let node = &config.node;
     let dedication = labels::dedication(&node.dedicated).ok();
-    let found = [("arch", std::env::consts::ARCH), ("engine", engine.name()), ("node", &node.id), ("zone", &node.zone)];
-    let found = found.into_iter().filter(|(_, value)| !value.is_empty()).map(|(key, value)| format!("{key}={value}"));
+    let found = [("arch", std::env::consts::ARCH), ("node", &node.id), ("zone", &node.zone)];
+    let found = found.into_iter().chain(engine.members().into_iter().map(|name| ("engine", name)));
+    let found = found.filter(|(_, value)| !value.is_empty()).map(|(key, value)| format!("{key}={value}"));
     let offers = |kind| Runtime::of(kind).is_some_and(|runtime| engine.offers(runtime));
     let runtimes = Kind::ALL.into_iter().filter_map(|kind| kind.runtime_label().filter(|_| offers(kind)));
     let services = [(Runtime::Service, COMMAND_LABEL), (Runtime::ServiceImage, IMAGE_LABEL)].into_iter();

@@ -3,7 +3,7 @@
 use embermesh_engine::process::{ProcessEngine, ProcessEngineConfig};
 use embermesh_host::data_dir::is_secured;
 use embermesh_host::local_nodes::running_on;
-use embermesh_node::config::{ConfinementPolicy, EngineKind, NodeConfig};
+use embermesh_node::config::{ConfinementPolicy, NodeConfig};
 
 use super::Finding;
 use crate::agent::OWN_PROGRAM;
@@ -12,7 +12,7 @@ use crate::confinement::{UNCONFINED, is_wanted, mend};
 const CHECK: &str = "actions";
 
 pub(super) fn check(config: &NodeConfig) -> Option<Finding> {
-    if config.engine.kind != EngineKind::Process {
+    if !config.engine.kind.has_processes() {
         return None;
     }
     // A running node's own report counts: its rights and settings may differ from this command's.

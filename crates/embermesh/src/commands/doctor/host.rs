@@ -9,12 +9,12 @@ use bollard::{API_DEFAULT_VERSION, Docker};
 use embermesh_engine::process::{Isolation, ProcessEngine, ProcessEngineConfig};
 use embermesh_engine::{Engine as _, HostSwap, Runtime};
 use embermesh_host::clock::wall_ms;
-use embermesh_node::config::{EngineKind, NodeConfig};
+use embermesh_node::config::NodeConfig;
 use nix::errno::Errno;
 use nix::sys::statvfs::statvfs;
 use nix::unistd::{AccessFlags, access, geteuid};
 
-use super::Finding;
+use super::{Finding, Level};
 use crate::agent::OWN_PROGRAM;
 use crate::launch::systemd;
 use crate::output::{human_bytes, human_duration, utc};
@@ -33,6 +33,8 @@ pub(super) struct Seen {
     pub(super) swap_budget_mb: Option<u64>,
     pub(super) isolation: Option<Isolation>,
     pub(super) missing_runtimes: Option<Vec<String>>,
+    /// Only its `process` engine runs.
+    pub(super) lacks_docker: bool,
 }
 
 pub(super) async fn check(config: &NodeConfig, seen: Seen) -> Vec<Finding> {
@@ -41,11 +43,18 @@ pub(super) async fn check(config: &NodeConfig, seen: Seen) -> Vec<Finding> {
     let existing = data_dir.ancestors().find(|folder| folder.exists()).unwrap_or(Path::new("/"));
     let seen_budget_mb = seen.swap_budget_mb;
     let mut findings = vec![clock(&data_dir), rights(&data_dir, existing), disk(existing, config)];
-    match config.engine.kind {
-        EngineKind::Docker => findings.push(docker(&config.docker.socket).await),
-        EngineKind::Process => findings.extend(process_engine(seen).unwrap_or_else(|error| {
+    if config.engine.kind.has_docker() {
+        findings.push(match docker(&config.docker.socket).await {
+            finding if seen.lacks_docker && finding.level == Level::Ok => {
+                Finding::warning("engine", "the node started without Docker, and runs no images", "restart its agent")
+            }
+            finding => finding,
+        });
+    }
+    if config.engine.kind.has_processes() {
+        findings.extend(process_engine(seen).unwrap_or_else(|error| {
             vec![Finding::failed("engine", error.to_string(), "fix that error, or use --engine docker")]
-        })),
+        }));
     }
     let shares = host_node::memory_shares();
     findings.extend((shares.nodes > 0).then(|| match shares.mend {

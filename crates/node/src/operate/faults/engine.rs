@@ -60,6 +60,10 @@ impl Engine for FaultyEngine {
         Some(self.check_runtime().and_then(|()| self.inner.check(runtime).unwrap_or(Ok(()))))
     }
 
+    fn members(&self) -> Vec<&'static str> {
+        self.inner.members()
+    }
+
     fn processor_percent(&self) -> Option<u32> {
         self.inner.processor_percent()
     }

@@ -1,0 +1,339 @@
+//! Both engines in one node: Docker runs the images, and the `process` engine all else.
+//!
+//! The core has one budget for all containers. Only the kernel's [`SharedLimit`] exists twice, since Docker's containers lie
+//! outside the agent's cgroups. `portions` divides it.
+
+mod portions;
+
+use std::collections::HashSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use embermesh_core::node::PageOut;
+use embermesh_host::processor;
+use embermesh_http::Stream;
+use embermesh_http::exec::Command;
+use futures::future::BoxFuture;
+use http::{Request, Response};
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+
+pub(crate) use self::portions::Demand;
+use crate::archives::{Archives, CodeFolder};
+use crate::docker::DockerEngine;
+use crate::files::{Disks, Footprint};
+use crate::process::ProcessEngine;
+use crate::service::{Body, Work};
+use crate::shared_limit::Portion;
+use crate::{
+    Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Files, Found, Growth, HostSwap, Images, Paged,
+    Preparation, ProcessorTimes, Reply, Runtime, Services, SharedLimit, Sleep,
+};
+
+#[derive(Debug)]
+pub struct BothEngines {
+    process: ProcessEngine,
+    docker: DockerEngine,
+    limit: Option<SharedLimit>,
+    /// The ids of the earlier agents' containers that Docker has.
+    found_in_docker: Mutex<HashSet<String>>,
+}
+
+/// What each of the two engines can do.
+trait Member: Engine + Services + Sleep + Growth + Files + Adoption {}
+
+impl Member for ProcessEngine {}
+impl Member for DockerEngine {}
+
+impl BothEngines {
+    /// The engines have folders of their own, and the same `limit`.
+    pub fn new(process: ProcessEngine, docker: DockerEngine, limit: Option<SharedLimit>) -> Self {
+        Self { process, docker, limit, found_in_docker: Mutex::default() }
+    }
+
+    fn engine_for(&self, runtime: Runtime) -> &dyn Member {
+        if runtime.is_image() { &self.docker } else { &self.process }
+    }
+
+    fn owner_of(&self, id: &str) -> &dyn Member {
+        if self.docker.has(id) { &self.docker } else { &self.process }
+    }
+
+    fn finder_of(&self, found: &Found) -> &dyn Member {
+        if self.found_in_docker.lock().contains(&found.id) { &self.docker } else { &self.process }
+    }
+
+    fn portions(&self, may_swap: bool) -> [Portion; 2] {
+        // Without room in the swap the kernel would kill at a portion's limit. The core's charges then keep both within the memory.
+        let Some(limit) = self.limit.filter(|_| may_swap && HostSwap::read().free_mb > 0) else {
+            return [Portion::WHOLE; 2];
+        };
+        portions::of(limit.memory_mb, [self.process.demand(), self.docker.demand()])
+    }
+}
+
+#[async_trait]
+impl Engine for BothEngines {
+    fn name(&self) -> &'static str {
+        "both"
+    }
+
+    fn members(&self) -> Vec<&'static str> {
+        vec![self.process.name(), self.docker.name()]
+    }
+
+    fn supports(&self, runtime: Runtime, concurrency: u32) -> Result<(), EngineError> {
+        self.engine_for(runtime).supports(runtime, concurrency)
+    }
+
+    fn offers(&self, runtime: Runtime) -> bool {
+        self.engine_for(runtime).offers(runtime)
+    }
+
+    fn check(&self, runtime: Runtime) -> Option<Result<(), EngineError>> {
+        self.engine_for(runtime).check(runtime)
+    }
+
+    fn processor_percent(&self) -> Option<u32> {
+        processor::percent(|| [self.process.all_processes(), self.docker.all_processes()].concat())
+    }
+
+    fn processor_times(&self, ids: &[String]) -> Option<ProcessorTimes> {
+        let processes = |id: &String| [self.process.processes_of(id), self.docker.processes_of(id)].concat();
+        ProcessorTimes::read(self.process.cpu_cgroup(), ids.iter().map(processes))
+    }
+
+    async fn start(&self, spec: ContainerSpec) -> Result<(), EngineError> {
+        self.engine_for(spec.runtime).start(spec).await
+    }
+
+    async fn init(&self, id: &str, body: Bytes, timeout: Duration) -> Result<Reply, EngineError> {
+        self.owner_of(id).init(id, body, timeout).await
+    }
+
+    fn run<'a>(&'a self, id: &'a str, body: Bytes, timeout: Duration) -> BoxFuture<'a, Result<Reply, EngineError>> {
+        self.owner_of(id).run(id, body, timeout)
+    }
+
+    async fn pause(&self, id: &str) -> Result<u64, EngineError> {
+        self.owner_of(id).pause(id).await
+    }
+
+    async fn resume(&self, id: &str) -> Result<(), EngineError> {
+        self.owner_of(id).resume(id).await
+    }
+
+    async fn remove(&self, id: &str) -> Result<(), EngineError> {
+        self.owner_of(id).remove(id).await
+    }
+
+    fn is_own_container(&self, from: IpAddr) -> bool {
+        self.docker.is_own_container(from)
+    }
+
+    fn network_refused(&self) -> Option<String> {
+        self.process.network_refused()
+    }
+
+    /// Docker's outage is only a warning, since the node still runs folders.
+    fn slow(&self) -> Option<String> {
+        self.docker.trouble().or_else(|| self.docker.slow())
+    }
+
+    fn events(&self) -> Option<mpsc::Receiver<EngineEvent>> {
+        let (sender, receiver) = mpsc::channel(1);
+        for mut events in [self.process.events()?, self.docker.events()?] {
+            let sender = sender.clone();
+            tokio::spawn(async move {
+                while let Some(event) = events.recv().await
+                    && sender.send(event).await.is_ok()
+                {}
+            });
+        }
+        Some(receiver)
+    }
+
+    async fn shutdown(&self) {
+        tokio::join!(self.process.shutdown(), self.docker.shutdown());
+    }
+
+    fn preparation(&self) -> Option<&dyn Preparation> {
+        Some(self)
+    }
+
+    fn services(&self) -> Option<&dyn Services> {
+        Some(self)
+    }
+
+    fn sleep(&self) -> Option<&dyn Sleep> {
+        Some(self)
+    }
+
+    fn growth(&self) -> Option<&dyn Growth> {
+        Some(self)
+    }
+
+    fn files(&self) -> Option<&dyn Files> {
+        Some(self)
+    }
+
+    fn images(&self) -> Option<&dyn Images> {
+        Some(&self.docker)
+    }
+
+    fn adoption(&self) -> Option<&dyn Adoption> {
+        Some(self)
+    }
+}
+
+/// An image is never prepared.
+#[async_trait]
+impl Preparation for BothEngines {
+    fn keeps_cells(&self) -> bool {
+        self.process.keeps_cells()
+    }
+
+    async fn prepare(&self, spec: &ContainerSpec) -> Result<(), EngineError> {
+        self.process.prepare(spec).await
+    }
+
+    fn archives(&self) -> Option<Arc<Archives>> {
+        self.process.archives()
+    }
+
+    fn code_folder(&self, id: &str) -> Option<CodeFolder> {
+        self.process.code_folder(id)
+    }
+}
+
+#[async_trait]
+impl Services for BothEngines {
+    async fn request(&self, id: &str, request: Request<Body>) -> Result<Response<Body>, EngineError> {
+        self.owner_of(id).request(id, request).await
+    }
+
+    async fn exec(&self, id: &str, command: &Command) -> Result<Box<dyn Stream>, EngineError> {
+        self.owner_of(id).exec(id, command).await
+    }
+
+    async fn check_ready(&self, id: &str) -> Result<(), EngineError> {
+        self.owner_of(id).check_ready(id).await
+    }
+
+    async fn stop(&self, id: &str, may_thaw: bool) {
+        self.owner_of(id).stop(id, may_thaw).await;
+    }
+
+    async fn while_frozen(&self, id: &str, work: Work) -> Result<(), EngineError> {
+        self.owner_of(id).while_frozen(id, work).await
+    }
+
+    async fn release_volume(&self, volume: &str) -> Result<(), EngineError> {
+        self.docker.release_volume(volume).await.and(self.process.release_volume(volume).await)
+    }
+}
+
+impl Sleep for BothEngines {
+    fn host_swap(&self, may_swap: bool) -> Result<HostSwap, EngineError> {
+        let [of_process, of_docker] = self.portions(may_swap);
+        let process = self.process.impose(of_process, may_swap);
+        let docker = self.docker.impose(of_docker, may_swap)?;
+        let process = process?;
+        Ok(HostSwap {
+            own_mb: process.own_mb + docker.own_mb,
+            faults: process.faults + docker.faults,
+            compressed_mb: process.compressed_mb + docker.compressed_mb,
+            ..process
+        })
+    }
+
+    fn protect(&self, id: &str, is_protected: bool) {
+        self.owner_of(id).protect(id, is_protected);
+    }
+
+    fn end_first_request(&self, id: &str) {
+        self.owner_of(id).end_first_request(id);
+    }
+
+    fn page_out(&self, id: &str, what: PageOut) -> Paged {
+        self.owner_of(id).page_out(id, what)
+    }
+
+    fn measure_paused(&self) {
+        self.process.measure_paused();
+        self.docker.measure_paused();
+    }
+}
+
+#[async_trait]
+impl Growth for BothEngines {
+    /// A container of Docker's that can have no allowance is charged its limit.
+    fn check_host(&self) -> Result<(), EngineError> {
+        self.process.check_host()
+    }
+
+    async fn allow(&self, id: &str, allowance_mb: u64) -> Result<u64, EngineError> {
+        self.owner_of(id).allow(id, allowance_mb).await
+    }
+
+    fn held_mb(&self, id: &str) -> Option<u64> {
+        self.owner_of(id).held_mb(id)
+    }
+}
+
+#[async_trait]
+impl Files for BothEngines {
+    fn disks(&self) -> Disks {
+        self.process.disks().into_iter().chain(self.docker.disks()).collect()
+    }
+
+    async fn footprint(&self, id: &str) -> Option<Footprint> {
+        self.owner_of(id).footprint(id).await
+    }
+
+    fn end(&self, id: &str, reason: String) {
+        self.owner_of(id).end(id, reason);
+    }
+}
+
+#[async_trait]
+impl Adoption for BothEngines {
+    fn outlasts_stop(&self) -> bool {
+        false
+    }
+
+    fn adopts_services(&self) -> bool {
+        self.process.adopts_services()
+    }
+
+    async fn hand_over(&self, idle: &[String], with_services: bool) {
+        let in_docker = self.docker.hand_over(idle, with_services && self.docker.adopts_services());
+        tokio::join!(self.process.hand_over(idle, with_services), in_docker);
+    }
+
+    async fn found(&self) -> Result<Vec<Found>, EngineError> {
+        let in_docker = self.docker.found().await?;
+        *self.found_in_docker.lock() = in_docker.iter().map(|found| found.id.clone()).collect();
+        Ok([self.process.found().await?, in_docker].concat())
+    }
+
+    async fn adopt(&self, found: &Found, spec: ContainerSpec) -> Result<u32, EngineError> {
+        let finder = self.finder_of(found);
+        if finder.name() != self.engine_for(spec.runtime).name() {
+            finder.discard(found).await?;
+            return Err(EngineError::Refused("it was started with another engine.kind".to_owned()));
+        }
+        finder.adopt(found, spec).await
+    }
+
+    async fn runs_left(&self, id: &str) -> Result<u32, EngineError> {
+        self.owner_of(id).runs_left(id).await
+    }
+
+    async fn discard(&self, found: &Found) -> Result<(), EngineError> {
+        self.finder_of(found).discard(found).await
+    }
+}
