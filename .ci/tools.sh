@@ -51,6 +51,16 @@ lock_tools() {
     ln -s ../bin/uv ../bin/poetry target/lint/locks/tools
 }
 
+# Confined containers see only installed programs. The policy keeps the packages from starting their servers.
+databases() (
+    if [ ! -e /usr/sbin/policy-rc.d ]; then
+        trap 'rm /usr/sbin/policy-rc.d' EXIT
+        printf '#!/bin/sh\nexit 101\n' | install /dev/stdin /usr/sbin/policy-rc.d
+    fi
+    apt-get update -q > /dev/null
+    DEBIAN_FRONTEND=noninteractive apt-get install -yq --no-install-recommends postgresql redis-server > /dev/null
+)
+
 # Installs the programs that the tests call.
 test_tools() {
     local missing=()
@@ -79,5 +89,6 @@ test_tools() {
         apt-get update -q > /dev/null
         DEBIAN_FRONTEND=noninteractive apt-get install -yq --no-install-recommends "${missing[@]}" > /dev/null
     fi
+    [ -x /usr/bin/redis-server ] && compgen -G '/usr/lib/postgresql/*/bin/postgres' > /dev/null || databases
     [ -d target/lint/locks/tools ] || lock_tools
 }

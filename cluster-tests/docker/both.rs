@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use super::engine::{DockerMesh, Image, relay_at};
 use crate::services::SERVER;
+use crate::services::tcp::TALKER;
 use crate::support::user::User;
 use crate::support::{Place, Plan, expect_words, until};
 
@@ -81,4 +82,28 @@ fn init_chooses_both_engines_where_docker_answers_unless_an_engine_is_named_or_s
         assert_eq!(host.json(&["status"])["engine"], engine, "{line}");
         host.stop();
     }
+}
+
+#[test]
+#[ignore = "needs Docker, Python and root"]
+fn images_and_folders_reach_each_others_tcp_services_and_an_image_runs_its_release_command() {
+    let python = Image::of_python_alone("tcp");
+    let image = python.running(TALKER, &[]);
+    let mesh = DockerMesh::of_both_engines(1, |node| node.arg("--ingress=127.0.0.1:0"));
+    let user = User::of(&mesh);
+    user.saves("folder/talker.py", TALKER);
+    let ping = "import socket; print(socket.create_connection((\"db.internal\", 7000)).recv(5).decode())";
+    let of_image = format!("--no-upload --image {}", image.0);
+    user.types(0, &format!("embermesh deploy jobs {of_image} --worker"));
+    user.types(0, "embermesh deploy folder --run 'exec python3 talker.py client'");
+    for server in [format!("db {of_image}"), "folder --name db --run 'exec python3 talker.py'".to_owned()] {
+        user.types(0, &format!("embermesh deploy {server} --tcp --port 7000"));
+        for client in ["jobs", "folder"] {
+            assert_eq!(user.types(0, &format!("embermesh exec {client} -- python3 -c '{ping}'")), "hello\n");
+        }
+    }
+    let release = r#"python3 -c "print(__import__(\"socket\").gethostbyname(\"db.internal\")[:4])""#;
+    let said = user.types(0, &format!("embermesh deploy jobs {of_image} --release '{release}'"));
+    assert_eq!(said.matches("247.").count(), 1, "{said}");
+    expect_words(&said, &["release: 247."]);
 }

@@ -196,6 +196,15 @@ fn bundles_and_services(node: &Client<'_>) {
     let command = json!({"words": ["true"], "terminal": {"name": "vt100", "size": {"rows": 24, "columns": 80}}});
     node.upgrade(&format!("POST {MESH}/exec?service=site&fresh=true"), "embermesh-exec", &command);
     node.get("/mesh/v1/image-support");
+    let run = "exec python3 -m http.server $PORT";
+    let settings = json!({"run": run, "tcp": true, "port": 7000, "always_on": true, "release": "true", "release_timeout_ms": 9000});
+    node.send(
+        200,
+        &format!("PUT {MESH}/deploy/db"),
+        &json!({"exec": {"kind": "service", "bundle": bundle, "service": settings}}),
+    );
+    node.upgrade(&format!("POST {MESH}/forward?service=db"), "embermesh-forward", &Value::Null);
+    node.call(200, &format!("DELETE {API}/actions/db"));
 }
 
 fn limits(node: &Client<'_>) {

@@ -177,7 +177,7 @@ impl Client<'_> {
 
     /// Hangs up after the 101.
     pub(super) fn upgrade(&self, request: &str, protocol: &str, body: &Value) {
-        let sent = body.to_string();
+        let sent = if body.is_null() { String::new() } else { body.to_string() };
         let reply = self.open(request, &format!("Connection: upgrade\r\nUpgrade: {protocol}"), sent.as_bytes());
         assert_eq!(reply.status, 101, "{request}");
         self.check(request, sent.as_bytes(), &reply, None);

@@ -39,6 +39,7 @@ pub use lifecycle::{IllegalMove, Lifecycle};
 use pace::Pace;
 use vitals::Vitals;
 pub(crate) use vitals::{Relapse, Standing};
+pub(crate) use work::Call;
 use work::Work;
 
 /// An engine call that takes longer is stuck.
@@ -88,6 +89,8 @@ pub struct Container {
     outside: u32,
     /// Runs that are streams.
     streams: u32,
+    /// The open connections to a TCP service. Each takes a slot, but is no run: the container may be paused under it.
+    pub(crate) connections: u32,
     /// When its last run or lease ended.
     pub idle_since: Time,
     /// Runs started since it began, and ended.
@@ -134,6 +137,7 @@ pub struct Container {
     pub(crate) exit_mb: u64,
     /// As its action asks.
     pub(crate) never_pauses: bool,
+    pub(crate) stays_on: bool,
     /// What it has used up to that moment, and since the driver last asked.
     meter: Aside<(Time, Used)>,
 }
@@ -247,6 +251,7 @@ impl Container {
             leased: 0,
             outside: 0,
             streams: 0,
+            connections: 0,
             idle_since: now,
             runs_started: 0,
             runs_ended: 0,
@@ -272,6 +277,7 @@ impl Container {
             stop_timeout_us: None,
             exit_mb: 0,
             never_pauses: false,
+            stays_on: false,
             meter: Aside((now, Used::default())),
         }
     }
@@ -301,16 +307,29 @@ impl Container {
         self.leased
     }
 
+    pub fn connections(&self) -> u32 {
+        self.connections
+    }
+
     /// Slots that are neither leased nor busy; none unless it takes new work.
     pub fn free(&self) -> u32 {
-        let forgotten = if on(Mutation::StreamLosesSlot) { self.streams } else { 0 };
-        if self.takes_work() { (self.slots + forgotten).saturating_sub(self.leased + self.outside) } else { 0 }
+        self.slots_beside(self.leased)
     }
 
     /// Slots without a run, leased or not. Excludes leased slots that await their first run.
     pub fn idle(&self) -> u32 {
-        let leased = self.leases.values().map(Lease::idle).sum::<u32>();
-        if self.takes_work() { self.free() + leased } else { 0 }
+        self.slots_beside(self.leased - self.leases.values().map(Lease::idle).sum::<u32>())
+    }
+
+    fn slots_beside(&self, leased: u32) -> u32 {
+        let forgotten = if on(Mutation::StreamLosesSlot) { self.streams } else { 0 };
+        let taken = leased + self.outside + self.connections;
+        if self.takes_work() { (self.slots + forgotten).saturating_sub(taken) } else { 0 }
+    }
+
+    /// Whether a connection has taken a slot that is still leased.
+    pub(crate) fn is_overbooked(&self) -> bool {
+        self.leased + self.outside + self.connections > self.slots
     }
 
     pub fn takes_work(&self) -> bool {

@@ -386,6 +386,11 @@ pub enum Input {
         container: u64,
         failure: StartFailure,
     },
+    /// The trial's first container has run its release command with success. The trial now gets so many others.
+    Released {
+        container: u64,
+        containers: u32,
+    },
     PauseEnded {
         container: u64,
         /// What the container holds in memory and in swap, and can't exceed until it is resumed. `None` if the pause failed.
@@ -483,6 +488,33 @@ pub enum Input {
     Transferred(StreamId),
     /// The same for a command, which may be of any age.
     CommandRuns(StreamId),
+    /// A run has opened a connection to a TCP service, and is about to end.
+    ConnectionOpened {
+        container: u64,
+    },
+    ConnectionClosed {
+        container: u64,
+    },
+    /// Comes at once after a silence or a pause, and then each second until all is quiet.
+    TrafficSeen {
+        container: u64,
+        traffic: Traffic,
+    },
+    /// A TCP service to which the container is connected has long owed an answer on another connection.
+    OthersWait {
+        container: u64,
+    },
+}
+
+/// What a container's connections have carried since the last report, as a server's or as a client's. An end counts as bytes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub struct Traffic {
+    /// The time since the last bytes, if there were any.
+    pub moved_ago_us: Option<Micros>,
+    /// Some came from a client.
+    pub was_asked: bool,
+    /// A client has had the last word.
+    pub owes: bool,
 }
 
 /// How a run in an own container ended.

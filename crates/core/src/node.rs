@@ -9,7 +9,7 @@
 //! | `pool` | own containers: their starts, their memory, and which of them make room |
 //! | `calls` | own activations, and whether they wait, lease, resume or start |
 //! | `placement` | how many containers an action gets, and where |
-//! | `services` | streams, sessions, readiness and volumes |
+//! | `services` | streams, connections, workers, sessions, readiness and volumes |
 //! | `deployments` | trials and switches |
 //! | `membership` | peers, adverts, sick nodes and drains |
 //! | `action`, `actions` | what is kept for an action, and how it is learnt, revised and forgotten |
@@ -473,6 +473,7 @@ impl Node {
             Input::ContainerCreated { container } => self.handle_created(container),
             Input::ContainerReady { container } => self.handle_ready(container),
             Input::ContainerFailed { container, failure } => self.handle_failed(container, failure),
+            Input::Released { container, containers } => self.handle_released(container, containers),
             Input::PauseEnded { container, charge_mb } => self.handle_pause_ended(container, charge_mb),
             Input::MemoryHeld { container, held_mb } => self.handle_memory_held(container, held_mb),
             Input::AllowEnded { container, allowance_mb } => self.handle_allow_ended(container, allowance_mb),
@@ -499,6 +500,10 @@ impl Node {
             Input::Streamed(stream) => self.handle_streamed(stream, StreamKind::Endless),
             Input::Transferred(stream) => self.handle_streamed(stream, StreamKind::Transfer),
             Input::CommandRuns(stream) => self.handle_streamed(stream, StreamKind::Command),
+            Input::ConnectionOpened { container } => self.handle_connection_opened(container),
+            Input::ConnectionClosed { container } => self.handle_connection_closed(container),
+            Input::TrafficSeen { container, traffic } => self.handle_traffic(container, traffic),
+            Input::OthersWait { container } => self.handle_others_wait(container),
         }
     }
 

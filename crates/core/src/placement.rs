@@ -32,7 +32,7 @@ pub struct Constraints {
     pub tried_on: Option<NodeId>,
     /// The secrets that its containers get at their start.
     pub secrets: Vec<String>,
-    /// Its runs are HTTP requests. None goes along with a Reserve, and none is sent twice.
+    /// Its runs are HTTP requests, commands, or the openings of connections. None goes along with a Reserve, and none is sent twice.
     pub is_service: bool,
     /// It is the trial in whose container one command runs, in place of the server.
     pub is_one_off: bool,
@@ -40,6 +40,10 @@ pub struct Constraints {
     pub has_ready_path: bool,
     /// Its containers are removed where others would be paused.
     pub never_pauses: bool,
+    /// All of its `instances` run, whatever the demand. It also never pauses, and has them as its `min_warm`.
+    pub stays_on: bool,
+    /// The first container of its trial runs a release command, for up to so long.
+    pub release_us: Option<Micros>,
     /// The time that its owner has given the service between SIGTERM and SIGKILL.
     pub stop_timeout_us: Option<Micros>,
     /// The label of the node that has the service's volume.

@@ -10,6 +10,7 @@ pub(crate) mod context;
 pub(crate) mod deploy;
 mod doubts;
 pub(crate) mod exec;
+pub(crate) mod forward;
 mod groups;
 mod ignored;
 pub(crate) mod key;
@@ -257,6 +258,9 @@ pub(crate) enum OperatorCommand {
 
     /// Run a program or a shell in a container of a service
     Exec(exec::ExecArgs),
+
+    /// Bring a TCP service, such as a database, to a port of this machine
+    Forward(forward::ForwardArgs),
 
     /// Show what became of activations: records, logs and results
     #[command(subcommand)]

@@ -31,7 +31,7 @@ pub trait Preparation: Send + Sync {
     fn code_folder(&self, id: &str) -> Option<CodeFolder>;
 }
 
-/// Runs containers that serve HTTP themselves.
+/// Runs containers whose program is an ordinary server or a worker.
 #[async_trait]
 pub trait Services: Send + Sync {
     /// Sends a request to a service, once, and returns at the response's head. The caller sets the deadline.
@@ -39,6 +39,9 @@ pub trait Services: Send + Sync {
     /// The request has a path and a `Host` header. A 101 has hyper's `OnUpgrade` in its extensions. Dropping the future
     /// or the response's body hangs up on the program.
     async fn request(&self, id: &str, request: Request<Body>) -> Result<Response<Body>, EngineError>;
+
+    /// Opens a connection to a TCP service. The caller sets the deadline.
+    async fn connect(&self, id: &str) -> Result<Box<dyn Stream>, EngineError>;
 
     /// Runs a command in a service's container, at most once. The connection speaks [`embermesh_http::exec`], also of a
     /// program that can't be started. The caller sets the deadline.

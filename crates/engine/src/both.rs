@@ -215,6 +215,10 @@ impl Services for BothEngines {
         self.owner_of(id).request(id, request).await
     }
 
+    async fn connect(&self, id: &str) -> Result<Box<dyn Stream>, EngineError> {
+        self.owner_of(id).connect(id).await
+    }
+
     async fn exec(&self, id: &str, command: &Command) -> Result<Box<dyn Stream>, EngineError> {
         self.owner_of(id).exec(id, command).await
     }

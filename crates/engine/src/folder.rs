@@ -6,6 +6,7 @@
 //! ROOT/ID/api       where the agent serves its API to an action that may call it (Docker engine)
 //! ROOT/ID/siblings  where a function calls the services of its namespace (Docker engine)
 //! ROOT/ID/warden    where the warden of the container's network connects
+//! ROOT/ID/hosts     `/etc/hosts` of a container with its own network (process engine)
 //! ROOT/ID/record    what the next agent needs to adopt a service (Docker engine)
 //! ROOT/ID/run/busy  where a service tells the agent that it is busy
 //! ROOT/ID/work      the action's own folder: cwd and HOME (process engine)
@@ -52,6 +53,7 @@ pub(super) const API_SOCKET: &str = "api";
 pub(super) const WARDEN_SOCKET: &str = "warden";
 pub(super) const SIBLINGS_SOCKET: &str = "siblings";
 pub(super) const BUSY_SOCKET: &str = "busy";
+pub(super) const HOSTS: &str = "hosts";
 
 /// The folder of one container.
 #[derive(Debug, Clone)]

@@ -5,13 +5,14 @@
 //! - `warden`: hands out sockets of the network; `door` is the agent's side of that.
 //! - `listeners`: the listening sockets of a network.
 //! - `visitor`: the address from which requests reach a server.
-//! - `siblings`: where a container calls the services of its namespace.
+//! - `siblings`: where a container calls the services of its namespace; `internal` is the same for its TCP services.
 //! - `netlink`, `nftables`, `interfaces`: the kernel's interfaces, so that neither the host nor an image needs a tool.
 
 pub(crate) mod door;
 pub(crate) mod firewall;
 mod host;
 mod interfaces;
+pub mod internal;
 pub(crate) mod listeners;
 mod netlink;
 mod nftables;

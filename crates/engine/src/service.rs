@@ -1,9 +1,11 @@
-//! Services: containers whose program is an ordinary HTTP server. Both engines use these parts.
+//! Services: containers whose program is an ordinary server or a worker. Both engines use these parts.
 //!
 //! - `server`: one program as the agent sees it: where it listens, whether it is ready, its requests.
+//! - `greeting`: asks a database whether it takes clients yet.
 //! - `hurry`: tells when a start is plainly broken.
 //! - `pool`: the connections to it; `received` tells a whole body from a broken one, and `socket` keeps an early answer.
 
+mod greeting;
 mod hurry;
 mod pool;
 mod received;

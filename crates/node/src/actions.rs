@@ -257,6 +257,7 @@ impl Actions {
         let before = self.find_action(namespace, name).await;
         if let Change::Action(change) = &change {
             self.check_labels(change, before.as_deref())?;
+            self.check_older_nodes(change, before.as_deref())?;
             self.registry().set_default_ceilings(self.membership.default_ceilings());
         }
         let references = change.needs().iter().take(MAX_SEQUENCE_ACTIONS);
@@ -528,7 +529,7 @@ impl Actions {
 
     /// Reports the stored actions that have containers without any call.
     pub(crate) fn report_kept_warm(&self) {
-        let kept_warm = self.registry().all::<Action>(|action| action.limits.min_warm().is_some());
+        let kept_warm = self.registry().all::<Action>(|action| action.min_warm().is_some());
         kept_warm.into_iter().for_each(|action| self.report_revision(&Entity::Action(action)));
     }
 

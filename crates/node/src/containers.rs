@@ -10,6 +10,7 @@ mod crashes;
 mod files;
 pub(crate) mod growth;
 mod guards;
+mod hooks;
 mod images;
 pub(crate) mod logbook;
 pub(crate) mod outcome;
@@ -21,6 +22,7 @@ mod service_logs;
 mod signs_of_work;
 mod sleep;
 mod start;
+pub(crate) mod traffic;
 pub(crate) mod trials;
 mod upkeep;
 pub(crate) mod volumes;
@@ -85,7 +87,7 @@ pub(crate) struct LocalContainer {
     /// Why a service's container ends, if the engine or a check has said more than the core knows.
     end: SetOnce<String>,
     /// A service has refused a connection, so it has probably died.
-    pub(crate) has_refused: AtomicBool,
+    has_refused: AtomicBool,
     /// It has no server whose readiness could be checked.
     is_one_off: AtomicBool,
     one_off: OnceLock<Weak<commands::OneOff>>,
@@ -98,6 +100,7 @@ pub(crate) struct LocalContainer {
     start: OnceLock<[Instant; 3]>,
     resumed_at: Mutex<Option<Instant>>,
     grants: busy::Grants,
+    pub(crate) traffic: Arc<traffic::Traffic>,
     files: Mutex<Option<files::Measured>>,
 }
 
@@ -354,6 +357,7 @@ impl Containers {
         let grants = busy::Grants::default();
         let local = LocalContainer {
             grants: grants.clone(),
+            traffic: traffic::Traffic::of(container),
             files: Mutex::default(),
             id: id.clone(),
             entry: entry.clone(),
@@ -379,7 +383,7 @@ impl Containers {
             None => log,
         };
         let may_go_out = self.context.config().docker.lets_out(&entry.namespace);
-        ContainerSpec {
+        let mut spec = ContainerSpec {
             id,
             namespace: entry.namespace.clone(),
             action: entry.name.clone(),
@@ -413,13 +417,16 @@ impl Containers {
                 busy: self.serve_busy_socket(container, &grants),
                 settings,
             }),
-        }
+        };
+        self.lead_to_tcp_services(&mut spec);
+        spec
     }
 
     pub(crate) fn spawn_pause(self: &Arc<Self>, container: u64) {
         // A wake that no run has reported is over.
         if let Some(local) = self.get(container) {
             local.take_wake();
+            local.traffic.set_paused(true);
         }
         let containers = self.clone();
         tokio::spawn(async move {
@@ -439,6 +446,7 @@ impl Containers {
             let ok = containers.engine_call(container, EngineCall::Resume).await.is_some();
             if let Some(local) = containers.get(container) {
                 *local.resumed_at.lock() = Some(Instant::now());
+                local.traffic.set_paused(false);
             }
             containers.context.step(Input::ResumeEnded { container, ok });
         });
@@ -471,6 +479,7 @@ impl Containers {
     fn forget(&self, container: u64) {
         // Dropping the entry may be slow, so do it outside the lock.
         let gone = (self.write().remove(&container), self.cells().remove(&container));
+        gone.0.iter().for_each(|local| local.traffic.end());
         drop(gone);
         self.unmount_volume(container);
     }
@@ -499,6 +508,7 @@ impl Containers {
     async fn stop_service(&self, container: u64, may_thaw: bool) {
         if let Some(local) = self.get(container).filter(|local| local.entry.kind == Kind::Service) {
             local.await_cause_of_end().await;
+            local.traffic.close_all().await;
             if let Some(services) = self.engine.services() {
                 services.stop(&local.id, may_thaw).await;
             }

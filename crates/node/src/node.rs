@@ -18,10 +18,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use embermesh_core::output::IntentKind;
-use embermesh_core::{Epoch, NodeId, Time};
+use embermesh_core::{ContainerId, Epoch, NodeId, Time};
 use embermesh_engine::CallbackApi;
+use embermesh_engine::network::internal::Names;
 use embermesh_engine::network::siblings::{Listener, Siblings};
 use embermesh_engine::service::Body;
+use embermesh_http::Stream;
 use embermesh_store::volumes::Marker;
 use embermesh_store::{ActivationFilter, ActivationRecord, ActivationSummary, Journal, StoreError};
 use embermesh_types::action::Collection;
@@ -33,7 +35,8 @@ use embermesh_types::volume::Place;
 use futures::future::BoxFuture;
 use http::{Request, Response, StatusCode};
 use serde_json::{Map, Value};
-use tokio::net::UnixListener;
+use tokio::net::{TcpListener, UnixListener};
+use tokio::sync::watch;
 
 use crate::actions::registry::entity::{Action, Entity};
 use crate::actions::registry::{ActionChange, Change};
@@ -235,6 +238,20 @@ impl Node {
         })
     }
 
+    /// Joins a connection of this node's container with a TCP service, until it ends. The error tells why it never began.
+    pub fn connect(
+        &self,
+        service: Arc<Action>,
+        client: Option<ContainerId>,
+        connection: Box<dyn Stream>,
+    ) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            let opened = self.0.services.connect(&service, client).await.map_err(|error| error.to_string())?;
+            opened.attend(connection).await;
+            Ok(())
+        })
+    }
+
     /// This node's record of an activation.
     pub async fn activation(&self, namespace: &str, id: &str) -> Result<Option<Arc<ActivationRecord>>, StoreError> {
         self.0.records.get(namespace, id).await
@@ -330,6 +347,18 @@ impl CallbackApi for Parts {
 impl Siblings for Parts {
     async fn serve_siblings(&self, namespace: &str, listener: Listener) {
         self.ingress.serve_siblings(namespace.into(), listener).await;
+    }
+
+    fn names(&self, namespace: &str) -> Names {
+        self.actions.registry().internal_names(namespace)
+    }
+
+    fn changes_of_names(&self) -> watch::Receiver<()> {
+        self.actions.registry().changes_of_internal_names()
+    }
+
+    async fn serve_connections(&self, container: &str, listener: TcpListener) {
+        self.services.serve_connections(container, listener).await;
     }
 }
 

@@ -31,6 +31,7 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::time::{Instant, timeout};
 
 use self::departure::Departure;
+pub(crate) use self::deploy::Trial;
 use self::usage::UsageBook;
 use crate::actions::Actions;
 use crate::activations::records::Records;

@@ -100,6 +100,9 @@ pub(crate) struct About {
     /// It knows `embermesh exec`.
     #[serde(default)]
     pub(crate) runs_commands: bool,
+    /// It knows TCP services, workers and release commands.
+    #[serde(default)]
+    pub(crate) has_workloads: bool,
     /// Those of its epochs whose containers it may have adopted, under the same numbers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) earlier_epochs: Vec<u64>,

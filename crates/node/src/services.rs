@@ -8,6 +8,7 @@
 //! The caller's task does the work up to the response's head. A body that is not there by then gets a task of its own,
 //! so that it can be cut while nobody reads it. Dropping a value hangs up: each one gives back what it holds.
 
+mod connection;
 mod error;
 mod exec;
 mod holder;
@@ -28,12 +29,15 @@ mod wire;
 use std::sync::Arc;
 use std::time::Duration;
 
-use embermesh_core::Input;
+use bytes::Bytes;
 use embermesh_core::cause::Lack;
 use embermesh_core::node::Outage;
+use embermesh_core::{ContainerId, Input};
 use embermesh_engine::service::Body;
+use embermesh_http::Stream;
+use embermesh_types::service::Workload;
 use futures::FutureExt as _;
-use http::{Request, Response, request};
+use http::{Method, Request, Response, StatusCode, request};
 use hyper::body::Body as _;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
@@ -73,8 +77,18 @@ pub(crate) struct Services {
 struct Offer {
     head: request::Parts,
     upload: Upload,
+    errand: Errand,
+}
+
+/// What a run does in its container.
+enum Errand {
+    Request,
     /// It goes to the container's engine, and not to its server.
-    exec: Option<Box<Exec>>,
+    Command(Box<Exec>),
+    /// To a TCP service, from that container or from `embermesh forward`.
+    Connection {
+        client: Option<ContainerId>,
+    },
 }
 
 /// What follows the head of a response.
@@ -87,8 +101,40 @@ enum Rest {
 type Sent = Result<Option<Response<Rest>>, Error>;
 
 impl Offer {
+    /// The list of a service's requests shows that method for it.
+    fn of(method: Method, errand: Errand) -> Self {
+        let (mut head, ()) = Request::new(()).into_parts();
+        head.method = method;
+        Self { head, upload: Upload::Whole(Bytes::new()), errand }
+    }
+
+    fn exec(&self) -> Option<&Exec> {
+        if let Errand::Command(exec) = &self.errand { Some(exec) } else { None }
+    }
+
     fn may_upgrade(&self) -> bool {
-        self.exec.is_some() || (self.upload.whole().is_some() && self.head.headers.contains_key(http::header::UPGRADE))
+        !matches!(self.errand, Errand::Request)
+            || (self.upload.whole().is_some() && self.head.headers.contains_key(http::header::UPGRADE))
+    }
+}
+
+impl Errand {
+    fn check(&self, action: &Action) -> Result<(), Error> {
+        let why = match (self, action.service().map(|service| service.workload())) {
+            (Self::Request, Some(Workload::Tcp)) => "it is a TCP service, and takes no HTTP requests from the mesh",
+            (Self::Request, Some(Workload::Worker)) => "it is a worker, and takes no requests",
+            (Self::Connection { .. }, Some(Workload::Http | Workload::Worker)) => "it is no TCP service",
+            _ => return Ok(()),
+        };
+        Err(Error::NotRun(why.to_owned()))
+    }
+}
+
+impl Rest {
+    fn upgrade(connection: Box<dyn Stream>) -> Response<Self> {
+        let mut response = Response::new(Self::Tunnel(Tunnel::of(connection)));
+        *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+        response
     }
 }
 
@@ -139,11 +185,12 @@ impl Services {
         ticket: Option<Ticket>,
         report: &mut Report,
     ) -> Result<Response<Body>, Error> {
+        Errand::Request.check(action)?;
         let (mut head, body) = request.into_parts();
         let upgrade = head.extensions.remove::<OnUpgrade>();
         let tokens = Tokens::take(&mut head.headers);
         let upload = Upload::read(body, Duration::from_millis(action.limits.timeout)).await?;
-        let offer = Offer { head, upload, exec: None };
+        let offer = Offer { head, upload, errand: Errand::Request };
         let (response, slot) = self.dispatch(action, &offer, tokens, ticket.map(Arc::new), report).await?;
         let (head, rest) = response.into_parts();
         let body = match (rest, upgrade) {
@@ -189,14 +236,14 @@ impl Services {
         let sticky = action.service().and_then(|service| service.sticky);
         let container = match tokens.chosen() {
             Some(token) if sticky != Some(false) => self.container_of(&name, token).await,
-            _ => offer.exec.as_ref().and_then(|exec| exec.container().cloned()),
+            _ => offer.exec().and_then(|exec| exec.container().cloned()),
         };
         let mut input =
             Input::InvokeRequested { activation, spec, body_bytes, attempt: 0, journaled: false, container };
         let charged = |slot: Slot| slot.charged_to(ticket.clone(), action.limits.memory);
         loop {
             let assignment = queue::wait(&self.context, activation, driver.step_for(input, activation)).await;
-            if let Some(exec) = &offer.exec
+            if let Some(exec) = offer.exec()
                 && let Err(error) = self.check_assignment(exec, &assignment)
             {
                 driver.withdraw(assignment);
@@ -243,7 +290,7 @@ impl Services {
     fn seat_stream(&self, namespace: &str, sent: Sent, slot: &mut Slot) -> Sent {
         if matches!(&sent, Ok(Some(response)) if opens_stream(response)) {
             slot.seat = Some(self.seats.take(namespace).ok_or_else(|| {
-                let why = "the node has no room for more WebSockets and event streams of this namespace; try later";
+                let why = "the node has no room for more WebSockets, event streams and connections of this namespace; try later";
                 self.context.telemetry().refused(namespace, "", "streams", &why);
                 Error::Failed(why.to_owned())
             })?);

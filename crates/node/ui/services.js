@@ -78,20 +78,24 @@ function statuses({ statuses: counts = [] }) {
 /** @type {(namespace: string, service: string) => Promise<Child>} */
 async function deployment(namespace, service) {
   const read = known;
-  /** @type {{version: string, urls?: string[], exec: {image?: string, service?: Partial<Texts<'run' | 'ready'>> & {volume?: Volume}}}} */
-  const { version, urls = [], exec } = await call(route`api/v1/namespaces/${namespace}/actions/${service}?code=false&urls=true`);
+  /** @type {{version: string, urls?: string[], limits: {instances?: number}, exec: {image?: string, service?: Settings}}} */
+  const { version, urls = [], limits, exec } = await call(route`api/v1/namespaces/${namespace}/actions/${service}?code=false&urls=true`);
   if (read.version !== version) {
     /** @type {{revisions: Revision[]}} */
     const { revisions } = await call(route`mesh/v1/namespaces/${namespace}/history/${service}`);
     Object.assign(read, { version, revisions });
   }
+  const { tcp, port, worker, always_on, release, release_timeout_ms = 300e3 } = exec.service ?? {};
   const rows = read.revisions.map((one) => [one.revision, one.version, clock(one.updated_ms), one.changes.join(', ') || '–']);
   return [
     card('Deployment', null, facts({
       URLs: urls.length > 0 && urls.map((url) => h('div', {}, h('a', { href: url, rel: 'noreferrer' }, url))),
+      'TCP address': tcp && h('code', {}, `${service.split('/').reverse().join('.')}.internal:${port}`),
+      [worker ? 'worker' : 'always on']: (worker || always_on) && `${limits.instances ?? 1} kept running`,
       command: exec.service?.run && h('code', {}, exec.service.run),
+      'release command': release && [h('code', {}, release), ` within ${time(release_timeout_ms * 1e3)}`],
       image: exec.image,
-      'ready at': exec.service?.ready,
+      [tcp ? 'ready after' : 'ready at']: exec.service?.ready,
       volume: exec.service?.volume && await volume(namespace, exec.service.volume),
       version,
     })),
@@ -99,6 +103,8 @@ async function deployment(namespace, service) {
   ];
 }
 
+/** @typedef {Partial<Texts<'run' | 'ready' | 'release'> & Record<'tcp' | 'worker' | 'always_on', boolean>
+ * & Record<'port' | 'release_timeout_ms', number> & {volume: Volume}>} Settings */
 /** @typedef {{size_mb: number, place?: Texts<'id' | 'node'>}} Volume */
 
 /** @type {(namespace: string, wanted: Volume) => Promise<string>} */

@@ -7,6 +7,7 @@
 //! | `features` | the plan's limits, schedule and stem cells |
 //! | `ticks` | makes and judges that schedule |
 //! | `service`, `single` | the plan's service, and the check that its one instance never runs twice |
+//! | `stack` | the plan's TCP service and worker |
 //! | `streams` | the calls of any service |
 //! | `runner` | executes a plan and runs the final checks |
 //! | `scenario` | plays a chaos scenario instead, and leaves a report's evidence |
@@ -33,6 +34,7 @@ mod runner;
 mod scenario;
 mod service;
 mod single;
+mod stack;
 mod store;
 mod streams;
 mod ticks;

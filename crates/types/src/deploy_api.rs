@@ -43,6 +43,9 @@ pub struct Deployed {
     /// Whether it is a service whose callers need a key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub private: bool,
+    /// Where the containers of its namespace reach a TCP service, as `NAME.internal:PORT`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub internal_addr: Option<String>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]

@@ -27,6 +27,9 @@ pub struct Support {
     /// Whether the answering node knows `image_run`.
     #[serde(default)]
     pub commands: bool,
+    /// Whether it knows TCP services, workers and release commands.
+    #[serde(default)]
+    pub workloads: bool,
 }
 
 /// The part of an image's configuration that running it takes.

@@ -1,6 +1,6 @@
-//! A service is an action whose program is an ordinary HTTP server.
+//! A service is an action whose program is an ordinary server, or a worker.
 
-use std::ops::Not;
+use std::ops::{Not, RangeInclusive};
 
 use serde::{Deserialize, Serialize};
 
@@ -16,11 +16,31 @@ pub const COMMAND_LABEL: &str = "runtime=service";
 pub const IMAGE_LABEL: &str = "runtime=service-image";
 /// The concurrency of a new service.
 pub const USUAL_SLOTS: u32 = 80;
+/// That of a new TCP service, where it counts open connections.
+pub const USUAL_CONNECTIONS: u32 = 500;
+/// The label of the nodes that know all that [`Service::needs_workloads`] asks about.
+pub const WORKLOADS_LABEL: &str = "runtime=workloads";
+/// The value of `Upgrade` for a connection to a TCP service, through the API.
+pub const FORWARD_PROTOCOL: &str = "embermesh-forward";
+/// Begins each line of a release command in its service's log.
+pub const RELEASE_PREFIX: &str = "release: ";
 
 const MOST_HOSTS: usize = 32;
 const MOST_DOMAINS: usize = 256;
 const MAX_COMMAND_BYTES: usize = 4096;
 const MAX_PATH_BYTES: usize = 1024;
+const USUAL_RELEASE_TIMEOUT_MS: u64 = 300_000;
+const RELEASE_TIMEOUTS_MS: RangeInclusive<u64> = 1_000..=3_600_000;
+
+/// How a service's program gets its work.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Workload {
+    Http,
+    /// Containers of its namespace connect to it.
+    Tcp,
+    /// It has no port, and fetches its work itself.
+    Worker,
+}
 
 /// The field `exec.service` of an action.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,7 +60,8 @@ pub struct Service {
     /// Whether callers need no key in a secured mesh.
     #[serde(skip_serializing_if = "Not::not")]
     pub public: bool,
-    /// A path that answers 2xx once the server is ready. Without one, any status of `/` below 500 counts.
+    /// A path that answers 2xx once the server is ready. Without one, any status of `/` below 500 counts. For a TCP service, a
+    /// command that then succeeds in its container.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ready: Option<String>,
     /// A path for monitors, whose requests wake no container.
@@ -57,13 +78,69 @@ pub struct Service {
     pub sticky: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub volume: Option<Volume>,
+    #[serde(skip_serializing_if = "Not::not")]
+    pub tcp: bool,
+    #[serde(skip_serializing_if = "Not::not")]
+    pub worker: bool,
+    /// Whether a server's instances all keep running, as a worker's do.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub always_on: bool,
+    /// The command that runs once in each deployment, before the new version starts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub release: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub release_timeout_ms: Option<u64>,
 }
 
 impl Service {
+    pub fn workload(&self) -> Workload {
+        match (self.worker, self.tcp) {
+            (true, _) => Workload::Worker,
+            (false, true) => Workload::Tcp,
+            (false, false) => Workload::Http,
+        }
+    }
+
+    /// Whether all of its instances run, whatever the demand.
+    pub fn stays_on(&self) -> bool {
+        self.worker || self.always_on
+    }
+
+    /// Whether it has one instance, unless a limit says otherwise.
+    pub fn is_single_by_default(&self) -> bool {
+        self.tcp || self.stays_on()
+    }
+
+    /// Whether it has a setting that nodes before version 0.6 would ignore.
+    pub fn needs_workloads(&self) -> bool {
+        self.is_single_by_default() || self.release.is_some()
+    }
+
+    /// `None` without a release command.
+    pub fn release_patience_ms(&self) -> Option<u64> {
+        let given = self.release_timeout_ms.filter(|ms| RELEASE_TIMEOUTS_MS.contains(ms));
+        self.release.as_ref().map(|_| given.unwrap_or(USUAL_RELEASE_TIMEOUT_MS))
+    }
+
+    pub fn ready_command(&self) -> Option<&str> {
+        self.ready.as_deref().filter(|_| self.tcp)
+    }
+
     pub fn check(&self) -> Result<(), String> {
         let is_command = |run: &str| !run.trim().is_empty() && run.len() <= MAX_COMMAND_BYTES && !run.contains('\0');
-        if !self.run.iter().chain(&self.image_run).all(|run| is_command(run)) {
+        let commands = [&self.run, &self.image_run, &self.release].into_iter().flatten().map(String::as_str);
+        if !commands.chain(self.ready_command()).all(is_command) {
             return Err(format!("its command must have 1 to {MAX_COMMAND_BYTES} bytes, and no NUL"));
+        }
+        self.check_workload()?;
+        if let Some(ms) = self.release_timeout_ms {
+            if self.release.is_none() {
+                return Err(
+                    "it has a --release-timeout, but no --release: add that, or leave the timeout out".to_owned()
+                );
+            } else if !RELEASE_TIMEOUTS_MS.contains(&ms) {
+                return Err(format!("its --release-timeout is {ms} ms: give 1s to 1h"));
+            }
         }
         if self.run.is_some() && self.image_run.is_some() {
             return Err(
@@ -89,21 +166,41 @@ impl Service {
             return Err(format!("its health path `{}` has a query: leave that out", shortened(health, 80)));
         }
         self.volume.iter().try_for_each(|volume| volume.check(self.run.is_none()))?;
-        self.ready.iter().chain(&self.health).try_for_each(|given| path(given).map(drop))
+        self.ready.iter().filter(|_| !self.tcp).chain(&self.health).try_for_each(|given| path(given).map(drop))
     }
 
-    /// The words of `image_run`. Many images have no shell, so only a command that needs one gets one.
+    /// Refuses the options that only another workload has.
+    fn check_workload(&self) -> Result<(), String> {
+        let for_http = [
+            (!self.hosts.is_empty(), "--host none"),
+            (self.public, "--public=no"),
+            (self.health.is_some(), "--health none"),
+            (self.h2c, "--h2c=no"),
+            (self.sticky.is_some(), "--sticky auto"),
+        ];
+        let for_servers =
+            [(self.tcp, "--tcp=no"), (self.port.is_some(), "--port none"), (self.ready.is_some(), "--ready none")];
+        let (what, misfits) = match self.workload() {
+            Workload::Http => return Ok(()),
+            Workload::Tcp if self.port.is_none() => {
+                return Err("a TCP service needs the port that its clients expect, such as --port 5432".to_owned());
+            }
+            Workload::Tcp => ("a TCP service is reached only by its namespace, and not by HTTP", for_http.to_vec()),
+            Workload::Worker => ("a worker takes no connections", [&for_servers[..], &for_http].concat()),
+        };
+        let Some((_, undoing)) = misfits.into_iter().find(|(is_set, _)| *is_set) else { return Ok(()) };
+        let option = undoing.split([' ', '=']).next().unwrap_or(undoing);
+        Err(format!("{what}, so it can't have {option}: leave that out, or remove it with {undoing}"))
+    }
+
+    /// The words of `image_run`.
     pub fn image_command(&self, port: u16) -> Option<Vec<String>> {
-        let run = self.image_run.as_deref()?.trim();
-        let ends_name = |rest: &str| !rest.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_');
-        let mut line = run.strip_prefix("exec ").unwrap_or(run).replace("${PORT}", &port.to_string());
-        if line.split("$PORT").skip(1).all(ends_name) {
-            line = line.replace("$PORT", &port.to_string());
-        }
-        let begins_with_variable = line.split(' ').next().is_some_and(|first| first.contains('='));
-        let needs_shell = begins_with_variable || line.contains(|c| "$`|&;<>*~\n".contains(c));
-        let words = shlex::split(&line).filter(|_| line.starts_with('-') || !needs_shell);
-        Some(words.unwrap_or_else(|| ["/bin/sh", "-c", run].map(str::to_owned).into()))
+        self.image_run.as_deref().map(|run| words_for_image(run, Some(port)))
+    }
+
+    /// The words of another command in its containers.
+    pub fn words_of(&self, command: &str) -> Vec<String> {
+        if self.run.is_some() { in_shell(command) } else { words_for_image(command, self.port) }
     }
 
     /// The settings that it has, by the names of their options.
@@ -124,9 +221,34 @@ impl Service {
             ),
             ("volume-node", self.volume.as_ref().and_then(|volume| Some(volume.place.as_ref()?.node.clone()))),
             ("volume-size", self.volume.as_ref().map(|volume| format!("{}MiB", volume.size_mb))),
+            ("tcp", Some(self.tcp.to_string())),
+            ("worker", Some(self.worker.to_string())),
+            ("always-on", Some(self.always_on.to_string())),
+            ("release", self.release.clone()),
+            ("release-timeout", self.release_timeout_ms.map(|ms| format!("{ms}ms"))),
         ];
         all.into_iter().filter_map(|(name, value)| Some((name, value?)))
     }
+}
+
+/// Many images have no shell, so only a command that needs one gets one.
+fn words_for_image(run: &str, port: Option<u16>) -> Vec<String> {
+    let run = run.trim();
+    let ends_name = |rest: &str| !rest.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_');
+    let mut line = run.strip_prefix("exec ").unwrap_or(run).to_owned();
+    if let Some(port) = port {
+        line = line.replace("${PORT}", &port.to_string());
+        if line.split("$PORT").skip(1).all(ends_name) {
+            line = line.replace("$PORT", &port.to_string());
+        }
+    }
+    let begins_with_variable = line.split(' ').next().is_some_and(|first| first.contains('='));
+    let needs_shell = begins_with_variable || line.contains(|c| "$`|&;<>*~\n".contains(c));
+    shlex::split(&line).filter(|_| line.starts_with('-') || !needs_shell).unwrap_or_else(|| in_shell(run))
+}
+
+fn in_shell(command: &str) -> Vec<String> {
+    ["/bin/sh", "-c", command].map(str::to_owned).into()
 }
 
 /// Parses a host name or a domain into lower case, without a final dot.
@@ -193,6 +315,24 @@ mod tests {
         ] {
             let service = Service { image_run: Some(run.to_owned()), ..Service::default() };
             assert_eq!(service.image_command(80).unwrap_or_default().join(","), words);
+        }
+    }
+
+    #[test]
+    fn an_option_of_another_workload_is_refused_with_the_way_to_remove_it() {
+        let tcp = Service { tcp: true, port: Some(5432), ready: Some("pg_isready -q".into()), ..Service::default() };
+        let worker = Service { worker: true, ..Service::default() };
+        assert_eq!([tcp.check(), worker.check()], [Ok(()), Ok(())]);
+        for (service, advice) in [
+            (Service { port: None, ..tcp.clone() }, "--port 5432"),
+            (Service { public: true, ..tcp.clone() }, "--public=no"),
+            (Service { worker: true, ..tcp }, "--tcp=no"),
+            (Service { port: Some(80), ..worker.clone() }, "--port none"),
+            (Service { hosts: vec!["a.org".into()], ..worker.clone() }, "--host none"),
+            (Service { release_timeout_ms: Some(5_000), ..worker.clone() }, "no --release"),
+            (Service { release: Some("a".into()), release_timeout_ms: Some(5), ..worker }, "1s to 1h"),
+        ] {
+            assert!(service.check().is_err_and(|why| why.contains(advice)), "{advice}");
         }
     }
 

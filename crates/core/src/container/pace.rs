@@ -43,7 +43,7 @@ impl Container {
 
     /// The slots that a queue can count on, busy or not.
     pub(crate) fn open_slots(&self) -> u32 {
-        self.slots.saturating_sub(self.streams + self.closed_slots())
+        self.slots.saturating_sub(self.streams + self.connections + self.closed_slots())
     }
 
     pub(crate) fn closed_slots(&self) -> u32 {

@@ -14,11 +14,19 @@ const MOST_CREDIT_US: Micros = 40 * SECOND;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Work {
-    /// Its open connections to `$EMBERMESH_BUSY`.
-    pub(crate) connections: u32,
+    /// Its open connections to `$EMBERMESH_BUSY`, and one more while it `is_serving`.
+    pub(crate) jobs: u32,
+    /// It is a TCP service whose clients talk to it, or wait for it.
+    pub(crate) is_serving: bool,
+    /// When bytes last moved on one of its connections, other than for a run.
+    pub(crate) talked_at: Time,
+    /// When its last pause began.
+    pub(crate) paused_at: Time,
+    /// Why it is paused no longer than it takes to find the memory.
+    pub(crate) call: Option<Call>,
     credit_us: Micros,
-    /// When its last run ended, or else its start began.
-    pub(super) asked_at: Time,
+    /// When its last run ended or a connection called for it, or else its start began.
+    pub(crate) asked_at: Time,
     /// Its last veto holds until then.
     pub(crate) held_until: Time,
     /// The part of its grace that a pause for memory has cut off.
@@ -27,8 +35,16 @@ pub(crate) struct Work {
     pub(crate) is_halted: bool,
     /// It is paused, and claims memory to go on.
     pub(crate) wants_resume: bool,
-    /// It retires, and its connections keep it until then.
+    /// It retires, and its jobs keep it until then.
     pub(crate) ends_at: Option<Time>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Call {
+    /// It may hold others up, so it runs for a moment.
+    Nap,
+    /// Bytes wait for it.
+    Bytes,
 }
 
 impl Work {
@@ -48,7 +64,7 @@ impl Container {
         let work = &self.work.0;
         if now >= work.bound(cfg) {
             None
-        } else if work.connections > 0 {
+        } else if work.jobs > 0 {
             Some(VetoReason::Busy)
         } else {
             (work.credit_us >= WORKING_CREDIT_US).then_some(VetoReason::Working)
@@ -61,5 +77,9 @@ impl Container {
         let is_unasked = self.runs.is_empty() && now.since(work.asked_at.max(self.since)) >= period_us;
         let earned_us = if is_unasked { CREDIT_FACTOR * (period_us * u64::from(percent) / 100) } else { 0 };
         work.credit_us = (work.credit_us + earned_us).saturating_sub(period_us).min(MOST_CREDIT_US);
+        // A server that computes an answer may take any time.
+        if work.is_serving && work.credit_us >= WORKING_CREDIT_US && earned_us > period_us {
+            work.asked_at = now;
+        }
     }
 }

@@ -11,7 +11,7 @@
 pub(super) mod offers;
 mod relief;
 mod vetoes;
-mod work;
+pub(super) mod work;
 
 use std::collections::BTreeSet;
 

@@ -3,6 +3,8 @@
 //! | file | subject |
 //! | --- | --- |
 //! | `streams` | runs of services that last, and when they are cut |
+//! | `connections` | what the bytes between containers and TCP services keep awake |
+//! | `workers` | services whose instances all run |
 //! | `visitors` | requests for the container that has their session |
 //! | `pacing` | how many of a container's slots are open |
 //! | `overflow` | who gets the closed ones |
@@ -10,6 +12,7 @@
 //! | `outages` | services that no node can serve just now |
 //! | `volumes` | which peers get a volume, or its copy |
 
+mod connections;
 pub(super) mod healing;
 pub(super) mod outages;
 pub(super) mod overflow;
@@ -17,3 +20,4 @@ mod pacing;
 mod streams;
 mod visitors;
 pub(super) mod volumes;
+mod workers;

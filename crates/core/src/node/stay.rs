@@ -53,6 +53,12 @@ impl Node {
             };
             return format!("Its owner intends to {verb}, and {rest}.");
         }
+        if container.stays_on && !container.is_frozen {
+            return "It is a worker, or always on.".to_owned();
+        }
+        if container.work.0.is_serving {
+            return "Its clients are talking to it, or wait for an answer.".to_owned();
+        }
         if let Some(reason) = container.veto(self.now, self.cfg()) {
             let left = time(container.work.0.bound(self.cfg()).since(self.now));
             return if container.is_frozen {
@@ -82,7 +88,12 @@ impl Node {
             }
             .to_owned();
         }
-        let Some(due) = self.idle_due(number) else { return "It is kept for its node's next start.".to_owned() };
+        let Some(due) = self.idle_due(number) else {
+            return match container.connections {
+                0 => "It is kept for its node's next start.".to_owned(),
+                open => format!("It has {open} idle connection(s), and goes only if memory is short."),
+            };
+        };
         let idle = time(self.now.since(container.idle_since));
         let left = time(due.since(self.now));
         if container.is_asleep() {

@@ -13,6 +13,7 @@ mod adopt;
 mod bundles;
 mod causes;
 mod cells;
+mod connections;
 mod drain;
 mod fitness;
 mod forecast;
@@ -54,6 +55,7 @@ mod turns;
 mod vetoes;
 mod visitors;
 mod work;
+mod workers;
 
 use super::*;
 use crate::container::Lifecycle;

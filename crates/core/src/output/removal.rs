@@ -34,6 +34,8 @@ pub enum EndCause {
     SecretChanged,
     #[error("it lost its permit under a limit, or its place on this node")]
     Revoked,
+    #[error("its release command is done")]
+    Released,
     /// The driver usually knows more.
     #[default]
     #[error("it could not be paused, resumed or reached; its node's log says why")]

@@ -30,6 +30,23 @@ const NOT_IN_FILE: [&str; 10] = [
     "web-secure",
     "default-env",
 ];
+/// A worker that is deployed from a server's folder takes its other settings, such as the variables.
+const NOT_FOR_WORKERS: [&str; 14] = [
+    "always-on",
+    "concurrency",
+    "h2c",
+    "health",
+    "host",
+    "instances",
+    "min-warm",
+    "port",
+    "public",
+    "ready",
+    "release",
+    "release-timeout",
+    "sticky",
+    "tcp",
+];
 const SECRET_ENDINGS: [&str; 6] = ["PASSWORD", "SECRET", "TOKEN", "API_KEY", "SECRET_KEY", "ACCESS_KEY"];
 
 struct Settings<'a> {
@@ -84,6 +101,7 @@ impl Settings<'_> {
         // Otherwise the folder would become the code of a function.
         let is_service = table.contains_key("image") && !table.contains_key("main") && !table.contains_key("port");
         let any_port = Value::from("none");
+        let is_servers = self.given.get_one("worker") == Some(&true) && !table.contains_key("worker");
         for (key, value) in
             table.iter().map(|(key, value)| (&**key, value)).chain(is_service.then_some(("port", &any_port)))
         {
@@ -94,7 +112,8 @@ impl Settings<'_> {
             let env_files =
                 words.iter().filter_map(|word| pattern_of(word.strip_prefix("--env-file=")?.as_ref(), self.folder));
             all.extend(env_files.map(|pattern| format!("--exclude={pattern}")));
-            if !self.is_overridden(option) {
+            let is_left_out = is_servers && option.get_long().is_some_and(|long| NOT_FOR_WORKERS.contains(&long));
+            if !self.is_overridden(option) && !is_left_out {
                 all.extend(words);
             }
         }

@@ -91,7 +91,7 @@ pub(crate) struct PackArgs {
 #[command(next_help_heading = "Services")]
 #[group(conflicts_with_all = ["kind", "main"])]
 pub(crate) struct ServiceArgs {
-    /// The shell command that starts an HTTP server on $PORT, in the folder. For an image it replaces the entry point, or only
+    /// The shell command that starts a server on $PORT, or a worker, in the folder. For an image it replaces the entry point, or only
     /// the arguments if it begins with `-`; `none` undoes that
     #[arg(long, value_name = "COMMAND")]
     pub(crate) run: Option<String>,
@@ -101,8 +101,9 @@ pub(crate) struct ServiceArgs {
     /// Its host names, in place of those so far; or `none`. May be repeated
     #[arg(long, value_name = "NAME,…", value_delimiter = ',', value_parser = values::host_or_none)]
     pub(crate) host: Vec<OrNone<String>>,
-    /// A path that answers 2xx once the server is ready; or `none` [for a new service: / below 500]
-    #[arg(long, value_name = "PATH", value_parser = path_or_none)]
+    /// A path that answers 2xx once the server is ready, or with --tcp a command that then succeeds; or `none` [for a new
+    /// service: / below 500]
+    #[arg(long, value_name = "PATH", value_parser = text_or_none)]
     pub(crate) ready: Option<OrNone<String>>,
     /// A path for monitors, which the nodes answer without waking the server; or `none`
     #[arg(long, value_name = "PATH", value_parser = path_or_none)]
@@ -131,6 +132,24 @@ pub(crate) struct ServiceArgs {
     /// The most that the volume may hold [for a new one: 10GiB]
     #[arg(long, value_name = "SIZE", value_parser = embermesh_types::quantity::megabytes)]
     pub(crate) volume_size: Option<u64>,
+    /// The server speaks any protocol on --port, as a database does. Its namespace reaches it at NAME.internal
+    #[arg(long, value_name = "yes|no", num_args = 0..=1, require_equals = true, default_missing_value = "yes")]
+    #[arg(value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    pub(crate) tcp: Option<bool>,
+    /// The program has no port. All of its --instances run, by default one
+    #[arg(long, value_name = "yes|no", num_args = 0..=1, require_equals = true, default_missing_value = "yes")]
+    #[arg(value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    pub(crate) worker: Option<bool>,
+    /// Keep the server running like a worker, for the timers inside it
+    #[arg(long, value_name = "yes|no", num_args = 0..=1, require_equals = true, default_missing_value = "yes")]
+    #[arg(value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    pub(crate) always_on: Option<bool>,
+    /// A command that runs once in each deployment before the new version starts, such as a migration; or `none`
+    #[arg(long, value_name = "COMMAND", value_parser = text_or_none)]
+    pub(crate) release: Option<OrNone<String>>,
+    /// How long that may take, from 1s to 1h [for a new one: 5m]
+    #[arg(long, value_name = "MS", value_parser = embermesh_types::quantity::milliseconds)]
+    pub(crate) release_timeout: Option<u64>,
 }
 
 impl PackArgs {
@@ -164,4 +183,8 @@ fn port_or_none(text: &str) -> Result<OrNone<u16>, String> {
 
 fn path_or_none(text: &str) -> Result<OrNone<String>, String> {
     values::or_none(text, service::path)
+}
+
+fn text_or_none(text: &str) -> Result<OrNone<String>, String> {
+    values::or_none(text, |text| Ok(text.to_owned()))
 }

@@ -8,7 +8,7 @@ const GROUPS: [(&str, &[&str]); 10] = [
     ("Form a cluster", &["init", "join", "token", "members", "doctor", "swap", "context"]),
     (
         "Run functions and services",
-        &["action", "activation", "exec", "secret", "volume", "schedule", "trigger", "rule", "package"],
+        &["action", "activation", "exec", "forward", "secret", "volume", "schedule", "trigger", "rule", "package"],
     ),
     ("See what happens", &["status", "top", "watch", "usage"]),
     ("Share containers", &["containers", "leases", "intents", "pause", "remove", "veto", "release"]),

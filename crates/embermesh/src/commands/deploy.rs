@@ -7,6 +7,7 @@ mod procfile;
 mod project;
 mod reach;
 mod refusal;
+mod release;
 mod repeats;
 mod saves;
 mod service;
@@ -17,7 +18,7 @@ use std::time::Duration;
 use embermesh_node::actions::registry::{Referrer, Role};
 use embermesh_types::annotations::DEPLOYED_FROM;
 use embermesh_types::deploy_api::{Deployed, History, Rollback};
-use embermesh_types::service::Service;
+use embermesh_types::service::{RELEASE_PREFIX, Service};
 use hyper::{Method, StatusCode};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -193,9 +194,7 @@ impl Deployment<'_> {
         self.of_procfile = procfile::command(self.args, &before, output)?;
         let service = service::wanted(self.args, self.run(), &before.exec)?;
         if let Some(service) = &service {
-            if service.image_run.is_some() {
-                image::check_takes_commands(self.client).await?;
-            }
+            image::check_support(self.client, service).await?;
             let is_new = !before.exec["service"].is_object();
             super::volume::tell_of_earlier(self.client, &self.name, service.volume.as_ref(), is_new, output).await?;
         }
@@ -226,7 +225,12 @@ impl Deployment<'_> {
         }
         origin.iter().for_each(|origin| change.metadata.annotate(DEPLOYED_FROM, origin));
         change.set_installer(installer.map(Installer::name), before.has_modules, output);
-        let answer = with_progress(self.send(&change), self.client, &self.name, service.is_some(), output).await?;
+        let release = Duration::from_millis(service.as_ref().and_then(Service::release_patience_ms).unwrap_or(0));
+        let sent = self.send(&change, release);
+        let answer = match release.is_zero() {
+            true => with_progress(sent, self.client, &self.name, service.is_some(), output).await?,
+            false => Box::pin(release::with_output(sent, self.client, &self.name, output)).await?,
+        };
         let deployed = answer.parse::<Deployed>().ok();
         if let Some(deployed) = deployed.as_ref().filter(|deployed| deployed.outcome != "unchanged") {
             self.own_revision = Some(deployed.current.revision.clone());
@@ -276,10 +280,11 @@ impl Deployment<'_> {
         Ok(())
     }
 
-    async fn send(&self, change: &Change) -> Result<Answer, CommandError> {
+    /// `release` is the time that its release command may take.
+    async fn send(&self, change: &Change, release: Duration) -> Result<Answer, CommandError> {
         let query = self.own_revision.as_ref().map(|revision| format!("?supersedes={}", encoded(revision)));
         let path = path("deploy", &self.name) + &query.unwrap_or_default();
-        let patience = TRIAL + change.transfer_time() + self.client.deadline();
+        let patience = TRIAL + release + change.transfer_time() + self.client.deadline();
         let answer = self.client.send(Method::PUT, &path, Some(change), patience).await?;
         let hint =
             "`embermesh package create NAME` makes a package; a node of an older version takes only `action update`";
@@ -357,9 +362,11 @@ pub(super) async fn show(
 ) -> Result<Exit, CommandError> {
     if answer.status == StatusCode::UNPROCESSABLE_ENTITY {
         let Failure { error, logs } = answer.parse()?;
-        // An interpreter also prints its error.
+        // An interpreter also prints its error, and a release command's lines have been shown.
         let printed = logs.iter().map(|line| line.split_once("[unattributed] ").map_or(&**line, |(_, text)| text));
-        let printed = repeats::shown_once(&Vec::from_iter(printed.filter(|line| !error.contains(line))));
+        let printed = repeats::shown_once(&Vec::from_iter(
+            printed.filter(|line| !error.contains(line) && !line.starts_with(RELEASE_PREFIX)),
+        ));
         for line in printed.iter().map(String::as_str).chain(format!("error: {error}").lines()) {
             output.remark(&visible(&file.map_or_else(|| line.to_owned(), |file| with_users_name(line, file))));
         }

@@ -17,6 +17,7 @@ mod env_file;
 mod error;
 mod exec;
 mod folder;
+mod forward;
 mod in_hand;
 mod intent;
 mod invoke;
@@ -145,6 +146,7 @@ async fn dispatch(
         OperatorCommand::Rule(command) => rule::run(&connect.await?, command, output).await,
         OperatorCommand::Invoke(args) => invoke::run(&connect.await?, args, output).await,
         OperatorCommand::Exec(args) => exec::run(&connect.await?, args).await,
+        OperatorCommand::Forward(args) => forward::run(&connect.await?, args, output).await,
         OperatorCommand::Activation(command) => activation::run(&connect.await?, command, output).await,
         OperatorCommand::Status(nodes) => mesh::status(&connect.await?, &nodes, output).await,
         OperatorCommand::Ui(args) => ui::run(connect.await?, &args, output).await,

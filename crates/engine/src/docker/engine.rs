@@ -368,6 +368,10 @@ impl Services for DockerEngine {
         self.shared.table.get(id)?.request(request).await
     }
 
+    async fn connect(&self, id: &str) -> Result<Box<dyn Stream>, EngineError> {
+        Ok(Box::new(self.shared.table.get(id)?.open_connection().await?))
+    }
+
     async fn exec(&self, id: &str, command: &Command) -> Result<Box<dyn Stream>, EngineError> {
         self.shared.table.get(id)?.exec(self.shared.clone(), command).await
     }

@@ -127,12 +127,11 @@ pub(super) fn warden_body(
             userns_mode: Some("host".to_owned()),
             auto_remove: Some(true),
             memory: Some(HELPER_MEMORY_BYTES),
-            readonly_rootfs: Some(true),
             binds,
             mounts,
             cap_drop: Some(vec!["ALL".to_owned()]),
-            // It gives these up once the firewall stands.
-            cap_add: Some(["NET_ADMIN", "SETGID", "SETUID"].map(str::to_owned).into()),
+            // It gives these up once the firewall stands, and it has opened its `/etc/hosts`.
+            cap_add: Some(["DAC_OVERRIDE", "NET_ADMIN", "SETGID", "SETUID"].map(str::to_owned).into()),
             security_opt: Some(vec!["no-new-privileges".to_owned()]),
             ..HostConfig::default()
         }),

@@ -1,5 +1,6 @@
 //! The agent's connection to a [`warden`](super::warden), and the only way into that one's network. Its questions block.
 
+use std::fs::File;
 use std::io::{self, BufRead, BufReader, IoSliceMut, Read, Write};
 use std::net::{Shutdown, SocketAddr};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
@@ -15,7 +16,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::siblings;
-use super::warden::{IPV4_SOCKET, IPV6_SOCKET, LISTENERS};
+use super::warden::{HOSTS, IPV4_SOCKET, IPV6_SOCKET, LISTENERS, OUTLET};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 const MAX_LINE_BYTES: u64 = 64 << 10;
@@ -59,8 +60,18 @@ impl Door {
 
     /// A socket of the warden's network that can connect to `address`.
     pub(crate) fn socket(&self, address: SocketAddr) -> io::Result<TcpSocket> {
-        let socket = self.ask(if address.is_ipv4() { IPV4_SOCKET } else { IPV6_SOCKET }, Self::read_socket)?;
-        socket.ok_or_else(|| io::Error::other("no socket can be opened"))
+        let socket = self.ask(if address.is_ipv4() { IPV4_SOCKET } else { IPV6_SOCKET }, Self::read_file)?;
+        let socket = socket.ok_or_else(|| io::Error::other("no socket can be opened"))?;
+        Ok(TcpSocket::from_std_stream(socket.into()))
+    }
+
+    /// The listener of the warden's [`Outlet`](super::internal::Outlet).
+    pub(super) fn outlet(&self) -> io::Result<std::net::TcpListener> {
+        self.ask(OUTLET, Self::read_file)?.map(Into::into).ok_or_else(no_outlet)
+    }
+
+    pub(super) fn hosts_file(&self) -> io::Result<File> {
+        self.ask(HOSTS, Self::read_file)?.map(Into::into).ok_or_else(no_outlet)
     }
 
     pub(crate) fn listeners(&self) -> io::Result<Vec<SocketAddr>> {
@@ -87,7 +98,7 @@ impl Door {
     }
 
     #[allow(unsafe_code, reason = "nix returns a received descriptor as a number")]
-    fn read_socket(&self) -> io::Result<Option<TcpSocket>> {
+    fn read_file(&self) -> io::Result<Option<OwnedFd>> {
         loop {
             let (mut byte, mut control) = ([0], nix::cmsg_space!(RawFd));
             let mut data = [IoSliceMut::new(&mut byte)];
@@ -102,7 +113,11 @@ impl Door {
                 return Ok(None);
             };
             // SAFETY: the kernel has just made this descriptor, and nothing else knows it.
-            return Ok(files.first().map(|file| unsafe { TcpSocket::from_raw_fd(*file) }));
+            return Ok(files.first().map(|file| unsafe { OwnedFd::from_raw_fd(*file) }));
         }
     }
+}
+
+fn no_outlet() -> io::Error {
+    io::Error::other("it could not get its own /etc/hosts, or the kernel lacks nft_tproxy")
 }

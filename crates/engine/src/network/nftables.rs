@@ -11,8 +11,7 @@ use super::netlink::{Encoded, Netlink, attribute, family, message, nested, octet
 pub(super) const SYN: u8 = 0x02;
 pub(super) const ACK: u8 = 0x10;
 const NFT_SOCKET_TRANSPARENT: c_int = 0;
-/// Of the table and of its chain.
-const NAME: &[u8] = b"embermesh\0";
+const TABLE: &[u8] = b"embermesh\0";
 /// A transaction has to fit into the socket's buffer.
 const CHANGES_AT_ONCE: usize = 128;
 
@@ -22,13 +21,14 @@ pub(super) fn install(netlink: &Netlink, hook: c_int, rules: Vec<Encoded>) -> io
     let create = |kind, attributes: &[Encoded]| {
         message(libc::NFNL_SUBSYS_NFTABLES << 8 | kind, libc::NLM_F_CREATE | libc::NLM_F_APPEND, &header, attributes)
     };
+    let (table, chain) = (attribute(1, TABLE), format!("hook{hook}\0").into_bytes());
     let hook = nested(4, &[number(1, hook), number(2, 0)]);
     let mut changes = vec![
-        create(libc::NFT_MSG_NEWTABLE, &[attribute(1, NAME)]),
-        create(libc::NFT_MSG_NEWCHAIN, &[attribute(1, NAME), attribute(3, NAME), hook]),
+        create(libc::NFT_MSG_NEWTABLE, std::slice::from_ref(&table)),
+        create(libc::NFT_MSG_NEWCHAIN, &[table.clone(), attribute(3, &chain), hook]),
     ];
     for rule in rules {
-        changes.push(create(libc::NFT_MSG_NEWRULE, &[attribute(1, NAME), attribute(2, NAME), nested(4, &[rule])]));
+        changes.push(create(libc::NFT_MSG_NEWRULE, &[table.clone(), attribute(2, &chain), nested(4, &[rule])]));
     }
     let [begin, end] =
         [libc::NFNL_MSG_BATCH_BEGIN, libc::NFNL_MSG_BATCH_END].map(|kind| message(kind, 0, &header, &[]));

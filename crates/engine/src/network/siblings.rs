@@ -6,8 +6,10 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use async_trait::async_trait;
 use tokio::net::{TcpListener, TcpSocket, UnixListener};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use super::internal::Names;
 use crate::ContainerSpec;
 
 /// Holds the listener's URL.
@@ -30,6 +32,14 @@ pub enum Listener {
 pub trait Siblings: Debug + Send + Sync {
     /// Passes requests on to the services of that namespace, until the future is dropped.
     async fn serve_siblings(&self, namespace: &str, listener: Listener);
+
+    fn names(&self, namespace: &str) -> Names;
+
+    /// Tells when the names of any namespace may have changed.
+    fn changes_of_names(&self) -> watch::Receiver<()>;
+
+    /// Joins that container's connections with the TCP services of its namespace, until the future is dropped.
+    async fn serve_connections(&self, container: &str, listener: TcpListener);
 }
 
 /// The listener's address in a container's own network, beside a server on that port.

@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use tokio::net::TcpSocket;
 
 use super::firewall::Firewall;
+use super::internal::Outlet;
 use super::{listeners, relay, siblings, visitor};
 
 /// The subcommand that runs the warden.
@@ -28,6 +29,8 @@ pub const COMMAND: &str = "__network";
 pub(super) const IPV4_SOCKET: u8 = b'4';
 pub(super) const IPV6_SOCKET: u8 = b'6';
 pub(super) const LISTENERS: u8 = b'l';
+pub(super) const OUTLET: u8 = b'o';
+pub(super) const HOSTS: u8 = b'h';
 const MOST_LISTENERS: usize = 1000;
 const DIAL_EVERY: Duration = Duration::from_millis(100);
 const DOCKERS_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
@@ -56,12 +59,14 @@ pub fn run(mut args: impl Iterator<Item = String>) -> ExitCode {
 
 fn keep(Plan { socket, user: (user, group), firewall, patience }: Plan) -> io::Result<()> {
     let network = firewall.install().and_then(|()| visitor::add_routes());
+    // The network works without it, on a kernel that lacks the modules.
+    let outlet = Outlet::beside_firewall().ok();
     setgid(group.into())?;
     setuid(user.into())?;
     let is_up = network.is_ok();
-    let mut served = serve(UnixStream::connect(&socket)?, network);
+    let mut served = serve(UnixStream::connect(&socket)?, network, outlet.as_ref());
     while is_up && let Some(agent) = next_agent(&socket, patience) {
-        served = serve(agent, Ok(()));
+        served = serve(agent, Ok(()), outlet.as_ref());
     }
     served
 }
@@ -79,14 +84,16 @@ fn next_agent(socket: &Path, patience: Duration) -> Option<UnixStream> {
 }
 
 /// Answers for this process's network. `set_up` is the outcome of making it.
-pub(crate) fn serve(mut agent: UnixStream, set_up: io::Result<()>) -> io::Result<()> {
+pub(crate) fn serve(mut agent: UnixStream, set_up: io::Result<()>, outlet: Option<&Outlet>) -> io::Result<()> {
     write_line(&agent, &set_up.as_ref().map_err(ToString::to_string))?;
     set_up?;
     let mut question = [0];
     while agent.read_exact(&mut question).is_ok() {
         match question {
-            [IPV4_SOCKET] => write_socket(&agent, TcpSocket::new_v4().ok())?,
-            [IPV6_SOCKET] => write_socket(&agent, TcpSocket::new_v6().ok())?,
+            [IPV4_SOCKET] => write_file(&agent, TcpSocket::new_v4().ok().as_ref())?,
+            [IPV6_SOCKET] => write_file(&agent, TcpSocket::new_v6().ok().as_ref())?,
+            [OUTLET] => write_file(&agent, outlet.map(|outlet| &outlet.listener))?,
+            [HOSTS] => write_file(&agent, outlet.map(|outlet| &outlet.hosts))?,
             _ => {
                 let all = listeners::all().into_iter().map(|(address, _)| address);
                 let of_program =
@@ -102,8 +109,8 @@ fn write_line(mut agent: &UnixStream, value: &impl Serialize) -> io::Result<()> 
     agent.write_all((serde_json::to_string(value)? + "\n").as_bytes())
 }
 
-fn write_socket(agent: &UnixStream, socket: Option<TcpSocket>) -> io::Result<()> {
-    let file = socket.as_ref().map(AsRawFd::as_raw_fd);
+fn write_file(agent: &UnixStream, file: Option<&impl AsRawFd>) -> io::Result<()> {
+    let file = file.map(AsRawFd::as_raw_fd);
     let control = [ControlMessage::ScmRights(file.as_slice())];
     sendmsg::<()>(agent.as_raw_fd(), &[IoSlice::new(&[0])], &control, MsgFlags::empty(), None)?;
     Ok(())

@@ -23,6 +23,8 @@ use super::root_fs::RootFs;
 use super::supervisor::enter_user_namespace;
 use super::{Isolation, system_calls, volume_link};
 use crate::ACTION_USER;
+use crate::folder::HOSTS;
+use crate::network::internal::HOSTS_FILE;
 use crate::service::VolumeSpec;
 
 /// The confinement of one container. The agent passes it to the supervisor as JSON.
@@ -122,6 +124,9 @@ impl Confinement {
         self.volume.iter().for_each(|[path, folder]| root.add_writable(path, folder));
         if let Some([folder, tmp]) = &self.own_folders {
             root.add_own_folders(folder, tmp)?;
+            if let Ok(hosts) = folder.join(HOSTS).canonicalize() {
+                root.add_writable(HOSTS_FILE.as_ref(), &hosts);
+            }
         }
         let (user, group) = self.user;
         root.add_text("/etc/passwd", format!("action:x:{user}:{group}::{}:/bin/sh\n", home.display()));

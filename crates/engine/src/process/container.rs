@@ -12,7 +12,6 @@ use bytes::Bytes;
 use embermesh_core::ContainerId;
 use http::{Request, Response};
 use parking_lot::Mutex;
-use tokio::net::TcpListener;
 use tokio::sync::{Notify, SetOnce, watch};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -21,11 +20,13 @@ use super::cgroups::Cgroup;
 use super::control::{Activity, Control};
 use super::engine::Shared;
 use super::freeze::FreezeError;
+use super::network::Outlets;
 use super::output::Output;
 use crate::call::{self, max_answer_bytes};
 use crate::folder::Folder;
 use crate::http::{Address, Answer, Client, Connecting};
 use crate::last_lines::LastLines;
+use crate::network::internal::{self, Connection};
 use crate::network::siblings::{self, Listener};
 use crate::service::Body;
 use crate::service::server::{HardStop, Server};
@@ -42,8 +43,9 @@ pub(super) struct Container {
     /// Only a service has one.
     server: Option<Server>,
     is_one_off: bool,
-    /// A stem cell keeps this listener until it knows its namespace.
-    siblings: Mutex<Option<TcpListener>>,
+    /// A stem cell keeps them until it knows its namespace.
+    outlets: Mutex<Outlets>,
+
     /// Cancelled when no process is left.
     gone: CancellationToken,
     /// What it runs. A stem cell has none.
@@ -89,7 +91,7 @@ impl Container {
             used: spec.memory_use.clone(),
             server: Server::of(spec),
             is_one_off: spec.one_off().is_some(),
-            siblings: Mutex::default(),
+            outlets: Mutex::default(),
             gone: CancellationToken::new(),
             action: OnceLock::new(),
             initialised: Notify::new(),
@@ -166,6 +168,10 @@ impl Container {
         self.server.as_ref().ok_or_else(EngineError::no_service)?.request(&self.ended, request).await
     }
 
+    pub(super) async fn open_connection(&self) -> Result<Connection, EngineError> {
+        self.server.as_ref().ok_or_else(EngineError::no_service)?.open_connection(&self.ended).await
+    }
+
     pub(super) async fn check_ready(&self) -> Result<(), EngineError> {
         self.server.as_ref().ok_or_else(EngineError::no_service)?.check_again().await
     }
@@ -204,7 +210,7 @@ impl Container {
     }
 
     /// Gives the container what depends on its action. No code of the action runs before this.
-    pub(super) fn assign(&self, engine: &Shared, spec: &ContainerSpec) {
+    pub(super) async fn assign(&self, engine: &Shared, spec: &ContainerSpec) {
         if let Some(control) = self.control() {
             control.enforce_allowance(spec, engine.table.sender());
         }
@@ -217,8 +223,12 @@ impl Container {
             action: action.clone(),
             revision: revision.clone(),
         });
-        if let Some(listener) = self.siblings.lock().take() {
+        let Outlets { siblings, door } = std::mem::take(&mut *self.outlets.lock());
+        if let Some(listener) = siblings {
             siblings::spawn(spec, Listener::Tcp(listener), self.gone.clone());
+        }
+        if let Some(door) = door {
+            internal::follow(spec, door, self.gone.clone()).await;
         }
     }
 

@@ -421,7 +421,7 @@ impl Preparation for ProcessEngine {
         if !spec.is_cell() && !self.shared.roots.still_has_room(&spec.id, &container.folder, needs(spec)).await {
             return Err(EngineError::Refused("the container's folder has no room for the code".to_owned()));
         }
-        container.assign(&self.shared, spec);
+        container.assign(&self.shared, spec).await;
         container.prepare(spec).await?;
         if spec.is_cell() {
             if let Ok(compiled) = tokio::fs::read(container.folder.work().join(COMPILED_LAUNCHER)).await {
@@ -446,6 +446,10 @@ impl Preparation for ProcessEngine {
 impl Services for ProcessEngine {
     async fn request(&self, id: &str, request: Request<Body>) -> Result<Response<Body>, EngineError> {
         self.shared.table.get(id)?.request(request).await
+    }
+
+    async fn connect(&self, id: &str) -> Result<Box<dyn Stream>, EngineError> {
+        Ok(Box::new(self.shared.table.get(id)?.open_connection().await?))
     }
 
     async fn exec(&self, id: &str, command: &Command) -> Result<Box<dyn Stream>, EngineError> {

@@ -6,6 +6,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::process::Command;
 use std::sync::{Arc, Once};
 
+use embermesh_types::service::Workload;
 use nix::unistd::{getegid, geteuid};
 use tokio::net::{TcpListener, TcpSocket, UnixListener};
 
@@ -21,6 +22,13 @@ pub(super) struct Network {
     /// A service's `$PORT`.
     port: Option<u16>,
     kind: Kind,
+}
+
+/// Where a container reaches the services of its namespace.
+#[derive(Default)]
+pub(super) struct Outlets {
+    pub(super) siblings: Option<TcpListener>,
+    pub(super) door: Option<Arc<Door>>,
 }
 
 enum Kind {
@@ -53,11 +61,8 @@ impl Network {
         Ok(network)
     }
 
-    /// Returns where a service's program listens, and the listener for the container's siblings. Adds what a later agent needs to `files`.
-    pub(super) async fn open(
-        self,
-        files: &mut Vec<(Role, OwnedFd)>,
-    ) -> io::Result<(Option<Place>, Option<TcpListener>)> {
+    /// Returns where a service's program listens, too. Adds what a later agent needs to `files`.
+    pub(super) async fn open(self, files: &mut Vec<(Role, OwnedFd)>) -> io::Result<(Option<Place>, Outlets)> {
         let (door, siblings) = match self.kind {
             Kind::Host { siblings } => (None, siblings),
             Kind::Own { awaits_warden } => {
@@ -69,7 +74,7 @@ impl Network {
         if let Some(listener) = &siblings {
             files.push((Role::Siblings, listener.as_fd().try_clone_to_owned()?));
         }
-        Ok((self.port.map(|port| Place { port, door }), siblings))
+        Ok((self.port.map(|port| Place { port, door: door.clone() }), Outlets { siblings, door }))
     }
 
     fn siblings_address(&self) -> Option<SocketAddr> {
@@ -81,6 +86,15 @@ impl Network {
 }
 
 fn port_of_host(service: &ServiceSpec, why: &str) -> io::Result<u16> {
+    match service.settings.workload() {
+        Workload::Http => {}
+        Workload::Worker => return Ok(USUAL_PORT),
+        Workload::Tcp => {
+            return Err(io::Error::other(format!(
+                "a TCP service needs one of its own, and this host gives none ({why})"
+            )));
+        }
+    }
     if !service.may_use_host_network {
         return Err(io::Error::other(format!(
             "a private service needs one of its own, and this host gives none ({why}). On a port of the host it can be \

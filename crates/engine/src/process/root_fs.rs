@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::sched::{CloneFlags, unshare};
 use nix::sys::statvfs::{FsFlags, statvfs};
 use nix::unistd::{chdir, pivot_root};
 
@@ -110,7 +111,7 @@ impl RootFs {
         Ok(())
     }
 
-    /// Puts a folder of the host at that path. Neither has links.
+    /// Puts a file or folder of the host at that path. Neither has links.
     pub(super) fn add_writable(&mut self, path: &Path, folder: &Path) {
         self.0.insert(path.to_owned(), Entry::Writable(folder.to_owned()));
     }
@@ -201,6 +202,13 @@ impl Entry {
             Entry::Program => add_program(target),
         }
     }
+}
+
+/// Puts a file over one of the host's, for this thread and the processes that it starts. They still see the host's later mounts.
+pub(super) fn cover(path: &str, file: &Path) -> nix::Result<()> {
+    unshare(CloneFlags::CLONE_NEWNS)?;
+    mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE)?;
+    mount(Some(file), path, NONE, MsFlags::MS_BIND, NONE)
 }
 
 /// Mounts the empty root, and returns the host's mount points.

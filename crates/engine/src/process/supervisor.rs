@@ -37,7 +37,8 @@ use super::keeper::Keeper;
 use super::members::Scope;
 use super::tether::Tether;
 use super::{Isolation, cgroups, freeze, root_fs};
-use crate::folder::WARDEN_SOCKET;
+use crate::folder::{HOSTS, WARDEN_SOCKET};
+use crate::network::internal::{self, HOSTS_FILE, Outlet};
 use crate::network::{Rule, relay, warden};
 
 /// The subcommand that runs the supervisor.
@@ -172,7 +173,7 @@ fn run(options: &Options) -> Result<u8, Failure> {
     isolate_user(options.isolation, options.place.confinement.is_some())?;
     let uploads = TaskTracker::new();
     if let Some(rule) = &options.network {
-        make_network(rule, uploads.clone())
+        make_network(rule, uploads.clone(), options.place.confinement.is_some())
             .map_err(|error| Failure::of("cannot make the container's network", error))?;
     }
     // After the relay's thread has begun, which must not wait for a core.
@@ -287,11 +288,16 @@ fn isolate_processes(isolation: Isolation) -> Result<(), Failure> {
     unshare(CloneFlags::CLONE_NEWPID).map_err(|error| Failure::of(format!("isolation {isolation} was refused"), error))
 }
 
-fn make_network(rule: &str, uploads: TaskTracker) -> io::Result<()> {
-    relay::enter_new_network(serde_json::from_str(rule)?, uploads)?;
+fn make_network(rule: &str, uploads: TaskTracker, is_confined: bool) -> io::Result<()> {
     // From the container's `work` folder, whose whole path may be too long for a socket's address.
-    let agent = UnixStream::connect(Path::new("..").join(WARDEN_SOCKET))?;
-    thread::Builder::new().spawn(|| warden::serve(agent, Ok(()))).map(drop)
+    let [warden_socket, hosts_path] = [WARDEN_SOCKET, HOSTS].map(|name| Path::new("..").join(name));
+    relay::enter_new_network(serde_json::from_str(rule)?, uploads)?;
+    // A container that can't have the file still runs. A confined one mounts it itself.
+    let hosts = internal::copy_hosts(&hosts_path).inspect_err(|_| _ = fs::remove_file(&hosts_path)).ok();
+    let hosts = hosts.filter(|_| is_confined || root_fs::cover(HOSTS_FILE, &hosts_path).is_ok());
+    let outlet = hosts.map(Outlet::new).transpose()?;
+    let agent = UnixStream::connect(warden_socket)?;
+    thread::Builder::new().spawn(move || warden::serve(agent, Ok(()), outlet.as_ref())).map(drop)
 }
 
 fn check_network(isolation: Isolation) -> Result<(), Failure> {

@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use embermesh_types::service::Service;
+use embermesh_types::service::{Service, Workload};
+use futures::FutureExt as _;
 use http::header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, Version};
 use hyper::body::Body as _;
@@ -19,10 +20,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::hurry::{self, Hurry};
 use super::pool::{Connection, Pool};
-use super::{Body, NOT_READY, STOP_TIMEOUT};
+use super::{Body, NOT_READY, STOP_TIMEOUT, greeting};
 use crate::logs::{LogSink, Stream};
 use crate::network::door::Door;
-use crate::network::{listeners, visitor};
+use crate::network::{internal, listeners, visitor};
 use crate::{ContainerSpec, EngineError, MemoryUse};
 
 /// Only a full backlog makes connecting slow.
@@ -30,6 +31,8 @@ const CONNECT: Duration = Duration::from_secs(30);
 /// Within these bounds, the pause between two checks is a twentieth of the time that the start has taken.
 const LEAST_PAUSE: Duration = Duration::from_millis(5);
 const MOST_PAUSE: Duration = Duration::from_millis(250);
+/// A worker is ready when it has not ended for so long.
+const WORKER_SETTLES: Duration = Duration::from_secs(3);
 const MOST_NAMED: usize = 8;
 /// How long a start is silent about what it waits for, at first and after each line.
 const SILENCE: Duration = Duration::from_secs(3);
@@ -97,7 +100,11 @@ impl Server {
             visitor: service.visitor.clone(),
             hurry: service.hurry.clone(),
             stop_timeout: service.stop_timeout,
-            has_visitor_address: spec.guards.visitor_address,
+            has_visitor_address: match service.settings.workload() {
+                // Servers that are installed on a host take only its clients by default, and those in images trust these most.
+                Workload::Tcp => service.settings.run.is_none(),
+                Workload::Http | Workload::Worker => spec.guards.visitor_address,
+            },
             used: spec.memory_use.clone(),
             ..server
         })
@@ -151,16 +158,15 @@ impl Server {
             let mut wrong_since = began;
             let mut is_idle = false;
             loop {
-                let Unready { why, is_wrong } = match self.find(place, processes.clone()).await {
-                    Ok((address, connection)) => {
-                        if !obstacle.starts_with("GET") {
-                            obstacle = format!("GET {} got no answer", self.ready_path());
-                        }
-                        match self.check(connection).await {
-                            Ok(()) => return Ok(address),
-                            Err(it) => Unready { why: format!("GET {} {}", self.ready_path(), it.why), ..it },
-                        }
+                let found = match self.settings.workload() {
+                    Workload::Http => self.find_http(place, processes.clone(), &mut obstacle).await,
+                    Workload::Tcp => self.find_tcp(place, processes.clone()).await,
+                    Workload::Worker => {
+                        sleep(WORKER_SETTLES).map(|()| Ok((Ipv4Addr::LOCALHOST, place.port).into())).await
                     }
+                };
+                let Unready { why, is_wrong } = match found {
+                    Ok(address) => return Ok(address),
                     Err(unready) => unready,
                 };
                 obstacle = why;
@@ -192,6 +198,14 @@ impl Server {
 
     pub(crate) async fn check_again(&self) -> Result<(), EngineError> {
         let (place, address) = self.place.get().zip(self.address.get()).ok_or_else(starting)?;
+        match self.settings.workload() {
+            Workload::Http => {}
+            Workload::Worker => return Ok(()),
+            // Some servers count each connection that says nothing against its sender.
+            Workload::Tcp => {
+                return self.listeners(place, Vec::new).await.map(drop).map_err(|it| EngineError::Refused(it.why));
+            }
+        }
         let connection = self.connect(place, *address).await.map_err(not_connected)?;
         self.check(connection)
             .await
@@ -238,16 +252,13 @@ impl Server {
         ended: &SetOnce<String>,
         request: Request<Body>,
     ) -> Result<Response<Body>, EngineError> {
-        if let Some(reason) = ended.get() {
-            return Err(EngineError::Refused(format!("the container had ended: {reason}")));
-        }
-        let (place, address) = self.place.get().zip(self.address.get()).ok_or_else(starting)?;
+        let (place, address) = self.destination(ended)?;
         let mut request = self.framed(request);
         // Each repetition uses up an idle connection.
         loop {
             let (connection, is_new) = match self.pool.take() {
                 Some(connection) => (connection, false),
-                None => (Box::pin(self.connect(place, *address)).await.map_err(not_connected)?, true),
+                None => (Box::pin(self.connect(place, address)).await.map_err(not_connected)?, true),
             };
             let mut failure = match self.pool.send(connection, request).await {
                 Ok(response) => return Ok(response),
@@ -259,6 +270,18 @@ impl Server {
                 None => return Err(EngineError::Indeterminate(with_cause(failure.error()))),
             };
         }
+    }
+
+    pub(crate) async fn open_connection(&self, ended: &SetOnce<String>) -> Result<internal::Connection, EngineError> {
+        let (place, address) = self.destination(ended)?;
+        self.dial(place, address).await.and_then(internal::Connection::new).map_err(not_connected)
+    }
+
+    fn destination(&self, ended: &SetOnce<String>) -> Result<(&Place, SocketAddr), EngineError> {
+        if let Some(reason) = ended.get() {
+            return Err(EngineError::Refused(format!("the container had ended: {reason}")));
+        }
+        self.place.get().zip(self.address.get().copied()).ok_or_else(starting)
     }
 
     /// A connection that is kept over a pause would be closed at the thaw, under the first request.
@@ -274,37 +297,62 @@ impl Server {
         }
     }
 
-    async fn find(
+    /// `obstacle` is what to report if the start times out meanwhile.
+    async fn find_http(
         &self,
         place: &Place,
         processes: impl Fn() -> Vec<i32> + Send + 'static,
-    ) -> Result<(SocketAddr, Connection), Unready> {
+        obstacle: &mut String,
+    ) -> Result<SocketAddr, Unready> {
+        let listeners = self.listeners(place, processes).await?;
+        let (address, connection) = first_open(&listeners, |address| self.connect(place, address)).await?;
+        if !obstacle.starts_with("GET") {
+            *obstacle = format!("GET {} got no answer", self.ready_path());
+        }
+        let checked = self.check(connection).await;
+        checked.map(|()| address).map_err(|it| Unready { why: format!("GET {} {}", self.ready_path(), it.why), ..it })
+    }
+
+    async fn find_tcp(
+        &self,
+        place: &Place,
+        processes: impl Fn() -> Vec<i32> + Send + 'static,
+    ) -> Result<SocketAddr, Unready> {
+        let listeners = self.listeners(place, processes).await?;
+        let is_plain_image = self.settings.run.is_none() && self.settings.image_run.is_none();
+        if is_plain_image && listeners.iter().all(|listener| listener.ip().is_loopback()) {
+            let why = "it listens only on localhost, as images do while they set their data up".to_owned();
+            return Err(Unready { why, is_wrong: false });
+        }
+        let (address, stream) = first_open(&listeners, |address| self.dial(place, address)).await?;
+        if self.settings.ready.is_none() && greeting::is_refused(place.port, stream).await {
+            return Err(Unready { why: "it answers that it is still loading its data".to_owned(), is_wrong: false });
+        }
+        Ok(address)
+    }
+
+    /// Those on the program's port. Never empty.
+    async fn listeners(
+        &self,
+        place: &Place,
+        processes: impl Fn() -> Vec<i32> + Send + 'static,
+    ) -> Result<Vec<SocketAddr>, Unready> {
         let Place { port, door } = place.clone();
         let listed =
             spawn_blocking(move || door.map_or_else(|| listeners::of(processes, port), |door| door.listeners()));
         let listed = listed.await.unwrap_or_else(|error| Err(error.into()));
         let listed = listed.map_err(|error| Unready { why: error.to_string(), is_wrong: false })?;
+        let on_port = Vec::from_iter(listed.iter().copied().filter(|listener| listener.port() == port));
+        if !on_port.is_empty() {
+            return Ok(on_port);
+        }
         let named = Vec::from_iter(listed.iter().take(MOST_NAMED).map(ToString::to_string)).join(", ");
-        let mut obstacle = match place.door {
+        let why = match place.door {
             _ if listed.is_empty() => format!("it listens on no port, and $PORT is {port}"),
             Some(_) => format!("it listens on {named} instead of port {port}: have it use $PORT, or give --port"),
             None => format!("it listens on {named} instead of port {port}: have it use $PORT"),
         };
-        for listener in listed.iter().filter(|listener| listener.port() == port) {
-            let ips: &[IpAddr] = match listener.ip() {
-                IpAddr::V4(Ipv4Addr::UNSPECIFIED) => &[Ipv4Addr::LOCALHOST.into()],
-                IpAddr::V6(Ipv6Addr::UNSPECIFIED) => &[Ipv6Addr::LOCALHOST.into(), Ipv4Addr::LOCALHOST.into()],
-                ip => &[ip],
-            };
-            for ip in ips {
-                let address = SocketAddr::new(*ip, port);
-                match self.connect(place, address).await {
-                    Ok(connection) => return Ok((address, connection)),
-                    Err(error) => obstacle = format!("it takes no connection on {listener}: {error}"),
-                }
-            }
-        }
-        Err(Unready { why: obstacle, is_wrong: !listed.is_empty() })
+        Err(Unready { why, is_wrong: !listed.is_empty() })
     }
 
     /// Watches a start that is in a hurry. A program that waits for memory is not idle.
@@ -355,21 +403,21 @@ impl Server {
     }
 
     async fn connect(&self, place: &Place, address: SocketAddr) -> io::Result<Connection> {
-        let connect = async {
-            let stream = match place.door.clone() {
-                Some(door) => {
-                    let socket = spawn_blocking(move || door.socket(address)).await??;
-                    if self.has_visitor_address {
-                        visitor::bind(&socket, address)?;
-                    }
-                    socket.connect(address).await?
-                }
-                None => TcpStream::connect(address).await?,
-            };
-            stream.set_nodelay(true)?;
-            Connection::new(stream, self.settings.h2c).await.map_err(io::Error::other)
+        let stream = self.dial(place, address).await?;
+        stream.set_nodelay(true)?;
+        timeout(CONNECT, Connection::new(stream, self.settings.h2c)).await?.map_err(io::Error::other)
+    }
+
+    async fn dial(&self, place: &Place, address: SocketAddr) -> io::Result<TcpStream> {
+        let dial = async {
+            let Some(door) = place.door.clone() else { return TcpStream::connect(address).await };
+            let socket = spawn_blocking(move || door.socket(address)).await??;
+            if self.has_visitor_address {
+                visitor::bind(&socket, address)?;
+            }
+            socket.connect(address).await
         };
-        timeout(CONNECT, connect).await?
+        timeout(CONNECT, dial).await?
     }
 
     /// Gives the request the form of the program's protocol.
@@ -391,6 +439,29 @@ impl Server {
         }
         Request::from_parts(head, body)
     }
+}
+
+/// The first address of these listeners that takes a connection.
+async fn first_open<T, F: Future<Output = io::Result<T>>>(
+    listeners: &[SocketAddr],
+    connect: impl Fn(SocketAddr) -> F,
+) -> Result<(SocketAddr, T), Unready> {
+    let mut why = String::new();
+    for listener in listeners {
+        let ips: &[IpAddr] = match listener.ip() {
+            IpAddr::V4(Ipv4Addr::UNSPECIFIED) => &[Ipv4Addr::LOCALHOST.into()],
+            IpAddr::V6(Ipv6Addr::UNSPECIFIED) => &[Ipv6Addr::LOCALHOST.into(), Ipv4Addr::LOCALHOST.into()],
+            ip => &[ip],
+        };
+        for ip in ips {
+            let address = SocketAddr::new(*ip, listener.port());
+            match connect(address).await {
+                Ok(connection) => return Ok((address, connection)),
+                Err(error) => why = format!("it takes no connection on {listener}: {error}"),
+            }
+        }
+    }
+    Err(Unready { why, is_wrong: true })
 }
 
 fn starting() -> EngineError {

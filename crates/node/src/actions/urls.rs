@@ -24,7 +24,7 @@ impl Actions {
     /// Why a service has no URL here, or why one of them does not lead to it.
     pub(super) fn url_warnings(&self, action: &Action) -> Vec<String> {
         let (registry, hosts, node) = (self.registry(), action.hosts(), self.context.id());
-        let of_ingress = self.context.config().listen.ingress.is_none().then(|| {
+        let of_ingress = (self.context.config().listen.ingress.is_none() && !hosts.is_empty()).then(|| {
             format!(
                 "node {node} has no ingress, so it gives the service no URL: restart its agent with `--ingress 127.0.0.1:8080`. If \
                  `init` or `join` made it, run `embermesh init --ingress 0.0.0.0:8080 && systemctl restart embermesh` on its host"

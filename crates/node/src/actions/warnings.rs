@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use embermesh_core::placement::{Profile, Wishes};
 use embermesh_types::annotations::{EXPAND_VOLUME, REQUIRE_LABELS};
+use embermesh_types::service::Service;
 use embermesh_types::variables::VOLUME;
 use embermesh_types::{labels, name};
 
-use super::registry::ActionChange;
+use super::registry::{ActionChange, RegistryError};
 use super::{ActionError, Actions, variables};
 use crate::actions::registry::entity::Action;
 use crate::peers::About;
@@ -23,6 +24,19 @@ impl Actions {
         let is_new = !change.is_import && before.is_none_or(|before| before.labels(REQUIRE_LABELS) != wanted);
         match self.lacks_labels(&wanted).filter(|_| is_new) {
             Some(why) => Err(ActionError::FitsNoNode(why)),
+            None => Ok(()),
+        }
+    }
+
+    /// Refuses a revision that older nodes would not get, while they would go on running the one before.
+    pub(super) fn check_older_nodes(&self, change: &ActionChange, before: Option<&Action>) -> Result<(), ActionError> {
+        let service = change.service.as_ref().or_else(|| Some(change.restores.as_ref()?.service()?));
+        let is_news = service.is_some_and(Service::needs_workloads) && before.is_some_and(|it| !it.needs_workloads());
+        match self.unaware(|about| about.has_workloads).filter(|_| is_news) {
+            Some(names) => Err(RegistryError::BadService(format!(
+                "the version of {names} knows no --tcp, --worker, --always-on or --release, and would go on running its earlier revision: upgrade first, or delete the action"
+            ))
+            .into()),
             None => Ok(()),
         }
     }
@@ -44,8 +58,7 @@ impl Actions {
 
     fn unfilled_volume(&self, entry: &Action) -> Option<String> {
         entry.service().filter(|service| service.volume.is_some() && entry.has_flag(EXPAND_VOLUME))?;
-        let older = self.membership.peers().folders(|peer| peer.live && peer.about.version.starts_with("0.5."));
-        let names = (!older.is_empty()).then(|| first_few(older.keys().map(ToString::to_string).collect()))?;
+        let names = self.unaware(|about| !about.version.starts_with("0.5."))?;
         Some(format!(
             "on {names}, whose version is older, a variable gets `${VOLUME}` as plain text, and files there are not kept: upgrade first"
         ))
@@ -62,7 +75,12 @@ impl Actions {
         let spec = self.catalog().spec(entry);
         let fits_nowhere = self.fits_nowhere(entry).or_else(|| self.without_network(entry));
         if entry.service().is_some() {
-            let older = self.unreached("a service", |about| about.has_services);
+            let older = match entry.needs_workloads() {
+                true => self.unaware(|about| about.has_workloads).map(|names| {
+                    format!("the version of {names} is older, so neither visitors nor containers there reach this service: upgrade")
+                }),
+                false => self.unreached("a service", |about| about.has_services),
+            };
             return fits_nowhere.into_iter().chain(older).chain(self.url_warnings(entry)).collect();
         }
         if entry.has_bundle() {
@@ -96,9 +114,14 @@ impl Actions {
         misfits.map(|why| format!("the action fits no live node: {}", first_few(why)))
     }
 
-    fn unreached(&self, what: &str, is_known: fn(&About) -> bool) -> Option<String> {
+    /// Names the live peers that lack something.
+    fn unaware(&self, is_known: fn(&About) -> bool) -> Option<String> {
         let older = self.membership.peers().folders(|peer| peer.live && !is_known(&peer.about));
-        let names = (!older.is_empty()).then(|| first_few(older.keys().map(ToString::to_string).collect()))?;
+        (!older.is_empty()).then(|| first_few(older.keys().map(ToString::to_string).collect()))
+    }
+
+    fn unreached(&self, what: &str, is_known: fn(&About) -> bool) -> Option<String> {
+        let names = self.unaware(is_known)?;
         Some(format!(
             "{what} does not reach {names}, whose version is older: upgrade them, or send users to other nodes. They go on running any earlier revision that they have, and a change there brings it back everywhere"
         ))

@@ -12,7 +12,7 @@ use super::request::{Answer, Request, json};
 use super::{Shared, actions, entities, mesh};
 use crate::actions::registry::entity::Action;
 use crate::actions::registry::{ActionChange, Draft, RegistryError};
-use crate::operate::OperatorError;
+use crate::operate::{OperatorError, Trial};
 
 pub(super) async fn deploy(front: Shared, mut request: Request) -> Answer {
     let (mut change, code, turn) = actions::upload(&front, &mut request).await?;
@@ -23,7 +23,7 @@ pub(super) async fn deploy(front: Shared, mut request: Request) -> Answer {
     let draft = front.node.actions.draft(namespace, &name, change, code).await?;
     drop(turn);
     let draft = Box::pin(with_volume(&front, &request, draft)).await?;
-    json(StatusCode::OK, &front.node.operations.deploy(draft, false).await?)
+    json(StatusCode::OK, &front.node.operations.deploy(draft, Trial::WithRelease).await?)
 }
 
 /// The list of revisions, or with `version` that one as an action.
@@ -50,7 +50,7 @@ pub(super) async fn rollback(front: Shared, mut request: Request) -> Answer {
     let Rollback { to, force } = mesh::body(&mut request).await?;
     let newest = newest(&front, &request).await?;
     let draft = draft_of(&front, &request, revision(&newest, &to)?).await?;
-    json(StatusCode::OK, &front.node.operations.deploy(draft, force).await?)
+    json(StatusCode::OK, &front.node.operations.deploy(draft, if force { Trial::Skipped } else { Trial::Start }).await?)
 }
 
 pub(super) async fn restart(front: Shared, request: Request) -> Answer {

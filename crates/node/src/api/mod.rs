@@ -76,6 +76,7 @@ mod error;
 mod events;
 mod exec;
 mod faults;
+mod forward;
 mod health;
 mod invoke;
 mod keys;

@@ -77,7 +77,7 @@ pub(super) async fn addresses(front: Shared, _request: Request) -> Answer {
 }
 
 pub(super) async fn image_support(front: Shared, _request: Request) -> Answer {
-    let mut support = image::Support { commands: true, ..Default::default() };
+    let mut support = image::Support { commands: true, workloads: true, ..Default::default() };
     for member in front.node.operations.members().members.iter().filter(|member| member.state == "live") {
         let has = |wanted: &str| member.labels.iter().any(|label| label == wanted);
         if !has(bundle::LABEL) {

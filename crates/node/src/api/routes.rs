@@ -5,9 +5,9 @@ use http::Method;
 use super::access::Access::{Administer, AnyKey, Host, Invoke, Public, Write};
 use super::router::{Route, route};
 use super::{
-    Front, about, actions, activations, backup, bundles, calls, deploy, entities, events, exec, faults, health, invoke,
-    keys, mesh, nodes, openapi, overview, packages, page, rules, schedules, secrets, tenants, triggers, trust, volumes,
-    web,
+    Front, about, actions, activations, backup, bundles, calls, deploy, entities, events, exec, faults, forward,
+    health, invoke, keys, mesh, nodes, openapi, overview, packages, page, rules, schedules, secrets, tenants, triggers,
+    trust, volumes, web,
 };
 
 pub(super) const GET: &[Method] = &[Method::GET, Method::HEAD];
@@ -79,6 +79,7 @@ fn mesh_api() -> Vec<Route<Front>> {
         route(GET, "/mesh/v1/namespaces/{namespace}/logs", Write, calls::service_log),
         route(GET, "/mesh/v1/namespaces/{namespace}/requests", Write, calls::requests),
         route(POST, "/mesh/v1/namespaces/{namespace}/exec", Write, exec::exec),
+        route(POST, "/mesh/v1/namespaces/{namespace}/forward", Write, forward::forward),
         route(PUT, "/mesh/v1/namespaces/{namespace}/deploy/{name}", Write, deploy::deploy),
         route(PUT, "/mesh/v1/namespaces/{namespace}/deploy/{package}/{name}", Write, deploy::deploy),
         route(GET, "/mesh/v1/namespaces/{namespace}/history/{name}", Write, deploy::history),

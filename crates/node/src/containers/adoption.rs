@@ -154,7 +154,7 @@ impl Containers {
             self.actions.look_up_at_peers(&entry.namespace, &entry.name).await;
         }
         if let Some((service, volume)) = spec.service.as_mut().zip(entry.volume()) {
-            service.volume = Some(self.mount_volume(container, entry, &volume, false).await.map_err(|(_, why)| why)?);
+            service.volume = Some(self.mount_volume(container, entry, &volume, None).await.map_err(|(_, why)| why)?);
         }
         Ok(spec)
     }

@@ -45,6 +45,9 @@ impl Containers {
 
     pub(crate) fn grant_busy(&self, container: u64, ends_in_us: Option<u64>) {
         if let Some(local) = self.get(container) {
+            if ends_in_us.is_some() {
+                local.traffic.retire();
+            }
             // The outputs of two steps may come in either order.
             let seconds = ends_in_us.map(|us| Duration::from_micros(us).as_secs());
             local.grants.send_modify(|left| *left = left.iter().copied().chain(seconds).min());

@@ -68,6 +68,7 @@ impl Containers {
         let counter = self.context.identity().new_activation_id().0 as u64;
         spec.revision = Revision { counter, node: self.context.id().clone() };
         spec.constraints.is_one_off = true;
+        spec.constraints.stays_on = false;
         spec.constraints.instances = service.volume().map(|_| 1);
         let trial = spec.action.on_trial(&spec.revision);
         let one_off =

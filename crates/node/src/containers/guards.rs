@@ -1,7 +1,7 @@
 //! Says which guards a container gets on this node, and tells the operator which are missing.
 
 use embermesh_engine::network::Rule;
-use embermesh_engine::{Guards, Runtime};
+use embermesh_engine::{ContainerSpec, Guards, Runtime};
 use embermesh_types::mesh_api::Problem;
 use embermesh_types::service::Service;
 
@@ -48,6 +48,19 @@ impl Containers {
                 && runtime == Runtime::Service
                 && service.is_some_and(|service| service.volume.is_none() && self.may_use_host_network(service)),
             own_port: None,
+        }
+    }
+
+    /// TCP services are reached only from a container's own network. A function that would have had the host's loses nothing by it.
+    pub(super) fn lead_to_tcp_services(&self, spec: &mut ContainerSpec) {
+        let is_on_host = spec.service.is_none() && spec.image.is_none() && !spec.guards.function_network;
+        if is_on_host
+            && !self.actions.registry().internal_names(&spec.namespace).is_empty()
+            && self.context.config().engine.kind.has_processes()
+            && self.engine.network_refused().is_none()
+        {
+            spec.guards.function_network = true;
+            spec.rule.opens_host = true;
         }
     }
 

@@ -7,6 +7,7 @@ use embermesh_core::input::Readiness;
 use embermesh_core::output::{EndCause, Event};
 use embermesh_core::{ActionId, Input};
 use embermesh_engine::EngineError;
+use embermesh_engine::logs::{LogSink as _, Stream};
 use tokio::time::timeout;
 
 use super::{Containers, LocalContainer};
@@ -20,6 +21,10 @@ const PAGING_FAULTS: u64 = 32;
 const MOST_EXCUSED: u32 = 12;
 
 impl LocalContainer {
+    pub(crate) fn note_refusal(&self) {
+        self.has_refused.store(true, Ordering::Relaxed);
+    }
+
     /// A request may find a program gone before its engine does, and an engine reports no death after a removal has begun.
     pub(super) async fn await_cause_of_end(&self) {
         if self.has_refused.load(Ordering::Relaxed) && timeout(NEWS_OF_DEATH, self.end.wait()).await.is_err() {
@@ -95,6 +100,14 @@ impl Containers {
         let Some(local) = self.get(container).filter(|local| local.entry.service().is_some()) else { return };
         let cause = local.end.get().cloned().unwrap_or_else(|| cause.to_string());
         self.log_line(&local, &format!("the container has ended: {cause}"));
+    }
+
+    /// Writes a line into the output of a service or a function.
+    pub(crate) fn tell(&self, local: &LocalContainer, text: &str) {
+        match local.entry.service() {
+            Some(_) => self.log_line(local, text),
+            None => local.log.line(Stream::Stderr, None, &format!("embermesh: {text}")),
+        }
     }
 
     pub(super) fn log_line(&self, local: &LocalContainer, text: &str) {

@@ -42,11 +42,9 @@ impl Containers {
     ) {
         let (containers, cell) = (self.clone(), from_cell.then(|| self.cell(container)));
         tokio::spawn(async move {
-            let Err(failure) = containers.start_container(container, &action, &revision, cell, allowance_mb).await
-            else {
-                containers.report_held(container);
-                containers.note_start_on_volume(container, Ok(()));
-                return containers.context.step(Input::ContainerReady { container });
+            let failure = match containers.start_container(container, &action, &revision, cell, allowance_mb).await {
+                Ok(outcome) => return containers.context.step(outcome),
+                Err(failure) => failure,
             };
             let (failure, error) = containers.blame(container, failure).await;
             tracing::warn!(container, action = %action, %error, "a container did not start");
@@ -109,6 +107,7 @@ impl Containers {
         }
     }
 
+    /// Returns what to tell the core.
     async fn start_container(
         &self,
         container: u64,
@@ -116,11 +115,12 @@ impl Containers {
         revision: &Revision,
         cell: Option<Arc<Cell>>,
         allowance_mb: u64,
-    ) -> Result<(), Failure> {
+    ) -> Result<Input, Failure> {
         let newest = self.actions.registry().get_any(action.namespace(), action.name());
         let current = newest.as_ref().and_then(Action::of).filter(|entry| Revision::from(&entry.revision) == *revision);
         // Read first: without it, a trial that has just ended would start its server.
-        let one_off = self.trials.one_off(action);
+        let release = self.trials.next_release(action).map_err(|why| (StartFailure::Init, why))?;
+        let one_off = self.trials.one_off(action).or(release.clone());
         let is_one_off = one_off.is_some();
         let Some(entry) = current.cloned().or_else(|| self.trials.start(action)) else {
             // The action changed just after the call read it. Update the core, so that queued calls use the newest
@@ -137,7 +137,7 @@ impl Containers {
             return Err((StartFailure::Init, "Missing main/no code to execute.".to_owned()));
         };
         let asked = Instant::now();
-        let is_trial = current.is_none() && !is_one_off;
+        let trial = (current.is_none() && (!is_one_off || release.is_some())).then_some(action);
         let mut spec = self.register_container(container, &entry, program, allowance_mb);
         if let Some(command) = one_off {
             self.make_one_off(container, command, &mut spec);
@@ -149,7 +149,7 @@ impl Containers {
         let archive = archive_of(&entry);
         let mut code = if archive.is_some() { None } else { self.code_of(action, &entry).await? };
         if let Some((service, volume)) = spec.service.as_mut().zip(entry.volume()) {
-            service.volume = Some(Box::pin(self.mount_volume(container, &entry, &volume, is_trial)).await?);
+            service.volume = Some(Box::pin(self.mount_volume(container, &entry, &volume, trial)).await?);
         }
         let volume = spec.service.as_ref().and_then(|service| Some(service.volume.as_ref()?.path_in_container()));
         if let Some(service) = spec.service.as_mut().filter(|_| program.image.is_some()) {
@@ -179,9 +179,9 @@ impl Containers {
         let local = self.get(container).ok_or_else(given_up)?;
         let failed = |error: String| (StartFailure::Init, local.log.masked(&error));
         let variables = self.variables(container, &entry, volume.as_deref()).await?;
-        let (action, api_key) = (entry.clone(), key.as_ref().map(|key| key.text.clone()));
+        let (started, api_key) = (entry.clone(), key.as_ref().map(|key| key.text.clone()));
         let encode = move || {
-            init_body(&action, is_one_off, &variables, code.as_deref(), unpacked, api_key.as_deref(), deadline_ms)
+            init_body(&started, is_one_off, &variables, code.as_deref(), unpacked, api_key.as_deref(), deadline_ms)
         };
         // Encoding large code would hold up other calls.
         let body = self.context.lifecycle().blocking().run(encode).await;
@@ -207,8 +207,18 @@ impl Containers {
         {
             tracing::debug!(container = %id, %error, "not all compiled files are kept");
         }
+        if let Some(command) = release {
+            self.trials.begin_release(action).map_err(|why| (StartFailure::Init, why))?;
+            Box::pin(self.release(&local, &command, &*spec.logs)).await?;
+            return Ok(Input::Released { container, containers: self.trials.end_release(action) });
+        }
+        if !is_one_off {
+            Box::pin(self.await_ready_command(&local, began + longest, &*spec.logs)).await?;
+        }
         local.start.get_or_init(|| [asked, began, Instant::now()]);
-        Ok(())
+        self.report_held(container);
+        self.note_start_on_volume(container, Ok(()));
+        Ok(Input::ContainerReady { container })
     }
 
     /// The action's variables with its secrets, which are masked in the container's output from now on.
@@ -253,22 +263,20 @@ impl Containers {
 
     async fn bring_up(&self, spec: &ContainerSpec, cell: Option<Arc<Cell>>) -> Result<(), Failure> {
         // What goes wrong with a cell says nothing about the action, whose next start has its turn at once.
-        match cell {
-            Some(cell) if !*cell.is_up.wait().await => {
-                Err((StartFailure::Busy, "its stem cell did not start".to_owned()))
+        if let Some(cell) = cell {
+            let busy = |error: EngineError| (StartFailure::Busy, error.to_string());
+            if !*cell.is_up.wait().await {
+                return Err((StartFailure::Busy, "its stem cell did not start".to_owned()));
+            } else if cell.guards == spec.guards {
+                return self.prepare(spec).await.map_err(busy);
             }
-            Some(cell) if cell.guards != spec.guards => Err((
-                StartFailure::Busy,
-                "its pre-started container (stem cell) has outdated limits.strict guards; try again".to_owned(),
-            )),
-            Some(_) => self.prepare(spec).await.map_err(|error| (StartFailure::Busy, error.to_string())),
-            None => match self.engine().start(spec.clone()).await {
-                Ok(()) => Ok(()),
-                Err(error) => Err((
-                    self.why_not_started(spec, &error, self.context.lifecycle().blocking()).await,
-                    error.to_string(),
-                )),
-            },
+            self.engine().remove(&spec.id).await.map_err(busy)?;
+        }
+        match self.engine().start(spec.clone()).await {
+            Ok(()) => Ok(()),
+            Err(error) => {
+                Err((self.why_not_started(spec, &error, self.context.lifecycle().blocking()).await, error.to_string()))
+            }
         }
     }
 

@@ -12,13 +12,15 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use super::Containers;
-use super::volumes::UNDO_PATIENCE;
+use super::hooks::command_of;
+use super::volumes::{Turn, UNDO_PATIENCE};
 use crate::actions::registry::entity::{Action, Collected as _};
 
 /// How many trials of one namespace may wait for their start.
 const MOST_WAITING: usize = 64;
 /// A node ends its own fetch if that stalls. Its peer waits for the trial down to this rate.
 const LEAST_BYTES_PER_SECOND: u64 = 100_000;
+const CUT_OFF: &str = "Its release command was cut off: its container has ended";
 
 /// An error says why this node could not find out whether the code loads.
 pub(crate) type Verdict = Result<TrialReply, String>;
@@ -30,9 +32,26 @@ struct Trial {
     entry: Arc<Action>,
     /// What its container runs in place of the server.
     one_off: Option<Command>,
+    release: Option<Release>,
     verdict: Option<oneshot::Sender<Verdict>>,
     /// What each failed start would mean for the trial, while the core decides on it.
     failures: HashMap<u64, Verdict>,
+}
+
+/// The release command that runs in a trial's first container.
+struct Release {
+    command: Command,
+    stage: Stage,
+    /// How many containers the trial gets afterwards.
+    containers: u32,
+    turn: Option<Turn>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Pending,
+    Begun,
+    Done,
 }
 
 struct Unbegun<'a> {
@@ -70,13 +89,18 @@ impl Containers {
 
     /// The longest that [`Self::try_revision`] takes.
     pub(crate) fn revision_patience(&self, entry: &Arc<Action>) -> Duration {
-        self.trial_patience(entry) + entry.volume().map_or(Duration::ZERO, |_| UNDO_PATIENCE)
+        let release_ms = entry.service().and_then(|service| service.release_patience_ms());
+        let release = Duration::from_millis(release_ms.map_or(0, |ms| ms + entry.start_timeout_ms()));
+        self.trial_patience(entry) + release + entry.volume().map_or(Duration::ZERO, |_| UNDO_PATIENCE)
     }
 
     /// `containers` is 0 for one, if no other node starts any. Otherwise the revision waits for those nodes too.
-    pub(crate) async fn try_revision(self: Arc<Self>, entry: &Action, containers: u32) -> Verdict {
+    pub(crate) async fn try_revision(self: Arc<Self>, entry: &Action, containers: u32, releases: bool) -> Verdict {
         let entry = Arc::new(entry.clone());
-        let spec = self.actions.catalog().spec(&entry);
+        let mut spec = self.actions.catalog().spec(&entry);
+        if let Some(ms) = entry.service().filter(|_| releases).and_then(|service| service.release_patience_ms()) {
+            Arc::make_mut(&mut spec).constraints.release_us = Some(ms * 1_000);
+        }
         Box::pin(self.prepare_undo(&entry)).await;
         let verdict = self.run_trial(entry.clone(), spec, None, containers).await;
         Box::pin(self.conclude_undo(&entry, verdict)).await
@@ -90,7 +114,11 @@ impl Containers {
         containers: u32,
     ) -> Verdict {
         let trial = spec.action.on_trial(&spec.revision);
-        let verdict = self.trials.add(&trial, entry.clone(), one_off)?;
+        let release = entry.service().filter(|_| spec.constraints.release_us.is_some()).and_then(|service| {
+            let command = command_of(service, service.release.as_deref()?);
+            Some(Release { command, stage: Stage::Pending, containers, turn: None })
+        });
+        let verdict = self.trials.add(&trial, entry.clone(), one_off, release)?;
         // A trial that is dropped before the core knows it would stay in the table.
         let unbegun = Unbegun { containers: self, trial: &trial };
         let _code = if self.switches_to(&spec).is_some() {
@@ -149,6 +177,46 @@ impl Trials {
         self.lock().get(trial)?.one_off.clone()
     }
 
+    /// The command that the trial's next container is for, unless that gets the server.
+    pub(super) fn next_release(&self, trial: &ActionId) -> Result<Option<Command>, String> {
+        let next = self.with_release(trial, |release| match release.stage {
+            Stage::Pending => Ok(Some(release.command.clone())),
+            Stage::Begun => Err(CUT_OFF.to_owned()),
+            Stage::Done => Ok(None),
+        });
+        next.unwrap_or(Ok(None))
+    }
+
+    /// Succeeds once for a trial.
+    pub(super) fn begin_release(&self, trial: &ActionId) -> Result<(), String> {
+        let before = self.with_release(trial, |release| std::mem::replace(&mut release.stage, Stage::Begun));
+        if before == Some(Stage::Pending) { Ok(()) } else { Err(CUT_OFF.to_owned()) }
+    }
+
+    /// Returns how many containers the trial wants.
+    pub(super) fn end_release(&self, trial: &ActionId) -> u32 {
+        let end = |release: &mut Release| {
+            release.stage = Stage::Done;
+            release.containers
+        };
+        self.with_release(trial, end).unwrap_or(0)
+    }
+
+    /// Does nothing for a trial that has no release command, or has its verdict.
+    pub(super) fn keep_turn(&self, trial: &ActionId, turn: &Turn) {
+        if let Some(Trial { release: Some(release), verdict: Some(_), .. }) = self.lock().get_mut(trial) {
+            release.turn = Some(turn.clone());
+        }
+    }
+
+    pub(super) fn kept_turn(&self, trial: &ActionId) -> Option<Turn> {
+        self.with_release(trial, |release| release.turn.clone())?
+    }
+
+    fn with_release<T>(&self, trial: &ActionId, work: impl FnOnce(&mut Release) -> T) -> Option<T> {
+        self.lock().get_mut(trial)?.release.as_mut().map(work)
+    }
+
     /// Those of the code on trial, which this node's registry may not know.
     pub(super) fn hashes(&self) -> Vec<String> {
         let mut hashes = Vec::new();
@@ -171,6 +239,7 @@ impl Trials {
 
     /// Only the first verdict counts.
     fn answer(&self, trial: &ActionId, verdict: Verdict) {
+        self.with_release(trial, |release| release.turn = None);
         if let Some(waiting) = self.lock().get_mut(trial).and_then(|trial| trial.verdict.take()) {
             waiting.send(verdict).ok();
         }
@@ -181,6 +250,7 @@ impl Trials {
         trial: &ActionId,
         entry: Arc<Action>,
         one_off: Option<Command>,
+        release: Option<Release>,
     ) -> Result<oneshot::Receiver<Verdict>, String> {
         let mut trials = self.lock();
         let waiting =
@@ -189,7 +259,8 @@ impl Trials {
             return Err("the node is busy with other trials of the namespace".to_owned());
         }
         let (sender, receiver) = oneshot::channel();
-        trials.insert(trial.clone(), Trial { entry, one_off, verdict: Some(sender), failures: HashMap::new() });
+        trials
+            .insert(trial.clone(), Trial { entry, one_off, release, verdict: Some(sender), failures: HashMap::new() });
         Ok(receiver)
     }
 

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use embermesh_core::ActionId;
 use embermesh_core::input::StartFailure;
 use embermesh_core::mutations::{Mutation, on};
 use embermesh_core::volume::Title;
@@ -69,10 +70,13 @@ struct Mount {
     start: Option<Result<(), String>>,
 }
 
+/// A trial keeps it from the container of its release command to the next, so that nobody undoes that command in between.
+pub(super) type Turn = Arc<OwnedMutexGuard<()>>;
+
 struct User {
     container: u64,
     size_mb: u64,
-    _turn: OwnedMutexGuard<()>,
+    _turn: Turn,
 }
 
 impl Mounts {
@@ -105,7 +109,7 @@ impl Containers {
         container: u64,
         service: &Action,
         wanted: &Volume,
-        is_trial: bool,
+        trial: Option<&ActionId>,
     ) -> Result<VolumeSpec, Failure> {
         let refusal = |why: String| (StartFailure::Init, why);
         let Some(place) = &wanted.place else {
@@ -136,10 +140,18 @@ impl Containers {
                 "volume {id} was made for `{owner}` with the paths {paths:?}: deploy it so, or delete the volume"
             )));
         }
-        let turn = self
-            .turn_at(id, EXIT_PATIENCE)
-            .await
-            .map_err(|error| (StartFailure::Away, format!("volume {id}: {error}")))?;
+        let kept = trial.and_then(|trial| self.trials.kept_turn(trial));
+        let is_first = kept.is_none();
+        let turn = match kept {
+            Some(_) if self.volume_user(id).is_some() => {
+                return Err((StartFailure::Busy, format!("volume {id}: a container still has it")));
+            }
+            Some(turn) => turn,
+            None => {
+                let turn = self.turn_at(id, EXIT_PATIENCE).await;
+                Arc::new(turn.map_err(|error| (StartFailure::Away, format!("volume {id}: {error}")))?)
+            }
+        };
         // Only now can the volume no longer be given away.
         let volume = self.open_volume(&service.namespace, id).await.map_err(unusable)?;
         let published = self.published_volume(&volume).and_then(|it| it.place).unwrap_or(place.clone()).term();
@@ -150,7 +162,9 @@ impl Containers {
         }
         let spec =
             VolumeSpec { id: id.clone(), lock: volume.marker_file(), folders: volume.folders().collect(), paths };
-        Box::pin(self.settle_undo(&volume, true)).await.map_err(unusable)?;
+        if is_first {
+            Box::pin(self.settle_undo(&volume, true)).await.map_err(unusable)?;
+        }
         let checked = volume.clone();
         let turn = self.in_volumes(move |_| make_whole(&checked).map(|()| turn)).await.map_err(unusable)?;
         // An operator may have deleted files since.
@@ -160,7 +174,10 @@ impl Containers {
         if let Some(excess) = self.excess(id, wanted.size_mb) {
             return Err(refusal(excess));
         }
-        Box::pin(self.snapshot_for(service, &volume, wanted.size_mb, is_trial)).await;
+        if is_first {
+            Box::pin(self.snapshot_for(service, &volume, wanted.size_mb, trial.is_some())).await;
+            trial.inspect(|trial| self.trials.keep_turn(trial, &turn));
+        }
         // Under this lock, the container's removal can't miss the entry.
         let containers = self.read();
         containers.get(&container).ok_or_else(super::start::given_up)?;

@@ -160,7 +160,7 @@ impl Mesh for Service {
         self.node
             .containers
             .clone()
-            .try_revision(action, request.get_ref().containers)
+            .try_revision(action, request.get_ref().containers, request.get_ref().releases)
             .await
             .map(Response::new)
             .map_err(Status::unavailable)

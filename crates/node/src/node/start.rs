@@ -15,7 +15,7 @@ use embermesh_host::supervision::{self, vital};
 use embermesh_store::journal::JournalOptions;
 use embermesh_store::{CodeError, CodeStore, Journal, Store, StoreError};
 use embermesh_types::action::Kind;
-use embermesh_types::service::{COMMAND_LABEL, IMAGE_LABEL};
+use embermesh_types::service::{COMMAND_LABEL, IMAGE_LABEL, WORKLOADS_LABEL};
 use embermesh_types::{bundle, labels};
 use futures::future::BoxFuture;
 use tokio::net::TcpListener;
@@ -491,6 +491,7 @@ impl Parts {
             has_services: true,
             has_bundles: true,
             runs_commands: true,
+            has_workloads: true,
             orders_certificates: self.context.config().services.acme_directory().is_some(),
             new_mesh,
             strict_mesh,
@@ -521,6 +522,7 @@ fn core_config(config: &NodeConfig, engine: &dyn Engine) -> embermesh_core::Conf
     let runtimes = Kind::ALL.into_iter().filter_map(|kind| kind.runtime_label().filter(|_| offers(kind)));
     let services = [(Runtime::Service, COMMAND_LABEL), (Runtime::ServiceImage, IMAGE_LABEL)].into_iter();
     let runtimes = runtimes.chain(services.filter(|(runtime, _)| engine.offers(*runtime)).map(|(_, label)| label));
+    let runtimes = runtimes.chain(engine.services().map(|_| WORKLOADS_LABEL));
     let given = node.labels.iter().chain(dedication.as_ref().map(|dedication| &dedication.label)).cloned();
     let memory_mb = config.engine.memory_or_share().as_mb();
     let cells_mb = config.engine.cell_memory.map_or(memory_mb / 8, |size| size.as_mb());

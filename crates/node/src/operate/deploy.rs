@@ -9,6 +9,7 @@ use embermesh_core::NodeId;
 use embermesh_host::detached::Detached;
 use embermesh_proto::v1;
 use embermesh_types::deploy_api::Deployed;
+use embermesh_types::service::Workload;
 use futures::FutureExt as _;
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
@@ -22,56 +23,68 @@ use crate::containers::trials::Verdict;
 
 const MOST_NODES: usize = 3;
 
+/// What a draft has to pass.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Trial {
+    /// Its release command, if it has one, and then its start.
+    WithRelease,
+    Start,
+    Skipped,
+}
+
 struct Published {
     entry: Arc<Action>,
     warning: Option<String>,
 }
 
 impl Operations {
-    /// Dropping the future during the trial changes nothing, except in a switch. `force` skips the trial.
-    pub(crate) async fn deploy(self: &Arc<Self>, draft: Draft, force: bool) -> Result<Deployed, ActionError> {
+    /// Dropping the future during the trial changes nothing, except in a switch or with a release command.
+    pub(crate) async fn deploy(self: &Arc<Self>, draft: Draft, trial: Trial) -> Result<Deployed, ActionError> {
         let before = draft.replaces().cloned();
         let (outcome, published) = match &before {
             Some(before) if draft.entry.changes_since(before).is_empty() && !before.follows_tag() => {
                 ("unchanged", Published { entry: before.clone(), warning: None })
             }
-            Some(_) => ("updated", self.try_and_publish(draft, force).await?),
-            None => ("created", self.try_and_publish(draft, force).await?),
+            Some(_) => ("updated", self.try_and_publish(draft, trial).await?),
+            None => ("created", self.try_and_publish(draft, trial).await?),
         };
         Ok(self.deployed(outcome, published, before.as_deref()).await)
     }
 
     /// Deploys a draft that changes nothing, so that all containers get successors.
     pub(crate) async fn restart(self: &Arc<Self>, draft: Draft) -> Result<Deployed, ActionError> {
-        let published = self.try_and_publish(draft, false).await?;
+        let published = self.try_and_publish(draft, Trial::Start).await?;
         Ok(self.deployed("restarted", published, None).await)
     }
 
     async fn deployed(&self, outcome: &str, published: Published, before: Option<&Action>) -> Deployed {
         let entry = &published.entry;
         let of_certificates = self.certificates.await_hosts_of(entry).await;
+        let server = entry.service().filter(|service| service.workload() == Workload::Http);
         Deployed {
             action: format!("{}/{}", entry.namespace, entry.name),
             outcome: outcome.to_owned(),
             current: entry.view(before),
             warnings: [self.actions.warnings(entry), of_certificates, Vec::from_iter(published.warning)].concat(),
             urls: self.actions.urls(entry),
-            ingress_addr: entry.service().and(self.context.config().listen.ingress),
-            private: self.keyring.is_some() && entry.service().is_some_and(|service| !service.public),
+            ingress_addr: server.and(self.context.config().listen.ingress),
+            private: self.keyring.is_some() && server.is_some_and(|service| !service.public),
+            internal_addr: entry.internal_addr(),
         }
     }
 
-    async fn try_and_publish(self: &Arc<Self>, draft: Draft, force: bool) -> Result<Published, ActionError> {
+    async fn try_and_publish(self: &Arc<Self>, draft: Draft, trial: Trial) -> Result<Published, ActionError> {
         let is_switch = self.containers.switches_from(&draft.entry).is_some();
+        let releases = trial == Trial::WithRelease && draft.entry.service().is_some_and(|it| it.release.is_some());
         let operations = self.clone();
         let deployment = Box::pin(async move {
             // Nobody is served from a switch's trial until the publication, so that must not wait for copies.
             if is_switch {
                 operations.actions.spread_code(&draft.entry).await;
             }
-            let tried = match force || !draft.entry.kind.has_containers() {
+            let tried = match trial == Trial::Skipped || !draft.entry.kind.has_containers() {
                 true => None,
-                false => Some(operations.try_somewhere(&draft.entry, draft.replaces()).await?),
+                false => Some(operations.try_somewhere(&draft.entry, draft.replaces(), releases).await?),
             };
             if !is_switch {
                 operations.actions.spread_code(&draft.entry).await;
@@ -82,8 +95,8 @@ impl Operations {
                 why_no_undo.map(|why| format!("its volume has no snapshot from before this deployment: {why}"));
             Ok(Published { entry: operations.actions.publish(draft, tried_on).await?.typed()?, warning })
         });
-        // A switch that is abandoned would leave its service down until the trial's hold ends.
-        if is_switch { Detached::new(deployment).await } else { deployment.await }
+        // A switch that is abandoned would leave its service down until the trial's hold ends, and a migration would lack its code.
+        if is_switch || releases { Detached::new(deployment).await } else { deployment.await }
     }
 
     /// Returns the node on which the code has loaded, once the successors are ready or the start timeout has passed.
@@ -91,6 +104,7 @@ impl Operations {
         &self,
         entry: &Arc<Action>,
         before: Option<&Arc<Action>>,
+        releases: bool,
     ) -> Result<(NodeId, v1::TrialReply), ActionError> {
         self.containers.measure_bundles(entry).await;
         let catalog = self.actions.catalog();
@@ -99,11 +113,20 @@ impl Operations {
         let plan =
             nodes.first().map(|first| self.context.driver().look(|core| core.trial_plan(old.as_deref(), &spec, first)));
         let plan = plan.filter(|plan| plan.values().sum::<u32>() > 1).unwrap_or_default();
-        let trial = |node: &NodeId| {
+        let trial = |node: &NodeId, releases: bool| {
             let (node, containers) = (node.clone(), plan.get(node).copied().unwrap_or(0));
-            async move { self.try_on(&node, entry, containers).await }.boxed().shared()
+            async move { self.try_on(&node, entry, containers, releases).await }.boxed().shared()
         };
-        let planned = BTreeMap::from_iter(plan.keys().map(|node| (node.clone(), trial(node))));
+        let mut planned = BTreeMap::from_iter(plan.keys().map(|node| (node.clone(), trial(node, false))));
+        // No other node tries, since the command may have run, and none starts before it has.
+        if let Some(first) = nodes.first().filter(|_| releases) {
+            let released = trial(first, true);
+            let reply = released.clone().await.unwrap_or_else(|error| v1::TrialReply { error, ..Default::default() });
+            if !reply.error.is_empty() {
+                return Err(failed_release(entry, first.clone(), reply));
+            }
+            planned.insert(first.clone(), released);
+        }
         let successors = timeout(
             Duration::from_millis(entry.start_timeout_ms()),
             join_all(Vec::from_iter(planned.values().cloned())),
@@ -114,7 +137,7 @@ impl Operations {
                 None => self.actions.obstacles(entry),
             };
             for node in nodes.into_iter().take(MOST_NODES) {
-                match planned.get(&node).cloned().unwrap_or_else(|| trial(&node)).await {
+                match planned.get(&node).cloned().unwrap_or_else(|| trial(&node, false)).await {
                     Ok(reply) if reply.error.is_empty() => return Ok((node, reply)),
                     Ok(reply) => return Err(failed_trial(entry, node, reply)),
                     Err(why) => obstacles.push(format!("on {node}, {why}")),
@@ -137,15 +160,15 @@ impl Operations {
         }
     }
 
-    async fn try_on(&self, node: &NodeId, entry: &Arc<Action>, containers: u32) -> Verdict {
+    async fn try_on(&self, node: &NodeId, entry: &Arc<Action>, containers: u32, releases: bool) -> Verdict {
         if node == self.context.id() {
-            return self.containers.clone().try_revision(entry, containers).await;
+            return self.containers.clone().try_revision(entry, containers, releases).await;
         }
-        let request = v1::TrialRequest { entry: wire::encode(&Entity::Action(entry.clone())), containers };
+        let request = v1::TrialRequest { entry: wire::encode(&Entity::Action(entry.clone())), containers, releases };
         let mut client = self.membership.peers().client_for(node, request.entry.len()).ok_or("the node is gone")?;
         let reply = tokio::select! {
             reply = timeout(self.containers.revision_patience(entry) + CALL_TIMEOUT, client.trial(request)) => reply,
-            () = self.loss_of(node), if entry.has_bundle() || entry.volume().is_some() => return Err("the node is gone".to_owned()),
+            () = self.loss_of(node), if entry.has_bundle() || entry.volume().is_some() || releases => return Err("the node is gone".to_owned()),
         };
         Ok(reply.map_err(|_| "the node did not answer")?.map_err(|status| status.message().to_owned())?.into_inner())
     }
@@ -171,4 +194,14 @@ fn failed_trial(entry: &Action, node: NodeId, reply: v1::TrialReply) -> ActionEr
         ),
     };
     ActionError::TrialFailed { node, outcome, error, logs }
+}
+
+fn failed_release(entry: &Action, node: NodeId, reply: v1::TrialReply) -> ActionError {
+    if !reply.why_no_undo.is_empty() {
+        return failed_trial(entry, node, reply);
+    }
+    let volume =
+        if entry.volume().is_some() && reply.volume_is_unchanged { ", and its volume is as it was" } else { "" };
+    let outcome = format!("so it is not deployed{volume}. What its release command may have changed elsewhere stays");
+    ActionError::TrialFailed { node, outcome, error: reply.error, logs: reply.logs }
 }

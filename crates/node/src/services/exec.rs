@@ -4,13 +4,12 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use embermesh_core::{ContainerId, Input, NodeId};
 use embermesh_engine::EngineError;
 use embermesh_http::Stream;
 use embermesh_http::exec::{Command, Size, Terminal};
 use embermesh_proto::v1;
-use http::{Method, Request, Response, StatusCode};
+use http::{Method, Response};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
@@ -18,9 +17,8 @@ use super::holder::read_reply;
 use super::pump::Tunnel;
 use super::slot::Slot;
 use super::sticky::Tokens;
-use super::upload::Upload;
 use super::wire::Sender;
-use super::{Error, Offer, Rest, Sent, Services, queue};
+use super::{Errand, Error, Offer, Rest, Sent, Services, queue};
 use crate::actions::registry::entity::Action;
 use crate::containers::UpSince;
 use crate::containers::commands::OneOff;
@@ -109,14 +107,12 @@ impl Services {
             Err(EngineError::Unknown(_)) => return Ok(None),
             Err(error) => return Err(Error::Failed(error.to_string())),
         };
-        let mut response = Response::new(Rest::Tunnel(Tunnel::of(connection)));
-        *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-        Ok(Some(response))
+        Ok(Some(Rest::upgrade(connection)))
     }
 
     /// Starts a container at this node for the offer's command.
     pub(super) async fn exec_alone(&self, action: &Arc<Action>, offer: &Offer) -> Result<Session, Error> {
-        let command = offer.exec.as_ref().map(|exec| exec.command.clone()).unwrap_or_default();
+        let command = offer.exec().map(|exec| exec.command.clone()).unwrap_or_default();
         let one_off = Arc::new(self.containers.clone().start_one_off(action, command).await.map_err(Error::NotRun)?);
         let activation = self.context.identity().new_activation_id();
         let spec = one_off.spec.clone();
@@ -142,7 +138,7 @@ impl Services {
         let peer = self.membership.peers().proxy_client(node).ok_or_else(unreachable)?;
         let (response, stream) = peer.open_stream().await.map_err(|_| unreachable())?;
         let fresh_of = format!("{}/{}", action.namespace, action.name);
-        let command = offer.exec.as_ref().map(|exec| v1::ProxyCommand { fresh_of, ..exec.to_message() });
+        let command = offer.exec().map(|exec| v1::ProxyCommand { fresh_of, ..exec.to_message() });
         let mut sender = Sender(stream);
         sender.message(&v1::ProxyRequest { command, ..Default::default() }, None).map_err(|_| unreachable())?;
         let patience = run_patience(&self.context, self.containers.trial_patience(action));
@@ -171,9 +167,7 @@ impl Exec {
     }
 
     pub(super) fn offer(self: Box<Self>) -> Offer {
-        let (mut head, ()) = Request::new(()).into_parts();
-        head.method = Method::from_bytes(METHOD).unwrap_or_default();
-        Offer { head, upload: Upload::Whole(Bytes::new()), exec: Some(self) }
+        Offer::of(Method::from_bytes(METHOD).unwrap_or_default(), Errand::Command(self))
     }
 
     pub(super) fn to_message(&self) -> v1::ProxyCommand {

@@ -19,7 +19,7 @@ use super::pump::{Sink, Tunnel, pump};
 use super::slot::Slot;
 use super::tick::Journaled;
 use super::wire::{self, Receiver, Sender};
-use super::{Error, Offer, Rest, Sent, Services};
+use super::{Errand, Error, Exec, Offer, Rest, Sent, Services};
 use crate::containers::UpSince;
 use crate::leases::{owner_answers, run_patience};
 use crate::peers::channel::was_refused;
@@ -31,7 +31,7 @@ const UNREACHABLE_PAUSE: Duration = Duration::from_millis(20);
 impl Services {
     pub(super) async fn send_leased(&self, send: &SendRun, offer: &Offer, slot: &mut Slot) -> Sent {
         let moved = slot.moved();
-        slot.runs_command = offer.exec.is_some();
+        slot.runs_command = offer.exec().is_some();
         let Some((response, sender)) = self.begin_stream(send, offer, &moved).await else {
             slot.note(RemoteEnd::NeverSent);
             sleep(UNREACHABLE_PAUSE).await;
@@ -70,7 +70,7 @@ impl Services {
         offer: &Offer,
         moved: &Arc<Notify>,
     ) -> Option<(ResponseFuture, Sender)> {
-        let (peers, Offer { head, upload, exec }) = (self.membership.peers(), offer);
+        let (peers, Offer { head, upload, errand }) = (self.membership.peers(), offer);
         if head.extensions.get::<Journaled>().is_some()
             && !Box::pin(owner_answers(peers, &send.to, send.owner_epoch)).await
         {
@@ -91,7 +91,14 @@ impl Services {
             headers: wire::header_messages(&head.headers),
             body_follows,
             body_bytes: body_follows.then(|| upload.lend(moved).size_hint().exact()).flatten(),
-            command: exec.as_ref().map(|exec| exec.to_message()),
+            command: offer.exec().map(Exec::to_message),
+            connection: match errand {
+                Errand::Connection { client } => {
+                    Some(v1::ProxyConnection { client: client.as_ref().map(ToString::to_string).unwrap_or_default() })
+                }
+                Errand::Request | Errand::Command(_) => None,
+            },
+            others_wait: Vec::new(),
         };
         let opened = owner.open_stream().await;
         let (response, stream) = opened.inspect_err(|error| tracing::debug!(%error, "no proxy connection")).ok()?;

@@ -12,10 +12,10 @@ use tokio::time::sleep;
 use super::pump::Tunnel;
 use super::slot::Slot;
 use super::sticky::begins_session;
-use super::{Error, Offer, Rest, Sent, Services};
+use super::{Errand, Error, Offer, Rest, Sent, Services};
 
 /// The pause before the next try at a container that takes no connection just now. The action's timeout ends the tries.
-const BUSY_PAUSE: Duration = Duration::from_millis(20);
+pub(super) const BUSY_PAUSE: Duration = Duration::from_millis(20);
 
 impl Services {
     pub(super) async fn send_local(&self, container: u64, offer: &Offer, slot: &mut Slot) -> Sent {
@@ -24,10 +24,13 @@ impl Services {
         slot.enter(local.aborted.subscribe());
         slot.up_since = local.up_since();
         let moved = slot.moved();
-        slot.runs_command = offer.exec.is_some();
+        slot.runs_command = offer.exec().is_some();
         let head = async {
-            if let Some(exec) = &offer.exec {
-                return Box::pin(self.exec_in(container, exec)).await;
+            offer.errand.check(&local.entry)?;
+            match &offer.errand {
+                Errand::Request => {}
+                Errand::Command(exec) => return Box::pin(self.exec_in(container, exec)).await,
+                Errand::Connection { .. } => return Box::pin(self.connect_to(&local)).await,
             }
             let Some(engine) = self.containers.engine().services() else { return Ok(None) };
             if local.requests.fetch_add(1, Ordering::Relaxed) == 1 {
@@ -41,7 +44,7 @@ impl Services {
                     Err(EngineError::Refused(_) | EngineError::Away(_) | EngineError::Unknown(_))
                         if offer.upload.is_intact() =>
                     {
-                        local.has_refused.store(true, Ordering::Relaxed);
+                        local.note_refusal();
                         return Ok(None);
                     }
                     Err(EngineError::Died(_)) => return Err(Error::Failed("its container ended".to_owned())),
@@ -72,6 +75,10 @@ impl Services {
             Err(_) if offer.upload.failure().is_some() => slot.blame_caller(),
             _ => {}
         }
-        self.seat_stream(&local.entry.namespace, sent, slot)
+        let sent = self.seat_stream(&local.entry.namespace, sent, slot);
+        if let (Ok(Some(_)), Errand::Connection { client }) = (&sent, &offer.errand) {
+            slot.attachment = Some(local.traffic.attach(client.clone(), &self.context));
+        }
+        sent
     }
 }

@@ -13,7 +13,7 @@ use embermesh_proto::v1;
 use embermesh_proto::v1::proxy_reply::Reply;
 use h2::server::SendResponse;
 use h2::{Reason, RecvStream};
-use http::{Request, StatusCode};
+use http::{Method, Request, StatusCode};
 use hyper::body::Body as _;
 use parking_lot::Mutex;
 use tokio::time::timeout;
@@ -23,7 +23,7 @@ use super::slot::Slot;
 use super::sticky::Tokens;
 use super::upload::Upload;
 use super::wire::{self, Receiver, Replies};
-use super::{Error, Exec, Offer, Rest, Sent, Services, relay};
+use super::{Errand, Error, Exec, Offer, Rest, Sent, Services, relay};
 use crate::peers::net::{Accepted, Caller};
 use crate::peers::run_frame::Decoder;
 use crate::peers::{cluster, convert, proxy};
@@ -42,6 +42,8 @@ enum Asked {
     Run(Run),
     /// A container of that service for one command, which needs no lease.
     OneOff(ActionId),
+    /// These containers may hold up another client of their server.
+    Naps(Vec<String>),
 }
 
 impl Services {
@@ -67,6 +69,10 @@ impl Services {
             Ok((Asked::OneOff(service), offer, incoming)) => {
                 Box::pin(self.serve_one_off(&service, offer, incoming, Replies::Unopened(respond))).await
             }
+            Ok((Asked::Naps(clients), ..)) => {
+                self.nudge_own(&clients);
+                respond.send_response(http::Response::new(()), true).map(drop).map_err(Into::into)
+            }
             Err(error) => {
                 respond.send_reset(Reason::REFUSED_STREAM);
                 Err(error)
@@ -91,6 +97,10 @@ impl Services {
         }
         let mut receiver = Receiver::new(stream.into_body());
         let request: v1::ProxyRequest = timeout(FIRST_MESSAGE, receiver.message()).await??;
+        if !request.others_wait.is_empty() {
+            authorize(self.keyring.as_deref(), Some(&holder.caller), &AnyMember)?;
+            return Ok((Asked::Naps(request.others_wait), Offer::of(Method::GET, Errand::Request), Body::default()));
+        }
         let fresh_of = request.command.as_ref().and_then(|command| command.fresh_of.split_once('/'));
         let fresh_of = fresh_of.map(|(namespace, name)| ActionId::new(namespace, name));
         let exec = request.command.map(|command| Box::new(Exec::from_message(command)));
@@ -110,7 +120,9 @@ impl Services {
             body if request.body_follows => (Upload::streamed(body), Body::default()),
             incoming => (Upload::Whole(activation.body), incoming),
         };
-        Ok((Asked::Run(run), Offer { head, upload, exec }, incoming))
+        let connection = request.connection.map(|it| Errand::Connection { client: it.client.parse().ok() });
+        let errand = exec.map(Errand::Command).or(connection).unwrap_or(Errand::Request);
+        Ok((Asked::Run(run), Offer { head, upload, errand }, incoming))
     }
 
     async fn serve_one_off(
@@ -142,7 +154,13 @@ impl Services {
         }
     }
 
-    async fn serve_request(&self, run: Run, offer: Offer, incoming: Body, replies: Replies) -> Result<(), BodyError> {
+    async fn serve_request(
+        self: &Arc<Self>,
+        run: Run,
+        offer: Offer,
+        incoming: Body,
+        replies: Replies,
+    ) -> Result<(), BodyError> {
         let pick = |output: &Output| match output {
             Output::AnswerRun { answer, .. } => Some(answer.clone()),
             _ => None,
@@ -199,6 +217,12 @@ impl Services {
                     slot.until_end(pump(body, Sink::Peer(sender), &moved)).await;
                 }
             },
+            Rest::Tunnel(server) if slot.attachment.is_some() => {
+                let opened = self.opened(server, slot);
+                sender.message(&head, None)?;
+                let joined = Box::pin(opened.join(Tunnel { incoming, outgoing: Sink::Peer(sender) }));
+                self.context.lifecycle().for_one_call(joined);
+            }
             Rest::Tunnel(program) => {
                 sender.message(&head, None)?;
                 Box::pin(slot.until_end(program.join(Tunnel { incoming, outgoing: Sink::Peer(sender) }, &moved))).await;

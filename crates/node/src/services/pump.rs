@@ -91,7 +91,7 @@ impl Tunnel {
 }
 
 impl Sink {
-    async fn send(&mut self, data: Bytes) -> Result<(), BodyError> {
+    pub(super) async fn send(&mut self, data: Bytes) -> Result<(), BodyError> {
         match self {
             Self::Caller(caller) => caller.send(Some(Frame::data(data))).await?,
             Self::Peer(peer) => peer.send(data).await?,
@@ -103,7 +103,7 @@ impl Sink {
         Ok(())
     }
 
-    async fn finish(self, trailers: Option<HeaderMap>) -> Result<(), BodyError> {
+    pub(super) async fn finish(self, trailers: Option<HeaderMap>) -> Result<(), BodyError> {
         match self {
             Self::Caller(caller) => relay::finish(caller, trailers).await?,
             Self::Peer(peer) => peer.finish(trailers)?,
@@ -121,7 +121,7 @@ impl Sink {
     }
 
     /// A socket shows its end to the side that reads it.
-    async fn closed(&mut self) {
+    pub(super) async fn closed(&mut self) {
         match self {
             Self::Caller(caller) => caller.closed().await,
             Self::Peer(peer) => peer.closed().await,

@@ -19,6 +19,7 @@ use super::pump::Break;
 use super::seats::Seat;
 use super::{Error, Rest, Sent};
 use crate::containers::UpSince;
+use crate::containers::traffic::Attachment;
 use crate::context::Context;
 use crate::driver::StepOutput;
 use crate::tenants::Ticket;
@@ -40,6 +41,8 @@ pub(super) struct Slot {
     /// With the action's memory in MB.
     ticket: Option<(Arc<Ticket>, u64)>,
     pub(super) seat: Option<Seat>,
+    /// Of the connection that the run has opened in this node's container.
+    pub(super) attachment: Option<Attachment>,
     pub(super) up_since: UpSince,
 }
 
@@ -84,6 +87,7 @@ impl Slot {
             runs_command: false,
             ticket: None,
             seat: None,
+            attachment: None,
             up_since: UpSince::default(),
         }
     }

@@ -32,6 +32,7 @@ use tokio::time::{sleep, timeout};
 
 use super::observer::Observer;
 use super::paging::{Kernel, Pages};
+use super::stack;
 use crate::rng::Rng;
 
 /// How often a call polls a stalled engine.
@@ -134,6 +135,7 @@ pub(super) struct Instance {
     pub(super) id: String,
     /// It has not run since it outlived an agent, or its removal is stuck, so no permit counts it.
     pub(super) is_out_of_control: bool,
+    pub(super) is_running: bool,
 }
 
 #[derive(Debug)]
@@ -233,10 +235,22 @@ impl SimulatedEngine {
         self.table().containers.keys().cloned().collect()
     }
 
+    pub(super) fn running_containers(&self) -> Vec<String> {
+        let table = self.table();
+        let running = table.containers.iter().filter(|(_, it)| it.ready && !it.paused && !it.has_outlived_agent);
+        running.map(|(id, _)| id.clone()).collect()
+    }
+
+    /// `None` if the container has ended. A program outside any is never paused.
+    pub(super) fn is_paused(&self, id: Option<&str>) -> Option<bool> {
+        id.map_or(Some(false), |id| Some(self.table().containers.get(id)?.paused))
+    }
+
     pub(super) fn instances(&self, action: &str) -> Vec<Instance> {
         let table = self.table();
         let instance = |(id, container): (&String, &Container)| Instance {
             id: id.clone(),
+            is_running: container.ready && !container.paused,
             is_out_of_control: container.has_outlived_agent
                 || container.paused_by_absence.is_some()
                 || container.doomed_at.is_some_and(|at| table.now >= at + STUCK_AFTER),
@@ -638,6 +652,15 @@ impl Services for SimulatedEngine {
         let (life, name) = (container.requests.subscribe(), format!("stream {}", script.n));
         self.observer.ran(&name, script.n, id, container.judge_arrival(id, &name, ""));
         Ok(script.response().map(|body| until_death(body, life)))
+    }
+
+    async fn connect(&self, id: &str) -> Result<Box<dyn Stream>, EngineError> {
+        let table = self.table();
+        let container = table.containers.get(id).ok_or_else(|| EngineError::Unknown(id.to_owned()))?;
+        container.judge_arrival(id, "a connection", "").into_iter().for_each(|wrong| self.observer.fail(wrong));
+        let (near, far) = tokio::io::duplex(64);
+        tokio::spawn(stack::answer(self.clone(), id.to_owned(), far, self.observer.clone()));
+        Ok(Box::new(near))
     }
 
     async fn exec(&self, _: &str, _: &Command) -> Result<Box<dyn Stream>, EngineError> {

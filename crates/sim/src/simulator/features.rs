@@ -14,6 +14,7 @@ use serde_json::json;
 use super::plan::{ActionSetting, Mode, Options, Setting};
 use super::runner::NAMESPACE;
 use super::service::Service;
+use super::stack::Stack;
 use crate::rng::Rng;
 
 /// The first seeds of safety mode draw no features. Planted bugs are sought in them, and limits make leases rarer.
@@ -28,6 +29,7 @@ pub struct Features {
     pub(super) guard: Option<Guard>,
     pub(super) schedule: Option<Schedule>,
     pub(super) service: Option<Service>,
+    pub(super) stack: Option<Stack>,
     /// The actions are in Python and Node.js, for which nodes keep stem cells.
     has_cells: bool,
 }
@@ -51,8 +53,14 @@ pub(super) struct Schedule {
 }
 
 impl Features {
-    pub(super) fn draw(options: &Options, setting: &mut Setting, service: Option<Service>) -> Self {
-        let (mut features, mut random) = (Self { service, ..Self::default() }, Rng::new(options.seed, "features"));
+    pub(super) fn draw(
+        options: &Options,
+        setting: &mut Setting,
+        service: Option<Service>,
+        stack: Option<Stack>,
+    ) -> Self {
+        let (mut features, mut random) =
+            (Self { service, stack, ..Self::default() }, Rng::new(options.seed, "features"));
         if Self::are_left_out(options) {
             return features;
         }
@@ -98,7 +106,10 @@ impl Features {
         let actions =
             actions.iter().enumerate().map(|(n, action)| (action.name.clone(), self.change_of(n, action).into()));
         let entries = limits.into_iter().chain(actions).map(|(name, change)| (NAMESPACE.to_owned(), name, change));
-        entries.chain(self.service.iter().map(Service::entry)).collect()
+        entries
+            .chain(self.service.iter().map(Service::entry))
+            .chain(self.stack.iter().flat_map(Stack::entries))
+            .collect()
     }
 
     fn change_of(&self, n: usize, action: &ActionSetting) -> ActionChange {
@@ -139,6 +150,9 @@ impl fmt::Display for Features {
         }
         if let Some(Schedule { action, work_ms, missed, overlap, .. }) = &self.schedule {
             write!(f, "; a schedule runs {action} for {work_ms} ms, missed {missed:?}, overlap {overlap:?}")?;
+        }
+        if let Some(stack) = &self.stack {
+            write!(f, "; {stack}")?;
         }
         if let Some(service) = &self.service {
             write!(f, "; {service}")?;

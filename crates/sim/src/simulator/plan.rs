@@ -16,6 +16,7 @@ use super::engine::Fate;
 use super::features::Features;
 use super::host::name_of;
 use super::service::Service;
+use super::stack::{Stack, Talk};
 use crate::azure::Shape;
 use crate::rng::Rng;
 
@@ -126,6 +127,7 @@ pub enum Op {
     MoveVolume {
         to: usize,
     },
+    Talk(Talk),
     Fault(Box<Fault>),
 }
 
@@ -153,10 +155,12 @@ impl Plan {
         events.extend(streams.into_iter().flatten());
         events.extend(deployments(options, &events));
         events.extend(sickness(options, nodes, length_ms));
+        let (stack, talks) = Stack::draw(options, &setting).unzip();
+        events.extend(talks.into_iter().flatten());
         events.sort_by_key(|event| event.at_ms);
         let kept = |number: &usize| options.only.as_ref().is_none_or(|only| only.contains(number));
         let events = events.into_iter().enumerate().filter(|(number, _)| kept(number)).collect();
-        let features = Features::draw(options, &mut setting, service);
+        let features = Features::draw(options, &mut setting, service, stack);
         Self { seed: options.seed, mode: options.mode, length: options.length, setting, features, events }
     }
 }

@@ -23,10 +23,10 @@ use super::features::code_for;
 use super::host::name_of;
 use super::nemesis::Nemesis;
 use super::plan::{ActionSetting, Mode, NodeSetting, Op, Plan, Setting, Waiting};
-use super::single::SingleInstance;
+use super::single::InstanceLimit;
 use super::ticks::Ticks;
 use super::world::{Missed, World};
-use super::{Outcome, libc_overrides, service, streams};
+use super::{Outcome, libc_overrides, service, stack, streams};
 
 pub const NAMESPACE: &str = "guest";
 /// The time allowed for all nodes to join and receive all actions.
@@ -47,7 +47,8 @@ struct Runner {
     plan: Plan,
     nemesis: Nemesis,
     ticks: Option<Ticks>,
-    single: Option<SingleInstance>,
+    single: Option<InstanceLimit>,
+    stack: Option<stack::Judge>,
     /// The first number that no event or call has.
     next: usize,
     calls: u64,
@@ -75,6 +76,7 @@ impl Runner {
             plan,
             ticks: None,
             single: None,
+            stack: None,
             calls: 0,
         }
     }
@@ -103,12 +105,14 @@ impl Runner {
         if let Some(schedule) = &self.plan.features.schedule {
             self.ticks = Some(Ticks::create(&mut self.world, schedule)?);
         }
-        let namespaces = BTreeSet::from([NAMESPACE, self.namespace_of_service()].map(str::to_owned));
+        let of_stack = self.plan.features.stack.as_ref().map_or(NAMESPACE, |_| stack::NAMESPACE);
+        let namespaces = BTreeSet::from([NAMESPACE, self.namespace_of_service(), of_stack].map(str::to_owned));
         self.nemesis = Nemesis::new(&self.world, Vec::from_iter(namespaces));
         let ready = self.world.elapsed();
         let permit_ttl = self.plan.setting.protocol.permit_ttl;
         self.single =
-            self.plan.features.service.as_ref().and_then(|service| SingleInstance::of(service, permit_ttl, ready));
+            self.plan.features.service.as_ref().and_then(|service| InstanceLimit::of(service, permit_ttl, ready));
+        self.stack = self.plan.features.stack.as_ref().map(|it| stack::Judge::of(it, permit_ttl, ready));
         self.world.observer().trace("the mesh is ready");
         let mut events = std::mem::take(&mut self.plan.events).into_iter().peekable();
         let mut next_check = ready;
@@ -132,6 +136,7 @@ impl Runner {
 
     fn step(&mut self, is_split: bool) -> Result<(), Missed> {
         self.world.step()?;
+        self.stack.as_mut().map_or(Ok(()), |stack| stack.check(&self.world, is_split))?;
         self.single.as_mut().map_or(Ok(()), |single| single.check(&self.world, is_split))
     }
 
@@ -165,6 +170,8 @@ impl Runner {
             Op::Stream { node, ms, reader } => self.stream(node, Script { n: number as u64 + 1, ms, reader }),
             Op::Deploy { node, action, is_broken } => self.deploy(node, action, is_broken),
             Op::MoveVolume { to } => self.move_volume(to),
+            Op::Talk(talk) if self.nemesis.is_away(&self.world, talk.node) => {}
+            Op::Talk(talk) => self.stack.iter().for_each(|stack| stack.begin(&self.world, talk)),
             Op::Fault(fault) => {
                 let Fault { kind, how, way, .. } = *fault;
                 self.world.observer().trace(&format!("FAULT {number}: {fault}"));
@@ -387,7 +394,7 @@ impl Runner {
     }
 
     /// Fails with the first liveness condition that does not hold yet.
-    fn settled(&self) -> Result<(), String> {
+    fn settled(&mut self) -> Result<(), String> {
         let all: Vec<usize> = (0..self.world.nodes()).collect();
         if self.world.running() != all {
             return Err(format!("only {:?} run", self.world.running()));
@@ -400,6 +407,8 @@ impl Runner {
             return Err("G3_views_converge: not all know the same actions".to_owned());
         }
         self.ticks.as_ref().map_or(Ok(()), Ticks::settled)?;
+        let has_cut = self.plan.setting.frozen.is_some();
+        self.stack.as_mut().map_or(Ok(()), |stack| stack.settled(&self.world, has_cut))?;
         if let Some(call) = self.world.observer().unanswered() {
             return Err(format!("A4_every_request_answered: call {call} has no answer"));
         }

@@ -1,4 +1,4 @@
-//! Checks in the engines that a service with one instance never runs twice (P5, V1), whatever the nodes believe. A container
+//! Checks in the engines that a service never has more containers than its `instances` (P5, V1), whatever the nodes believe. A container
 //! counts from its creation to its removal, also on trial.
 
 use std::time::Duration;
@@ -7,21 +7,24 @@ use super::engine::Instance;
 use super::service::{self, Instances, Service};
 use super::world::{Missed, World};
 
-pub(super) struct SingleInstance {
+pub(super) struct InstanceLimit {
+    name: &'static str,
+    most: usize,
     has_volume: bool,
     /// For how much longer faults may keep nodes apart, before a permit could lapse and be lent again.
     tolerance: Duration,
     checked_at: Duration,
 }
 
-impl SingleInstance {
+impl InstanceLimit {
+    pub(super) fn new(name: &'static str, most: usize, permit_ttl: Duration, now: Duration) -> Self {
+        Self { name, most, has_volume: false, tolerance: permit_ttl / 2, checked_at: now }
+    }
+
     pub(super) fn of(service: &Service, permit_ttl: Duration, now: Duration) -> Option<Self> {
         let has_volume = service.instances == Instances::OneWithVolume;
-        (service.instances != Instances::Many).then_some(Self {
-            has_volume,
-            tolerance: permit_ttl / 2,
-            checked_at: now,
-        })
+        (service.instances != Instances::Many)
+            .then(|| Self { has_volume, ..Self::new(service::NAME, 1, permit_ttl, now) })
     }
 
     /// Call this after each step.
@@ -30,14 +33,16 @@ impl SingleInstance {
             self.tolerance = self.tolerance.saturating_sub(world.elapsed() - self.checked_at);
         }
         self.checked_at = world.elapsed();
-        let at = |node| world.engine(node).instances(service::NAME).into_iter().map(move |instance| (node, instance));
+        let at = |node| world.engine(node).instances(self.name).into_iter().map(move |instance| (node, instance));
         let mut all: Vec<(usize, Instance)> = (0..world.nodes()).flat_map(at).collect();
         // A volume rests on no permit, so nothing excuses a second container.
         all.retain(|(_, instance)| self.has_volume || !instance.is_out_of_control);
         // A node with a new disk has forgotten the members.
         let is_mesh_whole = self.has_volume || (!self.tolerance.is_zero() && !world.has_lost_disk());
-        let Some(pair) = all.windows(2).find(|pair| is_mesh_whole || pair[0].0 == pair[1].0) else { return Ok(()) };
+        let Some(many) = all.windows(self.most + 1).find(|many| is_mesh_whole || many[0].0 == many[self.most].0) else {
+            return Ok(());
+        };
         let promise = if self.has_volume { "V1_one_writer" } else { "P5_single_instance_never_runs_twice" };
-        Err(format!("{promise}: {} runs beside {}", pair[0].1.id, pair[1].1.id))
+        Err(format!("{promise}: {}", Vec::from_iter(many.iter().map(|(_, it)| &*it.id)).join(" runs beside ")))
     }
 }

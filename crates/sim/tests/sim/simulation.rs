@@ -117,6 +117,11 @@ const REACHED: &[&str] = &[
     "volume moved",
     "volume not moved",
     "write acknowledged",
+    // TCP services.
+    "talk: a question woke its server",
+    "talk: an answer woke its client",
+    "talk: broken",
+    "talk: whole",
 ];
 
 #[test]

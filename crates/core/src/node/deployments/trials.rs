@@ -3,6 +3,8 @@
 //! A trial is an action of its own that keeps one container warm, so it claims memory and permits like any other. No call
 //! can name it. When its revision is published, the container moves to the real action.
 //!
+//! With a *release command*, the trial's first container runs only that. The next starts when it has gone.
+//!
 //! A *one-off* trial is never published. Its container has no server, and lasts as long as the one run that its driver gives it.
 
 use std::cmp::Reverse;
@@ -14,7 +16,7 @@ use crate::ids::{ActionId, ActionSpec, NodeId};
 use crate::input::{Advice, StartFailure};
 use crate::node::views::HostRank;
 use crate::node::{Action, Node, Timer};
-use crate::output::{Fit, Output, TrialLapse};
+use crate::output::{EndCause, Fit, Output, TrialLapse};
 use crate::parts::peer_view::Peer;
 use crate::time::{MS, Micros, SECOND};
 
@@ -100,14 +102,31 @@ impl Node {
         spec.constraints.min_warm = 1;
         spec.constraints.instances = None;
         spec.constraints.tried_on = None;
+        let release_us = spec.constraints.release_us;
+        // Its container loads the code too, and is still starting while the command runs.
+        spec.start_timeout_us += release_us.map_or(0, |us| us + spec.start_timeout_us);
         self.trials.begin(trial.clone(), self.trial_patience_us(spec.start_timeout_us), hold_us, self.now);
         self.arm(self.now + LOOK_EVERY_US, Timer::Trial(trial.clone()));
         self.learn_spec(Arc::new(spec));
         self.actions.change(&trial, |action| action.trial = Some(Trial::Open));
         self.share_out_warmth(&trial);
-        if containers > 1 {
+        if containers > 1 && release_us.is_none() {
             self.want_containers(&trial, containers);
         }
+    }
+
+    pub(in crate::node) fn handle_released(&mut self, number: u64, containers: u32) {
+        let Some(trial) = self.pool.get(number).map(|container| container.action.clone()) else { return };
+        self.note_end_cause(number, EndCause::Released);
+        if self.moved(number, Lifecycle::Failed) {
+            self.begin_removal(number);
+            self.want_containers(&trial, containers);
+        }
+    }
+
+    /// Whether a trial waits for a container to go, since it keeps its volume from one to the next.
+    pub(in crate::node) fn awaits_release(&self, action: &Action) -> bool {
+        action.spec.constraints.release_us.is_some() && self.pool.of(&action.containers).any(|(_, c)| c.is_ending())
     }
 
     /// Ends a trial whose container has failed to start, unless another start may yet show that its code loads.
@@ -202,7 +221,7 @@ impl Node {
     }
 
     pub(in crate::node) fn trial_hold_due(&mut self, trial: &ActionId) {
-        let is_used = |it: &Container| !it.runs().is_empty() || it.work.0.connections > 0;
+        let is_used = |it: &Container| !it.runs().is_empty() || it.work.0.jobs > 0;
         let is_running = |action: &Action| self.pool.of(&action.containers).any(|(_, it)| is_used(it));
         if self.actions.get(trial).is_some_and(is_running) {
             self.arm(self.now + SECOND, Timer::TrialHold(trial.clone()));

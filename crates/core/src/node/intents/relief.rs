@@ -79,6 +79,7 @@ impl Node {
     fn has_no_visitors(&self, container: &Container) -> bool {
         container.state() == Lifecycle::Paused
             && !container.has_used_sessions(self.now)
+            && container.connections == 0
             && self.now.since(container.idle_since) >= LEAST_IDLE_US
     }
 

@@ -7,25 +7,25 @@
 //! | memory | only a waiting call overrules it; it then claims memory to resume | the same, but it resumes only into free memory |
 //! | an update or a drain | it retires, and stays until a deadline | no effect |
 
-use crate::container::{Cause, Container, Lifecycle};
+use crate::container::{Call, Cause, Container, Lifecycle};
 use crate::history::Fact;
 use crate::ids::IntentId;
-use crate::node::{Node, Timer};
+use crate::node::{Action, Node, Timer};
 use crate::output::{EndCause, Event, Output};
 use crate::policy::VetoReason;
 use crate::time::{Micros, SECOND, Time};
 
 /// An overruled program stays paused for at least this long, so that two which need the same memory take turns.
-const LEAST_PAUSE_US: Micros = 5 * SECOND;
+pub(in crate::node) const LEAST_PAUSE_US: Micros = 5 * SECOND;
+/// A TCP service that retires has `stream_grace` divided by this for the answers that it owes. Its new clients wait meanwhile.
+const LAST_ANSWERS_DIVISOR: u64 = 4;
 
 impl Node {
     pub(in crate::node) fn handle_busy_began(&mut self, number: u64) {
         let Some(container) = self.pool.get_mut(number) else { return };
-        container.work.0.connections += 1;
-        let container = &self.pool[number];
-        let is_overruled = container.intent.as_ref().is_some_and(|it| it.cause.insists() || it.cause.asks_heir());
-        if container.veto(self.now, self.cfg()).is_some() && !is_overruled {
-            self.note_use(number);
+        container.work.0.jobs += 1;
+        if self.pool[number].veto(self.now, self.cfg()).is_some() {
+            self.object_to_round(number);
         }
         self.note_work(number);
         self.grant_busy(number);
@@ -33,12 +33,19 @@ impl Node {
         self.arm_idle(number);
     }
 
+    /// The program has shown that it is at work. [`Self::note_work`] has to follow.
+    pub(in crate::node) fn object_to_round(&mut self, number: u64) {
+        if !self.pool[number].intent.as_ref().is_some_and(|it| it.cause.insists() || it.cause.asks_heir()) {
+            self.note_use(number);
+        }
+    }
+
     pub(in crate::node) fn handle_busy_ended(&mut self, number: u64) {
         let has_vetoed = self.pool.get(number).is_some_and(|container| container.veto(self.now, self.cfg()).is_some());
         let Some(container) = self.pool.get_mut(number) else { return };
         let work = &mut container.work.0;
-        work.connections = work.connections.saturating_sub(1);
-        if work.connections > 0 {
+        work.jobs = work.jobs.saturating_sub(1);
+        if work.jobs > 0 {
             return;
         }
         work.held_until = Time::default();
@@ -77,16 +84,17 @@ impl Node {
     pub(in crate::node) fn interrupt_work(&mut self, number: u64, cause: Cause) {
         self.note_if_overruled(number);
         let grace_us = self.cfg().pause_after_us(self.pool[number].slots);
-        let Some(container) = self.pool.get_mut(number).filter(|container| container.is_service) else { return };
+        let Some(container) = self.pool.get_mut(number) else { return };
         let left_us = (container.idle_since + grace_us).since(self.now);
-        let is_owed = cause.is_urgent() && container.runs_started > 0;
+        let is_owed = container.is_service && cause.is_urgent() && container.runs_started > 0;
+        container.work.0.paused_at = self.now;
         container.work.0.is_halted = matches!(cause, Cause::Operator | Cause::Force);
         container.work.0.owed_us = if is_owed { left_us } else { 0 };
     }
 
     pub(in crate::node) fn note_if_overruled(&mut self, number: u64) {
         let container = &self.pool[number];
-        let busy = (container.work.0.connections > 0).then_some(VetoReason::Busy);
+        let busy = (container.work.0.jobs > 0).then_some(VetoReason::Busy);
         if let Some(reason) = busy.or(container.veto(self.now, self.cfg())) {
             self.note(Event::ProgramOverruled { container: number, action: container.action.clone(), reason });
         }
@@ -96,7 +104,8 @@ impl Node {
     pub(in crate::node) fn continue_work(&mut self, number: u64) {
         let grace_us = self.cfg().pause_after_us(self.pool[number].slots);
         let Some(container) = self.pool.get_mut(number) else { return };
-        if std::mem::take(&mut container.work.0.wants_resume) {
+        let is_called = container.work.0.call.take() == Some(Call::Bytes);
+        if std::mem::take(&mut container.work.0.wants_resume) && !is_called {
             container.idle_since = self.now - grace_us.saturating_sub(container.work.0.owed_us.max(SECOND));
             container.fresh = None;
         }
@@ -110,21 +119,26 @@ impl Node {
             self.review_exit(number);
             self.end_if_retired(number);
         }
-        let paused = self.pool.paused().filter(|(_, container)| container.is_service);
-        for number in Vec::from_iter(paused.map(|(number, _)| number)) {
-            let wants_resume = self.should_resume(&self.pool[number]);
-            let Some(container) = self.pool.get_mut(number) else { continue };
-            container.work.0.wants_resume = wants_resume;
-            let name = container.action.clone();
-            if wants_resume && self.actions.get(&name).is_some_and(|action| action.claims.count() == 0) {
-                self.claim(&name);
-            }
+        let paused = self.pool.paused().filter(|(_, c)| c.is_service || c.work.0.talked_at > Time::default());
+        Vec::from_iter(paused.map(|(number, _)| number)).into_iter().for_each(|number| self.review_pause(number));
+    }
+
+    /// Claims the memory for a paused container that has to go on without a request.
+    pub(in crate::node) fn review_pause(&mut self, number: u64) {
+        let Some(container) = self.pool.get(number).filter(|c| c.state() == Lifecycle::Paused) else {
+            return;
+        };
+        let (name, wants_resume) = (container.action.clone(), self.should_resume(container));
+        self.pool.get_mut(number).into_iter().for_each(|container| container.work.0.wants_resume = wants_resume);
+        let lacks_claim = |action: &Action| self.memory().awaited_paused(action) > action.claims.count() as usize;
+        if wants_resume && self.actions.get(&name).is_some_and(lacks_claim) {
+            self.claim(&name);
         }
     }
 
     /// Sets until when a retiring container's busy program keeps it, and tells the program. That moment only comes closer.
     pub(in crate::node) fn review_exit(&mut self, number: u64) {
-        let is_kept = |c: &&Container| c.state() == Lifecycle::Retiring && c.work.0.connections > 0 && !c.is_frozen;
+        let is_kept = |c: &&Container| c.state() == Lifecycle::Retiring && c.work.0.jobs > 0 && !c.is_frozen;
         let Some(container) = self.pool.get(number).filter(is_kept) else { return };
         let ends_at = self.now + self.time_to_finish_us(container);
         if container.work.0.ends_at.is_some_and(|before| before <= ends_at) {
@@ -154,7 +168,7 @@ impl Node {
     }
 
     pub(in crate::node) fn is_finishing_work(&self, container: &Container) -> bool {
-        container.work.0.connections > 0 && container.work.0.ends_at.is_some_and(|at| self.now < at)
+        container.work.0.jobs > 0 && container.work.0.ends_at.is_some_and(|at| self.now < at)
     }
 
     fn time_to_finish_us(&self, container: &Container) -> Micros {
@@ -164,7 +178,13 @@ impl Node {
         ) {
             return 0;
         }
-        let most_us = if self.is_in_the_way(container) { self.cfg().stream_grace_us } else { self.cfg().max_work_us };
+        let most_us = if container.work.0.is_serving && container.work.0.jobs == 1 {
+            self.cfg().stream_grace_us / LAST_ANSWERS_DIVISOR
+        } else if self.is_in_the_way(container) {
+            self.cfg().stream_grace_us
+        } else {
+            self.cfg().max_work_us
+        };
         if self.drain.is_none() {
             return most_us;
         }
@@ -177,6 +197,9 @@ impl Node {
         let work = &container.work.0;
         // It was paused while it had no agent.
         if container.never_pauses && work.owed_us > 0 && !work.is_halted && self.drain.is_none() {
+            return true;
+        }
+        if self.has_conversation(container) {
             return true;
         }
         let is_due = (container.since + LEAST_PAUSE_US..work.bound(self.cfg())).contains(&self.now);
@@ -204,16 +227,16 @@ impl Node {
         let container = &self.pool[number];
         let is_awake = container.is_starting() || matches!(container.state(), Lifecycle::Warm | Lifecycle::Retiring);
         let is_overruled = container.unused() && container.intent.as_ref().is_some_and(|intent| intent.cause.insists());
-        if is_awake && !is_overruled && !container.is_frozen && container.work.0.connections > 0 {
+        if is_awake && !is_overruled && !container.is_frozen && container.work.0.jobs > 0 {
             let ends_in_us = container.work.0.ends_at.map(|at| at.since(self.now));
             self.emit(Output::GrantBusy { container: number, ends_in_us });
         }
     }
 
     /// Work restarts the count of cancelled rounds, as a run does.
-    fn note_work(&mut self, number: u64) {
+    pub(in crate::node) fn note_work(&mut self, number: u64) {
         let work = &self.pool[number].work.0;
-        let busy_until = (work.connections > 0).then(|| work.ends_at.unwrap_or(work.bound(self.cfg())));
+        let busy_until = (work.jobs > 0).then(|| work.ends_at.unwrap_or(work.bound(self.cfg())));
         self.pool.get_mut(number).into_iter().for_each(|container| container.rounds.used());
         self.record(|_| Fact::Works { container: number, busy_until });
     }

@@ -38,6 +38,7 @@ impl Node {
         self.check_services();
         self.review_failed_starts();
         self.review_work();
+        self.review_workers();
         self.follow_fitness();
     }
 

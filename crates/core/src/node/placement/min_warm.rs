@@ -17,6 +17,8 @@ pub(in crate::node) struct Warmth {
     rest: Option<Rest>,
     is_armed: bool,
     asked: Option<Wanted>,
+    /// How many instances of a worker the mesh lacks, and since when.
+    missing: Option<(u32, Time)>,
     /// A start on request has failed, so no other is made before then.
     pub(in crate::node) declines_until: Option<Time>,
 }
@@ -38,6 +40,12 @@ struct Wanted {
 impl Warmth {
     pub(in crate::node) fn asked(&self, now: Time) -> u32 {
         self.asked.filter(|wanted| now < wanted.until).map_or(0, |wanted| wanted.containers)
+    }
+
+    /// Returns since when that many have been missing.
+    pub(in crate::node) fn note_missing(&mut self, missing: u32, now: Time) -> Time {
+        self.missing.take_if(|(before, _)| *before != missing);
+        self.missing.get_or_insert((missing, now)).1
     }
 
     pub(in crate::node) fn start_failed(&mut self, now: Time, cfg: &Config) {
@@ -76,14 +84,15 @@ impl Node {
 
     pub(in crate::node) fn share_out_warmth(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name) else { return };
-        let share = self
-            .hosts()
-            .warm_shares(action, true)
-            .iter()
-            .find(|(node, _)| **node == self.id)
-            .map_or(0, |(_, share)| *share);
-        let share = if action.trial.is_some() { 1 } else { share };
-        if share != action.warmth.share {
+        let share = if action.trial.is_some() {
+            1
+        } else if action.spec.constraints.stays_on {
+            self.share_of_workers(name)
+        } else {
+            let shares = self.hosts().warm_shares(action, true);
+            shares.iter().find(|(node, _)| **node == self.id).map_or(0, |(_, share)| *share)
+        };
+        if let Some(action) = self.actions.get(name).filter(|action| action.warmth.share != share) {
             let containers = action.containers.clone();
             self.actions.change(name, |action| action.warmth.share = share);
             containers.iter().for_each(|number| self.arm_idle(*number));

@@ -152,6 +152,9 @@ impl Node {
             if self.drains(&name) || self.is_outdated(number) {
                 return self.retire_or_keep(number);
             }
+            if self.pool[number].work.0.call.is_some() {
+                self.review_pause(number);
+            }
             self.touch(&name);
         }
     }
@@ -306,7 +309,7 @@ impl Node {
             && self.pool.get(number).is_some_and(|c| c.stays && c.unused())
             && !self.is_outdated(number);
         if retired && !stays {
-            if self.pool[number].work.0.connections > 0 {
+            if self.pool[number].work.0.jobs > 0 {
                 self.note_if_overruled(number);
             }
             self.begin_removal(number);
@@ -394,7 +397,7 @@ impl Node {
         self.open_intent(number, kind, crate::container::Cause::Idle);
     }
 
-    /// When an intent for the container's idleness is due; none while it is used or one is open.
+    /// When an intent for the container's idleness is due; none while it is used or one is open. Open connections put off a removal.
     pub(in crate::node) fn idle_due(&self, number: u64) -> Option<crate::time::Time> {
         let container = self.pool.get(number)?;
         if container.intent.is_some()
@@ -405,6 +408,11 @@ impl Node {
             return None;
         }
         let due = match container.state() {
+            Lifecycle::Warm | Lifecycle::Paused
+                if container.connections > 0 && (container.never_pauses || container.is_frozen) =>
+            {
+                return None;
+            }
             Lifecycle::Warm if container.never_pauses => {
                 container.idle_since + self.memory().idle_timeout_us(container, &self.memory().keep_view(number)?)
             }

@@ -8,7 +8,7 @@ use crate::ids::ActionId;
 use crate::node::{Node, Timer};
 use crate::output::{Output, Room};
 use crate::policy::KeepView;
-use crate::time::{Micros, SECOND};
+use crate::time::{Micros, SECOND, Time};
 
 /// A popular server stays in use through a lull, or it would make way for each that has had one visit since.
 const IN_USE_PER_REQUEST_US: Micros = 10 * SECOND;
@@ -24,6 +24,7 @@ impl Node {
         if let Some(constraints) = self.actions.get(&name).map(|action| &action.spec.constraints) {
             container.is_service = constraints.is_service;
             container.never_pauses = constraints.never_pauses;
+            container.stays_on = constraints.stays_on;
             container.stop_timeout_us = constraints.stop_timeout_us;
         }
         self.record(|_| Fact::Made {
@@ -67,6 +68,10 @@ impl Node {
             let mut in_use_until = visited_until.max(container.idle_since + self.env.keep.in_use_us(&view));
             if container.is_service && view.last_copy {
                 in_use_until = in_use_until.max(earned_until);
+            }
+            // Its clients would find their connections broken.
+            if container.connections > 0 {
+                in_use_until = Time::FAR;
             }
             self.pool.get_mut(number).into_iter().for_each(|it| it.earned.0 = (earned_until, it.runs_ended));
             self.pool.rank(number, self.env.keep.value(&view), view.start_us * u64::from(starts), in_use_until);

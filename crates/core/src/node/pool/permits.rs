@@ -256,7 +256,7 @@ impl Node {
     pub(in crate::node) fn victim(&self, kind: IntentKind, among: impl Fn(&Container) -> bool) -> Option<Victim> {
         let offer = |(number, container): (u64, &Container)| {
             let is_free = container.intent.as_ref().is_none_or(|intent| intent.cause == Cause::Idle);
-            if !is_free || !among(container) {
+            if !is_free || container.stays_on || !among(container) {
                 return None;
             }
             let is_wanted = self.actions.calls_waiting(&container.action) > 0

@@ -22,6 +22,7 @@ impl Node {
         let rests = rests || stuck.count() >= MOST_STUCK;
         !rests
             && !self.awaits_switch(action)
+            && !self.awaits_release(action)
             && self.hosts().belongs_here(&action.spec)
             && !self.drains(name)
             && !self.is_unfit(name)

@@ -24,6 +24,11 @@ impl Node {
         if container.state() != Lifecycle::Warm || container.intent.is_some() {
             return;
         }
+        // A worker may be slow to exit, and until then its share seems unchanged.
+        let is_leaving = |c: &Container| c.stays_on && (c.is_ending() || c.gives_way());
+        if container.stays_on && self.pool.active().any(|(_, other)| is_leaving(other)) {
+            return;
+        }
         let mut holdings = self.memory().holdings();
         let survey = self.memory().survey();
         let mut unused_mb = survey.unused_mb;

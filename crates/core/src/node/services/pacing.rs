@@ -91,10 +91,13 @@ impl Node {
         }
     }
 
-    /// Takes back the idle leased slots that are not open.
+    /// Takes back the idle leased slots that are not open, or that connections have taken.
     pub(in crate::node) fn close_leased_slots(&mut self, number: u64) {
         if let Some(closed @ 1..) = self.pool.get(number).map(Container::closed_slots) {
             self.free_slots(number, closed);
+        }
+        if self.pool.get(number).is_some_and(Container::is_overbooked) {
+            self.free_slots(number, 1);
         }
     }
 

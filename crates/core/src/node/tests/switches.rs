@@ -186,3 +186,18 @@ fn a_one_off_container_ends_when_its_service_is_changed_or_deleted() {
         assert_eq!(pick!(&rig.pass(60 * SECOND), Output::CutStream { .. } => ()).count(), 1);
     }
 }
+
+#[test]
+fn a_release_command_has_its_own_container_and_time_and_the_switch_holds_until_the_next() {
+    let (mut rig, old, container) = Rig::new().with_warm(service(80));
+    let mut new = version(90, Some(1));
+    Arc::make_mut(&mut new).constraints.release_us = Some(900 * SECOND);
+    rig.step(Input::SwitchBegan { old, new });
+    let container = started(&rig.step(Input::RemoveEnded { container })).unwrap();
+    rig.created(container);
+    assert!(!lapses(&rig.pass(900 * SECOND)));
+    let out = [rig.step(Input::Released { container, containers: 0 }), rig.pass(5 * SECOND)].concat();
+    assert_eq!((removes(&out, container), starts(&out)), (true, 0));
+    let out = rig.step(Input::RemoveEnded { container });
+    assert_eq!(Vec::from_iter(pick!(out, Output::StartContainer { revision, .. } => revision.counter)), [90]);
+}

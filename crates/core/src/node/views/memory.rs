@@ -57,7 +57,7 @@ pub(in crate::node) struct Memory<'n> {
 /// What a container does with its charge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::node) enum Usage {
-    /// It runs calls, has calls waiting, is coming up, is stalled, or is stuck in the engine.
+    /// It runs calls, has calls waiting, stays on, is coming up, is stalled, or is stuck in the engine.
     Busy,
     /// It is warm, and nothing runs in it or waits for it.
     Idle,
@@ -174,7 +174,9 @@ impl<'n> Memory<'n> {
             // An operator's round runs its course.
             _ if intent.is_some_and(|intent| !matches!(intent.cause, Cause::Idle | Cause::Offer)) => Usage::Busy,
             (Lifecycle::Paused, _) => Usage::Paused,
-            _ if container.streams() > 0 || container.is_stalled() => Usage::Busy,
+            _ if container.streams() > 0 || container.is_stalled() || container.stays_on => Usage::Busy,
+            // A server that was resumed for a client gets the time to answer.
+            _ if container.work.0.is_serving && self.now < container.turn_ends => Usage::Busy,
             (Lifecycle::Warm, _)
                 if container.busy_since().is_none() && self.actions.calls_waiting(&container.action) == 0 =>
             {

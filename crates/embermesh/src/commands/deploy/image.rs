@@ -100,14 +100,20 @@ pub(super) async fn upload(
     }
 }
 
-/// A node of 0.4 would drop the command in silence.
-pub(super) async fn check_takes_commands(client: &Client) -> Result<(), CommandError> {
-    if client.get("/mesh/v1/image-support").await?.parse::<Support>()?.commands {
+/// An older node would drop the settings that it does not know in silence.
+pub(super) async fn check_support(client: &Client, service: &Service) -> Result<(), CommandError> {
+    if service.image_run.is_none() && !service.needs_workloads() {
         return Ok(());
     }
-    Err(CommandError::Conflict(
-        "this node's version takes no --run for an image: upgrade it, or ask another".to_owned(),
-    ))
+    let support: Support = client.get("/mesh/v1/image-support").await?.parse()?;
+    let unknown = if service.needs_workloads() && !support.workloads {
+        "--tcp, --worker, --always-on or --release"
+    } else if service.image_run.is_some() && !support.commands {
+        "--run for an image"
+    } else {
+        return Ok(());
+    };
+    Err(CommandError::Conflict(format!("this node's version takes no {unknown}: upgrade it, or ask another")))
 }
 
 /// Gives `exec` the upload of the `exec` in `from`, or none if that has none.

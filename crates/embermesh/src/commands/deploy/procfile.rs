@@ -1,4 +1,4 @@
-//! Takes a service's command from the folder's Procfile, where nothing else says how its code starts.
+//! Takes a service's command from the folder's Procfile, where nothing else says how its code starts, and points out its other lines.
 
 use std::path::Path;
 
@@ -23,22 +23,37 @@ pub(super) fn command(
     let file = Path::new(folder).join("Procfile");
     let is_told = [&service.run, &settings.image, &settings.kind, &settings.main].iter().any(|it| it.is_some());
     let applies = || match &before.exec {
-        Value::Null => !has_function(folder.as_ref()),
+        Value::Null => service.worker == Some(true) || !has_function(folder.as_ref()),
         exec => exec["service"]["run"].is_string() && Origin::of_action(before).is_some_and(|origin| origin.procfile),
     };
-    if is_told || !file.is_file() || !applies() {
-        return Ok(None);
-    }
-    let text = text::read(&file).map_err(unreadable(&file)).map_err(unusable)?;
-    let mut web = None;
+    let is_source = !is_told && file.is_file() && applies();
+    // A command of the user's own makes the file a mere hint, which is given once.
+    let is_hint = service.run.is_some() && before.exec.is_null() && file.is_file();
+    let text = match is_source {
+        true => text::read(&file).map_err(unreadable(&file)).map_err(unusable)?,
+        false if is_hint => text::read(&file).unwrap_or_default(),
+        false => return Ok(None),
+    };
+    let is_worker = service.worker.unwrap_or(before.exec["service"]["worker"] == true);
+    let has_release = service.release.is_some() || before.exec["service"]["release"].is_string();
+    let (own, mut found) = (if is_worker { "worker" } else { "web" }, None);
     for (name, command) in text.split(['\n', '\r']).filter_map(|line| line.split_once(':')) {
-        match name.trim() {
-            "web" => web = Some(command.trim().to_owned()),
-            comment if comment.starts_with('#') => {}
-            other => output.remark(&format!("warning: the Procfile's `{}` is not run, only its `web`", visible(other))),
-        }
+        let (name, command) = (name.trim(), command.trim());
+        let quoted = format!("'{}'", command.replace('\'', r"'\''"));
+        let advice = match name {
+            _ if name == own => {
+                found = Some(command.to_owned());
+                continue;
+            }
+            _ if is_worker || name.starts_with('#') || name == "web" => continue,
+            "release" if has_release => continue,
+            "release" => format!("add --release {quoted}"),
+            _ => format!("deploy the folder again with --name NAME --worker --run {quoted}"),
+        };
+        output.remark(&visible(&format!("warning: the Procfile's `{name}` is not run, only its `web`: {advice}")));
     }
-    Ok(web.inspect(|web| output.remark(&format!("note: the command is the Procfile's: {}", visible(web)))))
+    let found = found.filter(|_| is_source);
+    Ok(found.inspect(|command| output.remark(&format!("note: the command is the Procfile's: {}", visible(command)))))
 }
 
 /// Servers have files of these names too, but no `main` that takes parameters or is exported.

@@ -53,7 +53,13 @@ pub(super) fn wanted(args: &DeployArgs, run: Option<&str>, before: &Value) -> Re
         let without = || CommandError::Usage("--volume-size is for a service with a volume: add --volume".to_owned());
         volume.as_mut().ok_or_else(without)?.size_mb = size_mb;
     }
+    let release = given.release.unwrap_or(old.release);
     let service = Service {
+        tcp: given.tcp.unwrap_or(old.tcp),
+        worker: given.worker.unwrap_or(old.worker),
+        always_on: given.always_on.unwrap_or(old.always_on),
+        release_timeout_ms: given.release_timeout.or(old.release_timeout_ms.filter(|_| release.is_some())),
+        release,
         volume,
         run,
         image_run,

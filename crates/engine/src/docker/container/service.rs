@@ -20,6 +20,7 @@ use crate::docker::spec::{self, Access};
 use crate::folder::{BUSY_SOCKET, WARDEN_SOCKET};
 use crate::network::door::Door;
 use crate::network::firewall::Firewall;
+use crate::network::internal::{self, Connection};
 use crate::network::siblings::{self, Listener};
 use crate::network::warden::{self, Plan};
 use crate::service::server::{HardStop, Place};
@@ -93,6 +94,7 @@ impl Container {
         let door = Arc::new(Door::accept(awaits_warden).await.map_err(no_network)?);
         let listener = door.clone().listen(siblings::address(Some(port))).await.map_err(no_network)?;
         siblings::spawn(spec, Listener::Tcp(listener), self.gone.clone());
+        internal::follow(spec, door.clone(), self.gone.clone()).await;
         let (folder, service) = (self.folder.clone(), service.clone());
         let listening =
             spawn_blocking(move || folder.listen_for_busy(&service)).await.unwrap_or_else(|error| Err(error.into()));
@@ -136,6 +138,10 @@ impl Container {
 
     pub(in crate::docker) async fn request(&self, request: Request<Body>) -> Result<Response<Body>, EngineError> {
         self.server.as_ref().ok_or_else(EngineError::no_service)?.request(&self.ended, request).await
+    }
+
+    pub(in crate::docker) async fn open_connection(&self) -> Result<Connection, EngineError> {
+        self.server.as_ref().ok_or_else(EngineError::no_service)?.open_connection(&self.ended).await
     }
 
     pub(in crate::docker) async fn check_ready(&self) -> Result<(), EngineError> {

@@ -20,7 +20,7 @@ use crate::network::host::Host;
 use crate::network::netlink::{Encoded, Netlink, attribute, message, messages, value_of};
 use crate::network::nftables::{self as nft, ACK, SYN};
 use crate::network::rule::{Clause, Rule};
-use crate::network::{interfaces, visitor};
+use crate::network::{interfaces, internal, visitor};
 
 const BACKLOG: i32 = 4096;
 /// The host pays for what waits at the relay's end of a connection. The loopback is fast with little.
@@ -144,7 +144,7 @@ fn rules(own: &[IpAddr], of_hosts_loopback: &[SocketAddr], rule: &Rule) -> Vec<E
             own.iter().map(|ip| [nft::protocol(protocol), nft::divert((*ip, PORT).into()), nft::accept()].concat()),
         );
     }
-    let mut rules = Vec::new();
+    let mut rules = vec![internal::diversion()];
     for address in of_hosts_loopback {
         let is_for_it = [nft::destination_port(address.port()), nft::destination(address.ip().into())].concat();
         rules.extend(capture.iter().map(|rule| [&is_for_it[..], rule].concat()));

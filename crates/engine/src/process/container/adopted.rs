@@ -15,6 +15,7 @@ use crate::network::door::Door;
 use crate::process::control::Control;
 use crate::process::engine::Shared;
 use crate::process::leftover::Leftover;
+use crate::process::network::Outlets;
 use crate::process::supervised::Supervised;
 use crate::process::tether::{self, Head, Record, Role, Tether};
 use crate::service::server::Server;
@@ -92,14 +93,15 @@ pub(super) async fn take_over(
 }
 
 fn connect(container: &Container, spec: &ContainerSpec, record: &Record, process: &Supervised) -> io::Result<()> {
-    if let Some(listener) = process.copy_of(Role::Siblings)? {
-        *container.siblings.lock() = Some(TcpListener::from_std(listener.into())?);
-    }
+    let siblings =
+        process.copy_of(Role::Siblings)?.map(|listener| TcpListener::from_std(listener.into())).transpose()?;
+    let door = process.copy_of(Role::Door)?.map(|door| Arc::new(Door::adopt(door)));
+    *container.outlets.lock() = Outlets { siblings, door: door.clone() };
     if let Some((service, listener)) = spec.service.as_ref().zip(process.copy_of(Role::Busy)?) {
         service.busy.try_send(UnixListener::from_std(listener.into())?).ok();
     }
     if let Some((server, reached)) = container.server.as_ref().zip(record.server) {
-        server.adopt(reached, process.copy_of(Role::Door)?.map(|door| Arc::new(Door::adopt(door))));
+        server.adopt(reached, door);
     }
     Ok(())
 }

@@ -62,7 +62,7 @@ pub(in crate::process) async fn run(
         // The caller gets the error after the cleanup.
         Err(message) => Some((caller, EngineError::Refused(message))),
         Ok(record) => {
-            container.assign(&engine, &spec);
+            container.assign(&engine, &spec).await;
             drop(spec);
             if caller.send(Ok(())).is_ok()
                 && let Some(supervised) = &mut process
@@ -155,11 +155,11 @@ async fn ready(
         () = accepts => {}
     }
     let no_network = |error| format!("its network can't be set up: {error}");
-    let (place, siblings) = network.open(&mut process.files).await.map_err(no_network)?;
+    let (place, outlets) = network.open(&mut process.files).await.map_err(no_network)?;
     if let Some((server, place)) = container.server.as_ref().zip(place) {
         server.set_place(place);
     }
-    *container.siblings.lock() = siblings;
+    *container.outlets.lock() = outlets;
     container.control.get_or_init(|| Control::new(process.pid, container.cgroup.get().cloned(), limits));
     Ok(())
 }

@@ -54,6 +54,16 @@ impl Siblings for SilentSiblings {
     async fn serve_siblings(&self, _: &str, _listener: Listener) {
         std::future::pending().await
     }
+
+    fn names(&self, _: &str) -> embermesh_engine::network::internal::Names {
+        Vec::new()
+    }
+
+    fn changes_of_names(&self) -> tokio::sync::watch::Receiver<()> {
+        tokio::sync::watch::channel(()).1
+    }
+
+    async fn serve_connections(&self, _: &str, _: tokio::net::TcpListener) {}
 }
 
 async fn a_guarded_image_reaches_its_siblings_but_not_its_host(bench: &Bench) {

@@ -7,6 +7,7 @@ use embermesh_core::placement::{Bundle, Constraints};
 use embermesh_core::{ActionId, ActionSpec, NodeId, Revision};
 use embermesh_types::annotations::{NEEDS_MAJORITY, PREFER_LABELS, REQUIRE_LABELS};
 use embermesh_types::bundle;
+use embermesh_types::service::WORKLOADS_LABEL;
 use foldhash::fast::FixedState;
 use parking_lot::RwLock;
 
@@ -32,6 +33,7 @@ impl Specs {
             let needed = [
                 entry.runtime_label().filter(|_| entry.service().is_some() || entry.has_bundle()),
                 entry.has_bundle().then_some(bundle::LABEL),
+                entry.needs_workloads().then_some(WORKLOADS_LABEL),
             ];
             let needed = needed.into_iter().flatten().map(str::to_owned);
             let spec = Arc::new(ActionSpec {
@@ -44,8 +46,8 @@ impl Specs {
                 start_timeout_us: entry.start_timeout_ms().saturating_mul(1000),
                 constraints: Constraints {
                     is_one_off: false,
-                    instances: entry.limits.instances(),
-                    min_warm: entry.limits.min_warm().unwrap_or(0).min(MOST_WARM) as u32,
+                    instances: entry.instances(),
+                    min_warm: entry.min_warm().unwrap_or(0).min(MOST_WARM) as u32,
                     needs_majority: entry.has_flag(NEEDS_MAJORITY),
                     require: entry.labels(REQUIRE_LABELS).into_iter().chain(needed).collect(),
                     prefer: entry.labels(PREFER_LABELS),
@@ -54,8 +56,10 @@ impl Specs {
                     tried_on: entry.tried_on.as_deref().map(NodeId::new),
                     secrets: entry.secrets().into_values().collect(),
                     is_service: entry.service().is_some(),
-                    has_ready_path: entry.service().is_some_and(|service| service.ready.is_some()),
-                    never_pauses: entry.service().is_some_and(|service| service.no_pause),
+                    has_ready_path: entry.service().is_some_and(|service| service.ready.is_some() && !service.tcp),
+                    never_pauses: entry.service().is_some_and(|service| service.no_pause || service.stays_on()),
+                    stays_on: entry.service().is_some_and(|service| service.stays_on()),
+                    release_us: None,
                     stop_timeout_us: entry.stop_timeout_ms().map(|ms| ms * 1000),
                     volume_label: entry.volume().and_then(|volume| Some(format!("node={}", volume.place?.node))),
                     takes_no_cell: entry.is_outbound(),

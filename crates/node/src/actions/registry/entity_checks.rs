@@ -1,7 +1,7 @@
 //! Checks an entity that a user submits against this node's limits.
 
 use embermesh_types::action::{KeyValue, Kind, Limits};
-use embermesh_types::service::Service;
+use embermesh_types::service::{Service, is_host_label};
 
 use super::entity::{Action, Collected as _, Entity, Program};
 use super::{Registry, RegistryError, RegistryLimits};
@@ -55,8 +55,9 @@ fn check_program(
     range("timeout", asked.timeout, TIMEOUT_MIN_MS, most.timeout_ms, "ms")?;
     range("concurrency", asked.concurrency.into(), 1, limits.concurrency_max.into(), "activations")?;
     range("logs", asked.logs, 0, LOGS_MAX_MB, "MB")?;
-    range(Limits::MIN_WARM, asked.min_warm().unwrap_or(0), 0, MOST_WARM, "containers")?;
-    if let Some((least, most)) = asked.min_warm().zip(asked.instances()).filter(|(least, most)| least > most) {
+    let least = if asked.min_warm().is_some() { Limits::MIN_WARM } else { Limits::INSTANCES };
+    range(least, action.min_warm().unwrap_or(0), 0, MOST_WARM, "containers")?;
+    if let Some((least, most)) = asked.min_warm().zip(action.instances()).filter(|(least, most)| least > most) {
         let why = format!("{least} is more than `instances`, {most}; change one of them");
         return Err(RegistryError::BadLimit { name: Limits::MIN_WARM.to_owned(), why });
     }
@@ -88,6 +89,12 @@ fn check_service(action: &Action, program: &Program, service: &Service) -> Resul
     let is_archive = program.code.as_ref().map(|code| code.archive).or(program.bundle.as_ref().map(|_| true));
     let why = match (&service.run, &program.image, is_archive) {
         _ if action.gets_api_key() => "only functions get `provide-api-key`: give it a key with --secret",
+        _ if service.stays_on() && action.limits.min_warm().is_some() => {
+            "all of its --instances run, so it can't have --min-warm: leave that out, or remove it with --min-warm 0"
+        }
+        _ if service.tcp && !action.name.split('/').all(is_internal_label) => {
+            "its name becomes a host name: give one of up to 63 lower-case letters, digits, `-` and `_`"
+        }
         (Some(_), None, Some(true)) => return Ok(()),
         (None, Some(_), None) => return Ok(()),
         (Some(_), None, _) => "its command needs code: give a folder, a zip or a tar.gz",
@@ -95,6 +102,10 @@ fn check_service(action: &Action, program: &Program, service: &Service) -> Resul
         _ => "it needs either a command or an image: give `embermesh deploy` --run or --image",
     };
     Err(RegistryError::BadService(why.to_owned()))
+}
+
+fn is_internal_label(name: &str) -> bool {
+    is_host_label(&name.replace('_', "0"))
 }
 
 /// Init parameters have to fit into the environment of a container.

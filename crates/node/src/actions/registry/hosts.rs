@@ -1,14 +1,19 @@
 //! Which service a host name leads to.
 //!
-//! Every service has a name under `.localhost`, and the hosts that it declares within the domains of its namespace. Nodes
+//! A TCP service has a name under `.internal` instead, with an address that only its namespace's containers at this node know.
+//!
+//! Every other server has a name under `.localhost`, and the hosts that it declares within the domains of its namespace. Nodes
 //! that are apart may accept two services with one host. Then the first by namespace and name wins, on all nodes alike.
 
 use std::collections::{BTreeMap, HashMap};
 use std::iter::successors;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use embermesh_types::service::{is_host_label, is_in_domain};
+use embermesh_engine::network::internal::{NETWORK, Names};
+use embermesh_types::service::{Workload, is_host_label, is_in_domain};
 use http::{HeaderMap, HeaderName, HeaderValue};
+use tokio::sync::watch;
 
 use super::entity::{Action, Collected as _, Entity, NamespaceLimits};
 use super::known::Known;
@@ -20,6 +25,9 @@ pub(super) struct Hosts {
     services: HashMap<String, Vec<Arc<Action>>>,
     /// The namespaces that have each domain.
     grants: HashMap<String, Vec<String>>,
+    /// The TCP services of each namespace.
+    internal: HashMap<String, BTreeMap<Ipv4Addr, Arc<Action>>>,
+    internal_changes: watch::Sender<()>,
 }
 
 impl Hosts {
@@ -31,6 +39,12 @@ impl Hosts {
         for host in action.hosts() {
             self.services.entry(host).or_default().push(action.clone());
         }
+        if action.internal_host().is_some() {
+            let others = self.internal.entry(action.namespace.clone()).or_default();
+            let free = addresses_for(&action.name).find(|address| !others.contains_key(address));
+            others.extend(free.map(|address| (address, action.clone())));
+            self.internal_changes.send_replace(());
+        }
     }
 
     pub(super) fn remove(&mut self, entity: &Entity) {
@@ -40,6 +54,11 @@ impl Hosts {
         let Some(action) = Action::of(entity) else { return };
         for host in action.hosts() {
             retain_at(&mut self.services, &host, |other| !Arc::ptr_eq(other, action));
+        }
+        if let Some(others) = action.internal_host().and_then(|_| self.internal.get_mut(&action.namespace)) {
+            others.retain(|_, other| !Arc::ptr_eq(other, action));
+            self.internal.retain(|_, services| !services.is_empty());
+            self.internal_changes.send_replace(());
         }
     }
 
@@ -51,11 +70,24 @@ impl Hosts {
 }
 
 impl Action {
-    /// A service's name under `.localhost`, and then those that it declares. A function has none.
+    /// A service's name under `.localhost`, and then those that it declares. Only an HTTP server has any.
     pub(crate) fn hosts(&self) -> Vec<String> {
-        let Some(service) = self.service() else { return Vec::new() };
+        let Some(service) = self.service().filter(|service| service.workload() == Workload::Http) else {
+            return Vec::new();
+        };
         let labels = Vec::from_iter(self.name.rsplit('/').chain([&*self.namespace, "localhost"]).map(label));
         [labels.join(".")].into_iter().chain(service.hosts.iter().cloned()).collect()
+    }
+
+    /// A TCP service's name.
+    pub(crate) fn internal_host(&self) -> Option<String> {
+        self.service().filter(|service| service.workload() == Workload::Tcp)?;
+        Some(Vec::from_iter(self.name.rsplit('/').chain(["internal"])).join("."))
+    }
+
+    /// That name with its port.
+    pub(crate) fn internal_addr(&self) -> Option<String> {
+        Some(format!("{}:{}", self.internal_host()?, self.service()?.port?))
     }
 
     /// The host in the node's own requests. Programs that check the host know the first one that they declare.
@@ -92,6 +124,20 @@ impl Registry {
         let granted =
             known.hosts.services.get(host)?.iter().filter(|action| self.check_domain(&known, action, host).is_ok());
         granted.min_by_key(|action| (&action.namespace, &action.name)).cloned()
+    }
+
+    pub(crate) fn internal_names(&self, namespace: &str) -> Names {
+        let known = self.read();
+        let services = known.hosts.internal.get(namespace).into_iter().flatten();
+        services.filter_map(|(address, service)| Some((*address, service.internal_host()?))).collect()
+    }
+
+    pub(crate) fn changes_of_internal_names(&self) -> watch::Receiver<()> {
+        self.read().hosts.internal_changes.subscribe()
+    }
+
+    pub(crate) fn tcp_service_at(&self, namespace: &str, address: Ipv4Addr) -> Option<Arc<Action>> {
+        self.read().hosts.internal.get(namespace)?.get(&address).cloned()
     }
 
     /// The service that each host leads to.
@@ -171,6 +217,13 @@ fn retain_at<T>(index: &mut HashMap<String, Vec<T>>, key: &str, stays: impl FnMu
     if list.is_empty() {
         index.remove(key);
     }
+}
+
+/// The first is the same after a restart of the agent, since programs keep the addresses that they have looked up.
+fn addresses_for(name: &str) -> impl Iterator<Item = Ipv4Addr> {
+    let [a, b, c, d, ..] = *blake3::hash(name.as_bytes()).as_bytes();
+    let (first, usable) = (u32::from_be_bytes([a, b, c, d]), NETWORK.hostmask().to_bits() - 1);
+    (0..usable).map(move |step| Ipv4Addr::from_bits(NETWORK.network().to_bits() + 1 + (first % usable + step) % usable))
 }
 
 /// A name as one label of a host name. If it has to be respelled, a hash keeps it apart from similar names.

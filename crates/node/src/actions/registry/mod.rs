@@ -39,7 +39,7 @@ mod secrets;
 mod system;
 
 use embermesh_types::action::{Collection, EntryRevision, Kind};
-use embermesh_types::service::USUAL_SLOTS;
+use embermesh_types::service::{USUAL_CONNECTIONS, USUAL_SLOTS};
 use embermesh_types::volume::Place;
 use entity::{Action, Collected, Entity, Head, Package, Rule};
 use known::Known;
@@ -518,7 +518,9 @@ impl Registry {
     fn fit_new_service(&self, namespace: &str, change: &mut ActionChange) -> Result<(), RegistryError> {
         if change.kind == Some(Kind::Service) && change.restores.is_none() && change.limits.concurrency.is_none() {
             let allowed = self.limits_of(namespace).get(Limit::ActionConcurrency).and_then(|most| most.try_into().ok());
-            let usual = USUAL_SLOTS.min(self.limits.concurrency_max).min(allowed.unwrap_or(u32::MAX));
+            let is_tcp = change.service.as_ref().is_some_and(|service| service.tcp);
+            let usual = if is_tcp { USUAL_CONNECTIONS } else { USUAL_SLOTS };
+            let usual = usual.min(self.limits.concurrency_max).min(allowed.unwrap_or(u32::MAX));
             let annotations = change.metadata.annotations.as_deref().unwrap_or_default();
             change.limits.concurrency = annotation_checks::concurrency_of(annotations)?.or(Some(usual));
         }

@@ -199,6 +199,10 @@ impl Services for FaultyEngine {
         }
     }
 
+    async fn connect(&self, id: &str) -> Result<Box<dyn Stream>, EngineError> {
+        offered(self.inner.services())?.connect(id).await
+    }
+
     async fn exec(&self, id: &str, command: &Command) -> Result<Box<dyn Stream>, EngineError> {
         offered(self.inner.services())?.exec(id, command).await
     }

@@ -67,6 +67,7 @@ impl Holdings {
 
     /// Whether a busy container has to give way to a claim at that time: at once if that evens the shares out, and at the
     /// end of its turn if they only swap and the claim's action has nothing. All that can end their runs give way to a growth.
+    /// One that stays on gives way only to even the shares of namespaces out.
     fn owes(&self, container: &Container, claim: &Claim, at: Time) -> bool {
         if claim.grows.is_some() {
             return !container.is_stalled();
@@ -77,7 +78,8 @@ impl Holdings {
         let holder = held(&container.action, 0);
         let rotates =
             held(&claim.action, 0) < holder && self.of_action(&claim.action) == 0 && at >= container.turn_ends;
-        held(&claim.action, claim.memory_mb) < holder || rotates
+        let is_uneven = held(&claim.action, claim.memory_mb) < holder;
+        if container.stays_on { is_uneven && !between_actions } else { is_uneven || rotates }
     }
 }
 
@@ -139,8 +141,8 @@ impl<'n> Memory<'n> {
             _ if self.costs.is_under_way(container) => container.slots as usize,
             _ => return false,
         };
-        let ends =
-            self.actions.calls_waiting(&container.action) <= first_calls || holdings.owes(container, claim, Time::FAR);
+        let has_last_calls = self.actions.calls_waiting(&container.action) <= first_calls && !container.stays_on;
+        let ends = has_last_calls || holdings.owes(container, claim, Time::FAR);
         ends && !claim.adds_to(&container.action) && self.is_worth_waiting_for(container, claim)
     }
 
@@ -156,14 +158,14 @@ impl<'n> Memory<'n> {
             Lifecycle::Starting | Lifecycle::Initializing => container.created_at,
             _ => container.runs().values().next().map_or(self.now, |run| run.started_at),
         };
-        let ends_soon = container.streams() == 0 && self.now.since(since) < half_us;
+        let ends_soon = container.streams() == 0 && !container.stays_on && self.now.since(since) < half_us;
         ends_soon || self.is_foreign_backlog(container, claim)
     }
 
     fn is_foreign_backlog(&self, container: &Container, claim: &Claim) -> bool {
         container.action.namespace() != claim.action.namespace()
             && container.state() == Lifecycle::Warm
-            && (self.actions.calls_waiting(&container.action) > 0 || container.streams() > 0)
+            && (self.actions.calls_waiting(&container.action) > 0 || container.streams() > 0 || container.stays_on)
     }
 
     /// Whether starts hold more of the memory than runs do.

@@ -35,7 +35,7 @@ impl Platform {
             if installer == Installer::Pip { ("python", PYTHON_SCRIPT) } else { ("nodejs", NODEJS_SCRIPT) };
         let mut change = deployment.settings.clone();
         change.exec = Some(json!({"kind": kind, "code": script, "binary": false}));
-        let Failure { error, .. } = deployment.send(&change).await?.parse()?;
+        let Failure { error, .. } = deployment.send(&change, std::time::Duration::ZERO).await?.parse()?;
         Self::parse(installer, &error)
             .ok_or_else(|| CommandError::Input(format!("the nodes' platform is not known: {error}")))
     }

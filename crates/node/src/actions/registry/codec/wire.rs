@@ -19,6 +19,8 @@ const GUARDED_KIND: &str = "entry:3";
 const BUNDLE_KIND: &str = "entry:4";
 /// For a service with a volume or a command for its image, which version 0.4 would start without them.
 const SERVICE_KIND: &str = "entry:5";
+/// For a service that version 0.5 would take for a plain HTTP server, or deploy without its release command.
+const WORKLOAD_KIND: &str = "entry:6";
 
 #[derive(Serialize, Deserialize)]
 struct Envelope<T> {
@@ -47,6 +49,9 @@ pub fn encode(entity: &Entity) -> Vec<u8> {
     // An image unpacks its archive itself, under nodes of any version.
     let is_unpacked_by_proxy = entry.archive && entry.kind != StoredKind::Action(Kind::Blackbox);
     let json = match is_unpacked_by_proxy || entry.parameters.iter().any(|parameter| parameter.init) {
+        _ if matches!(entity, Entity::Action(action) if action.needs_workloads()) => {
+            serde_json::to_vec(&Envelope { kind: Json::of(WORKLOAD_KIND), entry })
+        }
         _ if !entry.deleted && entity.volume().is_some() || has_image_run => {
             serde_json::to_vec(&Envelope { kind: Json::of(SERVICE_KIND), entry })
         }
@@ -65,7 +70,7 @@ pub fn encode(entity: &Entity) -> Vec<u8> {
 pub(crate) fn decode(json: &[u8]) -> Result<StoredEntry, DecodeError> {
     let Envelope::<Option<Json>> { kind, entry } = serde_json::from_slice(json)?;
     match (kind.as_str(), entry) {
-        (Some(ENVELOPE_KIND | GUARDED_KIND | BUNDLE_KIND | SERVICE_KIND), Some(entry)) => {
+        (Some(ENVELOPE_KIND | GUARDED_KIND | BUNDLE_KIND | SERVICE_KIND | WORKLOAD_KIND), Some(entry)) => {
             Ok(serde_json::from_str(entry.get())?)
         }
         (Some(_), _) if kind.read::<StoredKind>().is_none() => Err(DecodeError::Newer),

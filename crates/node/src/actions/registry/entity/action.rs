@@ -116,6 +116,20 @@ impl Action {
         self.program()?.service.as_ref()
     }
 
+    /// The most containers in the mesh.
+    pub(crate) fn instances(&self) -> Option<u64> {
+        self.limits.instances().or(self.service().is_some_and(|it| it.is_single_by_default()).then_some(1))
+    }
+
+    /// The fewest.
+    pub(crate) fn min_warm(&self) -> Option<u64> {
+        if self.service().is_some_and(|service| service.stays_on()) { self.instances() } else { self.limits.min_warm() }
+    }
+
+    pub(crate) fn needs_workloads(&self) -> bool {
+        self.service().is_some_and(|service| service.needs_workloads())
+    }
+
     /// The label of the nodes that can run it, unless all can.
     pub(crate) fn runtime_label(&self) -> Option<&'static str> {
         let of_service = self.service().map(|service| if service.run.is_some() { COMMAND_LABEL } else { IMAGE_LABEL });

@@ -1,0 +1,60 @@
+//! Release commands.
+
+use std::io::{BufRead as _, BufReader};
+use std::process::Stdio;
+
+use super::{DEPLOY, Site};
+use crate::support::{Plan, expect_words};
+
+const MIGRATE: &str = r#"--volume --release 'echo "to $VERSION" | tee -a $EMBERMESH_VOLUME/schema; exit ${STATUS:-0}'"#;
+
+impl Site {
+    fn schema(&self) -> String {
+        self.user.types(0, "embermesh exec web -- sh -c 'cat $EMBERMESH_VOLUME/schema'")
+    }
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_release_command_runs_once_for_each_deployment_with_the_new_variables_and_the_volume() {
+    let site = Site::start(Plan::nodes(2));
+    expect_words(&site.deploy(&format!("{MIGRATE} --env VERSION=1 --require node=n2")), &["release: to 1"]);
+    let said = site.deploy("--env VERSION=2");
+    assert!(said.contains("release: to 2") && !said.contains("to 1"), "{said}");
+    site.deploy("");
+    site.user.types(0, "embermesh action restart web && embermesh action rollback web");
+    assert_eq!(site.schema(), "to 1\nto 2\n");
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn after_a_release_that_fails_or_whose_server_fails_the_old_version_has_its_volume_as_it_was() {
+    let site = Site::start(Plan::nodes(2));
+    site.deploy(&format!("{MIGRATE} --env VERSION=1"));
+    for (line, told) in [
+        (format!("{DEPLOY} --env VERSION=2 --env STATUS=3"), "Its release command ended with status 3"),
+        (format!("{DEPLOY} --release 'echo x > $EMBERMESH_VOLUME/schema; sleep 99' --release-timeout 1s"), "within 1s"),
+        ("embermesh deploy web --env VERSION=2 --run 'exit 7'".to_owned(), "release: to 2"),
+    ] {
+        expect_words(&site.user.types(1, &line), &[told, "its volume is as it was"]);
+        assert_eq!(site.schema(), "to 1\n");
+    }
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn the_output_shows_while_the_command_runs_and_the_old_version_serves() {
+    let site = Site::start(Plan::nodes(2));
+    site.deploy("--min-warm 3");
+    let gate = site.user.types(0, "pwd").trim().to_owned() + "/gate";
+    let release = format!("echo begun >> {gate}.log; echo waiting; until test -e {gate}; do sleep 0.1; done");
+    let mut deploy = site.user.shell(&format!("{DEPLOY} --env GREETING=new --release '{release}'"));
+    let mut deploy = deploy.stderr(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
+    let mut lines = BufReader::new(deploy.stderr.take().unwrap()).lines();
+    assert!(lines.any(|line| line.unwrap() == "release: waiting"));
+    assert_eq!(site.about(2, "/")["greeting"], serde_json::Value::Null);
+    site.user.saves("gate", "");
+    assert!(deploy.wait().unwrap().success());
+    assert_eq!(site.about(2, "/")["greeting"], "new");
+    assert_eq!(site.user.types(0, "cat gate.log"), "begun\n");
+}

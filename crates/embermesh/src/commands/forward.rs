@@ -1,0 +1,72 @@
+//! `forward`: passes each connection to a port of this machine on to a TCP service, through the API.
+
+use std::io;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use embermesh_engine::network::internal::Connection;
+use embermesh_types::service::{FORWARD_PROTOCOL, Service};
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use serde::Deserialize as _;
+use serde_json::{Value, json};
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
+
+use super::{CommandError, Exit};
+use crate::cli::forward::ForwardArgs;
+use crate::client::{Client, encoded};
+use crate::output::Output;
+
+/// The longest that a container may take to start.
+const START: Duration = Duration::from_secs(3600);
+/// Further ones wait for their turn. Each takes two files.
+const MOST_CONNECTIONS: usize = 400;
+
+pub(super) async fn run(client: &Client, args: ForwardArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
+    let ForwardArgs { name, port } = args;
+    let action: Value = client.get(&format!("{}?code=false", super::action::path(&name))).await?.parse()?;
+    let service = Service::deserialize(&action["exec"]["service"]).ok().filter(|service| service.tcp);
+    let Some(own_port) = service.and_then(|service| service.port) else {
+        return Err(CommandError::Usage(format!(
+            "{name} is no TCP service: only one that is deployed with --tcp is forwarded"
+        )));
+    };
+    let port = port.unwrap_or(own_port);
+    let unusable = |error: io::Error| {
+        CommandError::Conflict(format!(
+            "port {port} of this machine can't be used ({error}): give another after the name"
+        ))
+    };
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(unusable)?;
+    let address = listener.local_addr().map_err(unusable)?;
+    let json = json!({"address": address}).to_string();
+    output.answer_lines(json.as_bytes(), &[format!("{address} leads to {name}; Ctrl-C ends that")])?;
+    let path = format!("/mesh/v1/namespaces/{}/forward?service={}", encoded(&name.namespace), encoded(&name.name));
+    let mut connections = FuturesUnordered::new();
+    loop {
+        tokio::select! {
+            _ = tokio::signal::ctrl_c() => return Ok(Exit::Ok),
+            accepted = listener.accept(), if connections.len() < MOST_CONNECTIONS => match accepted {
+                Ok((stream, _)) => connections.push(pass_on(client, &path, stream)),
+                Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
+                Err(error) => return Err(unusable(error)),
+            },
+            Some(ended) = connections.next() => {
+                if let Err(error) = ended {
+                    error.report(output);
+                }
+            }
+        }
+    }
+}
+
+async fn pass_on(client: &Client, path: &str, stream: TcpStream) -> Result<(), CommandError> {
+    let mut near = Connection::new(stream).map_err(CommandError::Output)?;
+    // Finds a node that is up.
+    client.get("/livez").await?;
+    let mut far = client.current().upgrade(path, FORWARD_PROTOCOL, Default::default(), START).await?;
+    // The program at this end tells of a break.
+    copy_bidirectional(&mut near, &mut far).await.ok();
+    Ok(())
+}

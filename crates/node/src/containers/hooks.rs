@@ -1,0 +1,131 @@
+//! The commands that a service's start runs in its container: a release command, and a TCP service's `--ready`.
+
+use std::io;
+use std::time::Duration;
+
+use embermesh_core::input::StartFailure;
+use embermesh_engine::logs::{LineParser, LogSink, Stream};
+use embermesh_engine::service::NOT_READY;
+use embermesh_http::exec::{Command, Frame, PING_EVERY};
+use embermesh_types::service::{RELEASE_PREFIX, Service};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::start::Failure;
+use super::{Containers, LocalContainer};
+
+/// Within these bounds, the pause between two tries is a tenth of the time that they have taken.
+const LEAST_PAUSE: Duration = Duration::from_millis(20);
+const MOST_PAUSE: Duration = Duration::from_secs(1);
+/// How long a start is silent about a command that fails.
+const SILENCE: Duration = Duration::from_secs(3);
+
+#[derive(Debug)]
+struct Prefixed<'a>(&'a dyn LogSink);
+
+pub(super) fn command_of(service: &Service, line: &str) -> Command {
+    Command { words: service.words_of(line), terminal: None }
+}
+
+impl Containers {
+    /// The container has been started for that command.
+    pub(super) async fn release(
+        &self,
+        local: &LocalContainer,
+        command: &Command,
+        logs: &dyn LogSink,
+    ) -> Result<(), Failure> {
+        let patience = local.entry.service().and_then(|service| service.release_patience_ms());
+        let patience = Duration::from_millis(patience.unwrap_or_default());
+        let prefixed = Prefixed(logs);
+        let how = tokio::select! {
+            status = self.run_to_end(local, command, Some(&prefixed)) => match status {
+                Ok(0) => return Ok(()),
+                Ok(status) => format!("ended with status {status}"),
+                Err(error) => format!("was cut off: {}", local.end.get().cloned().unwrap_or(error.to_string())),
+            },
+            () = sleep(patience) => format!("did not end within {patience:?}; --release-timeout allows more"),
+        };
+        Err((StartFailure::Init, format!("Its release command {how}")))
+    }
+
+    pub(super) async fn await_ready_command(
+        &self,
+        local: &LocalContainer,
+        deadline: Instant,
+        logs: &dyn LogSink,
+    ) -> Result<(), Failure> {
+        let Some((service, line)) = local.entry.service().and_then(|it| Some((it, it.ready_command()?))) else {
+            return Ok(());
+        };
+        let (command, began) = (command_of(service, line), Instant::now());
+        let (mut obstacle, mut told) = ("its --ready command has not ended".to_owned(), String::new());
+        let tries = async {
+            loop {
+                obstacle = match self.run_to_end(local, &command, None).await {
+                    Ok(0) => return,
+                    Ok(status) => format!("its --ready command ends with status {status}"),
+                    Err(error) => format!("its --ready command can't be run: {error}"),
+                };
+                if told != obstacle && began.elapsed() >= SILENCE {
+                    logs.line(Stream::Stderr, None, &format!("{NOT_READY}{obstacle}"));
+                    told.clone_from(&obstacle);
+                }
+                sleep((began.elapsed() / 10).clamp(LEAST_PAUSE, MOST_PAUSE)).await;
+            }
+        };
+        let why = tokio::select! {
+            biased;
+            cause = local.end.wait() => format!("the container ended: {cause}"),
+            ready = timeout_at(deadline, tries) => match ready {
+                Ok(()) => return Ok(()),
+                Err(_) => "the program was not ready within its --start-timeout".to_owned(),
+            },
+        };
+        Err((StartFailure::Init, format!("Initialization has failed: {why}: {obstacle}")))
+    }
+
+    /// Returns the exit status. The command gets no input.
+    async fn run_to_end(
+        &self,
+        local: &LocalContainer,
+        command: &Command,
+        logs: Option<&dyn LogSink>,
+    ) -> io::Result<u8> {
+        let engine = self.engine.services().ok_or(io::ErrorKind::Unsupported)?;
+        let (mut reader, mut writer) =
+            tokio::io::split(engine.exec(&local.id, command).await.map_err(io::Error::other)?);
+        let ping = async {
+            Frame::InputEnd.write(&mut writer).await?;
+            loop {
+                sleep(PING_EVERY).await;
+                Frame::Ping.write(&mut writer).await?;
+            }
+        };
+        let [mut stdout, mut stderr] = [Stream::Stdout, Stream::Stderr].map(LineParser::new);
+        let read = async {
+            loop {
+                match (Frame::read(&mut reader).await?, logs) {
+                    (Frame::Stdout(bytes), Some(logs)) => stdout.feed(&bytes, logs),
+                    (Frame::Stderr(bytes), Some(logs)) => stderr.feed(&bytes, logs),
+                    (Frame::Exit(status), _) => return Ok(status),
+                    _ => {}
+                }
+            }
+        };
+        let status = tokio::select! {
+            status = read => status,
+            // What has arrived before a failed write may hold the exit status.
+            io::Result::Ok(status) = ping => Ok(status),
+        };
+        logs.into_iter().for_each(|logs| [&mut stdout, &mut stderr].into_iter().for_each(|lines| lines.finish(logs)));
+        status
+    }
+}
+
+impl LogSink for Prefixed<'_> {
+    fn line(&self, stream: Stream, _: Option<&str>, text: &str) {
+        self.0.line(stream, None, &format!("{RELEASE_PREFIX}{text}"));
+    }
+
+    fn end(&self, _: Stream, _: &str) {}
+}

@@ -1,0 +1,249 @@
+//! The path of a connection to a TCP service. It gets a slot as a request does, and its bytes go as a WebSocket's would.
+//!
+//! Its run ends as soon as the server has accepted it. From then on it belongs to the server's container, and no lease, age or
+//! silence ends it. The nodes at both ends tell their cores what it carries.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::pending;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use embermesh_core::{ContainerId, Input, NodeId};
+use embermesh_engine::EngineError;
+use embermesh_engine::network::internal::Connection;
+use embermesh_engine::service::{Body, BodyError};
+use embermesh_http::Stream;
+use embermesh_proto::v1;
+use http::Method;
+use http_body_util::BodyExt as _;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{sleep, timeout};
+
+use super::local::BUSY_PAUSE;
+use super::pump::{Sink, Tunnel};
+use super::seats::Seat;
+use super::slot::Slot;
+use super::sticky::Tokens;
+use super::wire::Sender;
+use super::{Errand, Error, Offer, Rest, Sent, Services};
+use crate::actions::registry::entity::Action;
+use crate::containers::LocalContainer;
+use crate::containers::traffic::{Attachment, Traffic};
+
+/// The pause after a failed accept, which is most likely for want of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// How long the last bytes of a client's container may take after its end.
+const LAST_BYTES: Duration = Duration::from_secs(5);
+/// How long a client may take to hear that its server has closed. An earlier drop would overtake that with a reset.
+const LINGER: Duration = Duration::from_secs(1);
+const NUDGE_PATIENCE: Duration = Duration::from_secs(2);
+
+/// A connection that its server has accepted. Dropping it resets it.
+pub(crate) struct Opened {
+    server: Tunnel,
+    /// At the server's node.
+    attachment: Option<Attachment>,
+    /// At the client's node, if the client is a container.
+    client: Option<Arc<Traffic>>,
+    _seat: Option<Seat>,
+}
+
+impl Services {
+    /// Serves the connections that one of this node's containers makes to the names of its namespace.
+    pub(crate) async fn serve_connections(self: &Arc<Self>, container: &str, listener: TcpListener) {
+        let Ok(client) = container.parse::<ContainerId>() else { return };
+        loop {
+            match listener.accept().await {
+                Ok((stream, _)) => self.context.lifecycle().for_one_call(self.clone().serve(client.clone(), stream)),
+                Err(_) => sleep(ACCEPT_PAUSE).await,
+            }
+        }
+    }
+
+    async fn serve(self: Arc<Self>, client: ContainerId, stream: TcpStream) {
+        let (Ok(SocketAddr::V4(named)), Ok(connection)) = (stream.local_addr(), Connection::new(stream)) else {
+            return;
+        };
+        let Some(local) = self.containers.get(client.number) else { return };
+        let open = async {
+            let service = self.actions.registry().tcp_service_at(&local.entry.namespace, *named.ip());
+            let service = service.ok_or_else(|| format!("{named} is no TCP service of this namespace"))?;
+            let address = service.internal_addr().unwrap_or_default();
+            if service.service().and_then(|service| service.port) != Some(named.port()) {
+                return Err(format!("the TCP service is at {address}, and not on port {}", named.port()));
+            }
+            let _seat = self.seats.take(&service.namespace).ok_or("the node has no room for more connections")?;
+            Box::pin(self.connect(&service, Some(client))).await.map_err(|error| format!("{address}: {error}"))
+        };
+        let opened = tokio::select! {
+            opened = open => opened,
+            () = after_end(Some(&local.traffic)) => return,
+        };
+        match opened {
+            Ok(opened) => {
+                drop(local);
+                opened.attend(Box::new(connection)).await;
+            }
+            Err(why) => {
+                local.traffic.note_bytes();
+                self.containers.tell(&local, &format!("a connection is reset: {why}"));
+            }
+        }
+    }
+
+    /// `client` is a container of this node.
+    pub(crate) async fn connect(
+        self: &Arc<Self>,
+        action: &Arc<Action>,
+        client: Option<ContainerId>,
+    ) -> Result<Opened, Error> {
+        let traffic = client.as_ref().and_then(|id| Some(self.watched(&self.containers.get(id.number)?.traffic)));
+        let ticket = self.admit(action, 0).await?;
+        let mut offer = Offer::of(Method::CONNECT, Errand::Connection { client });
+        let mut report = self.report(action, &mut offer.head);
+        let dispatched = self.dispatch(action, &offer, Tokens::default(), ticket.map(Arc::new), &mut report).await;
+        let (response, slot) = dispatched.inspect_err(|error| report.fail(error))?;
+        report.answer(response.status());
+        let Rest::Tunnel(server) = response.into_body() else { return Err(Error::no_service()) };
+        Ok(Opened { client: traffic, ..self.opened(server, slot) })
+    }
+
+    /// The connection has a slot in this node's container.
+    pub(super) async fn connect_to(&self, local: &LocalContainer) -> Sent {
+        let Some(engine) = self.containers.engine().services() else { return Ok(None) };
+        loop {
+            match engine.connect(&local.id).await {
+                Ok(connection) => return Ok(Some(Rest::upgrade(connection))),
+                Err(EngineError::Busy(_)) => sleep(BUSY_PAUSE).await,
+                Err(_) => {
+                    local.note_refusal();
+                    return Ok(None);
+                }
+            }
+        }
+    }
+
+    /// Ends the run.
+    pub(super) fn opened(self: &Arc<Self>, server: Tunnel, mut slot: Slot) -> Opened {
+        slot.attachment.iter().for_each(|attachment| drop(self.watched(&attachment.traffic)));
+        Opened { server, attachment: slot.attachment.take(), client: None, _seat: slot.seat.take() }
+    }
+
+    /// A server keeps a client waiting, and these containers are connected to it too.
+    pub(super) fn nudge_own(&self, clients: &[String]) {
+        let clients = clients.iter().filter_map(|client| client.parse::<ContainerId>().ok());
+        for client in clients.filter(|client| *client == self.context.identity().container_id(client.number)) {
+            self.context.step(Input::OthersWait { container: client.number });
+        }
+    }
+
+    fn watched(self: &Arc<Self>, traffic: &Arc<Traffic>) -> Arc<Traffic> {
+        let services = self.clone();
+        traffic.watch(&self.context, move |clients| services.nudge(clients));
+        traffic.clone()
+    }
+
+    /// A nudge that is lost is repeated, as long as the wait lasts.
+    fn nudge(&self, clients: BTreeSet<ContainerId>) {
+        let mut by_node = BTreeMap::<NodeId, Vec<String>>::new();
+        for client in clients {
+            by_node.entry(client.owner.clone()).or_default().push(client.to_string());
+        }
+        self.nudge_own(&by_node.remove(self.context.id()).unwrap_or_default());
+        for (node, others_wait) in by_node {
+            let Some(peer) = self.membership.peers().proxy_client(&node) else { continue };
+            let send = async move {
+                let (response, stream) = peer.open_stream().await.ok()?;
+                Sender(stream).message(&v1::ProxyRequest { others_wait, ..Default::default() }, Some(&[])).ok()?;
+                response.await.ok()
+            };
+            self.context.lifecycle().for_one_call(async move { drop(timeout(NUDGE_PATIENCE, send).await) });
+        }
+    }
+}
+
+impl Opened {
+    /// Returns when both directions have ended, or either end has broken.
+    pub(crate) async fn attend(self, client: Box<dyn Stream>) {
+        self.join(Tunnel::of(client)).await;
+    }
+
+    pub(super) async fn join(self, Tunnel { incoming: mut questions, outgoing: to_client }: Tunnel) {
+        let Self { server: Tunnel { incoming: mut answers, outgoing: to_server }, attachment, client, _seat } = self;
+        let (served, client) = (attachment.as_ref(), client.as_deref());
+        let note = |of_server: fn(&Attachment)| {
+            served.map(of_server);
+            client.map(Traffic::note_bytes);
+        };
+        let closing = async {
+            or_never(served).await.closing().await;
+            Ok(())
+        };
+        let ended = async {
+            let served = or_never(served).await;
+            served.traffic.ended().await;
+            if served.is_owed() { Err("the server has ended".into()) } else { Ok(()) }
+        };
+        let there = carry(&mut questions, to_server, || note(Attachment::note_question), closing);
+        let back = carry(&mut answers, to_client, || note(Attachment::note_answer), ended);
+        let is_whole = tokio::select! {
+            biased;
+            both = futures::future::try_join(there, back) => both.is_ok(),
+            () = after_end(client) => false,
+        };
+        drop(attachment);
+        if is_whole {
+            timeout(LINGER, async { while let Some(Ok(_)) = questions.frame().await {} }).await.ok();
+        } else {
+            // Each end has to hear of the reset.
+            client.map(Traffic::note_bytes);
+        }
+    }
+}
+
+/// Passes one direction on, up to its end or to `stop`. A sink that breaks is no error, since its last words may still come.
+async fn carry(
+    source: &mut Body,
+    mut sink: Sink,
+    note: impl Fn(),
+    stop: impl Future<Output = Result<(), BodyError>>,
+) -> Result<(), BodyError> {
+    let copy = async {
+        loop {
+            let frame = tokio::select! {
+                biased;
+                frame = source.frame() => frame,
+                () = sink.closed() => return Ok(false),
+            };
+            note();
+            let Some(frame) = frame.transpose()? else { return Ok(true) };
+            if let Ok(data) = frame.into_data()
+                && sink.send(data).await.is_err()
+            {
+                return Ok::<_, BodyError>(false);
+            }
+        }
+    };
+    let is_open = tokio::select! {
+        biased;
+        is_open = copy => is_open?,
+        stopped = stop => stopped.map(|()| true)?,
+    };
+    if is_open {
+        sink.finish(None).await.ok();
+    }
+    Ok(())
+}
+
+async fn after_end(client: Option<&Traffic>) {
+    or_never(client).await.ended().await;
+    sleep(LAST_BYTES).await;
+}
+
+async fn or_never<T>(value: Option<T>) -> T {
+    match value {
+        Some(value) => value,
+        None => pending().await,
+    }
+}
