@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 
 use super::{DEPLOY, Site};
-use crate::support::{Plan, expect_words};
+use crate::support::{Background, Plan, expect_words, until};
 
 const MIGRATE: &str = r#"--volume --release 'echo "to $VERSION" | tee -a $EMBERMESH_VOLUME/schema; exit ${STATUS:-0}'"#;
 
@@ -57,4 +57,15 @@ fn the_output_shows_while_the_command_runs_and_the_old_version_serves() {
     assert!(deploy.wait().unwrap().success());
     assert_eq!(site.about(2, "/")["greeting"], "new");
     assert_eq!(site.user.types(0, "cat gate.log"), "begun\n");
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_deployment_is_refused_while_the_command_of_an_interrupted_one_runs() {
+    let site = Site::start(Plan::nodes(1));
+    let deploy = format!("{DEPLOY} --release 'echo waiting; sleep 999'");
+    let interrupted = Background::start(&mut site.user.shell(&format!("exec {deploy} > said 2>&1")));
+    until("the command runs", || site.user.types(0, "cat said || true").contains("release: waiting"));
+    drop(interrupted);
+    expect_words(&site.user.types(4, &deploy), &["an earlier deployment is still under way"]);
 }

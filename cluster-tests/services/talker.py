@@ -28,6 +28,11 @@ class Talk(socketserver.StreamRequestHandler):
             if verb == "sleep":
                 print("sleeping")
                 time.sleep(float(rest))
+            elif verb == "drip":
+                print("dripping", rest)
+                for _ in range(int(rest)):
+                    self.say("drop")
+                    time.sleep(0.1)
             elif verb == "later":
                 threading.Timer(float(rest), self.say, ["news"]).start()
             elif verb == "lock":
@@ -75,6 +80,13 @@ class App(http.server.BaseHTTPRequestHandler):
     def once(self, line):
         return Connection().ask(line)
 
+    def collect(self, drops):
+        connection = Connection()
+        line = connection.ask(f"drip {drops}")
+        while line == "drop":
+            line = connection.hear()
+        return line
+
     def upload(self, size):
         connection = Connection()
         connection.socket.sendall(b"count\n" + bytes(int(size)))
@@ -94,7 +106,14 @@ class App(http.server.BaseHTTPRequestHandler):
         return "locked"
 
 
-signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
+def finish(*_):
+    """A client's last job may take a while."""
+    if seconds := os.environ.get("LAST_JOB"):
+        print("the last job:", App.pooled.ask(f"sleep {seconds}"), flush=True)
+    os._exit(0)
+
+
+signal.signal(signal.SIGTERM, finish)
 if sys.argv[1:] == ["client"]:
     http.server.ThreadingHTTPServer(("", int(os.environ["PORT"])), App).serve_forever()
 time.sleep(float(os.environ.get("DELAY", "0")))

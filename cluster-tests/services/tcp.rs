@@ -133,6 +133,31 @@ fn an_update_lets_the_server_answer_and_then_closes_its_connections_cleanly() {
 
 #[test]
 #[ignore = "needs Python and root"]
+fn an_update_waits_for_an_answer_that_is_under_way_and_resets_one_that_takes_too_long() {
+    let site = Site::of_talkers(Plan::nodes(1), "");
+    thread::scope(|scope| {
+        let site = &site;
+        let [short, endless] = [25, 9_999].map(|drops| scope.spawn(move || site.get(&format!("/collect/{drops}"))));
+        site.await_log("db", "dripping 25");
+        site.await_log("db", "dripping 9999");
+        site.user.types(0, &format!("{DB} --env VERSION=2"));
+        expect_words(&short.join().unwrap(), &["drip done"]);
+        assert_eq!(endless.join().unwrap(), "ConnectionResetError");
+    });
+}
+
+#[test]
+#[ignore = "needs Python and root"]
+fn a_client_keeps_its_connections_while_it_stops() {
+    let site = Site::of_talkers(Plan::nodes(1), "");
+    site.user.types(0, &format!("{CLIENT} --env LAST_JOB=6"));
+    site.get("/ask/ping");
+    site.user.types(0, &format!("{CLIENT} --env VERSION=2"));
+    site.await_log("web", "the last job: sleep done");
+}
+
+#[test]
+#[ignore = "needs Python and root"]
 fn the_loss_of_the_servers_node_resets_its_connections() {
     let mut site = Site::of_talkers(Plan::nodes(2), "");
     site.get("/ask/ping");
@@ -177,7 +202,7 @@ fn only_the_containers_of_its_namespace_reach_a_tcp_service_confined_or_not() {
         );
         expect_words(
             &site.user.types(1, &format!("embermesh invoke /other/call -p host {address}")),
-            &["ConnectionResetError"],
+            &["Connection reset"],
         );
         assert!(
             !site

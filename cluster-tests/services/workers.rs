@@ -79,6 +79,15 @@ fn a_worker_that_ends_starts_again_and_one_that_ends_at_once_is_not_deployed() {
 
 #[test]
 #[ignore = "needs Python"]
+fn more_workers_than_a_namespace_may_have_containers_are_refused() {
+    let site = Site::start(Plan::nodes(1));
+    site.user.types(0, "embermesh limits set guest --containers 2");
+    let said = site.user.types(1, "embermesh deploy web --worker --run 'sleep 999' --instances 3");
+    expect_words(&said, &["containers", "3"]);
+}
+
+#[test]
+#[ignore = "needs Python"]
 fn a_worker_takes_the_procfiles_line_and_the_variables_of_its_servers_file() {
     let site = Site::start(Plan::nodes(1));
     site.user.saves(

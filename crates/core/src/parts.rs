@@ -1,5 +1,5 @@
 //! The parts of a node's state. Each has private fields, keeps its own indexes, and calls neither the node nor another
-//! part. The rules that span parts are in `node`. docs/internals/architecture.md lists what each part owns.
+//! part. The rules that span parts are in `node`.
 
 pub(crate) mod absences;
 pub(crate) mod backlog;

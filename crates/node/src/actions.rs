@@ -91,6 +91,10 @@ pub enum ActionError {
         "no node could try the new revision, so nothing was changed: {0}. `action update` and `action rollback --force` need no trial"
     )]
     NotTried(String),
+    #[error(
+        "the release command of an earlier deployment is still under way: `action logs` shows it; deploy again after its end"
+    )]
+    Releasing,
     #[error("the change was aborted: this node is going down")]
     GoingDown,
 }

@@ -53,6 +53,7 @@ const INTENT_PATIENCE: Duration = Duration::from_secs(30);
 /// What operators ask of this node, and what it shows them.
 pub(crate) struct Operations {
     departure: Departure,
+    releases: deploy::Releases,
     usage: UsageBook,
     faults: Option<Arc<Faults>>,
     events: Arc<Events>,
@@ -101,6 +102,7 @@ impl Operations {
     ) -> Self {
         Self {
             departure: Departure::default(),
+            releases: deploy::Releases::default(),
             usage: UsageBook::new(context.identity().data_dir()),
             faults,
             events,

@@ -31,7 +31,7 @@ use super::cgroups::Cgroup;
 use crate::service::server::Reached;
 
 /// An agent adopts only containers of its own version. It covers this protocol, the record and the proxy's requests.
-pub(super) const VERSION: u32 = 1;
+pub(super) const VERSION: u32 = 2;
 /// Ends the name of the socket on which a supervisor awaits the next agent.
 pub(super) const EXTENSION: &str = "supervisor";
 

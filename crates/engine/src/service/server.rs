@@ -319,8 +319,11 @@ impl Server {
         processes: impl Fn() -> Vec<i32> + Send + 'static,
     ) -> Result<SocketAddr, Unready> {
         let listeners = self.listeners(place, processes).await?;
-        let is_plain_image = self.settings.run.is_none() && self.settings.image_run.is_none();
-        if is_plain_image && listeners.iter().all(|listener| listener.ip().is_loopback()) {
+        let keeps_entry_point = self.settings.image_run.as_ref().is_none_or(|run| run.trim_start().starts_with('-'));
+        if self.settings.run.is_none()
+            && keeps_entry_point
+            && listeners.iter().all(|listener| listener.ip().is_loopback())
+        {
             let why = "it listens only on localhost, as images do while they set their data up".to_owned();
             return Err(Unready { why, is_wrong: false });
         }

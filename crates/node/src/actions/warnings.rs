@@ -11,7 +11,7 @@ use embermesh_types::{labels, name};
 use super::registry::{ActionChange, RegistryError};
 use super::{ActionError, Actions, variables};
 use crate::actions::registry::entity::Action;
-use crate::peers::About;
+use crate::peers::{About, Peer};
 
 /// A message names at most this many nodes.
 const MOST_NAMED: usize = 8;
@@ -32,7 +32,8 @@ impl Actions {
     pub(super) fn check_older_nodes(&self, change: &ActionChange, before: Option<&Action>) -> Result<(), ActionError> {
         let service = change.service.as_ref().or_else(|| Some(change.restores.as_ref()?.service()?));
         let is_news = service.is_some_and(Service::needs_workloads) && before.is_some_and(|it| !it.needs_workloads());
-        match self.unaware(|about| about.has_workloads).filter(|_| is_news) {
+        // One that is down now would run it after its return.
+        match self.peers_named(|peer| is_news && !peer.about.has_workloads) {
             Some(names) => Err(RegistryError::BadService(format!(
                 "the version of {names} knows no --tcp, --worker, --always-on or --release, and would go on running its earlier revision: upgrade first, or delete the action"
             ))
@@ -116,8 +117,12 @@ impl Actions {
 
     /// Names the live peers that lack something.
     fn unaware(&self, is_known: fn(&About) -> bool) -> Option<String> {
-        let older = self.membership.peers().folders(|peer| peer.live && !is_known(&peer.about));
-        (!older.is_empty()).then(|| first_few(older.keys().map(ToString::to_string).collect()))
+        self.peers_named(|peer| peer.live && !is_known(&peer.about))
+    }
+
+    fn peers_named(&self, choose: impl Fn(&Peer) -> bool) -> Option<String> {
+        let chosen = self.membership.peers().folders(choose);
+        (!chosen.is_empty()).then(|| first_few(chosen.keys().map(ToString::to_string).collect()))
     }
 
     fn unreached(&self, what: &str, is_known: fn(&About) -> bool) -> Option<String> {

@@ -337,6 +337,7 @@ fn action_status(error: &ActionError) -> StatusCode {
         ActionError::Code(_) => StatusCode::INTERNAL_SERVER_ERROR,
         ActionError::Unsupported(_) | ActionError::BadCode(_) | ActionError::FitsNoNode(_) => StatusCode::BAD_REQUEST,
         ActionError::TrialFailed { .. } => StatusCode::UNPROCESSABLE_ENTITY,
+        ActionError::Releasing => StatusCode::CONFLICT,
         ActionError::NotTried(_) | ActionError::GoingDown => StatusCode::SERVICE_UNAVAILABLE,
     }
 }

@@ -17,6 +17,8 @@ use crate::context::Context;
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 /// A client that has waited for so many reports may be waiting for another's lock. The others are told as often.
 const LONG_WAIT: u32 = 4;
+/// A server that has sent bytes so lately may be in the middle of an answer.
+const ANSWERING_US: u64 = 500_000;
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 /// How long a removal waits for the connections to be closed.
 const CLOSING: Duration = Duration::from_secs(1);
@@ -39,6 +41,8 @@ pub(crate) struct Traffic {
     /// The connections to its server, by their addresses in memory.
     links: Mutex<HashMap<usize, Arc<Link>>>,
     retires: CancellationToken,
+    /// Its server is about to be stopped. The connections that it has made itself last until it `ends`.
+    closes: CancellationToken,
     ends: CancellationToken,
 }
 
@@ -47,6 +51,8 @@ struct Link {
     client: Option<ContainerId>,
     /// 0 if the server has had the last word. Otherwise it rises with each report.
     waits: AtomicU32,
+    /// From `began` to the server's last bytes.
+    answered_us: AtomicU64,
 }
 
 /// A connection's place in its server's container. Dropping it frees the slot.
@@ -58,6 +64,7 @@ pub(crate) struct Attachment {
 
 impl Traffic {
     pub(super) fn of(container: u64) -> Arc<Self> {
+        let ends = CancellationToken::new();
         Arc::new(Self {
             container,
             began: Instant::now(),
@@ -70,20 +77,19 @@ impl Traffic {
             is_watched: AtomicBool::default(),
             links: Mutex::default(),
             retires: CancellationToken::new(),
-            ends: CancellationToken::new(),
+            closes: ends.child_token(),
+            ends,
         })
     }
 
     /// Comes before the bytes are passed on, since a paused reader may have no room for them.
     pub(crate) fn note_bytes(&self) {
-        if self.moved_us.swap(self.age_us().max(1), AcqRel) == 0 {
-            self.news.notify_one();
-        }
+        self.note_bytes_at(self.age_us());
     }
 
     /// Has to be called while a run holds a slot.
     pub(crate) fn attach(self: &Arc<Self>, client: Option<ContainerId>, context: &Arc<Context>) -> Attachment {
-        let link = Arc::new(Link { client, waits: AtomicU32::default() });
+        let link = Arc::new(Link { client, waits: AtomicU32::default(), answered_us: AtomicU64::default() });
         self.links.lock().insert(Arc::as_ptr(&link).addr(), link.clone());
         context.step(Input::ConnectionOpened { container: self.container });
         Attachment { traffic: self.clone(), link, context: context.clone() }
@@ -122,7 +128,7 @@ impl Traffic {
 
     /// A server may wait for its clients to leave before it exits.
     pub(super) async fn close_all(&self) {
-        self.end();
+        self.closes.cancel();
         let closed = async {
             while !self.links.lock().is_empty() {
                 sleep(LOOK_EVERY).await;
@@ -151,14 +157,20 @@ impl Traffic {
             if has_moved || traffic != told {
                 context.step(Input::TrafficSeen { container: self.container, traffic });
             }
-            told = input::Traffic { moved_ago_us: None, ..traffic };
+            told = traffic;
             let is_throttled = has_moved && !self.is_paused.load(Acquire);
             tokio::select! {
                 biased;
                 () = self.news.notified(), if !is_throttled => {}
                 () = self.urgency.notified(), if is_throttled => {}
-                () = sleep_until(due), if has_moved || traffic != input::Traffic::default() => {}
+                () = sleep_until(due), if traffic != input::Traffic::default() => {}
             }
+        }
+    }
+
+    fn note_bytes_at(&self, age_us: u64) {
+        if self.moved_us.swap(age_us.max(1), AcqRel) == 0 {
+            self.news.notify_one();
         }
     }
 
@@ -206,23 +218,27 @@ impl Attachment {
     }
 
     pub(crate) fn note_answer(&self) {
+        let age_us = self.traffic.age_us();
         self.link.waits.store(0, Relaxed);
-        self.traffic.note_bytes();
+        self.link.answered_us.store(age_us, Relaxed);
+        self.traffic.note_bytes_at(age_us);
     }
 
-    pub(crate) fn is_owed(&self) -> bool {
-        self.link.is_owed()
+    /// Returns when the server is about to be stopped, with whether that breaks an exchange off.
+    pub(crate) async fn closed(&self) -> bool {
+        self.traffic.closes.cancelled().await;
+        self.link.is_owed() || self.traffic.age_us() < self.link.answered_us.load(Relaxed) + ANSWERING_US
     }
 
     /// Returns when the server should get no more of the client's bytes.
     pub(crate) async fn closing(&self) {
         let answered = async {
             self.traffic.retires.cancelled().await;
-            while self.is_owed() {
+            while self.link.is_owed() {
                 sleep(LOOK_EVERY).await;
             }
         };
-        self.traffic.ends.run_until_cancelled(answered).await;
+        self.traffic.closes.run_until_cancelled(answered).await;
     }
 }
 

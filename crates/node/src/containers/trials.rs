@@ -22,7 +22,7 @@ const MOST_WAITING: usize = 64;
 const LEAST_BYTES_PER_SECOND: u64 = 100_000;
 const CUT_OFF: &str = "Its release command was cut off: its container has ended";
 
-/// An error says why this node could not find out whether the code loads.
+/// An error says why this node could not find out whether the code loads. No release command has run then.
 pub(crate) type Verdict = Result<TrialReply, String>;
 
 #[derive(Default)]
@@ -47,7 +47,7 @@ struct Release {
     turn: Option<Turn>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
     Pending,
     Begun,
@@ -103,7 +103,9 @@ impl Containers {
         }
         Box::pin(self.prepare_undo(&entry)).await;
         let verdict = self.run_trial(entry.clone(), spec, None, containers).await;
-        Box::pin(self.conclude_undo(&entry, verdict)).await
+        let may_have_run = releases && verdict.is_ok();
+        let verdict = Box::pin(self.conclude_undo(&entry, verdict)).await;
+        if may_have_run { as_failure(verdict) } else { verdict }
     }
 
     pub(super) async fn run_trial(
@@ -134,8 +136,9 @@ impl Containers {
         tokio::select! {
             verdict = verdict => verdict.unwrap_or_else(|_| Err("the trial ended without a verdict".to_owned())),
             () = self.context.lifecycle().stopped() => {
+                let verdict = self.trials.conclude(&trial, Err("the node is going down".to_owned()));
                 self.context.step(Input::TrialCancelled { trial });
-                Err("the node is going down".to_owned())
+                verdict
             }
         }
     }
@@ -237,9 +240,20 @@ impl Trials {
         self.lock().get_mut(trial)?.failures.remove(&container)
     }
 
+    /// No release command begins afterwards. If one has, no other node may try.
+    fn conclude(&self, trial: &ActionId, verdict: Verdict) -> Verdict {
+        let has_begun = self.with_release(trial, |release| {
+            let has_begun = release.stage != Stage::Pending;
+            release.turn = None;
+            release.stage = release.stage.max(Stage::Begun);
+            has_begun
+        });
+        if has_begun == Some(true) { as_failure(verdict) } else { verdict }
+    }
+
     /// Only the first verdict counts.
     fn answer(&self, trial: &ActionId, verdict: Verdict) {
-        self.with_release(trial, |release| release.turn = None);
+        let verdict = self.conclude(trial, verdict);
         if let Some(waiting) = self.lock().get_mut(trial).and_then(|trial| trial.verdict.take()) {
             waiting.send(verdict).ok();
         }
@@ -267,4 +281,9 @@ impl Trials {
     fn lock(&self) -> MutexGuard<'_, HashMap<ActionId, Trial>> {
         self.0.lock()
     }
+}
+
+/// Makes the verdict one after which no other node tries.
+pub(crate) fn as_failure(verdict: Verdict) -> Verdict {
+    verdict.or_else(|error| Ok(TrialReply { error, ..TrialReply::default() }))
 }

@@ -163,7 +163,8 @@ impl Mesh for Service {
             .try_revision(action, request.get_ref().containers, request.get_ref().releases)
             .await
             .map(Response::new)
-            .map_err(Status::unavailable)
+            // A broken link has other codes.
+            .map_err(Status::aborted)
     }
 
     async fn logs(&self, request: Request<v1::LogsRequest>) -> Reply<v1::LogsReply> {

@@ -1,25 +1,27 @@
 //! A deployment tries a draft on one node, and publishes it only if its code has loaded there. Meanwhile the nodes start
 //! the successors of the containers that are in use.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use embermesh_core::NodeId;
+use embermesh_core::{ActionId, NodeId};
 use embermesh_host::detached::Detached;
 use embermesh_proto::v1;
 use embermesh_types::deploy_api::Deployed;
 use embermesh_types::service::Workload;
 use futures::FutureExt as _;
-use futures::future::join_all;
+use futures::future::{join_all, ready};
+use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
+use tonic::Code;
 
 use super::Operations;
 use super::remote::CALL_TIMEOUT;
 use crate::actions::ActionError;
 use crate::actions::registry::entity::{Action, Entity};
 use crate::actions::registry::{Draft, wire};
-use crate::containers::trials::Verdict;
+use crate::containers::trials::{Verdict, as_failure};
 
 const MOST_NODES: usize = 3;
 
@@ -35,6 +37,21 @@ pub(crate) enum Trial {
 struct Published {
     entry: Arc<Action>,
     warning: Option<String>,
+}
+
+/// The services that this node is deploying with their release commands.
+#[derive(Default)]
+pub(super) struct Releases(Mutex<HashSet<ActionId>>);
+
+struct Releasing {
+    operations: Arc<Operations>,
+    service: ActionId,
+}
+
+impl Drop for Releasing {
+    fn drop(&mut self) {
+        self.operations.releases.0.lock().remove(&self.service);
+    }
 }
 
 impl Operations {
@@ -76,8 +93,10 @@ impl Operations {
     async fn try_and_publish(self: &Arc<Self>, draft: Draft, trial: Trial) -> Result<Published, ActionError> {
         let is_switch = self.containers.switches_from(&draft.entry).is_some();
         let releases = trial == Trial::WithRelease && draft.entry.service().is_some_and(|it| it.release.is_some());
+        let releasing = releases.then(|| self.begin_release(&draft.entry)).transpose()?;
         let operations = self.clone();
         let deployment = Box::pin(async move {
+            let _releasing = releasing;
             // Nobody is served from a switch's trial until the publication, so that must not wait for copies.
             if is_switch {
                 operations.actions.spread_code(&draft.entry).await;
@@ -99,6 +118,15 @@ impl Operations {
         if is_switch || releases { Detached::new(deployment).await } else { deployment.await }
     }
 
+    /// A user who has interrupted a deployment tries again while its migration still runs.
+    fn begin_release(self: &Arc<Self>, entry: &Action) -> Result<Releasing, ActionError> {
+        let service = ActionId::new(&entry.namespace, &entry.name);
+        if !self.releases.0.lock().insert(service.clone()) {
+            return Err(ActionError::Releasing);
+        }
+        Ok(Releasing { operations: self.clone(), service })
+    }
+
     /// Returns the node on which the code has loaded, once the successors are ready or the start timeout has passed.
     async fn try_somewhere(
         &self,
@@ -109,24 +137,24 @@ impl Operations {
         self.containers.measure_bundles(entry).await;
         let catalog = self.actions.catalog();
         let (spec, old) = (catalog.spec(entry), before.map(|before| catalog.spec(before)));
-        let nodes = self.trial_nodes(entry);
-        let plan =
-            nodes.first().map(|first| self.context.driver().look(|core| core.trial_plan(old.as_deref(), &spec, first)));
-        let plan = plan.filter(|plan| plan.values().sum::<u32>() > 1).unwrap_or_default();
-        let trial = |node: &NodeId, releases: bool| {
-            let (node, containers) = (node.clone(), plan.get(node).copied().unwrap_or(0));
-            async move { self.try_on(&node, entry, containers, releases).await }.boxed().shared()
+        let mut nodes = self.trial_nodes(entry);
+        let plan_for = |first: &NodeId| {
+            let plan = self.context.driver().look(|core| core.trial_plan(old.as_deref(), &spec, first));
+            if plan.values().sum::<u32>() > 1 { plan } else { BTreeMap::new() }
         };
-        let mut planned = BTreeMap::from_iter(plan.keys().map(|node| (node.clone(), trial(node, false))));
-        // No other node tries, since the command may have run, and none starts before it has.
-        if let Some(first) = nodes.first().filter(|_| releases) {
-            let released = trial(first, true);
-            let reply = released.clone().await.unwrap_or_else(|error| v1::TrialReply { error, ..Default::default() });
-            if !reply.error.is_empty() {
-                return Err(failed_release(entry, first.clone(), reply));
-            }
-            planned.insert(first.clone(), released);
+        let mut released = None;
+        if releases && !nodes.is_empty() {
+            let (node, reply) = self.release_somewhere(entry, &nodes, plan_for).await?;
+            nodes = vec![node.clone()];
+            released = Some((node, ready(Ok(reply)).boxed().shared()));
         }
+        let plan = nodes.first().map(plan_for).unwrap_or_default();
+        let trial = |node: &NodeId| {
+            let (node, containers) = (node.clone(), plan.get(node).copied().unwrap_or(0));
+            async move { self.try_on(&node, entry, containers, false).await }.boxed().shared()
+        };
+        let mut planned = BTreeMap::from_iter(plan.keys().map(|node| (node.clone(), trial(node))));
+        planned.extend(released);
         let successors = timeout(
             Duration::from_millis(entry.start_timeout_ms()),
             join_all(Vec::from_iter(planned.values().cloned())),
@@ -137,7 +165,7 @@ impl Operations {
                 None => self.actions.obstacles(entry),
             };
             for node in nodes.into_iter().take(MOST_NODES) {
-                match planned.get(&node).cloned().unwrap_or_else(|| trial(&node, false)).await {
+                match planned.get(&node).cloned().unwrap_or_else(|| trial(&node)).await {
                     Ok(reply) if reply.error.is_empty() => return Ok((node, reply)),
                     Ok(reply) => return Err(failed_trial(entry, node, reply)),
                     Err(why) => obstacles.push(format!("on {node}, {why}")),
@@ -149,6 +177,25 @@ impl Operations {
             Err(ActionError::NotTried(obstacles.join("; ")))
         };
         Ok(tokio::try_join!(tried, successors.map(Ok))?.0)
+    }
+
+    /// Runs the release command and the first start. The next node tries only if the command has certainly not run.
+    async fn release_somewhere(
+        &self,
+        entry: &Arc<Action>,
+        nodes: &[NodeId],
+        plan_for: impl Fn(&NodeId) -> BTreeMap<NodeId, u32>,
+    ) -> Result<(NodeId, v1::TrialReply), ActionError> {
+        let mut obstacles = Vec::new();
+        for node in nodes.iter().take(MOST_NODES) {
+            let containers = plan_for(node).get(node).copied().unwrap_or(0);
+            match self.try_on(node, entry, containers, true).await {
+                Ok(reply) if reply.error.is_empty() => return Ok((node.clone(), reply)),
+                Ok(reply) => return Err(failed_release(entry, node.clone(), reply)),
+                Err(why) => obstacles.push(format!("on {node}, {why}")),
+            }
+        }
+        Err(ActionError::NotTried(obstacles.join("; ")))
     }
 
     /// The best first.
@@ -166,11 +213,17 @@ impl Operations {
         }
         let request = v1::TrialRequest { entry: wire::encode(&Entity::Action(entry.clone())), containers, releases };
         let mut client = self.membership.peers().client_for(node, request.entry.len()).ok_or("the node is gone")?;
-        let reply = tokio::select! {
-            reply = timeout(self.containers.revision_patience(entry) + CALL_TIMEOUT, client.trial(request)) => reply,
-            () = self.loss_of(node), if entry.has_bundle() || entry.volume().is_some() || releases => return Err("the node is gone".to_owned()),
+        let is_long = entry.has_bundle() || entry.volume().is_some() || releases;
+        let unknown = tokio::select! {
+            reply = timeout(self.containers.revision_patience(entry) + CALL_TIMEOUT, client.trial(request)) => match reply {
+                Ok(Ok(reply)) => return Ok(reply.into_inner()),
+                Ok(Err(status)) if status.code() == Code::Aborted => return Err(status.message().to_owned()),
+                Ok(Err(status)) => Err(status.message().to_owned()),
+                Err(_) => Err("the node did not answer".to_owned()),
+            },
+            () = self.loss_of(node), if is_long => Err("the node is gone".to_owned()),
         };
-        Ok(reply.map_err(|_| "the node did not answer")?.map_err(|status| status.message().to_owned())?.into_inner())
+        if releases { as_failure(unknown) } else { unknown }
     }
 
     /// A host that loses its power closes no connection, and the patience for a bundle or a volume is long.

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,6 +39,7 @@ const LAST_BYTES: Duration = Duration::from_secs(5);
 /// How long a client may take to hear that its server has closed. An earlier drop would overtake that with a reset.
 const LINGER: Duration = Duration::from_secs(1);
 const NUDGE_PATIENCE: Duration = Duration::from_secs(2);
+const CUT_OFF: &str = "the server has ended in the middle of an exchange";
 
 /// A connection that its server has accepted. Dropping it resets it.
 pub(crate) struct Opened {
@@ -180,11 +182,7 @@ impl Opened {
             or_never(served).await.closing().await;
             Ok(())
         };
-        let ended = async {
-            let served = or_never(served).await;
-            served.traffic.ended().await;
-            if served.is_owed() { Err("the server has ended".into()) } else { Ok(()) }
-        };
+        let ended = async { if or_never(served).await.closed().await { Err(CUT_OFF.into()) } else { Ok(()) } };
         let there = carry(&mut questions, to_server, || note(Attachment::note_question), closing);
         let back = carry(&mut answers, to_client, || note(Attachment::note_answer), ended);
         let is_whole = tokio::select! {
@@ -209,30 +207,24 @@ async fn carry(
     note: impl Fn(),
     stop: impl Future<Output = Result<(), BodyError>>,
 ) -> Result<(), BodyError> {
-    let copy = async {
-        loop {
-            let frame = tokio::select! {
-                biased;
-                frame = source.frame() => frame,
-                () = sink.closed() => return Ok(false),
-            };
-            note();
-            let Some(frame) = frame.transpose()? else { return Ok(true) };
-            if let Ok(data) = frame.into_data()
-                && sink.send(data).await.is_err()
-            {
-                return Ok::<_, BodyError>(false);
-            }
+    let mut stop = pin!(stop);
+    loop {
+        let frame = tokio::select! {
+            biased;
+            frame = source.frame() => frame,
+            () = sink.closed() => return Ok(()),
+            stopped = &mut stop => break stopped?,
+        };
+        note();
+        let Some(frame) = frame.transpose()? else { break };
+        let Ok(data) = frame.into_data() else { continue };
+        tokio::select! {
+            biased;
+            sent = sink.send(data) => if sent.is_err() { return Ok(()) },
+            _ = &mut stop => return Err(CUT_OFF.into()),
         }
-    };
-    let is_open = tokio::select! {
-        biased;
-        is_open = copy => is_open?,
-        stopped = stop => stopped.map(|()| true)?,
-    };
-    if is_open {
-        sink.finish(None).await.ok();
     }
+    sink.finish(None).await.ok();
     Ok(())
 }
 

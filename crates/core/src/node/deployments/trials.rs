@@ -44,7 +44,9 @@ impl Node {
     /// Whether a trial should give its place back: calls of its action have waited for it for half of their patience, and no
     /// container is in sight for them.
     fn is_held_up(&self, trial: &ActionId) -> bool {
-        let Some((_, tried)) = self.actions.get(trial).and_then(|action| action.staying(&self.pool).next()) else {
+        // A migration must not be cut off.
+        let yields = self.actions.get(trial).filter(|action| action.spec.constraints.release_us.is_none());
+        let Some((_, tried)) = yields.and_then(|action| action.staying(&self.pool).next()) else {
             return false;
         };
         let Some(action) = self.actions.get(&trial.published()).filter(|it| it.switch.is_none()) else { return false };

@@ -42,7 +42,7 @@ impl Node {
     pub(in crate::node) fn handle_traffic(&mut self, number: u64, Traffic { moved_ago_us, was_asked, owes }: Traffic) {
         let Some(container) = self.pool.get(number) else { return };
         let is_paused = matches!(container.state(), Lifecycle::Pausing | Lifecycle::Paused);
-        let is_serving = container.connections > 0 && (owes || was_asked);
+        let is_serving = container.connections > 0 && (owes || was_asked || moved_ago_us.is_some());
         // A client's bytes before the end of a run belong to that run.
         let moved_at = moved_ago_us.map(|us| self.now - us).filter(|at| was_asked || *at > container.work.0.asked_at);
         if let Some(at) = moved_at {
@@ -66,7 +66,11 @@ impl Node {
     pub(in crate::node) fn has_conversation(&self, container: &Container) -> bool {
         let work = &container.work.0;
         let was_cut_off = work.talked_at > Time::default() && work.paused_at.since(work.talked_at) < HANDLING_US;
-        self.drain.is_none() && (work.call.is_some() || ((work.is_serving || was_cut_off) && self.may_nap(container)))
+        let wants_nap = work.call.is_some() || ((work.is_serving || was_cut_off) && self.may_nap(container));
+        match work.call {
+            Some(Call::Bytes) => !self.drains(&container.action),
+            _ => wants_nap && self.drain.is_none(),
+        }
     }
 
     fn may_nap(&self, container: &Container) -> bool {

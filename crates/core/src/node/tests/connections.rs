@@ -135,3 +135,16 @@ fn a_server_that_retires_gets_five_seconds_for_its_answers_and_goes_with_its_las
         assert!(removes(&out, container));
     }
 }
+
+#[test]
+fn bytes_resume_a_server_while_its_node_waits_to_restart() {
+    let (mut rig, spec, container) = Rig::with_connection(80);
+    rig.seconds_awake(container);
+    let client = Arc::new(ActionSpec { action: ActionId::new("guest", "client"), ..ActionSpec::clone(&spec) });
+    let other = started(&rig.invoke(2, &client)).unwrap();
+    rig.comes_up(other);
+    rig.pass(5 * SECOND);
+    rig.step(Input::HandOverRequested { deadline_us: 30 * SECOND, with_services: true });
+    assert!(rig.node.holds_restart_up());
+    assert!(resumes(&rig.sees(container, QUESTION), container));
+}

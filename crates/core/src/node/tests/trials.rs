@@ -123,6 +123,18 @@ fn a_trial_gives_its_memory_back_to_a_call_of_the_old_revision() {
 }
 
 #[test]
+fn a_release_command_keeps_its_memory_against_a_call_of_the_old_revision() {
+    let mut rig = Rig::with(Config { memory_mb: 256, ..Config::default() });
+    let mut new = newer(&spec(1));
+    Arc::make_mut(&mut new).constraints.release_us = Some(300 * SECOND);
+    let container = started(&rig.step(Input::TrialBegan { spec: new, containers: 1 })).unwrap();
+    rig.created(container);
+    rig.invoke(1, &spec(1));
+    assert_eq!(lapses(&rig.pass(60 * SECOND)), []);
+    assert_eq!(rig.state(container), Some(Lifecycle::Initializing));
+}
+
+#[test]
 fn a_trial_that_has_passed_does_not_lapse() {
     let mut rig = Rig::new();
     trial(&mut rig, &spec(1));

@@ -20,7 +20,7 @@ use crate::service::server::{Reached, Server};
 use crate::{ContainerSpec, EngineError, MOST_EPOCHS};
 
 /// An agent adopts only services of its own version. It covers the record and the warden's protocol.
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
 /// Docker's log is read from so long before the absence began, since the last agent may have lagged.
 const OVERLAP_MS: u64 = 1000;
 const MOST_MISSED_LINES: &str = "1000";

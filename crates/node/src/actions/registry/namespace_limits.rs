@@ -51,14 +51,10 @@ impl Registry {
         let other_bytes = code_bytes.saturating_sub(before.map_or(0, |before| Totals::of(before).code_bytes));
         let other_entries = entities.saturating_sub(before.is_some().into());
         let kept_warm = |changed: &Entity, size: fn(&action::Limits) -> u64| {
-            let (known, of) =
-                (self.read(), |limits: &action::Limits| Some(limits.min_warm()?.saturating_mul(size(limits))));
+            let known = self.read();
+            let of = |action: &Action| Some(action.min_warm()?.saturating_mul(size(&action.limits)));
             let others = known.live::<Action>(&changed.namespace).filter(|other| other.name != changed.name);
-            Some(
-                others
-                    .filter_map(|other| of(&other.limits))
-                    .fold(of(&Action::of(changed)?.limits)?, u64::saturating_add),
-            )
+            Some(others.filter_map(|other| of(other)).fold(of(Action::of(changed)?)?, u64::saturating_add))
         };
         let takes = |entry: &Entity| {
             let own = Action::of(entry).filter(|action| action.kind.has_containers()).map(|action| &action.limits);
