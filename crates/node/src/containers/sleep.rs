@@ -81,6 +81,7 @@ impl Containers {
         loop {
             let (next, compresses) =
                 self.context.driver().look(|core| (core.next_page_out(), core.keeps_starts_compressed()));
+            let began = Instant::now();
             if let Some((container, what)) = next {
                 let id = self.id_of(container);
                 let paged = self.with_sleep(move |sleep| sleep.page_out(&id, what)).await;
@@ -88,8 +89,13 @@ impl Containers {
                     self.context.step(Input::PagedOut { container, what, has_more: paged == Some(Paged::Partly) });
                 }
             }
-            let is_watchful = compresses && next.is_none_or(|(_, what)| what == PageOut::Headroom);
-            sleep(if is_watchful { LOOK_AT_HEADROOM_EVERY } else { BETWEEN_PAGE_OUTS }).await;
+            let pause = match next.map(|(_, what)| what) {
+                // What the kernel compresses first would stay in zswap for good, so these have to keep up with a burst of starts.
+                Some(PageOut::StartToZswap | PageOut::StartToDisk) => began.elapsed().min(BETWEEN_PAGE_OUTS),
+                Some(PageOut::Headroom) | None if compresses => LOOK_AT_HEADROOM_EVERY,
+                _ => BETWEEN_PAGE_OUTS,
+            };
+            sleep(pause).await;
         }
     }
 

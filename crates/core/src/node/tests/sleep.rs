@@ -241,6 +241,17 @@ fn what_starts_have_left_is_paged_out_once_between_runs_and_only_when_the_kernel
 }
 
 #[test]
+fn a_database_gives_up_its_start_although_it_only_ever_gets_one_connection() {
+    let (mut pool, mut all) = (with_swap(8192), functions::<5>());
+    Arc::make_mut(&mut all[4]).constraints.is_service = true;
+    round(&mut pool, &all);
+    pool.step(Input::SwapMeasured { container: 1, swap_mb: 5 });
+    assert_eq!(page_outs(&mut pool), [1, 2, 3, 4].map(|container| (container, PageOut::StartToDisk)));
+    pool.step(Input::ConnectionOpened { container: 5 });
+    assert_eq!(page_outs(&mut pool), [(5, PageOut::StartToDisk)]);
+}
+
+#[test]
 fn while_the_pool_is_large_compressed_starts_go_to_the_disk_and_that_with_the_most_runs_first() {
     let all = functions::<5>();
     let mut pool = with_compressed_starts(&all);
