@@ -21,6 +21,9 @@ use crate::time::{MS, Micros, SECOND, Time};
 
 /// Shorter runs count as this long. So a quick server keeps so much work, which hides the hand-over of its slots.
 pub(crate) const SHORTEST_US: Micros = 10 * MS;
+/// Each run that the node begins meanwhile may hold a run up for so long, outside its container. A call costs a host 50 to 180 µs.
+const HOLD_UP_US: Micros = 200;
+const MOST_HOLD_UP_US: Micros = 100 * MS;
 /// The crowded runs that are judged together, and the fewest from which anything follows.
 const WINDOW: usize = 16;
 const FEWEST: usize = 5;
@@ -55,6 +58,8 @@ pub(crate) struct Sample {
     pub(crate) took_us: Micros,
     /// The clearly older runs that outlasted it.
     pub(crate) overtook: u32,
+    /// The runs that the node has begun meanwhile, in all of its containers.
+    pub(crate) others: u64,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -215,8 +220,11 @@ impl Capacity {
         let [quick_us, took_us, slow_us] = quartiles(self.crowded.iter().map(|run| run.took_us));
         let guess = self.shown_capacity();
         let is_flat = reaches(many, few, CHANGED_PERCENT) && !reaches(slow_us, quick_us, SPREAD_PERCENT);
+        // A node that is short of processor time has a queue of its own, which further containers only lengthen.
+        let [_, others, _] = quartiles(self.crowded.iter().map(|run| run.others));
+        let unclear_us = SHORTEST_US + (others * HOLD_UP_US).min(MOST_HOLD_UP_US);
         if crowd < 2 * guess
-            || took_us < SHORTEST_US * CHANGED_PERCENT / 100
+            || took_us < unclear_us * CHANGED_PERCENT / 100
             || is_flat
             || (took_us >= LONG_POLL_US && self.are_released_together())
         {

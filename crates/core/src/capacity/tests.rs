@@ -4,6 +4,7 @@ use super::*;
 struct Rig {
     capacity: Capacity,
     now: Time,
+    others: u64,
 }
 
 impl Rig {
@@ -11,7 +12,7 @@ impl Rig {
     fn end(&mut self, runs: impl IntoIterator<Item = (u32, u64)>) -> Option<u32> {
         for (crowd, ms) in runs {
             self.now = self.now + 200 * MS;
-            self.capacity.add(Sample { crowd, took_us: ms * MS, overtook: 0 }, self.now);
+            self.capacity.add(Sample { crowd, took_us: ms * MS, overtook: 0, others: self.others }, self.now);
         }
         self.capacity.slots()
     }
@@ -43,6 +44,14 @@ fn a_queue_of_a_few_milliseconds_stays_in_its_container() {
     let mut rig = Rig::default();
     rig.capacity.bound_to_cores = Some(1);
     assert_eq!(rig.end((1..=64).map(|crowd| (crowd, u64::from(crowd) / 8))), None);
+}
+
+#[test]
+fn only_a_queue_that_is_longer_than_that_of_a_busy_node_counts() {
+    for (others, work_ms, expected) in [(5, 20, Some(1)), (500, 20, None), (5_000, 200, Some(1))] {
+        let mut rig = Rig { others, ..Rig::default() };
+        assert_eq!(rig.end((1..=6).map(|crowd| (crowd, work_ms * u64::from(crowd)))), expected);
+    }
 }
 
 #[test]
@@ -79,7 +88,7 @@ fn runs_that_end_together_raise_the_capacity() {
 
 #[test]
 fn runs_that_overtake_others_raise_the_capacity() {
-    let Rig { mut capacity, now } = Rig::with_one_worker();
-    let changes = [(); 3].map(|()| capacity.add(Sample { crowd: 9, took_us: MS, overtook: 8 }, now));
+    let Rig { mut capacity, now, .. } = Rig::with_one_worker();
+    let changes = [(); 3].map(|()| capacity.add(Sample { crowd: 9, took_us: MS, overtook: 8, others: 0 }, now));
     assert_eq!((changes, capacity.slots()), ([false, false, true], Some(9)));
 }

@@ -71,7 +71,7 @@ impl Container {
     }
 
     /// Learns from a run that has just been answered. Returns its time without the wait inside, unless it has failed.
-    pub(crate) fn learn_from(&mut self, run: &Run, now: Time) -> Option<Micros> {
+    pub(crate) fn learn_from(&mut self, run: &Run, others: u64, now: Time) -> Option<Micros> {
         let took_us = now.since(run.started_at);
         let since_last_us = now.since(std::mem::replace(&mut self.pace.0.ended_at, now));
         let mut crowd = run.crowd.0?;
@@ -84,7 +84,8 @@ impl Container {
         }
         let clearly_before = run.started_at - (took_us / ORDER_DIVISOR).max(SHORTEST_US);
         let older = self.runs.values().take_while(|other| other.started_at < clearly_before);
-        let sample = Sample { crowd, took_us, overtook: older.filter(|other| !other.is_stream).count() as u32 };
+        let overtook = older.filter(|other| !other.is_stream).count() as u32;
+        let sample = Sample { crowd, took_us, overtook, others };
         let pace = &mut self.pace.0;
         pace.busy_us += took_us.min(since_last_us);
         if pace.capacity.add(sample, now) {

@@ -167,6 +167,10 @@ impl ContainerPool {
         RunId(self.counters.run)
     }
 
+    pub(crate) fn runs_begun_since(&self, run: RunId) -> u64 {
+        self.counters.run - run.0
+    }
+
     /// Adds a container that is coming up. The caller has checked that its charge fits.
     pub(crate) fn add(&mut self, number: u64, mut container: Container, actions: &mut impl PerAction<Containers>) {
         // A guess that is too high would evict in vain.

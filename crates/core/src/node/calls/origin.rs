@@ -260,7 +260,7 @@ impl Node {
                     if !ended.has_failed() {
                         self.note_served(number);
                     }
-                    self.learn_from_run(number, &ended);
+                    self.learn_from_run(number, run, &ended);
                     self.env.estimates.served(&name, now.since(ended.started_at));
                 }
                 if is_first {

@@ -2,7 +2,7 @@
 
 use crate::capacity::{Latest, SHORTEST_US};
 use crate::container::{Container, Run, Standing};
-use crate::ids::ActionId;
+use crate::ids::{ActionId, RunId};
 use crate::node::{Action, Node, Timer};
 use crate::price::Sample;
 use crate::time::{MS, Micros, SECOND, Time};
@@ -18,10 +18,11 @@ const UNTRIED_US: Micros = 5 * SECOND;
 
 impl Node {
     /// The run has just been answered, and was no stream.
-    pub(in crate::node) fn learn_from_run(&mut self, number: u64, run: &Run) {
+    pub(in crate::node) fn learn_from_run(&mut self, number: u64, id: RunId, run: &Run) {
+        let others = self.pool.runs_begun_since(id);
         let Some(container) = self.pool.get_mut(number) else { return };
         let before = container.capacity();
-        let Some(work_us) = container.learn_from(run, self.now) else { return };
+        let Some(work_us) = container.learn_from(run, others, self.now) else { return };
         let has_new_capacity = container.capacity() != before;
         if work_us >= SHORTEST_US {
             self.sample_throughput(&self.pool[number].action.clone(), work_us);
