@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use embermesh_engine::network::siblings;
-use http::header::FORWARDED;
+use http::header::{FORWARDED, HOST};
 use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use ipnet::IpNet;
@@ -12,9 +12,18 @@ use super::heads::join_lines;
 use crate::api::{describe_caller, is_remote};
 use crate::services::tick::TIME_HEADER;
 
-#[derive(Debug, Clone, Copy)]
+static FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+static FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+static FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+static REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
+/// Those, `Forwarded`, and the request's id.
+const ADDED_HEADERS: usize = 6;
+
+#[derive(Debug, Clone)]
 pub(super) struct Client {
     address: IpAddr,
+    /// The address, written once for all requests of a connection.
+    text: HeaderValue,
     is_remote: bool,
     is_proxy: bool,
     pub(super) has_tls: bool,
@@ -24,11 +33,11 @@ impl Client {
     pub(super) fn new(from: IpAddr, to: IpAddr, proxies: &[IpNet]) -> Self {
         let address = from.to_canonical();
         let is_proxy = proxies.iter().any(|network| network.contains(&address));
-        Self { address, is_remote: is_remote(from, to), is_proxy, has_tls: false }
+        Self { address, text: text_of(address), is_remote: is_remote(from, to), is_proxy, has_tls: false }
     }
 
     pub(super) fn sibling(has_tls: bool) -> Self {
-        Self { address: siblings::CALLER, is_remote: true, is_proxy: false, has_tls }
+        Self { address: siblings::CALLER, text: text_of(siblings::CALLER), is_remote: true, is_proxy: false, has_tls }
     }
 
     /// Whether the caller is on this host.
@@ -43,7 +52,7 @@ impl Client {
 
     /// Whether the caller itself has used TLS, as far as that is known.
     pub(super) fn uses_https(&self, headers: &HeaderMap) -> bool {
-        self.has_tls || self.is_proxy && headers.get("x-forwarded-proto").is_some_and(|scheme| scheme == "https")
+        self.has_tls || self.is_proxy && headers.get(&FORWARDED_PROTO).is_some_and(|scheme| scheme == "https")
     }
 
     /// Adds to what a trusted proxy says of the caller, and replaces what anybody else says.
@@ -54,23 +63,42 @@ impl Client {
         for name in Vec::from_iter(untrusted.cloned()) {
             headers.remove(name);
         }
-        // Programs prefer `Forwarded`, so one of this hop alone would hide a proxy's `X-Forwarded-*`.
-        let adds_forwarded = !self.is_proxy || headers.contains_key(FORWARDED);
-        describe_caller(headers, Some(self.address), self.has_tls, proxies);
-        if let Ok(host) = HeaderValue::from_str(authority.as_str()) {
-            headers.entry(HeaderName::from_static("x-forwarded-host")).or_insert(host);
+        headers.try_reserve(ADDED_HEADERS).ok();
+        let host = headers.get(HOST).filter(|host| *host == authority.as_str()).cloned();
+        if let Some(host) = host.or_else(|| HeaderValue::from_str(authority.as_str()).ok()) {
+            headers.entry(&FORWARDED_HOST).or_insert(host);
         }
-        let scheme = if self.has_tls { "https" } else { "http" };
-        let hop = match self.address {
-            IpAddr::V4(address) => format!("for={address};host=\"{authority}\";proto={scheme}"),
-            IpAddr::V6(address) => format!("for=\"[{address}]\";host=\"{authority}\";proto={scheme}"),
-        };
-        if adds_forwarded && let Ok(hop) = HeaderValue::try_from(hop) {
-            headers.append(FORWARDED, hop);
+        if !self.is_proxy {
+            headers.insert(&FORWARDED_FOR, self.text.clone());
+            headers.insert(&REAL_IP, self.text.clone());
+            headers.insert(&FORWARDED_PROTO, HeaderValue::from_static(self.scheme()));
+            return self.add_hop(headers, authority);
+        }
+        describe_caller(headers, Some(self.address), self.has_tls, proxies);
+        // Programs prefer `Forwarded`, so one of this hop alone would hide a proxy's `X-Forwarded-*`.
+        if headers.contains_key(FORWARDED) {
+            self.add_hop(headers, authority);
         }
         join_lines(headers, FORWARDED, b", ");
-        join_lines(headers, HeaderName::from_static("x-forwarded-for"), b", ");
+        join_lines(headers, FORWARDED_FOR.clone(), b", ");
     }
+
+    fn add_hop(&self, headers: &mut HeaderMap, authority: &Authority) {
+        let (open, close) = if self.address.is_ipv6() { ("\"[", "]\"") } else { ("", "") };
+        let address = self.text.to_str().unwrap_or_default();
+        let hop = ["for=", open, address, close, ";host=\"", authority.as_str(), "\";proto=", self.scheme()].concat();
+        if let Ok(hop) = HeaderValue::try_from(hop) {
+            headers.append(FORWARDED, hop);
+        }
+    }
+
+    fn scheme(&self) -> &'static str {
+        if self.has_tls { "https" } else { "http" }
+    }
+}
+
+fn text_of(address: IpAddr) -> HeaderValue {
+    HeaderValue::try_from(address.to_string()).unwrap_or(HeaderValue::from_static(""))
 }
 
 /// WSGI and CGI read `_` in a name like `-`. PHP does so with a dot too, and some servers with any sign.

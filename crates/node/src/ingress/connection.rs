@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_engine::service::{Body, BodyError};
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use http::header::CONTENT_LENGTH;
 use http::{Method, Request, Response, Version};
 use hyper::body::{Body as _, Incoming};
@@ -59,6 +61,8 @@ impl Ingress {
         closing: CancellationToken,
     ) -> Result<(), BodyError> {
         let has_to_close = closing.run_until_cancelled(activity.gone_quiet(self.longest_exchange()));
+        // In there it is polled only when it is woken itself, and not with each step of each request.
+        let mut has_to_close = FuturesUnordered::from_iter([has_to_close]);
         let mut builder = Builder::new(TokioExecutor::new());
         builder.http1().max_buf_size(MAX_HEAD_BYTES as usize);
         builder
@@ -73,7 +77,7 @@ impl Ingress {
         tokio::select! {
             biased;
             ended = &mut connection => return ended.inspect_err(|error| self.count_if_malformed(error)),
-            _ = has_to_close => connection.as_mut().graceful_shutdown(),
+            _ = has_to_close.next() => connection.as_mut().graceful_shutdown(),
         }
         match activity.is_used() {
             // The drain's deadline bounds it.

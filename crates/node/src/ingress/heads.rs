@@ -3,10 +3,7 @@
 //! hyper parses each body and frames it anew, so that a program can't see its end elsewhere than the node does.
 
 use embermesh_types::service::KEY_HEADER;
-use http::header::{
-    CONNECTION, CONTENT_LENGTH, COOKIE, EXPECT, HOST, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE, TRANSFER_ENCODING,
-    UPGRADE,
-};
+use http::header::{CONNECTION, CONTENT_LENGTH, COOKIE, EXPECT, HOST, TE, TRANSFER_ENCODING, UPGRADE};
 use http::request::Parts;
 use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, Uri, Version};
@@ -14,16 +11,7 @@ use hyper::upgrade::OnUpgrade;
 
 use super::refusal::Refusal;
 
-static HOP_BY_HOP: [HeaderName; 8] = [
-    CONNECTION,
-    HeaderName::from_static("keep-alive"),
-    HeaderName::from_static("proxy-connection"),
-    PROXY_AUTHENTICATE,
-    PROXY_AUTHORIZATION,
-    TE,
-    TRANSFER_ENCODING,
-    UPGRADE,
-];
+static KEY: HeaderName = HeaderName::from_static(KEY_HEADER);
 
 /// Returns the one host, with its port, that the request is for.
 pub(super) fn check(head: &Parts) -> Result<Authority, Refusal> {
@@ -67,7 +55,7 @@ pub(super) fn to_program(head: &mut Parts, authority: &Authority) {
     if takes_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
-    headers.remove(KEY_HEADER);
+    headers.remove(&KEY);
     // hyper sends `100 Continue` when the body is first read.
     headers.remove(EXPECT);
     join_lines(headers, COOKIE, b"; ");
@@ -102,15 +90,31 @@ pub(super) fn join_lines(headers: &mut HeaderMap, name: HeaderName, separator: &
 }
 
 fn remove_hop_by_hop(headers: &mut HeaderMap, keeps_upgrade: bool) {
-    let protocol = headers.get(UPGRADE).filter(|_| keeps_upgrade).cloned();
-    let named = tokens(headers, CONNECTION).filter_map(|name| HeaderName::from_bytes(name).ok());
-    for name in Vec::from_iter(named).iter().chain(&HOP_BY_HOP) {
+    let protocol = if keeps_upgrade { headers.get(UPGRADE).cloned() } else { None };
+    let named = tokens(headers, CONNECTION).filter(|name| !is_hop_by_hop(name));
+    let named = named.filter_map(|name| HeaderName::from_bytes(name).ok());
+    let usual = headers.keys().filter(|name| is_hop_by_hop(name.as_ref())).cloned();
+    for name in Vec::from_iter(named.chain(usual)) {
         headers.remove(name);
     }
     if let Some(protocol) = protocol {
         headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
         headers.insert(UPGRADE, protocol);
     }
+}
+
+fn is_hop_by_hop(name: &[u8]) -> bool {
+    matches!(
+        name,
+        b"connection"
+            | b"keep-alive"
+            | b"proxy-connection"
+            | b"proxy-authenticate"
+            | b"proxy-authorization"
+            | b"te"
+            | b"transfer-encoding"
+            | b"upgrade"
+    )
 }
 
 fn has_other_coding(headers: &HeaderMap) -> bool {

@@ -64,8 +64,9 @@ impl Report {
     pub(super) fn begin(context: &Arc<Context>, spec: Arc<ActionSpec>, head: &mut Parts) -> Self {
         let activation = context.identity().new_activation_id();
         let id = given_id(&head.headers).unwrap_or_else(|| {
-            let digits = hex::encode(activation.0.to_be_bytes());
-            let id = HeaderValue::try_from(digits).unwrap_or(HeaderValue::from_static(""));
+            let mut digits = [0; 32];
+            hex::encode_to_slice(activation.0.to_be_bytes(), &mut digits).ok();
+            let id = HeaderValue::from_bytes(&digits).unwrap_or(HeaderValue::from_static(""));
             head.headers.insert(ID, id.clone());
             id
         });
