@@ -84,6 +84,7 @@ fn on_a_phone_the_overview_leads_to_a_failed_calls_log_and_says_when_nodes_are_l
     page.sees("1 (100 %)");
     page.until(&format!("{}.bottom < 700", place(".alarm", "1 function is failing: guest/fail")));
     page.until(&format!("{}.right <= 360", place("td", "1 (100 %)")));
+    page.until(&format!("{}.bottom < 700", place("td a", "guest/fail")));
     for line in
         ["trigger create ordered", "rule create bill ordered echo", "schedule create later ordered --at 2200-01-01"]
     {

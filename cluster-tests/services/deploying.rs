@@ -97,3 +97,14 @@ fn after_a_rollback_a_reload_gets_the_page_once_and_then_304() {
     expect_words(&page, &[" 200 ", "good"]);
     expect_words(&reload(page.lines().find_map(|line| line.strip_prefix("last-modified: ")).unwrap()), &[" 304 "]);
 }
+
+#[test]
+#[ignore = "needs Python"]
+fn a_name_like_that_of_a_branch_gets_one_that_works() {
+    let site = Site::start(Plan::nodes(1));
+    for (code, branch) in [(3, "feature/login"), (2, "ada/feature/login")] {
+        let plain = branch.replace('/', "-");
+        expect_words(&site.user.types(code, &format!("{DEPLOY} --name {branch}")), &[&format!("`{plain}`")]);
+        expect_words(&site.user.types(0, &format!("{DEPLOY} --name {plain}")), &[&format!("//{plain}.guest.")]);
+    }
+}

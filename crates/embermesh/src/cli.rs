@@ -45,8 +45,12 @@ pub(crate) use node::{DoctorArgs, NodesArgs, SwapCommand};
 const VERSION: &str = concat!(embermesh_types::release!(), " (", env!("BUILT_FROM"), ")");
 
 const EXAMPLES: &str = "\
-Start a node, then talk to it from another terminal:
-  embermesh agent
+Start a node:
+  embermesh agent --ingress 127.0.0.1:8080
+In another terminal, run the web app in the folder `site`:
+  embermesh deploy site --run 'python3 -m http.server $PORT'
+  curl http://site.guest.localhost:8080
+Or a function:
   embermesh deploy hello.py
   embermesh invoke hello -p name Ada
 

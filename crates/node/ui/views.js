@@ -43,7 +43,10 @@ export function view(mesh) {
   if (mesh.scope.action) return ofFunction(mesh);
   if (mesh.scope.node) return ofNode(mesh);
   const map = mesh.administers && h('div.map', {}, leases(mesh), nodes(mesh), intents(mesh));
-  return [failing(mesh), figures(mesh), map, functions(mesh), schedules(mesh), triggers(mesh), namespaces(mesh)];
+  // On a phone, the diagrams would fill the first screens.
+  const isNarrow = matchMedia('(max-width: 760px)').matches;
+  const first = isNarrow ? [functions(mesh), figures(mesh), map] : [figures(mesh), map, functions(mesh)];
+  return [failing(mesh), ...first, schedules(mesh), triggers(mesh), namespaces(mesh)];
 }
 
 /** @type {(mesh: Overview) => Child} */

@@ -41,9 +41,24 @@ impl FromStr for ActionName {
             return Err(format!("`{text}` names no action: write NAME or /NAMESPACE/NAME"));
         }
         if name.split('/').count() > 2 {
-            return Err(format!("`{text}`: packages do not nest, write PACKAGE/NAME or /NAMESPACE/PACKAGE/NAME"));
+            let plain = name.replace('/', "-");
+            return Err(format!(
+                "`{text}`: a `/` follows a package, and packages do not nest: write `{plain}`, or PACKAGE/NAME"
+            ));
         }
         Ok(Self { namespace: namespace.to_owned(), name: name.to_owned() })
+    }
+}
+
+impl ActionName {
+    /// For a name whose package does not exist. It may be that of a branch, such as `feature/login`.
+    pub(crate) fn advice_on_package(&self) -> Option<String> {
+        let (package, _) = self.name.split_once('/')?;
+        let [package, plain] = [package.to_owned(), self.name.replace('/', "-")]
+            .map(|name| Self { namespace: self.namespace.clone(), name });
+        Some(format!(
+            "a `/` in a name follows a package: name it `{plain}`, or first run `embermesh package create {package}`"
+        ))
     }
 }
 

@@ -69,7 +69,9 @@ async fn create(client: &Client, args: &CreateArgs, output: &mut Output<'_>) -> 
     let answer = put(client, &args.name, false, &change, output)
         .await
         .hint_on(StatusCode::CONFLICT, || format!("`embermesh action update {}` changes it", args.name))
-        .hint_on(StatusCode::NOT_FOUND, || "`embermesh package create NAME` makes a package".to_owned())?;
+        .hint_on(StatusCode::NOT_FOUND, || {
+            args.name.advice_on_package().unwrap_or("`embermesh package create NAME` makes a package".to_owned())
+        })?;
     show(&answer, "created", settings, output)
 }
 

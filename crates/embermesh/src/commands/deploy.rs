@@ -286,11 +286,12 @@ impl Deployment<'_> {
         let path = path("deploy", &self.name) + &query.unwrap_or_default();
         let patience = TRIAL + release + change.transfer_time() + self.client.deadline();
         let answer = self.client.send(Method::PUT, &path, Some(change), patience).await?;
-        let hint =
-            "`embermesh package create NAME` makes a package; a node of an older version takes only `action update`";
         let refusal = Refusal::of(answer.status, &answer.body);
         match answer.status {
-            StatusCode::NOT_FOUND => Err(CommandError::Hinted(answer.into_error(), hint.to_owned())),
+            StatusCode::NOT_FOUND => {
+                let older = || "a node of an older version takes only `action update`".to_owned();
+                Err(CommandError::Hinted(answer.into_error(), self.name.advice_on_package().unwrap_or_else(older)))
+            }
             _ if refusal == Some(Refusal::NoServices) => {
                 let hint = "this node's version has no services: upgrade it, or ask another";
                 Err(CommandError::Hinted(answer.into_error(), hint.to_owned()))
