@@ -257,7 +257,8 @@ class Secured(Mesh):
         # Gitea has made some of its first data readable by root alone.
         sh("chmod", "-R", "a+rX", *(machine.folder.disk / app.name / "seed" for app in apps))
         # By default, a host that refuses confinement would be measured without it.
-        super().__init__(machine, apps, program, {"EMBERMESH_ENGINE_CONFINEMENT": "required"})
+        settings = {"EMBERMESH_ENGINE_CONFINEMENT": "required", "EMBERMESH_ENGINE_KIND": "process"}
+        super().__init__(machine, apps, program, settings)
 
     def command(self, app: App) -> str:
         # The container's own /tmp lies in the node's data folder, and so on the same disk.

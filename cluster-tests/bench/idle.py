@@ -1,0 +1,95 @@
+#!/usr/bin/env python3
+"""Measures the processor time of a node whose services are all paused, with all of its processes and threads."""
+
+import argparse
+import os
+import resource
+import subprocess
+import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+from agent import free_port, serving
+from restarts import SERVER, get
+from slow_starts import ask, until
+from tables import print_table
+
+SETTLES_S = 20
+
+
+def descendants(pid: int) -> list[int]:
+    children = [
+        int(child) for file in Path(f"/proc/{pid}/task").glob("*/children") for child in file.read_text().split()
+    ]
+    return [below for child in children for below in (child, *descendants(child))]
+
+
+def processor_s(pids: list[int]) -> float:
+    total = 0.0
+    for pid in pids:
+        # The kernel's name for the clock of a process.
+        with suppress(OSError):
+            total += time.clock_gettime(~pid << 3 | 2)
+    return total
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("program", help="a release build of embermesh")
+    parser.add_argument("--services", type=int, default=1000, help="default: 1000")
+    parser.add_argument("--seconds", type=int, default=60, help="that are measured (default: 60)")
+    args = parser.parse_args()
+    _, most_files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
+    api, ingress = free_port(), free_port()
+
+    def start(nth: int) -> None:
+        deploy = ["deploy", f"{folder}/app", f"--name=s{nth}", "--run=exec python3 -S server.py"]
+        subprocess.run([args.program, f"--api=127.0.0.1:{api}", *deploy], check=True, capture_output=True)
+        if (status := get(ingress, "/", {"Host": f"s{nth}.guest.localhost"})[0]) != 200:
+            raise SystemExit(f"error: service {nth} has answered {status}")
+
+    def paused() -> int:
+        containers = ask(api, "GET", "/mesh/v1/containers")["containers"]
+        return sum(container["state"] == "paused" for container in containers)
+
+    with ExitStack() as stack:
+        folder = stack.enter_context(tempfile.TemporaryDirectory(dir="/var/tmp"))
+        Path(folder, "app").mkdir()
+        Path(folder, "app/server.py").write_text(SERVER)
+        # The services pause early, and stay.
+        settings = [
+            "EMBERMESH_LOG=error",
+            "EMBERMESH_PROTOCOL_CONCURRENT_GRACE=2s",
+            "EMBERMESH_PROTOCOL_IDLE_TIMEOUT=8h",
+        ]
+        ports = [f"--api=127.0.0.1:{api}", f"--ingress=127.0.0.1:{ingress}", f"--mesh=127.0.0.1:{free_port()}"]
+        agent = [
+            "env",
+            "-i",
+            "PATH=/usr/bin:/bin",
+            *settings,
+            args.program,
+            "agent",
+            f"--data-dir={folder}/data",
+            *ports,
+        ]
+        stack.enter_context(serving(agent, api))
+        with ThreadPoolExecutor(4) as pool:
+            list(pool.map(start, range(args.services)))
+        until(lambda: paused() == args.services, 1)
+        time.sleep(SETTLES_S)
+        agents_pid, *others = descendants(os.getpid())
+        before = [processor_s([agents_pid]), processor_s(others)]
+        time.sleep(args.seconds)
+        after = [processor_s([agents_pid]), processor_s(others)]
+        percents = [f"{100 * (end - begin) / args.seconds:.2f}" for begin, end in zip(before, after, strict=True)]
+        print_table(
+            ["paused services", "% of a core: the agent", "all other processes"], [[f"{paused():,}", *percents]]
+        )
+
+
+if __name__ == "__main__":
+    main()
