@@ -61,6 +61,13 @@ databases() (
     DEBIAN_FRONTEND=noninteractive apt-get install -yq --no-install-recommends postgresql redis-server > /dev/null
 )
 
+# The modules of an example, for the Python that confined containers see.
+shop_wheels() {
+    local version=$(/usr/bin/python3 -c 'import platform; print(platform.python_version())')
+    python3 -m pip download --quiet --only-binary :all: --python-version "$version" --dest target/shop-wheels \
+        --requirement deploy/examples/shop/requirements.txt
+}
+
 # Installs the programs that the tests call.
 test_tools() {
     local missing=()
@@ -91,4 +98,5 @@ test_tools() {
     fi
     [ -x /usr/bin/redis-server ] && compgen -G '/usr/lib/postgresql/*/bin/postgres' > /dev/null || databases
     [ -d target/lint/locks/tools ] || lock_tools
+    compgen -G 'target/shop-wheels/*.whl' > /dev/null || shop_wheels
 }

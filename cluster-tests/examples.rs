@@ -1,7 +1,7 @@
 //! Types the commands of each README in deploy/examples, and compares the answers with those that it shows.
 //!
-//! No registry is asked. Debian's builds of the modules stand in for those of PyPI and npm, and this host's Python for
-//! the base image.
+//! No registry is asked. Debian's builds, or wheels that were downloaded before, stand in for the modules of PyPI and npm,
+//! and this host's programs for the images.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -99,6 +99,25 @@ fn the_nightly_job_signs_with_its_secret() {
 }
 
 #[test]
+#[ignore = "needs PostgreSQL, Redis, Python with pip, root, and the wheels that .ci/run downloads"]
+fn the_shop_takes_an_order_to_its_worker() {
+    let mesh = Plan::nodes(2).arg(INGRESS).set("EMBERMESH_ENGINE_CONFINEMENT", "required").start();
+    let mut user = with_example(&mesh, "shop");
+    user.types(0, "mv example shop && mkdir example && mv shop example");
+    let (guide, _) = include_str!("../docs/guides/run-a-whole-app.md").split_once("## Watch it sleep").unwrap();
+    user.saves("example/README.md", guide);
+    user.saves("example/db/postgres.sh", include_str!("services/postgres.sh"));
+    let wheels = root().join("target/shop-wheels").display().to_string();
+    user.variables.extend([("PIP_NO_INDEX".into(), "1".into()), ("PIP_FIND_LINKS".into(), wheels)]);
+    let of_debian = [
+        ("--image postgres:17", "--run 'exec sh postgres.sh'"),
+        ("--volume /var/lib/postgresql/data", "--volume"),
+        ("queue --image redis:7", "db --name queue --run 'exec redis-server'"),
+    ];
+    follow(&mesh, &user, &of_debian);
+}
+
+#[test]
 fn the_index_lists_each_example_and_a_test_follows_it() {
     let (index, tests) = (include_str!("../deploy/examples/README.md"), include_str!("examples.rs"));
     let folders = fs::read_dir(root().join("deploy/examples")).unwrap().map(|entry| entry.unwrap().path());
@@ -143,8 +162,8 @@ fn follow(mesh: &Mesh, user: &User, replacements: &[(&str, &str)]) {
         let (line, shown) = step.split_once('\n').unwrap_or((step, ""));
         user.saves("step.sh", line);
         let run = || user.types(0, "cd example && timeout 300 sh ../step.sh 2>&1");
-        if line.starts_with("embermesh activation list") {
-            // The call before it may still run.
+        if line.starts_with("embermesh activation list") || shown == "tea: packed" {
+            // The call or the job before it may still run.
             until(&format!("`{line}` shows {shown}"), || fits(&run(), shown));
         } else {
             let said = run();
