@@ -153,8 +153,8 @@ pub(crate) struct SettingsArgs {
     #[arg(long)]
     pub(crate) kind: Option<String>,
 
-    /// A container image that serves the action on port 8080 (kind blackbox), for nodes whose engine
-    /// is docker. With `deploy --port`, the image of an ordinary HTTP server
+    /// A container image that serves the action on port 8080 (kind blackbox), for nodes that use
+    /// Docker. With `deploy --port`, the image of an ordinary server
     #[arg(long, conflicts_with = "kind")]
     pub(crate) image: Option<String>,
 
