@@ -55,7 +55,8 @@ lock_tools() {
 databases() (
     if [ ! -e /usr/sbin/policy-rc.d ]; then
         trap 'rm /usr/sbin/policy-rc.d' EXIT
-        printf '#!/bin/sh\nexit 101\n' | install /dev/stdin /usr/sbin/policy-rc.d
+        printf '#!/bin/sh\nexit 101\n' > /usr/sbin/policy-rc.d
+        chmod +x /usr/sbin/policy-rc.d
     fi
     apt-get update -q > /dev/null
     DEBIAN_FRONTEND=noninteractive apt-get install -yq --no-install-recommends postgresql redis-server > /dev/null
