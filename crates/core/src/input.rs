@@ -424,6 +424,7 @@ pub enum Input {
         container: u64,
         what: PageOut,
         has_more: bool,
+        took_us: Micros,
     },
     /// The part of what a container holds that is in swap.
     SwapMeasured {

@@ -24,6 +24,8 @@ pub(crate) struct Swap {
     faults: Aside<Faults>,
     /// As in [`Input::ZswapMeasured`](crate::Input::ZswapMeasured).
     pub(crate) pool_mb: Aside<Option<u64>>,
+    /// No pages go from zswap to the disk before then.
+    pub(crate) moves_from: Aside<Time>,
     /// The starts after evictions that a wake would have replaced, less those wakes.
     pub(crate) missed_us: Aside<Micros>,
 }
@@ -58,6 +60,7 @@ impl Swap {
             earned_at: Time::default(),
             faults: Aside::default(),
             pool_mb: Aside::default(),
+            moves_from: Aside::default(),
             missed_us: Aside::default(),
         }
     }

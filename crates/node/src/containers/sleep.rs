@@ -86,14 +86,15 @@ impl Containers {
                 let id = self.id_of(container);
                 let paged = self.with_sleep(move |sleep| sleep.page_out(&id, what)).await;
                 if paged != Some(Paged::Needless) {
-                    self.context.step(Input::PagedOut { container, what, has_more: paged == Some(Paged::Partly) });
+                    let (has_more, took_us) = (paged == Some(Paged::Partly), began.elapsed().as_micros() as u64);
+                    self.context.step(Input::PagedOut { container, what, has_more, took_us });
                 }
             }
             let pause = match next.map(|(_, what)| what) {
-                // What the kernel compresses first would stay in zswap for good, so these have to keep up with a burst of starts.
-                Some(PageOut::StartToZswap | PageOut::StartToDisk) => began.elapsed().min(BETWEEN_PAGE_OUTS),
                 Some(PageOut::Headroom) | None if compresses => LOOK_AT_HEADROOM_EVERY,
-                _ => BETWEEN_PAGE_OUTS,
+                Some(PageOut::Headroom) | None => BETWEEN_PAGE_OUTS,
+                // What the kernel compresses first would stay in zswap for good, so these have to keep up with a burst of starts.
+                Some(_) => began.elapsed().min(BETWEEN_PAGE_OUTS),
             };
             sleep(pause).await;
         }

@@ -16,6 +16,11 @@ const COMPRESSED_UP_TO_TIMES: u64 = 3;
 const POOL_PERCENT: u64 = 62;
 /// A container counts as idle after so long without a run.
 const IDLE_US: Micros = 2 * SECOND;
+/// A move to the disk that takes longer has found it saturated. Zswap is off meanwhile, so the kernel sends the pages of visits
+/// there too. The next move then waits so many times as long, up to a bound.
+const SLOW_MOVE_US: Micros = 2 * SECOND;
+const MOVES_RESTED: u64 = 20;
+const LONGEST_REST_US: Micros = 600 * SECOND;
 
 /// What a container gives up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -49,6 +54,9 @@ impl Node {
         if compresses {
             return self.to_compress().map(|number| (number, PageOut::Headroom));
         }
+        if self.now < self.swap.moves_from.0 {
+            return None;
+        }
         // The container with the most runs is the least likely to need more of its start.
         let (number, _) = resting(StartPages::InZswap)
             .filter(|(_, c)| !c.is_protected.0)
@@ -68,7 +76,10 @@ impl Node {
             && self.swap.pool_mb.0.is_some_and(|pool_mb| pool_mb < memory_mb * POOL_PERCENT / 100)
     }
 
-    pub(in crate::node) fn handle_paged_out(&mut self, number: u64, what: PageOut, has_more: bool) {
+    pub(in crate::node) fn handle_paged_out(&mut self, number: u64, what: PageOut, has_more: bool, took_us: Micros) {
+        if what == PageOut::ZswapToDisk && took_us > SLOW_MOVE_US {
+            self.swap.moves_from.0 = self.now + took_us.saturating_mul(MOVES_RESTED).min(LONGEST_REST_US);
+        }
         let Some(container) = self.pool.get_mut(number) else { return };
         match what {
             PageOut::StartToZswap => container.start_pages.0 = StartPages::InZswap,
