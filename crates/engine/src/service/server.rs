@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use embermesh_host::write_batching::Cohort;
 use embermesh_types::service::{Service, Workload};
 use futures::FutureExt as _;
 use http::header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING, USER_AGENT};
@@ -252,6 +253,9 @@ impl Server {
         ended: &SetOnce<String>,
         request: Request<Body>,
     ) -> Result<Response<Body>, EngineError> {
+        static REQUESTS: Cohort = Cohort::new();
+        let member = REQUESTS.join();
+        member.let_others_catch_up().await;
         let (place, address) = self.destination(ended)?;
         let mut request = self.framed(request);
         // Each repetition uses up an idle connection.
