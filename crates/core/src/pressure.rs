@@ -53,6 +53,11 @@ pub(crate) struct Processors {
 }
 
 impl Processors {
+    /// Whether a quota leaves the node less than one processor.
+    pub(crate) fn is_less_than_one(&self) -> bool {
+        (1..100).contains(&self.available_percent)
+    }
+
     pub(crate) fn add(&mut self, measured: &ProcessorUse, now: Time) {
         let latest = match measured.busy_percent {
             ..IDLE_PERCENT => Pressure::Idle,

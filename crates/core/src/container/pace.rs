@@ -65,6 +65,11 @@ impl Container {
         self.free().saturating_sub(self.closed_slots())
     }
 
+    /// When it last had a run.
+    pub(crate) fn used_at(&self, now: Time) -> Time {
+        if self.crowd() > 0 { now } else { self.pace.0.ended_at }
+    }
+
     /// For how long it has had runs and ended none.
     pub(crate) fn silent_us(&self, now: Time) -> Micros {
         self.busy_since().map_or(0, |since| now.since(since.max(self.pace.0.ended_at)))

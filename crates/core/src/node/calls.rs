@@ -3,6 +3,7 @@
 //! | file | subject |
 //! | --- | --- |
 //! | `origin` | own activations: queue, binding to a slot, refusal |
+//! | `slots` | which idle slot a call takes |
 //! | `acquire` | the ladder: what each way to the next slot costs |
 //! | `choice` | which of those ways is taken |
 //! | `causes` | why a start was needed, or a call refused |
@@ -11,3 +12,4 @@ pub(super) mod acquire;
 mod causes;
 mod choice;
 mod origin;
+mod slots;

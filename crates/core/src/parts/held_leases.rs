@@ -59,6 +59,8 @@ pub(crate) struct HeldLease {
     lost: bool,
     /// No run was sent on it yet but the one it was made for.
     fresh: bool,
+    /// When the last run was sent on it.
+    pub(crate) used_at: Aside<Time>,
     /// Until its first run: why the owner was asked to start the container.
     cold: Aside<Option<Arc<ColdCause>>>,
 }
@@ -142,10 +144,12 @@ impl HeldLeases {
         &mut self,
         key: &LeaseKey,
         waiting: u32,
+        now: Time,
         actions: &mut impl PerAction<Held>,
     ) -> Option<(&HeldLease, Served, Option<Arc<ColdCause>>)> {
         let lease = self.leases.get_mut(key)?;
         lease.running += 1;
+        lease.used_at.0 = now;
         let needed = lease.running.saturating_add(waiting);
         // Keep the peak use since the last send or the slots needed now, whichever is more.
         lease.slots = lease.peak.max(needed).min(lease.slots);
@@ -241,6 +245,7 @@ impl HeldLease {
         reserve: &Reserve,
         container: ContainerId,
         slots: u32,
+        now: Time,
         expires_at: Time,
         cold: Option<Arc<ColdCause>>,
     ) -> Self {
@@ -257,6 +262,7 @@ impl HeldLease {
             recalled: false,
             lost: false,
             fresh: running == 0,
+            used_at: Aside(now),
             cold: Aside(cold),
         }
     }

@@ -84,13 +84,9 @@ impl Node {
                 self.enqueue(id);
             }
         } else if queued == 0
-            && let Some(number) = self.idle_container(&name, |_| true)
+            && let Some(slot) = self.idle_slot(&name, body_bytes)
         {
-            self.bind_local(id, number);
-        } else if queued == 0
-            && let Some(lease) = self.usable_lease(&name, body_bytes)
-        {
-            self.bind_leased(id, lease);
+            self.bind(id, slot);
         } else {
             self.enqueue(id);
             self.serve_queue(&name);
@@ -194,17 +190,13 @@ impl Node {
         }
     }
 
-    /// Binds queued activations to free slots: own containers first, then leases already held, then closed slots.
+    /// Binds queued activations to idle slots, and then to closed ones.
     pub(in crate::node) fn serve_queue(&mut self, name: &ActionId) {
         while let Some(id) = self.actions.get(name).and_then(|a| a.queue.values().next().copied()) {
-            if let Some(number) = self.idle_container(name, |_| true) {
-                self.bind_local(id, number);
-            } else if let Some(lease) = self.backlog.get(id).and_then(|first| self.usable_lease(name, first.body_bytes))
-            {
-                self.bind_leased(id, lease);
-            } else if let Some(first) = self.backlog.get(id)
-                && let Some(overflow) = self.overflow(name, self.now.since(first.waits_since))
-            {
+            let Some(first) = self.backlog.get(id) else { break };
+            if let Some(slot) = self.idle_slot(name, first.body_bytes) {
+                self.bind(id, slot);
+            } else if let Some(overflow) = self.overflow(name, self.now.since(first.waits_since)) {
                 self.bind_local(id, overflow.container);
             } else {
                 break;

@@ -25,15 +25,6 @@ struct Sent {
 }
 
 impl Node {
-    /// A held lease that has a free slot now, for a body of that size.
-    pub(in crate::node) fn usable_lease(&self, name: &ActionId, body_bytes: u64) -> Option<LeaseKey> {
-        let action = self.actions.get(name)?;
-        let usable = self
-            .held
-            .usable(&action.held, &action.spec.revision, self.now, |owner| self.peers.takes(owner, body_bytes));
-        usable.min_by_key(|key| self.env.estimates.rtt(&key.owner)).cloned()
-    }
-
     /// Tells the history of a change of the lease's slots or end.
     fn record_belief(&mut self, key: &LeaseKey) {
         if self.env.step.is_some()
@@ -64,7 +55,9 @@ impl Node {
         let is_service = action.spec.constraints.is_service;
         let (request, open_from) = self.next_request(&key.owner);
         let number = request.number;
-        let Some((lease, served, cold)) = self.held.begin_run(&key, waiting, &mut self.actions) else { return };
+        let Some((lease, served, cold)) = self.held.begin_run(&key, waiting, self.now, &mut self.actions) else {
+            return;
+        };
         let message = Run {
             request,
             owner_epoch: key.fence.epoch,
@@ -122,7 +115,7 @@ impl Node {
         let Some(action) = self.actions.get_mut(&name) else { return };
         let asked = action.start_asked.0.take_if(|asked| asked.peer == key.owner);
         let cold = if reused { None } else { asked.map(|asked| asked.cause) };
-        let lease = HeldLease::new(&reserve.send, container.clone(), slots, expires_at, cold.clone());
+        let lease = HeldLease::new(&reserve.send, container.clone(), slots, self.now, expires_at, cold.clone());
         self.held.add(key.clone(), lease, &mut action.held);
         if let Some(cause) = cold {
             self.note(Event::ColdStart { action: name.clone(), at: key.owner.clone(), cause });

@@ -28,7 +28,7 @@ pub(in crate::node) struct AskedAhead {
 
 /// A peer that could be asked to start the next container.
 pub(in crate::node) struct BetterHost {
-    peer: NodeId,
+    pub(super) peer: NodeId,
     pub(in crate::node) rank: HostRank,
     pub(in crate::node) start_us: Micros,
     asked: AskedAhead,
@@ -55,8 +55,9 @@ impl Node {
             ..self.hosts().rank(node, spec, fit)
         };
         let starting = action.current(&self.pool).filter(|(_, container)| container.is_starting()).count() as u32;
-        let is_slow_here =
-            self.lacks_processors(action) || action.current(&self.pool).any(|(_, c)| c.pace.0.is_outlier);
+        let is_slow_here = self.lacks_processors(action)
+            || self.strains_quota(action)
+            || action.current(&self.pool).any(|(_, c)| c.pace.0.is_outlier);
         let own = rank_of(&self.id, self.own_fit(action), starting + action.claims.count());
         let price_us = self.costs().start_us(action);
         let better = self.hosts().starters(action).filter_map(|(name, peer)| {

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::container::Container;
-use crate::ids::ActionId;
+use crate::ids::{ActionId, NodeId};
 use crate::node::{Action, Node};
 use crate::pressure::{Pressure, ProcessorUse};
 use crate::time::{Micros, SECOND, Time};
@@ -67,6 +67,9 @@ impl Node {
                 self.touch_container(number);
             }
         }
+        if self.env.processors.is_less_than_one() {
+            of_actions.keys().for_each(|name| self.spread(name));
+        }
         if self.is_saturated() && self.now >= self.env.processors.settled_at {
             let mut busiest = Vec::from_iter(of_actions.into_iter().filter(|(_, sum)| *sum >= LEAST_MOVED_PERCENT));
             busiest.sort_by_key(|(_, percent)| *percent);
@@ -78,11 +81,41 @@ impl Node {
 
     /// Whether another container of the action would only share the processors that the present ones have here.
     pub(in crate::node) fn lacks_processors(&self, action: &Action) -> bool {
-        let own = || action.staying(&self.pool).map(|(_, container)| container);
-        let is_full = self.is_held_to(own().map(|container| container.pace.0.processor_percent).sum());
+        let is_full = self.is_held_to(self.processor_percent(action));
         // One start can use up less than a whole processor.
-        let is_small = (1..100).contains(&self.env.processors.available_percent);
-        (is_full && self.makes_progress(action)) || (is_small && own().any(Container::is_starting))
+        let is_small = self.env.processors.is_less_than_one();
+        (is_full && self.makes_progress(action))
+            || (is_small && action.staying(&self.pool).any(|(_, own)| own.is_starting()))
+    }
+
+    fn processor_percent(&self, action: &Action) -> u32 {
+        action.staying(&self.pool).map(|(_, container)| container.pace.0.processor_percent).sum()
+    }
+
+    /// Such runs often use a period's quota up, and wait for the next, long before the host counts as saturated.
+    pub(super) fn strains_quota(&self, action: &Action) -> bool {
+        self.takes_turns(action) && self.processor_percent(action) > self.env.processors.available_percent / 2
+    }
+
+    /// Has an idle peer start a container with which those of a strained quota can take turns.
+    fn spread(&mut self, name: &ActionId) {
+        let Some(action) = self.actions.get(name).filter(|action| self.strains_quota(action)) else { return };
+        // Visitors would not follow.
+        let has_sessions = action.current(&self.pool).any(|(_, container)| container.has_sessions(self.now));
+        let is_coming = self.starts_asked(action).any(|(_, starts)| starts > 0)
+            || self.owners(action).any(|(_, advert)| advert.starting > 0);
+        if !has_sessions && !is_coming && !self.has_idle_copy(action) {
+            let host = self.better_host(action, Micros::MAX).filter(|host| self.is_idle_peer(&host.peer));
+            self.start_at(host, name);
+        }
+    }
+
+    fn has_idle_copy(&self, action: &Action) -> bool {
+        self.owners(action).any(|(peer, advert)| advert.has_copy() && self.is_idle_peer(peer))
+    }
+
+    fn is_idle_peer(&self, peer: &NodeId) -> bool {
+        self.peers.get(peer).is_some_and(|peer| peer.room.pressure == Pressure::Idle)
     }
 
     pub fn is_saturated(&self) -> bool {
@@ -129,8 +162,7 @@ impl Node {
         if kept == working.len() {
             return false;
         }
-        let is_idle = |peer: &_| self.peers.get(peer).is_some_and(|peer| peer.room.pressure == Pressure::Idle);
-        if !self.owners(action).any(|(peer, advert)| advert.has_copy() && is_idle(peer)) {
+        if !self.has_idle_copy(action) {
             let host = self.better_host(action, Micros::MAX).filter(|host| host.rank.processors.is_gt());
             return self.starts_asked(action).any(|(_, starts)| starts > 0) || self.start_at(host, name);
         }

@@ -156,6 +156,43 @@ fn a_saturated_host_moves_a_busy_containers_requests_once_an_idle_one_has_a_copy
 }
 
 #[test]
+fn an_action_that_uses_over_half_of_a_small_quota_gets_one_copy_at_an_idle_peer() {
+    for (available_percent, percent, starts) in [(20, 12, 1), (20, 8, 0), (100, 60, 0)] {
+        let (mut rig, spec, container) = Rig::new().with_warm(service(80));
+        rig.idle_peer();
+        rig.answer_in_turn(&spec, container, false);
+        let used = ProcessorUse { busy_percent: 60, available_percent, containers: vec![(container, percent)] };
+        let mut out = rig.step(Input::ProcessorsUsed(used.clone()));
+        rig.advert("n2", &spec, FREE);
+        out.extend(rig.step(Input::ProcessorsUsed(used)));
+        assert_eq!(pick!(out, Output::SendStartAhead { .. } => ()).count(), starts);
+    }
+}
+
+#[test]
+fn own_and_leased_slots_take_turns_only_on_a_host_with_less_than_a_processor() {
+    for (available_percent, expected) in [(20, [false, true, false, true]), (100, [true; 4])] {
+        let (mut rig, spec, container) = Rig::with_one_worker();
+        let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
+        rig.held(2, &spec, 1);
+        rig.pass(RUN_US);
+        rig.finish(container, run, RunEnd::Answered);
+        rig.step(Input::ProcessorsUsed(ProcessorUse { available_percent, ..ProcessorUse::default() }));
+        let ran_here = [3, 4, 5, 6].map(|id| {
+            rig.pass(MS);
+            let out = rig.invoke(id, &spec);
+            rig.pass(RUN_US);
+            match ran(&out) {
+                Some((_, run)) => rig.finish(container, run, RunEnd::Answered),
+                None => rig.run_ended(&sent_run(&out).unwrap().message.request, 0),
+            };
+            ran(&out).is_some()
+        });
+        assert_eq!(ran_here, expected);
+    }
+}
+
+#[test]
 fn a_busy_neighbour_does_not_split_an_app_with_sessions() {
     let (mut rig, _, container) = Rig::new().with_warm(service(80));
     rig.step(Input::SessionBegan { container });

@@ -1,0 +1,49 @@
+//! Which idle slot a call takes: an own one, and else the nearest leased one. Only where processor time is scarce do the
+//! containers take turns.
+
+use crate::capacity::SHORTEST_US;
+use crate::ids::{ActionId, ActivationId};
+use crate::node::{Action, Node};
+use crate::parts::held_leases::LeaseKey;
+
+pub(super) enum Slot {
+    Own(u64),
+    Leased(LeaseKey),
+}
+
+impl Node {
+    /// An open slot that can take a body of that size now.
+    pub(super) fn idle_slot(&self, name: &ActionId, body_bytes: u64) -> Option<Slot> {
+        let own = self.idle_container(name, |_| true);
+        let Some(action) = self.actions.get(name).filter(|action| !action.held.is_empty()) else {
+            return own.map(Slot::Own);
+        };
+        let leases = || {
+            self.held.usable(&action.held, &action.spec.revision, self.now, |owner| self.peers.takes(owner, body_bytes))
+        };
+        let rtt_us = |key: &&LeaseKey| self.env.estimates.rtt(&key.owner);
+        if self.takes_turns(action) {
+            let run_us = self.costs().run_us(action);
+            let near = leases().filter(|key| rtt_us(key) < run_us);
+            let next = near.filter_map(|key| Some((self.held.get(key)?.used_at.0, key))).min();
+            let own_used_at = own.map(|number| self.pool[number].used_at(self.now));
+            if let Some((_, key)) = next.filter(|(used_at, _)| own_used_at.is_none_or(|own_at| *used_at < own_at)) {
+                return Some(Slot::Leased(key.clone()));
+            }
+        }
+        own.map(Slot::Own).or_else(|| leases().min_by_key(rtt_us).cloned().map(Slot::Leased))
+    }
+
+    /// A host with a quota runs one request at full speed, and then stands still for the rest of its period, with its agent.
+    /// So the slot that has rested longest is the quickest, unless the hop to it counts.
+    pub(in crate::node) fn takes_turns(&self, action: &Action) -> bool {
+        self.env.processors.is_less_than_one() && self.costs().run_us(action) >= SHORTEST_US
+    }
+
+    pub(super) fn bind(&mut self, id: ActivationId, slot: Slot) {
+        match slot {
+            Slot::Own(number) => self.bind_local(id, number),
+            Slot::Leased(key) => self.bind_leased(id, key),
+        }
+    }
+}
