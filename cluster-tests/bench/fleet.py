@@ -50,6 +50,7 @@ from statistics import mean
 from typing import NamedTuple
 
 from fleet_arms import ARMS, DOOR, GIVE_UP_S, MOST_VISITED, App, fleet, get
+from fleet_chart import draw
 from fleet_host import Figures, Folder, Machine, is_attached, mount_disk, sh
 from tables import print_table
 
@@ -61,6 +62,7 @@ COLUMNS = ("p50 ms", "p99 ms", "starts", "swap written MB", "disk requests")
 
 
 class Row(NamedTuple):
+    title: str
     # The fleet's size over the memory of all hosts.
     ratio: float
     arms: tuple[str, ...] = USUAL_ARMS
@@ -75,12 +77,15 @@ class Row(NamedTuple):
 
 
 ROWS = {
-    "fits": Row(0.8),
-    "2x": Row(2),
-    "4x": Row(4, USUAL_ARMS + RARE_ARMS, ()),
-    "8x": Row(8, copies=8, swap_times=math.inf),
-    "no-swap": Row(2, ("half-off", "mesh"), (), ("failed of the six", "starts of the six"), swap_times=0),
+    "fits": Row("the apps fit in memory", 0.8),
+    "2x": Row("twice the memory", 2),
+    "4x": Row("four times the memory", 4, USUAL_ARMS + RARE_ARMS, ()),
+    "8x": Row("eight times the memory", 8, copies=8, swap_times=math.inf),
+    "no-swap": Row(
+        "twice, without swap", 2, ("half-off", "mesh"), (), ("failed of the six", "starts of the six"), swap_times=0
+    ),
     "three-nodes": Row(
+        "1.5 times, on three nodes",
         1.5,
         ("fixed", "mesh", "no-vetoes"),
         (),
@@ -101,8 +106,8 @@ class Answer(NamedTuple):
     took_s: float
 
 
-def run_row(name: str, args: argparse.Namespace) -> bool:
-    """Prints its table, and returns whether all arms were measured."""
+def run_row(name: str, args: argparse.Namespace, measured: dict[str, dict[str, Figures]]) -> bool:
+    """Prints its table, adds its figures for the chart, and returns whether all arms were measured."""
     row = ROWS[name]
     arms = [arm for arm in args.arms or row.arms if arm in row.arms + row.further_arms]
     if not arms:
@@ -122,6 +127,7 @@ def run_row(name: str, args: argparse.Namespace) -> bool:
             is_complete = False
             continue
         print(f"{name}, {arm}:", "; ".join(f"{key} {shown(figures, key)}" for key in figures), file=sys.stderr)
+        measured.setdefault(row.title, {})[arm] = figures
         failed = f"{shown(figures, 'failed')} of {shown(figures, 'requests')}"
         lines.append([arm, failed, *(shown(figures, key) for key in columns)])
     memory = f"{row.hosts} × {memory_mb:,}" if row.hosts > 1 else f"{memory_mb:,}"
@@ -250,6 +256,7 @@ def main() -> None:
     parser.add_argument("--warm-up", type=float, default=20, help="in seconds (default: 20)")
     parser.add_argument("--seed", type=int, default=1, help="default: 1")
     parser.add_argument("--json", metavar="FILE", help="gets a line for each arm, with every figure and request")
+    parser.add_argument("--chart", type=Path, metavar="FILE", help="gets the response times, drawn as SVG")
     parser.add_argument("--inside", action="store_true", help=argparse.SUPPRESS)
     args = parser.parse_args()
     top = str(args.folder.top)
@@ -263,7 +270,10 @@ def main() -> None:
         if not any(arm in ROWS[name].arms + ROWS[name].further_arms for name in args.only):
             parser.error(f"the arm {arm} suits none of these rows: {', '.join(args.only)}")
     isolate(args)
-    are_complete = [run_row(name, args) for name in args.only]
+    measured: dict[str, dict[str, Figures]] = {}
+    are_complete = [run_row(name, args, measured) for name in args.only]
+    if args.chart and measured:
+        args.chart.write_text(draw(measured))
     sys.exit(0 if all(are_complete) else 1)
 
 
