@@ -174,8 +174,12 @@ fn own_and_leased_slots_take_turns_only_on_a_host_with_less_than_a_processor() {
     for (available_percent, expected) in [(20, [false, true, false, true]), (100, [true; 4])] {
         let (mut rig, spec, container) = Rig::with_one_worker();
         let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
-        rig.held(2, &spec, 1);
+        rig.peer("n2");
+        rig.advert("n2", &spec, FREE);
+        let reserve = reserved(&rig.invoke(2, &spec)).unwrap();
+        let out = rig.step(granted_by("n2", &reserve, Fence { epoch: Epoch(1), counter: 1 }, 1));
         rig.pass(RUN_US);
+        rig.run_ended(&sent_run(&out).unwrap().message.request, 0);
         rig.finish(container, run, RunEnd::Answered);
         rig.step(Input::ProcessorsUsed(ProcessorUse { available_percent, ..ProcessorUse::default() }));
         let ran_here = [3, 4, 5, 6].map(|id| {
