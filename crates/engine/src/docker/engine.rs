@@ -234,7 +234,8 @@ impl Engine for DockerEngine {
         let folder = self.shared.roots.new_folder(&spec.id, needs).await.map_err(EngineError::Refused)?;
         let container = self.shared.table.insert(&spec.id, Container::new(&spec, folder, &self.shared.config))?;
         tokio::spawn(container::start_container(self.shared.clone(), container, spec, caller));
-        started.await.unwrap_or_else(|_| Err(EngineError::shutting_down()))
+        let receipt = started.await.unwrap_or_else(|_| Err(EngineError::shutting_down()))?;
+        receipt.send(()).map_err(|()| EngineError::shutting_down())
     }
 
     async fn init(&self, id: &str, body: Bytes, timeout: Duration) -> Result<Reply, EngineError> {

@@ -14,7 +14,7 @@ use http::{Request, Response};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, SetOnce, watch};
 use tokio::time::{Instant, timeout};
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::cgroups::Cgroup;
 use super::control::{Activity, Control};
@@ -271,6 +271,11 @@ impl Container {
     /// Requests removal without waiting for it.
     pub(super) fn request_removal(&self) {
         self.removal.cancel();
+    }
+
+    /// Requests removal when the guard is dropped.
+    pub(super) fn removal_guard(&self) -> DropGuard {
+        self.removal.clone().drop_guard()
     }
 
     /// Requests removal and waits until it is complete.

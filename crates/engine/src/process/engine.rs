@@ -209,8 +209,12 @@ impl ProcessEngine {
         let (caller, started) = oneshot::channel();
         let container = self.shared.table.insert(&spec.id, Container::new(&spec, folder))?;
         self.shared.ensure_memory_watcher();
+        // A caller may also give up after the result was sent.
+        let abandoned = container.removal_guard();
         tokio::spawn(lifecycle::run(self.shared.clone(), container, spec, leftover, caller));
-        started.await.unwrap_or_else(|_| Err(EngineError::shutting_down()))
+        started.await.unwrap_or_else(|_| Err(EngineError::shutting_down()))?;
+        abandoned.disarm();
+        Ok(())
     }
 
     fn take_leftover(&self, found: &Found) -> Result<Leftover, EngineError> {

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use embermesh_engine::process::{Isolation, ProcessEngine, ProcessEngineConfig};
 use embermesh_engine::{ContainerSpec, Engine, EngineError, EngineEvent, Reply, Runtime};
+use futures::FutureExt as _;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
@@ -39,6 +40,7 @@ cases![
     nothing_outlives_a_killed_supervisor,
     a_start_with_python_fails_with_what_its_program_said,
     an_abandoned_start_leaves_nothing,
+    a_start_that_is_abandoned_after_its_success_leaves_nothing,
     an_abandoned_run_leaves_the_container_usable,
     a_run_over_its_time_out_says_so,
     an_answer_that_is_too_large_says_so,
@@ -338,18 +340,31 @@ async fn an_abandoned_start_leaves_nothing(bench: &Bench) {
         if abandoned.is_ok() {
             bench.engine.remove(&bench.id).await.unwrap();
         }
-        until("nothing is left", || {
-            processes::of(&bench.id).is_empty() && !bench.container_folder().exists() && bench.is_unknown()
-        })
-        .await;
+        bench.until_nothing_is_left().await;
     }
 }
 
+async fn a_start_that_is_abandoned_after_its_success_leaves_nothing(bench: &Bench) {
+    let mut start = bench.engine.start(bench.spec());
+    until("the start has begun", || (&mut start).now_or_never().is_none() && !bench.is_unknown()).await;
+    let until_ready = async {
+        while bench.engine.pause(&bench.id).await.is_err() {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(LONG, until_ready).await.unwrap();
+    drop(start);
+    bench.until_nothing_is_left().await;
+}
+
 impl Bench {
+    async fn until_nothing_is_left(&self) {
+        let is_gone = || processes::of(&self.id).is_empty() && !self.container_folder().exists() && self.is_unknown();
+        until("nothing is left", is_gone).await;
+    }
+
     fn is_unknown(&self) -> bool {
-        let call = self.engine.resume(&self.id);
-        let outcome = futures::FutureExt::now_or_never(call);
-        matches!(outcome, Some(Err(EngineError::Unknown(_))))
+        matches!(self.engine.resume(&self.id).now_or_never(), Some(Err(EngineError::Unknown(_))))
     }
 }
 

@@ -22,12 +22,13 @@ use crate::{ContainerSpec, EngineError};
 pub(super) const PORT: u16 = 8080;
 const READY_POLL: Duration = Duration::from_millis(2);
 
-/// Starts the container and sends the result to `caller`. Removes the container if the caller is gone.
+/// Starts the container and sends the result to `caller`. Removes the container unless the caller answers with
+/// the receipt, since it may also give up after the result was sent.
 pub(in crate::docker) async fn start_container(
     engine: Arc<Shared>,
     container: Arc<Container>,
     spec: ContainerSpec,
-    mut caller: oneshot::Sender<Result<(), EngineError>>,
+    mut caller: oneshot::Sender<Result<oneshot::Sender<()>, EngineError>>,
 ) {
     let _starting = container.starting.lock().await;
     let outcome = match create_and_start(&engine, &container, &spec).await {
@@ -47,10 +48,14 @@ pub(in crate::docker) async fn start_container(
                 let error = format!("the container ended while it started: {reason}");
                 Some((caller, EngineError::Refused(error)))
             }
-            None => match caller.send(Ok(())) {
-                Ok(()) => return,
-                Err(_) => None,
-            },
+            None => {
+                let (receipt, taken) = oneshot::channel();
+                caller.send(Ok(receipt)).ok();
+                if taken.await.is_ok() {
+                    return;
+                }
+                None
+            }
         },
         Err(error) => Some((caller, error)),
     };

@@ -45,18 +45,18 @@ const END_PATIENCE: Duration = Duration::from_millis(250);
 type Caller = oneshot::Sender<Result<(), EngineError>>;
 
 /// Runs one container from its launch or adoption until it leaves `engine`'s table. Sends the result of the start to
-/// `caller`, and removes the container if the caller is gone.
+/// `caller`.
 pub(in crate::process) async fn run(
     engine: Arc<Shared>,
     container: Arc<Container>,
     spec: ContainerSpec,
     leftover: Option<Leftover>,
-    mut caller: Caller,
+    caller: Caller,
 ) {
     let mut process = None;
     let outcome = match leftover {
         Some(leftover) => adopted::take_over(&engine, &container, &spec, leftover, &mut process).await,
-        None => start(&engine, &container, &spec, &mut process, &mut caller).await,
+        None => start(&engine, &container, &spec, &mut process).await,
     };
     let failed_start = match outcome {
         // The caller gets the error after the cleanup.
@@ -81,7 +81,6 @@ async fn start(
     container: &Arc<Container>,
     spec: &ContainerSpec,
     process: &mut Option<Supervised>,
-    caller: &mut Caller,
 ) -> Result<Box<Record>, String> {
     let (shared, starting, planned) = (engine.clone(), container.clone(), spec.clone());
     let launched = tokio::task::spawn_blocking(move || {
@@ -98,7 +97,7 @@ async fn start(
     let (launched, network) = launched.await.map_err(|error| format!("the launch was cancelled: {error}"))??;
     let process = process.insert(launched);
     follow_output(container, process)?;
-    ready(container, process, network, limits(engine, container, spec), caller).await?;
+    ready(container, process, network, limits(engine, container, spec)).await?;
     Ok(adopted::first_record(engine, container, spec, process.pid))
 }
 
@@ -133,7 +132,6 @@ async fn ready(
     process: &mut Supervised,
     network: Network,
     limits: Limits,
-    caller: &mut Caller,
 ) -> Result<(), String> {
     let accepts = async {
         while container.client.warm_up().await.is_err() {
@@ -147,7 +145,6 @@ async fn ready(
             return Err(format!("the container ended while it started: {}", container.reason(status)));
         }
         () = container.removal.cancelled() => return Err("the container was removed while it started".to_owned()),
-        () = caller.closed() => return Err("the caller cancelled the start".to_owned()),
         () = sleep(START_DEADLINE) => {
             let said = container.last_lines.error_suffix();
             return Err(format!("the container did not accept connections within {START_DEADLINE:?}{said}"));
