@@ -106,6 +106,10 @@ impl Container {
     pub(in super::super) async fn resume(self: &Arc<Self>, engine: &Arc<Shared>) -> Result<(), EngineError> {
         let mut pausing = self.pausing.clone().lock_owned().await;
         let id = self.ready_id()?.to_owned();
+        // More may have gone there since the last sample, and the next call's timeout follows from it.
+        if self.account.used.swap_mb() > 0 {
+            self.sample_memory();
+        }
         self.account.release();
         self.want(&mut pausing, false);
         // The pause was deferred and never applied.
