@@ -182,15 +182,7 @@ impl Container {
     }
 
     pub(super) async fn resume(self: Arc<Self>) -> Result<(), EngineError> {
-        let is_in_swap = self.used.swap_mb() > 0;
-        let resume = move |control: &Control| {
-            // More may have gone there since the last sample, and the next call's timeout follows from it.
-            if is_in_swap {
-                control.measure();
-            }
-            Ok(control.resume()?)
-        };
-        self.clone().with_control(resume).await?;
+        self.clone().with_control(|control| Ok(control.resume()?)).await?;
         if self.is_unchecked.swap(false, Ordering::Relaxed) { self.check_for_earlier_runs().await } else { Ok(()) }
     }
 

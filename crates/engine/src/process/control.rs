@@ -225,6 +225,10 @@ impl Control {
     }
 
     pub(super) fn resume(&self) -> io::Result<()> {
+        // The next call's timeout follows from what is in the swap, which may have grown since the last sample.
+        if self.may_swap() {
+            self.measure();
+        }
         let mut state = self.state.lock();
         self.limits.account.release();
         if let Some(cgroup) = &self.cgroup {

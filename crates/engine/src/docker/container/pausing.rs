@@ -106,8 +106,8 @@ impl Container {
     pub(in super::super) async fn resume(self: &Arc<Self>, engine: &Arc<Shared>) -> Result<(), EngineError> {
         let mut pausing = self.pausing.clone().lock_owned().await;
         let id = self.ready_id()?.to_owned();
-        // More may have gone there since the last sample, and the next call's timeout follows from it.
-        if self.account.used.swap_mb() > 0 {
+        // The next call's timeout follows from what is in the swap, which may have grown since the last sample.
+        if self.meter.get().is_some_and(|meter| meter.parent.is_some()) {
             self.sample_memory();
         }
         self.account.release();
