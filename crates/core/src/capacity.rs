@@ -58,7 +58,7 @@ pub(crate) struct Sample {
     pub(crate) took_us: Micros,
     /// The clearly older runs that outlasted it.
     pub(crate) overtook: u32,
-    /// The runs that the node has begun meanwhile, in all of its containers.
+    /// The runs of all containers that the node has begun meanwhile, for each pair of its processors.
     pub(crate) others: u64,
 }
 

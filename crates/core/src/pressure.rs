@@ -58,6 +58,11 @@ impl Processors {
         (1..100).contains(&self.available_percent)
     }
 
+    /// How many calls the host works on at once. Each takes a processor in the agent, and one in a container.
+    pub(crate) fn calls_at_once(&self) -> u64 {
+        u64::from(self.available_percent / 200).max(1)
+    }
+
     pub(crate) fn add(&mut self, measured: &ProcessorUse, now: Time) {
         let latest = match measured.busy_percent {
             ..IDLE_PERCENT => Pressure::Idle,

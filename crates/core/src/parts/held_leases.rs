@@ -60,7 +60,7 @@ pub(crate) struct HeldLease {
     /// No run was sent on it yet but the one it was made for.
     fresh: bool,
     /// When the last run was sent on it.
-    pub(crate) used_at: Aside<Time>,
+    sent_at: Aside<Time>,
     /// Until its first run: why the owner was asked to start the container.
     cold: Aside<Option<Arc<ColdCause>>>,
 }
@@ -149,7 +149,7 @@ impl HeldLeases {
     ) -> Option<(&HeldLease, Served, Option<Arc<ColdCause>>)> {
         let lease = self.leases.get_mut(key)?;
         lease.running += 1;
-        lease.used_at.0 = now;
+        lease.sent_at.0 = now;
         let needed = lease.running.saturating_add(waiting);
         // Keep the peak use since the last send or the slots needed now, whichever is more.
         lease.slots = lease.peak.max(needed).min(lease.slots);
@@ -262,7 +262,7 @@ impl HeldLease {
             recalled: false,
             lost: false,
             fresh: running == 0,
-            used_at: Aside(now),
+            sent_at: Aside(now),
             cold: Aside(cold),
         }
     }
@@ -270,6 +270,11 @@ impl HeldLease {
     /// The slots that the holder believes to have at the owner.
     pub(crate) fn believed_slots(&self) -> u32 {
         if self.lost { 0 } else { self.slots }
+    }
+
+    /// When it last got a run. One that has a run does not rest.
+    pub(crate) fn used_at(&self, now: Time) -> Time {
+        if self.running > self.streams { now } else { self.sent_at.0 }
     }
 
     fn has_room(&self) -> bool {

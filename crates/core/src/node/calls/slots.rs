@@ -25,7 +25,7 @@ impl Node {
         if self.takes_turns(action) {
             let run_us = self.costs().run_us(action);
             let near = leases().filter(|key| rtt_us(key) < run_us);
-            let next = near.filter_map(|key| Some((self.held.get(key)?.used_at.0, key))).min();
+            let next = near.filter_map(|key| Some((self.held.get(key)?.used_at(self.now), key))).min();
             let own_used_at = own.map(|number| self.pool[number].used_at(self.now));
             if let Some((_, key)) = next.filter(|(used_at, _)| own_used_at.is_none_or(|own_at| *used_at < own_at)) {
                 return Some(Slot::Leased(key.clone()));

@@ -19,7 +19,7 @@ const UNTRIED_US: Micros = 5 * SECOND;
 impl Node {
     /// The run has just been answered, and was no stream.
     pub(in crate::node) fn learn_from_run(&mut self, number: u64, id: RunId, run: &Run) {
-        let others = self.pool.runs_begun_since(id);
+        let others = self.pool.runs_begun_since(id) / self.env.processors.calls_at_once();
         let Some(container) = self.pool.get_mut(number) else { return };
         let before = container.capacity();
         let Some(work_us) = container.learn_from(run, others, self.now) else { return };

@@ -75,6 +75,28 @@ fn requests_beyond_the_capacity_wait_in_the_mesh_until_no_other_container_is_to_
 }
 
 #[test]
+fn a_busy_neighbour_hides_a_short_queue_only_on_a_small_host() {
+    for (available_percent, running) in [(200, 5), (3_200, 1)] {
+        let (mut rig, spec, container) =
+            Rig::with(Config { memory_mb: 512, ..Config::default() }).with_warm(service(80));
+        let neighbour = named("ns", "neighbour", 1);
+        let other = rig.warm(&neighbour);
+        rig.step(Input::ProcessorsUsed(ProcessorUse { available_percent, ..ProcessorUse::default() }));
+        let runs = Vec::from_iter((101..=108).map(|id| ran(&rig.invoke(id, &spec)).unwrap().1));
+        for id in 1_000..1_500 {
+            let (_, run) = ran(&rig.invoke(id, &neighbour)).unwrap();
+            rig.finish(other, run, RunEnd::Answered);
+        }
+        for run in runs {
+            rig.pass(20 * MS);
+            rig.finish(container, run, RunEnd::Answered);
+        }
+        (1..=5).for_each(|id| drop(rig.invoke(id, &spec)));
+        assert_eq!(rig.node.running(), running);
+    }
+}
+
+#[test]
 fn a_peer_gets_no_more_slots_than_the_capacity() {
     let (mut rig, spec, container) = Rig::with_one_worker();
     rig.granted(&spec, Ask { slots: 10, ..ASK });
@@ -194,6 +216,21 @@ fn own_and_leased_slots_take_turns_only_on_a_host_with_less_than_a_processor() {
         });
         assert_eq!(ran_here, expected);
     }
+}
+
+#[test]
+fn a_lease_with_a_run_gets_no_turn_before_an_idle_own_container() {
+    let (mut rig, spec, container) = Rig::with_one_worker();
+    let (_, run) = ran(&rig.invoke(1, &spec)).unwrap();
+    rig.peer("n2");
+    rig.advert("n2", &spec, FREE);
+    let reserve = reserved(&rig.invoke(2, &spec)).unwrap();
+    rig.grant_held(&reserve, 4);
+    rig.step(Input::ProcessorsUsed(ProcessorUse { available_percent: 20, ..ProcessorUse::default() }));
+    rig.pass(RUN_US);
+    rig.finish(container, run, RunEnd::Answered);
+    rig.pass(MS);
+    assert!(ran(&rig.invoke(3, &spec)).is_some());
 }
 
 #[test]
