@@ -114,8 +114,8 @@ socketserver.TCPServer(("", int(os.environ["PORT"])), http.server.SimpleHTTPRequ
 PYTHON
   embermesh deploy /site --public --volume --memory 128 --run 'exec python3 server.py' >/dev/null || failed 'a service is deployed'
 }
-# The node needs --ingress 127.0.0.1:8080.
-visit() { at curl --silent --show-error --fail --max-time 60 --header 'Host: site.guest.localhost' 127.0.0.1:8080; }
+# The node needs --ingress 127.0.0.1:8080. A clean Debian has no curl, so this is the real host's.
+visit() { nsenter --target "$init" --net curl --noproxy '*' --silent --show-error --fail --max-time 60 --header 'Host: site.guest.localhost' 127.0.0.1:8080; }
 has_saved() { [ -n "$(at find /var/lib/embermesh -name saved -print -delete)" ]; }
 has_no_scope() { ! at systemctl is-active --quiet embermesh-containers.scope; }
 
