@@ -71,6 +71,15 @@ fn five_agents_lose_the_firing_node_again_and_again_and_no_tick_runs_twice_or_is
 }
 
 #[test]
+fn doctor_right_after_a_restart_takes_no_schedule_for_stopped() {
+    let (mesh, made) = beating(3);
+    let backup = number(&made.backup);
+    mesh[backup].restart_in_place();
+    let said = String::from_utf8(mesh[backup].cli(&["doctor"]).stdout).unwrap();
+    assert!(said.contains("is ready") && !said.contains("/guest/beat"), "{said}");
+}
+
+#[test]
 fn leave_hands_a_schedule_over_and_of_two_nodes_one_that_loses_its_backup_stops_until_it_is_moved() {
     let (mut mesh, made) = beating(3);
     mesh[1].cli(&["leave"]);

@@ -6,6 +6,8 @@ mod network;
 mod trust;
 mod volumes;
 
+use std::time::Duration;
+
 use embermesh_host::clock::wall_ms;
 use embermesh_host::data_dir::is_secured;
 use embermesh_host::local_nodes::{self, LocalNode};
@@ -18,12 +20,16 @@ use hyper::StatusCode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
+use tokio::time::Instant;
 
 use super::{CommandError, Exit, schedule};
 use crate::cli::{AgentArgs, DoctorArgs, Format, LaunchArgs};
 use crate::client::{Client, ClientError, DEFAULT_API};
 use crate::output::{Output, visible, with_causes};
 use crate::{launch, membership, settings};
+
+const SCHEDULES_SETTLE: Duration = Duration::from_secs(5);
+const SCHEDULES_POLL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -237,7 +243,7 @@ async fn ask_node(client: &Client, findings: &mut Vec<Finding>) -> Result<Status
             Finding::warning("services", found, format!("`embermesh action logs /{service}` shows why"))
         }));
     }
-    if let Some(all @ [first, ..]) = get_if_offered::<Vec<ScheduleView>>(client, schedule::STOPPED).await?.as_deref() {
+    if let Some(all @ [first, ..]) = stopped_schedules(client).await?.as_deref() {
         let found = format!("{} stopped, such as /{}/{}", all.len(), first.namespace, first.name);
         findings.push(Finding::failed("schedules", found, first.problem.clone().unwrap_or_default()));
     }
@@ -255,6 +261,18 @@ async fn ask_node(client: &Client, findings: &mut Vec<Finding>) -> Result<Status
         findings.extend(trust::check(&view, wall_ms()));
     }
     Ok(status)
+}
+
+/// Those that stay stopped. A node that has just restarted knows no peer yet, and its schedules wait for a vote.
+async fn stopped_schedules(client: &Client) -> Result<Option<Vec<ScheduleView>>, ClientError> {
+    let deadline = Instant::now() + SCHEDULES_SETTLE;
+    loop {
+        let stopped: Option<Vec<ScheduleView>> = get_if_offered(client, schedule::STOPPED).await?;
+        if stopped.as_ref().is_none_or(Vec::is_empty) || Instant::now() >= deadline {
+            return Ok(stopped);
+        }
+        tokio::time::sleep(SCHEDULES_POLL).await;
+    }
 }
 
 /// `None` from a version without that route, and from an open node that is asked about trust.
