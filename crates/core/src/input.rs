@@ -424,7 +424,8 @@ pub enum Input {
         container: u64,
         what: PageOut,
         has_more: bool,
-        took_us: Micros,
+        /// How long it waited for the disk. A slow or busy processor adds nothing to that.
+        blocked_us: Micros,
     },
     /// The part of what a container holds that is in swap.
     SwapMeasured {

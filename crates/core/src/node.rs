@@ -482,8 +482,8 @@ impl Node {
             }
             Input::SwapMeasured { container, swap_mb } => self.handle_swap_measured(container, swap_mb),
             Input::ZswapMeasured { pool_mb } => self.swap.pool_mb.0 = pool_mb,
-            Input::PagedOut { container, what, has_more, took_us } => {
-                self.handle_paged_out(container, what, has_more, took_us)
+            Input::PagedOut { container, what, has_more, blocked_us } => {
+                self.handle_paged_out(container, what, has_more, blocked_us)
             }
             Input::ResumeEnded { container, ok } => self.handle_resume_ended(container, ok),
             Input::RemoveEnded { container } => self.handle_remove_ended(container),

@@ -54,3 +54,29 @@ pub fn time_of(pid: i32) -> Duration {
     let ticks_of_children: u64 = fields.skip(13).take(2).filter_map(|field| field.parse::<u64>().ok()).sum();
     own.unwrap_or_default() + Duration::from_millis(ticks_of_children * TICK_MS)
 }
+
+/// Does the work, and returns for how long this thread was blocked meanwhile: neither running nor waiting for a processor.
+pub fn with_time_blocked<T>(work: impl FnOnce() -> T) -> (T, Duration) {
+    let runnable = || {
+        let stat = fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
+        Duration::from_nanos(stat.split(' ').take(2).filter_map(|field| field.parse::<u64>().ok()).sum())
+    };
+    let (before, began) = (runnable(), Instant::now());
+    let result = work();
+    (result, began.elapsed().saturating_sub(runnable().saturating_sub(before)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_sleep_counts_as_blocked_and_a_computation_does_not() {
+        let ((), blocked) = with_time_blocked(|| std::thread::sleep(20 * WORK));
+        assert!(blocked >= 10 * WORK, "{blocked:?}");
+
+        let began = Instant::now();
+        let (used, blocked) = with_time_blocked(|| (0..20).map(|_| work().unwrap().0).sum::<Duration>());
+        assert!(blocked + used / 2 < began.elapsed(), "{blocked:?}");
+    }
+}

@@ -8,6 +8,7 @@ use embermesh_core::Input;
 use embermesh_core::node::PageOut;
 use embermesh_core::time::SECOND;
 use embermesh_engine::{EngineError, HostSwap, Paged};
+use embermesh_host::processor::with_time_blocked;
 use embermesh_types::mesh_api::{Problem, Sleep};
 use tokio::time::{Instant, sleep};
 
@@ -84,10 +85,11 @@ impl Containers {
             let began = Instant::now();
             if let Some((container, what)) = next {
                 let id = self.id_of(container);
-                let paged = self.with_sleep(move |sleep| sleep.page_out(&id, what)).await;
-                if paged != Some(Paged::Needless) {
-                    let (has_more, took_us) = (paged == Some(Paged::Partly), began.elapsed().as_micros() as u64);
-                    self.context.step(Input::PagedOut { container, what, has_more, took_us });
+                let done = self.with_sleep(move |sleep| with_time_blocked(|| sleep.page_out(&id, what))).await;
+                let (paged, blocked) = done.unwrap_or((Paged::Wholly, Duration::ZERO));
+                if paged != Paged::Needless {
+                    let (has_more, blocked_us) = (paged == Paged::Partly, blocked.as_micros() as u64);
+                    self.context.step(Input::PagedOut { container, what, has_more, blocked_us });
                 }
             }
             let pause = match next.map(|(_, what)| what) {

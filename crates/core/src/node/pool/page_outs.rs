@@ -16,7 +16,7 @@ const COMPRESSED_UP_TO_TIMES: u64 = 3;
 const POOL_PERCENT: u64 = 62;
 /// A container counts as idle after so long without a run.
 const IDLE_US: Micros = 2 * SECOND;
-/// A move to the disk that takes longer has found it saturated. Zswap is off meanwhile, so the kernel sends the pages of visits
+/// A move that waits longer for the disk has found it saturated. Zswap is off meanwhile, so the kernel sends the pages of visits
 /// there too. The next move then waits so many times as long, up to a bound.
 const SLOW_MOVE_US: Micros = 2 * SECOND;
 const MOVES_RESTED: u64 = 20;
@@ -76,9 +76,9 @@ impl Node {
             && self.swap.pool_mb.0.is_some_and(|pool_mb| pool_mb < memory_mb * POOL_PERCENT / 100)
     }
 
-    pub(in crate::node) fn handle_paged_out(&mut self, number: u64, what: PageOut, has_more: bool, took_us: Micros) {
-        if what == PageOut::ZswapToDisk && took_us > SLOW_MOVE_US {
-            self.swap.moves_from.0 = self.now + took_us.saturating_mul(MOVES_RESTED).min(LONGEST_REST_US);
+    pub(in crate::node) fn handle_paged_out(&mut self, number: u64, what: PageOut, has_more: bool, blocked_us: Micros) {
+        if what == PageOut::ZswapToDisk && blocked_us > SLOW_MOVE_US {
+            self.swap.moves_from.0 = self.now + blocked_us.saturating_mul(MOVES_RESTED).min(LONGEST_REST_US);
         }
         let Some(container) = self.pool.get_mut(number) else { return };
         match what {

@@ -211,7 +211,7 @@ fn each_team_has_its_busy_containers_protected_up_to_its_share_while_another_is_
 fn page_outs(pool: &mut Pool) -> Vec<(u64, PageOut)> {
     Vec::from_iter(std::iter::from_fn(|| {
         let (container, what) = pool.rig.node.next_page_out()?;
-        pool.step(Input::PagedOut { container, what, has_more: false, took_us: 0 });
+        pool.step(Input::PagedOut { container, what, has_more: false, blocked_us: 0 });
         Some((container, what))
     }))
 }
@@ -259,7 +259,7 @@ fn while_the_pool_is_large_compressed_starts_go_to_the_disk_and_that_with_the_mo
     pool.step(Input::ZswapMeasured { pool_mb: Some(700) });
     for has_more in [true, false] {
         assert_eq!(pool.rig.node.next_page_out(), Some((3, PageOut::ZswapToDisk)));
-        pool.step(Input::PagedOut { container: 3, what: PageOut::ZswapToDisk, has_more, took_us: SECOND });
+        pool.step(Input::PagedOut { container: 3, what: PageOut::ZswapToDisk, has_more, blocked_us: SECOND });
     }
     assert_eq!(pool.rig.node.next_page_out(), Some((5, PageOut::ZswapToDisk)));
     pool.step(Input::ZswapMeasured { pool_mb: Some(600) });
@@ -271,7 +271,7 @@ fn a_move_that_finds_the_disk_saturated_puts_the_next_one_off_but_not_the_page_o
     let all = functions::<6>();
     let mut pool = with_compressed_starts(&all[..5]);
     pool.step(Input::ZswapMeasured { pool_mb: Some(700) });
-    pool.step(Input::PagedOut { container: 1, what: PageOut::ZswapToDisk, has_more: true, took_us: 3 * SECOND });
+    pool.step(Input::PagedOut { container: 1, what: PageOut::ZswapToDisk, has_more: true, blocked_us: 3 * SECOND });
     round(&mut pool, &all[5..]);
     assert_eq!(page_outs(&mut pool), [(6, PageOut::StartToDisk)]);
     pool.pass(60 * SECOND);
@@ -311,7 +311,7 @@ fn a_container_that_keeps_touching_its_pages_gives_only_its_size_for_headroom() 
     let charge_mb = pool.rig.node.pool[1].charge_mb;
     let steps = (0..1000).map_while(|_| {
         let (container, what) = pool.rig.node.next_page_out()?;
-        Some(pool.step(Input::PagedOut { container, what, has_more: true, took_us: 0 }))
+        Some(pool.step(Input::PagedOut { container, what, has_more: true, blocked_us: 0 }))
     });
     assert_eq!(steps.count() as u64, charge_mb.div_ceil(PageOut::HEADROOM_MB));
 }
@@ -324,7 +324,7 @@ fn a_new_container_of_an_overfilled_node_is_protected_until_its_start_has_been_p
     pool.step(Input::SwapMeasured { container: 1, swap_mb: 180 });
     let out = pool.run(&all[6]);
     assert!(out.contains(&Output::Protect { container: 7, is_protected: true }), "{out:?}");
-    let out = pool.step(Input::PagedOut { container: 7, what: PageOut::StartToDisk, has_more: false, took_us: 0 });
+    let out = pool.step(Input::PagedOut { container: 7, what: PageOut::StartToDisk, has_more: false, blocked_us: 0 });
     assert!(out.contains(&Output::Protect { container: 7, is_protected: false }), "{out:?}");
 }
 
