@@ -178,7 +178,8 @@ impl Container {
 
     pub(super) async fn pause(self: Arc<Self>) -> Result<u64, EngineError> {
         self.server.iter().for_each(Server::close_idle);
-        self.with_control(Control::pause).await
+        // The watcher passes frozen containers by.
+        self.clone().with_control(move |control| control.pause().inspect(|_| self.tell_of_kills())).await
     }
 
     pub(super) async fn resume(self: Arc<Self>) -> Result<(), EngineError> {

@@ -41,9 +41,9 @@ fn check(containers: &[Arc<Container>]) {
     }
     for ((container, control), pids) in in_cgroups.iter().chain(&others).zip(processes) {
         pace::give_way();
-        container.tell_of_kills();
         if let Err(reason) = control.check(&pids) {
             container.kill_over_limit(reason);
         }
+        container.tell_of_kills();
     }
 }
