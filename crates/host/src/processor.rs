@@ -76,7 +76,7 @@ mod tests {
         assert!(blocked >= 10 * WORK, "{blocked:?}");
 
         let began = Instant::now();
-        let (used, blocked) = with_time_blocked(|| (0..20).map(|_| work().unwrap().0).sum::<Duration>());
-        assert!(blocked + used / 2 < began.elapsed(), "{blocked:?}");
+        let (used, blocked) = with_time_blocked(|| (0..20).filter_map(|_| Some(work()?.0)).sum::<Duration>());
+        assert!(used > WORK && blocked + used / 2 < began.elapsed(), "{blocked:?}");
     }
 }
