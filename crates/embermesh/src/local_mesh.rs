@@ -34,7 +34,9 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 /// Allows time for an agent to drain before it exits.
 pub(crate) const LEAVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The containers of a mesh that is killed must not stay long.
-const MAX_ABSENCE: (&str, &str) = ("EMBERMESH_ENGINE_MAX_ABSENCE", "10s");
+const MAX_ABSENCE_MS: u64 = 10_000;
+/// The time in which a killed agent starts again.
+const RESTART_MS: u64 = 5_000;
 /// These ports are below Linux's ephemeral range, so a restarted node finds its ports free.
 const PORTS: std::ops::Range<u32> = 20_000..32_000;
 
@@ -55,10 +57,18 @@ pub(crate) struct Setup {
     pub(crate) histories: Option<PathBuf>,
     /// Where each agent writes its log, as `ID.log`. The default is the mesh's folder.
     pub(crate) logs: Option<PathBuf>,
+    /// The longest time for which an agent is killed. Its containers outlast that.
+    pub(crate) longest_kill_ms: u64,
     /// Whether the agents may outlive this process.
     pub(crate) kept: bool,
     /// The `embermesh` binary. The default is the running program.
     pub(crate) program: Option<PathBuf>,
+}
+
+impl Setup {
+    fn max_absence(&self) -> OsString {
+        format!("{}ms", self.longest_kill_ms.saturating_add(RESTART_MS).max(MAX_ABSENCE_MS)).into()
+    }
 }
 
 /// Dropping the mesh kills its agents.
@@ -95,6 +105,7 @@ impl LocalMesh {
             clear_docker(&cluster).await?;
             setup.args.extend(["--engine".into(), "docker".into()]);
         }
+        let max_absence = ("EMBERMESH_ENGINE_MAX_ABSENCE", setup.max_absence());
         let program = setup.program.unwrap_or_else(|| "/proc/self/exe".into());
         let mut nodes = Vec::new();
         for n in 1..=setup.nodes {
@@ -112,7 +123,7 @@ impl LocalMesh {
                 history: setup.histories.as_ref().map(|folder| folder.join(format!("{id}.history"))),
                 log: setup.logs.as_ref().map(|folder| folder.join(format!("{id}.log"))),
                 args: setup.args.clone(),
-                env: [(MAX_ABSENCE.0, MAX_ABSENCE.1.into())].into_iter().chain(setup.env.clone()).collect(),
+                env: [max_absence.clone()].into_iter().chain(setup.env.clone()).collect(),
                 detached: setup.kept,
                 id,
             };

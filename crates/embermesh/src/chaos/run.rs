@@ -62,6 +62,7 @@ pub async fn run_scenario(
     std::fs::write(folder.join(evidence::NOTES), "").context("the report can't be written")?;
     let settings = folder.join("agents.toml");
     std::fs::write(&settings, toml::to_string(&scenario.agent_settings())?).context("the report can't be written")?;
+    let kills = scenario.faults.iter().filter(|fault| fault.kind == Kind::Kill);
     let mut mesh = LocalMesh::new(Setup {
         env: Vec::from_iter(scenario.mesh.swap.map(|size| ("EMBERMESH_ENGINE_SWAP", size.to_string().into()))),
         name: "chaos",
@@ -77,6 +78,7 @@ pub async fn run_scenario(
         ],
         histories: Some(folder.join(evidence::HISTORIES)),
         logs: Some(folder.join(evidence::LOGS)),
+        longest_kill_ms: kills.map(|fault| fault.lasts.as_ms()).max().unwrap_or(0),
         kept: false,
         program: testbed.program(),
     })
