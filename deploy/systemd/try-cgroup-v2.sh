@@ -39,8 +39,8 @@ UNIT
 mkfs.ext4 -q -d "$root" "$work/disk" 5G
 truncate -s 2G "$work/swap"
 
-# A login prompt would take the console.
-options='systemd.unit=try.service systemd.mask=serial-getty@ttyS0.service'
+# A login prompt would take the console, and a kernel that has panicked would spin until the timeout.
+options='systemd.unit=try.service systemd.mask=serial-getty@ttyS0.service panic=-1'
 boot() {
     timeout 1800 qemu-system-x86_64 -m 2048 -smp 2 -nographic -no-reboot -nic none \
         -kernel "$root/vmlinuz" -initrd "$root/initrd.img" \
