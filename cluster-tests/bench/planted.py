@@ -22,7 +22,8 @@ from dataclasses import dataclass
 
 SEEDS = 12
 CATCHES = {
-    "lost-permits": "NewHomeLendsAtOnce PermitsNeverLapse OldGrantTaken",
+    "lost-permits": "PermitsNeverLapse OldGrantTaken",
+    "lost-permits with a dead home": "NewHomeLendsAtOnce",
     "moments": "RestartForgetsEpoch OldEpochServed PromisedBeforeDisk",
     "lost-replies": "DuplicateTakesTwoSlots RunTwice JoinedRunsAgain",
     "late-messages": "RenewsExpired FenceUnchecked ReleaseIgnoresFence BusyTakenBack",
@@ -44,6 +45,25 @@ CATCHES = {
     "restarts": "AdoptedOnOldPermit",
     "orphans": "RemovalForgotten",
 }
+# A home that restarts mostly begins its table before it sees its peers, and then waits for them even with the bug.
+# So the home n2 stays dead, and a node that has long known the other takes over while that one's permits hold.
+DEAD_HOME = [
+    "--set=duration=12s",
+    "--set=mesh.settings.protocol.permit_ttl=10s",
+    "--set=workload.limits.containers=3",
+    """--set=workload.actions=[
+        {name = "a1", runs_at = "n1", called_at = ["n1"], concurrency = 50},
+        {name = "b1", runs_at = "n1", called_at = ["n1"], concurrency = 50},
+        {name = "c1", runs_at = "n1", called_at = ["n1"], concurrency = 50},
+        {name = "a3", runs_at = "n3", called_at = ["n3"], concurrency = 50},
+        {name = "b3", runs_at = "n3", called_at = ["n3"], concurrency = 50},
+        {name = "c3", runs_at = "n3", called_at = ["n3"], concurrency = 50},
+    ]""",
+    """--set=faults=[
+        {kind = "kill", at = "3s", for = "7s", nodes = ["n2"]},
+        {kind = "message", at = "3s", for = "6s", nodes = ["n1", "n3"], messages = ["quota"], how = "drop"},
+    ]""",
+]
 
 
 @dataclass
@@ -71,10 +91,12 @@ def broken(programs: Programs, scenario: str, seed: int, bug: str | None) -> lis
     """The invariants that one run breaks, without missed expectations. None if the run gives no verdicts."""
     with tempfile.TemporaryDirectory() as folder:
         chaos, file = [programs.shipped or programs.with_bugs, "--output", "json", "chaos"], f"{folder}/scenario.toml"
-        subprocess.run([*chaos, "example", scenario, file], check=True)
+        subprocess.run([*chaos, "example", scenario.split()[0], file], check=True)
         run = [*chaos, "run", "--scenario", file, "--seed", str(seed), "--report", f"{folder}/report"]
         if scenario == "rate":
             run += quiet_peers(folder)
+        elif scenario == "lost-permits with a dead home":
+            run += DEAD_HOME
         planted = {"PLANTED_BUG": bug} if bug else {}
         if programs.shipped and bug:
             run += ["--agent-program", programs.with_bugs]
