@@ -442,7 +442,7 @@ pub enum Denial {
     NoCapacity,
     /// The owner has no container of the action, and was not asked to start one.
     NoContainer,
-    /// The owner was asked to start a container, and its memory is in use.
+    /// The owner was asked to start a container, and has not begun, mostly because its memory is in use.
     NoRoom,
     /// The wait timed out while the awaited container was still coming up.
     StillComing,

@@ -133,7 +133,10 @@ impl Node {
         let awaits_permit = self.quotas.wanted_since(&name).is_some()
             && self.actions.get(&name).is_some_and(|action| self.starves(action));
         let still_comes = self.still_comes(&name) || (reserve.start && self.restarts_soon(&name));
-        let awaits_room = |action: &Action| action.claims.count() > 0 || self.is_held_back(&name);
+        // The holder takes `NoCapacity` for a failed start, and would not ask again for one that never began.
+        let is_yet_to_start = |action: &Action| {
+            action.claims.count() > 0 || self.is_held_back(&name) || action.staying(&self.pool).next().is_none()
+        };
         let denial = if reserve.container.is_some() {
             Denial::StillComing
         } else if awaits_permit && !still_comes {
@@ -143,7 +146,7 @@ impl Node {
             if reserve.demand > 0 { Denial::WorthWaiting } else { Denial::StillComing }
         } else if still_comes {
             Denial::StillComing
-        } else if reserve.start && self.actions.get(&name).is_some_and(awaits_room) {
+        } else if reserve.start && self.actions.get(&name).is_some_and(is_yet_to_start) {
             Denial::NoRoom
         } else if self.actions.get(&name).is_some_and(|action| self.is_capped(action)) {
             Denial::AtLimit
