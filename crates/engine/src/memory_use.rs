@@ -10,6 +10,9 @@ use tokio::time::{Instant, sleep_until};
 pub const MOST_EXTENSION: Duration = Duration::from_secs(60);
 /// A call may take so much longer for each MB that its container has in swap: 256 reads at 3,000 a second.
 const READ_PER_MB: Duration = Duration::from_millis(85);
+/// A container that waits for so many pages within [`PAGING_STEP`] is still reading from swap.
+const PAGING_FAULTS: u64 = 16;
+const PAGING_STEP: Duration = Duration::from_secs(1);
 /// A timeout that is all but over is checked only so often during a stall.
 const LEAST_EXTENSION: Duration = Duration::from_millis(50);
 
@@ -119,10 +122,14 @@ impl MemoryUse {
 }
 
 impl Timeout<'_> {
-    pub async fn expiry(self) {
+    pub async fn expiry(mut self) {
         let mut end = self.usual_end;
         loop {
-            sleep_until(end).await;
+            let is_paging = self.pages_until(end).await;
+            // Readahead and new page-outs make a container read more than it had in swap.
+            if is_paging {
+                self.reading += PAGING_STEP;
+            }
             let stalled = self.used.stalled().saturating_sub(self.stalled_before);
             let extended = self.usual_end + (stalled + self.reading).min(self.most_extension);
             if extended <= end {
@@ -130,6 +137,18 @@ impl Timeout<'_> {
             }
             end = extended.max(end + LEAST_EXTENSION);
         }
+    }
+
+    /// Sleeps until `end`, and says whether the container was reading from swap just before.
+    async fn pages_until(&self, end: Instant) -> bool {
+        if self.reading.is_zero() {
+            sleep_until(end).await;
+            return false;
+        }
+        sleep_until(end.checked_sub(PAGING_STEP).unwrap_or(end)).await;
+        let faults_before = self.used.faults();
+        sleep_until(end).await;
+        self.used.faults() >= faults_before + PAGING_FAULTS
     }
 }
 
@@ -158,6 +177,21 @@ mod tests {
             let used = MemoryUse::new(Duration::from_secs(10));
             used.set(1, swap_mb);
             assert_eq!(seconds(used.call_timeout(Duration::from_secs(5))).await, call_s);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_call_whose_container_still_reads_from_swap_gets_more_time_up_to_a_bound() {
+        for (swap_mb, paging_s, call_s) in [(12, 9, 10), (12, 1000, 15), (0, 1000, 5)] {
+            let used = MemoryUse::new(Duration::from_secs(10));
+            used.set(1, swap_mb);
+            let paging = async {
+                for _ in 0..10 * paging_s {
+                    used.set_faults(used.faults() + 10);
+                    tokio::time::sleep(Duration::from_millis(100)).await;
+                }
+            };
+            assert_eq!(tokio::join!(paging, seconds(used.call_timeout(Duration::from_secs(5)))), ((), call_s));
         }
     }
 
