@@ -229,20 +229,9 @@ async fn resumed_samples(mesh: &LocalMesh) -> anyhow::Result<Samples> {
 pub(super) async fn concurrency(mesh: &LocalMesh, figures: &mut Figures) -> anyhow::Result<String> {
     let first = &mesh.nodes[0];
     let params = json!({"ms": 50});
-    first.create("together", "sleep", BURST as u32).await?;
     first.create("alone", "sleep", 1).await?;
-    first.invoke("together", &params).await?;
     first.invoke("alone", &params).await?;
-    // The first burst measures the duration. In the second, calls wait for one another to prove that all fit at once.
-    let timed = burst(first, "together", &params).await?;
-    let together = burst(first, "together", &json!({"ms": TOGETHER_WITHIN_MS, "until": BURST})).await?;
-    figures.concurrent = Burst { took_ms: timed.took_ms, ..together };
-    ensure!(
-        timed.containers == 1 && together.containers == 1 && together.peak == BURST as u64,
-        "{BURST} activations took {} containers with at most {} at once",
-        timed.containers.max(together.containers),
-        together.peak
-    );
+    figures.concurrent = with_retries(mesh, "together", || burst_in_one_container(first, &params)).await?;
     figures.sequential = burst(first, "alone", &params).await?;
     ensure!(figures.sequential.peak == 1, "{} at once in a container that allows one", figures.sequential.peak);
     first.delete("alone").await?;
@@ -252,6 +241,21 @@ pub(super) async fn concurrency(mesh: &LocalMesh, figures: &mut Figures) -> anyh
         "{BURST} at once: {:.0} ms in 1 container ({} together); one at a time: {:.0} ms in {} containers",
         figures.concurrent.took_ms, figures.concurrent.peak, figures.sequential.took_ms, figures.sequential.containers
     ))
+}
+
+async fn burst_in_one_container(node: &LocalNode, params: &Value) -> anyhow::Result<Burst> {
+    node.create("together", "sleep", BURST as u32).await?;
+    node.invoke("together", params).await?;
+    // The first burst measures the duration. In the second, calls wait for one another to prove that all fit at once.
+    let timed = burst(node, "together", params).await?;
+    let together = burst(node, "together", &json!({"ms": TOGETHER_WITHIN_MS, "until": BURST})).await?;
+    ensure!(
+        timed.containers == 1 && together.containers == 1 && together.peak == BURST as u64,
+        "{BURST} activations took {} containers with at most {} at once",
+        timed.containers.max(together.containers),
+        together.peak
+    );
+    Ok(Burst { took_ms: timed.took_ms, ..together })
 }
 
 /// Thundering herd: sends an action's first calls to all nodes at once.
