@@ -241,7 +241,14 @@ impl TrafficHandle {
     pub(super) async fn update(&self, node: usize, name: Option<&str>) -> anyhow::Result<()> {
         let action =
             self.shared.actions.iter().find(|action| name == Some(&action.name)).context("there is no such action")?;
-        put(&self.shared.nodes[node].1, action).await
+        let client = &self.shared.nodes[node].1;
+        if action.volume.is_none() {
+            return put(client, action).await;
+        }
+        // A deployment that changes nothing would keep its revision.
+        let restart = format!("/mesh/v1/namespaces/{}/restart/{}", action.namespace(), action.name);
+        client.send(Method::POST, &restart, None::<&()>, DEADLINE).await?.ok()?;
+        Ok(())
     }
 
     pub(super) fn counts(&self) -> &Counts {
