@@ -5,6 +5,7 @@
     cluster-tests/bench/planted.py target/planted/debug/embermesh
 
 It needs Docker, and some minutes. Further arguments name the bugs to plant. The same run must pass without its bug.
+Two scenarios are changed for their bug: see `DEAD_HOME` and `quiet_peers`.
 The other planted bugs are left to the gates of the simulations.
 
 A shipped program has no bugs to plant. With `--shipped` it runs and judges all scenarios, and only the agents that get
