@@ -28,6 +28,6 @@ pub mod volume;
 #[macro_export]
 macro_rules! release {
     () => {
-        "0.6.0"
+        "0.7.0"
     };
 }
