@@ -32,6 +32,8 @@ pub const DEPLOYED_FROM: &str = "deployed-from";
 pub const SECRET_ENV: &str = "secret-env";
 /// `$EMBERMESH_VOLUME` is replaced in the values of the service's variables. Without it, stored values stay plain text.
 pub const EXPAND_VOLUME: &str = "expand-volume";
+/// What a service writes outside its volume may be dropped at any time, also a database file or an image's own `VOLUME`.
+pub const DISPOSABLE: &str = "disposable";
 /// The milliseconds that a container may take to load its code.
 pub const START_TIMEOUT: &str = "start-timeout";
 /// The milliseconds between a service's SIGTERM and its SIGKILL.

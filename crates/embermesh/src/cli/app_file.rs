@@ -18,8 +18,9 @@ use super::pairs::{self, takes_pairs};
 pub(crate) const APP_FILE: &str = "embermesh-app.toml";
 const DEPLOY: &str = "deploy";
 /// These are about one run of the command, or have a secret's value.
-const NOT_IN_FILE: [&str; 10] = [
+const NOT_IN_FILE: [&str; 11] = [
     "allow-home",
+    "force",
     "help",
     "list",
     "reinstall",

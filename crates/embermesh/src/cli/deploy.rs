@@ -56,6 +56,10 @@ pub(crate) struct DeployArgs {
     #[arg(long, conflicts_with = "image")]
     pub(crate) reinstall: bool,
 
+    /// Go on although data may be lost: without a snapshot of the volume, or dropping a database file outside it
+    #[arg(long)]
+    pub(crate) force: bool,
+
     /// Only list the files that would be packed
     #[arg(long, conflicts_with = "watch")]
     pub(crate) list: bool,
@@ -129,6 +133,10 @@ pub(crate) struct ServiceArgs {
     /// Keep a folder: this path of an image, which may be repeated. A command gives none, and finds it in $EMBERMESH_VOLUME
     #[arg(long, value_name = "PATH", num_args = 0..=1, value_parser = embermesh_types::volume::path)]
     pub(crate) volume: Option<Vec<String>>,
+    /// What it writes outside a --volume may be dropped at any time, also a database file or an image's own VOLUME
+    #[arg(long, value_name = "yes|no", num_args = 0..=1, require_equals = true, default_missing_value = "yes")]
+    #[arg(value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    pub(crate) disposable: Option<bool>,
     /// The most that the volume may hold [for a new one: 10GiB]
     #[arg(long, value_name = "SIZE", value_parser = embermesh_types::quantity::megabytes)]
     pub(crate) volume_size: Option<u64>,

@@ -16,7 +16,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use embermesh_node::actions::registry::{Referrer, Role};
-use embermesh_types::annotations::DEPLOYED_FROM;
+use embermesh_types::annotations::{DEPLOYED_FROM, DISPOSABLE};
 use embermesh_types::deploy_api::{Deployed, History, Rollback};
 use embermesh_types::service::{RELEASE_PREFIX, Service};
 use hyper::{Method, StatusCode};
@@ -84,6 +84,9 @@ async fn deploy_and_watch(client: &Client, args: &DeployArgs, output: &mut Outpu
     let name = args.name.clone().map_or_else(|| name_of(&args.file), Ok)?;
     let mut settings = Change::of(&args.settings, output)?;
     settings.metadata.set_stop_timeout(args.service.stop_timeout);
+    if let Some(is_disposable) = args.service.disposable {
+        settings.metadata.annotate(DISPOSABLE, &is_disposable);
+    }
     let mut deployment = Deployment {
         image: OnceCell::new(),
         client,
@@ -282,8 +285,9 @@ impl Deployment<'_> {
 
     /// `release` is the time that its release command may take.
     async fn send(&self, change: &Change, release: Duration) -> Result<Answer, CommandError> {
-        let query = self.own_revision.as_ref().map(|revision| format!("?supersedes={}", encoded(revision)));
-        let path = path("deploy", &self.name) + &query.unwrap_or_default();
+        let supersedes = self.own_revision.as_ref().map(|revision| format!("supersedes={}", encoded(revision)));
+        let query = Vec::from_iter(supersedes.into_iter().chain(self.args.force.then(|| "force=true".to_owned())));
+        let path = path("deploy", &self.name) + if query.is_empty() { "" } else { "?" } + &query.join("&");
         let patience = TRIAL + release + change.transfer_time() + self.client.deadline();
         let answer = self.client.send(Method::PUT, &path, Some(change), patience).await?;
         let refusal = Refusal::of(answer.status, &answer.body);

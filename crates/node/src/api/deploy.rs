@@ -17,13 +17,14 @@ use crate::operate::{OperatorError, Trial};
 pub(super) async fn deploy(front: Shared, mut request: Request) -> Answer {
     let (mut change, code, turn) = actions::upload(&front, &mut request).await?;
     change.supersedes = request.query().text("supersedes")?.map(|revision| revision.to_string());
+    let force = request.query().flag("force", false)?;
     entities::authorize_action(&front, &request, &mut change)?;
     let (namespace, name) = (request.namespace()?, request.entity_name()?);
     front.node.actions.look_up_at_peers(namespace, &name).await;
     let draft = front.node.actions.draft(namespace, &name, change, code).await?;
     drop(turn);
     let draft = Box::pin(with_volume(&front, &request, draft)).await?;
-    json(StatusCode::OK, &front.node.operations.deploy(draft, Trial::WithRelease).await?)
+    json(StatusCode::OK, &front.node.operations.deploy(draft, Trial::WithRelease, force).await?)
 }
 
 /// The list of revisions, or with `version` that one as an action.
@@ -50,7 +51,8 @@ pub(super) async fn rollback(front: Shared, mut request: Request) -> Answer {
     let Rollback { to, force } = mesh::body(&mut request).await?;
     let newest = newest(&front, &request).await?;
     let draft = draft_of(&front, &request, revision(&newest, &to)?).await?;
-    json(StatusCode::OK, &front.node.operations.deploy(draft, if force { Trial::Skipped } else { Trial::Start }).await?)
+    let trial = if force { Trial::Skipped } else { Trial::Start };
+    json(StatusCode::OK, &front.node.operations.deploy(draft, trial, force).await?)
 }
 
 pub(super) async fn restart(front: Shared, request: Request) -> Answer {

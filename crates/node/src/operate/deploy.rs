@@ -56,7 +56,13 @@ impl Drop for Releasing {
 
 impl Operations {
     /// Dropping the future during the trial changes nothing, except in a switch or with a release command.
-    pub(crate) async fn deploy(self: &Arc<Self>, draft: Draft, trial: Trial) -> Result<Deployed, ActionError> {
+    /// With `force`, it goes on although data may be lost.
+    pub(crate) async fn deploy(
+        self: &Arc<Self>,
+        draft: Draft,
+        trial: Trial,
+        _force: bool,
+    ) -> Result<Deployed, ActionError> {
         let before = draft.replaces().cloned();
         let (outcome, published) = match &before {
             Some(before) if draft.entry.changes_since(before).is_empty() && !before.follows_tag() => {
