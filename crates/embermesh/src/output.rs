@@ -4,6 +4,8 @@
 //! Much of the text comes from functions. So all of it passes through [`harmless`], also into a pipe, which may end at a
 //! terminal.
 
+pub(crate) mod stdio;
+
 use std::borrow::Cow;
 use std::io::{self, Write};
 use std::time::Duration;

@@ -11,7 +11,7 @@ use embermesh_types::{payload, text};
 use super::CommandError;
 use crate::cli::action::ParamArgs;
 use crate::cli::values;
-use crate::output::Output;
+use crate::output::{Output, stdio};
 
 /// Above the limit of any node. Each node enforces and reports its own limit.
 const MAX_BYTES: u64 = payload::MAX_PARAMETERS_BYTES as u64;
@@ -95,7 +95,7 @@ fn read(file: &Path) -> Result<Vec<u8>, CommandError> {
     let shown = file.display();
     let failed = |e: std::io::Error| CommandError::Input(format!("`{shown}` can't be read: {e}"));
     let source: Box<dyn Read> = match file.to_str() {
-        Some("-") => Box::new(std::io::stdin()),
+        Some("-") => Box::new(stdio::stdin()),
         _ => Box::new(std::fs::File::open(file).map_err(failed)?),
     };
     let mut bytes = Vec::new();
