@@ -3,9 +3,12 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
+use serde_json::Value;
+
 use super::capture::Capture;
 use super::load::{ACTION, CREATE, Caller, PAYLOAD, under_load};
 use super::{Host, Hosts, all_live, join, trust_of, until};
+use crate::support::expect_words;
 
 #[test]
 #[ignore = "needs root"]
@@ -104,7 +107,8 @@ fn sealing_a_mesh_keeps_the_actions_of_a_straggler_and_shuts_out_its_later_ones_
     first.stop();
     first.ok(&["init"]);
     all_live(&hosts.all()[..2]);
-    assert!(String::from_utf8_lossy(&first.run(&["doctor"]).stdout).contains("open to anybody"));
+    assert!(String::from_utf8_lossy(&first.run(&["doctor"]).stdout).contains("plaintext from 10.9.0.2:7411 until"));
+    expect_words(&first.sh("! echo later | embermesh secret set KEY 2>&1"), &["host2", "trust seal"]);
     assert!(first.fails(4, &["eject", "host2"]).contains("trust seal"));
     assert!(straggler.fails(4, &["token"]).contains("open mesh"));
     straggler.ok(&CREATE);
@@ -131,11 +135,83 @@ fn sealing_a_mesh_keeps_the_actions_of_a_straggler_and_shuts_out_its_later_ones_
     first.ok(&["action", "get", "late"]);
 }
 
+#[test]
+#[ignore = "needs root"]
+fn while_a_host_of_the_open_mesh_is_gone_no_member_takes_plaintext_from_another_and_a_secret_shuts_it_out() {
+    let hosts = Hosts::new(4);
+    let [first, gone, newcomer, stranger] = hosts.all() else { unreachable!() };
+    init_without_the_second(&hosts);
+    join(first, newcomer);
+    first.wait_for_member("host3", "live");
+    start_agent(stranger, "10.9.0.1,10.9.0.3");
+    for member in [first, newcomer] {
+        let mut caller = Caller::on(member);
+        until("it refuses the stranger", || {
+            caller.refusals("plaintext") > 0 && caller.refusals("datagram_unsealed") > 0
+        });
+        assert_eq!(member.member_state("host4"), None);
+    }
+
+    newcomer.sh("echo later | embermesh secret set PASSWORD");
+    assert_eq!([first, newcomer].map(|member| trust_of(member)["open"].clone()), [false, false]);
+    stranger.stop();
+    let refused = Caller::on(first).refusals("datagram_unsealed");
+    start_agent(gone, "10.9.0.1");
+    until("the late node is refused", || Caller::on(first).refusals("datagram_unsealed") > refused);
+    assert!(!gone.ok(&["secret", "list"]).contains("PASSWORD"));
+}
+
+#[test]
+#[ignore = "needs root and faketime"]
+fn plaintext_ends_at_a_time_that_no_restart_and_no_upgrade_renews() {
+    for has_window in [true, false] {
+        let hosts = Hosts::new(2);
+        let first = hosts.host(1);
+        init_without_the_second(&hosts);
+        let until_ms = trust_of(first)["plaintext_until_ms"].as_u64().unwrap();
+        let restart = |later: &str| {
+            first.stop();
+            if !has_window {
+                // As version 0.6 stores them.
+                let file = first.data_dir().join("trust/credentials.json");
+                let mut credentials: Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
+                credentials["state"].as_object_mut().unwrap().remove("plaintext").unwrap();
+                fs::write(file, credentials.to_string()).unwrap();
+            }
+            let library = first.sh("faketime -m -f +0 printenv LD_PRELOAD");
+            let clock = format!("LD_PRELOAD='{}' FAKETIME={later} FAKETIME_DONT_FAKE_MONOTONIC=1", library.trim());
+            first.start_with(&format!("{clock} embermesh agent"));
+        };
+        restart("+30m");
+        assert_eq!(trust_of(first)["plaintext_until_ms"], until_ms);
+        restart("+61m");
+        assert_eq!(trust_of(first)["open"], false);
+        until("the mesh is sealed", || first.log().contains("now refuses plaintext"));
+    }
+}
+
+/// The first two hosts have been an open mesh.
+fn init_without_the_second(hosts: &Hosts) {
+    let (first, gone) = (hosts.host(1), hosts.host(2));
+    start_open(&hosts.all()[..2]);
+    gone.signal("KILL");
+    first.stop();
+    first.ok(&["init"]);
+    assert_eq!(trust_of(first)["plaintext_peers"], serde_json::json!([gone.mesh_addr()]));
+}
+
 fn start_open(hosts: &[Host]) {
     for host in hosts {
-        let (mesh, api) = (host.mesh_addr(), host.api_addr());
-        host.start_with(&format!("embermesh agent --insecure --mesh {mesh} --api {api} --join 10.9.0.1"));
+        start_agent(host, "10.9.0.1");
     }
     all_live(hosts);
-    until("the first node has saved its peers", || hosts[0].data_dir().join("peers").exists());
+    until("the first node has saved its peers", || {
+        fs::read_to_string(hosts[0].data_dir().join("peers"))
+            .is_ok_and(|peers| peers.lines().count() == hosts.len() - 1)
+    });
+}
+
+fn start_agent(host: &Host, seeds: &str) {
+    let (mesh, api) = (host.mesh_addr(), host.api_addr());
+    host.start_with(&format!("embermesh agent --insecure --mesh {mesh} --api {api} --join {seeds}"));
 }

@@ -5,16 +5,19 @@
 mod authorship;
 mod handshakes;
 mod membership;
+mod plaintext;
 mod replay;
 #[cfg(test)]
 mod tests;
 mod tokens;
 
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 pub use authorship::MOST_INHERITED;
 pub use handshakes::HandshakeBudget;
 pub use membership::{Authority, Fact, Identity, Membership, Presented, Standing, Verify};
+pub use plaintext::{PLAINTEXT_WINDOW_MS, PlaintextWindow};
 pub use replay::{BootId, Freshness, ReplayWindows};
 pub use tokens::{JoinRefusal, TokenRecord, Tokens};
 
@@ -32,6 +35,9 @@ pub struct TrustState {
     /// Raised to make every node renew its certificate.
     pub renewals: u64,
     pub api_keys: Arc<ApiKeys>,
+    /// While the mesh is being secured in place. Version 0.6 drops it.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
+    pub plaintext: Option<PlaintextWindow>,
 }
 
 /// The key that seals gossip. Of two, the greater one wins, in the order of the fields.
@@ -65,7 +71,25 @@ impl TrustState {
             }
             self.renewals = self.renewals.max(bounded(theirs.renewals, self.renewals));
             Arc::make_mut(&mut self.api_keys).merge(&theirs.api_keys);
+            if let Some(window) = &theirs.plaintext {
+                self.plaintext.get_or_insert_with(|| window.clone()).merge(window);
+            }
         }
+    }
+
+    /// `None` if no peer may use plaintext.
+    pub fn plaintext_window(&self) -> Option<&PlaintextWindow> {
+        self.plaintext.as_ref().filter(|window| window.is_open() && self.membership.is_open())
+    }
+
+    /// Whether gossip with the node at that mesh address, and connections to it, may be plaintext.
+    pub fn allows_plaintext(&self, peer: SocketAddr) -> bool {
+        self.plaintext_window().is_some_and(|window| window.has(peer))
+    }
+
+    /// Whether a connection from that host may be plaintext.
+    pub fn allows_plaintext_from(&self, host: IpAddr) -> bool {
+        self.plaintext_window().is_some_and(|window| window.has_host(host))
     }
 
     /// Whether an ejected node may know the gossip key.

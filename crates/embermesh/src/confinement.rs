@@ -1,4 +1,4 @@
-//! Applies `engine.confinement`, and words the warning for actions that run unconfined.
+//! Applies `engine.confinement`, and words the warnings of a secured node that does not confine.
 
 use std::path::{self, PathBuf};
 
@@ -9,6 +9,7 @@ use embermesh_node::config::{ConfinementPolicy, NodeConfig};
 use nix::unistd::geteuid;
 
 pub(crate) const UNCONFINED: &str = "actions are NOT confined, and can read this node's keys and files";
+pub(crate) const REFUSED: &str = "this host can't confine actions, so its node runs no functions or commands";
 
 pub(crate) fn is_wanted(config: &NodeConfig) -> bool {
     match config.engine.confinement {
@@ -32,7 +33,7 @@ pub(crate) fn enforce(config: &NodeConfig, engine: &ProcessEngine) -> anyhow::Re
         (ConfinementPolicy::Required, Some(reason)) => {
             bail!("engine.confinement is `required`, but this host refuses it ({reason}): {}", mend())
         }
-        (_, Some(reason)) => tracing::warn!(reason, "{UNCONFINED}: {}", mend()),
+        (_, Some(reason)) => tracing::warn!(reason, "{REFUSED}: {}", mend()),
         (ConfinementPolicy::Off, None) if is_secured(&config.node.data_dir) => {
             tracing::warn!("{UNCONFINED}: engine.confinement is `off`");
         }
@@ -42,11 +43,17 @@ pub(crate) fn enforce(config: &NodeConfig, engine: &ProcessEngine) -> anyhow::Re
 }
 
 /// What to do on a host that refuses confinement.
-pub(crate) fn mend() -> &'static str {
-    if geteuid().is_root() {
+pub(crate) fn mend() -> String {
+    let ways = if geteuid().is_root() {
         "use --engine docker, or run the agent with all of root's capabilities (a container has to be privileged)"
     } else {
         "use --engine docker, run the agent as root, or allow user namespaces (sysctl user.max_user_namespaces; on \
          Ubuntu, kernel.apparmor_restrict_unprivileged_userns) and leave all of /proc uncovered"
-    }
+    };
+    format!("{ways}. If all who deploy may read the node's keys, set engine.confinement = \"off\"")
+}
+
+/// What it means that a secured node does not confine.
+pub(crate) fn consequence(config: &NodeConfig) -> &'static str {
+    if config.engine.confinement == ConfinementPolicy::Off { UNCONFINED } else { REFUSED }
 }

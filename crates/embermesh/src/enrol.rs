@@ -29,11 +29,10 @@ use serde_json::{Value, json};
 use crate::cli::trust::{EnrolCommand, InitArgs, JoinArgs, RestoreArgs};
 use crate::cli::{Format, LaunchArgs, TargetArgs};
 use crate::commands::{CommandError, Exit};
-use crate::confinement::UNCONFINED;
 use crate::output::{utc, with_causes};
 use crate::secret_file::SecretFile;
 use crate::settings::Settings;
-use crate::{launch, membership, question, restoration, settings, swap};
+use crate::{confinement, launch, membership, question, restoration, settings, swap};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
@@ -115,9 +114,13 @@ fn start_node(settings: Settings, args: &LaunchArgs, format: Format) -> anyhow::
     for warning in settings::warnings(&config.node.data_dir, &args.agent) {
         eprintln!("warning: {warning}");
     }
-    if enrolled(&config.node.data_dir)?.is_some_and(|folder| folder.is_open) {
+    if let Some(window) = enrolled(&config.node.data_dir)?.and_then(|folder| folder.plaintext)
+        && wall_ms() < window.until_ms()
+    {
         eprintln!(
-            "note: the mesh stays open to anybody until all its nodes have joined, or until `embermesh trust seal`"
+            "note: the nodes of the open mesh have until {} to join, and are refused afterwards. Until then anybody can get in \
+             through them; `embermesh trust seal` ends that at once",
+            utc(window.until_ms())
         );
     }
     if let Err(error) = membership::remember(&config.node.data_dir) {
@@ -138,7 +141,10 @@ fn start_node(settings: Settings, args: &LaunchArgs, format: Format) -> anyhow::
         Format::Table => drop(writeln!(io::stdout(), "{notice}")),
     }
     if running_on(&config.node.data_dir).is_some_and(|node| node.serving && !node.confined) {
-        eprintln!("warning: {UNCONFINED}: `embermesh doctor` shows the cause and how to fix it");
+        eprintln!(
+            "warning: {}: `embermesh doctor` shows the cause and how to fix it",
+            confinement::consequence(config)
+        );
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -167,7 +173,7 @@ fn init(args: &InitArgs) -> anyhow::Result<Ready> {
              the former members and API keys can't use",
             folder.path().display()
         );
-    } else if folder.store_file().exists() && !made.is_open {
+    } else if folder.store_file().exists() && made.plaintext.is_none() {
         eprintln!("note: the data folder knows no peers, so nodes of its former mesh are refused until they join");
     }
     let ca_pin = made.ca_pin.to_string();

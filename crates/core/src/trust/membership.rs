@@ -4,7 +4,6 @@
 //! replaces the CA: the old one endorses its successor, which signs all facts again.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 
 use crate::mutations::{Mutation, on};
 
@@ -56,7 +55,7 @@ pub enum Fact {
     Ejected {
         key: String,
     },
-    /// The mesh began as an open one, whose nodes are still served in plaintext.
+    /// The mesh began as an open one, whose nodes may join in place. Only version 0.6 reads the field.
     Open {
         loopback_only: bool,
     },
@@ -211,12 +210,8 @@ impl Membership {
 
     /// Whether the mesh is still being secured in place.
     pub fn is_open(&self) -> bool {
-        self.allows_plaintext([127, 0, 0, 1].into())
-    }
-
-    pub fn allows_plaintext(&self, peer: IpAddr) -> bool {
         let open = |loopback_only| self.holds(&Fact::Open { loopback_only });
-        (open(false) || open(true) && peer.to_canonical().is_loopback()) && !self.holds(&Fact::Sealed)
+        (open(false) || open(true)) && !self.holds(&Fact::Sealed)
     }
 
     /// The current CA vouches for any node, since news of a join may still be on its way. A replaced CA vouches only

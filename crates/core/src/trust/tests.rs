@@ -1,7 +1,5 @@
 #![allow(clippy::unwrap_used)]
 
-use std::net::IpAddr;
-
 use super::*;
 use crate::Time;
 
@@ -34,7 +32,7 @@ fn mesh() -> TrustState {
         membership.declare(fact, sign("ca")).unwrap();
     }
     let gossip_key = GossipKey { ejections: 0, generation: 0, secret: [0; 32] };
-    TrustState { membership, gossip_key, renewals: 0, api_keys: Arc::default() }
+    TrustState { membership, gossip_key, renewals: 0, api_keys: Arc::default(), plaintext: None }
 }
 
 fn without(name: &str) -> TrustState {
@@ -114,14 +112,33 @@ fn an_expired_certificate_may_renew_unless_its_node_was_ejected() {
     assert_eq!(["c", "d"].map(standing), [Standing::Ejected, Standing::Lapsed]);
 }
 
+/// A mesh that is being secured in place since that time, with open nodes at these hosts of 10.0.0.0/24.
+fn open_to(hosts: &[u8], began_ms: u64) -> TrustState {
+    let mut state = mesh();
+    state.membership.declare(Fact::Open { loopback_only: false }, sign("ca")).unwrap();
+    state.plaintext = Some(PlaintextWindow::new(hosts.iter().map(|host| ([10, 0, 0, *host], 7411).into()), began_ms));
+    state
+}
+
 #[test]
-fn a_mesh_that_was_open_on_loopback_takes_plaintext_only_from_there_until_it_is_sealed() {
-    let mut membership = mesh().membership;
-    membership.declare(Fact::Open { loopback_only: true }, sign("ca")).unwrap();
-    assert!(membership.is_open() && !membership.allows_plaintext([10, 0, 0, 1].into()));
-    membership.declare(Fact::Sealed, sign("ca")).unwrap();
-    assert!(!membership.is_open());
-    assert_eq!([6, 7].map(|revision| membership.accepts_unsigned("a", revision, "hash")), [true, false]);
+fn a_mesh_that_was_open_takes_plaintext_only_from_its_known_peers_until_it_is_sealed() {
+    let mut state = open_to(&[2], 0);
+    let peers = ["10.0.0.2:7411", "[::ffff:10.0.0.2]:7411", "10.0.0.2:7412", "10.0.0.3:7411", "127.0.0.1:7411"];
+    let peers = peers.map(|peer| peer.parse::<SocketAddr>().unwrap());
+    assert_eq!(peers.map(|peer| state.allows_plaintext(peer)), [true, true, false, false, false]);
+    assert_eq!(peers.map(|peer| state.allows_plaintext_from(peer.ip())), [true, true, true, false, false]);
+    state.membership.declare(Fact::Sealed, sign("ca")).unwrap();
+    assert!(!state.membership.is_open() && !state.allows_plaintext(peers[0]));
+    assert_eq!([6, 7].map(|revision| state.membership.accepts_unsigned("a", revision, "hash")), [true, false]);
+}
+
+#[test]
+fn no_merge_widens_or_prolongs_the_window_for_plaintext() {
+    let narrowest = open_to(&[3], 5).plaintext;
+    assert_eq!(merged(open_to(&[2, 3], 5), "c", open_to(&[3, 4], 9)).plaintext, narrowest);
+    assert_eq!(merged(open_to(&[3, 4], 9), "c", open_to(&[2, 3], 5)).plaintext, narrowest);
+    assert_eq!(merged(open_to(&[3], 5), "c", TrustState { plaintext: None, ..open_to(&[], 0) }).plaintext, narrowest);
+    assert_eq!(merged(open_to(&[], 5), "c", open_to(&[3], 5)).plaintext_window(), None);
 }
 
 #[test]

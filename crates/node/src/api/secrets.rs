@@ -33,6 +33,7 @@ pub(super) async fn set(front: Shared, mut request: Request) -> Answer {
     };
     let value = value.ok_or_else(|| ApiError::BadJson { what: "the secret", why: why() })?.to_owned();
     let change = Change::Secret { value, key: Some(request.caller()?.key_name()) };
+    super::trust::prepare_for_secret(&front).await?;
     let (namespace, name) = find(&front, &request).await?;
     Detached::new(async move {
         front.node.actions.put(&namespace, &Secret::entry_name(&name), change, None, true).await?;

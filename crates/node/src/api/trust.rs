@@ -59,6 +59,14 @@ pub(super) async fn seal(front: Shared, _request: Request) -> Answer {
     changed(secured(&front)?.seal().await?)
 }
 
+/// To be called before a user's secret is stored.
+pub(super) async fn prepare_for_secret(front: &Shared) -> Result<(), TrustError> {
+    match front.node.security.trust() {
+        Some(trust) => trust.prepare_for_secret().await,
+        None => Ok(()),
+    }
+}
+
 pub(super) fn status_of(error: &TrustError) -> StatusCode {
     match error {
         TrustError::NoMember(_) | TrustError::NoToken(_) => StatusCode::NOT_FOUND,

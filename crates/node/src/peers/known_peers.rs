@@ -16,12 +16,15 @@ use crate::config::NodeConfig;
 use crate::context::{Lifecycle, NodeIdentity};
 
 const FILE: &str = "peers";
-const MOST_SAVED: usize = 32;
+/// `init` has to know all nodes of an open mesh.
+const MOST_SAVED: usize = 1024;
+/// A starting node calls only so many.
+const MOST_CALLED: usize = 32;
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
 /// Keeps the file up to date until the node stops. A write in progress is completed first.
 pub(crate) async fn save_periodically(identity: &NodeIdentity, peers: &Peers, lifecycle: &Lifecycle) {
-    let mut saved = saved_peers(identity.data_dir());
+    let mut saved = all_saved_peers(identity.data_dir());
     let mut members = BTreeMap::new();
     loop {
         tokio::select! {
@@ -33,7 +36,7 @@ pub(crate) async fn save_periodically(identity: &NodeIdentity, peers: &Peers, li
         forgotten.retain(|id, _| !members.contains_key(id));
         let before: Vec<_> = saved.iter().copied().filter(|at| !forgotten.values().any(|gone| gone == at)).collect();
         let chosen = choose(identity.id(), &peers.live_addresses(), &before);
-        if BTreeSet::from_iter(&chosen) == BTreeSet::from_iter(&saved) {
+        if is_same(&chosen, &saved, MOST_CALLED) && is_same(&chosen, &saved, MOST_SAVED) {
             continue;
         }
         let (file, content) = (file(identity.data_dir()), chosen.clone());
@@ -55,8 +58,13 @@ pub(crate) fn is_alone(config: &NodeConfig) -> bool {
     config.join.is_empty() && !file(&config.node.data_dir).exists()
 }
 
-/// The saved peer addresses. Empty if the file is missing or unreadable.
+/// The saved addresses at which to look for the mesh.
 pub(crate) fn saved_peers(data_dir: &Path) -> Vec<SocketAddr> {
+    all_saved_peers(data_dir).into_iter().take(MOST_CALLED).collect()
+}
+
+/// Empty if the file is missing or unreadable.
+pub(crate) fn all_saved_peers(data_dir: &Path) -> Vec<SocketAddr> {
     let text = match fs::read_to_string(file(data_dir)) {
         Ok(text) => text,
         Err(error) => {
@@ -79,9 +87,15 @@ fn choose(own: &NodeId, live: &[SocketAddr], before: &[SocketAddr]) -> Vec<Socke
     };
     let mut chosen = live.to_vec();
     chosen.sort_by_cached_key(weight);
+    let live = BTreeSet::from_iter(live);
     chosen.extend(before.iter().filter(|peer| !live.contains(peer)));
     chosen.truncate(MOST_SAVED);
     chosen
+}
+
+/// Whether both begin with the same addresses, in any order.
+fn is_same(one: &[SocketAddr], other: &[SocketAddr], first: usize) -> bool {
+    BTreeSet::from_iter(one.iter().take(first)) == BTreeSet::from_iter(other.iter().take(first))
 }
 
 fn write(file: &Path, peers: &[SocketAddr]) -> io::Result<()> {
@@ -111,7 +125,7 @@ mod tests {
         assert_eq!(chosen[2..], others);
         assert_eq!(choose(&n1, &[], &chosen), chosen, "alone, it forgets nobody");
 
-        let many = addresses(1..200);
+        let many = addresses(1..2000);
         let saved = |node: &str| BTreeSet::from_iter(choose(&NodeId::new(node), &many, &others));
         assert_eq!(saved("n1").len(), MOST_SAVED);
         assert_ne!(saved("n1"), saved("n2"));

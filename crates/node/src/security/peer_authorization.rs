@@ -33,7 +33,7 @@ pub(crate) fn authorize(
     let Some(keyring) = keyring else { return Ok(()) };
     let is_authorized = match caller {
         Some(Caller::Member(peer)) => message.is_from(&peer.identity) || has_mandate(keyring, message),
-        Some(Caller::Plaintext(_)) => keyring.current().membership().is_open(),
+        Some(Caller::Plaintext(host)) => keyring.current().state().allows_plaintext_from(*host),
         None => false,
     };
     if is_authorized || on(Mutation::WrongCertificate) {

@@ -10,6 +10,7 @@
 //! | `client`, `service` | the two sides of trust.proto |
 //! | `dial_back` | the check that a joiner and its issuer reach each other |
 //! | `sealed`, `at_rest` | sealed datagrams; sealed secrets in the store |
+//! | `plaintext` | the end of plaintext in a mesh that is secured in place |
 //! | `upkeep` | background work: catching up with peers, renewal |
 
 pub(crate) mod acceptor;
@@ -23,6 +24,7 @@ mod dialer;
 pub mod enrol;
 mod error;
 mod keyring;
+mod plaintext;
 pub(crate) mod sealed;
 mod service;
 mod tls;
@@ -36,6 +38,7 @@ use std::time::Duration;
 use embermesh_core::api_keys::ApiKeys;
 use embermesh_core::trust::{Fact, Membership};
 use futures::future::join_all;
+use tokio::sync::SetOnce;
 use tokio::time::{sleep, timeout};
 
 pub(crate) use certificates::verify;
@@ -63,11 +66,13 @@ pub struct Trust {
     keyring: Arc<Keyring>,
     dialer: Dialer,
     peers: Arc<Peers>,
+    /// Set once gossip has had the time to show which nodes of an open mesh are up.
+    settled: SetOnce<()>,
 }
 
 impl Trust {
     pub(crate) fn new(keyring: Arc<Keyring>, dialer: Dialer, peers: Arc<Peers>) -> Self {
-        Self { keyring, dialer, peers }
+        Self { keyring, dialer, peers, settled: SetOnce::new() }
     }
 
     pub(crate) fn keyring(&self) -> &Arc<Keyring> {

@@ -10,8 +10,15 @@ const OVERDUE_MS: u64 = 175 * 24 * 3600 * 1000;
 
 pub(super) fn check(view: &TrustView, now_ms: u64) -> Vec<Finding> {
     let open = view.open.then(|| {
-        let mend = "let the other nodes join, or run `embermesh trust seal`";
-        Finding::warning("trust", "the mesh port is still open to anybody", mend)
+        let peers = Vec::from_iter(view.plaintext_peers.iter().map(ToString::to_string)).join(", ");
+        let found = match view.plaintext_until_ms {
+            Some(until_ms) => format!(
+                "the mesh takes plaintext from {peers} until {}, and an open node there lets anybody in",
+                utc(until_ms)
+            ),
+            None => "the mesh port is still open to anybody".to_owned(),
+        };
+        Finding::warning("trust", found, "let those nodes join, or run `embermesh trust seal`")
     });
     let unlisted = (!view.open && !view.unlisted.is_empty()).then(|| {
         let found = format!(

@@ -57,7 +57,7 @@ async fn accept(trust: &Trust, stream: Box<dyn Stream>, from: SocketAddr) -> Res
     // Reads after the first byte bypass this buffer.
     let mut stream = BufReader::with_capacity(1, stream);
     if stream.fill_buf().await.ok().and_then(<[u8]>::first).ok_or(Refusal::Handshake)? != &TLS_HANDSHAKE_RECORD {
-        if !keyring.current().membership().allows_plaintext(from.ip()) {
+        if !keyring.current().state().allows_plaintext_from(from.ip()) {
             return Err(Refusal::Plaintext);
         }
         refund();

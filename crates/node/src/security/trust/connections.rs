@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 
-use embermesh_core::trust::Membership;
+use embermesh_core::trust::TrustState;
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -25,10 +25,10 @@ struct Switch {
 }
 
 impl Switch {
-    fn cut_if_refused(&self, membership: &Membership) {
+    fn cut_if_refused(&self, state: &TrustState) {
         let is_allowed = match &self.peer {
-            Caller::Plaintext(address) => membership.allows_plaintext(*address),
-            Caller::Member(peer) => membership.includes(peer),
+            Caller::Plaintext(address) => state.allows_plaintext_from(*address),
+            Caller::Member(peer) => state.membership.includes(peer),
         };
         if !is_allowed {
             self.is_cut.store(true, Ordering::Release);
@@ -38,8 +38,8 @@ impl Switch {
 }
 
 impl Connections {
-    pub(super) fn cut_refused(&self, membership: &Membership) {
-        self.0.lock().iter().filter_map(Weak::upgrade).for_each(|switch| switch.cut_if_refused(membership));
+    pub(super) fn cut_refused(&self, state: &TrustState) {
+        self.0.lock().iter().filter_map(Weak::upgrade).for_each(|switch| switch.cut_if_refused(state));
     }
 }
 
@@ -50,7 +50,7 @@ pub(super) fn revocable(keyring: &Keyring, stream: impl Stream + 'static, peer: 
     all.retain(|switch| switch.strong_count() > 0);
     all.push(Arc::downgrade(&switch));
     // The peer may have been ejected during the handshake.
-    switch.cut_if_refused(keyring.current().membership());
+    switch.cut_if_refused(keyring.current().state());
     Box::new(Revocable { stream, switch })
 }
 

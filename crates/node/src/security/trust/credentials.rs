@@ -142,6 +142,9 @@ impl Credentials {
 
     /// Runs after every change and merge: an issuer replaces whatever an ejected node may know.
     pub(super) fn settle(&mut self) -> Result<(), TrustError> {
+        if !self.membership().is_open() {
+            self.state.plaintext = None;
+        }
         if self.authority_key.take_if(|key| key.public() != self.state.membership.authority().key).is_some() {
             self.tokens = Tokens::default();
         }

@@ -70,7 +70,7 @@ impl Net for SecuredNet {
         let (keyring, stream) = (&self.keyring, self.net.connect(to).await?);
         let current = keyring.current();
         let membership = current.membership();
-        if membership.allows_plaintext(to.ip()) && !self.node.as_ref().is_some_and(|node| membership.has_member(node)) {
+        if current.state().allows_plaintext(to) && !self.node.as_ref().is_some_and(|node| membership.has_member(node)) {
             return Ok(revocable(keyring, stream, Caller::Plaintext(to.ip())));
         }
         let server = Expected::Member(keyring.clone(), self.node.clone());

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use embermesh_core::api_keys::ApiKeys;
-use embermesh_core::trust::{Fact, GossipKey, Identity, Membership, Presented, Tokens, TrustState};
+use embermesh_core::trust::{Fact, GossipKey, Identity, Membership, PlaintextWindow, Presented, Tokens, TrustState};
 use embermesh_host::data_dir::{DataDir, is_secured};
 use embermesh_proto::v1;
 use embermesh_proto::v1::trust_request::Call;
@@ -21,7 +21,7 @@ use super::tls::Expected;
 use super::views::{Backup, NewToken};
 use super::{CaPin, Token, TokenTerms, TrustError, client, random, verify};
 use crate::config::NodeConfig;
-use crate::peers::known_peers::saved_peers;
+use crate::peers::known_peers::{all_saved_peers, saved_peers};
 use crate::peers::net::Net;
 
 /// The key of a join whose reply has not been stored. With it the joiner can ask again, although its token is spent.
@@ -34,8 +34,8 @@ pub struct Enrolled {
     pub ca_pin: CaPin,
     /// The id of the token with which the node joined.
     pub joined_with: Option<String>,
-    /// The mesh is being secured in place.
-    pub is_open: bool,
+    /// Set while the mesh is being secured in place.
+    pub plaintext: Option<PlaintextWindow>,
 }
 
 /// Whether the issuer has checked that it and the joiner reach each other.
@@ -51,7 +51,7 @@ pub enum Reach {
 pub fn enrolled(data_dir: &Path) -> Result<Option<Enrolled>, TrustError> {
     Ok(Credentials::load(data_dir)?.map(|own| Enrolled {
         ca_pin: CaPin::of(own.membership().authority()),
-        is_open: own.membership().is_open(),
+        plaintext: own.state.plaintext_window().cloned(),
         cluster: own.cluster,
         joined_with: own.joined_with,
     }))
@@ -97,7 +97,7 @@ pub struct Enrolment<'a> {
 }
 
 impl Enrolment<'_> {
-    /// Makes a mesh whose issuer is this node. If the folder has had open peers, the mesh stays open until they join.
+    /// Makes a mesh whose issuer is this node. If the folder has had open peers, they may use plaintext for a while.
     pub fn init(&self, api_keys: ApiKeys, terms: TokenTerms) -> Result<NewToken, TrustError> {
         if is_secured(self.folder.path()) {
             return Err(TrustError::OtherMesh);
@@ -108,14 +108,17 @@ impl Enrolment<'_> {
             gossip_key: GossipKey { ejections: 0, generation: 0, secret: random()? },
             renewals: 0,
             api_keys: Arc::new(api_keys),
+            plaintext: None,
         };
         let mut own = self.credentials(PrivateKey::generate()?, state);
         // The new mesh inherits the stored actions, also those of a member that has lost its credentials.
         self.make_issuer(&mut own, authority_key, self.folder.store_file().exists())?;
-        let mut peers = saved_peers(self.folder.path());
+        let mut peers = all_saved_peers(self.folder.path());
         peers.extend(self.config.join.iter().filter_map(|seed| seed.parse::<SocketAddr>().ok()));
+        peers.retain(|peer| *peer != self.config.listen.advertised());
         if !peers.is_empty() && self.was_open() {
             own.declare(Fact::Open { loopback_only: peers.iter().all(|peer| peer.ip().is_loopback()) })?;
+            own.state.plaintext = Some(PlaintextWindow::new(peers, self.now_ms));
         }
         let token = own.create_token(terms, self.config.listen.advertised(), self.now_ms)?;
         self.store(own).map(|()| token)

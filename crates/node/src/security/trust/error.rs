@@ -29,6 +29,11 @@ pub enum TrustError {
     ReplacesCa(String),
     #[error("the mesh still accepts nodes without a certificate: run `embermesh trust seal` first")]
     StillOpen,
+    #[error(
+        "the secret was not set, since it would reach nodes that have not joined, and let anybody in: {0}. Join them \
+         first, or shut them out with `embermesh trust seal` on an issuer's host"
+    )]
+    SecretInPlaintext(String),
     #[error("over {MOST_INHERITED} registry entries date from an open mesh: update them, which signs them")]
     TooManyUnsigned,
     #[error("the data folder belongs to another mesh: choose a new one with --data-dir")]

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use embermesh_core::trust::{HandshakeBudget, Membership, Presented, TrustState};
+use embermesh_core::trust::{HandshakeBudget, Membership, PlaintextWindow, Presented, TrustState};
 use embermesh_host::blocking::Blocking;
 use embermesh_host::clock::Clock;
 use embermesh_host::data_dir::{CREDENTIALS, DataDir};
@@ -23,7 +23,7 @@ use super::connections::Connections;
 use super::credentials::{self, Credentials, to_json};
 use super::dial_back::DialBacks;
 use super::sealed::Cipher;
-use super::{TrustError, tls, verify};
+use super::{TrustError, plaintext, tls, verify};
 use crate::config::NodeConfig;
 use crate::driver::CoreMutex;
 use crate::peers::MAX_MESSAGE_BYTES;
@@ -71,7 +71,7 @@ pub(crate) struct Snapshot {
 
 impl Snapshot {
     pub(super) fn new(credentials: Credentials) -> Result<Self, TrustError> {
-        let TrustState { membership, gossip_key, renewals, api_keys } = &credentials.state;
+        let TrustState { membership, gossip_key, renewals, api_keys, plaintext } = &credentials.state;
         let foreign = || TrustError::crypto("the certificate is not this node's, or not of this mesh");
         let leaf = Leaf::parse(&certificates::der(&credentials.certificate.pem)?);
         let leaf = leaf.filter(|leaf| leaf.identity == credentials.identity).ok_or_else(foreign)?;
@@ -80,7 +80,11 @@ impl Snapshot {
         let certified = credentials.key.with_chain(vec![leaf.der.clone(), ca])?;
         // Signatures are left out: two issuers sign the same fact differently.
         let facts: Vec<_> = membership.facts().collect();
-        let digest = blake3::hash(&to_json(&(&membership.authority().key, facts, gossip_key, renewals, api_keys))?);
+        let mut digested = to_json(&(&membership.authority().key, facts, gossip_key, renewals, api_keys))?;
+        if let Some(window) = plaintext {
+            digested.extend(to_json(window)?);
+        }
+        let digest = blake3::hash(&digested);
         Ok(Self {
             peer_tls: tls::peer_server(certified.clone())?,
             api_tls: tls::api_server(certified.clone())?,
@@ -95,6 +99,10 @@ impl Snapshot {
 
     pub(crate) fn membership(&self) -> &Membership {
         self.credentials.membership()
+    }
+
+    pub(crate) fn state(&self) -> &TrustState {
+        &self.credentials.state
     }
 
     /// Signs as this node.
@@ -113,11 +121,14 @@ impl Keyring {
         metrics: TrustMetrics,
         on_core_panic: fn(),
     ) -> Result<Option<Arc<Self>>, TrustError> {
-        let Some(own) = Credentials::load(folder.path())? else { return Ok(None) };
+        let Some(mut own) = Credentials::load(folder.path())? else { return Ok(None) };
         let damaged = |reason| TrustError::Damaged { path: credentials::path(folder.path(), CREDENTIALS), reason };
         if own.identity.node != config.node.id || own.identity.instance != folder.instance().to_string() {
             return Err(damaged(format!("it was made for another data folder, of node `{}`", own.identity.node)));
         }
+        let stored_window = own.state.plaintext.clone();
+        plaintext::narrow_at_start(&mut own, config.listen.advertised(), folder.path(), clock.wall_ms());
+        let is_unstored = own.state.plaintext != stored_window && own.store(folder.path()).is_err();
         Ok(Some(Arc::new(Self {
             current: watch::Sender::new(Arc::new(Snapshot::new(own).map_err(|error| damaged(error.to_string()))?)),
             metrics,
@@ -129,7 +140,7 @@ impl Keyring {
             other_keys: Mutex::default(),
             is_ejected: AtomicBool::new(false),
             changing: Arc::default(),
-            is_unstored: AtomicBool::new(false),
+            is_unstored: AtomicBool::new(is_unstored),
             data_dir: folder.path().to_owned(),
             blocking,
         })))
@@ -193,6 +204,22 @@ impl Keyring {
         .await
     }
 
+    /// Like a merge, it takes effect before it is on disk.
+    pub(super) async fn close_plaintext_window(self: &Arc<Self>) -> Result<(), TrustError> {
+        self.exclusively(|keyring| {
+            let ((), next) = keyring.prepare(|own| {
+                own.state.plaintext.iter_mut().for_each(PlaintextWindow::close);
+                Ok(())
+            })?;
+            if let Some(next) = next {
+                keyring.publish(next);
+                keyring.store_current();
+            }
+            Ok(())
+        })
+        .await
+    }
+
     /// Repeats a write that failed after a merge.
     pub(super) async fn store_if_behind(self: &Arc<Self>) {
         if self.is_unstored.load(Ordering::Relaxed) {
@@ -225,7 +252,7 @@ impl Keyring {
 
     fn publish(&self, next: Snapshot) {
         self.current.send_replace(Arc::new(next));
-        self.connections.cut_refused(self.current().membership());
+        self.connections.cut_refused(self.current().state());
     }
 
     /// The work holds the lock itself, so it ends in order even if its caller gives up.

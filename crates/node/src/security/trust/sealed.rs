@@ -195,7 +195,7 @@ impl SealedSocket {
 #[async_trait]
 impl DatagramSocket for SealedSocket {
     async fn send_to(&self, to: SocketAddr, payload: &[u8]) -> io::Result<()> {
-        if self.keyring.current().membership().allows_plaintext(to.ip()) {
+        if self.keyring.current().state().allows_plaintext(to) {
             return self.inner.send_to(to, payload).await;
         }
         let route = route_to(to);
@@ -221,7 +221,7 @@ impl DatagramSocket for SealedSocket {
                     }
                 }
                 Err(Refusal::DatagramUnsealed) if self.keyring.dial_backs.take_answer(&buffer[..length]) => {}
-                Err(Refusal::DatagramUnsealed) if current.membership().allows_plaintext(from.ip()) => {
+                Err(Refusal::DatagramUnsealed) if current.state().allows_plaintext(from) => {
                     return Ok((length, from));
                 }
                 Err(why) => self.refuse(why, from),

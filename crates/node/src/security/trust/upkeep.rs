@@ -55,7 +55,7 @@ impl Upkeep {
             self.level(),
             self.search(),
             self.keep_certificate(),
-            self.seal_when_ready(),
+            self.trust.end_plaintext(SETTLED_ROUNDS * self.context.config().gossip.interval),
             self.keep_inherited_listed()
         );
     }
@@ -171,30 +171,6 @@ impl Upkeep {
     fn live_issuers(&self) -> Vec<SocketAddr> {
         let current = self.trust.keyring.current();
         current.membership().issuers().filter_map(|issuer| self.trust.peers.known(&issuer.node)?.1).collect()
-    }
-
-    /// An issuer seals a mesh that is secured in place once every node that it has seen has joined.
-    async fn seal_when_ready(&self) {
-        sleep(SETTLED_ROUNDS * self.context.config().gossip.interval).await;
-        let mut warn_at = Instant::now();
-        loop {
-            let (current, peers) = (self.trust.keyring.current(), self.trust.peers.all());
-            if !current.membership().is_open() {
-                return;
-            }
-            let mut waits_for: Vec<_> = peers.iter().map(|(id, _)| id.as_str()).collect();
-            waits_for.retain(|node| !current.membership().has_member(node));
-            if !peers.is_empty() && waits_for.is_empty() && self.trust.seal().await.is_ok() {
-                tracing::info!("all nodes have joined: the mesh now refuses plaintext");
-            } else if Instant::now() >= warn_at {
-                tracing::warn!(
-                    ?waits_for,
-                    "the mesh port is still open to anybody: join the other nodes, or run `embermesh trust seal`"
-                );
-                warn_at += Duration::from_secs(60);
-            }
-            sleep(TICK).await;
-        }
     }
 
     /// Lists the unsigned entries that members have brought from an open mesh. All others are refused from then on.

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use embermesh_core::trust::TrustState;
+use embermesh_core::trust::{PlaintextWindow, TrustState};
 use serde::{Deserialize, Serialize};
 
 use super::certificates::PrivateKey;
@@ -15,6 +15,10 @@ pub struct TrustView {
     pub ca_pin: String,
     /// The mesh is being secured in place, and still accepts plaintext.
     pub open: bool,
+    /// The mesh addresses from which it does.
+    #[serde(default)]
+    pub plaintext_peers: Vec<SocketAddr>,
+    pub plaintext_until_ms: Option<u64>,
     /// Peers refuse this node as ejected.
     pub ejected: bool,
     /// Nodes from an open mesh whose unsigned registry entries no issuer has listed yet.
@@ -47,6 +51,7 @@ impl TrustView {
     pub(super) fn of(keyring: &Keyring) -> Self {
         let current = keyring.current();
         let membership = current.membership();
+        let window = current.state().plaintext_window();
         let nodes = membership.admitted().map(|(identity, _)| {
             let role = match &identity.key {
                 key if membership.is_ejected(key) => "ejected",
@@ -61,7 +66,9 @@ impl TrustView {
         });
         Self {
             ca_pin: CaPin::of(membership.authority()).to_string(),
-            open: membership.is_open(),
+            open: window.is_some(),
+            plaintext_peers: window.into_iter().flat_map(PlaintextWindow::peers).collect(),
+            plaintext_until_ms: window.map(PlaintextWindow::until_ms),
             ejected: keyring.is_ejected(),
             unlisted: membership.unlisted().map(|identity| identity.node.clone()).collect(),
             gossip_key_id: hex::encode(current.cipher.id),
