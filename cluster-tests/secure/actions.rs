@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::os::linux::net::SocketAddrExt as _;
-use std::os::unix::net::{SocketAddr, UnixListener};
+use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 
 use serde_json::{Value, json};
 
@@ -11,8 +11,13 @@ use crate::support::{Host, Hosts, expect_words, program};
 const AS_NOBODY: &str = "setpriv --reuid 65534 --regid 65534 --clear-groups";
 const WITHOUT_NAMESPACES: &str = "setpriv --bounding-set -sys_admin";
 
+const ACTION_LOOP: &str = r#"#!/bin/sh
+echo '{"ok":true}' >&3
+while read -r request; do printf '{"at": "%s"}\n' $(uname -n) >&3; done
+"#;
+
 const ACTION: &str = r#"
-import ctypes, getpass, glob, multiprocessing, os, socket, subprocess, sys
+import getpass, glob, multiprocessing, os, socket, subprocess, sys
 import installed
 
 def works(attempt):
@@ -48,7 +53,6 @@ def main(args):
     return {
         "reached": {name: works(attempt) for name, attempt in attempts.items()},
         "abstract": works(lambda: connect("\0service")),
-        "landlock": ctypes.CDLL(None).syscall(444, None, ctypes.c_size_t(0), 1),
         "rights": [os.getuid(), int(status["CapPrm"], 16), int(status["NoNewPrivs"])],
         "devices": " ".join(sorted(os.listdir("/dev"))),
         "writable": [it for it in ["/", "/usr", "/proc/1/exe", "/tmp"] if not os.statvfs(it).f_flag & os.ST_RDONLY] if args["confined"] else [],
@@ -63,6 +67,7 @@ fn run_action(host: &Host, wrapper: &str, confined: bool, strict: bool) -> Value
     let _service = UnixListener::bind(host.home.join("service.sock")).unwrap();
     let _abstract =
         host.inside(|| UnixListener::bind_addr(&SocketAddr::from_abstract_name("service").unwrap()).unwrap());
+    host.inside(|| UnixStream::connect_addr(&SocketAddr::from_abstract_name("service").unwrap()).unwrap());
     fs::write(host.home.join("action.py"), ACTION).unwrap();
     fs::write(host.home.join("node.js"), "function main() { return require('os').userInfo(); }").unwrap();
     program::copy_to(&host.home.join("program"));
@@ -93,9 +98,8 @@ fn expect_confinement(wrapper: &str, user: u32, strict: bool) {
     assert_eq!(confined["rights"], json!([user, 0, 1]));
     assert_eq!(confined["devices"], "fd full null ptmx pts random shm stderr stdin stdout urandom zero");
     assert_eq!((&confined["writable"], &confined["inherited"]), (&json!(["/tmp"]), &Value::Null));
-    assert_eq!(control["abstract"], true);
-    // Landlock covers abstract sockets since its version 6, and a network of its own always.
-    assert_eq!(confined["abstract"], !strict && confined["landlock"].as_i64().unwrap() < 6);
+    // A network of its own covers abstract sockets.
+    assert_eq!([&control["abstract"], &confined["abstract"]], [false, false]);
 }
 
 #[test]
@@ -123,17 +127,49 @@ fn confined_actions_start_from_a_private_program_that_was_removed_since() {
 
 #[test]
 #[ignore = "needs root"]
-fn a_host_that_refuses_confinement_serves_with_a_warning_unless_confinement_is_required() {
-    let hosts = Hosts::new(1);
-    let host = hosts.host(1);
-    expect_words(&host.sh(&format!("{WITHOUT_NAMESPACES} embermesh init 2>&1")), &["NOT confined", "embermesh doctor"]);
+fn a_host_that_refuses_confinement_runs_code_only_with_confinement_off_and_else_leaves_it_to_peers() {
+    let hosts = Hosts::new(2);
+    let (host, peer) = (hosts.host(1), hosts.host(2));
+    expect_words(
+        &host.sh(&format!("{WITHOUT_NAMESPACES} embermesh init 2>&1")),
+        &["can't confine", "embermesh doctor"],
+    );
     host.sh("embermesh action create hello builtin:echo; embermesh invoke hello");
     for text in [host.log(), host.ok(&["doctor"])] {
-        expect_words(&text, &["NOT confined", "--engine docker"]);
+        expect_words(&text, &["runs no functions or commands", "--engine docker", "engine.confinement"]);
     }
+    fs::write(host.home.join("where.py"), "import socket\ndef main(args): return {'at': socket.gethostname()}")
+        .unwrap();
+    fs::write(host.home.join("where.sh"), ACTION_LOOP).unwrap();
+    let creations = ["deploy where.py --name python", "deploy where.sh --name script --kind actionloop:default"];
+    for command in creations.into_iter().chain(["deploy web --run 'touch ran'"]) {
+        expect_words(
+            &host.sh(&format!("mkdir -p web; touch web/file; ! embermesh {command} 2>&1")),
+            &["can't confine"],
+        );
+    }
+
+    super::join(host, peer);
+    super::all_live(hosts.all());
+    creations.iter().for_each(|command| drop(host.sh(&format!("embermesh {command}"))));
+    let expect_both_at = |node: &str| {
+        for name in ["python", "script"] {
+            assert_eq!(host.json(&["invoke", name, "--result"])["at"], node);
+        }
+    };
+    expect_both_at("host2");
+    fs::write(host.home.join("web/server.py"), include_str!("../services/server.py")).unwrap();
+    expect_words(&host.sh("embermesh deploy web --volume --run 'python3 server.py' 2>&1"), &["host2"]);
+    peer.stop();
+    for name in ["python", "script"] {
+        expect_words(&host.sh(&format!("! embermesh invoke {name} 2>&1")), &["can't confine"]);
+    }
+
     host.stop();
     for command in ["doctor", "init"] {
         let line = format!("! EMBERMESH_ENGINE_CONFINEMENT=required {WITHOUT_NAMESPACES} embermesh {command} 2>&1");
         expect_words(&host.sh(&line), &["`required`", "not permitted", "--engine docker"]);
     }
+    host.start_with(&format!("EMBERMESH_ENGINE_CONFINEMENT=off {WITHOUT_NAMESPACES} embermesh agent"));
+    expect_both_at("host1");
 }

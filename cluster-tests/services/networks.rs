@@ -58,6 +58,12 @@ fn a_command_opens_no_port_of_the_host_and_reaches_that_and_link_local_addresses
     node.stop();
     node.start_with("EMBERMESH_SERVICES_REACH=10.9.0.1/32,169.254.9.0/24,127.0.0.1/32 embermesh agent");
     expect_words(&node.sh(&call), &[&format!(r#""greeting": "{all}""#)]);
+
+    // A mesh that dates from version 0.4 leaves the host open to public services.
+    node.stop();
+    node.start_with("rm embermesh/strict-mesh; embermesh agent");
+    node.sh("embermesh deploy web --public");
+    expect_words(&node.sh(&call), &[r#""greeting": "10.9.0.2 169.254.53.1 10.9.0.1 169.254.77.1 127.0.0.1""#]);
 }
 
 #[test]
@@ -106,7 +112,7 @@ fn an_upgraded_mesh_guards_its_functions_only_once_the_operator_has_followed_doc
 
     node.stop();
     node.start_with("rm embermesh/strict-mesh; embermesh agent");
-    assert_eq!(result(node, "one"), json!({"reaches": 5, "unshares": true}));
+    assert_eq!(result(node, "one"), json!({"reaches": 4, "unshares": true}), "all but the link-local one");
     expect_words(&node.sh("embermesh doctor || true"), &["limits.strict = true"]);
 
     node.stop();

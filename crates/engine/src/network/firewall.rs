@@ -16,12 +16,15 @@ pub(crate) struct Firewall {
     clauses: Vec<Clause>,
     /// The only port that takes connections from the bridge.
     served_port: Option<u16>,
+    /// A `blackbox` image reaches an open host at the bridge's gateway.
+    opens_gateway: bool,
 }
 
 impl Firewall {
     /// To be called in the host's network. Blocks.
     pub(crate) fn new(rule: &Rule, served_port: Option<u16>) -> io::Result<Self> {
-        Ok(Self { clauses: rule.clauses(&Host::read()?), served_port })
+        let opens_gateway = rule.opens_host && served_port.is_some();
+        Ok(Self { clauses: rule.clauses(&Host::read()?), served_port, opens_gateway })
     }
 
     /// Filters what leaves this thread's network.
@@ -35,7 +38,8 @@ impl Firewall {
         rules.push([nft::protocol(libc::IPPROTO_ICMPV6), nft::accept()].concat());
         // A container's resolvers may differ from its host's.
         let resolvers = host::resolvers().into_iter().map(|ip| Clause::port(ip.into(), DNS_PORT));
-        rules.extend(resolvers.chain(self.clauses.iter().copied()).chain(closed_gateway()).flat_map(rules_of));
+        let gateway = closed_gateway().filter(|_| !self.opens_gateway);
+        rules.extend(resolvers.chain(self.clauses.iter().copied()).chain(gateway).flat_map(rules_of));
         let installed = Netlink::open(libc::NETLINK_NETFILTER)
             .and_then(|netlink| nft::install(&netlink, libc::NF_INET_LOCAL_OUT, rules));
         installed.map_err(|error| {

@@ -8,9 +8,11 @@ use serde::{Deserialize, Serialize};
 use super::host::Host;
 
 pub(super) const DNS_PORT: u16 = 53;
-/// Loopback, link-local and multicast addresses, and the clouds' metadata servers outside those.
-const CLOSED: &str = "0.0.0.0/8 127.0.0.0/8 169.254.0.0/16 224.0.0.0/4 255.255.255.255/32 100.100.100.200/32 \
-                      168.63.129.16/32 ::/127 ::ffff:0:0/96 fe80::/10 ff00::/8 fd00:ec2::/32 fd20:ce::254/128";
+/// Link-local addresses, the clouds' metadata servers outside those, and IPv4 in the spelling of IPv6.
+const ALWAYS_CLOSED: &str =
+    "169.254.0.0/16 100.100.100.200/32 168.63.129.16/32 ::ffff:0:0/96 fe80::/10 fd00:ec2::/32 fd20:ce::254/128";
+/// Loopback and multicast addresses.
+const CLOSED: &str = "0.0.0.0/8 127.0.0.0/8 224.0.0.0/4 255.255.255.255/32 ::/127 ff00::/8";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -23,7 +25,7 @@ pub struct Rule {
     pub closes_guests: bool,
     /// The address at which peers reach the host.
     pub mesh: Option<IpAddr>,
-    /// The container reaches all that its host does. A port of localhost on which it does not listen itself is the host's.
+    /// The container reaches all that its host does, except link-local addresses and metadata servers. A port of localhost on which it does not listen itself is the host's.
     pub opens_host: bool,
     /// A service's `$PORT`, which never leads to the host. Otherwise a dead server's requests would go there.
     pub own_port: Option<u16>,
@@ -38,6 +40,12 @@ pub(super) struct Clause {
 }
 
 impl Rule {
+    /// Ends the terms of a container that has this rule. Version 0.6 left link-local addresses open with the host, and
+    /// so no such container of it is adopted.
+    pub(crate) fn note_for_terms(&self) -> &'static str {
+        if self.opens_host { " without link-local" } else { "" }
+    }
+
     pub(super) fn clauses(&self, host: &Host) -> Vec<Clause> {
         let mut clauses = Vec::from_iter(host.resolvers.iter().map(|ip| Clause::port((*ip).into(), DNS_PORT)));
         for listener in &self.node_ports {
@@ -49,6 +57,7 @@ impl Rule {
             }
         }
         clauses.extend(self.reach.iter().map(|net| Clause { net: *net, port: None, is_open: true }));
+        clauses.extend(ALWAYS_CLOSED.split_whitespace().flat_map(str::parse).map(Clause::closed));
         if self.opens_host {
             return clauses;
         }
@@ -108,9 +117,22 @@ mod tests {
 
     #[test]
     fn the_host_and_metadata_servers_are_closed_in_every_spelling() {
-        assert!(CLOSED.split_whitespace().all(|net| net.parse::<IpNet>().is_ok()));
+        assert!(
+            CLOSED.split_whitespace().chain(ALWAYS_CLOSED.split_whitespace()).all(|net| net.parse::<IpNet>().is_ok())
+        );
         let closed = "10.1.0.1:80 127.0.0.53:80 0.0.0.0:80 [::]:80 [::1]:80 [::ffff:10.1.0.1]:80 169.254.169.254:53";
         assert_eq!(open_among(&Rule::default(), closed), "");
+    }
+
+    #[test]
+    fn metadata_servers_stay_closed_with_an_open_host_until_the_operator_opens_them() {
+        let mut rule = Rule { opens_host: true, ..Rule::default() };
+        let host = "10.1.0.1:80 127.0.0.1:80";
+        let metadata =
+            "169.254.169.254:80 [::ffff:169.254.169.254]:80 100.100.100.200:80 [fd00:ec2::254]:80 [fe80::1]:80";
+        assert_eq!([host, metadata].map(|to| open_among(&rule, to)), [host, ""]);
+        rule.reach.push("169.254.169.254/32".parse().unwrap());
+        assert_eq!(open_among(&rule, metadata), "169.254.169.254:80");
     }
 
     #[test]

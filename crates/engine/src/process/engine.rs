@@ -103,7 +103,7 @@ impl ProcessEngine {
             return Err(refused("use the folder", &config.root, &"its path is not UTF-8; choose another data folder"));
         }
         let confinement = Confinement::new();
-        // Only a refusal by the host lets actions run unconfined. A check without a result does not.
+        // A check without a result is no refusal.
         let checked = if config.confine { binary.check(confinement.isolation, Some(&confinement)) } else { Ok(None) };
         let confinement_refused = checked.map_err(|error| refused("probe confinement with", &config.binary, &error))?;
         let confines = config.confine && confinement_refused.is_none();
@@ -160,7 +160,7 @@ impl ProcessEngine {
         self.shared.confines
     }
 
-    /// Why actions are not confined although the configuration asks for it.
+    /// Why the host refuses the confinement that the configuration asks for. The engine then runs only built-in actions.
     pub fn confinement_refused(&self) -> Option<&str> {
         self.confinement_refused.as_deref()
     }
@@ -202,6 +202,17 @@ impl ProcessEngine {
         let shared = self.shared.cgroups.as_ref().zip(self.shared.config.shared_limit);
         let (cgroups, limit) = shared.ok_or_else(|| EngineError::lacks("cgroups"))?;
         cgroups.host_swap(limit, portion, may_swap).map_err(|error| EngineError::Refused(error.to_string()))
+    }
+
+    /// Built-in actions run nobody's code.
+    fn check_confinement(&self, runtime: Runtime) -> Result<(), EngineError> {
+        match &self.confinement_refused {
+            Some(why) if runtime != Runtime::Builtin && !runtime.is_image() => Err(EngineError::Refused(format!(
+                "node {} runs no functions or commands, since its host can't confine them ({why}): see `embermesh doctor` there",
+                self.shared.config.node_id
+            ))),
+            _ => Ok(()),
+        }
     }
 
     /// Starts the container's lifecycle, and returns when it accepts calls.
@@ -252,11 +263,12 @@ impl Engine for ProcessEngine {
     /// The first call for Python or Node.js blocks while the interpreter starts.
     fn supports(&self, runtime: Runtime, concurrency: u32) -> Result<(), EngineError> {
         runtime.check_concurrency(concurrency)?;
+        self.check_confinement(runtime)?;
         self.shared.interpreters.find(runtime).map(|_| ()).map_err(EngineError::Refused)
     }
 
     fn offers(&self, runtime: Runtime) -> bool {
-        self.shared.interpreters.is_on_path(runtime)
+        self.check_confinement(runtime).is_ok() && self.shared.interpreters.is_on_path(runtime)
     }
 
     fn check(&self, runtime: Runtime) -> Option<Result<(), EngineError>> {
@@ -272,6 +284,7 @@ impl Engine for ProcessEngine {
     }
 
     async fn start(&self, spec: ContainerSpec) -> Result<(), EngineError> {
+        self.check_confinement(spec.runtime)?;
         let folder = self.shared.roots.new_folder(&spec.id, needs(&spec)).await.map_err(EngineError::Refused)?;
         self.add(spec, folder, None).await
     }
@@ -387,7 +400,7 @@ impl Adoption for ProcessEngine {
     async fn adopt(&self, found: &Found, spec: ContainerSpec) -> Result<u32, EngineError> {
         let leftover = self.take_leftover(found)?;
         let has_same_terms = leftover.record.as_ref().is_some_and(|record| record.terms == self.shared.terms(&spec));
-        if !has_same_terms || !self.adopts_services() {
+        if !has_same_terms || !self.adopts_services() || self.check_confinement(spec.runtime).is_err() {
             self.stop_leftover(leftover);
             return Err(EngineError::Refused(
                 "settings that it was started with have changed, such as its confinement, its network's rules or the swap".into(),
@@ -570,7 +583,8 @@ impl Shared {
         let of_function = spec.service.is_none().then_some((&self.config.api_url, spec.max_result_bytes));
         let network = (has_network.then_some(&spec.rule), on_host);
         let cgroups = (self.cgroups.as_ref().map(Cgroups::shared), self.config.scope.is_some());
-        serde_json::json!((hidden, self.isolation, spec.guards, network, cgroups, of_function)).to_string()
+        let terms = serde_json::json!((hidden, self.isolation, spec.guards, network, cgroups, of_function));
+        format!("{terms}{}", if has_network { spec.rule.note_for_terms() } else { "" })
     }
 
     fn ensure_memory_watcher(self: &Arc<Self>) {

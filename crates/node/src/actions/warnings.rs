@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use embermesh_core::placement::{Profile, Wishes};
+use embermesh_engine::Runtime;
 use embermesh_types::annotations::{EXPAND_VOLUME, REQUIRE_LABELS};
 use embermesh_types::service::Service;
 use embermesh_types::variables::VOLUME;
@@ -112,7 +113,10 @@ impl Actions {
                 .map(|(node, profile)| Some(format!("{node} {}", misfit(profile?, core.wishes(&spec))?)));
             why.collect::<Option<Vec<_>>>()
         });
-        misfits.map(|why| format!("the action fits no live node: {}", first_few(why)))
+        let why = first_few(misfits?);
+        // An engine that refuses executables runs no code at all, and knows why.
+        let refusal = self.engine.supports(Runtime::Native, 1).err().map(|refusal| format!("; {refusal}"));
+        Some(format!("the action fits no live node: {why}{}", refusal.unwrap_or_default()))
     }
 
     /// Names the live peers that lack something.

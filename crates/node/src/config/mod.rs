@@ -227,7 +227,7 @@ pub enum ChargePolicy {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ConfinementPolicy {
-    /// In a secured mesh, if the host allows it.
+    /// In a secured mesh. If the host refuses it, the `process` engine runs only built-in actions.
     Auto,
     /// In any mesh. The agent does not start if the host refuses it.
     Required,

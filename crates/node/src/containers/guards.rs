@@ -51,14 +51,18 @@ impl Containers {
         }
     }
 
-    /// TCP services are reached only from a container's own network. A function that would have had the host's loses nothing by it.
+    /// A function that may reach the host gets rules for its network all the same, if it is confined or in Docker. They close
+    /// link-local addresses. TCP services too are reached only with such rules.
     pub(super) fn lead_to_tcp_services(&self, spec: &mut ContainerSpec) {
-        let is_on_host = spec.service.is_none() && spec.image.is_none() && !spec.guards.function_network;
-        if is_on_host
-            && !self.actions.registry().internal_names(&spec.namespace).is_empty()
+        if spec.service.is_some() || spec.guards.function_network {
+            return;
+        }
+        let is_on_host = spec.image.is_none()
             && self.context.config().engine.kind.has_processes()
-            && self.engine.network_refused().is_none()
-        {
+            && self.engine.network_refused().is_none();
+        let is_on_bridge = spec.runtime == Runtime::Image && !spec.is_outbound;
+        let has_tcp_services = || !self.actions.registry().internal_names(&spec.namespace).is_empty();
+        if is_on_bridge || is_on_host && (self.authenticator.is_some() || has_tcp_services()) {
             spec.guards.function_network = true;
             spec.rule.opens_host = true;
         }

@@ -145,7 +145,7 @@ fn lack_text(lack: Lack) -> Cow<'static, str> {
             "the node that enforces its mesh-wide limits did not allow another container in time (see `embermesh limits show`)"
         }
         Lack::Placement => {
-            "no live node has the labels and the processor that it needs, outside dedicated memory, or those are drained (see `embermesh members`)"
+            "no live node has the labels and the processor that it needs, outside dedicated memory, or those are drained or can't confine it (see `embermesh members` and `embermesh doctor`)"
         }
         Lack::Majority => {
             "it has `needs-majority`, and this node sees at most half of the members (`embermesh forget` removes dead ones)"

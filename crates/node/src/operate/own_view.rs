@@ -19,7 +19,9 @@ impl Operations {
         let containers = self.containers.clone();
         let checks = self.context.lifecycle().blocking().run(move || {
             let refusal = |runtime| Some(containers.engine().supports(runtime, 1).err()?.to_string());
-            [Runtime::Python, Runtime::NodeJs].into_iter().filter_map(refusal).collect::<Vec<_>>()
+            // An engine that runs no code at all lacks no interpreter.
+            let runs_code = refusal(Runtime::Native).is_none();
+            [Runtime::Python, Runtime::NodeJs].into_iter().filter(|_| runs_code).filter_map(refusal).collect::<Vec<_>>()
         });
         let missing_runtimes = checks.await.unwrap_or_default();
         OwnView { settings: serde_json::to_value(self.context.config()).unwrap_or_default(), missing_runtimes }

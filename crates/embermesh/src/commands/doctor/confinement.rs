@@ -7,7 +7,7 @@ use embermesh_node::config::{ConfinementPolicy, NodeConfig};
 
 use super::Finding;
 use crate::agent::OWN_PROGRAM;
-use crate::confinement::{UNCONFINED, is_wanted, mend};
+use crate::confinement::{REFUSED, UNCONFINED, is_wanted, mend};
 
 const CHECK: &str = "actions";
 
@@ -31,9 +31,9 @@ pub(super) fn check(config: &NodeConfig) -> Option<Finding> {
         (ConfinementPolicy::Required, Some(reason)) => {
             Finding::failed(CHECK, format!("engine.confinement is `required`, but {reason}"), mend())
         }
-        (_, Some(reason)) => Finding::warning(CHECK, format!("{UNCONFINED}: {reason}"), mend()),
+        (_, Some(reason)) => Finding::warning(CHECK, format!("{REFUSED}: {reason}"), mend()),
         (_, None) if confined.is_some() => {
-            Finding::warning(CHECK, format!("{UNCONFINED}: the agent's log gives the cause"), mend())
+            Finding::warning(CHECK, format!("{REFUSED}: the agent's log gives the cause"), mend())
         }
         (_, None) => Finding::ok(CHECK, "this host can confine the actions of a secured node"),
     })

@@ -44,10 +44,9 @@ impl Record {
 }
 
 pub(super) fn terms(spec: &ContainerSpec, config: &DockerEngineConfig) -> String {
-    spec.service
-        .as_ref()
-        .map(|it| serde_json::json!((&spec.rule, spec.guards, it.gets_init, config.max_processes)).to_string())
-        .unwrap_or_default()
+    let Some(service) = &spec.service else { return String::new() };
+    let terms = serde_json::json!((&spec.rule, spec.guards, service.gets_init, config.max_processes));
+    format!("{terms}{}", spec.rule.note_for_terms())
 }
 
 fn file_in(folder: &Folder) -> PathBuf {
