@@ -75,22 +75,26 @@ fn a_sign_in_holds_at_every_node_for_the_pages_of_one_service_until_its_key_is_r
         expect_words(&visit(options), &[answer]);
     }
 
-    let [mut upgraded, mut events] = [("/upgrade", " 101 "), ("/events?every=0.1", " 200 ")].map(|(path, status)| {
+    let open = |path: &str, proof: &str, status| {
         let mut stream = second.inside(|| TcpStream::connect("127.0.0.1:80")).unwrap();
         stream.set_read_timeout(Some(SOON)).unwrap();
-        let headers = format!(
-            "Host: {HOST}\r\nOrigin: http://{HOST}\r\nCookie: {cookie}\r\nConnection: Upgrade\r\nUpgrade: echo"
-        );
+        let headers =
+            format!("Host: {HOST}\r\nOrigin: http://{HOST}\r\n{proof}\r\nConnection: Upgrade\r\nUpgrade: echo");
         write!(stream, "GET {path} HTTP/1.1\r\n{headers}\r\n\r\n").unwrap();
         expect_words(&read_until(&mut stream, "\r\n\r\n"), &[status]);
         stream
-    });
-    let mut echoes = || upgraded.write_all(b"x").and_then(|()| upgraded.read_exact(&mut [0])).is_ok();
-    assert!(echoes());
+    };
+    let proofs = [format!("Cookie: {cookie}"), format!("X-Embermesh-Key: {key}")];
+    let mut upgraded = proofs.each_ref().map(|proof| open("/upgrade", proof, " 101 "));
+    let events = proofs.each_ref().map(|proof| open("/events?every=0.1", proof, " 200 "));
+    let mut echoes = || upgraded.each_mut().map(|it| it.write_all(b"x").and_then(|()| it.read_exact(&mut [0])).is_ok());
+    assert_eq!(echoes(), [true; 2]);
     first.sh(&format!("embermesh key revoke {id}"));
     until("the sign-in has ended", || visit("").contains(" 401 "));
-    assert!(!echoes());
-    until("the events have ended", || !matches!(events.read(&mut [0; 4096]), Ok(1..)));
+    assert_eq!(echoes(), [false; 2]);
+    for mut events in events {
+        until("the events have ended", || !matches!(events.read(&mut [0; 4096]), Ok(1..)));
+    }
 }
 
 #[test]

@@ -118,7 +118,7 @@ impl Ingress {
                 access::SIGN_IN => return Box::pin(visit.sign_in(body)).await,
                 access::SIGN_OUT => return visit.sign_out(),
                 _ if service.public => {}
-                _ => session = visit.admit(token.as_deref())?,
+                _ => session = Some(visit.admit(token.as_deref())?),
             }
             forbids_frames = session.is_some() && visit.may_be_foreign_frame();
         }

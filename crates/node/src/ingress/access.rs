@@ -46,15 +46,16 @@ pub(super) struct Visit<'a> {
 }
 
 impl Visit<'_> {
-    /// Returns the session if that is what lets the caller in. `token` is the value of its cookie.
-    pub(super) fn admit(&self, token: Option<&str>) -> Result<Option<Session>, Refusal> {
+    /// Returns what ends with the caller's key. `token` is the value of its cookie.
+    pub(super) fn admit(&self, token: Option<&str>) -> Result<Session, Refusal> {
         if self.client.is_exposed() {
             return Err(Refusal::NoTls);
         }
         if let Some(key) = self.head.headers.get(KEY_HEADER) {
             let caller =
                 self.authenticator.identify_at_ingress(key.to_str().unwrap_or_default(), self.client.is_local());
-            return self.check(&caller.ok_or(Refusal::WrongKey)?).map(|()| None);
+            let caller = caller.ok_or(Refusal::WrongKey)?;
+            return self.check(&caller).map(|()| Session::of(caller, self.authenticator));
         }
         let session = token.and_then(|token| Session::open(token, &self.scope(), self.authenticator));
         let session = session.ok_or_else(|| self.with_form(Refusal::NoKey, heads::target(self.head).to_string()))?;
@@ -63,7 +64,7 @@ impl Visit<'_> {
         if self.is_from_other_site() && !follows_link {
             return Err(Refusal::OtherSite);
         }
-        self.check(&session.caller).map(|()| Some(session))
+        self.check(&session.caller).map(|()| session)
     }
 
     /// A service worker passes a link and a frame on with the same headers. So the response has to forbid the frame.

@@ -1,4 +1,4 @@
-//! The cookie of a browser that has signed in, and the end of its streams when its key is revoked.
+//! The cookie of a browser that has signed in, and the end of a caller's streams when its key is revoked.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};

@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use super::{Authenticator, Caller, KeyKind, PlainKey, hash_for};
 
-/// A browser's sign-in, which lasts as long as its key.
+/// A browser's sign-in or a program's request, which lasts as long as its key.
 #[derive(Debug, Clone)]
 pub(crate) struct Session {
     pub(crate) caller: Caller,
@@ -18,6 +18,10 @@ pub(crate) struct Session {
 }
 
 impl Session {
+    pub(crate) fn of(caller: Caller, authenticator: &Arc<Authenticator>) -> Self {
+        Self { caller, authenticator: authenticator.clone() }
+    }
+
     /// The token opens only for the same `scope`.
     pub(crate) fn token(key: &str, caller: &Caller, scope: &str) -> Option<String> {
         let PlainKey { id, secret } = PlainKey::parse(key)?;
@@ -33,10 +37,7 @@ impl Session {
         let (tag, text) = sealed.split_first_chunk_mut()?;
         let secret = cipher(&hash, scope).open(&[0; NONCE_BYTES], &[], text, tag)?;
         let key = PlainKey::new(Uuid::parse_str(id).ok()?, secret.try_into().ok()?);
-        Some(Self {
-            caller: authenticator.identify_at_ingress(&key.text(), false)?,
-            authenticator: authenticator.clone(),
-        })
+        Some(Self::of(authenticator.identify_at_ingress(&key.text(), false)?, authenticator))
     }
 
     pub(crate) fn has_ended(&self) -> bool {
