@@ -2,7 +2,7 @@
 
 use super::engine::{DockerMesh, Image};
 use crate::services::exec::{
-    expect_a_fresh_command_to_get_time_after_a_hang_up, expect_a_fresh_container_to_have_the_volume_alone,
+    Import, expect_a_fresh_command_to_get_time_after_a_hang_up, expect_a_fresh_container_to_have_the_volume_alone,
     expect_a_terminal_to_work, expect_no_process_after_a_killed_caller, expect_pipes_and_statuses_to_pass,
 };
 use crate::support::user::User;
@@ -35,5 +35,26 @@ fn a_fresh_container_of_an_image_has_the_volume_alone() {
     let count = format!("curl -s -m 60 -H 'Host: web.guest.localhost' {}/count", mesh[1].status()["ingress_addr"]);
     expect_a_fresh_container_to_have_the_volume_alone(&user, || user.types(0, &count));
     expect_a_fresh_command_to_get_time_after_a_hang_up(&user, || user.types(0, &count));
+    user.types(0, "embermesh action delete web && embermesh volume delete web --yes");
+}
+
+#[test]
+#[ignore = "needs Docker and Python"]
+fn a_program_in_an_image_sees_no_end_of_its_input_when_its_caller_or_its_agent_goes() {
+    let python = Image::of_python_alone("cut");
+    let image = python.running(include_str!("../services/server.py"), &[]);
+    let mut mesh = DockerMesh::with(1, |node| node);
+    User::of(&mesh).types(0, &format!("embermesh deploy web --no-upload --image {} --volume /data", image.0));
+    for exec in ["embermesh exec web", "embermesh exec web --fresh"] {
+        let user = User::of(&mesh);
+        Import::begin(&user, exec).kill_caller().expect_no_commit(&user);
+        let import = Import::begin(&user, exec);
+        mesh.agent(1).kill_and_restart();
+        import.expect_no_commit(&User::of(&mesh));
+    }
+    let user = User::of(&mesh);
+    let import = Import::begin(&user, "embermesh exec web");
+    mesh[1].restart_in_place();
+    import.expect_no_commit(&user);
     user.types(0, "embermesh action delete web && embermesh volume delete web --yes");
 }

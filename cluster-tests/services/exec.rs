@@ -1,7 +1,8 @@
 //! `embermesh exec`. The Docker engine's tests share the functions that take a user, so these need only Python in a container.
 
 use std::fs;
-use std::process::{Child, Stdio};
+use std::io::Write as _;
+use std::process::{Child, ChildStdin, Stdio};
 
 use nix::sys::signal::Signal;
 
@@ -57,7 +58,7 @@ pub(crate) fn expect_a_fresh_container_to_have_the_volume_alone(user: &User, cou
             let queued = r#"for n in $n1 $n2; do curl -s $n/metrics; done | grep '^embermesh_queued_activations 1$'"#;
             user.shell(queued).output().unwrap().status.success()
         });
-        std::io::Write::write_all(caller.stdin.as_mut().unwrap(), b"\n").unwrap();
+        caller.stdin.as_mut().unwrap().write_all(b"\n").unwrap();
         assert!(caller.wait().unwrap().success());
         assert_eq!(visitor.join().unwrap(), "12");
     });
@@ -82,14 +83,100 @@ open(os.environ[\"EMBERMESH_VOLUME\"] + \"/count\", \"a\").write(10 * \"x\")";
 pub(crate) fn begin_stubborn(user: &User, exec: &str) -> (Child, impl Fn() -> usize + use<>) {
     let mark = uuid::Uuid::new_v4().to_string();
     let caller = user.shell(&format!("exec {} {mark} < /dev/zero", python(exec, STUBBORN))).spawn().unwrap();
-    let count = move || {
-        let lines = fs::read_dir("/proc").unwrap().flatten().filter_map(|it| fs::read(it.path().join("cmdline")).ok());
-        let is_own =
-            |line: &str| line.contains(&mark) && line.split('\0').next().is_some_and(|it| it.contains("python"));
-        lines.filter(|line| is_own(&String::from_utf8_lossy(line))).count()
-    };
+    let count = move || pythons_with(&mark);
     until("its processes run", || count() == 3);
     (caller, count)
+}
+
+fn pythons_with(mark: &str) -> usize {
+    let lines = fs::read_dir("/proc").unwrap().flatten().filter_map(|it| fs::read(it.path().join("cmdline")).ok());
+    let is_own = |line: &str| line.contains(mark) && line.split('\0').next().is_some_and(|it| it.contains("python"));
+    lines.filter(|line| is_own(&String::from_utf8_lossy(line))).count()
+}
+
+/// A command that has read half of its input. It outlasts a SIGHUP, and commits to the volume of `web` at the end of its input.
+pub(crate) struct Import {
+    caller: Child,
+    _input: ChildStdin,
+    mark: String,
+}
+
+impl Import {
+    pub(crate) fn begin(user: &User, exec: &str) -> Self {
+        let mark = uuid::Uuid::new_v4().to_string();
+        let commit = format!(
+            "import os, signal; signal.signal(1, signal.SIG_IGN); os.write(1, os.read(0, 9)); os.read(0, 9) or os.mkdir({})",
+            in_volume(&mark)
+        );
+        let mut caller =
+            user.shell(&format!("exec {} > {mark}", python(exec, &commit))).stdin(Stdio::piped()).spawn().unwrap();
+        let mut input = caller.stdin.take().unwrap();
+        input.write_all(b"half").unwrap();
+        until("the program reads", || fs::read(user.home.join(&mark)).is_ok_and(|it| it == b"half"));
+        Self { caller, _input: input, mark }
+    }
+
+    pub(crate) fn kill_caller(mut self) -> Self {
+        self.caller.kill().unwrap();
+        self
+    }
+
+    #[track_caller]
+    pub(crate) fn expect_no_commit(mut self, user: &User) {
+        assert!(!self.caller.wait().unwrap().success());
+        let look = format!("import os; print(os.path.exists({}))", in_volume(&self.mark));
+        let has_committed = python("embermesh exec web", &look);
+        until("the service is back", || user.shell(&has_committed).output().unwrap().status.success());
+        until("the program has ended", || pythons_with(&self.mark) == 0);
+        assert_eq!(user.types(0, &has_committed), "False\n");
+    }
+}
+
+/// A path, in Python.
+fn in_volume(name: &str) -> String {
+    format!("os.environ[\"EMBERMESH_VOLUME\"] + \"/{name}\"")
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_program_sees_no_end_of_its_input_when_its_caller_a_node_or_its_container_goes() {
+    let mut site = Site::at_first_of_two("--volume");
+    let Site { mesh, user, .. } = &mut site;
+    for exec in ["embermesh exec web", "embermesh exec web --fresh"] {
+        Import::begin(user, exec).kill_caller().expect_no_commit(user);
+    }
+    let import = Import::begin(user, "embermesh exec web");
+    mesh[1].restart_in_place();
+    import.expect_no_commit(user);
+    let import = Import::begin(user, "embermesh exec web");
+    user.types(0, "embermesh action restart web");
+    import.expect_no_commit(user);
+    let import = Import::begin(user, "embermesh exec web --api $n2");
+    mesh.agent(2).kill();
+    import.expect_no_commit(user);
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn non_blocking_streams_pass_whole_and_an_unreadable_input_is_an_error() {
+    let site = Site::start(Plan::nodes(1));
+    site.deploy("");
+    // The second line waits for the first one's echo, so the input has a gap.
+    let caller = r#"import os, subprocess
+(stdin, to_it), (from_it, stdout) = os.pipe(), os.pipe()
+os.set_blocking(stdin, False)
+os.set_blocking(stdout, False)
+script = "head -n 1; head -n 1; head -c 5000000 /dev/zero"
+caller = subprocess.Popen(["embermesh", "exec", "web", "--", "sh", "-c", script], stdin=stdin, stdout=stdout)
+os.close(stdout)
+output = os.fdopen(from_it, "rb")
+for line in [b"first\n", b"second\n"]:
+    os.write(to_it, line)
+    assert output.readline() == line
+print(len(output.read()), caller.wait())"#;
+    site.user.saves("caller.py", caller);
+    assert_eq!(site.user.types(0, "python3 caller.py"), "5000000 0\n");
+    expect_words(&site.user.types(1, "embermesh exec web -- cat < /"), &["standard input can't be read"]);
 }
 
 #[test]

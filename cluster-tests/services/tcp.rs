@@ -117,6 +117,23 @@ fn a_paused_job_that_holds_a_lock_runs_again_when_another_client_waits() {
 
 #[test]
 #[ignore = "needs Python and root"]
+fn a_server_sees_a_reset_when_a_forward_or_the_node_between_is_killed() {
+    let mut site = Site::of_talkers(Plan::nodes(2), "");
+    let (forward, address) = site.forward("db");
+    let _first = connect(&address);
+    drop(forward);
+    site.await_log("db", "ConnectionResetError");
+
+    let (_forward, address) = site.forward("db");
+    let _second = connect(&address);
+    site.mesh.agent(1).kill();
+    // The command fails, since it misses a node's lines.
+    let log = || site.user.types(0, "embermesh action logs db --api $n2 || true");
+    until("the second is reset", || log().matches("ConnectionResetError").count() == 2);
+}
+
+#[test]
+#[ignore = "needs Python and root"]
 fn an_update_lets_the_server_answer_and_then_closes_its_connections_cleanly() {
     let site = Site::of_talkers(Plan::nodes(2), "");
     let old = site.get("/ask/ping");

@@ -55,6 +55,7 @@ const MAX_ANSWER_BYTES: usize = 80 << 20;
 pub(crate) struct Client {
     base: BaseUrl,
     http: legacy::Client<Connector, Full<Bytes>>,
+    connector: Connector,
     authorization: Option<HeaderValue>,
     trace: Option<TraceParent>,
     deadline: Duration,
@@ -78,11 +79,12 @@ impl Client {
         connector.set_nodelay(true);
         connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
         connector.set_keepalive(Some(KEEPALIVE));
+        let connector = Connector { tcp: connector, tls: credentials.tls.into(), resets: false };
         let http = legacy::Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(idle)
-            .build(Connector { tcp: connector, tls: credentials.tls.into() });
-        Self { base, http, authorization: credentials.authorization, trace: None, deadline, failover: None }
+            .build(connector.clone());
+        Self { base, http, connector, authorization: credentials.authorization, trace: None, deadline, failover: None }
     }
 
     /// A client for another node of the mesh. Only TLS proves who listens there, so the key needs it.
@@ -200,7 +202,7 @@ impl Client {
         timeout(self.deadline, call).await.unwrap_or_else(|_| Err(self.too_late(self.deadline)))
     }
 
-    /// `POST path`, whose connection then carries that protocol.
+    /// `POST path`, whose connection then carries that protocol. The node sees a reset, unless the connection is shut down.
     pub(crate) async fn upgrade(
         &self,
         path: &str,
@@ -212,8 +214,10 @@ impl Client {
         let mut request = self.request(Method::POST, path, Some(body), "application/json")?;
         request.headers_mut().insert(CONNECTION, HeaderValue::from_static("upgrade"));
         request.headers_mut().insert(UPGRADE, HeaderValue::from_static(protocol));
+        let http =
+            legacy::Client::builder(TokioExecutor::new()).build(Connector { resets: true, ..self.connector.clone() });
         let call = async {
-            let response = self.http.request(request).await.map_err(|e| self.call_failed(e))?;
+            let response = http.request(request).await.map_err(|e| self.call_failed(e))?;
             let (status, headers) = (response.status(), response.headers().clone());
             if status != StatusCode::SWITCHING_PROTOCOLS {
                 return Err(ClientError::from_answer(status, retry_after(&headers), &self.read(response).await?));

@@ -155,9 +155,12 @@ impl Output {
 /// Is the container's end, until the caller closes or vanishes. Returns whether the program had ended by then.
 ///
 /// `run` passes on what the program prints, follows the terminal's size, and returns the exit status.
+///
+/// `input` is taken and closed only at the end of the caller's input. If it is left, it has to stay open until the program has
+/// been ended, which would otherwise take a part of its input for the whole.
 pub async fn attend<F: Future<Output = u8>>(
     connection: &mut impl Stream,
-    input: impl AsyncWrite + Unpin,
+    input: &mut Option<impl AsyncWrite + Unpin>,
     run: impl FnOnce(Output, watch::Receiver<Size>) -> F,
 ) -> bool {
     let (mut reader, mut writer) = tokio::io::split(connection);
@@ -192,7 +195,7 @@ pub async fn refuse(connection: &mut impl Stream, status: u8, why: &str) {
         output.remark(why).await;
         status
     };
-    attend(connection, tokio::io::sink(), run).await;
+    attend(connection, &mut Some(tokio::io::sink()), run).await;
 }
 
 /// Returns when the caller has gone, or has broken the protocol.
@@ -215,16 +218,18 @@ async fn listen(
 
 /// A program that has closed its input takes no more, so its caller stops sending.
 async fn feed(
-    mut input: impl AsyncWrite + Unpin,
+    input: &mut Option<impl AsyncWrite + Unpin>,
     mut untaken: mpsc::Receiver<Frame>,
     answers: &mpsc::Sender<Frame>,
 ) -> ! {
     while let Some(Frame::Input(bytes)) = untaken.recv().await
+        && let Some(input) = input.as_mut()
         && input.write_all(&bytes).await.and(input.flush().await).is_ok()
     {
         answers.send(Frame::Taken).await.ok();
     }
-    input.shutdown().await.ok();
-    drop(input);
+    if let Some(mut input) = input.take() {
+        input.shutdown().await.ok();
+    }
     pending().await
 }

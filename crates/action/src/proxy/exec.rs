@@ -16,6 +16,7 @@ use embermesh_http::exec::{
     self, Frame, MARK_VARIABLE, MOST_FRAME_BYTES, NOT_FOUND, NOT_RUNNABLE, Output, Size, Terminal,
 };
 use nix::sys::signal::{SigHandler, Signal, signal};
+use nix::unistd::Pid;
 use rustix::fs::{Mode, OFlags};
 use rustix::pty::{self, OpenptFlags};
 use rustix::termios::{Winsize, tcsetwinsize};
@@ -38,6 +39,14 @@ struct Ends {
     stdout: pipe::Receiver,
     stderr: Option<pipe::Receiver>,
     terminal: Option<OwnedFd>,
+}
+
+/// If the proxy ends before a command, this kills the command's processes before it closes their input.
+struct Running {
+    input: Option<pipe::Sender>,
+    mark: String,
+    /// `None` once the command is over.
+    session: Option<Pid>,
 }
 
 /// Returns when the caller has gone, and no process of an unfinished command is left.
@@ -86,10 +95,20 @@ pub(super) async fn run(
             Some(never) = follow_size(terminal.as_ref(), sizes) => match never {},
         }
     };
-    if !exec::attend(&mut connection, input, follow).await {
-        let session = child.pid();
+    let session = child.pid();
+    let mut running = Running { input: Some(input), mark: mark.clone(), session: Some(session) };
+    if !exec::attend(&mut connection, &mut running.input, follow).await {
         let end = move || hang_up::hang_up(left_behind::descendants, &mark, Some(session));
         tokio::task::spawn_blocking(end).await.ok();
+    }
+    running.session = None;
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        if self.session.is_some() {
+            hang_up::kill_now(left_behind::descendants, &self.mark, self.session);
+        }
     }
 }
 

@@ -34,28 +34,38 @@ pub fn hang_up_from_outside(mut args: impl Iterator<Item = String>) -> ExitCode 
 
 /// Blocks. `members` lists the container's processes, by their names in `/proc`.
 pub(super) fn hang_up(members: impl Fn() -> HashSet<String>, mark: &str, session: Option<Pid>) {
+    let mut remaining = finder(members, mark, session);
+    let began = Instant::now();
+    let mut pids = remaining();
+    signal_at_once(&pids, Signal::SIGHUP);
+    while !pids.is_empty() && began.elapsed() < 2 * HANG_UP_GRACE {
+        thread::sleep(POLL);
+        pids = remaining();
+        if began.elapsed() >= HANG_UP_GRACE {
+            signal_at_once(&pids, Signal::SIGKILL);
+        }
+    }
+    // This thread may have been frozen or starved for all of that time.
+    signal_at_once(&pids, Signal::SIGKILL);
+}
+
+/// Like [`hang_up`], without the grace.
+pub(super) fn kill_now(members: impl Fn() -> HashSet<String>, mark: &str, session: Option<Pid>) {
+    signal_at_once(&finder(members, mark, session)(), Signal::SIGKILL);
+}
+
+/// Returns what lists the command's remaining processes.
+fn finder(members: impl Fn() -> HashSet<String>, mark: &str, session: Option<Pid>) -> impl FnMut() -> Vec<Pid> {
     let level = own_level();
-    let number = |pid: &str, key| numbers(pid, key).get(level).copied().filter(|number| number.as_raw() > 0);
+    let number = move |pid: &str, key| numbers(pid, key).get(level).copied().filter(|number| number.as_raw() > 0);
     let mut sessions = HashSet::<Pid>::from_iter(session);
-    let mut remaining = || {
+    move || {
         let members = Vec::from_iter(members().into_iter().filter(|pid| is_running(pid)));
         let marked = members.iter().filter(|pid| mark_of(pid).is_some_and(|it| it == mark));
         sessions.extend(marked.filter_map(|pid| number(pid, "NSsid:")));
         let own = members.iter().filter(|pid| number(pid, "NSsid:").is_some_and(|it| sessions.contains(&it)));
         Vec::from_iter(own.filter_map(|pid| number(pid, "NSpid:")))
-    };
-    let began = Instant::now();
-    let mut pids = remaining();
-    signal_all(&pids, Signal::SIGHUP);
-    while !pids.is_empty() && began.elapsed() < 2 * HANG_UP_GRACE {
-        thread::sleep(POLL);
-        pids = remaining();
-        if began.elapsed() >= HANG_UP_GRACE {
-            signal_all(&pids, Signal::SIGKILL);
-        }
     }
-    // This thread may have been frozen or starved for all of that time.
-    signal_all(&pids, Signal::SIGKILL);
 }
 
 fn mark_of(pid: &str) -> Option<String> {
@@ -64,8 +74,11 @@ fn mark_of(pid: &str) -> Option<String> {
     variables.find_map(|variable| variable.strip_prefix(MARK_VARIABLE)?.strip_prefix('=')).map(str::to_owned)
 }
 
-fn signal_all(pids: &[Pid], signal: Signal) {
-    for pid in pids {
-        kill(*pid, signal).ok();
+/// None of them runs until all have the signal. Otherwise the reader in a pipeline could see its writer end first.
+fn signal_at_once(pids: &[Pid], signal: Signal) {
+    for signal in [Signal::SIGSTOP, signal, Signal::SIGCONT] {
+        for pid in pids {
+            kill(*pid, signal).ok();
+        }
     }
 }

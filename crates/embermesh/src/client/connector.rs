@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::{io, vec};
 
+use embermesh_engine::network::internal;
 use embermesh_host::names;
 use futures::future::BoxFuture;
 use hyper::Uri;
@@ -21,6 +22,8 @@ use tower::{BoxError, Service};
 pub(super) struct Connector {
     pub(super) tcp: HttpConnector<Resolver>,
     pub(super) tls: Arc<ClientConfig>,
+    /// Its connections are reset unless they are shut down, also if this process is killed.
+    pub(super) resets: bool,
 }
 
 pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -44,13 +47,15 @@ impl Service<Uri> for Connector {
 
     fn call(&mut self, uri: Uri) -> Self::Future {
         let (connecting, tls) = (self.tcp.call(uri.clone()), TlsConnector::from(self.tls.clone()));
+        let resets = self.resets;
         Box::pin(async move {
             let tcp = connecting.await?.into_inner();
+            let tcp: Box<dyn Stream> = if resets { Box::new(internal::Connection::new(tcp)?) } else { Box::new(tcp) };
             let stream: Box<dyn Stream> = if uri.scheme_str() == Some("https") {
                 let name = ServerName::try_from(uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned())?;
                 Box::new(tls.connect(name, tcp).await?)
             } else {
-                Box::new(tcp)
+                tcp
             };
             Ok(TokioIo::new(stream))
         })

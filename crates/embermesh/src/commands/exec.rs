@@ -1,8 +1,6 @@
 //! `exec`: the caller's end of [`embermesh_http::exec`].
 
-use std::fs::File;
 use std::io::{self, IsTerminal as _, Read as _, Write as _};
-use std::os::fd::AsFd as _;
 use std::time::Duration;
 use std::{env, thread};
 
@@ -18,6 +16,7 @@ use tokio::time::{interval, timeout};
 use super::{CommandError, Exit};
 use crate::cli::exec::ExecArgs;
 use crate::client::{Client, encoded};
+use crate::output::stdio;
 
 /// The longest that a container may take to start.
 const START: Duration = Duration::from_hours(1);
@@ -39,16 +38,22 @@ pub(super) async fn run(client: &Client, args: ExecArgs) -> Result<Exit, Command
     client.get("/livez").await?;
     let connection = client.current().upgrade(&path, PROTOCOL, json.into(), START).await?;
 
-    let mut terminations = signal(SignalKind::terminate()).map_err(CommandError::Output)?;
+    // Only a terminal has to be restored. Otherwise the signal ends this process at once: it may also end the writer of the
+    // input, which must not pass for the input's end.
+    let terminations =
+        has_terminal.then(|| signal(SignalKind::terminate())).transpose().map_err(CommandError::Output)?;
     let _raw = has_terminal.then(RawMode::enter).transpose().map_err(CommandError::Output)?;
     let status = tokio::select! {
         status = converse(connection, has_terminal) => status,
-        _ = terminations.recv() => Ok(TERMINATED),
+        Some(()) = async { terminations?.recv().await } => Ok(TERMINATED),
     };
     match status {
         Ok(status) => Ok(Exit::Program(status)),
         Err(Broken::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(Exit::Program(BROKEN_PIPE)),
         Err(Broken::Output(error)) => Err(CommandError::Output(error)),
+        Err(Broken::Input(error)) => {
+            Err(CommandError::Input(format!("the program was cut off, since standard input can't be read: {error}")))
+        }
         Err(Broken::Connection) => Err(CommandError::Unavailable(format!(
             "the program was cut off: its container has ended, a node was stopped or lost, or the key was revoked; see \
              `embermesh action logs {}`",
@@ -59,6 +64,7 @@ pub(super) async fn run(client: &Client, args: ExecArgs) -> Result<Exit, Command
 
 enum Broken {
     Connection,
+    Input(io::Error),
     Output(io::Error),
 }
 
@@ -69,7 +75,7 @@ async fn converse(connection: impl Stream, has_terminal: bool) -> Result<u8, Bro
     tokio::select! {
         () = receive(reader, printer, &window) => {}
         // What has arrived before a failed write may hold the exit status.
-        Ok(never) = send(writer, &window, has_terminal) => match never {},
+        Ok(unreadable) = send(writer, &window, has_terminal) => return Err(Broken::Input(unreadable)),
     }
     outcome.await.unwrap_or(Err(Broken::Connection))
 }
@@ -90,7 +96,8 @@ async fn receive(mut reader: impl AsyncRead + Unpin, printer: mpsc::Sender<Frame
     }
 }
 
-async fn send(mut writer: impl AsyncWrite + Unpin, window: &Semaphore, has_terminal: bool) -> io::Result<!> {
+/// Returns why the input can't be read, and fails if the connection does.
+async fn send(mut writer: impl AsyncWrite + Unpin, window: &Semaphore, has_terminal: bool) -> io::Result<io::Error> {
     let mut inputs = spawn_reader();
     let mut resizes = signal(SignalKind::window_change())?;
     let mut pings = interval(PING_EVERY);
@@ -106,7 +113,10 @@ async fn send(mut writer: impl AsyncWrite + Unpin, window: &Semaphore, has_termi
             Some(input)
         };
         let frame = tokio::select! {
-            Some(input) = input => input,
+            Some(input) = input => match input {
+                Ok(frame) => frame,
+                Err(unreadable) => return Ok(unreadable),
+            },
             Some(()) = resizes.recv(), if has_terminal => Frame::Resize(size()),
             _ = pings.tick() => Frame::Ping,
         };
@@ -115,17 +125,16 @@ async fn send(mut writer: impl AsyncWrite + Unpin, window: &Semaphore, has_termi
 }
 
 /// A thread of its own, since a read of the standard input can't be cancelled, and would keep the runtime from ending.
-fn spawn_reader() -> mpsc::Receiver<Frame> {
+fn spawn_reader() -> mpsc::Receiver<io::Result<Frame>> {
     let (inputs, receiver) = mpsc::channel(1);
     thread::spawn(move || {
         let mut buffer = vec![0; MOST_FRAME_BYTES];
         loop {
-            let input = match io::stdin().read(&mut buffer) {
+            let input = match stdio::stdin().read(&mut buffer) {
                 Ok(bytes @ 1..) => Frame::Input(Bytes::copy_from_slice(&buffer[..bytes])),
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                _ => return inputs.blocking_send(Frame::InputEnd).ok(),
+                last => return inputs.blocking_send(last.map(|_| Frame::InputEnd)).ok(),
             };
-            inputs.blocking_send(input).ok()?;
+            inputs.blocking_send(Ok(input)).ok()?;
         }
     });
     receiver
@@ -140,12 +149,10 @@ fn spawn_printer() -> (mpsc::Sender<Frame>, oneshot::Receiver<Result<u8, Broken>
 }
 
 fn print(mut frames: mpsc::Receiver<Frame>) -> Result<u8, Broken> {
-    // Without the buffer for lines.
-    let mut stdout = File::from(io::stdout().as_fd().try_clone_to_owned().map_err(Broken::Output)?);
     loop {
         match frames.blocking_recv() {
-            Some(Frame::Stdout(bytes)) => stdout.write_all(&bytes).map_err(Broken::Output)?,
-            Some(Frame::Stderr(bytes)) => drop(io::stderr().write_all(&bytes)),
+            Some(Frame::Stdout(bytes)) => stdio::stdout().write_all(&bytes).map_err(Broken::Output)?,
+            Some(Frame::Stderr(bytes)) => drop(stdio::stderr().write_all(&bytes)),
             Some(Frame::Exit(status)) => return Ok(status),
             _ => return Err(Broken::Connection),
         }

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::error::Error as _;
 use std::io::{self, Read as _, Write as _};
+use std::os::fd::{AsFd as _, BorrowedFd};
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -18,8 +19,11 @@ use bollard::query_parameters::{
     AttachContainerOptionsBuilder, CreateContainerOptionsBuilder, EventsOptionsBuilder, InspectContainerOptions,
     InspectImageOptions, ListContainersOptionsBuilder, RemoveContainerOptionsBuilder, StartContainerOptions,
 };
-use bollard::{API_DEFAULT_VERSION, Docker};
+use bollard::{API_DEFAULT_VERSION, BollardRequest, Docker};
 use futures::Stream;
+use http::header::{HOST, UPGRADE};
+use http::{HeaderValue, Uri};
+use hyper_util::rt::TokioIo;
 use parking_lot::RwLock;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -114,6 +118,32 @@ impl Api {
     /// The client for one call. Its version also tells it how the engine frames a container's output.
     pub(super) fn docker(&self) -> Docker {
         self.docker.read().clone()
+    }
+
+    /// Like [`Self::docker`]. `on_upgrade` sees the connection that is to carry a program's streams, before its request is sent.
+    pub(super) fn docker_with(
+        &self,
+        on_upgrade: impl Fn(BorrowedFd<'_>) + Send + Sync + 'static,
+    ) -> Result<Docker, Failure> {
+        let shared = Arc::new((self.socket.clone(), on_upgrade));
+        let transport = move |mut request: BollardRequest| {
+            let shared = shared.clone();
+            async move {
+                let (socket, on_upgrade) = &*shared;
+                let stream = tokio::net::UnixStream::connect(socket).await?;
+                if request.headers().contains_key(UPGRADE) {
+                    on_upgrade(stream.as_fd());
+                }
+                *request.uri_mut() = request.uri().path_and_query().cloned().map(Uri::from).unwrap_or_default();
+                request.headers_mut().insert(HOST, HeaderValue::from_static("docker"));
+                let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+                tokio::spawn(connection.with_upgrades());
+                Ok::<_, Error>(sender.send_request(request).await?)
+            }
+        };
+        let version = self.docker().client_version();
+        Docker::connect_with_custom_transport(transport, Some("http://docker"), BOLLARD_SECS, &version)
+            .map_err(|error| self.failure(&error))
     }
 
     /// Detects the kind of engine. Assumes a standard Docker installation if the query fails.

@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -31,6 +31,7 @@ use super::images::ImageStore;
 use super::isolation::Isolation;
 use super::keeper::{Absence, Keeper};
 use super::labels::{self, Owner};
+use super::open_commands::Holder;
 use super::parent::Parent;
 use super::subnet::Subnet;
 use super::{DockerEngineConfig, Pull, meter, monitor, network, spec};
@@ -82,6 +83,7 @@ pub(super) struct Shared {
     pub(super) images: ImageStore,
     pub(super) removals: Semaphore,
     pub(super) hang_ups: Semaphore,
+    pub(super) holder: OnceLock<Holder>,
     /// Why the engine is unavailable, if it is.
     pub(super) trouble: watch::Sender<Option<String>>,
     pub(super) stop: CancellationToken,
@@ -136,6 +138,7 @@ impl DockerEngine {
             roots,
             removals: Semaphore::new(PARALLEL_REMOVALS),
             hang_ups: Semaphore::new(PARALLEL_HANG_UPS),
+            holder: OnceLock::new(),
             trouble: watch::Sender::new(None),
             stop: CancellationToken::new(),
             blocked_subnets: RwLock::default(),
@@ -146,6 +149,7 @@ impl DockerEngine {
         });
         shared.try_refresh_blocked_subnets().await;
         let (keeper, absence) = shared.start_keeper().await.unzip();
+        shared.holder.get_or_init(|| keeper.as_ref().map(Keeper::holder).unwrap_or_default());
         let leftovers = shared.list_leftovers(&absence.unwrap_or_default()).await?;
         shared
             .roots

@@ -6,8 +6,10 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Seek as _, Write as _};
+use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::process::{ExitCode, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bollard::models::{ContainerSummary, ContainerSummaryStateEnum as State};
@@ -18,7 +20,7 @@ use nix::sys::wait::waitpid;
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 use tokio::process::{Child, Command};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
@@ -26,6 +28,8 @@ use super::DockerEngineConfig;
 use super::api::{Api, CHANGE, Failure};
 use super::labels::{self, Owner};
 use super::meter::Meter;
+use super::open_commands::{Holder, OpenCommands};
+use crate::process::tether::Tether;
 
 /// The subcommand that runs the keeper.
 pub const KEEPER: &str = "__keep";
@@ -59,6 +63,7 @@ pub(super) struct Absence {
 #[derive(Debug)]
 pub(super) struct Keeper {
     process: Child,
+    tether: Arc<Tether>,
     file: PathBuf,
 }
 
@@ -78,9 +83,9 @@ impl Keeper {
         let plan = Plan { socket: config.socket.clone(), owner: Owner::new(config), file: file.clone(), max_absence };
         let mut command = Command::new(&config.binary);
         command.arg0("embermesh").arg(KEEPER).arg(serde_json::to_string(&plan)?).current_dir("/").env_clear();
+        let (tether, its_end) = Tether::pair()?;
         // In a group of its own, so that a Ctrl-C stops only the agent.
-        let process =
-            command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0).spawn()?;
+        let process = command.stdin(its_end).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0).spawn()?;
         if let Some((scope, pid)) = config.scope.as_ref().zip(process.id()) {
             scope.admit(pid)?;
         }
@@ -93,7 +98,11 @@ impl Keeper {
         absence.since_ms.get_or_insert_with(wall_ms);
         absence.pause_services(api, &plan.owner).await.ok();
         ledger.write(&absence)?;
-        Ok((Self { process, file }, absence))
+        Ok((Self { process, tether: Arc::new(tether), file }, absence))
+    }
+
+    pub(super) fn holder(&self) -> Holder {
+        Holder(Arc::downgrade(&self.tether))
     }
 
     /// The agent has started.
@@ -107,14 +116,18 @@ impl Keeper {
 pub fn keep(mut args: impl Iterator<Item = String>) -> ExitCode {
     let mut run = || {
         let plan = serde_json::from_str(&args.next().unwrap_or_default())?;
-        tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(wait_out_absence(plan))
+        tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(outlast_agent(plan))
     };
     run().map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }
 
-async fn wait_out_absence(plan: Plan) -> io::Result<()> {
-    let mut terminations = signal(SignalKind::terminate())?;
-    spawn_blocking(|| io::copy(&mut io::stdin(), &mut io::sink())).await??;
+async fn outlast_agent(plan: Plan) -> io::Result<()> {
+    let terminations = signal(SignalKind::terminate())?;
+    let commands = OpenCommands::follow(Tether::new(io::stdin().as_fd().try_clone_to_owned()?)?).await;
+    tokio::join!(wait_out_absence(&plan, terminations), commands.end_all(&plan.socket)).0
+}
+
+async fn wait_out_absence(plan: &Plan, mut terminations: Signal) -> io::Result<()> {
     let (mut ends_at, mut are_paused, mut is_terminated) = (None, false, false);
     loop {
         // No agent comes once the data folder has been deleted.
@@ -126,7 +139,7 @@ async fn wait_out_absence(plan: Plan) -> io::Result<()> {
         let passed = Duration::from_millis(wall_ms().saturating_sub(*absence.since_ms.get_or_insert_with(wall_ms)));
         let ends_at = *ends_at.get_or_insert(Instant::now() + plan.max_absence.saturating_sub(passed));
         let Some(ledger) = ledger.as_mut().filter(|_| !is_terminated && Instant::now() < ends_at) else {
-            return end_services(&plan).await.map_err(io::Error::other);
+            return end_services(plan).await.map_err(io::Error::other);
         };
         if !are_paused {
             match async { absence.pause_services(&Api::connect(&plan.socket).await?, &plan.owner).await }.await {

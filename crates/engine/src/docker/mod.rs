@@ -11,7 +11,7 @@
 //! - `container`: one container: its start, its calls, pause and resume, its end.
 //! - `spec`: the create request: limits, rights, mounts, command.
 //! - `adoption`: finds, adopts, discards and hands over containers across restarts of the agent.
-//! - `keeper`: the process that pauses the services while there is no agent.
+//! - `keeper`: the process that pauses the services while there is no agent, and ends its `open_commands`.
 //! - `labels`: which containers are this agent's. Nothing else is ever touched.
 //! - `images`: chooses and pulls images; `executable` makes one of this program, and `uploads` loads those of users.
 //! - `tags`: when a tag is resolved again.
@@ -41,6 +41,7 @@ mod labels;
 mod meter;
 mod monitor;
 mod network;
+mod open_commands;
 mod parent;
 mod spec;
 mod subnet;

@@ -51,11 +51,11 @@ pub(crate) struct Outlet {
     pub(super) hosts: File,
 }
 
-/// A connection that is reset if it is dropped before its shutdown. Otherwise the other end would take a break for a whole message.
+/// A connection that is reset if it is dropped before its shutdown, or if this process dies. Otherwise the other end would take a
+/// break for a whole message.
 #[derive(Debug)]
 pub struct Connection {
     stream: TcpStream,
-    is_shut_down: bool,
 }
 
 impl Outlet {
@@ -142,15 +142,8 @@ fn write_hosts(mut file: &File, names: &Names) -> io::Result<()> {
 impl Connection {
     pub fn new(stream: TcpStream) -> io::Result<Self> {
         stream.set_nodelay(true)?;
-        Ok(Self { stream, is_shut_down: false })
-    }
-}
-
-impl Drop for Connection {
-    fn drop(&mut self) {
-        if !self.is_shut_down {
-            SockRef::from(&self.stream).set_linger(Some(Duration::ZERO)).ok();
-        }
+        SockRef::from(&stream).set_linger(Some(Duration::ZERO))?;
+        Ok(Self { stream })
     }
 }
 
@@ -171,8 +164,7 @@ impl AsyncWrite for Connection {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.stream).poll_shutdown(cx))?;
-        self.is_shut_down = true;
-        Poll::Ready(Ok(()))
+        Poll::Ready(SockRef::from(&self.stream).set_linger(None))
     }
 }
 

@@ -41,7 +41,7 @@ mod root_fs;
 mod supervised;
 pub mod supervisor;
 mod system_calls;
-mod tether;
+pub(crate) mod tether;
 pub(crate) mod volume_link;
 mod watcher;
 
@@ -82,7 +82,7 @@ pub struct ProcessEngineConfig {
     pub cgroups: bool,
     /// Lets containers swap, if they have cgroups.
     pub shared_limit: Option<SharedLimit>,
-    /// Confines actions if the host allows it: see [`ProcessEngine::confinement_refused`]. Overrides `isolation`.
+    /// Confines actions, or else refuses them: see [`ProcessEngine::confinement_refused`]. Overrides `isolation`.
     pub confine: bool,
     /// Absolute paths that confined actions must not see, even among installed software. The user's home folder and the
     /// data folders of the user's running nodes are always hidden.

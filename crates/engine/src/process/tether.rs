@@ -94,14 +94,14 @@ pub(super) enum Role {
 }
 
 #[derive(Debug)]
-pub(super) struct Message {
-    pub(super) kind: u8,
-    pub(super) body: Vec<u8>,
-    pub(super) files: Vec<OwnedFd>,
+pub(crate) struct Message {
+    pub(crate) kind: u8,
+    pub(crate) body: Vec<u8>,
+    pub(crate) files: Vec<OwnedFd>,
 }
 
 #[derive(Debug)]
-pub(super) struct Tether(UnixStream);
+pub(crate) struct Tether(UnixStream);
 
 impl From<UnixStream> for Tether {
     fn from(socket: UnixStream) -> Self {
@@ -111,19 +111,19 @@ impl From<UnixStream> for Tether {
 
 impl Tether {
     /// The second is for the supervisor.
-    pub(super) fn pair() -> io::Result<(Self, OwnedFd)> {
+    pub(crate) fn pair() -> io::Result<(Self, OwnedFd)> {
         let (own, other) = socket::socketpair(AddressFamily::Unix, SockType::SeqPacket, None, SockFlag::SOCK_CLOEXEC)?;
         Ok((Self::new(own)?, other))
     }
 
-    pub(super) fn new(socket: OwnedFd) -> io::Result<Self> {
+    pub(crate) fn new(socket: OwnedFd) -> io::Result<Self> {
         let socket = std::os::unix::net::UnixStream::from(socket);
         socket.set_nonblocking(true)?;
         UnixStream::from_std(socket).map(Self)
     }
 
     /// Never waits. The socket has room for many more messages than a container's life takes.
-    pub(super) fn send(&self, kind: u8, body: &[u8], files: &[RawFd]) -> io::Result<()> {
+    pub(crate) fn send(&self, kind: u8, body: &[u8], files: &[RawFd]) -> io::Result<()> {
         let (kind, control) = ([kind], [ControlMessage::ScmRights(files)]);
         let control = if files.is_empty() { &[][..] } else { &control };
         let flags = MsgFlags::MSG_NOSIGNAL;
@@ -137,7 +137,7 @@ impl Tether {
     }
 
     /// `None` when the other side has gone.
-    pub(super) async fn receive(&self) -> Option<Message> {
+    pub(crate) async fn receive(&self) -> Option<Message> {
         self.0.async_io(Interest::READABLE, || receive(&self.0)).await.ok()
     }
 }

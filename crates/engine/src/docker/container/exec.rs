@@ -2,43 +2,30 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
+use bollard::Docker;
 use bollard::container::{AttachContainerResults, LogOutput};
 use bollard::exec::{ResizeExecOptions, StartExecOptions, StartExecResults};
 use bollard::models::{ContainerCreateBody, ExecConfig};
-use bollard::query_parameters::{
-    AttachContainerOptionsBuilder, KillContainerOptionsBuilder, ResizeContainerTTYOptionsBuilder,
-};
+use bollard::query_parameters::{AttachContainerOptionsBuilder, ResizeContainerTTYOptionsBuilder};
 use embermesh_http::Stream;
-use embermesh_http::exec::{
-    self, Command, Frame, HANG_UP_COMMAND, HANG_UP_GRACE, MARK_VARIABLE, MOST_FRAME_BYTES, Output, Size,
-};
+use embermesh_http::exec::{self, Command, Frame, HANG_UP_COMMAND, MARK_VARIABLE, MOST_FRAME_BYTES, Output, Size};
 use futures::StreamExt as _;
 use tokio::io::DuplexStream;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 use super::Container;
 use crate::EngineError;
 use crate::docker::api::{CHANGE, Failure, QUERY_TIMEOUT};
 use crate::docker::engine::Shared;
+use crate::docker::open_commands::{Process, UNKNOWN_STATUS, helper_name, new_helper_name, run_helper};
 use crate::docker::spec;
 
-const EXIT_POLL: Duration = Duration::from_millis(20);
 /// With its usual keys, Docker would hold each Ctrl-P back.
 const DETACH_KEYS: &str = "ctrl-^,ctrl-@,ctrl-^,ctrl-@";
 /// Docker prints its own error as if it were the program's output.
 const NOT_STARTED: &[u8] = b"OCI runtime exec failed";
-/// The exit status if Docker has failed, as with `docker run`.
-const UNKNOWN_STATUS: u8 = 125;
-
-/// A command as Docker knows it.
-enum Process {
-    Beside { container: String, exec: String, mark: String },
-    First { container: String },
-}
 
 /// Turns the create request of a service into that of a one-off container.
 pub(super) fn replace_server(body: &mut ContainerCreateBody, command: &Command) {
@@ -68,15 +55,18 @@ impl Container {
     }
 
     async fn attend(self: Arc<Self>, engine: Arc<Shared>, id: String, command: Command, mut connection: DuplexStream) {
+        let mark = marks_of(&self.id) + &Uuid::new_v4().simple().to_string();
+        let release = || engine.holder.get().map(|holder| holder.release(&mark));
         let started = match self.is_one_off {
-            true => self.start_first(&engine, id).await,
-            false => {
-                start_beside(&engine, id, &command, marks_of(&self.id) + &Uuid::new_v4().simple().to_string()).await
-            }
+            true => self.start_first(&engine, id, &mark).await,
+            false => start_beside(&engine, id, &command, &mark).await,
         };
         let (process, AttachContainerResults { output: mut printed, input }) = match started {
             Ok(started) => started,
-            Err(failure) => return exec::refuse(&mut connection, UNKNOWN_STATUS, &failure.to_string()).await,
+            Err(failure) => {
+                release();
+                return exec::refuse(&mut connection, UNKNOWN_STATUS, &failure.to_string()).await;
+            }
         };
         let (engine, process, is_end_unknown) = (&*engine, &process, &AtomicBool::new(false));
         let follow = |output: Output, sizes| async move {
@@ -87,7 +77,7 @@ impl Container {
                         || (std::mem::take(&mut is_first) && piece.as_ref().starts_with(NOT_STARTED));
                     output.send(if is_error { Frame::Stderr } else { Frame::Stdout }, piece.into_bytes()).await;
                 }
-                process.status(engine).await
+                process.status(&engine.api).await
             };
             let status = tokio::select! {
                 status = pass_on => status,
@@ -99,24 +89,33 @@ impl Container {
             }
             status.unwrap_or(UNKNOWN_STATUS)
         };
-        let has_ended = exec::attend(&mut connection, input, follow).await && !is_end_unknown.load(Ordering::Relaxed);
-        if !has_ended && let Err(error) = process.hang_up(engine).await {
-            tracing::warn!(container = %self.id, %error, "a command whose caller has gone may still run");
+        let mut input = Some(input);
+        let has_ended =
+            exec::attend(&mut connection, &mut input, follow).await && !is_end_unknown.load(Ordering::Relaxed);
+        if !has_ended {
+            let _turn = engine.hang_ups.acquire().await;
+            if let Err(error) = process.hang_up(&engine.api, &helper_name(&mark)).await {
+                // The keeper goes on holding its input open.
+                return tracing::warn!(container = %self.id, %error, "a command whose caller has gone may still run");
+            }
         }
+        release();
     }
 
     async fn start_first(
         &self,
         engine: &Shared,
         container: String,
+        mark: &str,
     ) -> Result<(Process, AttachContainerResults), Failure> {
         let streams = AttachContainerOptionsBuilder::new().stream(true).stdin(true).stdout(true).stderr(true);
-        let docker = engine.api.docker();
+        let process = Process::First { container: container.clone() };
+        let docker = process.client(engine, mark)?;
         let attach = docker.attach_container(&container, Some(streams.detach_keys(DETACH_KEYS).build()));
         let attached = engine.api.within(QUERY_TIMEOUT, attach).await?;
         engine.api.start(&container).await?;
         self.find_meter(engine, &container).await;
-        Ok((Process::First { container }, attached))
+        Ok((process, attached))
     }
 }
 
@@ -124,7 +123,7 @@ async fn start_beside(
     engine: &Shared,
     container: String,
     command: &Command,
-    mark: String,
+    mark: &str,
 ) -> Result<(Process, AttachContainerResults), Failure> {
     let config = ExecConfig {
         attach_stdin: Some(true),
@@ -137,17 +136,17 @@ async fn start_beside(
         cmd: Some(command.program_and_arguments()),
         ..ExecConfig::default()
     };
+    let helper = helper_for(engine, &container, mark).await.map_err(|error| Failure::Refused(error.to_string()))?;
     let exec = engine.api.within(QUERY_TIMEOUT, engine.api.docker().create_exec(&container, config)).await?.id;
+    let process = Process::Beside { exec: exec.clone(), helper: Box::new(helper.clone()) };
     let options = StartExecOptions { tty: command.terminal.is_some(), ..StartExecOptions::default() };
-    let started = engine.api.within(CHANGE, engine.api.docker().start_exec(&exec, Some(options))).await;
+    let started = engine.api.within(CHANGE, process.client(engine, mark)?.start_exec(&exec, Some(options))).await;
     if let Err(Failure::Unknown(_)) = started {
         // The program may have started all the same.
-        hang_up(engine, &container, &mark, None).await.ok();
+        run_helper(&engine.api, &helper_name(mark), helper, None).await.ok();
     }
     match started? {
-        StartExecResults::Attached { output, input } => {
-            Ok((Process::Beside { container, exec, mark }, AttachContainerResults { output, input }))
-        }
+        StartExecResults::Attached { output, input } => Ok((process, AttachContainerResults { output, input })),
         StartExecResults::Detached => Err(Failure::Unknown("the Docker engine gave the program no streams".into())),
     }
 }
@@ -157,24 +156,12 @@ fn terminal_variable(command: &Command) -> Option<String> {
 }
 
 impl Process {
-    /// Waits for its end.
-    async fn status(&self, engine: &Shared) -> Result<u8, Failure> {
-        loop {
-            let (is_running, code) = match self {
-                Self::Beside { exec, .. } => {
-                    let state = engine.api.within(QUERY_TIMEOUT, engine.api.docker().inspect_exec(exec)).await?;
-                    (state.running, state.exit_code)
-                }
-                Self::First { container } => {
-                    let state = engine.api.inspect(container).await?.state.unwrap_or_default();
-                    (state.running, state.exit_code)
-                }
-            };
-            if is_running != Some(true) {
-                return Ok(code.and_then(|code| code.try_into().ok()).unwrap_or(UNKNOWN_STATUS));
-            }
-            sleep(EXIT_POLL).await;
-        }
+    /// The client that starts it. The keeper gets a copy of its connection.
+    fn client(&self, engine: &Shared, mark: &str) -> Result<Docker, Failure> {
+        let holder = engine.holder.get().cloned().unwrap_or_default();
+        let process = self.clone();
+        let mark = mark.to_owned();
+        engine.api.docker_with(move |connection| holder.hold(&mark, &process, connection))
     }
 
     async fn follow_size(&self, engine: &Shared, mut sizes: watch::Receiver<Size>) -> Option<!> {
@@ -196,28 +183,6 @@ impl Process {
             engine.api.within(QUERY_TIMEOUT, resize).await.ok();
         }
     }
-
-    async fn hang_up(&self, engine: &Shared) -> Result<(), EngineError> {
-        let (container, exec, mark) = match self {
-            Self::Beside { container, exec, mark } => (container, exec, mark),
-            Self::First { container } => {
-                let signal = KillContainerOptionsBuilder::new().signal("SIGHUP").build();
-                // What remains is killed with the container, which may be gone already.
-                engine
-                    .api
-                    .within(QUERY_TIMEOUT, engine.api.docker().kill_container(container, Some(signal)))
-                    .await
-                    .ok();
-                timeout(HANG_UP_GRACE, self.status(engine)).await.ok();
-                return Ok(());
-            }
-        };
-        let session = match engine.api.within(QUERY_TIMEOUT, engine.api.docker().inspect_exec(exec)).await {
-            Err(Failure::Missing(_)) => return Ok(()),
-            state => state?.pid,
-        };
-        hang_up(engine, container, mark, session).await
-    }
 }
 
 /// How the marks of all commands begin that one agent runs in the container with that id.
@@ -233,13 +198,10 @@ pub(super) async fn hang_up(
     session: Option<i64>,
 ) -> Result<(), EngineError> {
     let _turn = engine.hang_ups.acquire().await;
-    let words = [HANG_UP_COMMAND, container, mark].map(str::to_owned).into_iter();
-    let command = words.chain(session.map(|pid| pid.to_string())).collect();
-    let body = spec::hang_up_body(&engine.config, engine.images.of_this_program().await?, command);
-    let helper = engine.api.create(&format!("embermesh-hang-up-{}", Uuid::new_v4().simple()), body).await?;
-    let started = engine.api.start(&helper).await;
-    if started.is_ok() {
-        timeout(CHANGE, engine.api.docker().wait_container(&helper, None).next()).await.ok();
-    }
-    Ok(engine.api.remove(&helper).await.and(started)?)
+    Ok(run_helper(&engine.api, &new_helper_name(), helper_for(engine, container, mark).await?, session).await?)
+}
+
+async fn helper_for(engine: &Shared, container: &str, mark: &str) -> Result<ContainerCreateBody, EngineError> {
+    let command = [HANG_UP_COMMAND, container, mark].map(str::to_owned).into();
+    Ok(spec::hang_up_body(&engine.config, engine.images.of_this_program().await?, command))
 }
