@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use embermesh_store::volumes::StoredVolume;
+use embermesh_store::volumes::{Room, StoredVolume, UndoOutcome};
 use serde_json::json;
 
 use crate::services::Site;
@@ -144,11 +144,11 @@ fn after_a_power_cut_at_any_sync_of_a_fill_a_restore_or_an_undo_the_files_and_ea
             listing.bytes()
         });
         let sizes_of_snapshots = Vec::from_iter(sizes_of_snapshots);
-        assert!([0, 0, 20_000, 40_000, 20_000].starts_with(&sizes_of_snapshots), "{sizes_of_snapshots:?}");
+        assert!([0, 0, 20_000, 40_000, 20_000, 0].starts_with(&sizes_of_snapshots), "{sizes_of_snapshots:?}");
         assert!(steps == 0 || sizes_of_snapshots.len() > steps, "{sizes_of_snapshots:?} after {steps} steps");
         if let Some(undo) = volume.pending_undo().unwrap() {
             undos += usize::from(steps == 3);
-            volume.undo(&undo, 0).unwrap().unwrap();
+            assert!(matches!(volume.undo(&undo, Room::default(), 0, 0).unwrap(), UndoOutcome::Undone(_)));
         }
         volume.apply_journal().unwrap();
         let count = fs::read(root.join(&volume.id).join("data/count")).unwrap_or_default();

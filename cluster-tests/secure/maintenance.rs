@@ -90,3 +90,16 @@ fn a_member_restarts_by_its_init_line_on_a_full_disk() {
     host.sh("! cat /dev/zero > embermesh/ballast");
     host.sh("embermesh init; embermesh members");
 }
+
+#[test]
+#[ignore = "needs root and Python"]
+fn a_script_ejects_a_live_node_with_a_volume_only_with_yes() {
+    let hosts = Hosts::new(2);
+    let [issuer, member] = hosts.all() else { unreachable!() };
+    issuer.ok(&["init"]);
+    join(issuer, member);
+    issuer.wait_for_member("host2", "live");
+    issuer.sh("mkdir web; touch web/a; embermesh deploy web --volume --require node=host2 --run 'python3 -m http.server $PORT'");
+    expect_words(&issuer.fails(4, &["eject", "host2"]), &["the volume of guest/web", "--yes"]);
+    issuer.ok(&["eject", "host2", "--yes"]);
+}

@@ -61,11 +61,37 @@ fn the_output_shows_while_the_command_runs_and_the_old_version_serves() {
 
 #[test]
 #[ignore = "needs Python"]
-fn a_deployment_is_refused_while_the_command_of_an_interrupted_one_runs() {
-    let site = Site::start(Plan::nodes(1));
+fn a_deployment_through_any_node_is_refused_while_the_command_of_an_interrupted_one_runs() {
+    let site = Site::start(Plan::nodes(2));
     let deploy = format!("{DEPLOY} --release 'echo waiting; sleep 999'");
     let interrupted = Background::start(&mut site.user.shell(&format!("exec {deploy} > said 2>&1")));
     until("the command runs", || site.user.types(0, "cat said || true").contains("release: waiting"));
     drop(interrupted);
-    expect_words(&site.user.types(4, &deploy), &["an earlier deployment is still under way"]);
+    for node in [1, 2] {
+        let said = site.user.types(4, &format!("{deploy} --api {}", site.mesh[node].settings.api));
+        expect_words(&said, &["an earlier deployment is still under way"]);
+    }
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_deployment_that_loses_its_node_or_is_overtaken_says_that_its_release_command_may_have_run() {
+    let mut site = Site::start(Plan::nodes(2));
+    site.deploy("--require node=n2");
+    let gate = site.user.home.join("gate").display().to_string();
+    let begin = |site: &Site| {
+        site.user.types(0, "rm -f gate said");
+        let release = format!("echo waiting; until test -e {gate}; do sleep 0.1; done");
+        let deploy = site.user.shell(&format!("exec {DEPLOY} --release '{release}' > said 2>&1")).spawn().unwrap();
+        until("the command runs", || site.user.types(0, "cat said || true").contains("release: waiting"));
+        deploy
+    };
+    let mut deploy = begin(&site);
+    site.user.types(0, "embermesh action update web --annotation note later; touch gate");
+    assert!(!deploy.wait().unwrap().success());
+    expect_words(&site.user.types(0, "cat said"), &["changed by somebody else", "release command may have run"]);
+    let mut deploy = begin(&site);
+    site.mesh.agent(2).kill_and_restart();
+    assert!(!deploy.wait().unwrap().success());
+    expect_words(&site.user.types(0, "cat said"), &["has no verdict", "release command may have run"]);
 }

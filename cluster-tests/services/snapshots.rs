@@ -1,5 +1,8 @@
 //! Snapshots undo a deployment, a fill and a restore.
 
+mod refusals;
+mod undo;
+
 use std::fs;
 
 use serde_json::{Value, json};
@@ -47,7 +50,7 @@ impl Site {
 fn a_failed_deployment_gives_the_old_version_its_files_back_while_requests_wait() {
     let site = Site::with_volume(Plan::nodes(2));
     let said = site.under_load(2, &format!("! {FAILS} --api {}", site.mesh[2].settings.api));
-    expect_words(&said, &["nothing was changed, also in its volume"]);
+    expect_words(&said, &["not deployed, and its volume is as it was"]);
     assert!(!site.count_file().with_file_name("half").exists());
     assert_eq!(site.about(2, "/count"), 2);
 }
@@ -69,6 +72,7 @@ fn a_deployment_that_another_change_overtakes_is_undone() {
     let mut deploy = site.begin_migration();
     site.types("embermesh action update web --annotation note later");
     assert!(!deploy.wait().unwrap().success());
+    expect_words(&site.types("cat said"), &["is not deployed", "its volume is as it was"]);
     assert_eq!(site.about(1, "/count"), 2);
 }
 
@@ -152,23 +156,6 @@ fn a_daily_snapshot_is_made_once_the_last_is_a_day_old_and_only_ten_others_stay(
     until("there is a daily one", || site.snapshots().last().unwrap()["cause"] == "daily");
     let all = site.snapshots();
     assert_eq!((all.len(), &all[0]["id"], &all[10]["bytes"]), (11, &json!(3), &json!(1)));
-}
-
-#[test]
-#[ignore = "needs root and Python"]
-fn a_deployment_without_room_for_a_snapshot_says_so_and_works() {
-    let place = Place::new();
-    let disk = Disk::in_memory(&place, "8m");
-    let site = Site::on_small_disk(&disk, Plan::nodes(1));
-    site.types(&format!("head -c 5000000 /dev/urandom > {:?}", site.count_file().with_file_name("photos")));
-    expect_words(&site.deploy("--env GREETING=new"), &["no snapshot from before this deployment", "no room"]);
-    let said = site.types(&format!("! {FAILS}"));
-    expect_words(&said, &["has had the volume", "no room"]);
-    assert!(!said.contains("nothing was changed"), "{said}");
-    let restore = format!("embermesh volume restore web {} --yes", site.snapshots()[0]["id"]);
-    expect_words(&site.types(&format!("! {restore}")), &["nothing was restored", "--force"]);
-    expect_words(&site.types(&format!("{restore} --force")), &["can't be undone"]);
-    assert_eq!(site.about(1, "/count"), 1);
 }
 
 #[test]

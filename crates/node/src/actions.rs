@@ -84,13 +84,21 @@ pub enum ActionError {
     BadCode(String),
     #[error("the action fits no node: {0}")]
     FitsNoNode(String),
-    /// `outcome` says what has become of the service.
-    #[error("the new revision does not start on node {node}, {outcome}. {error}")]
-    TrialFailed { node: NodeId, outcome: String, error: String, logs: Vec<String> },
+    /// `outcome` says what has become of the service and its data.
+    #[error("{outcome}. {error}")]
+    TrialFailed { outcome: String, error: String, logs: Vec<String> },
     #[error(
-        "no node could try the new revision, so nothing was changed: {0}. `action update` and `action rollback --force` need no trial"
+        "no node could finish the trial of the new revision, so it is not deployed: {0}. `action update` and `action rollback --force` need no trial"
     )]
     NotTried(String),
+    #[error(
+        "the new revision is not deployed, and has not run, since its volume can't be kept as a snapshot first: {0}. \
+         `embermesh deploy --force` goes on without one"
+    )]
+    NoSnapshot(String),
+    /// The trial has passed. `traces` says what it may have left.
+    #[error("{cause}. {traces}")]
+    Unpublished { cause: Box<Self>, traces: String },
     #[error(
         "the release command of an earlier deployment is still under way: `action logs` shows it; deploy again after its end"
     )]

@@ -345,8 +345,13 @@ impl CallbackApi for Parts {
 
 #[async_trait]
 impl Siblings for Parts {
-    async fn serve_siblings(&self, namespace: &str, listener: Listener) {
-        self.ingress.serve_siblings(namespace.into(), listener).await;
+    async fn serve_siblings(&self, container: &str, namespace: &str, listener: Listener) {
+        let first_contact = async {
+            if let Ok(ContainerId { number, .. }) = container.parse() {
+                self.containers.note_contact(number).await;
+            }
+        };
+        self.ingress.serve_siblings(namespace.into(), listener, first_contact).await;
     }
 
     fn names(&self, namespace: &str) -> Names {

@@ -228,6 +228,9 @@ impl Services {
         ticket: Option<Arc<Ticket>>,
         report: &mut Report,
     ) -> Result<(Response<Rest>, Slot), Error> {
+        if let Errand::Connection { client: Some(client) } = &offer.errand {
+            Box::pin(self.containers.note_contact(client.number)).await;
+        }
         let activation = report.activation;
         let driver = self.context.driver();
         let spec = report.spec.clone();

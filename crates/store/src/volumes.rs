@@ -49,9 +49,10 @@ pub use self::packs::Packs;
 pub use self::parts::{PartReader, part_of_pieces, parts_of_listing};
 pub use self::patch::Patch;
 pub use self::scan::{Scan, Writers};
-pub use self::snapshots::{Kept, Room, Snapshot, Snapshots, is_disk_full};
+pub use self::snapshots::{Kept, Room, Snapshot, Snapshots, Spare, is_disk_full};
 pub use self::spool::Spool;
 pub use self::tar_writer::TarWriter;
+pub use self::undo::UndoOutcome;
 
 const MARKER: &str = "volume.json";
 const TITLE: &str = "title.json";
@@ -184,6 +185,14 @@ impl StoredVolume {
     /// Whether none of its folders is lost. It reads none of them.
     pub fn has_folders(&self) -> bool {
         self.folders().all(|folder| folder.symlink_metadata().is_ok_and(|found| found.is_dir()))
+    }
+
+    /// Whether it is known to have no files. A lost folder has none.
+    pub fn is_empty(&self) -> bool {
+        self.folders().all(|folder| match fs::read_dir(folder) {
+            Ok(mut files) => files.next().is_none(),
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        })
     }
 
     /// Only for a volume whose title lets no service start on it.

@@ -4,7 +4,9 @@ use std::fmt;
 
 const DAY_MS: u64 = 86_400_000;
 const MOST_DAILY: usize = 7;
-const MOST_UNDONE: usize = 2;
+const MOST_FAILED_DEPLOYMENTS: usize = 2;
+const MOST_UNDOS: usize = 10;
+const MOST_COMMANDS: usize = 3;
 const MOST_OTHERS: usize = 10;
 /// How long a node keeps the snapshots of a volume that has moved away.
 const LEFT_BEHIND_MS: u64 = 7 * DAY_MS;
@@ -19,6 +21,10 @@ pub enum Cause {
     Fill,
     Recovery,
     Restore,
+    /// Has the files that an undo has replaced.
+    Undo,
+    /// `exec --fresh`.
+    Command,
     Daily,
 }
 
@@ -41,15 +47,16 @@ pub struct Undo {
     /// The revision that was published before, if any.
     pub published: Option<String>,
     pub epoch: u64,
-    /// The driver makes this durable before it tells anyone that the trial has passed.
+    /// Whether others may rely on what the revision writes from now on. The driver makes this durable before a program starts
+    /// that fetches its own work, before one reaches another service, and before it tells anyone that the trial has passed.
     #[cfg_attr(feature = "serde", serde(skip))]
-    pub has_passed: bool,
+    pub is_exposed: bool,
 }
 
 impl Undo {
-    /// Whether the revision can't have served anyone. An earlier epoch may have heard of its publication, and not stored that.
-    pub fn is_harmless(&self, epoch: u64, published: Option<&str>) -> bool {
-        !self.has_passed || (self.epoch == epoch && self.published.as_deref() == published)
+    /// Whether the revision can't have been published. An earlier epoch may have heard of that, and not stored it.
+    pub fn is_unpublished(&self, epoch: u64, published: Option<&str>) -> bool {
+        !self.is_exposed || (self.epoch == epoch && self.published.as_deref() == published)
     }
 }
 
@@ -61,6 +68,8 @@ impl fmt::Display for Cause {
             Self::Fill => "fill",
             Self::Recovery => "recovery",
             Self::Restore => "restore",
+            Self::Undo => "undo",
+            Self::Command => "command",
             Self::Daily => "daily",
         })
     }
@@ -69,13 +78,15 @@ impl fmt::Display for Cause {
 /// The ids of those that go. Each kind is counted apart, so that many deployments in a row leave the others.
 /// `away_ms` is the time since the volume has moved away.
 pub fn expired(oldest_first: &[Taken], away_ms: u64) -> Vec<u64> {
-    let (mut daily, mut undone, mut others) = (0, 0, 0);
+    let [mut daily, mut failed, mut undos, mut commands, mut others] = [0; 5];
     let mut expired = Vec::new();
     for taken in oldest_first.iter().rev() {
         let (count, most) = match taken.cause {
             Cause::Daily => (&mut daily, MOST_DAILY),
-            Cause::FailedDeployment => (&mut undone, MOST_UNDONE),
-            _ => (&mut others, MOST_OTHERS),
+            Cause::FailedDeployment => (&mut failed, MOST_FAILED_DEPLOYMENTS),
+            Cause::Undo => (&mut undos, MOST_UNDOS),
+            Cause::Command => (&mut commands, MOST_COMMANDS),
+            Cause::Deployment | Cause::Fill | Cause::Recovery | Cause::Restore => (&mut others, MOST_OTHERS),
         };
         *count += 1;
         if *count > most || away_ms > LEFT_BEHIND_MS {
@@ -83,6 +94,13 @@ pub fn expired(oldest_first: &[Taken], away_ms: u64) -> Vec<u64> {
         }
     }
     expired
+}
+
+/// The id of the one that goes for want of room. The tries to mend a bad version must not push out the snapshots from before it.
+pub fn next_to_make_room(oldest_first: &[Taken]) -> Option<u64> {
+    let of = |cause| oldest_first.iter().filter(move |taken| taken.cause == cause);
+    let earlier_undo = of(Cause::Undo).rev().skip(1).last();
+    of(Cause::FailedDeployment).next().or(earlier_undo).or(oldest_first.first()).map(|taken| taken.at_ms)
 }
 
 /// The first one is due a day after any other snapshot. A clock that was set back does not hold the next one up.
@@ -99,8 +117,8 @@ mod tests {
         times.into_iter().map(|at_ms| Taken { at_ms, cause }).collect()
     }
 
-    fn undo(has_passed: bool) -> Undo {
-        Undo { snapshot: 1, tried: "2@n1".to_owned(), published: Some("1@n1".to_owned()), epoch: 7, has_passed }
+    fn undo(is_exposed: bool) -> Undo {
+        Undo { snapshot: 1, tried: "2@n1".to_owned(), published: Some("1@n1".to_owned()), epoch: 7, is_exposed }
     }
 
     #[test]
@@ -116,6 +134,23 @@ mod tests {
     }
 
     #[test]
+    fn what_an_undo_has_replaced_outlasts_later_deployments_and_commands() {
+        let later =
+            [taken(Cause::FailedDeployment, 2..=3), taken(Cause::Deployment, 4..=14), taken(Cause::Command, 15..=18)];
+        assert_eq!(expired(&[taken(Cause::Undo, [1]), later.concat()].concat(), 0), [15, 4]);
+    }
+
+    #[test]
+    fn the_files_of_the_last_undo_make_room_only_when_they_are_the_oldest() {
+        let mut all =
+            [taken(Cause::Daily, [1]), taken(Cause::Undo, 2..=4), taken(Cause::FailedDeployment, [5])].concat();
+        for expected in [5, 2, 3, 1, 4] {
+            assert_eq!(next_to_make_room(&all), Some(expected));
+            all.retain(|taken| taken.at_ms != expected);
+        }
+    }
+
+    #[test]
     fn the_snapshots_that_a_move_has_left_behind_go_a_week_after_it() {
         assert_eq!([7, 8].map(|days| expired(&taken(Cause::Fill, [1, 2]), days * DAY_MS).len()), [0, 2]);
     }
@@ -127,13 +162,13 @@ mod tests {
     }
 
     #[test]
-    fn a_trial_that_has_not_passed_is_undone_whatever_has_happened_since() {
-        assert!(undo(false).is_harmless(8, Some("3@n2")));
+    fn a_trial_that_is_not_exposed_is_undone_whatever_has_happened_since() {
+        assert!(undo(false).is_unpublished(8, Some("3@n2")));
     }
 
     #[test]
-    fn a_trial_that_has_passed_is_undone_only_if_this_epoch_has_seen_no_publication() {
+    fn an_exposed_trial_counts_as_unpublished_only_if_this_epoch_has_seen_no_publication() {
         let seen = [(7, "1@n1"), (7, "2@n1"), (7, "3@n2"), (8, "1@n1")];
-        assert_eq!(seen.map(|(epoch, it)| undo(true).is_harmless(epoch, Some(it))), [true, false, false, false]);
+        assert_eq!(seen.map(|(epoch, it)| undo(true).is_unpublished(epoch, Some(it))), [true, false, false, false]);
     }
 }

@@ -42,7 +42,7 @@ pub(crate) enum VolumeCommand {
         /// Its number, as `volume snapshots` shows it
         snapshot: u64,
 
-        /// Go on even if there is no room to keep the present files
+        /// Go on even if the present files can't be kept as a snapshot
         #[arg(long)]
         force: bool,
     },
@@ -59,13 +59,17 @@ pub(crate) enum VolumeCommand {
         file: PathBuf,
     },
 
-    /// Replace all files of a volume with those of a tar
+    /// Replace all files of a volume with those of a tar; the present files become a snapshot
     Fill {
         #[command(flatten)]
         args: ConfirmedArgs,
 
         /// A tar, plain or compressed with gzip or zstd, or - for the standard input
         file: PathBuf,
+
+        /// Go on even if the present files can't be kept as a snapshot
+        #[arg(long)]
+        force: bool,
     },
 
     /// Delete the volume of a deleted service, with all its files

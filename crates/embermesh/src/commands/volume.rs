@@ -53,7 +53,7 @@ pub(super) async fn run(
         }
         VolumeCommand::Recover(args) => recover::run(client, args, output).await,
         VolumeCommand::Save { volume, file } => tar::save(client, &find(client, &volume).await?, &file, output).await,
-        VolumeCommand::Fill { args, file } => tar::fill(client, args, &file, output).await,
+        VolumeCommand::Fill { args, file, force } => tar::fill(client, args, &file, force, output).await,
         VolumeCommand::Delete(args) => delete(client, args, output).await,
     }
 }
@@ -128,14 +128,12 @@ fn warn_of_files(status: &Status, yes: bool, output: &mut Output<'_>) -> Result<
     if all.is_empty() {
         return Ok(());
     }
-    ask(
-        &format!("the mesh loses what {} has: {}. A plain `leave` hands that on", status.node_id, all.join(", ")),
-        yes,
-        output,
-    )
+    let warning =
+        format!("the mesh loses what {} has: {}. A plain `leave` hands that on", status.node_id, all.join(", "));
+    if status.volumes.is_empty() { ask(&warning, yes, output) } else { confirm(&warning, yes, output) }
 }
 
-/// Without a terminal the warning has to do, since scripts have always got through.
+/// For a step that loses only copies. Without a terminal the warning has to do.
 fn ask(warning: &str, yes: bool, output: &mut Output<'_>) -> Result<(), CommandError> {
     output.remark(&format!("warning: {warning}"));
     if !yes && question::goes_on() == Some(false) {
@@ -212,9 +210,15 @@ async fn delete(client: &Client, args: ConfirmedArgs, output: &mut Output<'_>) -
             "the service still has its volume: run `embermesh action delete {service}` first"
         )));
     }
+    let absences = list(client, &volume.namespace).await?.parse::<Volumes>()?.errors;
     confirm(&format!("this deletes {}, and its snapshots", describe_files(&volume)), args.yes, output)?;
     client.send(Method::DELETE, &path_of(&volume), None::<&()>, PATIENCE).await?.ok()?;
     output.answer(json!(volume).to_string().as_bytes(), || format!("deleted the volume of {service}"))?;
+    for absence in absences {
+        output.remark(&format!(
+            "warning: {absence}, and keeps any files that it has of this volume: repeat this when it is back"
+        ));
+    }
     Ok(Exit::Ok)
 }
 
@@ -237,7 +241,12 @@ async fn post(client: &Client, path: &str, body: Value) -> Result<Answer, Comman
 
 /// Begins a transfer for the volume at `path`, and returns the path for its parts.
 async fn begin(client: &Client, path: &str, verb: &str) -> Result<String, CommandError> {
-    let Transfer { transfer } = post(client, &format!("{path}/{verb}"), json!({})).await?.parse()?;
+    begin_with(client, path, verb, "").await
+}
+
+/// `query` is empty, or begins with `?`.
+async fn begin_with(client: &Client, path: &str, verb: &str, query: &str) -> Result<String, CommandError> {
+    let Transfer { transfer } = post(client, &format!("{path}/{verb}{query}"), json!({})).await?.parse()?;
     Ok(format!("{path}/{verb}/{}", encoded(&transfer)))
 }
 

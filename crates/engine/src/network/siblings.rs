@@ -30,8 +30,8 @@ pub enum Listener {
 
 #[async_trait]
 pub trait Siblings: Debug + Send + Sync {
-    /// Passes requests on to the services of that namespace, until the future is dropped.
-    async fn serve_siblings(&self, namespace: &str, listener: Listener);
+    /// Passes that container's requests on to the services of its namespace, until the future is dropped.
+    async fn serve_siblings(&self, container: &str, namespace: &str, listener: Listener);
 
     fn names(&self, namespace: &str) -> Names;
 
@@ -57,6 +57,9 @@ pub(crate) fn listen(socket: TcpSocket, address: SocketAddr) -> io::Result<TcpLi
 /// Serves the listener of that container until `end`.
 pub(crate) fn spawn(spec: &ContainerSpec, listener: Listener, end: CancellationToken) {
     let Some(siblings) = spec.siblings.clone() else { return };
+    let container = spec.id.clone();
     let namespace = spec.namespace.clone();
-    tokio::spawn(async move { end.run_until_cancelled(siblings.serve_siblings(&namespace, listener)).await });
+    tokio::spawn(
+        async move { end.run_until_cancelled(siblings.serve_siblings(&container, &namespace, listener)).await },
+    );
 }

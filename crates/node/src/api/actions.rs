@@ -119,6 +119,7 @@ pub(super) async fn put(front: Shared, mut request: Request) -> Answer {
     // Hold the permit until the change completes, even if the client disconnects.
     Detached::new(async move {
         let _turn = turn;
+        Box::pin(prepare_volume(&front, &request, &change, &code)).await?;
         let entry = entities::put(front.clone(), request, change.into(), code).await?.typed()?;
         let warnings = front.node.actions.warnings(&entry);
         show_changed(&front, entry, with_code, warnings).await
@@ -135,6 +136,27 @@ pub(super) async fn delete(front: Shared, request: Request) -> Answer {
 pub(super) async fn resolve(front: &Shared, namespace: &str, name: &str) -> Result<Target, ApiError> {
     let target = front.node.actions.resolve(namespace, name).await;
     target.map_err(|error| unsupported::system_action(namespace, name).unwrap_or_else(|| error.into()))
+}
+
+/// Refuses an update of a service whose volume can't be kept as a snapshot, while the old version still serves.
+async fn prepare_volume(
+    front: &Shared,
+    request: &Request,
+    change: &ActionChange,
+    code: &Option<Bytes>,
+) -> Result<(), ApiError> {
+    let namespace = request.namespace()?;
+    let name = request.entity_name()?;
+    let force = request.query().flag("force", false)?;
+    let has_volume = front.node.actions.registry().get(namespace, &name).is_some_and(|it| it.volume().is_some());
+    // The update itself tells what is wrong with a change.
+    if has_volume
+        && request.query().flag("overwrite", false)?
+        && let Ok(draft) = front.node.actions.draft(namespace, &name, change.clone(), code.clone()).await
+    {
+        front.node.operations.prepare_update(&draft, force).await?;
+    }
+    Ok(())
 }
 
 /// The change has already succeeded, so unavailable code is omitted from the response and causes no error.

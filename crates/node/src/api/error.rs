@@ -337,7 +337,8 @@ fn action_status(error: &ActionError) -> StatusCode {
         ActionError::Code(_) => StatusCode::INTERNAL_SERVER_ERROR,
         ActionError::Unsupported(_) | ActionError::BadCode(_) | ActionError::FitsNoNode(_) => StatusCode::BAD_REQUEST,
         ActionError::TrialFailed { .. } => StatusCode::UNPROCESSABLE_ENTITY,
-        ActionError::Releasing => StatusCode::CONFLICT,
+        ActionError::Releasing | ActionError::NoSnapshot(_) => StatusCode::CONFLICT,
+        ActionError::Unpublished { cause, .. } => action_status(cause),
         ActionError::NotTried(_) | ActionError::GoingDown => StatusCode::SERVICE_UNAVAILABLE,
     }
 }

@@ -39,7 +39,8 @@ pub(super) async fn begin_save(front: Shared, request: Request) -> Answer {
 
 pub(super) async fn begin_fill(front: Shared, request: Request) -> Answer {
     let of_pieces = request.query().flag("pieces", false)?;
-    json(StatusCode::OK, &front.node.operations.begin_fill(&key(&request)?, of_pieces).await?)
+    let force = request.query().flag("force", false)?;
+    json(StatusCode::OK, &front.node.operations.begin_fill(&key(&request)?, of_pieces, force).await?)
 }
 
 pub(super) async fn snapshots(front: Shared, request: Request) -> Answer {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::output::TrialLapse;
-use embermesh_core::{ActionId, ActionSpec, Input};
+use embermesh_core::{ActionId, ActionSpec, Input, Revision};
 use embermesh_http::exec::Command;
 use embermesh_proto::v1::TrialReply;
 use parking_lot::{Mutex, MutexGuard};
@@ -24,6 +24,17 @@ const CUT_OFF: &str = "Its release command was cut off: its container has ended"
 
 /// An error says why this node could not find out whether the code loads. No release command has run then.
 pub(crate) type Verdict = Result<TrialReply, String>;
+
+/// What a deployment asks of one node's trial.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct TrialOptions {
+    /// 0 for one, if no other node starts any. Otherwise the revision waits for those nodes too.
+    pub(crate) containers: u32,
+    /// Whether the release command runs first.
+    pub(crate) releases: bool,
+    /// Whether it goes on without a snapshot of the volume.
+    pub(crate) force: bool,
+}
 
 #[derive(Default)]
 pub(super) struct Trials(Mutex<HashMap<ActionId, Trial>>);
@@ -94,15 +105,18 @@ impl Containers {
         self.trial_patience(entry) + release + entry.volume().map_or(Duration::ZERO, |_| UNDO_PATIENCE)
     }
 
-    /// `containers` is 0 for one, if no other node starts any. Otherwise the revision waits for those nodes too.
-    pub(crate) async fn try_revision(self: Arc<Self>, entry: &Action, containers: u32, releases: bool) -> Verdict {
+    pub(crate) async fn try_revision(self: Arc<Self>, entry: &Action, options: TrialOptions) -> Verdict {
+        let TrialOptions { containers, releases, .. } = options;
         let entry = Arc::new(entry.clone());
         let mut spec = self.actions.catalog().spec(&entry);
         if let Some(ms) = entry.service().filter(|_| releases).and_then(|service| service.release_patience_ms()) {
             Arc::make_mut(&mut spec).constraints.release_us = Some(ms * 1_000);
         }
-        Box::pin(self.prepare_undo(&entry)).await;
-        let verdict = self.run_trial(entry.clone(), spec, None, containers).await;
+        let _attempt = self.begin_attempt(&entry, options)?;
+        let verdict = match Box::pin(self.prepare_undo(&entry)).await {
+            Ok(()) => self.run_trial(entry.clone(), spec, None, containers).await,
+            Err(error) => Ok(TrialReply { error, ..TrialReply::default() }),
+        };
         let may_have_run = releases && verdict.is_ok();
         let verdict = Box::pin(self.conclude_undo(&entry, verdict)).await;
         if may_have_run { as_failure(verdict) } else { verdict }
@@ -143,6 +157,13 @@ impl Containers {
         }
     }
 
+    /// Whether a trial here has a release command of that service, which has not ended yet.
+    pub(crate) fn runs_release(&self, service: &ActionId) -> bool {
+        let is_unfinished = |trial: &Trial| trial.release.as_ref().is_some_and(|release| release.stage != Stage::Done);
+        let is_its = |trial: &Trial| trial.entry.namespace == service.namespace() && trial.entry.name == service.name();
+        self.trials.lock().values().any(|trial| is_its(trial) && is_unfinished(trial))
+    }
+
     pub(crate) fn trial_passed(&self, trial: &ActionId) {
         self.trials.answer(trial, Ok(TrialReply::default()));
     }
@@ -169,6 +190,10 @@ impl Containers {
 impl Trials {
     pub(super) fn has(&self, trial: &ActionId) -> bool {
         self.lock().contains_key(trial)
+    }
+
+    pub(super) fn has_revision(&self, entry: &Action) -> bool {
+        self.has(&ActionId::new(&entry.namespace, &entry.name).on_trial(&Revision::from(&entry.revision)))
     }
 
     /// Returns the revision for a container that begins to start.
@@ -284,6 +309,6 @@ impl Trials {
 }
 
 /// Makes the verdict one after which no other node tries.
-pub(crate) fn as_failure(verdict: Verdict) -> Verdict {
+fn as_failure(verdict: Verdict) -> Verdict {
     verdict.or_else(|error| Ok(TrialReply { error, ..TrialReply::default() }))
 }

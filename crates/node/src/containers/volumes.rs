@@ -2,7 +2,9 @@
 //!
 //! A container has its volume until the engine has confirmed its removal. The engines fence off those of earlier epochs.
 
+mod attempts;
 mod index;
+mod safeguard;
 mod sizes;
 mod snapshots;
 mod undo;
@@ -11,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use embermesh_core::ActionId;
@@ -24,7 +27,10 @@ use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 use tokio::time::{sleep, timeout};
 
+use self::attempts::Attempt;
+pub(crate) use self::attempts::restore_command;
 pub(crate) use self::index::{Folder, VolumeIndex};
+pub(crate) use self::safeguard::UPDATE_PATIENCE;
 pub(crate) use self::snapshots::OpenSnapshots;
 pub(super) use self::undo::UNDO_PATIENCE;
 use super::Containers;
@@ -64,8 +70,14 @@ struct Mount {
     rest: Rest,
     used_mb: Option<u64>,
     measured_in: Option<Rest>,
-    /// A revision whose changes can't be undone, and why.
-    no_undo: Option<(String, String)>,
+    /// The deployments that are under way, by their revisions.
+    attempts: BTreeMap<String, Attempt>,
+    /// A version without a trial that may start without a snapshot.
+    forced_version: Option<String>,
+    /// When the newest secret was set for which a snapshot has been tried.
+    secret_set_ms: u64,
+    /// Whether a server has reached another service since the files were replaced.
+    had_contact: bool,
     /// Whether a container has started since the files were replaced, or else why the last has not.
     start: Option<Result<(), String>>,
 }
@@ -99,6 +111,7 @@ impl Mount {
         self.rest.0 += 1;
         self.used_mb = None;
         self.start = None;
+        self.had_contact = false;
     }
 }
 
@@ -174,9 +187,18 @@ impl Containers {
         if let Some(excess) = self.excess(id, wanted.size_mb) {
             return Err(refusal(excess));
         }
+        let local = self.get(container).ok_or_else(super::start::given_up)?;
         if is_first {
-            Box::pin(self.snapshot_for(service, &volume, wanted.size_mb, trial.is_some())).await;
+            Box::pin(self.safeguard(&local, &volume, wanted.size_mb, trial.is_some())).await.map_err(refusal)?;
             trial.inspect(|trial| self.trials.keep_turn(trial, &turn));
+        }
+        // The verdict of a trial that has ended meanwhile says that the volume is untouched.
+        if trial.is_some_and(|trial| !self.trials.has(trial)) {
+            return Err(super::start::given_up());
+        }
+        let fetches_work = service.service().is_some_and(|it| it.stays_on()) && !local.is_one_off.load(Relaxed);
+        if trial.is_some() && fetches_work {
+            Box::pin(self.expose_trial(&volume, service)).await.map_err(unusable)?;
         }
         // Under this lock, the container's removal can't miss the entry.
         let containers = self.read();
@@ -230,6 +252,11 @@ impl Containers {
     /// Whether a container has started since the files were replaced, or else why the last has not.
     pub(crate) fn start_on_volume(&self, id: &str) -> Option<Result<(), String>> {
         self.mounts.with(id, |it| it.start.clone())
+    }
+
+    /// Whether a server has reached another service since the files were replaced.
+    pub(crate) fn had_contact(&self, id: &str) -> bool {
+        self.mounts.with(id, |it| it.had_contact)
     }
 
     /// What its service, or that one's tombstone, says of this volume.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use embermesh_engine::network::siblings::Listener;
 use embermesh_engine::service::Body;
+use futures::FutureExt as _;
 use http::header::{HOST, LOCATION};
 use http::uri::Authority;
 use http::{HeaderValue, Request, Response, Uri};
@@ -25,16 +26,28 @@ use crate::peers::net::Stream;
 use crate::services::SiblingCookie;
 
 impl Ingress {
-    pub(crate) async fn serve_siblings(self: &Arc<Self>, namespace: Arc<str>, listener: Listener) {
+    /// `first_contact` is awaited before the first connection is served.
+    pub(crate) async fn serve_siblings(
+        self: &Arc<Self>,
+        namespace: Arc<str>,
+        listener: Listener,
+        first_contact: impl Future<Output = ()> + Send,
+    ) {
+        let first_contact = first_contact.boxed().shared();
         let closing = CancellationToken::new();
         let _ends_connections = closing.drop_guard_ref();
         let accept = async || match &listener {
             Listener::Tcp(listener) => {
                 let (stream, _) = listener.accept().await?;
                 stream.set_nodelay(true)?;
+                first_contact.clone().await;
                 self.spawn_sibling(stream, &namespace, &closing)
             }
-            Listener::Unix(listener) => self.spawn_sibling(listener.accept().await?.0, &namespace, &closing),
+            Listener::Unix(listener) => {
+                let (stream, _) = listener.accept().await?;
+                first_contact.clone().await;
+                self.spawn_sibling(stream, &namespace, &closing)
+            }
         };
         loop {
             if let Err(error) = accept().await {

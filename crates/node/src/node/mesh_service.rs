@@ -17,6 +17,7 @@ use super::Parts;
 use crate::actions::registry::entity::{Action, Collected as _};
 use crate::actions::registry::wire;
 use crate::activations::records::Pieces;
+use crate::containers::trials::TrialOptions;
 use crate::leases::owner::{ReserveReplies, not_answered};
 use crate::peers::convert;
 use crate::security::peer_authorization::{Sender, authorized};
@@ -157,10 +158,11 @@ impl Mesh for Service {
         let entity = self.node.actions.registry().accepted(wire::decode(&request.get_ref().entry).map_err(|_| bad())?);
         let entity = entity.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let action = Action::of(&entity).filter(|action| action.kind.has_containers()).ok_or_else(bad)?;
+        let v1::TrialRequest { containers, releases, force, .. } = *request.get_ref();
         self.node
             .containers
             .clone()
-            .try_revision(action, request.get_ref().containers, request.get_ref().releases)
+            .try_revision(action, TrialOptions { containers, releases, force })
             .await
             .map(Response::new)
             // A broken link has other codes.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use embermesh_core::{ActionId, NodeId};
 use embermesh_host::detached::Detached;
 use embermesh_proto::v1;
+use embermesh_proto::v1::operate_request::Command;
 use embermesh_types::deploy_api::Deployed;
 use embermesh_types::service::Workload;
 use futures::FutureExt as _;
@@ -17,11 +18,12 @@ use tokio::time::{sleep, timeout};
 use tonic::Code;
 
 use super::Operations;
-use super::remote::CALL_TIMEOUT;
+use super::remote::{CALL_TIMEOUT, Member, run_at_peers};
 use crate::actions::ActionError;
 use crate::actions::registry::entity::{Action, Entity};
 use crate::actions::registry::{Draft, wire};
-use crate::containers::trials::{Verdict, as_failure};
+use crate::containers::trials::TrialOptions;
+use crate::containers::volumes::UPDATE_PATIENCE;
 
 const MOST_NODES: usize = 3;
 
@@ -32,6 +34,15 @@ pub(crate) enum Trial {
     WithRelease,
     Start,
     Skipped,
+}
+
+/// Why a trial has no verdict.
+#[derive(Clone)]
+enum NoVerdict {
+    /// The node could not find out whether the code loads, and has run no release command.
+    Lapsed(String),
+    /// The node or its reply was lost.
+    Unknown(String),
 }
 
 struct Published {
@@ -61,23 +72,60 @@ impl Operations {
         self: &Arc<Self>,
         draft: Draft,
         trial: Trial,
-        _force: bool,
+        force: bool,
     ) -> Result<Deployed, ActionError> {
         let before = draft.replaces().cloned();
         let (outcome, published) = match &before {
             Some(before) if draft.entry.changes_since(before).is_empty() && !before.follows_tag() => {
+                // The published version may not have started yet, for want of a snapshot.
+                if force {
+                    self.prepare_volume(&draft.entry, Some(&before.version)).await?;
+                }
                 ("unchanged", Published { entry: before.clone(), warning: None })
             }
-            Some(_) => ("updated", self.try_and_publish(draft, trial).await?),
-            None => ("created", self.try_and_publish(draft, trial).await?),
+            Some(_) => ("updated", self.try_and_publish(draft, trial, force).await?),
+            None => ("created", self.try_and_publish(draft, trial, force).await?),
         };
         Ok(self.deployed(outcome, published, before.as_deref()).await)
     }
 
     /// Deploys a draft that changes nothing, so that all containers get successors.
     pub(crate) async fn restart(self: &Arc<Self>, draft: Draft) -> Result<Deployed, ActionError> {
-        let published = self.try_and_publish(draft, Trial::Start).await?;
+        let published = self.try_and_publish(draft, Trial::Start, false).await?;
         Ok(self.deployed("restarted", published, None).await)
+    }
+
+    /// Comes before a draft is published without a trial. Unless `force`, it fails if its volume can't be kept as a snapshot.
+    pub(crate) async fn prepare_update(self: &Arc<Self>, draft: &Draft, force: bool) -> Result<(), ActionError> {
+        if !force && draft.replaces().is_none_or(|before| draft.entry.runs_like(before)) {
+            return Ok(());
+        }
+        self.prepare_volume(&draft.entry, force.then_some(&draft.entry.version)).await
+    }
+
+    pub(super) fn is_releasing(&self, service: &ActionId) -> bool {
+        self.releases.0.lock().contains(service) || self.containers.runs_release(service)
+    }
+
+    /// A node that does not answer now refuses the start later, if it has to.
+    async fn prepare_volume(self: &Arc<Self>, entry: &Action, forced: Option<&String>) -> Result<(), ActionError> {
+        let Some((place, size_mb)) = entry.volume().and_then(|it| Some((it.place?, it.size_mb))) else { return Ok(()) };
+        let node = NodeId::new(&place.node);
+        if node != *self.context.id() && !self.membership.peers().is_live(&node) {
+            return Ok(());
+        }
+        let command = Command::PrepareUpdate(v1::PrepareUpdateCommand {
+            namespace: entry.namespace.clone(),
+            volume: place.id,
+            size_mb,
+            forced_version: forced.cloned().unwrap_or_default(),
+        });
+        let Ok(member) = Member::find(self, node.as_str()) else { return Ok(()) };
+        let patience = if forced.is_some() { CALL_TIMEOUT } else { UPDATE_PATIENCE + CALL_TIMEOUT };
+        match member.run::<Option<String>>(command, patience).await {
+            Ok(Some(why)) => Err(no_snapshot(&node, &why)),
+            _ => Ok(()),
+        }
     }
 
     async fn deployed(&self, outcome: &str, published: Published, before: Option<&Action>) -> Deployed {
@@ -96,10 +144,15 @@ impl Operations {
         }
     }
 
-    async fn try_and_publish(self: &Arc<Self>, draft: Draft, trial: Trial) -> Result<Published, ActionError> {
+    async fn try_and_publish(
+        self: &Arc<Self>,
+        draft: Draft,
+        trial: Trial,
+        force: bool,
+    ) -> Result<Published, ActionError> {
         let is_switch = self.containers.switches_from(&draft.entry).is_some();
         let releases = trial == Trial::WithRelease && draft.entry.service().is_some_and(|it| it.release.is_some());
-        let releasing = releases.then(|| self.begin_release(&draft.entry)).transpose()?;
+        let releasing = if releases { Some(self.begin_release(&draft.entry).await?) } else { None };
         let operations = self.clone();
         let deployment = Box::pin(async move {
             let _releasing = releasing;
@@ -108,8 +161,8 @@ impl Operations {
                 operations.actions.spread_code(&draft.entry).await;
             }
             let tried = match trial == Trial::Skipped || !draft.entry.kind.has_containers() {
-                true => None,
-                false => Some(operations.try_somewhere(&draft.entry, draft.replaces(), releases).await?),
+                true => operations.prepare_update(&draft, force).await.map(|()| None)?,
+                false => Some(operations.try_somewhere(&draft.entry, draft.replaces(), releases, force).await?),
             };
             if !is_switch {
                 operations.actions.spread_code(&draft.entry).await;
@@ -118,19 +171,29 @@ impl Operations {
             let why_no_undo = reply.map(|reply| reply.why_no_undo).filter(|why| !why.is_empty());
             let warning =
                 why_no_undo.map(|why| format!("its volume has no snapshot from before this deployment: {why}"));
-            Ok(Published { entry: operations.actions.publish(draft, tried_on).await?.typed()?, warning })
+            let traces = tried_on.as_ref().and_then(|_| traces_of(&draft.entry, releases));
+            let published = operations.actions.publish(draft, tried_on).await.map_err(|cause| match traces {
+                Some(traces) => ActionError::Unpublished { cause: Box::new(cause), traces },
+                None => cause,
+            });
+            Ok(Published { entry: published?.typed()?, warning })
         });
         // A switch that is abandoned would leave its service down until the trial's hold ends, and a migration would lack its code.
         if is_switch || releases { Detached::new(deployment).await } else { deployment.await }
     }
 
-    /// A user who has interrupted a deployment tries again while its migration still runs.
-    fn begin_release(self: &Arc<Self>, entry: &Action) -> Result<Releasing, ActionError> {
+    /// Two migrations must not run at once. Each node notes its own before it asks the others, so at most one goes on.
+    async fn begin_release(self: &Arc<Self>, entry: &Action) -> Result<Releasing, ActionError> {
         let service = ActionId::new(&entry.namespace, &entry.name);
-        if !self.releases.0.lock().insert(service.clone()) {
+        if self.containers.runs_release(&service) || !self.releases.0.lock().insert(service.clone()) {
             return Err(ActionError::Releasing);
         }
-        Ok(Releasing { operations: self.clone(), service })
+        let releasing = Releasing { operations: self.clone(), service };
+        let question = v1::ReleasingCommand { namespace: entry.namespace.clone(), service: entry.name.clone() };
+        if run_at_peers(self, Command::Releasing(question)).await.contains(&Ok(true)) {
+            return Err(ActionError::Releasing);
+        }
+        Ok(releasing)
     }
 
     /// Returns the node on which the code has loaded, once the successors are ready or the start timeout has passed.
@@ -139,6 +202,7 @@ impl Operations {
         entry: &Arc<Action>,
         before: Option<&Arc<Action>>,
         releases: bool,
+        force: bool,
     ) -> Result<(NodeId, v1::TrialReply), ActionError> {
         self.containers.measure_bundles(entry).await;
         let catalog = self.actions.catalog();
@@ -150,14 +214,15 @@ impl Operations {
         };
         let mut released = None;
         if releases && !nodes.is_empty() {
-            let (node, reply) = self.release_somewhere(entry, &nodes, plan_for).await?;
+            let (node, reply) = self.release_somewhere(entry, &nodes, plan_for, force).await?;
             nodes = vec![node.clone()];
             released = Some((node, ready(Ok(reply)).boxed().shared()));
         }
         let plan = nodes.first().map(plan_for).unwrap_or_default();
         let trial = |node: &NodeId| {
             let (node, containers) = (node.clone(), plan.get(node).copied().unwrap_or(0));
-            async move { self.try_on(&node, entry, containers, false).await }.boxed().shared()
+            let options = TrialOptions { containers, releases: false, force };
+            async move { self.try_on(&node, entry, options).await }.boxed().shared()
         };
         let mut planned = BTreeMap::from_iter(plan.keys().map(|node| (node.clone(), trial(node))));
         planned.extend(released);
@@ -173,8 +238,12 @@ impl Operations {
             for node in nodes.into_iter().take(MOST_NODES) {
                 match planned.get(&node).cloned().unwrap_or_else(|| trial(&node)).await {
                     Ok(reply) if reply.error.is_empty() => return Ok((node, reply)),
-                    Ok(reply) => return Err(failed_trial(entry, node, reply)),
-                    Err(why) => obstacles.push(format!("on {node}, {why}")),
+                    Ok(reply) => return Err(failed_trial(entry, &node, reply, releases)),
+                    Err(NoVerdict::Lapsed(why)) => obstacles.push(format!("on {node}, {why}")),
+                    Err(NoVerdict::Unknown(why)) => {
+                        let traces = traces_of(entry, releases).map_or(String::new(), |traces| format!(". {traces}"));
+                        obstacles.push(format!("on {node}, {why}{traces}"));
+                    }
                 }
             }
             if obstacles.is_empty() {
@@ -191,14 +260,21 @@ impl Operations {
         entry: &Arc<Action>,
         nodes: &[NodeId],
         plan_for: impl Fn(&NodeId) -> BTreeMap<NodeId, u32>,
+        force: bool,
     ) -> Result<(NodeId, v1::TrialReply), ActionError> {
         let mut obstacles = Vec::new();
         for node in nodes.iter().take(MOST_NODES) {
             let containers = plan_for(node).get(node).copied().unwrap_or(0);
-            match self.try_on(node, entry, containers, true).await {
+            match self.try_on(node, entry, TrialOptions { containers, releases: true, force }).await {
                 Ok(reply) if reply.error.is_empty() => return Ok((node.clone(), reply)),
-                Ok(reply) => return Err(failed_release(entry, node.clone(), reply)),
-                Err(why) => obstacles.push(format!("on {node}, {why}")),
+                Ok(reply) => return Err(failed_trial(entry, node, reply, true)),
+                Err(NoVerdict::Lapsed(why)) => obstacles.push(format!("on {node}, {why}")),
+                Err(NoVerdict::Unknown(why)) => {
+                    let outcome =
+                        format!("the new revision is not deployed, since its trial on {node} has no verdict: {why}");
+                    let error = traces_of(entry, true).unwrap_or_default();
+                    return Err(ActionError::TrialFailed { outcome, error, logs: Vec::new() });
+                }
             }
         }
         Err(ActionError::NotTried(obstacles.join("; ")))
@@ -213,23 +289,31 @@ impl Operations {
         }
     }
 
-    async fn try_on(&self, node: &NodeId, entry: &Arc<Action>, containers: u32, releases: bool) -> Verdict {
+    async fn try_on(
+        &self,
+        node: &NodeId,
+        entry: &Arc<Action>,
+        options: TrialOptions,
+    ) -> Result<v1::TrialReply, NoVerdict> {
         if node == self.context.id() {
-            return self.containers.clone().try_revision(entry, containers, releases).await;
+            return self.containers.clone().try_revision(entry, options).await.map_err(NoVerdict::Lapsed);
         }
-        let request = v1::TrialRequest { entry: wire::encode(&Entity::Action(entry.clone())), containers, releases };
-        let mut client = self.membership.peers().client_for(node, request.entry.len()).ok_or("the node is gone")?;
+        let TrialOptions { containers, releases, force } = options;
+        let request =
+            v1::TrialRequest { entry: wire::encode(&Entity::Action(entry.clone())), containers, releases, force };
+        let client = self.membership.peers().client_for(node, request.entry.len());
+        let mut client = client.ok_or_else(|| NoVerdict::Lapsed("the node is gone".to_owned()))?;
         let is_long = entry.has_bundle() || entry.volume().is_some() || releases;
-        let unknown = tokio::select! {
+        let why = tokio::select! {
             reply = timeout(self.containers.revision_patience(entry) + CALL_TIMEOUT, client.trial(request)) => match reply {
                 Ok(Ok(reply)) => return Ok(reply.into_inner()),
-                Ok(Err(status)) if status.code() == Code::Aborted => return Err(status.message().to_owned()),
-                Ok(Err(status)) => Err(status.message().to_owned()),
-                Err(_) => Err("the node did not answer".to_owned()),
+                Ok(Err(status)) if status.code() == Code::Aborted => return Err(NoVerdict::Lapsed(status.message().to_owned())),
+                Ok(Err(status)) => status.message().to_owned(),
+                Err(_) => "the node did not answer".to_owned(),
             },
-            () = self.loss_of(node), if is_long => Err("the node is gone".to_owned()),
+            () = self.loss_of(node), if is_long => "the node is gone".to_owned(),
         };
-        if releases { as_failure(unknown) } else { unknown }
+        Err(NoVerdict::Unknown(why))
     }
 
     /// A host that loses its power closes no connection, and the patience for a bundle or a volume is long.
@@ -242,25 +326,36 @@ impl Operations {
     }
 }
 
-fn failed_trial(entry: &Action, node: NodeId, reply: v1::TrialReply) -> ActionError {
-    let v1::TrialReply { error, logs, volume_is_unchanged, why_no_undo } = reply;
-    let outcome = match entry.volume() {
-        None => "so nothing was changed".to_owned(),
-        Some(_) if volume_is_unchanged => "so nothing was changed, also in its volume".to_owned(),
-        Some(_) => format!(
-            "but it has had the volume, and its changes there stay. No snapshot could undo them: {}",
-            if why_no_undo.is_empty() { "the node's version makes none" } else { &why_no_undo }
-        ),
+fn failed_trial(entry: &Action, node: &NodeId, reply: v1::TrialReply, releases: bool) -> ActionError {
+    let v1::TrialReply { error, logs, volume_is_unchanged, why_no_undo, volume_outcome, lacks_snapshot } = reply;
+    if lacks_snapshot {
+        return no_snapshot(node, &error);
+    }
+    // A node before 0.7 sends no `volume_outcome`.
+    let volume = match entry.volume() {
+        None => String::new(),
+        Some(_) if !volume_outcome.is_empty() => format!(", and {volume_outcome}"),
+        Some(_) if volume_is_unchanged => ", and its volume is as it was".to_owned(),
+        Some(_) if why_no_undo.is_empty() => ", and what it has written to its volume may stay".to_owned(),
+        Some(_) => format!(", and what it has written to its volume stays: {why_no_undo}"),
     };
-    ActionError::TrialFailed { node, outcome, error, logs }
+    let elsewhere = match entry.service() {
+        None => "",
+        Some(_) if releases => ". What it or its release command may have changed elsewhere, as in a database, stays",
+        Some(_) => ". What it may have changed elsewhere, as in a database, stays",
+    };
+    let outcome = format!("the new revision does not start on node {node}, so it is not deployed{volume}{elsewhere}");
+    ActionError::TrialFailed { outcome, error, logs }
 }
 
-fn failed_release(entry: &Action, node: NodeId, reply: v1::TrialReply) -> ActionError {
-    if !reply.why_no_undo.is_empty() {
-        return failed_trial(entry, node, reply);
-    }
+fn no_snapshot(node: &NodeId, why: &str) -> ActionError {
+    ActionError::NoSnapshot(format!("on node {node}, {why}"))
+}
+
+/// What a trial may have left, if this node does not learn how it ends.
+fn traces_of(entry: &Action, releases: bool) -> Option<String> {
+    let release = releases.then_some("Its release command may have run, and what that has changed in a database stays");
     let volume =
-        if entry.volume().is_some() && reply.volume_is_unchanged { ", and its volume is as it was" } else { "" };
-    let outcome = format!("so it is not deployed{volume}. What its release command may have changed elsewhere stays");
-    ActionError::TrialFailed { node, outcome, error: reply.error, logs: reply.logs }
+        entry.volume().map(|_| "Its volume may keep what the trial has written: see `embermesh volume snapshots`");
+    Some(Vec::from_iter(release.into_iter().chain(volume)).join(". ")).filter(|traces| !traces.is_empty())
 }

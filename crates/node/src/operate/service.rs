@@ -41,7 +41,11 @@ impl Operator for Service {
         let command = command.ok_or_else(|| Status::unimplemented("this version does not know the command"))?;
         if !matches!(
             command,
-            Command::Tail(_) | Command::ServiceLog(_) | Command::Requests(_) | Command::ListVolumes(_)
+            Command::Tail(_)
+                | Command::ServiceLog(_)
+                | Command::Requests(_)
+                | Command::ListVolumes(_)
+                | Command::Releasing(_)
         ) {
             tracing::info!(?command, "a peer passed on an operator's command");
         }
@@ -106,6 +110,12 @@ pub(super) async fn run(operations: &Arc<Operations>, command: Command) -> Resul
         }
         Command::ListVolumes(namespace) => json!(operations.volumes_here(&namespace).await?),
         Command::CreateVolume(command) => json!(operations.create_volume_here(command).await?),
+        Command::PrepareUpdate(command) => {
+            json!(Box::pin(operations.containers.prepare_update(command)).await.err().map(|why| why.to_string()))
+        }
+        Command::Releasing(v1::ReleasingCommand { namespace, service }) => {
+            json!(operations.is_releasing(&ActionId::new(&namespace, &service)))
+        }
         Command::Requests(command) => json!(operations.requests_here(command)),
         Command::Pause(container) => json!(operations.open_intent(&container, IntentKind::Pause, false).await?),
         Command::Veto(container) => json!(operations.veto_next(&container).await?),

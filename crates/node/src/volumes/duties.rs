@@ -8,7 +8,7 @@ use std::time::Duration;
 use embermesh_core::output::IntentKind;
 use embermesh_core::time::SECOND;
 use embermesh_core::volume::pace::Backoff;
-use embermesh_core::volume::snapshots::{expired, is_daily_due};
+use embermesh_core::volume::snapshots::{expired, is_daily_due, next_to_make_room};
 use embermesh_core::volume::{Duty, Role};
 use embermesh_core::{Input, Time};
 use embermesh_store::volumes::StoredVolume;
@@ -37,7 +37,7 @@ pub(super) enum Chore {
     Duty(Duty),
     /// Remove the snapshots that have expired.
     Prune,
-    /// Remove the oldest one, since the disk is full.
+    /// Remove one, since the disk is full.
     GiveWay,
     Daily,
 }
@@ -110,7 +110,7 @@ impl Volumes {
         });
     }
 
-    /// On a full disk, the node's oldest snapshot goes with each look.
+    /// On a full disk, the volume with the node's oldest snapshot loses one with each look.
     async fn give_way(self: &Arc<Self>, all: &[Arc<Folder>]) {
         let mut keepers = Vec::from_iter(all.iter().filter(|it| it.snapshots.bytes > 0 && !it.is_unsettled));
         if keepers.is_empty() || !self.containers.is_disk_of_volumes_full().await {
@@ -237,9 +237,9 @@ impl Volumes {
             Chore::Settle => Ok(self.containers.await_settled(&volume).await?),
             Chore::Prune => self.remove_snapshots(&volume, self.expired_of(folder)).await,
             Chore::GiveWay => {
-                let oldest = folder.snapshots.oldest_first.first().map(|oldest| oldest.taken.at_ms);
-                tracing::warn!(volume = id, snapshot = oldest, "the disk is full, so the oldest snapshot goes");
-                self.remove_snapshots(&volume, Vec::from_iter(oldest)).await
+                let snapshot = next_to_make_room(&folder.snapshots.taken());
+                tracing::warn!(volume = id, snapshot, "the disk is full, so a snapshot goes");
+                self.remove_snapshots(&volume, Vec::from_iter(snapshot)).await
             }
             Chore::Daily => {
                 let rest = self.containers.volume_rest(id);

@@ -6,13 +6,14 @@ use std::time::Duration;
 use embermesh_core::volume::snapshots::Cause;
 use embermesh_core::volume::{Objection, Role, Term, Title};
 use embermesh_proto::v1::{BeginFill, TarPart};
-use embermesh_store::volumes::{Listing, Marker, PartReader, Room, Spool, StoredVolume, Writers};
+use embermesh_store::volumes::{Listing, Marker, PartReader, Room, Spare, Spool, StoredVolume, UndoOutcome, Writers};
 use tokio::time::{sleep, timeout};
 
 use super::session::{Session, Transfer, check_offset};
 use super::{Error, MOST_OF_A_NAMESPACE, VolumeKey, Volumes, too_many};
 use crate::actions::ActionError;
 use crate::actions::registry::entity::Action;
+use crate::containers::volumes::restore_command;
 use crate::services::queue::try_for_slot;
 
 /// Heads and holes make a tar larger than its files.
@@ -28,6 +29,16 @@ pub(super) struct Upload {
     bytes: u64,
     /// The term of a lost volume, whose title the folder gets.
     revives: Option<Term>,
+    /// Whether it goes on without a snapshot.
+    force: bool,
+}
+
+/// What it takes to undo a fill.
+struct WayBack {
+    /// Of the earlier files.
+    snapshot: u64,
+    /// The last change of the new ones, before the service has started on them.
+    filled_ns: Option<i64>,
 }
 
 impl Volumes {
@@ -48,6 +59,7 @@ impl Volumes {
                 parts: begin.of_pieces.then(PartReader::default),
                 bytes: 0,
                 revives,
+                force: begin.force,
             };
             Ok(Session::begin(session, Transfer::Fill(upload), Some(place)))
         })
@@ -78,21 +90,47 @@ impl Volumes {
             let Some((Transfer::Fill(upload), place)) = Session::end(session, number) else {
                 return Err(Session::lost());
             };
-            Ok((upload.revives.clone(), upload.into_files(volume, size_mb.saturating_mul(1 << 20))?, place))
+            let revives = upload.revives.clone();
+            let force = upload.force;
+            Ok((revives, force, upload.into_files(volume, size_mb.saturating_mul(1 << 20))?, place))
         });
-        let (revives, (wanted, spool), _place) = read.await?;
-        let before = if let Some(lost) = revives {
+        let (revives, force, (wanted, spool), _place) = read.await?;
+        let way_back = if let Some(lost) = revives {
             self.revive(&volume, lost, wanted, spool).await.map(|()| None)?
         } else {
             self.check_primary(&volume)?;
             let (room, wanted, spool) = self.room_before(&volume, wanted, spool).await?;
             self.containers.store_ahead(&volume, room).await.ok();
             let _hold = self.hold(&volume).await?;
-            let before = self.containers.take_snapshot(&volume, room, Cause::Fill, None).await;
+            let before = self.keep_present_files(&volume, room, Cause::Fill, force).await?;
             let had_content = self.replace_files(&volume, wanted, spool).await?;
-            before.ok().filter(|_| had_content)
+            match before.filter(|_| had_content && checks) {
+                Some(snapshot) => {
+                    let filled_ns = self.on_disk(&volume, StoredVolume::last_change_ns).await.ok();
+                    Some(WayBack { snapshot, filled_ns })
+                }
+                None => None,
+            }
         };
-        if checks { Box::pin(self.check_start(key, before)).await } else { Ok(()) }
+        if checks { Box::pin(self.check_start(key, way_back)).await } else { Ok(()) }
+    }
+
+    /// Returns the snapshot of the files that are about to be replaced. No process has the volume.
+    pub(super) async fn keep_present_files(
+        &self,
+        volume: &StoredVolume,
+        room: Room,
+        cause: Cause,
+        force: bool,
+    ) -> Result<Option<u64>, Error> {
+        self.on_disk(volume, StoredVolume::apply_journal).await?;
+        match self.containers.take_snapshot(volume, room, cause).await {
+            Ok(snapshot) => Ok(Some(snapshot)),
+            Err(_) if force || self.on_disk(volume, |volume| Ok(volume.is_empty())).await? => Ok(None),
+            Err(error) => Err(Error::Other(format!(
+                "the volume keeps its files, since they can't be kept as a snapshot: {error}. With --force they are lost"
+            ))),
+        }
     }
 
     /// The room for a snapshot of the files that these replace. Their only copy is worth the disk's margin.
@@ -107,8 +145,8 @@ impl Volumes {
         let measured = self.on_disk(volume, move |volume| {
             let scan = volume.scan_remains(&volume.last_scan(epoch), Writers::Running).ok();
             scan.iter().for_each(|scan| volume.keep_scan(epoch, scan));
-            let spare_bytes = scan.map(|scan| spool.room_to_commit(&scan.listing, &wanted));
-            Ok((Room { spare_bytes, ..room }, wanted, spool))
+            let spare = scan.map_or(Spare::Half, |scan| Spare::Bytes(spool.room_to_commit(&scan.listing, &wanted)));
+            Ok((Room { spare, ..room }, wanted, spool))
         });
         Ok(measured.await?)
     }
@@ -184,8 +222,8 @@ impl Volumes {
         Ok(())
     }
 
-    /// Goes back to the snapshot from `before` if the program refuses the files.
-    async fn check_start(&self, key: &VolumeKey, before: Option<u64>) -> Result<(), Error> {
+    /// Goes back if the program refuses the files, unless it may have worked for others on them.
+    async fn check_start(&self, key: &VolumeKey, way_back: Option<WayBack>) -> Result<(), Error> {
         let volume = self.open(key).await?;
         self.await_start(&volume).await?;
         let error = match self.containers.start_on_volume(&key.id) {
@@ -198,7 +236,7 @@ impl Volumes {
         };
         let failed =
             |outcome: &str| Error::Other(format!("the service does not start on these files, {outcome}. {error}"));
-        let Some(before) = before else {
+        let Some(WayBack { snapshot, filled_ns }) = way_back else {
             return Err(failed("which the volume now has, since no snapshot has earlier ones"));
         };
         let _hold = self.hold(&volume).await?;
@@ -206,10 +244,25 @@ impl Volumes {
         if self.containers.start_on_volume(&key.id) == Some(Ok(())) {
             return Ok(());
         }
-        match self.containers.go_back(&volume, before).await {
-            Ok(()) => Err(failed("so it has its earlier ones again")),
-            Err(error) => Err(failed(&format!("and its earlier ones were not put back ({error})"))),
+        let is_exposed = |service: &Arc<Action>| {
+            service.service().is_some_and(|it| it.stays_on()) || self.containers.had_contact(&key.id)
+        };
+        if let Some(service) = self.service_of(&volume).filter(is_exposed)
+            && !self.on_disk(&volume, StoredVolume::last_change_ns).await.is_ok_and(|now| Some(now) == filled_ns)
+        {
+            let command = restore_command(&service, snapshot);
+            return Err(failed(&format!(
+                "which stay, since it may have finished work for others on them. `{command}` goes back to the earlier ones"
+            )));
         }
+        let outcome = match self.containers.go_back(&volume, snapshot).await {
+            Ok(UndoOutcome::Undone(_)) => "so it has its earlier ones again".to_owned(),
+            Ok(UndoOutcome::Kept) => format!("which stay. The snapshot {snapshot} has the earlier ones"),
+            Ok(UndoOutcome::Failed(error)) | Err(error) => {
+                format!("and the undo to the snapshot {snapshot} has failed ({error})")
+            }
+        };
+        Err(failed(&outcome))
     }
 
     /// Asks for a container as a request would. A request may be refused while the start goes on.

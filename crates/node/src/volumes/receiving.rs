@@ -135,14 +135,14 @@ impl Volumes {
     pub(super) async fn recover(self: &Arc<Self>, key: &VolumeKey, generation: u64) -> Result<(), Error> {
         let own = self.context.id().clone();
         let copy = self.open(key).await?;
-        let room = Room::of_volume(self.size_mb(&copy));
+        let room = Room::before_change(self.size_mb(&copy));
         self.containers.store_ahead(&copy, room).await.ok();
         let fence = self.containers.fence_volume(&copy, EXIT_PATIENCE).await;
         let volume = self.retitle(key, move |title| title.recovered(&own, generation)).await?;
         let snapshot = match fence {
             Ok(_fence) => {
-                self.containers.set_last_version(&volume, self.containers.published_version(&volume)).await;
-                self.containers.take_snapshot(&volume, room, Cause::Recovery, None).await
+                self.containers.set_last_version(&volume, self.version_of_copy(&copy)).await;
+                self.containers.take_snapshot(&volume, room, Cause::Recovery).await
             }
             Err(error) => Err(error),
         };
@@ -158,6 +158,13 @@ impl Volumes {
         self.publish(&volume).await?;
         self.pass_on_if_draining(key);
         Ok(())
+    }
+
+    /// The version that was published when the copy was made. A later one needs its own snapshot before it starts on these files.
+    fn version_of_copy(&self, copy: &StoredVolume) -> Option<String> {
+        let as_of_ms = copy.title.copy.as_ref().map_or(u64::MAX, |replica| replica.as_of_ms);
+        let revisions = Vec::from_iter(self.service_of(copy)?.revisions());
+        revisions.iter().find(|it| it.updated_ms <= as_of_ms).or(revisions.last()).map(|it| it.version.clone())
     }
 
     pub(super) async fn create_for_copy(&self, id: String, marker: Marker, title: Title) -> io::Result<()> {

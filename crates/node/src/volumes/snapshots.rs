@@ -64,15 +64,9 @@ impl Volumes {
         self.containers.store_ahead(&volume, room).await.ok();
         let _hold = self.hold(&volume).await?;
         let (wanted, spool) = self.fetch_snapshot(&volume, &from, spool, Writers::Gone).await?;
-        let undo = self.containers.take_snapshot(&volume, room, Cause::Restore, None).await;
-        let has_files = self.on_disk(&volume, |volume| Ok(volume.has_folders())).await?;
-        if let Some(error) = undo.as_ref().err().filter(|_| has_files && !from.force) {
-            return Err(Error::Other(format!(
-                "nothing was restored, since the present files can't be kept as a snapshot: {error}. With --force they are lost"
-            )));
-        }
+        let undo = self.keep_present_files(&volume, room, Cause::Restore, from.force).await?;
         self.replace_files(&volume, wanted, spool).await?;
-        Ok(Restored { undo: undo.ok() })
+        Ok(Restored { undo })
     }
 
     /// Adds the pieces that neither the spool nor the volume's files have.

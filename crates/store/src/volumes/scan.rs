@@ -78,6 +78,11 @@ impl Scan {
         self.listing == other.listing && self.stamps.values().zip(other.stamps.values()).all(|(a, b)| a.is_same(b))
     }
 
+    /// The latest time of change of any file or folder, by the clock of their file system.
+    pub(super) fn last_change_ns(&self) -> i64 {
+        self.stamps.values().map(|stamp| stamp.changed_ns).max().unwrap_or_default()
+    }
+
     pub(super) fn insert(&mut self, file: VolumeFile, stamp: Stamp) {
         self.stamps.insert(file.path.clone(), stamp);
         self.listing.files.insert(file.path.clone(), file);
@@ -127,6 +132,11 @@ impl StoredVolume {
         let mut scan = self.walk(last)?;
         self.hash(&mut scan, last, writers, began_ns)?;
         Ok(scan)
+    }
+
+    /// Rises with each change of the files. It reads none of them.
+    pub fn last_change_ns(&self) -> io::Result<i64> {
+        Ok(self.walk(&Scan::default())?.last_change_ns())
     }
 
     pub(super) fn check_scannable(&self) -> io::Result<()> {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use embermesh_core::volume::snapshots::{Cause, Taken};
+use embermesh_core::volume::snapshots::{Cause, Taken, next_to_make_room};
 use embermesh_host::data_dir::{create_folder_durably, is_full, sync_folder_of, write_durably};
 use serde::{Deserialize, Serialize};
 
@@ -48,10 +48,19 @@ pub struct Kept {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Room {
     pub most_bytes: u64,
-    /// What they leave free of the disk, if not the margin.
-    pub spare_bytes: Option<u64>,
+    pub spare: Spare,
     /// The one that does not go for want of room.
     pub pinned: Option<u64>,
+}
+
+/// What snapshots leave free of the disk.
+#[derive(Debug, Clone, Copy, Default)]
+pub enum Spare {
+    #[default]
+    Margin,
+    /// Half of what is free, if that is less than the margin.
+    Half,
+    Bytes(u64),
 }
 
 /// Adds and removes the snapshots of a folder. There may be only one at a time.
@@ -60,6 +69,7 @@ pub struct Snapshots {
     pub packs: Packs,
     oldest_first: Vec<Snapshot>,
     room: Room,
+    spare_bytes: u64,
     volume: StoredVolume,
 }
 
@@ -71,6 +81,11 @@ pub fn is_disk_full(folder: &Path) -> bool {
 impl Room {
     pub fn of_volume(size_mb: u64) -> Self {
         Self { most_bytes: size_mb.saturating_mul(ROOM_FACTOR << 20), ..Self::default() }
+    }
+
+    /// For a snapshot of files that are about to be changed.
+    pub fn before_change(size_mb: u64) -> Self {
+        Self { spare: Spare::Half, ..Self::of_volume(size_mb) }
     }
 }
 
@@ -152,10 +167,23 @@ impl Snapshots {
     /// Fails while a deployment may still need one of them.
     pub fn open(volume: &StoredVolume, room: Room) -> io::Result<Self> {
         volume.check_settled()?;
+        Self::open_for_undo(volume, room, 0)
+    }
+
+    /// They leave `undo_bytes` more of the disk free.
+    pub(super) fn open_for_undo(volume: &StoredVolume, room: Room, undo_bytes: u64) -> io::Result<Self> {
+        let disk = Disk::at(&volume.path).map_err(io::Error::other)?;
+        let margin = MARGIN_BYTES.min(disk.total_bytes / 10);
+        let spare_bytes = match room.spare {
+            Spare::Margin => margin,
+            Spare::Half => margin.min(disk.usable_bytes / 2),
+            Spare::Bytes(bytes) => bytes,
+        };
         Ok(Self {
             packs: Packs::open(&volume.packs_folder(), None)?,
             oldest_first: volume.kept_snapshots()?.oldest_first,
             room,
+            spare_bytes: spare_bytes.saturating_add(undo_bytes),
             volume: volume.clone(),
         })
     }
@@ -191,7 +219,8 @@ impl Snapshots {
             return Ok(same.taken.at_ms);
         }
         let at_ms = self.oldest_first.last().map_or(0, |last| last.taken.at_ms + 1).max(taken.at_ms);
-        let version = self.volume.last_version().or(published);
+        // No version has finished its work on the files that an undo replaces.
+        let version = self.volume.last_version().or(published).filter(|_| taken.cause != Cause::Undo);
         let snapshot = Snapshot { taken: Taken { at_ms, ..taken }, version, bytes: listing.bytes(), listing: blob };
         create_folder_durably(&self.volume.snapshots_folder(), 0o700)?;
         write_durably(&self.volume.snapshot_file(at_ms), &serde_json::to_vec(&snapshot)?)?;
@@ -213,8 +242,8 @@ impl Snapshots {
         self.remove_sparing(&[], listing)?;
         while self.lack(needed)? > 0 {
             let others = self.oldest_first.iter().map(|it| it.taken).filter(|it| Some(it.at_ms) != pinned);
-            let oldest = others.min_by_key(|it| it.cause != Cause::FailedDeployment).map(|it| it.at_ms);
-            self.remove_sparing(&[oldest.ok_or_else(|| self.no_room())?], listing)?;
+            let next = next_to_make_room(&Vec::from_iter(others));
+            self.remove_sparing(&[next.ok_or_else(|| self.no_room())?], listing)?;
         }
         Ok(())
     }
@@ -248,8 +277,7 @@ impl Snapshots {
     /// What has to be freed before so many bytes can be added.
     fn lack(&self, bytes: u64) -> io::Result<u64> {
         let disk = Disk::at(&self.volume.path).map_err(io::Error::other)?;
-        let spare = self.room.spare_bytes.unwrap_or(MARGIN_BYTES.min(disk.total_bytes / 10));
-        let on_disk = (bytes + spare).saturating_sub(disk.usable_bytes);
+        let on_disk = (bytes + self.spare_bytes).saturating_sub(disk.usable_bytes);
         Ok(on_disk.max((bytes + self.packs.bytes()).saturating_sub(self.room.most_bytes)))
     }
 

@@ -15,7 +15,11 @@ pub(super) async fn show(client: &Client, args: &VolumeArgs, output: &mut Output
     let answer = list(client, &find(client, args).await?).await?;
     let SnapshotList { snapshots, bytes, errors } = answer.parse()?;
     let row = |SnapshotView { id, node, cause, version, bytes }: SnapshotView| {
-        let cause = if cause == "daily" { cause } else { format!("before a {cause}") };
+        let cause = match cause.as_str() {
+            "daily" => cause,
+            "undo" => "replaced by an undo".to_owned(),
+            _ => format!("before a {cause}"),
+        };
         vec![id.to_string(), utc(id), cause, version.unwrap_or("-".to_owned()), human_bytes(bytes), node]
     };
     output.answer(&answer.body, || {

@@ -14,11 +14,11 @@ use flate2::write::GzEncoder;
 use hyper::{Method, StatusCode};
 use serde_json::json;
 
-use super::{PATIENCE, begin, confirm, describe_files, find, path_of, pieces, post, service_of, snapshots};
+use super::{PATIENCE, begin, begin_with, confirm, describe_files, find, path_of, pieces, post, service_of, snapshots};
 use crate::cli::volume::{ConfirmedArgs, VolumeArgs};
 use crate::client::Client;
 use crate::commands::{CommandError, Exit};
-use crate::output::{Output, human_bytes};
+use crate::output::{Output, human_bytes, stdio};
 
 pub(super) async fn save(
     client: &Client,
@@ -55,6 +55,7 @@ pub(super) async fn fill(
     client: &Client,
     args: ConfirmedArgs,
     file: &Path,
+    force: bool,
     output: &mut Output<'_>,
 ) -> Result<Exit, CommandError> {
     let failed = |error| CommandError::Usage(format!("cannot read {}: {error}", file.display()));
@@ -74,7 +75,7 @@ pub(super) async fn fill(
     if volume.state != State::Away || volume.copy.is_none() {
         confirm(&warning, args.yes, output)?;
     }
-    let path = begin(client, &path_of(&volume), "fill").await?;
+    let path = begin_with(client, &path_of(&volume), "fill", if force { "?force=true" } else { "" }).await?;
     let mut offset = 0;
     loop {
         let mut part = Vec::new();
@@ -169,7 +170,7 @@ fn open(file: &Path) -> io::Result<Box<dyn Read + Send>> {
         return Err(io::Error::other("it is a folder: pack it with `tar -C FOLDER -cf FILE .`"));
     }
     let plain: Box<dyn Read + Send> =
-        if file == Path::new("-") { Box::new(io::stdin()) } else { Box::new(File::open(file)?) };
+        if file == Path::new("-") { Box::new(stdio::stdin()) } else { Box::new(File::open(file)?) };
     let mut plain = BufReader::new(plain);
     Ok(match plain.fill_buf()? {
         [0x1f, 0x8b, ..] => Box::new(MultiGzDecoder::new(plain)),

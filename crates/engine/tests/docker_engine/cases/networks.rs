@@ -52,7 +52,7 @@ struct SilentSiblings;
 
 #[async_trait::async_trait]
 impl Siblings for SilentSiblings {
-    async fn serve_siblings(&self, _: &str, _listener: Listener) {
+    async fn serve_siblings(&self, _: &str, _: &str, _listener: Listener) {
         std::future::pending().await
     }
 

@@ -6,15 +6,17 @@ use std::time::Duration;
 
 use embermesh_core::volume::snapshots::{Cause, Taken, Undo};
 use embermesh_store::volumes::{Room, Snapshots, StoredVolume, Writers};
+use embermesh_types::annotations::START_TIMEOUT;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
 
 use super::index::VolumeIndex;
+use crate::actions::registry::entity::{Action, Collected as _};
 use crate::containers::Containers;
 
 /// What has been stored by then counts for the next snapshot.
 pub(super) const AHEAD_PATIENCE: Duration = Duration::from_secs(300);
-/// The visitors of a stopped service wait so long at most.
+/// The visitors of a stopped service wait so long at most, unless it has a longer `--start-timeout`.
 pub(super) const STOPPED_PATIENCE: Duration = Duration::from_secs(30);
 
 /// Nobody else adds or removes a snapshot while it lives, and no deployment begins.
@@ -57,17 +59,27 @@ impl Containers {
             })
             .await
         };
-        timeout(AHEAD_PATIENCE, stored).await.map_err(|_| too_slow(AHEAD_PATIENCE))?
+        timeout(AHEAD_PATIENCE, stored).await.map_err(|_| unfinished(AHEAD_PATIENCE))?
     }
 
-    /// Returns its id. The caller has the volume's turn, and no process has the volume. `undo` gets the id, and is begun.
-    pub(crate) async fn take_snapshot(
+    /// Returns its id. The caller has the volume's turn, and no process has the volume.
+    pub(crate) async fn take_snapshot(&self, volume: &StoredVolume, room: Room, cause: Cause) -> io::Result<u64> {
+        let published = self.actions.registry().get(&volume.marker.namespace, &volume.marker.service);
+        self.take_snapshot_for(published.as_ref().and_then(Action::of).map(Arc::as_ref), volume, room, cause, None)
+            .await
+    }
+
+    /// As [`Self::take_snapshot`], before that revision starts. `undo` gets the id, and is begun.
+    pub(super) async fn take_snapshot_for(
         &self,
+        service: Option<&Action>,
         volume: &StoredVolume,
         room: Room,
         cause: Cause,
         undo: Option<Undo>,
     ) -> io::Result<u64> {
+        let given = service.filter(|it| it.annotation(START_TIMEOUT).is_some()).map(Action::start_timeout_ms);
+        let patience = STOPPED_PATIENCE.max(Duration::from_millis(given.unwrap_or(0)));
         let epoch = self.context.epoch().0;
         let stored = async {
             let mut open = self.open_snapshots(volume, room).await?;
@@ -79,7 +91,11 @@ impl Containers {
             .await
         };
         // After the timeout a program may write, so what goes on must keep nothing.
-        let (mut open, scan) = timeout(STOPPED_PATIENCE, stored).await.map_err(|_| too_slow(STOPPED_PATIENCE))??;
+        let (mut open, scan) = timeout(patience, stored).await.map_err(|_| {
+            let why =
+                format!("its service would be down for over {patience:?}, and needs a longer --start-timeout for that");
+            io::Error::new(io::ErrorKind::TimedOut, why)
+        })??;
         let taken = Taken { at_ms: self.context.wall_ms(), cause };
         let version = self.published_version(volume);
         let volume = volume.clone();
@@ -101,6 +117,12 @@ impl Containers {
         let guard = timeout(AHEAD_PATIENCE, lock.lock_owned()).await.map_err(|_| too_slow(AHEAD_PATIENCE))?;
         Ok(SnapshotsLock { id: id.to_owned(), index: self.mounts.index.clone(), _guard: guard })
     }
+}
+
+/// The blocking work goes on after a timeout.
+pub(super) fn unfinished(patience: Duration) -> io::Error {
+    let why = format!("it takes longer than {patience:?}, and goes on in the background: try again later");
+    io::Error::new(io::ErrorKind::TimedOut, why)
 }
 
 pub(super) fn too_slow(patience: Duration) -> io::Error {

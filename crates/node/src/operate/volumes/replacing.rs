@@ -41,6 +41,7 @@ impl Operations {
         self: &Arc<Self>,
         key: &VolumeKey,
         of_pieces: bool,
+        force: bool,
     ) -> Result<Transfer, OperatorError> {
         let survey = self.survey(&key.namespace).await;
         let is_its = |service: &Action| {
@@ -52,8 +53,8 @@ impl Operations {
         let Some(service) = is_lost.then(|| self.actions.registry().all::<Action>(is_its).pop()).flatten() else {
             // A node of 0.5 knows only this way.
             let of_tar = Step::Write(TarPart::default());
-            let step =
-                if of_pieces { Step::BeginFill(BeginFill { of_pieces, lost_by: String::new() }) } else { of_tar };
+            let begin = BeginFill { of_pieces, force, lost_by: String::new() };
+            let step = if of_pieces || force { Step::BeginFill(begin) } else { of_tar };
             return self.begin_transfer_at(present(found?)?.term().node, key, step).await;
         };
         if let Some(silent) = survey.silent.first() {
@@ -67,7 +68,12 @@ impl Operations {
             Some(primary) => primary,
             None => self.node_for_volume(&service, &with_folder).ok_or_else(|| self.no_node_for_volume(&service))?,
         };
-        self.begin_transfer_at(node, key, Step::BeginFill(BeginFill { of_pieces, lost_by: service.name.clone() })).await
+        self.begin_transfer_at(
+            node,
+            key,
+            Step::BeginFill(BeginFill { of_pieces, force, lost_by: service.name.clone() }),
+        )
+        .await
     }
 
     async fn snapshots_in(&self, survey: &Survey, key: &VolumeKey) -> Result<SnapshotList, OperatorError> {

@@ -19,13 +19,24 @@ impl Folder {
     }
 
     fn begin_undo(&self, snapshot: u64) -> Undo {
-        let undo = Undo { snapshot, tried: "2@n1".to_owned(), published: None, epoch: 1, has_passed: false };
+        let undo = Undo { snapshot, tried: "2@n1".to_owned(), published: None, epoch: 1, is_exposed: false };
         self.volume.begin_undo(&undo).unwrap();
         undo
     }
 
     fn go_back(&self, snapshot: u64) -> io::Result<()> {
-        self.volume.undo(&self.begin_undo(snapshot), 1).unwrap()
+        self.begin_undo(snapshot);
+        match self.settle(0) {
+            UndoOutcome::Undone(_) => Ok(()),
+            UndoOutcome::Failed(error) => Err(error),
+            UndoOutcome::Kept => panic!("the changes stay"),
+        }
+    }
+
+    /// The replaced files get that much room.
+    fn settle(&self, most_bytes: u64) -> UndoOutcome {
+        let undo = self.volume.pending_undo().unwrap().unwrap();
+        self.volume.undo(&undo, Room { most_bytes, ..Room::default() }, 1, 1).unwrap()
     }
 
     fn ids(&self) -> Vec<u64> {
@@ -56,6 +67,41 @@ fn an_undo_brings_back_a_folder_that_is_lost() {
 }
 
 #[test]
+fn an_undo_keeps_the_files_that_it_replaces() {
+    let folder = Folder::after("echo old > db");
+    folder.begin_undo(folder.snapshot(ROOM).unwrap());
+    folder.run("echo new > db");
+    let UndoOutcome::Undone(Ok(Some(replaced))) = folder.settle(ROOM) else { panic!("no snapshot has them") };
+    assert_eq!(folder.run("cat db"), b"old\n");
+    folder.go_back(replaced).unwrap();
+    assert_eq!(folder.run("cat db"), b"new\n");
+}
+
+#[test]
+fn an_exposed_trial_keeps_its_changes_if_it_has_written_or_deleted_since() {
+    for change in ["echo done >> jobs/1", "rm jobs/1"] {
+        let folder = Folder::after("mkdir jobs; touch jobs/1");
+        folder.begin_undo(folder.snapshot(ROOM).unwrap());
+        folder.volume.expose_trial().unwrap();
+        folder.run(change);
+        let changed = folder.as_tar();
+        assert!(matches!(folder.settle(ROOM), UndoOutcome::Kept), "{change}");
+        assert_eq!((folder.as_tar(), folder.volume.pending_undo().unwrap()), (changed, None));
+    }
+}
+
+#[test]
+fn a_migration_is_undone_if_the_trial_has_written_nothing_since_it_was_exposed() {
+    let folder = Folder::after("echo old > db");
+    folder.begin_undo(folder.snapshot(ROOM).unwrap());
+    // The clock of the file system is coarse.
+    folder.run("echo migrated > db; until [ ../tick -nt db ]; do touch ../tick; done");
+    folder.volume.expose_trial().unwrap();
+    assert!(matches!(folder.settle(ROOM), UndoOutcome::Undone(Ok(Some(_)))));
+    assert_eq!(folder.run("cat db"), b"old\n");
+}
+
+#[test]
 fn a_damaged_snapshot_changes_no_file() {
     let folder = Folder::after("head -c 100000 /dev/urandom > db; echo old > other");
     let snapshot = folder.snapshot(ROOM).unwrap();
@@ -72,7 +118,7 @@ fn a_damaged_snapshot_changes_no_file() {
 fn files_that_may_yet_be_undone_reach_no_copy_and_no_snapshot() {
     let folder = Folder::after("echo old > db");
     folder.begin_undo(folder.snapshot(ROOM).unwrap());
-    folder.volume.note_trial_passed().unwrap();
+    folder.volume.expose_trial().unwrap();
     let errors = [
         folder.volume.scan(&Scan::default(), Writers::Running).err(),
         Snapshots::open(&folder.volume, Room::default()).err(),
@@ -112,8 +158,8 @@ fn no_snapshot_goes_if_the_disk_or_the_pinned_one_would_leave_no_room_anyway() {
     }
     folder.run("head -c 60000 /dev/urandom > db");
     let rooms = [
-        Room { most_bytes: ROOM, spare_bytes: Some(1 << 60), pinned: None },
-        Room { most_bytes: 150_000, spare_bytes: None, pinned: Some(2) },
+        Room { most_bytes: ROOM, spare: Spare::Bytes(1 << 60), pinned: None },
+        Room { most_bytes: 150_000, spare: Spare::Margin, pinned: Some(2) },
     ];
     for room in rooms {
         assert_eq!(folder.snapshot_in(room).unwrap_err().kind(), io::ErrorKind::StorageFull);

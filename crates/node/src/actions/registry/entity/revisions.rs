@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use embermesh_types::action::KeyValue;
-use embermesh_types::annotations::DEPLOYED_FROM;
+use embermesh_types::annotations::{DEPLOYED_FROM, EXPAND_VOLUME, SECRET_ENV};
 use embermesh_types::deploy_api::RevisionView;
 use serde_json::json;
 
@@ -46,6 +46,19 @@ impl Action {
             }));
         }
         changes
+    }
+
+    /// Whether its containers are known to run the same program, with the same variables. Limits and host names don't count.
+    pub(crate) fn runs_like(&self, other: &Self) -> bool {
+        let [own, others] = [self, other].map(|action| {
+            let code = (action.code().map(|code| &code.hash), action.program().map(|program| &program.bundle));
+            let mut settings = action.settings();
+            settings.retain(|name, _| ["kind", "image", "image id", "run"].contains(&name.as_str()));
+            let mut annotations = by_key(&action.annotations);
+            annotations.retain(|key, _| [SECRET_ENV, EXPAND_VOLUME].contains(key));
+            (code, settings, by_key(&action.parameters), annotations)
+        });
+        own == others && !self.follows_tag()
     }
 
     fn settings(&self) -> BTreeMap<String, String> {
