@@ -185,6 +185,12 @@ impl Containers {
     pub(crate) fn trial_lapsed(&self, trial: &ActionId, lapse: TrialLapse) {
         self.trials.answer(trial, Err(lapse.to_string()));
     }
+
+    /// Whether a new revision of the service is on trial here, or waits for its publication.
+    pub(crate) fn is_deploying(&self, service: &ActionId) -> bool {
+        let is_its = |entry: &Action| entry.namespace == service.namespace() && entry.name == service.name();
+        self.trials.lock().values().any(|trial| trial.one_off.is_none() && is_its(&trial.entry))
+    }
 }
 
 impl Trials {
