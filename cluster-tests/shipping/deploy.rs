@@ -176,7 +176,7 @@ fn a_watched_folder_is_deployed_after_each_save_also_after_a_broken_one() {
     user.saves("log", "");
     let _watch = Background::start(&mut user.shell("cd f; exec embermesh deploy . --watch > ../log 2>&1"));
     let says = |words: &str| until(words, || std::fs::read_to_string(user.home.join("log")).unwrap().contains(words));
-    says("warning: `.env` is packed");
+    says("left out what may hold secrets: .env;");
     says("created");
     user.saves("f/__main__.py", "def main(:");
     says("SyntaxError");

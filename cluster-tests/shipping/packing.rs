@@ -59,7 +59,7 @@ fn files_can_be_excluded_and_listed_and_what_git_ignores_or_a_link_hides_is_name
     user.types(0, "mkdir .git hub/v1 && ln -s ../blob hub/v1/weights && ln -s .. hub/v1/up && ln -s ../hub/v1 f/model");
     expect_words(
         &user.types(0, "embermesh deploy f --list"),
-        &["left out .cache", "they are packed: dump.sql, lib/key;", "left out: model; --follow-links"],
+        &["left out .cache", "left out what git ignores: dump.sql, lib/key\n", "left out: model; --follow-links"],
     );
     user.saves("f/.embermeshignore", "\u{feff}lib/\r\n*.sql\r\n!.cache\r\n");
     assert_eq!(
@@ -90,7 +90,7 @@ fn after_any_number_of_watched_saves_a_rollback_goes_to_the_version_before_them(
 }
 
 #[test]
-fn nothing_private_is_packed_unsaid() {
+fn nothing_private_is_packed_unasked() {
     let mesh = Mesh::of(1);
     let user = User::of(&mesh);
     for name in
@@ -102,14 +102,33 @@ fn nothing_private_is_packed_unsaid() {
     user.saves("f/notes", "-----BEGIN OPENSSH PRIVATE KEY-----");
     user.saves("f/.dockerignore", "dump");
     user.types(0, "ln -s ../.config/embermesh/contexts.toml f/link");
-    assert_eq!(listed(&user, "--follow-links"), ".aws/config .dockerignore dump/a notes virtualenv/pyvenv.cfg ");
+    assert_eq!(listed(&user, "--follow-links"), ".dockerignore virtualenv/pyvenv.cfg ");
     expect_words(
         &user.types(0, "embermesh deploy f --list"),
-        &["`notes`, `.aws/config` are packed", ".dockerignore ignores these, but they are packed: dump;"],
+        &["may hold secrets: .aws, notes;", "left out what .dockerignore ignores: dump"],
     );
+    let asked = "--exclude '!notes' --exclude '!dump'";
+    assert_eq!(listed(&user, asked), ".dockerignore dump/a notes virtualenv/pyvenv.cfg ");
     expect_words(&user.types(2, "embermesh deploy . --list"), &["home folder"]);
     let said = user.types(0, "embermesh deploy . --list --allow-home --exclude '!contexts.toml'");
     expect_words(&said, &["contexts.toml (keys of a mesh)"]);
+}
+
+#[test]
+#[ignore = "needs Node.js with npm"]
+fn no_way_of_packing_a_folder_ships_its_private_files() {
+    let mesh = Mesh::of(1);
+    let user = User::of(&mesh);
+    user.saves(".config/git/ignore", "*.sql");
+    user.saves("f/.gitignore", "dist");
+    user.saves("f/package.json", r#"{"scripts": {"prepare": "mkdir -p dist; cp .env dist/.env; touch dist/built"}}"#);
+    user.saves("f/index.js", "exports.main = () => ['.', 'dist'].flatMap(it => require('fs').readdirSync(it));");
+    user.types(0, "cd f; mkdir dist; touch .env dump.sql dist/built");
+    for line in ["action create f f", "action update f f", "deploy f", "deploy f --install"] {
+        expect_words(&user.types(0, &format!("npm_config_offline=true embermesh {line}")), &["dump.sql", ".env"]);
+        let files = mesh[1].run("f", &json!({})).result.to_string();
+        assert!(files.contains("built") && !files.contains(".env") && !files.contains(".sql"), "{line}: {files}");
+    }
 }
 
 #[test]

@@ -14,8 +14,8 @@ FILE is source code, an executable, or builtin:NAME for an action that ships wit
 The default kind depends on FILE: .py is python:default; .js, .mjs and .cjs are nodejs:default; an
 ELF executable is native:default. An ActionLoop executable needs --kind actionloop:default.
 FILE may also be a folder, a zip or a tar.gz with main.py or __main__.py (Python), or with
-package.json or index.js (Node.js). A folder is packed without .git, caches, and what its
-.embermeshignore names.
+package.json or index.js (Node.js). A folder is packed without .git, caches, secrets, what its
+.embermeshignore names, and what git ignores unless it was built or installed.
 With --image, the image runs the action. FILE is then optional, and is passed to it as code.
 
 Examples:

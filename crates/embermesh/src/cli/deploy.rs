@@ -78,7 +78,8 @@ pub(crate) struct DeployArgs {
 #[derive(Debug, Clone, Default, PartialEq, Args)]
 #[group(requires = "file")]
 pub(crate) struct PackArgs {
-    /// Leave out of the folder what this matches, like a line of its .embermeshignore. May be repeated
+    /// Leave out of the folder what this matches, like a line of its .embermeshignore. `!PATTERN` packs a secret, or
+    /// what git ignores. May be repeated
     #[arg(long, value_name = "PATTERN")]
     pub(crate) exclude: Vec<String>,
 
@@ -89,6 +90,10 @@ pub(crate) struct PackArgs {
     /// Pack the folder even if it is your home folder
     #[arg(long)]
     pub(crate) allow_home: bool,
+
+    /// The service's commands. What they name is packed although git ignores it.
+    #[arg(skip)]
+    pub(crate) commands: Vec<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Args)]

@@ -93,7 +93,10 @@ async fn update(client: &Client, args: &UpdateArgs, output: &mut Output<'_>) -> 
     let before = before.parse::<Before>()?.exec;
     change.metadata.base_on(&present);
     if let Some(file) = &args.file {
-        let source = Source::read(file, &args.pack.without(&settings.env_file, file), output).await?;
+        let mut pack = args.pack.without(&settings.env_file, file);
+        pack.commands
+            .extend(["run", "release"].iter().filter_map(|key| before["service"][key].as_str().map(str::to_owned)));
+        let source = Source::read(file, &pack, output).await?;
         change.upload_code(&before, source, settings, (client, &args.name), output).await?;
         change.set_installer(None, present.has_modules(), output);
     } else if changes_exec && before["service"].is_object() && settings.kind.is_none() {

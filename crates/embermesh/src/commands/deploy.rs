@@ -36,7 +36,7 @@ use super::source::Source;
 use super::{CommandError, Exit, bundle, code, progress, referrers};
 use crate::cli::action::RollbackArgs;
 use crate::cli::app_file::APP_FILE;
-use crate::cli::deploy::DeployArgs;
+use crate::cli::deploy::{DeployArgs, PackArgs};
 use crate::cli::values::ActionName;
 use crate::client::{Answer, Client, encoded};
 use crate::output::{Output, table, utc, visible};
@@ -58,6 +58,8 @@ struct Deployment<'a> {
     platform: Option<Platform>,
     /// The command, if it comes from there.
     of_procfile: Option<String>,
+    /// The options, and what the service's commands have added to them.
+    packed_with: PackArgs,
     /// The revision that this `--watch` has made last. The next takes its place in the history.
     own_revision: Option<String>,
 }
@@ -95,6 +97,7 @@ async fn deploy_and_watch(client: &Client, args: &DeployArgs, output: &mut Outpu
         settings,
         platform: None,
         of_procfile: None,
+        packed_with: args.pack.clone(),
         own_revision: None,
     };
     if args.list {
@@ -116,6 +119,7 @@ async fn deploy_and_watch(client: &Client, args: &DeployArgs, output: &mut Outpu
             Ok(_) => {}
         }
         output.remark(&format!("watching `{}`; Ctrl-C ends that", args.file));
+        saves.follow(&deployment.packed_with);
         saves.next().await;
         if app_file() != in_effect {
             output.remark(&format!("warning: {APP_FILE} has changed: restart this command to apply the change"));

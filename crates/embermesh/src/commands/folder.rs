@@ -3,11 +3,14 @@
 
 mod entry;
 mod git;
+mod ignores;
 mod layers;
 mod listing;
+mod needs;
 mod patterns;
 mod private;
 mod remarks;
+mod secrets;
 #[cfg(test)]
 mod tests;
 
@@ -21,13 +24,14 @@ use tokio::sync::oneshot;
 use zip::ZipWriter;
 
 pub(super) use self::entry::{Entry, Form};
-pub(super) use self::git::ignored_by_git;
+pub(super) use self::git::Repository;
 use self::layers::Layers;
 pub(super) use self::listing::Listing;
 use self::listing::Root;
+pub(super) use self::needs::{ENTRY_FILES, used_environments};
 pub(super) use self::patterns::Patterns;
 pub(super) use self::private::holds_home;
-pub(super) use self::private::is_environment;
+use self::private::is_environment;
 use super::CommandError;
 use super::bundle::Bundle;
 use super::cache::Slot;

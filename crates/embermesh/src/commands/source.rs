@@ -30,10 +30,10 @@ impl<'a> Source<'a> {
     pub(super) async fn read(file: &'a str, args: &PackArgs, output: &mut Output<'_>) -> Result<Self, CommandError> {
         if is_folder(file) {
             let listing = listing_of(file, args)?;
-            listing.remarks(file).iter().for_each(|remark| output.remark(remark));
+            listing.remarks(file, false).iter().for_each(|remark| output.remark(remark));
             return Self::of_listing(file, listing).await;
         }
-        if *args != PackArgs::default() {
+        if args.allow_home || args.follow_links || !args.exclude.is_empty() {
             return Err(CommandError::Usage(format!(
                 "--allow-home, --exclude and --follow-links need a folder, and `{file}` is none"
             )));
@@ -96,7 +96,7 @@ pub(super) fn listing_of(folder: &str, args: &PackArgs) -> Result<Listing, Comma
     if listing.entries.is_empty() && listing.folder().join(APP_FILE).exists() {
         listing.add_empty_folder();
     } else if listing.files().next().is_none() {
-        let remarks = listing.remarks(folder).join("\n");
+        let remarks = listing.remarks(folder, false).join("\n");
         return Err(CommandError::Input(format!("the folder `{folder}` is empty: an action needs code\n{remarks}")));
     }
     Ok(listing)

@@ -30,6 +30,7 @@ use tokio::time::timeout;
 use self::inputs::Inputs;
 use self::local::LocalPackage;
 pub(super) use self::platform::Platform;
+use crate::cli::deploy::DeployArgs;
 use crate::commands::CommandError;
 use crate::commands::cache::Slot;
 use crate::commands::folder::{Listing, NODE_MODULES, Patterns};
@@ -131,12 +132,13 @@ impl Installer {
     }
 
     /// Adds the modules to the folder's own entries, and tells the user what is packed.
-    pub(super) fn join(self, folder: &str, own: &mut Listing, mut modules: Listing, output: &mut Output<'_>) {
+    pub(super) fn join(self, args: &DeployArgs, own: &mut Listing, mut modules: Listing, output: &mut Output<'_>) {
         own.entries.retain(|entry| !Path::new(&*entry.name).starts_with(NODE_MODULES));
         if modules.entries.iter().any(|entry| entry.name.starts_with("virtualenv/lib/python")) {
             own.entries.retain(|entry| !Path::new(&*entry.name).starts_with(virtualenv::FOLDER));
         }
-        own.remarks(folder).iter().for_each(|remark| output.remark(remark));
+        own.leave_out_secrets_of(&mut modules);
+        own.remarks(&args.file, args.list).iter().for_each(|remark| output.remark(remark));
         match self {
             Self::Pip => python::settle_clashes(own, &mut modules, output),
             Self::Npm => npm::settle_clashes(own, &mut modules),

@@ -9,10 +9,8 @@ use super::origin::Origin;
 use crate::cli::deploy::DeployArgs;
 use crate::commands::CommandError;
 use crate::commands::action::Before;
-use crate::commands::folder::{unreadable, unusable};
+use crate::commands::folder::{ENTRY_FILES, unreadable, unusable};
 use crate::output::{Output, visible};
-
-const ENTRY_FILES: [&str; 6] = ["__main__.py", "main__.py", "main.py", "index.js", "index.mjs", "index.cjs"];
 
 pub(super) fn command(
     args: &DeployArgs,

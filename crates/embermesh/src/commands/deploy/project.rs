@@ -1,21 +1,17 @@
 //! Gathers the files of a deployment: the folder's own, and its modules.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde_json::{Value, json};
 
 use super::install::{Installer, Platform, Terms};
 use super::{Deployment, procfile};
-use crate::cli::deploy::DeployArgs;
+use crate::cli::deploy::{DeployArgs, PackArgs};
 use crate::commands::action::Before;
-use crate::commands::folder::{Form, Listing, is_environment, unusable};
+use crate::commands::folder::{Form, Listing, unusable, used_environments};
 use crate::commands::source::{Source, is_folder, listing_of};
 use crate::commands::{CommandError, Exit};
 use crate::output::{Output, human_bytes, table};
-
-/// A larger file is no start script.
-const MOST_SCRIPT_BYTES: u64 = 64 << 10;
 
 impl<'a> Deployment<'a> {
     /// Also returns who has installed its modules.
@@ -74,13 +70,17 @@ impl<'a> Deployment<'a> {
                  Node.js, and `{file}` is none"
             )));
         }
-        let mut pack = pack.clone();
+        let release =
+            self.args.service.release.clone().unwrap_or(before.exec["service"]["release"].as_str().map(str::to_owned));
+        let mut pack =
+            PackArgs { commands: command.map(str::to_owned).into_iter().chain(release).collect(), ..pack.clone() };
         if !asked.unwrap_or(before.has_modules) {
             pack.exclude.splice(..0, used_environments(folder, command.unwrap_or_default()));
         }
+        self.packed_with.clone_from(&pack);
         let mut listing = listing_of(file, &pack)?;
         let Some(installer) = found.filter(|_| asked.unwrap_or(before.has_modules && settings.image.is_none())) else {
-            listing.remarks(file).iter().for_each(|remark| output.remark(remark));
+            listing.remarks(file, self.args.list).iter().for_each(|remark| output.remark(remark));
             if asked.is_none() && found.is_some_and(|installer| installer.is_missed(folder, &listing)) {
                 output.remark("note: the folder names dependencies, but holds no modules: --install adds them");
             }
@@ -98,21 +98,7 @@ impl<'a> Deployment<'a> {
         if listing.entries.iter().any(|entry| entry.has_changed()) {
             listing = Listing::of(folder, &pack).map_err(unusable)?;
         }
-        installer.join(file, &mut listing, modules, output);
+        installer.join(self.args, &mut listing, modules, output);
         Ok((listing, Some(installer)))
     }
-}
-
-/// The patterns that ask for each Python environment into which the command, or a shell script that it names, has a path.
-fn used_environments(folder: &Path, command: &str) -> Vec<String> {
-    let files = command.split([' ', ';', '&', '"', '\'']).map(|word| folder.join(word));
-    let is_small = |file: &PathBuf| file.metadata().is_ok_and(|it| it.is_file() && it.len() <= MOST_SCRIPT_BYTES);
-    let scripts = files.filter(is_small).filter_map(|file| {
-        let text = fs::read_to_string(&file).ok()?;
-        (text.starts_with("#!") || file.extension().is_some_and(|it| it == "sh")).then_some(text)
-    });
-    let command = scripts.fold(command.to_owned(), |all, script| all + "\n" + &script);
-    let names = command.split(|c: char| !c.is_alphanumeric() && !"._-".contains(c));
-    let is_used = |name: &&str| command.contains(&format!("{name}/")) && is_environment(&folder.join(name));
-    names.filter(is_used).map(|name| format!("!/{name}")).collect()
 }

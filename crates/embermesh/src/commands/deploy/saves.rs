@@ -9,31 +9,38 @@ use std::time::{Duration, Instant};
 use crate::cli::app_file::APP_FILE;
 use crate::cli::deploy::PackArgs;
 use crate::commands::CommandError;
-use crate::commands::folder::{Entry, Form, Listing, Patterns, ignored_by_git};
+use crate::commands::folder::{Entry, Form, Listing, Patterns};
 
 const LEAST_PAUSE: Duration = Duration::from_millis(150);
 /// What programs write while they run. It is packed with the next save, but is none itself.
 const BY_PRODUCTS: &str = "*.log *.log.[0-9]* nohup.out *.pid *.tmp *.bak *.orig *.pyc *.tsbuildinfo .eslintcache \
     *.db *.sqlite *.sqlite3 *.*-journal *.*-wal *.*-shm .coverage /coverage/ htmlcov/ .nyc_output/ .hypothesis/ \
     .idea/ .vscode/ .history/ .ipynb_checkpoints/ *.egg-info/ 4913";
-/// Of what git ignores, these count: they are settings, or were built from saved work.
-const BUILT: &str = "dist/ build/ node_modules/ .env *.py *.js *.mjs *.cjs *.css *.html *.wasm";
 
 pub(super) struct Saves<'a> {
     path: &'a Path,
-    args: &'a PackArgs,
+    args: PackArgs,
     /// The files into which this command prints.
     own_output: HashSet<PathBuf>,
     deployed: Option<u64>,
 }
 
 impl<'a> Saves<'a> {
-    pub(super) fn of(path: &'a Path, args: &'a PackArgs) -> Result<Self, CommandError> {
+    pub(super) fn of(path: &'a Path, args: &PackArgs) -> Result<Self, CommandError> {
         path.metadata()
             .map_err(|error| CommandError::Input(format!("`{}` can't be watched: {error}", path.display())))?;
         let own_output = ["/dev/stdout", "/dev/stderr"].iter().flat_map(fs::canonicalize).collect();
-        let saves = Self { path, args, own_output, deployed: None };
+        let saves = Self { path, args: args.clone(), own_output, deployed: None };
         Ok(Self { deployed: saves.fingerprint(), ..saves })
+    }
+
+    /// Watches what the last deployment has packed. A save since it began is not forgotten.
+    pub(super) fn follow(&mut self, args: &PackArgs) {
+        if *args != self.args {
+            let is_deployed = self.fingerprint() == self.deployed;
+            self.args.clone_from(args);
+            self.deployed = self.fingerprint().filter(|_| is_deployed);
+        }
     }
 
     /// Waits until the files have changed, and then stayed the same for one pause.
@@ -58,18 +65,15 @@ impl<'a> Saves<'a> {
                 BuildHasherDefault::<DefaultHasher>::new().hash_one(Form::of_file(&self.path.metadata().ok()?)),
             );
         }
-        let listing = Listing::of(self.path, self.args).ok()?;
-        let [by_products, built] = [BY_PRODUCTS, BUILT].map(|patterns| Patterns::default().and(patterns.split(' ')));
-        let work = ignored_by_git(&listing).filter(|(entry, ignored)| match entry.form {
+        let listing = Listing::with_secrets(self.path, &self.args).ok()?;
+        let by_products = Patterns::default().and(BY_PRODUCTS.split(' '));
+        let work = listing.entries.iter().filter(|entry| match entry.form {
             Form::Folder => false,
             _ if entry.is_module() => true,
             _ if self.own_output.contains(&entry.path()) => false,
-            _ if listing.excluded.ask_for(&entry.name) => true,
-            _ if by_products.cover(&entry.name, false) => false,
-            Form::File { executable: true, .. } => true,
-            _ => ignored.is_none() || built.cover(&entry.name, false),
+            _ => listing.excluded.ask_for(&entry.name) || !by_products.cover(&entry.name, false),
         });
-        let packed = Entry::fingerprint(work.map(|(entry, _)| entry));
+        let packed = Entry::fingerprint(work);
         Some(BuildHasherDefault::<DefaultHasher>::new().hash_one((packed, fs::read(self.path.join(APP_FILE)).ok())))
     }
 }

@@ -1,10 +1,12 @@
 //! Walks a folder, and decides what of it is packed.
 
+use std::collections::HashSet;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
-use super::{Entry, Form, Patterns, private, unreadable};
+use super::ignores::{Ignores, Scope};
+use super::{Entry, Form, Patterns, private, secrets, unreadable};
 use crate::cli::deploy::PackArgs;
 use crate::commands::cache::Slot;
 
@@ -16,9 +18,17 @@ pub(in crate::commands) struct Listing {
     pub(in crate::commands) entries: Vec<Entry>,
     pub(in crate::commands) excluded: Patterns,
     pub(super) left_out: Vec<String>,
+    /// What is left out because it is ignored, each with the tool or the file that ignores it.
+    pub(super) ignored: Vec<(String, &'static str)>,
+    /// What is left out because it may hold secrets.
+    pub(super) secrets: Vec<String>,
+    /// The secrets that the user has asked for.
+    pub(super) packed_secrets: Vec<String>,
     /// The links that are left out although they lead to something.
     pub(super) outward: Vec<String>,
     follows_links: bool,
+    /// Only a folder that is packed has them.
+    ignores: Option<Ignores>,
     /// The real paths and the names of the root, and of the linked folders that the walk is in.
     trees: Vec<(PathBuf, PathBuf)>,
 }
@@ -41,7 +51,20 @@ enum Owner {
 
 impl Listing {
     pub(in crate::commands) fn of(folder: &Path, args: &PackArgs) -> io::Result<Self> {
-        Self::walk(folder, Owner::User, Patterns::of_folder(folder, &args.exclude)?, args.follow_links)
+        let mut listing = Self::with_secrets(folder, args)?;
+        listing.leave_out_secrets();
+        listing.leave_out_loose_links();
+        Ok(listing)
+    }
+
+    /// Quicker, since it searches no file for keys. It is not to be packed.
+    pub(in crate::commands) fn with_secrets(folder: &Path, args: &PackArgs) -> io::Result<Self> {
+        let mut listing =
+            Self::empty(folder, Owner::User, Patterns::of_folder(folder, &args.exclude)?, args.follow_links)?;
+        let (ignores, scope) = Ignores::of(listing.folder(), &args.commands)?;
+        listing.ignores = Some(ignores);
+        listing.add_contents(Path::new(""), scope)?;
+        Ok(listing)
     }
 
     /// All that a tool would find there. A link to a folder elsewhere stays a link, unless it is followed.
@@ -76,49 +99,94 @@ impl Listing {
     }
 
     fn walk(folder: &Path, owner: Owner, excluded: Patterns, follows_links: bool) -> io::Result<Self> {
-        let path = folder.canonicalize().map_err(unreadable(folder))?;
-        let (trees, root) = (vec![(path.clone(), PathBuf::new())], Arc::new(Root { path, owner }));
-        let (entries, left_out, outward) = Default::default();
-        let mut listing = Self { root, entries, excluded, left_out, outward, follows_links, trees };
-        listing.add_contents(Path::new(""))?;
+        let mut listing = Self::empty(folder, owner, excluded, follows_links)?;
+        listing.add_contents(Path::new(""), Scope::Whole)?;
         Ok(listing)
     }
 
-    fn add_contents(&mut self, folder: &Path) -> io::Result<()> {
+    fn empty(folder: &Path, owner: Owner, excluded: Patterns, follows_links: bool) -> io::Result<Self> {
+        let path = folder.canonicalize().map_err(unreadable(folder))?;
+        Ok(Self {
+            trees: vec![(path.clone(), PathBuf::new())],
+            root: Arc::new(Root { path, owner }),
+            entries: Vec::new(),
+            excluded,
+            left_out: Vec::new(),
+            ignored: Vec::new(),
+            secrets: Vec::new(),
+            packed_secrets: Vec::new(),
+            outward: Vec::new(),
+            follows_links,
+            ignores: None,
+        })
+    }
+
+    fn add_contents(&mut self, folder: &Path, scope: Scope) -> io::Result<()> {
         let path = self.root.path.join(folder);
         let names = fs::read_dir(&path).and_then(|entries| entries.map(|entry| Ok(entry?.file_name())).collect());
         let mut names: Vec<_> = match (names, &self.root.owner) {
             (Err(error), Owner::Project) if error.kind() == io::ErrorKind::PermissionDenied => Vec::new(),
+            (Err(_), _) if matches!(scope, Scope::Ignored(_)) => Vec::new(),
             (names, _) => names.map_err(unreadable(&path))?,
         };
         names.sort();
-        names.into_iter().try_for_each(|name| self.add(&folder.join(name)))
+        names.into_iter().try_for_each(|name| self.add(&folder.join(name), scope))
     }
 
-    fn add(&mut self, name: &Path) -> io::Result<()> {
+    fn add(&mut self, name: &Path, outer: Scope) -> io::Result<()> {
         let path = self.root.path.join(name);
         let about = match path.symlink_metadata() {
             // An editor's temporary file may be gone already.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            Err(_) if matches!(outer, Scope::Ignored(_)) => return Ok(()),
             about => about.map_err(unreadable(&path))?,
         };
         let is_folder = about.is_dir() || about.is_symlink() && path.is_dir();
-        match self.excluded.verdict(&name.to_string_lossy(), is_folder) {
-            Some(true) => self.leave_out(name, ""),
-            None if is_folder && self.root.is_users() && private::is_environment(&path) => {
-                self.leave_out(name, " (a Python environment)")
-            }
-            _ if about.is_symlink() => self.add_link(name, &path),
-            _ => self.add_real(name, &about),
+        let text = name.to_string_lossy();
+        let verdict = self.excluded.verdict(&text, is_folder);
+        if verdict == Some(true) {
+            return self.leave_out(name, "");
+        }
+        if verdict.is_none() && is_folder && self.root.is_users() && private::is_environment(&path) {
+            return self.leave_out(name, " (a Python environment)");
+        }
+        let scope = match &mut self.ignores {
+            Some(ignores) => ignores.scope_of(&text, is_folder, verdict.is_some(), outer)?,
+            None => outer,
+        };
+        match scope {
+            Scope::Ignored(tool) => self.add_ignored(name, &about, tool),
+            _ if about.is_symlink() => self.add_link(name, &path, scope),
+            _ => self.add_real(name, &about, scope),
         }
     }
 
-    fn add_real(&mut self, name: &Path, about: &fs::Metadata) -> io::Result<()> {
+    /// Of a folder, it adds what is tracked, needed or asked for.
+    fn add_ignored(&mut self, name: &Path, about: &fs::Metadata, tool: &'static str) -> io::Result<()> {
+        let may_have_exceptions = |folder: &str| {
+            self.excluded.have_exceptions() || self.ignores.as_ref().is_some_and(|it| it.may_spare_part_of(folder))
+        };
+        if about.is_dir() && name.to_str().is_some_and(may_have_exceptions) {
+            let [entries, left_out, ignored] = [self.entries.len(), self.left_out.len(), self.ignored.len()];
+            self.add_real(name, about, Scope::Ignored(tool))?;
+            if self.entries.len() > entries + 1 {
+                return Ok(());
+            }
+            // The folder's name says it all.
+            self.entries.truncate(entries);
+            self.left_out.truncate(left_out);
+            self.ignored.truncate(ignored);
+        }
+        self.ignored.push((name.display().to_string(), tool));
+        Ok(())
+    }
+
+    fn add_real(&mut self, name: &Path, about: &fs::Metadata, scope: Scope) -> io::Result<()> {
         if self.root.is_users() && private::has_mesh_keys(&self.root.path.join(name), about) {
             self.leave_out(name, " (keys of a mesh)")
         } else if about.is_dir() {
             self.push(name, Form::Folder, 0)?;
-            self.add_contents(name)
+            self.add_contents(name, scope)
         } else if about.is_file() {
             self.push(name, Form::of_file(about), about.len())
         } else {
@@ -126,7 +194,7 @@ impl Listing {
         }
     }
 
-    fn add_link(&mut self, name: &Path, path: &Path) -> io::Result<()> {
+    fn add_link(&mut self, name: &Path, path: &Path, scope: Scope) -> io::Result<()> {
         let written = path.read_link().map_err(unreadable(path))?;
         let is_kept = match self.root.owner {
             Owner::User | Owner::Project => false,
@@ -144,9 +212,12 @@ impl Listing {
             self.push(name, Form::Link { target: to_root.join(target).into() }, 0)
         } else if self.trees.iter().any(|(tree, _)| tree.starts_with(&real)) {
             self.leave_out(name, " (a link to a folder above it)")
+        } else if self.follows_links && self.hides_login(name, &real) {
+            self.secrets.push(name.display().to_string());
+            Ok(())
         } else if self.follows_links || is_for_tool && !real.is_dir() {
             self.trees.push((real, name.to_owned()));
-            self.add_real(name, &path.metadata().map_err(unreadable(path))?)?;
+            self.add_real(name, &path.metadata().map_err(unreadable(path))?, scope)?;
             self.trees.pop();
             Ok(())
         } else if is_for_tool {
@@ -154,6 +225,27 @@ impl Listing {
         } else {
             self.outward.push(name.display().to_string());
             Ok(())
+        }
+    }
+
+    /// Whether the link would pack a login under a harmless name, which the user has not asked for.
+    fn hides_login(&self, link: &Path, real: &Path) -> bool {
+        matches!(self.root.owner, Owner::User)
+            && secrets::is_among_logins(real)
+            && !self.excluded.ask_by_name_for(&link.to_string_lossy(), real.is_dir())
+    }
+
+    /// Drops the links whose targets have turned out to be ignored or secret.
+    fn leave_out_loose_links(&mut self) {
+        let names: HashSet<_> = self.entries.iter().map(|entry| Path::new(&*entry.name)).collect();
+        let is_loose = |entry: &&Entry| {
+            let Form::Link { target } = &entry.form else { return false };
+            let from_root: PathBuf = target.components().filter(|part| matches!(part, Component::Normal(_))).collect();
+            from_root != Path::new("") && !names.contains(&*from_root)
+        };
+        let loose: HashSet<_> = self.entries.iter().filter(is_loose).map(|link| link.name.clone()).collect();
+        for link in self.entries.extract_if(.., |entry| loose.contains(&entry.name)) {
+            self.left_out.push(format!("{} (a link to what is left out)", link.name));
         }
     }
 

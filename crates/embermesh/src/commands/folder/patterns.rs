@@ -59,8 +59,33 @@ impl Patterns {
         self.verdicts(file, false).any(|excludes| !excludes)
     }
 
-    fn verdicts(&self, name: &str, is_folder: bool) -> impl Iterator<Item = bool> {
-        let above = name.match_indices('/').map(move |(at, _)| (&name[..at], true));
-        above.chain([(name, is_folder)]).filter_map(|(name, is_folder)| self.verdict(name, is_folder))
+    /// Whether a `!PATTERN` matches this very name, and not just all in its folder.
+    pub(super) fn ask_by_name_for(&self, name: &str, is_folder: bool) -> bool {
+        self.0.iter().any(|rule| !rule.is_blanket && rule.verdict(name, is_folder) == Some(false))
     }
+
+    /// For Docker, the last pattern counts that matches the name or a folder above it.
+    pub(super) fn cover_as_docker(&self, name: &str, is_folder: bool) -> bool {
+        let verdict =
+            |rule: &Rule| with_folders(name, is_folder).find_map(|(name, is_folder)| rule.verdict(name, is_folder));
+        self.0.iter().rev().find_map(verdict) == Some(true)
+    }
+
+    pub(super) fn have_exceptions(&self) -> bool {
+        self.0.iter().any(Rule::is_exception)
+    }
+
+    /// Drops the patterns that exclude this file.
+    pub(super) fn forget_those_for(&mut self, file: &str) {
+        self.0.retain(|rule| rule.verdict(file, false) != Some(true));
+    }
+
+    fn verdicts(&self, name: &str, is_folder: bool) -> impl Iterator<Item = bool> {
+        with_folders(name, is_folder).filter_map(|(name, is_folder)| self.verdict(name, is_folder))
+    }
+}
+
+/// The folders above the name, and then the name.
+fn with_folders(name: &str, is_folder: bool) -> impl Iterator<Item = (&str, bool)> {
+    name.match_indices('/').map(move |(at, _)| (&name[..at], true)).chain([(name, is_folder)])
 }

@@ -8,14 +8,7 @@ use std::sync::LazyLock;
 use embermesh_host::data_dir::is_secured;
 use embermesh_host::names::home_dir;
 
-use super::Patterns;
 use crate::commands::context::file::standard_path;
-
-/// Where programs keep passwords and keys.
-const SECRETS: &str = "*.env .env.* .envrc .npmrc .pypirc .netrc .pgpass .my.cnf .git-credentials .vault-token .wskprops \
-    .*_history .ssh/ .gnupg/ .aws/ .azure/ .kube/ **/.docker/config.json **/.config/gcloud/ **/.config/gh/ kubeconfig \
-    id_rsa id_dsa id_ecdsa id_ed25519 *.key *.p12 *.pfx *.ppk *.jks *.kdbx *.tfstate credentials.json client_secret*.json \
-    secrets.toml !*.example !*.sample !*.template";
 
 /// Whether the folder is the user's home, or has it inside.
 pub(in crate::commands) fn holds_home(folder: &Path) -> bool {
@@ -41,11 +34,6 @@ pub(super) fn has_mesh_keys(path: &Path, about: &Metadata) -> bool {
 }
 
 /// OpenWhisk's `virtualenv` is meant to be shipped.
-pub(in crate::commands) fn is_environment(folder: &Path) -> bool {
+pub(super) fn is_environment(folder: &Path) -> bool {
     !folder.ends_with("virtualenv") && ["pyvenv.cfg", "conda-meta"].iter().any(|mark| folder.join(mark).exists())
-}
-
-pub(super) fn may_have_secrets(name: &str, text: &str) -> bool {
-    static NAMES: LazyLock<Patterns> = LazyLock::new(|| Patterns::default().and(SECRETS.split(' ')));
-    NAMES.cover(name, false) || text.contains("PRIVATE KEY-----") || text.contains("PRIVATE KEY BLOCK-----")
 }

@@ -1,111 +1,106 @@
 //! Tells the user what is packed and what is not, where that may be a surprise.
 
-use std::collections::HashSet;
+use std::collections::BTreeMap;
+use std::fs;
 
 use embermesh_types::text;
 
 use super::patterns::IGNORE_FILE;
-use super::{Entry, Form, Listing, NODE_MODULES, git, ignored_by_git, private};
+use super::{Entry, Form, Listing, needs, secrets};
 use crate::output::visible;
 
 /// A remark names at most this many entries and counts the rest.
 const MOST_NAMED: usize = 20;
-/// Ignored by git, and meant to be shipped.
-const BUILT: [&str; 3] = [NODE_MODULES, "dist", "virtualenv"];
-/// Those of other tools that ship a folder.
-const IGNORE_FILES: [&str; 10] = [
-    ".dockerignore",
-    ".containerignore",
-    ".gcloudignore",
-    ".slugignore",
-    ".vercelignore",
-    ".railwayignore",
-    ".cfignore",
-    ".ebignore",
-    ".funcignore",
-    ".npmignore",
-];
-/// The uppermost files are searched for keys, if they are small.
+/// The uppermost files are checked for line ends, if they are small.
 const MOST_READ: usize = 5_000;
 const MAX_READ_BYTES: u64 = 32 << 10;
 
 impl Listing {
-    /// `folder` is the name that the user has given.
-    pub(in crate::commands) fn remarks(&self, folder: &str) -> Vec<String> {
+    /// `folder` is the name that the user has given. With `names_all`, no list is shortened.
+    pub(in crate::commands) fn remarks(&self, folder: &str, names_all: bool) -> Vec<String> {
+        let most = if names_all { usize::MAX } else { MOST_NAMED };
         let files = self.files().count();
-        let left_out = named(self.left_out.iter().map(String::as_str)).map(|names| format!("; left out {names}"));
+        let left_out = named(&self.left_out, most).map(|names| format!("; left out {names}"));
         let plural = if files == 1 { "" } else { "s" };
         let mut remarks =
             vec![format!("note: packed {files} file{plural} of `{folder}`{}", left_out.unwrap_or_default())];
-        remarks.extend(named(self.outward.iter().map(String::as_str)).map(|names| {
+        remarks.extend(self.private_files(most));
+        remarks.extend(named(&self.outward, most).map(|names| {
             format!("warning: these links lead out of what is packed, and are left out: {names}; --follow-links packs their targets")
         }));
-        remarks.extend(self.ignored_by_others());
-        remarks.extend(self.doubtful_files());
+        remarks.extend(named(&self.scripts_with_crlf(), most).map(|names| {
+            format!("warning: Linux can't run scripts whose lines end as on Windows (CRLF): {names}; save them with LF")
+        }));
         remarks
     }
 
-    fn ignored_by_others(&self) -> Vec<String> {
-        let by_git = ignored_by_git(self).filter_map(|(entry, top)| top.filter(|_| entry.is_file()));
-        let mut lists = vec![("git", Vec::from_iter(by_git))];
-        for file in IGNORE_FILES.into_iter().filter(|file| self.folder().join(file).exists()) {
-            let patterns = git::read(&self.folder().join(file));
-            let is_top = |entry: &&Entry| {
-                patterns.verdict(&entry.name, entry.form == Form::Folder) == Some(true)
-                    && entry.name.rsplit_once('/').is_none_or(|(folder, _)| !patterns.cover(folder, true))
-            };
-            lists.push((file, self.entries.iter().filter(is_top).collect()));
+    fn private_files(&self, most: usize) -> Vec<String> {
+        let mut secrets = self.secrets.clone();
+        let mut by_tool = BTreeMap::<_, Vec<_>>::new();
+        for (name, tool) in &self.ignored {
+            let is_login = secrets::is_login(name, self.folder().join(name).is_dir());
+            let names = if is_login { &mut secrets } else { by_tool.entry(*tool).or_default() };
+            names.push(name.clone());
         }
-        let mut told = HashSet::new();
-        let mut warnings = Vec::new();
-        for (tool, mut tops) in lists {
-            tops.retain(|top| told.insert(&top.name) && !self.is_meant(top));
-            warnings.extend(named(tops.iter().map(|top| &*top.name)).map(|names| {
-                format!("warning: {tool} ignores these, but they are packed: {names}; {IGNORE_FILE} or --exclude leaves them out")
-            }));
+        secrets.sort();
+        secrets.dedup();
+        let mut remarks = Vec::new();
+        for (tool, ignored) in &by_tool {
+            remarks.extend(named(ignored, most).map(|names| format!("note: left out what {tool} ignores: {names}")));
         }
-        warnings
+        remarks.extend(named(&self.ignored_databases(), most).map(|names| {
+            format!("warning: the app starts without the data of these databases, which stay on this machine: {names}")
+        }));
+        remarks.extend(named(&secrets, most).map(|names| {
+            format!("warning: left out what may hold secrets: {names}; give their values with --env-file or --secret")
+        }));
+        remarks.extend(by_tool.values().flatten().chain(&secrets).next().map(|name| {
+            let pattern = visible(&pattern_for(name));
+            format!(
+                "note: to pack one of these, add a line such as `{pattern}` to {IGNORE_FILE}, or give it to --exclude"
+            )
+        }));
+        remarks.extend(named(&self.packed_secrets, most).map(|names| {
+            format!("warning: packed as you ask, so whoever may read the code can read the secrets in them: {names}")
+        }));
+        remarks
     }
 
-    /// Whether it was built to be shipped, or the user has asked for it with `!NAME`.
-    fn is_meant(&self, entry: &Entry) -> bool {
-        entry.name.split('/').any(|part| BUILT.contains(&part))
-            || self.excluded.verdict(&entry.name, !entry.is_file()).is_some()
+    /// Also those directly in an ignored folder, such as Flask's `instance`.
+    fn ignored_databases(&self) -> Vec<String> {
+        let with_contents = self.ignored.iter().flat_map(|(name, _)| {
+            let contents = fs::read_dir(self.folder().join(name)).into_iter().flatten().flatten().take(MOST_READ);
+            contents.map(move |file| format!("{name}/{}", file.file_name().display())).chain([name.clone()])
+        });
+        with_contents.filter(|name| needs::is_database(name) && !name.ends_with("Thumbs.db")).collect()
     }
 
-    fn doubtful_files(&self) -> impl Iterator<Item = String> {
+    fn scripts_with_crlf(&self) -> Vec<String> {
         let mut own = Vec::from_iter(self.files().filter(|file| !file.is_module()));
         own.sort_by_cached_key(|file| file.depth());
-        let mut secret = Vec::new();
-        let mut broken = Vec::new();
-        for (number, file) in own.into_iter().enumerate() {
-            let is_read = number < MOST_READ && file.bytes <= MAX_READ_BYTES;
-            let text = if is_read { text::read(&file.path()).unwrap_or_default() } else { String::new() };
-            secret.extend(private::may_have_secrets(&file.name, &text).then(|| format!("`{}`", file.name)));
-            broken.extend(is_script_with_crlf(file, &text).then_some(&*file.name));
-        }
-        let (is, it) = if secret.len() == 1 { ("is", "it") } else { ("are", "them") };
-        let of_secrets = named(secret.iter().map(String::as_str)).map(|names| {
-            format!(
-                "warning: {names} {is} packed, so whoever may read the code can read {it}: move {it} out, and use `embermesh secret set`"
-            )
-        });
-        let of_scripts = named(broken.into_iter()).map(|names| {
-            format!("warning: Linux can't run scripts whose lines end as on Windows (CRLF): {names}; save them with LF")
-        });
-        of_secrets.into_iter().chain(of_scripts)
+        let small = own.into_iter().take(MOST_READ).filter(|file| file.bytes <= MAX_READ_BYTES);
+        let broken = small.filter(|file| is_script_with_crlf(file, &text::read(&file.path()).unwrap_or_default()));
+        broken.map(|file| file.name.to_string()).collect()
     }
 }
 
 /// The shallowest first.
-fn named<'a>(names: impl Iterator<Item = &'a str>) -> Option<String> {
-    let mut names = Vec::from_iter(names);
+fn named(names: &[String], most: usize) -> Option<String> {
+    let mut names = Vec::from_iter(names.iter().map(String::as_str));
     names.sort_by_cached_key(|name| name.matches('/').count());
     match names.len() {
         0 => None,
-        1..=MOST_NAMED => Some(visible(&names.join(", "))),
-        all => Some(format!("{} and {} more", visible(&names[..MOST_NAMED].join(", ")), all - MOST_NAMED)),
+        all if all <= most => Some(visible(&names.join(", "))),
+        all => {
+            Some(format!("{} and {} more (`deploy --list` names all)", visible(&names[..most].join(", ")), all - most))
+        }
     }
+}
+
+/// The pattern that asks for this name and no other.
+fn pattern_for(name: &str) -> String {
+    let escaped = name.chars().flat_map(|letter| r"\*?[".contains(letter).then_some('\\').into_iter().chain([letter]));
+    "!/".chars().chain(escaped).collect()
 }
 
 /// A shell or the kernel would take the CR for a part of the line's last word.

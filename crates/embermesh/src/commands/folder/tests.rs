@@ -1,5 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
+mod private;
+
 use std::fs;
 
 use embermesh_types::bundle::{MAX_PIECE_BYTES, Manifest};

@@ -13,6 +13,8 @@ const MOST_WIDE_LETTERS: usize = 15;
 pub(super) struct Rule {
     matcher: Gitignore,
     alphabet: Option<Alphabet>,
+    /// Whether it matches all in a folder, as `dist/*` does.
+    pub(super) is_blanket: bool,
 }
 
 /// A pattern's letters beyond ASCII, sorted.
@@ -27,13 +29,19 @@ impl Rule {
     pub(super) fn parse(line: &str) -> Result<Self, String> {
         let line = as_git_reads(&trimmed(line));
         let alphabet = Alphabet::of(&line);
+        let is_blanket =
+            line.trim_end_matches('/').rsplit(['/', '!']).next().is_some_and(|last| matches!(last, "*" | "**"));
         let mut builder = GitignoreBuilder::new(".");
         let added = builder.allow_unclosed_class(false).add_line(None, &narrowed(&line, alphabet.as_ref()));
         match added.and_then(|builder| builder.build()) {
-            Ok(matcher) => Ok(Self { matcher, alphabet }),
+            Ok(matcher) => Ok(Self { matcher, alphabet, is_blanket }),
             Err(ignore::Error::Glob { err, .. }) => Err(err),
             Err(error) => Err(error.to_string()),
         }
+    }
+
+    pub(super) fn is_exception(&self) -> bool {
+        self.matcher.num_whitelists() > 0
     }
 
     /// Whether it excludes the name or makes an exception for it. `None` if it does not match.
