@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::error::HintOn;
 use super::metadata::{self, Metadata, Present};
 use super::{CommandError, Exit, Parts, page, referrers};
-use crate::cli::action::ListArgs;
+use crate::cli::action::{ListArgs, MetadataArgs};
 use crate::cli::package::{ChangeArgs, PackageCommand};
 use crate::cli::values::ActionName;
 use crate::client::{Answer, Client, encoded};
@@ -55,6 +55,15 @@ async fn update(client: &Client, args: &ChangeArgs, output: &mut Output<'_>) -> 
     // Overwriting would create a package that does not exist.
     let before = client.get(&format!("{}?inherit=false", path(name))).await?;
     metadata.base_on(&before.parse::<Present>()?);
+    // A binding whose package is gone can't be read with its actions.
+    let whole = client.get(&path(name)).await.and_then(|whole| whole.parse::<Package>()).ok();
+    let mut heirs = whole.as_ref().map(Package::contents).unwrap_or_default();
+    heirs.sort_unstable();
+    let heirs = heirs.join(", ");
+    let MetadataArgs { param, param_file, env, .. } = &args.metadata;
+    if !heirs.is_empty() && (!param.is_empty() || param_file.is_some() || !env.is_empty()) {
+        output.remark(&format!("note: this changes what the actions of {name} inherit: {heirs}"));
+    }
     let path = format!("{}?overwrite=true", path(name));
     let change = Change { binding: None, publish: args.shared, metadata };
     let answer = client.send(Method::PUT, &path, Some(&change), client.deadline()).await?.ok()?;

@@ -15,7 +15,7 @@ use serde_json::json;
 use super::{CommandError, Exit, Parts};
 use crate::cli::secret::{SecretArgs, SecretCommand};
 use crate::client::{Client, encoded};
-use crate::output::{Output, table, utc};
+use crate::output::{Output, stdio, table, utc};
 
 /// Input that follows a line within this time was pasted with it.
 const PASTE_MS: u8 = 100;
@@ -28,13 +28,19 @@ pub(super) async fn run(
     match command {
         SecretCommand::Set(args) => {
             let path = path_of(&args)?;
+            let all: Secrets = client.get(&self::path(&args.place.namespace)).await?.parse()?;
+            let present = all.secrets.iter().find(|it| it.name == args.name);
+            if let Some(SecretView { name, actions, .. }) = present.filter(|it| !it.actions.is_empty()) {
+                let mut users = actions.clone();
+                users.sort();
+                output.remark(&format!("note: this replaces the value of {name} for {}", users.join(", ")));
+            }
             let value =
                 read_value(&args.name).map_err(|why| CommandError::Input(format!("the secret was not set: {why}")))?;
             if names_volume(&value) {
                 output.remark("warning: a secret gets `$EMBERMESH_VOLUME` as plain text: give that path with --env");
             }
-            let all: Secrets = client.get(&self::path(&args.place.namespace)).await?.parse()?;
-            let set_at = all.secrets.iter().find(|it| it.name == args.name).map(|it| utc(it.updated_ms));
+            let set_at = present.map(|it| utc(it.updated_ms));
             let answer =
                 client.send(Method::PUT, &path, Some(&json!({"value": value})), client.deadline()).await?.ok()?;
             let SecretView { name, actions, .. } = answer.parse()?;
@@ -83,7 +89,7 @@ fn read_value(name: &str) -> io::Result<String> {
     } else {
         let mut bytes = Vec::new();
         // Enough to see that a value in UTF-32 is too long.
-        io::stdin().take(5 * SECRET_MAX_BYTES as u64).read_to_end(&mut bytes)?;
+        stdio::stdin().take(5 * SECRET_MAX_BYTES as u64).read_to_end(&mut bytes)?;
         text::decode(bytes).map_err(|_| io::Error::other("its value is no text: encode it as base64"))?
     };
     let line = value.trim_end_matches(['\r', '\n']);
