@@ -92,10 +92,10 @@ fn a_worker_takes_the_procfiles_line_and_the_variables_of_its_servers_file() {
     let site = Site::start(Plan::nodes(1));
     site.user.saves(
         "web/Procfile",
-        "web: exec python3 server.py\nworker: echo as $ROLE; sleep 999\nrelease: ./migrate now\n",
+        "web: exec python3 server.py\nworker: echo as $ROLE; sleep 999\nrelease: echo migrated\n",
     );
     site.user.saves("web/embermesh-app.toml", "public = true\nready = '/'\ninstances = 4\n[env]\nROLE = 'shared'\n");
-    let advice = ["add --release './migrate now'", "--worker --run 'echo as $ROLE; sleep 999'"];
+    let advice = ["release: migrated", "`worker` is not run: deploy the folder again with --name NAME --worker"];
     expect_words(&site.user.types(0, "embermesh deploy web"), &advice);
     site.user.types(0, "embermesh deploy web --name jobs --worker");
     site.await_log("jobs", "as shared");

@@ -10,6 +10,7 @@ mod projects;
 mod removals;
 mod secrets;
 mod settings;
+mod targets;
 pub(crate) mod unpacking;
 
 use crate::support::user::User;

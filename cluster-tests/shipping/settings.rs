@@ -75,23 +75,6 @@ fn a_procfile_gives_the_command_until_an_option_does() {
 
 #[test]
 #[ignore = "needs Python"]
-fn a_folder_that_replaces_another_projects_service_gets_a_warning_and_a_second_clone_does_not() {
-    let mesh = Mesh::of(1);
-    let user = User::of(&mesh);
-    let deploy = |(clone, repository): (&str, &str)| {
-        user.saves(
-            &format!("{clone}/.git/config"),
-            &format!("[remote \"origin\"]\nurl = git@git.example:{repository}"),
-        );
-        user.saves(&format!("{clone}/web/index.html"), repository);
-        let said = user.types(0, &format!("embermesh deploy {clone}/web --run 'python3 -m http.server $PORT'"));
-        said.contains("was deployed from git.example/shop/web")
-    };
-    assert_eq!([("a", "shop"), ("b", "shop"), ("c", "blog")].map(deploy), [false, false, true]);
-}
-
-#[test]
-#[ignore = "needs Python"]
 fn the_apps_file_is_packed_only_if_it_is_asked_for() {
     let mesh = Mesh::of(1);
     let user = User::of(&mesh);
@@ -122,4 +105,13 @@ fn a_python_environment_is_packed_if_the_command_uses_it() {
     assert_eq!(["python3 app.py", "PYTHONPATH=./venv/lib python3 app.py"].map(is_packed), [false, true]);
     user.saves("f/start.sh", ". venv/bin/activate");
     assert!(is_packed("sh ./start.sh"));
+}
+
+#[test]
+fn a_variable_that_leads_into_a_missing_volume_is_refused() {
+    let mesh = Mesh::of(1);
+    let user = User::of(&mesh);
+    user.saves(APP_FILE, "run = 'true'\nenv.UPLOADS = '$EMBERMESH_VOLUME/uploads'");
+    expect_words(&user.types(2, "embermesh deploy f"), &["UPLOADS names `$EMBERMESH_VOLUME`", "add --volume"]);
+    user.types(3, "embermesh action get f");
 }

@@ -18,7 +18,7 @@ use super::pairs::{self, takes_pairs};
 pub(crate) const APP_FILE: &str = "embermesh-app.toml";
 const DEPLOY: &str = "deploy";
 /// These are about one run of the command, or have a secret's value.
-const NOT_IN_FILE: [&str; 11] = [
+const NOT_IN_FILE: [&str; 13] = [
     "allow-home",
     "force",
     "help",
@@ -30,9 +30,11 @@ const NOT_IN_FILE: [&str; 11] = [
     "watch",
     "web-secure",
     "default-env",
+    "default-name",
+    "server-key",
 ];
 /// A worker that is deployed from a server's folder takes its other settings, such as the variables.
-const NOT_FOR_WORKERS: [&str; 14] = [
+const NOT_FOR_WORKERS: [&str; 16] = [
     "always-on",
     "concurrency",
     "h2c",
@@ -45,8 +47,10 @@ const NOT_FOR_WORKERS: [&str; 14] = [
     "ready",
     "release",
     "release-timeout",
+    "run",
     "sticky",
     "tcp",
+    "worker",
 ];
 const SECRET_ENDINGS: [&str; 6] = ["PASSWORD", "SECRET", "TOKEN", "API_KEY", "SECRET_KEY", "ACCESS_KEY"];
 
@@ -96,13 +100,17 @@ fn read(file: &Path) -> Result<Table, String> {
     text.parse().map_err(|error: toml::de::Error| error.to_string())
 }
 
+fn is_true(value: &Value) -> bool {
+    value.as_bool().or_else(|| text::as_truth(value.as_str()?)).unwrap_or(value.as_integer() == Some(1))
+}
+
 impl Settings<'_> {
     fn options(&self, table: &Table) -> Result<Vec<String>, String> {
         let mut all = Vec::new();
         // Otherwise the folder would become the code of a function.
         let is_service = table.contains_key("image") && !table.contains_key("main") && !table.contains_key("port");
         let any_port = Value::from("none");
-        let is_servers = self.given.get_one("worker") == Some(&true) && !table.contains_key("worker");
+        let is_servers = !table.get("worker").is_some_and(is_true);
         for (key, value) in
             table.iter().map(|(key, value)| (&**key, value)).chain(is_service.then_some(("port", &any_port)))
         {
@@ -113,8 +121,12 @@ impl Settings<'_> {
             let env_files =
                 words.iter().filter_map(|word| pattern_of(word.strip_prefix("--env-file=")?.as_ref(), self.folder));
             all.extend(env_files.map(|pattern| format!("--exclude={pattern}")));
-            let is_left_out = is_servers && option.get_long().is_some_and(|long| NOT_FOR_WORKERS.contains(&long));
-            if !self.is_overridden(option) && !is_left_out {
+            let long = option.get_long().unwrap_or_default();
+            if long == "name" {
+                all.extend(words.iter().map(|word| word.replacen("--name", "--default-name", 1)));
+            } else if !self.is_overridden(option) {
+                // Only the node knows whether the action is a worker.
+                all.extend((is_servers && NOT_FOR_WORKERS.contains(&long)).then(|| format!("--server-key={long}")));
                 all.extend(words);
             }
         }

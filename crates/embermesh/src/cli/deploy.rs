@@ -11,7 +11,7 @@ use super::values::{self, ActionName, OrNone};
 
 const DEPLOY_EXAMPLES: &str = "\
 One container of the new revision is started while the old revision serves. If its code does not
-load, nothing changes. Otherwise that container takes the first call. Settings that are not given
+load, it is not deployed. Otherwise that container takes the first call. Settings that are not given
 stay as they are, as with `action update`.
 
 With --run, or with --image and --port, the action is a service: an ordinary HTTP server, which
@@ -35,9 +35,18 @@ pub(crate) struct DeployArgs {
     #[arg(value_name = "FILE|FOLDER")]
     pub(crate) file: String,
 
-    /// The action [default: the name of the file or folder]
+    /// The action [default: the name of the file or folder]. It is needed to replace one that was deployed from another
+    /// project, or to change a service's kind
     #[arg(short, long)]
     pub(crate) name: Option<ActionName>,
+
+    /// The name in the app's file
+    #[arg(long, hide = true)]
+    pub(crate) default_name: Option<ActionName>,
+
+    /// An option that comes from the app's file, and that a worker from the same folder does not share
+    #[arg(long, hide = true)]
+    pub(crate) server_key: Vec<String>,
 
     /// Deploy again after each save, until Ctrl-C
     #[arg(long)]
@@ -163,6 +172,38 @@ pub(crate) struct ServiceArgs {
     /// How long that may take, from 1s to 1h [for a new one: 5m]
     #[arg(long, value_name = "MS", value_parser = embermesh_types::quantity::milliseconds)]
     pub(crate) release_timeout: Option<u64>,
+}
+
+impl DeployArgs {
+    /// Whether the option has its value from a settings file that describes a server.
+    pub(crate) fn is_of_file(&self, option: &str) -> bool {
+        self.server_key.iter().any(|key| key == option)
+    }
+
+    /// For a worker, which takes the file's other settings, such as the variables. Its `run` depends on the Procfile too.
+    pub(crate) fn drop_server_keys(&mut self) {
+        let Self { server_key, settings, service, .. } = self;
+        for key in server_key {
+            match &**key {
+                "always-on" => service.always_on = None,
+                "concurrency" => settings.concurrency = None,
+                "h2c" => service.h2c = None,
+                "health" => service.health = None,
+                "host" => service.host.clear(),
+                "instances" => settings.instances = None,
+                "min-warm" => settings.min_warm = None,
+                "port" => service.port = None,
+                "public" => service.public = None,
+                "ready" => service.ready = None,
+                "release" => service.release = None,
+                "release-timeout" => service.release_timeout = None,
+                "sticky" => service.sticky = None,
+                "tcp" => service.tcp = None,
+                "worker" => service.worker = None,
+                _ => {}
+            }
+        }
+    }
 }
 
 impl PackArgs {

@@ -1,5 +1,6 @@
 //! `deploy`, `action history`, `action rollback` and `action restart`.
 
+mod commands;
 mod image;
 mod install;
 mod origin;
@@ -11,6 +12,7 @@ mod release;
 mod repeats;
 mod saves;
 mod service;
+mod target;
 
 use std::path::Path;
 use std::time::Duration;
@@ -27,7 +29,6 @@ use tokio::sync::OnceCell;
 use self::image::Uploaded;
 pub(super) use self::image::copy_upload;
 use self::install::{Installer, Platform};
-use self::origin::Origin;
 use self::reach::Reach;
 use self::refusal::Refusal;
 use self::saves::Saves;
@@ -36,7 +37,7 @@ use super::source::Source;
 use super::{CommandError, Exit, bundle, code, progress, referrers};
 use crate::cli::action::RollbackArgs;
 use crate::cli::app_file::APP_FILE;
-use crate::cli::deploy::{DeployArgs, PackArgs};
+use crate::cli::deploy::{DeployArgs, PackArgs, ServiceArgs};
 use crate::cli::values::ActionName;
 use crate::client::{Answer, Client, encoded};
 use crate::output::{Output, table, utc, visible};
@@ -56,8 +57,8 @@ struct Deployment<'a> {
     /// A save under `--watch` does not upload the image again.
     image: OnceCell<Option<Uploaded>>,
     platform: Option<Platform>,
-    /// The command, if it comes from there.
-    of_procfile: Option<String>,
+    /// The options, with the commands that were chosen for this attempt.
+    service: ServiceArgs,
     /// The options, and what the service's commands have added to them.
     packed_with: PackArgs,
     /// The revision that this `--watch` has made last. The next takes its place in the history.
@@ -82,8 +83,12 @@ pub(super) async fn run(client: &Client, args: &DeployArgs, output: &mut Output<
 }
 
 async fn deploy_and_watch(client: &Client, args: &DeployArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
-    let args = &DeployArgs { pack: args.pack.without(&args.settings.env_file, &args.file), ..args.clone() };
-    let name = args.name.clone().map_or_else(|| name_of(&args.file), Ok)?;
+    let mut args = DeployArgs { pack: args.pack.without(&args.settings.env_file, &args.file), ..args.clone() };
+    let name = args.name.clone().or(args.default_name.clone()).map_or_else(|| name_of(&args.file), Ok)?;
+    if !args.server_key.is_empty() && is_worker(client, &args, &name).await? {
+        args.drop_server_keys();
+    }
+    let args = &args;
     let mut settings = Change::of(&args.settings, output)?;
     settings.metadata.set_stop_timeout(args.service.stop_timeout);
     if let Some(is_disposable) = args.service.disposable {
@@ -96,7 +101,7 @@ async fn deploy_and_watch(client: &Client, args: &DeployArgs, output: &mut Outpu
         name,
         settings,
         platform: None,
-        of_procfile: None,
+        service: args.service.clone(),
         packed_with: args.pack.clone(),
         own_revision: None,
     };
@@ -123,6 +128,20 @@ async fn deploy_and_watch(client: &Client, args: &DeployArgs, output: &mut Outpu
         saves.next().await;
         if app_file() != in_effect {
             output.remark(&format!("warning: {APP_FILE} has changed: restart this command to apply the change"));
+        }
+    }
+}
+
+/// Whether the options say so, or else the action is one.
+async fn is_worker(client: &Client, args: &DeployArgs, name: &ActionName) -> Result<bool, CommandError> {
+    if let Some(given) = args.service.worker.filter(|_| !args.is_of_file("worker")) {
+        return Ok(given);
+    }
+    match Change::default().base_on_present(client, name).await {
+        Err(_) if args.list => Ok(false),
+        // Under its own name, the file may say that it is no worker any more.
+        before => {
+            Ok(before?.exec["service"]["worker"] == true && (args.name.is_some() || args.service.worker.is_none()))
         }
     }
 }
@@ -197,10 +216,16 @@ impl Deployment<'_> {
 
     async fn attempt(&mut self, output: &mut Output<'_>) -> Result<Exit, CommandError> {
         let file = &self.args.file;
-        let before = self.settings.clone().base_on_present(self.client, &self.name).await?;
-        self.of_procfile = procfile::command(self.args, &before, output)?;
-        let service = service::wanted(self.args, self.run(), &before.exec)?;
+        let mut planned = self.settings.clone();
+        let before = planned.base_on_present(self.client, &self.name).await?;
+        self.check_project(&before)?;
+        self.check_kind(&before)?;
+        self.tell_of_other_project(&before, output);
+        let origin;
+        (self.service, origin) = Box::pin(self.choose_commands(&before, output)).await?;
+        let service = service::wanted(self.args, self.service.clone(), &before.exec)?;
         if let Some(service) = &service {
+            service::check_variables(self.args, service, &planned)?;
             image::check_support(self.client, service).await?;
             let is_new = !before.exec["service"].is_object();
             super::volume::tell_of_earlier(self.client, &self.name, service.volume.as_ref(), is_new, output).await?;
@@ -215,7 +240,6 @@ impl Deployment<'_> {
             Some(Service { run: None, .. }) => (None, None),
             _ => self.source(&before, output).await.map(|(source, installer)| (Some(source), installer))?,
         };
-        let origin = if service.is_some() && source.is_some() { self.origin(&before, output) } else { None };
         if let Some(source) = &mut source {
             let rehearse = |source| self.set_exec(&mut Change::default(), &before.exec, Some(source));
             source.upload(rehearse, self.client, &self.name.namespace, output).await?;
@@ -226,6 +250,8 @@ impl Deployment<'_> {
         // Installing and uploading may take minutes, in which somebody may have changed the action.
         let mut change = self.settings.clone();
         let before = change.base_on_present(self.client, &self.name).await?;
+        self.check_project(&before)?;
+        self.check_kind(&before)?;
         self.set_exec(&mut change, &before.exec, source)?;
         if let Some((image, exec)) = image.zip(change.exec.as_mut()) {
             image.add_to(exec);
@@ -247,25 +273,6 @@ impl Deployment<'_> {
         shown
     }
 
-    fn run(&self) -> Option<&str> {
-        self.args.service.run.as_deref().or(self.of_procfile.as_deref())
-    }
-
-    /// Warns if the service is another project's.
-    fn origin(&self, before: &Before, output: &mut Output<'_>) -> Option<Origin> {
-        let origin = Origin::of_folder(self.args.file.as_ref(), self.of_procfile.is_some())?;
-        if let Some(earlier) = Origin::of_action(before).filter(|earlier| earlier.project != origin.project) {
-            output.remark(&visible(&format!(
-                "warning: the service {name} was deployed from {}, and this is {}. If these are two projects, `embermesh action \
-                 rollback {name}` brings the first back, and --name keeps them apart",
-                earlier.project,
-                origin.project,
-                name = self.name
-            )));
-        }
-        Some(origin)
-    }
-
     async fn image(
         &self,
         service: Option<&Service>,
@@ -278,7 +285,7 @@ impl Deployment<'_> {
 
     fn set_exec(&self, change: &mut Change, before: &Value, source: Option<Source<'_>>) -> Result<(), CommandError> {
         let settings = &self.args.settings;
-        match (service::wanted(self.args, self.run(), before)?, source) {
+        match (service::wanted(self.args, self.service.clone(), before)?, source) {
             (None, Some(source)) => change.set_code(before, source, settings)?,
             (service, source) => {
                 change.exec = Some(code::service_exec(json!(service), settings.image.as_deref(), source)?);

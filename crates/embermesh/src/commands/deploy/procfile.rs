@@ -1,61 +1,50 @@
-//! Takes a service's command from the folder's Procfile, where nothing else says how its code starts, and points out its other lines.
+//! Reads a folder's Procfile.
 
 use std::path::Path;
 
 use embermesh_types::text;
 use serde_json::Value;
 
-use super::origin::Origin;
-use crate::cli::deploy::DeployArgs;
 use crate::commands::CommandError;
-use crate::commands::action::Before;
 use crate::commands::folder::{ENTRY_FILES, unreadable, unusable};
-use crate::output::{Output, visible};
 
-pub(super) fn command(
-    args: &DeployArgs,
-    before: &Before,
-    output: &mut Output<'_>,
-) -> Result<Option<String>, CommandError> {
-    let DeployArgs { file: folder, settings, service, .. } = args;
-    let file = Path::new(folder).join("Procfile");
-    let is_told = [&service.run, &settings.image, &settings.kind, &settings.main].iter().any(|it| it.is_some());
-    let applies = || match &before.exec {
-        Value::Null => service.worker == Some(true) || !has_function(folder.as_ref()),
-        exec => exec["service"]["run"].is_string() && Origin::of_action(before).is_some_and(|origin| origin.procfile),
-    };
-    let is_source = !is_told && file.is_file() && applies();
-    // A command of the user's own makes the file a mere hint, which is given once.
-    let is_hint = service.run.is_some() && before.exec.is_null() && file.is_file();
-    let text = match is_source {
-        true => text::read(&file).map_err(unreadable(&file)).map_err(unusable)?,
-        false if is_hint => text::read(&file).unwrap_or_default(),
-        false => return Ok(None),
-    };
-    let is_worker = service.worker.unwrap_or(before.exec["service"]["worker"] == true);
-    let has_release = service.release.is_some() || before.exec["service"]["release"].is_string();
-    let (own, mut found) = (if is_worker { "worker" } else { "web" }, None);
-    for (name, command) in text.split(['\n', '\r']).filter_map(|line| line.split_once(':')) {
-        let (name, command) = (name.trim(), command.trim());
-        let quoted = format!("'{}'", command.replace('\'', r"'\''"));
-        let advice = match name {
-            _ if name == own => {
-                found = Some(command.to_owned());
-                continue;
-            }
-            _ if is_worker || name.starts_with('#') || name == "web" => continue,
-            "release" if has_release => continue,
-            "release" => format!("add --release {quoted}"),
-            _ => format!("deploy the folder again with --name NAME --worker --run {quoted}"),
-        };
-        output.remark(&visible(&format!("warning: the Procfile's `{name}` is not run, only its `web`: {advice}")));
+pub(super) const WEB: &str = "web";
+pub(super) const WORKER: &str = "worker";
+pub(super) const RELEASE: &str = "release";
+
+/// The name and the command of each line.
+#[derive(Default)]
+pub(super) struct Procfile(Vec<(String, String)>);
+
+impl Procfile {
+    /// Empty if the folder has none.
+    pub(super) fn of(folder: &Path) -> Result<Self, CommandError> {
+        let file = folder.join("Procfile");
+        if !file.is_file() {
+            return Ok(Self::default());
+        }
+        let text = text::read(&file).map_err(unreadable(&file)).map_err(unusable)?;
+        let lines = text.split(['\n', '\r']).filter_map(|line| line.split_once(':'));
+        let lines = lines.map(|(name, command)| (name.trim().to_owned(), command.trim().to_owned()));
+        Ok(Self(lines.filter(|(name, command)| !name.starts_with('#') && !command.is_empty()).collect()))
     }
-    let found = found.filter(|_| is_source);
-    Ok(found.inspect(|command| output.remark(&format!("note: the command is the Procfile's: {}", visible(command)))))
+
+    pub(super) fn command(&self, name: &str) -> Option<&str> {
+        self.lines().rfind(|(own, _)| *own == name).map(|(_, command)| command)
+    }
+
+    /// All lines but `release`.
+    pub(super) fn processes(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.lines().filter(|(name, _)| *name != RELEASE)
+    }
+
+    fn lines(&self) -> impl DoubleEndedIterator<Item = (&str, &str)> {
+        self.0.iter().map(|(name, command)| (&**name, &**command))
+    }
 }
 
 /// Servers have files of these names too, but no `main` that takes parameters or is exported.
-fn has_function(folder: &Path) -> bool {
+pub(super) fn has_function(folder: &Path) -> bool {
     let read = |name: &str| text::read(&folder.join(name)).unwrap_or_default();
     let package: Value = serde_json::from_str(&read("package.json")).unwrap_or_default();
     ENTRY_FILES.into_iter().chain(package["main"].as_str()).any(|name| read(name).lines().any(offers_main))

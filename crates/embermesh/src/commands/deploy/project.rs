@@ -4,8 +4,8 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
+use super::Deployment;
 use super::install::{Installer, Platform, Terms};
-use super::{Deployment, procfile};
 use crate::cli::deploy::{DeployArgs, PackArgs};
 use crate::commands::action::Before;
 use crate::commands::folder::{Form, Listing, unusable, used_environments};
@@ -39,7 +39,7 @@ impl<'a> Deployment<'a> {
             ));
             Before::default()
         });
-        self.of_procfile = procfile::command(self.args, &before, output)?;
+        self.service = Box::pin(self.choose_commands(&before, output)).await?.0;
         let (listing, _) = self.gather(&before, output).await?;
         let files = listing.entries.iter().filter(|entry| entry.form != Form::Folder);
         let json: Value = files.clone().map(|file| json!({"name": file.name, "bytes": file.bytes})).collect();
@@ -60,7 +60,8 @@ impl<'a> Deployment<'a> {
     ) -> Result<(Listing, Option<Installer>), CommandError> {
         let DeployArgs { file, pack, settings, reinstall, .. } = self.args;
         let (folder, asked) = (Path::new(file), self.asks_to_install());
-        let command = self.run().or(before.exec["service"]["run"].as_str()).filter(|_| settings.kind.is_none());
+        let command =
+            self.service.run.as_deref().or(before.exec["service"]["run"].as_str()).filter(|_| settings.kind.is_none());
         let terms = Terms::new(command.is_some(), &pack.exclude);
         let hint = settings.kind.as_deref().or(command).or(before.exec["kind"].as_str());
         let found = [hint, None].into_iter().find_map(|hint| Installer::of(folder, hint, command.is_some()));
@@ -71,7 +72,7 @@ impl<'a> Deployment<'a> {
             )));
         }
         let release =
-            self.args.service.release.clone().unwrap_or(before.exec["service"]["release"].as_str().map(str::to_owned));
+            self.service.release.clone().unwrap_or(before.exec["service"]["release"].as_str().map(str::to_owned));
         let mut pack =
             PackArgs { commands: command.map(str::to_owned).into_iter().chain(release).collect(), ..pack.clone() };
         if !asked.unwrap_or(before.has_modules) {

@@ -2,18 +2,21 @@
 
 use std::path::Path;
 
+use embermesh_types::action::KeyValue;
+use embermesh_types::json::Json;
 use embermesh_types::service::Service;
+use embermesh_types::variables::names_volume;
 use serde::Deserialize as _;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::cli::deploy::{DeployArgs, ServiceArgs};
+use crate::commands::action::Change;
 use crate::commands::{CommandError, code};
 
 /// The options over the settings in `before`, the action's present `exec`. `None` for a function.
-/// `run` is the command of `--run` or of a Procfile.
-pub(super) fn wanted(args: &DeployArgs, run: Option<&str>, before: &Value) -> Result<Option<Service>, CommandError> {
-    let DeployArgs { file, settings, service, .. } = args;
-    let given = ServiceArgs { run: run.map(str::to_owned), ..service.clone() };
+/// `given` has the commands that were chosen for it.
+pub(super) fn wanted(args: &DeployArgs, given: ServiceArgs, before: &Value) -> Result<Option<Service>, CommandError> {
+    let DeployArgs { file, settings, .. } = args;
     let stays = settings.kind.is_none() && !code::is_builtin(file);
     let old = Service::deserialize(&before["service"]).ok().filter(|_| stays);
     // An image with code is a function.
@@ -36,12 +39,8 @@ pub(super) fn wanted(args: &DeployArgs, run: Option<&str>, before: &Value) -> Re
     if let Some((option, _)) = for_functions.iter().find(|(_, is_given)| *is_given) {
         return Err(CommandError::Usage(format!("{option} is for functions, and this is a service: leave it out")));
     }
-    let is_for_image = |run: &str| run == "none" || run.starts_with('-');
-    // With code, a command makes the service of an image run that code instead.
-    let keeps_image =
-        before["image"].is_string() && old.is_some() && (run.is_none_or(is_for_image) || !Path::new(file).exists());
     let old = old.unwrap_or_default();
-    let (run, image_run) = match settings.image.is_some() || keeps_image {
+    let (run, image_run) = match runs_image(args, given.run.as_deref(), before) {
         true => (None, given.run.or(old.image_run).filter(|run| run != "none")),
         false => (given.run.or(old.run), None),
     };
@@ -74,6 +73,28 @@ pub(super) fn wanted(args: &DeployArgs, run: Option<&str>, before: &Value) -> Re
     };
     service.check().map_err(|why| CommandError::Usage(format!("the service is not valid: {why}")))?;
     Ok(Some(service))
+}
+
+/// Refuses new variables that lead into a volume which the service lacks. It would write there, and lose those files.
+pub(super) fn check_variables(args: &DeployArgs, service: &Service, change: &Change) -> Result<(), CommandError> {
+    if service.volume.is_some() || service.run.is_none() || args.force || args.service.disposable == Some(true) {
+        return Ok(());
+    }
+    let parameters: Vec<KeyValue> = Json::of(&json!(change)["parameters"]).read().unwrap_or_default();
+    let Some(KeyValue { key, .. }) = parameters.iter().find(|it| it.init && names_volume(&it.value.to_text())) else {
+        return Ok(());
+    };
+    Err(CommandError::Usage(format!(
+        "the variable {key} names `$EMBERMESH_VOLUME`, and the service has no volume, so files there would be lost: add \
+         --volume, or --unset-env {key}"
+    )))
+}
+
+/// Whether an image is given, or the service keeps its own. With code, a command makes it run that code instead.
+pub(super) fn runs_image(DeployArgs { file, settings, .. }: &DeployArgs, run: Option<&str>, before: &Value) -> bool {
+    let is_for_image = |run: &str| run == "none" || run.starts_with('-');
+    let has_image = before["image"].is_string() && before["service"].is_object();
+    settings.image.is_some() || has_image && (run.is_none_or(is_for_image) || !Path::new(file).exists())
 }
 
 /// Whether the command has the form of `deploy NAME --image IMAGE`, for a new action.

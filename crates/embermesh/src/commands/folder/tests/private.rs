@@ -152,7 +152,7 @@ fn secrets_stay_at_home_also_in_built_folders_but_a_module_keeps_its_own_keys() 
         project.save(name, key());
     }
     project.save("account.json", serde_json::json!({"private_key": key()}).to_string());
-    project.save("parse.py", key().replace(&"A".repeat(64), "' + body + '"));
+    project.save("parse.py", format!("pem = f'''{}'''", key().replace(&"A".repeat(64), "{body}")));
     project.save("jwt.key", key().replace("PRIVATE", "PUBLIC"));
     project.save("lib/a-1.dist-info/RECORD", "a/key.pem,,");
     project.expect(
