@@ -5,6 +5,7 @@ mod backups;
 mod capture;
 mod doctor;
 mod figures;
+mod foreign_folders;
 mod joining;
 mod keys;
 mod knocking;

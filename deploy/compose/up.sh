@@ -24,7 +24,8 @@ compose up --detach
 deadline=$((SECONDS + 60))
 while [ $SECONDS -lt $deadline ]; do
   if [ "$(embermesh members 2>/dev/null | grep --count ' live ')" = 3 ]; then
-    printf 'Three nodes are up; the log of n1 has the first API key. Try:\n  %s embermesh members\n' "$0"
+    printf 'Three nodes are up. Try:\n  %s embermesh members\n' "$0"
+    printf 'Other clients need a key:\n  %s embermesh key create guest --rights administer\n' "$0"
     printf 'Stop them with:\n  EMBERMESH_DATA=%s %s down\n' "$EMBERMESH_DATA" "$0"
     exit 0
   fi

@@ -6,7 +6,7 @@
 #   kubectl label node A embermesh=first      # exactly one machine: it makes the mesh
 #   kubectl label node B C embermesh=node
 #   kubectl apply -f embermesh.yaml
-#   kubectl -n embermesh logs daemonset/first      # shows the first API key
+#   kubectl -n embermesh exec daemonset/first -- /embermesh key create guest --rights administer
 #   kubectl -n embermesh exec daemonset/first -- /embermesh token create --uses 2 --quiet |
 #     kubectl -n embermesh create secret generic invite --from-file=token=/dev/stdin
 #

@@ -3,7 +3,9 @@
 pub(crate) mod systemd;
 
 use std::fs::{self, File};
+use std::io::{self, IsTerminal as _};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
@@ -71,6 +73,11 @@ pub(crate) fn validate_as_secured(config: &NodeConfig) -> Result<(), String> {
     let mut checked = config.clone();
     checked.listen.insecure = true;
     checked.validate().map_err(|error| error.to_string())
+}
+
+/// Whether this is a container's main process, whose output is kept as its log.
+pub(crate) fn output_is_a_containers_log() -> bool {
+    std::process::id() == 1 && !io::stdout().is_terminal()
 }
 
 /// Chooses an address, and tells the user if the choice was not obvious.
@@ -141,7 +148,7 @@ pub(crate) fn background(settings: &Settings) -> anyhow::Result<String> {
 }
 
 fn detach(program: &Path, folder: &Path, log: &Path) -> anyhow::Result<u32> {
-    let file = File::options().create(true).append(true).open(log);
+    let file = File::options().create(true).append(true).mode(0o600).open(log);
     let file = file.with_context(|| format!("{} can't be written", log.display()))?;
     let logged_before = usize::try_from(file.metadata()?.len())?;
     let mut command = Command::new(program);
