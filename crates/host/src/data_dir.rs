@@ -6,6 +6,7 @@
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -34,6 +35,8 @@ const LOCK: &str = "agent.lock";
 /// Clock readings from the year 2100 on are ignored: epochs only rise, and gossip can't represent much later ones.
 const LATEST_CLOCK_US: u64 = 4_102_444_800_000_000;
 const HOST_LOCK_PATIENCE: Duration = Duration::from_secs(20);
+/// The mode bit of folders like `/tmp`.
+const STICKY: u32 = 0o1000;
 const OF_IMAGES: &str = "docker";
 const HOST_LOCK_POLL: Duration = Duration::from_millis(20);
 
@@ -206,6 +209,7 @@ impl DataDir {
         runtime_dirs: &[PathBuf],
     ) -> Result<Self, DataDirError> {
         create_folder(path)?;
+        close_if_empty(path);
         let path = path.canonicalize().map_err(|source| unusable(path, source))?;
         let lock = LockFile::take(&path.join(LOCK), &lock::holder_text(None)).map_err(|e| match e {
             LockError::Held { holder } => DataDirError::Locked { path: path.clone(), holder },
@@ -244,6 +248,24 @@ fn create_folder(path: &Path) -> Result<(), DataDirError> {
         Err(source) => return Err(unusable(path, source)),
     }
     create_folder_durably(path, 0o700).map_err(|source| unusable(path, source))
+}
+
+/// A folder that was made for the node, as by `mkdir` or Kubernetes, becomes as private as one that the node makes.
+/// One with other contents may be shared, so there the node's own files and folders are private instead.
+fn close_if_empty(folder: &Path) {
+    let is_empty = |mut entries: fs::ReadDir| entries.all(|entry| entry.is_ok_and(|it| it.file_name() == "lost+found"));
+    let is_for_all = folder.metadata().is_ok_and(|metadata| metadata.permissions().mode() & STICKY != 0);
+    if !is_for_all && folder.read_dir().is_ok_and(is_empty) {
+        make_private(folder);
+    }
+}
+
+/// Takes all rights away from other users. Only the owner can, and not every file system has such rights.
+pub fn make_private(path: &Path) {
+    let mode = path.metadata().map(|metadata| metadata.permissions().mode());
+    if let Some(mode) = mode.ok().filter(|mode| mode & 0o077 != 0) {
+        fs::set_permissions(path, fs::Permissions::from_mode(mode & !0o077)).ok();
+    }
 }
 
 fn read_identity(folder: &Path) -> Result<Option<Identity>, DataDirError> {

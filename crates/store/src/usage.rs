@@ -3,6 +3,8 @@
 //! All three series get every figure, and a question reads the finest that reaches back far enough. So nothing is ever moved
 //! between files, and a crash counts nothing twice.
 
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -35,7 +37,7 @@ impl UsageFiles {
                 continue;
             }
             if !self.folder.is_dir() {
-                fs::create_dir(&self.folder).and_then(|()| sync_folder_of(&self.folder))?;
+                DirBuilder::new().mode(0o700).create(&self.folder).and_then(|()| sync_folder_of(&self.folder))?;
             }
             let file = self.folder.join(format!("{series}-{}.json", at_ms / length_ms));
             let mut sum = read(&file)?;

@@ -36,6 +36,23 @@ fn a_new_folder_is_private_and_keeps_its_instance() {
 }
 
 #[test]
+fn a_folder_that_was_made_for_the_node_becomes_private_and_a_shared_one_keeps_its_rights() {
+    let place = Place::new();
+    for (name, before, content, after) in [
+        ("empty", 0o755, None, 0o700),
+        ("disk", 0o755, Some("lost+found"), 0o700),
+        ("shared", 0o755, Some("www"), 0o755),
+        ("tmp", 0o1777, None, 0o1777),
+    ] {
+        let folder = place.folder(name);
+        fs::create_dir_all(folder.join(content.unwrap_or_default())).unwrap();
+        fs::set_permissions(&folder, fs::Permissions::from_mode(before)).unwrap();
+        place.open(name, "n1", "c").unwrap();
+        assert_eq!(folder.metadata().unwrap().permissions().mode() & 0o7777, after, "{name}");
+    }
+}
+
+#[test]
 fn another_nodes_folder_is_refused_with_both_ids() {
     let place = Place::new();
     drop(place.open("d", "n1", "c").unwrap());

@@ -7,10 +7,11 @@
 
 use std::fs::File;
 use std::ops::{Deref, DerefMut};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use embermesh_host::data_dir::sync_folder_of;
+use embermesh_host::data_dir::{make_private, sync_folder_of};
 use embermesh_host::pace;
 use embermesh_host::supervision::contain;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
@@ -204,17 +205,24 @@ fn open(path: &Path, progress: impl Fn(f64) + 'static) -> Result<Database, Store
         tracing::info!(bytes, percent, "repairing the store, which was not closed");
         progress(repair.progress());
     });
+    // Earlier releases have left it readable by all.
+    make_private(path);
     contained(|| {
         let opened = if path.symlink_metadata().is_ok() { builder.create(path) } else { create(&builder, path) };
         opened.map_err(|error| open_error(path, error))
     })
 }
 
+/// A store has parameters, results and secrets, and its folder may be open to other users.
+pub(super) fn create_empty(path: &Path) -> std::io::Result<()> {
+    File::options().write(true).create(true).truncate(true).mode(0o600).open(path).map(drop)
+}
+
 /// Creates the database under a temporary name and renames it. Otherwise an interrupted creation would look like a
 /// corrupt store.
 fn create(builder: &Builder, path: &Path) -> Result<Database, DatabaseError> {
     let unfinished = path.with_extension("new");
-    File::create(&unfinished)?;
+    create_empty(&unfinished)?;
     let database = builder.create(&unfinished)?;
     std::fs::rename(&unfinished, path)?;
     sync_folder_of(path)?;

@@ -16,6 +16,7 @@ use redb::{
 };
 
 use super::journal::{JOURNAL, STARTED};
+use super::opened::create_empty;
 use super::record_index::Keys;
 use super::record_log::{Block, LogReader, LogWriter, META_BYTES};
 use super::replica_tables::{RECORD_FOLDERS, REPLICATED};
@@ -84,7 +85,7 @@ fn copy_store(from: &Path, to: &Path) -> Result<u64, Error> {
     }
     read_actions(&old).map_err(|_| unreadable("its actions can't be read"))?;
 
-    File::create(to)?;
+    create_empty(to)?;
     let target = Database::builder().set_cache_size(CACHE_BYTES).create(to)?;
     let new = target.begin_write()?;
     copy_table(META, &old, &new)?;

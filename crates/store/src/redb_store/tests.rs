@@ -1,6 +1,7 @@
 //! The record log beside a plain list, and the migration into it.
 #![allow(clippy::unwrap_used)]
 
+use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
 use embermesh_core::share::Holdings;
@@ -140,4 +141,17 @@ fn records_of_schema_2_come_over_whole_even_if_the_migration_is_interrupted() {
     assert!(all.map(whole).eq((5..=numbers.end).map(old).map(whole)));
     keep(&store, 0);
     assert_eq!(tables_with_rows(&store), ["ages", "meta"]);
+}
+
+#[test]
+fn other_users_can_read_neither_a_new_store_nor_one_that_an_earlier_release_has_made() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("store.redb");
+    let mode_after_opening = || {
+        drop(RedbStore::open(&path).unwrap());
+        path.metadata().unwrap().permissions().mode() & 0o777
+    };
+    assert_eq!(mode_after_opening(), 0o600);
+    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).unwrap();
+    assert_eq!(mode_after_opening(), 0o600);
 }
