@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::fixtures::*;
 use crate::support::api::annotation;
-use crate::support::{Api, Mesh};
+use crate::support::{Api, Mesh, until};
 
 /// The package `p` with the action `a`, and its binding `b`. Each overrides a part of the parameters before it.
 fn layers(api: &Api) {
@@ -24,6 +24,27 @@ fn parameters_merge_from_package_over_binding_and_action_to_the_call_in_one_shar
     let bound = mesh[2].run("b/a", &json!({"z": "call"}));
     assert_eq!(bound.result["echo"], json!({"w": "new", "x": "b", "y": "a", "z": "call"}));
     assert_eq!(bound.container(), direct.container());
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_packages_changed_variable_replaces_the_warm_containers_of_all_nodes() {
+    let mesh = Mesh::of(2);
+    let set = |node: usize, value: &str| {
+        put(&mesh[node], "packages/p", &json!({"parameters": [{"key": "PASSWORD", "value": value, "init": true}]}));
+    };
+    let seen = |node: usize| mesh[node].run("p/a", &json!({})).result["seen"].clone();
+    set(1, "first");
+    put(
+        &mesh[1],
+        "actions/p/a",
+        &source("python", "import os\ndef main(args): return {'seen': os.environ['PASSWORD']}"),
+    );
+    assert_eq!(seen(1), "first");
+    set(1, "second");
+    assert_eq!(seen(1), "second");
+    set(2, "third");
+    until("both nodes serve the new value", || seen(1) == "third" && seen(2) == "third");
 }
 
 #[test]

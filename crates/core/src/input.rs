@@ -173,6 +173,10 @@ pub enum Input {
         namespace: String,
         secret: String,
     },
+    /// A variable that the action inherits from its package has another value, or none.
+    VariablesChanged {
+        action: ActionId,
+    },
 
     // From gossip.
     /// The first input of an agent: the members that its last epoch knew.

@@ -43,7 +43,7 @@ use crate::history::{Fact, Premises, Record};
 use crate::ids::{ActionHash, ActionId, ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId, StreamId};
 use crate::input::Input;
 use crate::mutations::{Mutation, is_any_on, on};
-use crate::output::{Event, Output};
+use crate::output::{EndCause, Event, Output};
 use crate::parts::absences::Absences;
 use crate::parts::backlog::Backlog;
 use crate::parts::cells::Cells;
@@ -411,6 +411,7 @@ impl Node {
             Input::HoldEnded { action } => self.end_hold(&action),
             Input::TrialCancelled { trial } => self.end_trial(&trial),
             Input::SecretChanged { namespace, secret } => self.handle_secret(&namespace, &secret),
+            Input::VariablesChanged { action } => self.replace_containers(&action, EndCause::VariablesChanged),
             Input::ActionDeleted { action, revision } => self.handle_deleted(&action, &revision),
             Input::LimitsChanged { namespace, limits } => self.handle_limits(&namespace, limits),
             Input::CallArrived { namespace, call, bytes } => self.quotas.on_call(&namespace, call, bytes),

@@ -549,6 +549,7 @@ impl Actions {
     pub(crate) fn report_revision(&self, entity: &Entity) {
         let Head { collection, namespace, name, revision, .. } = &**entity;
         tracing::debug!(namespace, name, %revision, "an entity changed");
+        self.report_changed_variables(namespace, name);
         match (collection, entity) {
             (Collection::Limits, _) => self.tenants.update(namespace, || self.registry().limits_of(namespace)),
             (Collection::Schedules, _) => self.changed_schedules.add([(namespace.clone(), name.clone())]),

@@ -24,13 +24,19 @@ impl Node {
     pub(super) fn handle_secret(&mut self, namespace: &str, secret: &String) {
         for name in self.actions.in_namespace(namespace) {
             if self.actions[&name].spec.constraints.secrets.contains(secret) {
-                for number in Vec::from_iter(self.actions[&name].containers.iter().copied()) {
-                    self.note_end_cause(number, EndCause::SecretChanged);
-                }
-                self.revoke_all(&name, |_| true);
-                self.touch(&name);
+                self.replace_containers(&name, EndCause::SecretChanged);
             }
         }
+    }
+
+    /// Retires all containers of the action, also those that are still starting. Its calls get new ones.
+    pub(super) fn replace_containers(&mut self, name: &ActionId, cause: EndCause) {
+        let Some(action) = self.actions.get(name) else { return };
+        for number in Vec::from_iter(action.containers.iter().copied()) {
+            self.note_end_cause(number, cause);
+        }
+        self.revoke_all(name, |_| true);
+        self.touch(name);
     }
 
     /// The state for an action, made or brought to the newer revision.

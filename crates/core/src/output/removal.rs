@@ -32,6 +32,8 @@ pub enum EndCause {
     Deleted,
     #[error("one of its secrets has changed")]
     SecretChanged,
+    #[error("a variable of its package has changed")]
+    VariablesChanged,
     #[error("it lost its permit under a limit, or its place on this node")]
     Revoked,
     #[error("its release command is done")]

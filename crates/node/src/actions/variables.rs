@@ -2,14 +2,24 @@
 
 use std::collections::BTreeMap;
 
+use embermesh_core::{ActionId, Input};
 use embermesh_types::annotations::EXPAND_VOLUME;
 use embermesh_types::variables::{VOLUME, named_in, names_volume, with_volume};
 
-use super::parameters;
 use super::registry::entity::{Action, Package};
+use super::{Actions, parameters};
 
 /// A container has these without being given them.
 const USUAL: [&str; 8] = [VOLUME, "EMBERMESH_SERVICES", "EMBERMESH_BUSY", "PORT", "HOME", "PATH", "PWD", "TMPDIR"];
+
+impl Actions {
+    /// If that entity is a package, retires the containers that have earlier values of its variables.
+    pub(super) fn report_changed_variables(&self, namespace: &str, name: &str) {
+        for action in self.registry().take_outdated_actions(namespace, name) {
+            self.context.step(Input::VariablesChanged { action: ActionId::new(namespace, &action.name) });
+        }
+    }
+}
 
 /// Those of the action over those of its package, without secrets. `volume` is its folder in the container.
 pub(crate) fn of(action: &Action, package: Option<&Package>, volume: Option<&str>) -> BTreeMap<String, String> {

@@ -71,7 +71,7 @@ impl Containers {
     fn settle(&self, number: u64, found: Found) -> Settled {
         self.record_found(&found, |container| Fact::Found { container });
         let entry = self.actions.registry().get_as::<Action>(&found.namespace, &found.action).ok();
-        let Some(entry) = entry.filter(|entry| self.actions.registry().revision_label(entry) == found.revision) else {
+        let Some(entry) = entry.filter(|entry| self.actions.registry().is_current(entry, &found.revision)) else {
             return Settled::Discard(found);
         };
         let spec = self.actions.catalog().spec(&entry);

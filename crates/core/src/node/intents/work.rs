@@ -174,7 +174,11 @@ impl Node {
     fn time_to_finish_us(&self, container: &Container) -> Micros {
         if !matches!(
             self.end_cause(container),
-            EndCause::Outdated | EndCause::SecretChanged | EndCause::Drained | EndCause::VolumeNeeded
+            EndCause::Outdated
+                | EndCause::SecretChanged
+                | EndCause::VariablesChanged
+                | EndCause::Drained
+                | EndCause::VolumeNeeded
         ) {
             return 0;
         }

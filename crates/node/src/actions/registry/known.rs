@@ -9,6 +9,7 @@ use super::conflicts::Conflicts;
 use super::entity::{Action, Collected, Entity, Rule, Schedule};
 use super::hash_tree::HashTree;
 use super::hosts::Hosts;
+use super::package_variables;
 
 /// Code beyond this is left to the slow search for unused files.
 const MOST_RELEASED: usize = 100_000;
@@ -39,6 +40,8 @@ pub(super) struct Known {
     pub(super) unstored: BTreeSet<(String, String)>,
     /// The hashes of code that may have lost its last action, and whether a look for unused code has seen each.
     pub(super) released: HashMap<String, bool>,
+    /// By namespace and package, the variables that have changed since its revision was last reported.
+    pub(super) changed_variables: HashMap<(String, String), BTreeSet<String>>,
 }
 
 #[derive(Debug, Default)]
@@ -92,8 +95,13 @@ impl Known {
 
     /// Replaces the entry of that name, and forgets the oldest tombstone beyond `tombstones_max`.
     pub(super) fn put(&mut self, entry: Entity, tombstones_max: usize) {
-        if let Some(Entity::Action(old)) = self.remove(&entry.namespace, &entry.name) {
-            old.code_hashes().for_each(|hash| self.release(hash.to_owned()));
+        match (self.remove(&entry.namespace, &entry.name), &entry) {
+            (Some(Entity::Action(old)), _) => old.code_hashes().for_each(|hash| self.release(hash.to_owned())),
+            (Some(old), Entity::Package(new)) => {
+                let key = (new.namespace.clone(), new.name.clone());
+                self.changed_variables.entry(key).or_default().extend(package_variables::changed(&old, new));
+            }
+            _ => {}
         }
         self.tree.insert(&entry);
         self.hosts.insert(&entry);

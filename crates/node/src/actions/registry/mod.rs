@@ -33,6 +33,7 @@ mod inventory;
 mod known;
 mod name_checks;
 mod namespace_limits;
+mod package_variables;
 mod references;
 mod referrers;
 mod secrets;

@@ -51,13 +51,13 @@ impl Registry {
         Ok(Deleted { last, tombstones })
     }
 
-    /// The revisions of an action and of its secrets. A container is adopted only while they are the same.
+    /// The revisions of an action and its secrets, and its package's variables. A container is adopted only while they are the same.
     pub(crate) fn revision_label(&self, action: &Action) -> String {
         let secrets = action
             .secrets()
             .into_values()
             .filter_map(|secret| self.get_any(&action.namespace, &Secret::entry_name(&secret)));
-        secrets.fold(action.revision.to_string(), |label, secret| format!("{label}+{}", secret.revision))
+        secrets.fold(self.revision_with_variables(action), |label, secret| format!("{label}+{}", secret.revision))
     }
 
     pub(super) fn check_secrets_of(&self, action: &Action) -> Result<(), RegistryError> {

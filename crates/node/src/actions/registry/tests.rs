@@ -685,3 +685,29 @@ fn a_changed_secret_changes_the_label_by_which_containers_are_adopted() {
     assert!(!String::from_utf8(wire::encode(&set("new"))).unwrap().contains("old"), "no earlier value is kept");
     assert_ne!(registry.revision_label(&action), label);
 }
+
+#[test]
+fn a_packages_change_outdates_only_the_actions_that_inherit_a_changed_variable() {
+    let registry = registry_of("n1");
+    let variable = |value: &str| KeyValue { init: true, ..pair("PASSWORD", json!(value)) };
+    let with = |parameters| Metadata { parameters: Some(parameters), ..Metadata::default() };
+    let set = |parameters| {
+        let change = Change::Package(PackageChange { metadata: with(parameters), ..PackageChange::default() });
+        registry.update("guest", "p", change, true, 1).unwrap();
+        Vec::from_iter(registry.take_outdated_actions("guest", "p").iter().map(|action| action.name.clone()))
+    };
+    set(vec![variable("old")]);
+    let heir = as_action(&registry.create("guest", "p/heir", echo(), 1).unwrap());
+    let own = ActionChange { metadata: with(vec![variable("own")]), ..echo() };
+    let own = as_action(&registry.create("guest", "p/own", own, 1).unwrap());
+    let label = registry.revision_label(&heir);
+    let own_label = registry.revision_label(&own);
+    assert!(registry.is_current(&heir, &heir.revision.to_string()), "a container of 0.6 outlasts the upgrade");
+
+    assert_eq!(set(vec![variable("old"), pair("currency", json!("EUR"))]), [""; 0]);
+    assert!(registry.is_current(&heir, &label));
+    assert_eq!(set(vec![variable("new")]), ["p/heir"]);
+    assert!(!registry.is_current(&heir, &label), "a restarted agent adopts no container with the old value");
+    assert!(registry.is_current(&own, &own_label));
+    assert_eq!(set(Vec::new()), ["p/heir"]);
+}
