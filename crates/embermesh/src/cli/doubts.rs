@@ -6,9 +6,7 @@ use std::{env, fs};
 use clap::{ArgMatches, Command};
 use embermesh_host::clock::wall_ms;
 use embermesh_node::config::doubt::{Doubt, Quantity};
-use embermesh_types::annotations::{
-    CUSTOM_OPTIONS, FINAL, OUTBOUND, PROVIDE_API_KEY, RAW_HTTP, REQUIRE_AUTH, RETRY_BACKOFF, WEB_EXPORT,
-};
+use embermesh_types::annotations::{CUSTOM_OPTIONS, OUTBOUND, RAW_HTTP, REQUIRE_AUTH, RETRY_BACKOFF, WEB_EXPORT};
 use embermesh_types::event_api::Timing;
 use embermesh_types::json::Json;
 use embermesh_types::text::as_truth;
@@ -73,8 +71,9 @@ impl Cli {
 fn of_annotation(key: &str, text: &str) -> Option<Doubt> {
     match key {
         RETRY_BACKOFF => Quantity::Milliseconds.doubt(text),
-        // As in OpenWhisk, these take no word for a boolean: `provide-api-key no` provides the key.
-        CUSTOM_OPTIONS | FINAL | OUTBOUND | PROVIDE_API_KEY | RAW_HTTP | REQUIRE_AUTH | WEB_EXPORT => of_truth(text),
+        // As in OpenWhisk, these take no word for a boolean: `web-export yes` exports nothing.
+        CUSTOM_OPTIONS | OUTBOUND | RAW_HTTP | WEB_EXPORT => of_truth(text),
+        REQUIRE_AUTH if as_truth(text) == Some(false) => of_truth(text),
         _ if as_truth(text).is_some() => None,
         _ => of_json(text),
     }
@@ -143,7 +142,9 @@ mod tests {
             ("invoke f -p version 1.10 -p zip=01234 -p commit 1234e56", "--param --param --param"),
             ("invoke f -p id 9007199254740993 -p id 9007199254740992 -p ip 10.0.0.10 -p v \"1.10\"", "--param"),
             ("invoke f -p debug False -p on true -p country no -p price 100.00", "--param"),
-            ("action update f -a provide-api-key no -a async-retry-backoff 5", "--annotation --annotation"),
+            ("action update f -a web-export yes -a async-retry-backoff 5", "--annotation --annotation"),
+            ("action update f -a provide-api-key no -a final yes -a require-whisk-auth True", ""),
+            ("action update f -a require-whisk-auth no", "--annotation"),
             ("action update f -a final false -a raw-http 0 -a idempotent True -a async-retry-backoff 5s", ""),
             ("--request-timeout 1.000s action list", "--request-timeout"),
             ("limits set shop --code 1GB --memory 1GB", "--code"),

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use embermesh_core::retry::{LONGEST_BACKOFF_MS, MOST_RETRIES};
 use embermesh_types::action::{KeyValue, Kind};
 use embermesh_types::annotations::{
-    IDEMPOTENT, MAX_CONCURRENT, NEEDS_MAJORITY, ON_FAILURE, PREFER_LABELS, REQUIRE_LABELS, RETRIES, RETRY_BACKOFF,
-    SECRET_ENV, START_TIMEOUT, STOP_TIMEOUT, is_truthy,
+    FINAL, IDEMPOTENT, MAX_CONCURRENT, NEEDS_MAJORITY, ON_FAILURE, PREFER_LABELS, PROVIDE_API_KEY, REQUIRE_AUTH,
+    REQUIRE_LABELS, RETRIES, RETRY_BACKOFF, SECRET_ENV, START_TIMEOUT, STOP_TIMEOUT, is_truthy,
 };
 use embermesh_types::json::Json;
 use embermesh_types::text::{as_truth, shortened};
@@ -53,10 +53,25 @@ fn understood(annotation: KeyValue) -> Result<KeyValue, RegistryError> {
         let wanted = labels::wanted(&annotation.value).map_err(|_| bad_annotation(key, &annotation.value, expected))?;
         return Ok(KeyValue { value: Json::of(&wanted), ..annotation });
     }
+    if let Some(said) = guarding_word(&annotation) {
+        return Ok(KeyValue { value: Json::of(&said), ..annotation });
+    }
     let Some(key) = among([IDEMPOTENT, NEEDS_MAJORITY]) else { return Ok(annotation) };
     let word = annotation.value.to_text();
     let said = as_truth(&word).ok_or_else(|| bad_annotation(key, &annotation.value, "true or false"))?;
     Ok(KeyValue { value: Json::of(&said), ..annotation })
+}
+
+/// The meaning of a word such as `no` or `True`, for the annotations that it would leave unguarded as a text:
+/// `provide-api-key no` would provide the key, `final yes` protect nothing, and `require-whisk-auth yes` be the password.
+fn guarding_word(annotation: &KeyValue) -> Option<bool> {
+    let said = as_truth(&annotation.value.to_text())?;
+    match annotation.key.as_str() {
+        FINAL | PROVIDE_API_KEY => Some(said),
+        // No word opens an action, and a number is a secret.
+        REQUIRE_AUTH if said && annotation.value.to_text() != "1" => Some(true),
+        _ => None,
+    }
 }
 
 /// For an annotation about starts, stops or failed runs: its key, its value if that is valid, and what is expected.
@@ -109,4 +124,16 @@ pub(super) fn check_supported(kind: Kind, annotation: &KeyValue) -> Result<(), R
         });
     }
     Ok(())
+}
+
+/// Refuses a safeguard that only functions have, on which the service's owner would rely in vain.
+pub(super) fn check_for_service(annotation: &KeyValue) -> Result<(), RegistryError> {
+    let why = match annotation.key.as_str() {
+        _ if !is_truthy(&annotation.value) => return Ok(()),
+        REQUIRE_AUTH => "--web-secure (`require-whisk-auth`) guards only functions: deploy it with --public=no instead",
+        RETRIES => "--retries (`async-retries`) repeats only calls of functions: schedule a function that calls it",
+        ON_FAILURE => "--on-failure (`async-on-failure`) watches only functions: schedule a function that calls it",
+        _ => return Ok(()),
+    };
+    Err(RegistryError::BadService(why.to_owned()))
 }

@@ -481,6 +481,26 @@ fn the_annotation_max_concurrent_sets_the_concurrency_unless_the_limit_is_given(
 }
 
 #[test]
+fn a_word_for_a_boolean_leaves_no_action_unguarded() {
+    for (key, given, stored) in [
+        ("provide-api-key", json!("no"), json!(false)),
+        ("provide-api-key", json!("False"), json!(false)),
+        ("provide-api-key", json!("please"), json!("please")),
+        ("final", json!("yes"), json!(true)),
+        ("final", json!("true"), json!(true)),
+        ("final", json!(1), json!(true)),
+        ("require-whisk-auth", json!("True"), json!(true)),
+        ("require-whisk-auth", json!("no"), json!("no")),
+        ("require-whisk-auth", json!(1), json!(1)),
+        ("web-export", json!("yes"), json!("yes")),
+    ] {
+        let metadata = Metadata::annotated(vec![pair(key, given.clone())]);
+        let entry = create(ActionChange { metadata, ..python() }).unwrap();
+        assert_eq!(entry.annotations[0].value.read(), Some(stored), "{key} {given}");
+    }
+}
+
+#[test]
 fn the_annotation_idempotent_is_a_yes_or_a_no_however_it_is_written() {
     let with = |value: Value| {
         create(ActionChange { metadata: Metadata::annotated(vec![pair("idempotent", value)]), ..python() })

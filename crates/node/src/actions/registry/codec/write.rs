@@ -173,6 +173,9 @@ fn action(entry: &mut StoredEntry, mut change: ActionChange, live: Option<&Head>
     update_flag(entry, BORROWS, change.borrows);
 
     set.iter().try_for_each(|annotation| annotation_checks::check_supported(kind, annotation))?;
+    if kind == Kind::Service && !change.is_import {
+        set.iter().filter(|new| !entry.annotations.contains(new)).try_for_each(annotation_checks::check_for_service)?;
+    }
     entry.annotations = annotation_checks::updated(&entry.annotations, set, &change.drop_annotations)?.into();
     if let Some(live) = live {
         succeed(entry, &live.stored, change.supersedes.as_deref());

@@ -53,3 +53,22 @@ fn a_service_travels_under_a_kind_that_older_nodes_skip_and_its_deletion_under_o
     let kinds = [made, deleted].map(|it| serde_json::from_slice::<Value>(&wire::encode(&it)).unwrap()["kind"].take());
     assert_eq!(kinds, ["service", "blackbox"]);
 }
+
+#[test]
+fn a_service_is_refused_the_safeguards_of_functions_but_keeps_those_that_it_has_stored() {
+    for (key, on, off) in [
+        ("require-whisk-auth", json!("s3cret"), json!(false)),
+        ("async-retries", json!(3), json!(0)),
+        ("async-on-failure", json!("page-me"), json!("")),
+    ] {
+        let registry = registry_of("n1");
+        let set = |value: &Value, is_import| {
+            let metadata = Metadata::annotated(vec![pair(key, value.clone())]);
+            registry.update("guest", "s", ActionChange { metadata, is_import, ..service(&[]) }, true, 1)
+        };
+        assert_matches!(set(&on, false), Err(RegistryError::BadService(why)) if why.contains(key));
+        set(&on, true).unwrap();
+        set(&on, false).unwrap();
+        set(&off, false).unwrap();
+    }
+}
