@@ -61,6 +61,21 @@ fn a_zone_in_brackets_counts_in_a_new_time_while_a_stored_schedule_keeps_its_tim
 }
 
 #[test]
+fn a_new_time_whose_zone_is_unknown_or_contradicts_its_offset_is_refused_while_a_stored_one_stays() {
+    let mesh = Mesh::of(1);
+    let user = User::of(&mesh);
+    for (at, words) in
+        [("2090-07-01T09:00[Asia/Tokio]", "no known zone"), ("2090-07-01T09:00+01:00[Europe/Berlin]", "then is +02")]
+    {
+        expect_words(&user.types(1, &format!("embermesh schedule create s {ECHO} --at '{at}'")), &[at, words]);
+        let old = json!({"target": ECHO, "timing": {"at": at}});
+        mesh[1].put("/mesh/v1/namespaces/_/schedules/s?check=false", &old).expect(200);
+        user.types(0, "embermesh schedule update s --stop 2091-01-01 && embermesh schedule delete s");
+    }
+    user.types(0, &format!("embermesh schedule create s {ECHO} --at '2090-07-01T09:00+02:00[Europe/Berlin]'"));
+}
+
+#[test]
 fn an_alarm_answers_with_its_warnings_and_follows_a_zone_in_brackets() {
     let mesh = Mesh::of(1);
     User::of(&mesh).types(0, "embermesh package bind /whisk.system/alarms clock && embermesh trigger create t");

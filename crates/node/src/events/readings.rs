@@ -54,6 +54,29 @@ pub fn zoneless_warning(timing: &Timing, host_zone: &str, now_ms: u64) -> Option
     (changes(&zone, now) || !zone.to_offset(now).is_zero()).then(|| doubt.warning(name, text))
 }
 
+/// Refuses a new time whose zone in brackets does not exist, or contradicts its offset. No reading of it is right.
+pub(super) fn check_zones(timing: &Timing, stored: &Timing) -> Result<(), String> {
+    let times =
+        [("at", &timing.at, &stored.at), ("start", &timing.start, &stored.start), ("stop", &timing.stop, &stored.stop)];
+    for (name, time, stored) in times {
+        let Some(text) = time.as_deref().filter(|_| time != stored) else { continue };
+        let Some(written) = Written::of(text).filter(|written| written.has_bracket) else { continue };
+        let Some(zone) = written.zone else {
+            return Err(format!("{name} `{text}` names no known zone: write one such as `[Europe/Berlin]`"));
+        };
+        if let Some(PiecesOffset::Numeric(given)) = written.offset
+            && let Ok(instant) = given.offset().to_timestamp(written.clock)
+            && zone.to_offset(instant) != given.offset()
+        {
+            let actual = zone.to_offset(instant);
+            return Err(format!(
+                "{name} `{text}` has a zone whose offset then is {actual}: leave out the offset or the zone"
+            ));
+        }
+    }
+    Ok(())
+}
+
 /// Settles the times that differ from those of the stored timing.
 pub(super) fn settle(timing: &mut Timing, stored: &Timing) {
     let times = [(&mut timing.at, &stored.at), (&mut timing.start, &stored.start), (&mut timing.stop, &stored.stop)];

@@ -116,7 +116,9 @@ impl Events {
         };
         let (now_ms, invalid) = (self.context.wall_ms(), |why: String| Err(EventError::Invalid(why)));
         if let Some(timing) = change.timing.as_mut().filter(|_| !put.is_import) {
-            readings::settle(timing, before.as_ref().map_or(&Timing::default(), |before| &before.timing));
+            let stored = before.as_ref().map(|before| before.timing.clone()).unwrap_or_default();
+            readings::check_zones(timing, &stored).map_err(EventError::Invalid)?;
+            readings::settle(timing, &stored);
         }
         let has_new_timing =
             before.as_ref().is_none_or(|before| change.timing.as_ref().is_some_and(|timing| *timing != before.timing));
