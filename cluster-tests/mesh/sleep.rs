@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::docker::engine::{DockerMesh, Image, born};
 use crate::support::swap::{SWEEPS, Swap, Zswap, put_to_sleep, sleepers};
 use crate::support::user::User;
-use crate::support::{Agent, Browser, Mesh, Plan, Settings, expect_words, until};
+use crate::support::{Agent, Browser, Mesh, Place, Plan, Settings, Start as _, expect_words, until};
 
 const APPS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
@@ -258,6 +258,26 @@ fn a_new_mesh_uses_its_hosts_swap_unasked_and_says_that_it_is_not_encrypted() {
         &User::of(&mesh).types(0, "embermesh doctor || true"),
         &["of 2047 MB of swap are taken", "not encrypted: /dev/loop", "embermesh swap on"],
     );
+}
+
+#[test]
+#[ignore = "needs root, and a host without swap"]
+fn a_node_whose_data_folder_is_encrypted_uses_no_plain_swap_unasked() {
+    let _swap = Swap::of(256);
+    let place = Place::new();
+    // The agent's own view of /sys says that the disk of its data folder is one of dm-crypt.
+    let enter = r#"mount -t tmpfs none /sys/dev/block; disk=/sys/dev/block/$(stat -c %Hd:%Ld "$0")
+        mkdir -p $disk/dm; echo CRYPT-LUKS2 > $disk/dm/uuid; exec "$@""#;
+    let folder = place.file(".");
+    let encrypted = ["unshare", "--mount", "sh", "-ec", enter, folder.to_str().unwrap()].map(str::to_owned);
+    let swaps = |wrapper: &[String], budget| {
+        let settings = Settings { wrapper: wrapper.to_vec(), ..Settings::new(&place, "n1") };
+        let mut node = with_budget(budget)(settings).start();
+        let budget_mb = node.status()["sleep"]["budget_mb"].as_u64().unwrap();
+        node.stop();
+        budget_mb > 0
+    };
+    assert_eq!([swaps(&[], ""), swaps(&encrypted, ""), swaps(&encrypted, "128MiB")], [true, false, true]);
 }
 
 #[test]

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use embermesh_action::proxy::{self, Runtime};
-use embermesh_engine::{Engine, ScopeUnit, usable_swap_mb};
+use embermesh_engine::{Engine, HostSwap, ScopeUnit, usable_swap_mb};
 use embermesh_host::blocking::Blocking;
 use embermesh_host::clock::{Clock, wall_us};
 use embermesh_host::data_dir::{DataDir, is_full, is_secured};
@@ -370,6 +370,14 @@ async fn start(
 /// Fills in the default of `engine.swap`.
 fn take_hosts_swap(settings: &mut EngineSection, data_dir: &DataDir) {
     if settings.swap.is_some() || !(swap::is_on() || swaps_by_default(data_dir)) {
+        return;
+    }
+    if HostSwap::is_less_protected_than(data_dir.path()) {
+        let plain = HostSwap::unencrypted().join(", ");
+        tracing::warn!(
+            plain,
+            "containers use no swap, since the data folder is encrypted and a swap is not: turn that off"
+        );
         return;
     }
     let usable_mb = match settings.kind {

@@ -65,13 +65,19 @@ impl HostSwap {
         let swaps = read("/proc/swaps");
         let on_disks = swaps.lines().skip(1).filter(|line| zram_devices(line).next().is_none());
         let paths = on_disks.filter_map(|line| Some(line.split_whitespace().next()?.replace("\\040", " ")));
-        let is_safe = |path: &String| {
-            let Ok(file) = fs::metadata(path) else { return false };
-            let device = if file.file_type().is_block_device() { file.rdev() } else { file.dev() };
-            is_encrypted(Path::new(&format!("/sys/dev/block/{}:{}", major(device), minor(device))))
-        };
-        paths.filter(|path| !is_safe(path)).collect()
+        paths.filter(|path| !is_on_encrypted_disk(path.as_ref())).collect()
     }
+
+    /// Whether a swap is not encrypted, while the disk of that folder is.
+    pub fn is_less_protected_than(folder: &Path) -> bool {
+        is_on_encrypted_disk(folder) && !Self::unencrypted().is_empty()
+    }
+}
+
+fn is_on_encrypted_disk(path: &Path) -> bool {
+    let Ok(file) = fs::metadata(path) else { return false };
+    let device = if file.file_type().is_block_device() { file.rdev() } else { file.dev() };
+    is_encrypted(Path::new(&format!("/sys/dev/block/{}:{}", major(device), minor(device))))
 }
 
 pub(crate) fn page_bytes() -> u64 {
