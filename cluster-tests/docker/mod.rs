@@ -9,6 +9,7 @@ mod exec;
 mod failures;
 mod images;
 mod interference;
+mod local_data;
 mod notes;
 mod outbound;
 mod promises;

@@ -44,9 +44,9 @@ fn an_image_that_no_docker_has_any_more_answers_at_another_node_and_after_a_roll
     };
     let [first, second] = [1, 2].map(|number| {
         let image = build(&python, number);
-        user.types(0, &format!("embermesh deploy shop --image {} --require node=n2", image.0))
+        user.types(0, &format!("embermesh deploy shop --image {} --require node=n2 --disposable", image.0))
     });
-    expect_words(&first, &["declares the volume /data", "started on n2"]);
+    expect_words(&first, &["started on n2"]);
     expect_words(&second, &["image id sha256:"]);
     assert!(!second.contains("is not uploaded"), "{second}");
     drop(python);

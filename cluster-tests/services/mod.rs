@@ -11,6 +11,7 @@ mod growth;
 mod healing;
 mod ingress;
 mod load;
+mod local_data;
 mod moves;
 mod networks;
 mod programs;

@@ -241,7 +241,7 @@ fn a_variable_names_the_volume_wherever_it_is_typed() {
 #[ignore = "needs Python"]
 fn a_reference_that_stays_plain_text_is_pointed_out() {
     let site = Site::start(Plan::nodes(1));
-    let said = site.deploy("--env 'GREETING=$EMBERMESH_VOLUME' --env 'BIND=:$PORT' --env 'WORD=pa$$word'");
+    let said = site.deploy("--force --env 'GREETING=$EMBERMESH_VOLUME' --env 'BIND=:$PORT' --env 'WORD=pa$$word'");
     expect_words(&said, &["GREETING gets `$EMBERMESH_VOLUME`", "with --volume", "BIND gets `$PORT`"]);
     assert!(!said.contains("WORD gets"), "{said}");
     // An earlier release has stored its values without the annotation.

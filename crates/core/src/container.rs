@@ -27,7 +27,7 @@ use crate::cause::ColdCause;
 use crate::ids::{ActionId, ActivationId, Epoch, Fence, NodeId, Revision, RunId};
 use crate::input::RunFailure;
 use crate::mutations::{Mutation, on};
-use crate::output::{EndCause, IntentKind, RunRefusal, Served};
+use crate::output::{EndCause, IntentKind, LocalData, RunRefusal, Served};
 use crate::parts::swap::{Compressed, StartPages};
 use crate::policy::VetoReason;
 use crate::time::{Micros, SECOND, Time};
@@ -138,6 +138,8 @@ pub struct Container {
     /// As its action asks.
     pub(crate) never_pauses: bool,
     pub(crate) stays_on: bool,
+    /// The driver has found a database file that would end with it.
+    pub(crate) has_local_data: bool,
     /// What it has used up to that moment, and since the driver last asked.
     meter: Aside<(Time, Used)>,
 }
@@ -223,6 +225,7 @@ impl Hash for Container {
             .hash(hasher);
         (*runs_ended == 0).then_some(created_at).hash(hasher);
         (self.eviction_clock, self.value, self.paused_mb, self.turn_ends, self.swap_mb, &self.allowance).hash(hasher);
+        self.has_local_data.hash(hasher);
         let warm = *state == Lifecycle::Warm;
         ((!warm).then_some(since), (warm && self.unused()).then_some(idle_since)).hash(hasher);
     }
@@ -283,6 +286,7 @@ impl Container {
             exit_mb: 0,
             never_pauses: false,
             stays_on: false,
+            has_local_data: false,
             meter: Aside((now, Used::default())),
         }
     }
@@ -344,6 +348,16 @@ impl Container {
     /// An open round that has the last word allows no new lease.
     pub(crate) fn may_lend(&self) -> bool {
         !self.intent.as_ref().is_some_and(|intent| intent.last_word)
+    }
+
+    pub(crate) fn local_data(&self) -> LocalData {
+        if !self.has_local_data {
+            LocalData::None
+        } else if self.is_starting() || self.fresh == Some(Served::Cold) {
+            LocalData::Unused
+        } else {
+            LocalData::Used
+        }
     }
 
     pub(crate) fn has_sessions(&self, now: Time) -> bool {

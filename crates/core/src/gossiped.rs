@@ -6,7 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::ids::{ActionHash, ContainerId, Epoch, NodeId};
-use crate::output::{Advert, IntentKind, IntentNotice, Room};
+use crate::output::{Advert, IntentKind, IntentNotice, LocalData, Room};
 use crate::pressure::{Paging, Pressure};
 use crate::price::{Price, Quote};
 use crate::time::MS;
@@ -19,15 +19,19 @@ const HASH_DIGITS: usize = 8;
 /// By their numbers in gossip.
 const PRESSURES: [Pressure; 3] = [Pressure::Moderate, Pressure::Idle, Pressure::Saturated];
 
-/// `warm,paused,starting,bucket[,run,cap[,failing,unready]]`; the action's hash stands before it.
+/// `warm,paused,starting,bucket[,run,cap[,failing,unready[,local data]]]`; the action's hash stands before it.
 impl fmt::Display for Advert {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Advert { warm, paused, starting, free_bucket, run_ms, cap, failing, unready } = *self;
+        let Advert { warm, paused, starting, free_bucket, run_ms, cap, failing, unready, local_data } = *self;
+        let local_data = local_data as u8;
         write!(f, "{warm},{paused},{starting},{free_bucket}")?;
-        if run_ms > 0 || cap > 0 || failing > 0 {
+        if run_ms > 0 || cap > 0 || failing > 0 || local_data > 0 {
             write!(f, ",{run_ms},{cap}")?;
         }
-        if failing > 0 { write!(f, ",{failing},{unready}") } else { Ok(()) }
+        if failing > 0 || local_data > 0 {
+            write!(f, ",{failing},{unready}")?;
+        }
+        if local_data > 0 { write!(f, ",{local_data}") } else { Ok(()) }
     }
 }
 
@@ -133,8 +137,13 @@ pub fn advert(text: &str) -> Option<(ActionHash, Advert)> {
     let mut number = || parts.next()?.parse::<u32>().ok();
     let (warm, paused, starting) = (number()?, number()?, number()?);
     let free_bucket = u8::try_from(number()?).ok().filter(|b| *b <= 3)?;
-    let [run_ms, cap, failing, unready] = std::array::from_fn(|_| number().unwrap_or(0));
-    Some((hash, Advert { warm, paused, starting, free_bucket, run_ms, cap, failing, unready }))
+    let [run_ms, cap, failing, unready, local_data] = std::array::from_fn(|_| number().unwrap_or(0));
+    let local_data = match local_data {
+        0 => LocalData::None,
+        1 => LocalData::Unused,
+        _ => LocalData::Used,
+    };
+    Some((hash, Advert { warm, paused, starting, free_bucket, run_ms, cap, failing, unready, local_data }))
 }
 
 /// Reads an intent that its owner gossips.
@@ -179,7 +188,7 @@ mod tests {
     fn what_a_newer_version_adds_behind_an_advert_or_an_intent_is_left_out() {
         let text = "00000001,1,2,3,1";
         assert!(advert(text).is_some());
-        assert_eq!(advert(&format!("{text},0,0,0,0,9,new")), advert(text));
+        assert_eq!(advert(&format!("{text},0,0,0,0,0,9,new")), advert(text));
         let text = "3,00000001,2,r,1,1000000,0";
         let read = |text| intent(NodeId::new("n1"), Epoch(7), text);
         assert!(read(text).is_some());
@@ -215,9 +224,24 @@ mod tests {
 
     #[test]
     fn what_can_not_be_read_is_no_advert() {
-        let read =
-            Advert { warm: 1, paused: 0, starting: 2, free_bucket: 3, run_ms: 64, cap: 9, failing: 2, unready: 1 };
-        assert_eq!(advert(&format!("{},{read}", ActionHash(1))), Some((ActionHash(1), read)));
+        let read = Advert {
+            warm: 1,
+            paused: 0,
+            starting: 2,
+            free_bucket: 3,
+            run_ms: 64,
+            cap: 9,
+            failing: 2,
+            unready: 1,
+            ..Advert::EMPTY
+        };
+        for read in [
+            read,
+            Advert { local_data: LocalData::Unused, ..read },
+            Advert { local_data: LocalData::Used, ..Advert::EMPTY },
+        ] {
+            assert_eq!(advert(&format!("{},{read}", ActionHash(1))), Some((ActionHash(1), read)));
+        }
         for text in ["", "00000001,1,2,3", "00000001,1,2,3,4", "1,0,0,0,0", "00000001,-1,0,0,0"] {
             assert_eq!(advert(text), None, "{text}");
         }

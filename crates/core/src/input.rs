@@ -400,6 +400,11 @@ pub enum Input {
         /// What the container holds in memory and in swap, and can't exceed until it is resumed. `None` if the pause failed.
         charge_mb: Option<u64>,
     },
+    /// Whether a service's container has a database file outside a volume. The driver reports only changes.
+    FilesSearched {
+        container: u64,
+        has_local_data: bool,
+    },
     /// What a container holds in memory and in swap. A container that the engine has stalled holds at least its allowance.
     MemoryHeld {
         container: u64,

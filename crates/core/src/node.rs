@@ -477,6 +477,7 @@ impl Node {
             Input::Released { container, containers } => self.handle_released(container, containers),
             Input::PauseEnded { container, charge_mb } => self.handle_pause_ended(container, charge_mb),
             Input::MemoryHeld { container, held_mb } => self.handle_memory_held(container, held_mb),
+            Input::FilesSearched { container, has_local_data } => self.handle_files_searched(container, has_local_data),
             Input::AllowEnded { container, allowance_mb } => self.handle_allow_ended(container, allowance_mb),
             Input::HostSwapMeasured { size_mb, written_mb, faults } => {
                 self.handle_host_swap_measured(size_mb, written_mb, faults)

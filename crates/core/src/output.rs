@@ -532,11 +532,32 @@ pub struct Advert {
     pub failing: u32,
     /// The warm ones that fail their checks.
     pub unready: u32,
+    /// The most that any of them would lose at its end.
+    pub local_data: LocalData,
+}
+
+/// Whether a service's container has written a database file outside a volume. A later variant is worth more.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum LocalData {
+    #[default]
+    None,
+    /// It has had no request, so another start would write the same.
+    Unused,
+    Used,
 }
 
 impl Advert {
-    pub const EMPTY: Self =
-        Self { warm: 0, paused: 0, starting: 0, free_bucket: 0, run_ms: 0, cap: 0, failing: 0, unready: 0 };
+    pub const EMPTY: Self = Self {
+        warm: 0,
+        paused: 0,
+        starting: 0,
+        free_bucket: 0,
+        run_ms: 0,
+        cap: 0,
+        failing: 0,
+        unready: 0,
+        local_data: LocalData::None,
+    };
     /// The bucket that has no upper end.
     pub const MANY: u8 = 3;
 

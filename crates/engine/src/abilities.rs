@@ -2,6 +2,7 @@
 //!
 //! No method has a default, so an engine can't seem to do what it doesn't.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -12,7 +13,7 @@ use http::{Request, Response};
 
 use crate::archives::{Archives, CodeFolder};
 use crate::files::{Disks, Footprint};
-use crate::service::{Body, Work};
+use crate::service::{Body, VolumeSpec, Work};
 use crate::{ContainerSpec, EngineError, Found, HostSwap, NeededImages, UploadedImage};
 
 /// Starts a container's interpreter ahead of its code: as a stem cell, or while the node unpacks an archive.
@@ -116,8 +117,28 @@ pub trait Files: Send + Sync {
     /// `None` if the container has ended, or can't be measured.
     async fn footprint(&self, id: &str) -> Option<Footprint>;
 
+    /// Some of the databases that a service has written. An image's have whole paths, and a command's those that
+    /// [`Self::copy_to_volume`] gives them. `None` if the container has ended, or can't be searched.
+    async fn databases(&self, id: &str) -> Option<Vec<PathBuf>>;
+
+    /// Replaces the files of a volume that no container has: with what an image's container has at its paths, or with what a
+    /// command has written. The service is frozen meanwhile. It may have been stopped, but not removed. Returns
+    /// the container's host name, unless its [`ServiceSpec`](crate::service::ServiceSpec) has given a command another.
+    async fn copy_to_volume(&self, id: &str, volume: &VolumeSpec) -> Result<String, EngineError>;
+
     /// Ends the container as if it had died for that reason.
     fn end(&self, id: &str, reason: String);
+}
+
+/// The image of one revision of an action.
+#[derive(Debug)]
+pub struct ActionImage<'a> {
+    pub name: Option<&'a str>,
+    pub upload: Option<&'a UploadedImage>,
+    /// Its namespace, action and revision.
+    pub of_revision: [&'a str; 3],
+    /// See [`Guards::pulled_image`](crate::Guards::pulled_image).
+    pub must_be_pulled: bool,
 }
 
 /// Keeps images, which come as bundles or from a registry.
@@ -128,6 +149,10 @@ pub trait Images: Send + Sync {
 
     /// Pulls an image as a start of that namespace, action and revision would.
     async fn pull_image(&self, name: &str, of_revision: [&str; 3]) -> Result<(), EngineError>;
+
+    /// The paths that the image declares as `VOLUME`, except those below the `kept` ones, and scratch folders such as `/tmp`.
+    /// It obtains the image as a start would.
+    async fn unkept_paths(&self, image: &ActionImage<'_>, kept: &[String]) -> Result<Vec<String>, EngineError>;
 
     /// Removes the uploaded images that this engine has loaded, except those that are needed.
     async fn remove_unused_images(&self, needed: NeededImages<'_>);

@@ -33,7 +33,7 @@ use crate::folder::has_room;
 
 /// Beside the containers' folders.
 pub(crate) const FOLDER: &str = ".archives";
-const CODE: &str = "action";
+pub(crate) const CODE: &str = "action";
 /// Node.js's compile cache. Python writes beside its sources.
 const COMPILED: &str = ".compiled";
 /// On a disk with less room, each container unpacks its own zip.

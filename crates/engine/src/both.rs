@@ -7,6 +7,7 @@ mod portions;
 
 use std::collections::HashSet;
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,7 +27,7 @@ use crate::archives::{Archives, CodeFolder};
 use crate::docker::DockerEngine;
 use crate::files::{Disks, Footprint};
 use crate::process::ProcessEngine;
-use crate::service::{Body, Work};
+use crate::service::{Body, VolumeSpec, Work};
 use crate::shared_limit::Portion;
 use crate::{
     Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Files, Found, Growth, HostSwap, Images, Paged,
@@ -296,6 +297,14 @@ impl Files for BothEngines {
 
     async fn footprint(&self, id: &str) -> Option<Footprint> {
         self.owner_of(id).footprint(id).await
+    }
+
+    async fn databases(&self, id: &str) -> Option<Vec<PathBuf>> {
+        self.owner_of(id).databases(id).await
+    }
+
+    async fn copy_to_volume(&self, id: &str, volume: &VolumeSpec) -> Result<String, EngineError> {
+        self.owner_of(id).copy_to_volume(id, volume).await
     }
 
     fn end(&self, id: &str, reason: String) {

@@ -17,6 +17,7 @@ mod folder;
 mod host_swap;
 pub mod http;
 mod last_lines;
+pub mod local_data;
 pub mod logs;
 mod memory;
 mod memory_use;
@@ -34,7 +35,7 @@ mod table;
 mod waking;
 mod zswap;
 
-pub use abilities::{Adoption, Files, Growth, Images, Paged, Preparation, Services, Sleep};
+pub use abilities::{ActionImage, Adoption, Files, Growth, Images, Paged, Preparation, Services, Sleep};
 pub use both::BothEngines;
 pub use cgroup::own_memory_limit;
 pub use host_swap::HostSwap;

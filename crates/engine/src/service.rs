@@ -56,6 +56,8 @@ pub struct ServiceSpec {
     /// Whether a command may listen on a port of the host, if it can't have a network of its own.
     pub may_use_host_network: bool,
     pub volume: Option<VolumeSpec>,
+    /// In place of a random one, or the host's. A command gets it only in a network of its own.
+    pub host_name: Option<String>,
     /// Whether an image runs under Docker's init, unless it has its own.
     pub gets_init: bool,
     pub hurry: Option<Hurry>,

@@ -96,7 +96,9 @@ pub enum ActionError {
          `embermesh deploy --force` goes on without one"
     )]
     NoSnapshot(String),
-    /// The trial has passed. `traces` says what it may have left.
+    #[error("the new revision is not deployed: {0}")]
+    DropsData(String),
+    /// `traces` says what the deployment may have left.
     #[error("{cause}. {traces}")]
     Unpublished { cause: Box<Self>, traces: String },
     #[error(

@@ -12,11 +12,13 @@ pub(crate) mod growth;
 mod guards;
 mod hooks;
 mod images;
+pub(crate) mod local_data;
 pub(crate) mod logbook;
 pub(crate) mod outcome;
 pub(crate) mod prices;
 mod processors;
 pub(crate) mod runtime_request;
+pub(crate) mod seeding;
 mod service_events;
 mod service_logs;
 mod signs_of_work;
@@ -59,6 +61,7 @@ use crate::containers::outcome::{Outcome, ResultLimit};
 use crate::containers::runtime_request::run_body;
 use crate::containers::service_logs::ServiceLogs;
 use crate::context::Context;
+use crate::peers::membership::Membership;
 use crate::security::api_keys::{ActionKey, Authenticator};
 
 /// Actions whose last failure to start is remembered.
@@ -102,6 +105,12 @@ pub(crate) struct LocalContainer {
     grants: busy::Grants,
     pub(crate) traffic: Arc<traffic::Traffic>,
     files: Mutex<Option<files::Measured>>,
+    /// Those that its last search has found outside a volume.
+    databases: Mutex<Vec<String>>,
+    /// It is not searched meanwhile, since its code is being copied, and its program may make files only for a moment.
+    is_loading: AtomicBool,
+    searching: tokio::sync::Mutex<()>,
+    seeding: tokio::sync::Mutex<Option<seeding::Seeding>>,
 }
 
 /// When a container's start ended, and its last resume. A request that arrived before has waited for that.
@@ -203,6 +212,8 @@ pub(crate) struct Containers {
     /// The latest epochs of this node in which containers have served that it has found.
     earlier_epochs: OnceLock<Vec<u64>>,
     mounts: Arc<volumes::Mounts>,
+    /// By the id of a volume: what it lacks, until a start has told of that.
+    failed_seedings: Mutex<HashMap<String, String>>,
     /// Held while the processor is measured.
     measuring: tokio::sync::Mutex<()>,
     swap: Mutex<sleep::SwapState>,
@@ -213,6 +224,7 @@ pub(crate) struct Containers {
     /// Weak, because the node that serves them owns this part.
     api: Weak<dyn CallbackApi>,
     siblings: Weak<dyn Siblings>,
+    membership: Arc<Membership>,
     context: Arc<Context>,
 }
 
@@ -223,6 +235,7 @@ impl Containers {
         authenticator: Option<Arc<Authenticator>>,
         api: Weak<dyn CallbackApi>,
         siblings: Weak<dyn Siblings>,
+        membership: Arc<Membership>,
         context: Arc<Context>,
     ) -> Self {
         let logbook = Arc::new(LogBook::new(context.limits().longest_run()));
@@ -238,6 +251,7 @@ impl Containers {
             trials: trials::Trials::default(),
             earlier_epochs: OnceLock::new(),
             mounts: Arc::default(),
+            failed_seedings: Mutex::default(),
             measuring: tokio::sync::Mutex::default(),
             swap: Mutex::default(),
             start_errors: Mutex::default(),
@@ -245,6 +259,7 @@ impl Containers {
             authenticator,
             api,
             siblings,
+            membership,
             context,
         }
     }
@@ -359,6 +374,10 @@ impl Containers {
             grants: grants.clone(),
             traffic: traffic::Traffic::of(container),
             files: Mutex::default(),
+            databases: Mutex::default(),
+            is_loading: AtomicBool::default(),
+            searching: tokio::sync::Mutex::default(),
+            seeding: tokio::sync::Mutex::default(),
             id: id.clone(),
             entry: entry.clone(),
             log: log.clone(),
@@ -409,6 +428,7 @@ impl Containers {
                 visitor: entry.visitor_headers(),
                 env: Vec::new(),
                 volume: None,
+                host_name: entry.host_name(),
                 // As in version 0.4, whose apps may leave orphans.
                 gets_init: !self.actions.is_strict(),
                 hurry: None,
@@ -418,7 +438,7 @@ impl Containers {
                 settings,
             }),
         };
-        self.lead_to_tcp_services(&mut spec);
+        self.guard_function_network(&mut spec);
         spec
     }
 
@@ -463,7 +483,7 @@ impl Containers {
         let containers = self.clone();
         tokio::spawn(async move {
             containers.interrupt_cell(container).await;
-            containers.stop_service(container, removal.may_thaw).await;
+            containers.stop_and_seed(container, removal.may_thaw).await;
             let mut pause = Duration::from_millis(100);
             while containers.engine_call(container, EngineCall::Remove).await.is_none() {
                 tokio::time::sleep(pause).await;

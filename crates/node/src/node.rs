@@ -173,7 +173,7 @@ impl Node {
         Box::pin(async move {
             self.0.actions.look_up_at_peers(namespace, name).await;
             let draft = self.0.actions.draft(namespace, name, change, None).await?;
-            self.0.operations.restart(draft).await.map(drop)
+            self.0.operations.restart(draft, false).await.map(drop)
         })
     }
 

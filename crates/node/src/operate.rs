@@ -8,6 +8,7 @@ pub mod faults;
 mod incidents;
 mod inject;
 mod limits;
+mod local_data;
 pub(crate) mod overview;
 pub mod own_view;
 pub(crate) mod remote;
@@ -32,6 +33,7 @@ use tokio::time::{Instant, timeout};
 
 use self::departure::Departure;
 pub(crate) use self::deploy::Trial;
+pub(crate) use self::local_data::Seed;
 use self::usage::UsageBook;
 use crate::actions::Actions;
 use crate::activations::records::Records;

@@ -34,6 +34,8 @@ pub const SECRET_ENV: &str = "secret-env";
 pub const EXPAND_VOLUME: &str = "expand-volume";
 /// What a service writes outside its volume may be dropped at any time, also a database file or an image's own `VOLUME`.
 pub const DISPOSABLE: &str = "disposable";
+/// The host name of a service's containers.
+pub const HOST_NAME: &str = "host-name";
 /// The milliseconds that a container may take to load its code.
 pub const START_TIMEOUT: &str = "start-timeout";
 /// The milliseconds between a service's SIGTERM and its SIGKILL.

@@ -34,6 +34,9 @@ pub struct Deployed {
     #[serde(flatten)]
     pub current: RevisionView,
     pub warnings: Vec<String>,
+    /// What the node has done about the service's volume.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
     /// Where the answering node serves a service. The first one works on that node's host.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub urls: Vec<String>,

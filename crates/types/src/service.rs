@@ -270,6 +270,13 @@ pub fn is_host_label(text: &str) -> bool {
     is_plain && (1..=63).contains(&text.len()) && text.trim_matches('-') == text
 }
 
+/// The nearest host name to the name of an action.
+pub fn as_host_label(name: &str) -> String {
+    let plain = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
+    let label = String::from_iter(name.chars().map(plain).take(63));
+    Some(label.trim_matches('-')).filter(|label| !label.is_empty()).unwrap_or("service").to_owned()
+}
+
 /// Parses the path of a readiness check or a health check.
 pub fn path(text: &str) -> Result<String, String> {
     let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "/-._~%!$&'()*+,;=:@?".contains(c));
@@ -302,6 +309,12 @@ mod tests {
         for bad in ["", ".", "a..b", "*.a", "a:80", "http://a", "a/b", "-a.b", "bücher.de", &"a".repeat(64)] {
             assert!(host(bad).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn any_name_of_an_action_gives_a_host_name() {
+        assert_eq!(["Shop/my_queue", "_", "db."].map(as_host_label), ["shop-my-queue", "service", "db"]);
+        assert!(is_host_label(&as_host_label(&"a".repeat(200))));
     }
 
     #[test]

@@ -10,10 +10,12 @@
 //! | `overflow` | who gets the closed ones |
 //! | `healing` | containers of services that fail or hang |
 //! | `outages` | services that no node can serve just now |
+//! | `local_data` | containers with a database file outside a volume |
 //! | `volumes` | which peers get a volume, or its copy |
 
 mod connections;
 pub(super) mod healing;
+mod local_data;
 pub(super) mod outages;
 pub(super) mod overflow;
 mod pacing;

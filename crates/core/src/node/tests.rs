@@ -27,6 +27,7 @@ mod ladder;
 mod limits;
 mod lists;
 mod load;
+mod local_data;
 mod min_warm;
 mod offers;
 mod older_peers;

@@ -36,6 +36,8 @@ pub enum EndCause {
     VariablesChanged,
     #[error("it lost its permit under a limit, or its place on this node")]
     Revoked,
+    #[error("another container has the service's database, which is in no volume")]
+    Duplicate,
     #[error("its release command is done")]
     Released,
     /// The driver usually knows more.

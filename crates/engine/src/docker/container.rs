@@ -15,6 +15,7 @@ mod files;
 mod freezer_state;
 mod growth;
 mod lines;
+mod local_data;
 mod outbound;
 mod pausing;
 pub(super) mod record;

@@ -41,12 +41,12 @@ use crate::cpu_weight::Starts;
 use crate::files::{self, Disks, Footprint};
 use crate::folder::{Folder, Needs, Roots};
 use crate::http::Connecting;
-use crate::service::{Body, Work};
+use crate::service::{Body, VolumeSpec, Work};
 use crate::shared_limit::Portion;
 use crate::table::ContainerTable;
 use crate::{
-    Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Files, Found, Growth, HostSwap, Images, NeededImages,
-    Paged, Preparation, ProcessorTimes, Reply, Runtime, Services, Sleep, UploadedImage, start_pages,
+    ActionImage, Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Files, Found, Growth, HostSwap, Images,
+    NeededImages, Paged, Preparation, ProcessorTimes, Reply, Runtime, Services, Sleep, UploadedImage, start_pages,
 };
 
 /// How long a start waits for an unavailable engine to recover.
@@ -412,6 +412,14 @@ impl Files for DockerEngine {
         self.shared.table.get(id).ok()?.footprint(&self.shared).await
     }
 
+    async fn databases(&self, id: &str) -> Option<Vec<PathBuf>> {
+        self.shared.table.get(id).ok()?.databases(&self.shared).await
+    }
+
+    async fn copy_to_volume(&self, id: &str, volume: &VolumeSpec) -> Result<String, EngineError> {
+        Box::pin(self.shared.table.get(id)?.copy_to_volume(self.shared.clone(), volume)).await
+    }
+
     fn end(&self, id: &str, reason: String) {
         if let Ok(container) = self.shared.table.get(id) {
             container.end_now(self.shared.clone(), reason);
@@ -473,6 +481,13 @@ impl Images for DockerEngine {
 
     async fn pull_image(&self, name: &str, of_revision: [&str; 3]) -> Result<(), EngineError> {
         self.shared.images.named_by_action(name, of_revision).await.map(drop)
+    }
+
+    async fn unkept_paths(&self, image: &ActionImage<'_>, kept: &[String]) -> Result<Vec<String>, EngineError> {
+        let image = self.shared.images.of_action(image).await?.name();
+        // It may make a container, which has to be removed even if the caller goes away.
+        let inspected = tokio::spawn(super::container::volume::unkept_paths(self.shared.clone(), image, kept.to_vec()));
+        Ok(inspected.await.map_err(|error| EngineError::Indeterminate(error.to_string()))??)
     }
 
     async fn remove_unused_images(&self, needed: NeededImages<'_>) {

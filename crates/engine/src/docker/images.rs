@@ -21,7 +21,7 @@ use super::labels::RUNTIME;
 use super::tags::Tags;
 use super::uploads::{Uploads, is_upload};
 use super::{DockerEngineConfig, Pull};
-use crate::{ContainerSpec, EngineError, Runtime, UploadedImage};
+use crate::{ActionImage, ContainerSpec, EngineError, Runtime, UploadedImage};
 
 /// The repository of images that are made here.
 const REPOSITORY: &str = "embermesh-runtime";
@@ -85,17 +85,13 @@ impl ImageStore {
             Runtime::NodeJs => Some(images.nodejs.clone()),
             Runtime::Service => return Err(super::engine::runs_no_commands()),
             Runtime::Image | Runtime::ServiceImage => {
-                return match (&spec.upload, &spec.image) {
-                    (Some(upload), _) => self.uploaded(upload).await.inspect(|_| self.uploads.note_use(upload)),
-                    (None, Some(name)) => {
-                        let image = self.named_by_action(name, [&spec.namespace, &spec.action, &spec.revision]).await?;
-                        if spec.guards.pulled_image {
-                            self.check_is_public(name).await?;
-                        }
-                        Ok(image)
-                    }
-                    (None, None) => Err(EngineError::Refused("the action names no image".to_owned())),
+                let image = ActionImage {
+                    name: spec.image.as_deref(),
+                    upload: spec.upload.as_ref(),
+                    of_revision: [&spec.namespace, &spec.action, &spec.revision],
+                    must_be_pulled: spec.guards.pulled_image,
                 };
+                return self.of_action(&image).await;
             }
         };
         let Some(name) = named else { return Ok(Image::Own(self.own().await?.digest().to_owned())) };
@@ -104,6 +100,20 @@ impl ImageStore {
             self.obtain(&image).await?;
         }
         Ok(image)
+    }
+
+    pub(super) async fn of_action(&self, image: &ActionImage<'_>) -> Result<Image, EngineError> {
+        match (image.upload, image.name) {
+            (Some(upload), _) => self.uploaded(upload).await.inspect(|_| self.uploads.note_use(upload)),
+            (None, Some(name)) => {
+                let named = self.named_by_action(name, image.of_revision).await?;
+                if image.must_be_pulled {
+                    self.check_is_public(name).await?;
+                }
+                Ok(named)
+            }
+            (None, None) => Err(EngineError::Refused("the action names no image".to_owned())),
+        }
     }
 
     /// Makes or pulls an image that the engine does not have.

@@ -2,6 +2,7 @@
 
 mod adopted;
 mod exec;
+mod files;
 pub(super) mod lifecycle;
 
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -36,7 +36,7 @@ use crate::cpu_weight::Starts;
 use crate::files::{self, Disks, Footprint};
 use crate::folder::{Folder, Needs, Roots};
 use crate::http::Connecting;
-use crate::service::{Body, Work};
+use crate::service::{Body, VolumeSpec, Work};
 use crate::shared_limit::Portion;
 use crate::table::ContainerTable;
 use crate::{
@@ -507,6 +507,14 @@ impl Files for ProcessEngine {
             Some(Footprint { device: files::device_of(folder)?, bytes })
         };
         tokio::task::spawn_blocking(measure).await.ok()?
+    }
+
+    async fn databases(&self, id: &str) -> Option<Vec<PathBuf>> {
+        self.shared.table.get(id).ok()?.databases().await
+    }
+
+    async fn copy_to_volume(&self, id: &str, volume: &VolumeSpec) -> Result<String, EngineError> {
+        self.shared.table.get(id)?.copy_to_volume(volume).await
     }
 
     fn end(&self, id: &str, reason: String) {

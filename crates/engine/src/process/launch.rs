@@ -168,6 +168,7 @@ pub(super) fn start(
     let network = network.map_err(|error| format!("the container gets no network: {error}"))?;
     command
         .args(engine.batch.then_some("--batch"))
+        .args(spec.service.iter().flat_map(|service| &service.host_name).flat_map(|name| ["--host-name", name]))
         .args(["--isolation", isolation.as_str()])
         .args(config.scope.iter().flat_map(|scope| scope.entrances()).flat_map(|entrance| ["--scope".into(), entrance]))
         .args(cgroup_arguments(cgroup))

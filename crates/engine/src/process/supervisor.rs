@@ -12,6 +12,7 @@
 //! allows that isolation and confinement, `--probe-network NAME` if it allows a network, and `--probe-batch` batch scheduling.
 //! `PLACE --enter ARGUMENTS` joins the cgroups, confines the process, and then runs this program with the arguments.
 
+use std::io::{Seek as _, SeekFrom, Write as _};
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
@@ -27,7 +28,7 @@ use nix::sys::prctl;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
-use nix::unistd::{Pid, getgid, getpid, getuid, setsid};
+use nix::unistd::{Pid, getgid, getpid, getuid, sethostname, setsid};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::task::TaskTracker;
 
@@ -118,6 +119,8 @@ struct Options {
     batch: bool,
     /// The [`Rule`] of its own network, as JSON.
     network: Option<String>,
+    /// Its name in that network.
+    host_name: Option<String>,
     processes: u64,
     container: Vec<String>,
 }
@@ -126,6 +129,7 @@ impl Task {
     fn parse(mut args: impl Iterator<Item = String>) -> Result<Task, String> {
         let (mut isolation, mut place, mut batch) = (None, Place::default(), false);
         let (mut processes, mut network, mut scope) = (None, None, Vec::new());
+        let mut host_name = None;
         while let Some(name) = args.next() {
             if name == "--" {
                 let missing = || "an option is missing: --isolation, --processes".to_owned();
@@ -135,6 +139,7 @@ impl Task {
                     scope,
                     batch,
                     network,
+                    host_name,
                     processes: processes.ok_or_else(missing)?,
                     container: args.collect(),
                 }));
@@ -159,6 +164,7 @@ impl Task {
                 "--cgroup" => place.cgroups.push(value),
                 "--scope" => scope.push(value),
                 "--network" => network = Some(value),
+                "--host-name" => host_name = Some(value),
                 "--files" => place.files = Some(number()?),
                 "--processes" => processes = Some(number()?),
                 _ => return Err(format!("unknown option {name}")),
@@ -173,7 +179,7 @@ fn run(options: &Options) -> Result<u8, Failure> {
     isolate_user(options.isolation, options.place.confinement.is_some())?;
     let uploads = TaskTracker::new();
     if let Some(rule) = &options.network {
-        make_network(rule, uploads.clone(), options.place.confinement.is_some())
+        make_network(rule, options.host_name.as_deref(), uploads.clone(), options.place.confinement.is_some())
             .map_err(|error| Failure::of("cannot make the container's network", error))?;
     }
     // After the relay's thread has begun, which must not wait for a core.
@@ -288,13 +294,20 @@ fn isolate_processes(isolation: Isolation) -> Result<(), Failure> {
     unshare(CloneFlags::CLONE_NEWPID).map_err(|error| Failure::of(format!("isolation {isolation} was refused"), error))
 }
 
-fn make_network(rule: &str, uploads: TaskTracker, is_confined: bool) -> io::Result<()> {
+fn make_network(rule: &str, host_name: Option<&str>, uploads: TaskTracker, is_confined: bool) -> io::Result<()> {
     // From the container's `work` folder, whose whole path may be too long for a socket's address.
     let [warden_socket, hosts_path] = [WARDEN_SOCKET, HOSTS].map(|name| Path::new("..").join(name));
     relay::enter_new_network(serde_json::from_str(rule)?, uploads)?;
     // A container that can't have the file still runs. A confined one mounts it itself.
     let hosts = internal::copy_hosts(&hosts_path).inspect_err(|_| _ = fs::remove_file(&hosts_path)).ok();
     let hosts = hosts.filter(|_| is_confined || root_fs::cover(HOSTS_FILE, &hosts_path).is_ok());
+    // Programs look their own name up, so it can only change with that file.
+    if let Some((name, mut hosts)) = host_name.zip(hosts.as_ref()) {
+        hosts.seek(SeekFrom::End(0))?;
+        writeln!(hosts, "\n127.0.0.1 {name}")?;
+        unshare(CloneFlags::CLONE_NEWUTS)?;
+        sethostname(name)?;
+    }
     let outlet = hosts.map(Outlet::new).transpose()?;
     let agent = UnixStream::connect(warden_socket)?;
     thread::Builder::new().spawn(move || warden::serve(agent, Ok(()), outlet.as_ref())).map(drop)

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use embermesh_core::api_keys::Right;
 use embermesh_host::blocking::{LARGE_BYTES, aside};
 use embermesh_host::detached::Detached;
-use embermesh_types::annotations::REQUIRE_AUTH;
+use embermesh_types::annotations::{DISPOSABLE, REQUIRE_AUTH};
 use embermesh_types::overview::Price;
 use http::StatusCode;
 use tokio::sync::OwnedSemaphorePermit;
@@ -119,7 +119,7 @@ pub(super) async fn put(front: Shared, mut request: Request) -> Answer {
     // Hold the permit until the change completes, even if the client disconnects.
     Detached::new(async move {
         let _turn = turn;
-        Box::pin(prepare_volume(&front, &request, &change, &code)).await?;
+        Box::pin(protect_data(&front, &request, &change, &code)).await?;
         let entry = entities::put(front.clone(), request, change.into(), code).await?.typed()?;
         let warnings = front.node.actions.warnings(&entry);
         show_changed(&front, entry, with_code, warnings).await
@@ -138,8 +138,8 @@ pub(super) async fn resolve(front: &Shared, namespace: &str, name: &str) -> Resu
     target.map_err(|error| unsupported::system_action(namespace, name).unwrap_or_else(|| error.into()))
 }
 
-/// Refuses an update of a service whose volume can't be kept as a snapshot, while the old version still serves.
-async fn prepare_volume(
+/// Refuses an update of a service that would drop a database, or whose volume can't be kept as a snapshot.
+async fn protect_data(
     front: &Shared,
     request: &Request,
     change: &ActionChange,
@@ -148,12 +148,16 @@ async fn prepare_volume(
     let namespace = request.namespace()?;
     let name = request.entity_name()?;
     let force = request.query().flag("force", false)?;
-    let has_volume = front.node.actions.registry().get(namespace, &name).is_some_and(|it| it.volume().is_some());
+    let service =
+        front.node.actions.registry().get_as::<Action>(namespace, &name).ok().filter(|it| it.service().is_some());
     // The update itself tells what is wrong with a change.
-    if has_volume
+    if let Some(service) = service
         && request.query().flag("overwrite", false)?
         && let Ok(draft) = front.node.actions.draft(namespace, &name, change.clone(), code.clone()).await
     {
+        if !force && !draft.entry.has_flag(DISPOSABLE) {
+            front.node.operations.check_drops_no_data(&[service]).await?;
+        }
         front.node.operations.prepare_update(&draft, force).await?;
     }
     Ok(())

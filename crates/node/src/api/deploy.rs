@@ -9,7 +9,7 @@ use http::StatusCode;
 
 use super::error::ApiError;
 use super::request::{Answer, Request, json};
-use super::{Shared, actions, entities, mesh};
+use super::{Shared, actions, deploy_volumes, entities, mesh};
 use crate::actions::registry::entity::Action;
 use crate::actions::registry::{ActionChange, Draft, RegistryError};
 use crate::operate::{OperatorError, Trial};
@@ -23,8 +23,7 @@ pub(super) async fn deploy(front: Shared, mut request: Request) -> Answer {
     front.node.actions.look_up_at_peers(namespace, &name).await;
     let draft = front.node.actions.draft(namespace, &name, change, code).await?;
     drop(turn);
-    let draft = Box::pin(with_volume(&front, &request, draft)).await?;
-    json(StatusCode::OK, &front.node.operations.deploy(draft, Trial::WithRelease, force).await?)
+    json(StatusCode::OK, &Box::pin(deploy_volumes::deploy(front, request, draft, force)).await?)
 }
 
 /// The list of revisions, or with `version` that one as an action.
@@ -51,6 +50,9 @@ pub(super) async fn rollback(front: Shared, mut request: Request) -> Answer {
     let Rollback { to, force } = mesh::body(&mut request).await?;
     let newest = newest(&front, &request).await?;
     let draft = draft_of(&front, &request, revision(&newest, &to)?).await?;
+    if !force && !draft.is_unchanged() {
+        front.node.operations.check_drops_no_data(&[newest]).await?;
+    }
     let trial = if force { Trial::Skipped } else { Trial::Start };
     json(StatusCode::OK, &front.node.operations.deploy(draft, trial, force).await?)
 }
@@ -61,24 +63,12 @@ pub(super) async fn restart(front: Shared, request: Request) -> Answer {
         let why = format!("`{}` has no containers of its own: restart the actions that it calls", newest.name);
         return Err(OperatorError::BadRequest(why).into());
     }
+    let force = request.query().flag("force", false)?;
+    if !force {
+        front.node.operations.check_drops_no_data(std::slice::from_ref(&newest)).await?;
+    }
     let draft = draft_of(&front, &request, newest).await?;
-    json(StatusCode::OK, &front.node.operations.restart(draft).await?)
-}
-
-/// Makes the volume that a service asks for and has not got yet. The draft then names it.
-async fn with_volume(front: &Shared, request: &Request, draft: Draft) -> Result<Draft, ApiError> {
-    let entry = draft.entry.clone();
-    let Some(mut service) = entry.service().map(Arc::as_ref).cloned() else { return Ok(draft) };
-    let Some(volume) = service.volume.as_mut().filter(|volume| volume.place.is_none()) else { return Ok(draft) };
-    volume.place = Some(front.node.operations.place_volume(&entry, volume.paths.clone()).await?);
-    let mut change = ActionChange {
-        kind: Some(entry.kind),
-        restores: Some(entry.clone()),
-        service: Some(service),
-        ..Default::default()
-    };
-    entities::authorize_action(front, request, &mut change)?;
-    Ok(front.node.actions.draft(&entry.namespace, &entry.name, change, None).await?)
+    json(StatusCode::OK, &front.node.operations.restart(draft, force).await?)
 }
 
 /// The next revision, with the code and settings of an earlier one.

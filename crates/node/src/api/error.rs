@@ -337,7 +337,7 @@ fn action_status(error: &ActionError) -> StatusCode {
         ActionError::Code(_) => StatusCode::INTERNAL_SERVER_ERROR,
         ActionError::Unsupported(_) | ActionError::BadCode(_) | ActionError::FitsNoNode(_) => StatusCode::BAD_REQUEST,
         ActionError::TrialFailed { .. } => StatusCode::UNPROCESSABLE_ENTITY,
-        ActionError::Releasing | ActionError::NoSnapshot(_) => StatusCode::CONFLICT,
+        ActionError::Releasing | ActionError::NoSnapshot(_) | ActionError::DropsData(_) => StatusCode::CONFLICT,
         ActionError::Unpublished { cause, .. } => action_status(cause),
         ActionError::NotTried(_) | ActionError::GoingDown => StatusCode::SERVICE_UNAVAILABLE,
     }

@@ -71,6 +71,7 @@ mod certificate;
 mod content;
 mod crowd;
 mod deploy;
+mod deploy_volumes;
 mod entities;
 mod error;
 mod events;

@@ -1,5 +1,6 @@
 //! `…/packages`: create, update, get, list and delete packages and bindings.
 
+use std::collections::BTreeMap;
 use std::ops::Not;
 use std::sync::Arc;
 
@@ -75,6 +76,7 @@ pub(super) async fn put(front: Shared, mut request: Request) -> Answer {
     let sent = entities::read(&mut request, "the package").await?;
     let mut change = change_of(sent, &request.grant()?.namespace, entities::how(&request)?.is_import)?;
     change.borrows = change.borrows.or(entities::authorize(&front, &request, &mut change.metadata, &change.binding)?);
+    check_drops_no_data(&front, &request, &change).await?;
     let entry: Arc<entity::Package> =
         Detached::new(entities::put(front, request, Change::Package(change), None)).await?.typed()?;
     json(StatusCode::OK, &whole(&entry))
@@ -85,6 +87,22 @@ pub(super) async fn delete(front: Shared, request: Request) -> Answer {
     let (namespace, name) = (request.namespace()?.to_owned(), request.entity_name()?);
     let entry = Detached::new(async move { front.node.actions.delete_package(&namespace, &name, force).await }).await?;
     json(StatusCode::OK, &whole(&*entry.typed()?))
+}
+
+/// A change of a package's variables replaces the containers of its actions.
+async fn check_drops_no_data(front: &Shared, request: &Request, change: &PackageChange) -> Result<(), ApiError> {
+    let registry = front.node.actions.registry();
+    let namespace = request.namespace()?;
+    let name = request.entity_name()?;
+    let present = registry.get_as::<entity::Package>(namespace, &name).ok();
+    let Some((present, wanted)) = present.zip(change.metadata.parameters.as_ref()) else { return Ok(()) };
+    let variables = |all: &[KeyValue]| {
+        BTreeMap::from_iter(all.iter().filter(|it| it.init).map(|it| (it.key.clone(), it.value.to_text())))
+    };
+    if variables(&present.parameters) == variables(wanted) {
+        return Ok(());
+    }
+    Ok(front.node.operations.check_drops_no_data(&aside(|| registry.contents(namespace, &name))).await?)
 }
 
 #[derive(Debug, Serialize)]

@@ -1,4 +1,5 @@
-//! Measures the files of containers, and ends those that the core finds to have too many.
+//! Measures the files of containers, and ends those that the core finds to have too many. Each measurement is also a
+//! search for databases.
 //!
 //! A disk's free space is cheap to read, and a container's files are not. So they are measured when the former has fallen.
 
@@ -60,16 +61,16 @@ impl LocalContainer {
         self.files.lock().as_ref().map(|measured| measured.footprint.bytes >> 20)
     }
 
-    fn may_have_written(&self) -> bool {
+    pub(super) fn may_have_written(&self) -> bool {
         self.files.lock().as_ref().is_none_or(|last| !last.was_paused || self.up_since().resume >= Some(last.began))
     }
 
-    fn is_due(&self, disk_filled: Instant) -> bool {
+    fn is_due(&self, disk_filled: Instant, most_pause: Duration) -> bool {
         self.files.lock().as_ref().is_none_or(|last| {
             let pause = if last.began < disk_filled {
                 2 * last.took
             } else {
-                (PAUSE_FACTOR * last.took).clamp(LEAST_PAUSE, MOST_PAUSE)
+                (PAUSE_FACTOR * last.took).max(LEAST_PAUSE).min(most_pause)
             };
             last.began.elapsed() >= pause
         })
@@ -83,6 +84,8 @@ impl Containers {
         let mut histories = BTreeMap::<u64, DiskHistory>::new();
         let mut gauge = Gauge { containers: self, reading: None, last: Disks::new() };
         let mut disk_filled = Instant::now();
+        // A database has to be found before idleness could remove its container.
+        let most_pause = self.context.config().protocol.idle_timeout.map_or(MOST_PAUSE, |it| MOST_PAUSE.min(it / 2));
         let mut measurements = FuturesUnordered::new();
         let mut under_way = BTreeSet::new();
         loop {
@@ -94,7 +97,7 @@ impl Containers {
                 }
             }
             for (number, local) in writers {
-                if local.is_due(disk_filled) && under_way.insert(number) {
+                if local.is_due(disk_filled, most_pause) && under_way.insert(number) {
                     measurements.push(self.measure_files(files, number, local, &turns));
                 }
             }
@@ -161,7 +164,11 @@ impl Containers {
         let turn = turns.acquire().await;
         let began = Instant::now();
         let was_paused = self.context.driver().look(|core| core.is_paused(number));
-        let mut measurement = files.footprint(&local.id);
+        let mut measurement = Box::pin(async {
+            let footprint = files.footprint(&local.id).await?;
+            self.search(number, &local).await;
+            Some(footprint)
+        });
         let in_turn = timeout(LONGEST_TURN, &mut measurement).await;
         drop(turn);
         let footprint = match in_turn {

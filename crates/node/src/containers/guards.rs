@@ -53,7 +53,7 @@ impl Containers {
 
     /// A function that may reach the host gets rules for its network all the same, if it is confined or in Docker. They close
     /// link-local addresses. TCP services too are reached only with such rules.
-    pub(super) fn lead_to_tcp_services(&self, spec: &mut ContainerSpec) {
+    pub(super) fn guard_function_network(&self, spec: &mut ContainerSpec) {
         if spec.service.is_some() || spec.guards.function_network {
             return;
         }
@@ -70,7 +70,7 @@ impl Containers {
 
     pub(crate) fn missing_guards(&self) -> Vec<Problem> {
         let config = self.context.config();
-        let mut missing = Vec::new();
+        let mut missing = self.local_data_problems();
         let mut report = |found: String, mend: &str| missing.push(Problem { found, mend: mend.to_owned() });
         let has_services =
             || config.listen.ingress.is_some() || self.read().values().any(|it| it.entry.service().is_some());

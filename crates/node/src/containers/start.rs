@@ -8,6 +8,7 @@ use std::time::Duration;
 use embermesh_core::input::StartFailure;
 use embermesh_core::{ActionId, Input, Revision};
 use embermesh_engine::archives::{Archive, ArchiveError, Packed, Unpacked};
+use embermesh_engine::service::VolumeSpec;
 use embermesh_engine::{ContainerSpec, EngineError, Runtime};
 use embermesh_host::blocking::Blocking;
 use embermesh_proto::v1::TrialReply;
@@ -144,6 +145,7 @@ impl Containers {
         } else if self.trials.has(action) {
             self.hurry_switch(&entry, &mut spec);
         }
+        Box::pin(self.admit_start(container)).await?;
         let id = spec.id.clone();
         let bundle = if entry.has_bundle() { self.bring_bundles(container, &entry, &mut spec).await? } else { None };
         let archive = archive_of(&entry);
@@ -151,7 +153,9 @@ impl Containers {
         if let Some((service, volume)) = spec.service.as_mut().zip(entry.volume()) {
             service.volume = Some(Box::pin(self.mount_volume(container, &entry, &volume, trial)).await?);
         }
-        let volume = spec.service.as_ref().and_then(|service| Some(service.volume.as_ref()?.path_in_container()));
+        let volume = spec.service.as_ref().and_then(|service| service.volume.as_ref());
+        volume.map_or(Ok(()), |volume| self.check_seeded(volume))?;
+        let volume = volume.map(VolumeSpec::path_in_container);
         if let Some(service) = spec.service.as_mut().filter(|_| program.image.is_some()) {
             service.env = self.environment_of_image(container, &entry, volume.as_deref()).await?;
         }
@@ -215,6 +219,7 @@ impl Containers {
         if !is_one_off {
             Box::pin(self.await_ready_command(&local, began + longest, &*spec.logs)).await?;
         }
+        Box::pin(self.admit_to_requests(container, &local, trial.is_some())).await?;
         local.start.get_or_init(|| [asked, began, Instant::now()]);
         self.report_held(container);
         self.note_start_on_volume(container, Ok(()));

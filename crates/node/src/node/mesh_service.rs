@@ -17,6 +17,7 @@ use super::Parts;
 use crate::actions::registry::entity::{Action, Collected as _};
 use crate::actions::registry::wire;
 use crate::activations::records::Pieces;
+use crate::containers::local_data;
 use crate::containers::trials::TrialOptions;
 use crate::leases::owner::{ReserveReplies, not_answered};
 use crate::peers::convert;
@@ -30,6 +31,13 @@ pub(super) struct Service {
 impl Service {
     fn authorized<M: Sender>(&self, request: Request<M>) -> Result<M, Status> {
         authorized(self.node.keyring.as_deref(), request)
+    }
+
+    fn draft_in(&self, entry: &[u8]) -> Result<Arc<Action>, Status> {
+        let bad = || convert::bad("entry", "an action");
+        let entity = self.node.actions.registry().accepted(wire::decode(entry).map_err(|_| bad())?);
+        let entity = entity.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        Action::of(&entity).filter(|action| action.kind.has_containers()).cloned().ok_or_else(bad)
     }
 }
 
@@ -154,10 +162,7 @@ impl Mesh for Service {
     }
 
     async fn trial(&self, request: Request<v1::TrialRequest>) -> Reply<v1::TrialReply> {
-        let bad = || convert::bad("entry", "an action");
-        let entity = self.node.actions.registry().accepted(wire::decode(&request.get_ref().entry).map_err(|_| bad())?);
-        let entity = entity.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let action = Action::of(&entity).filter(|action| action.kind.has_containers()).ok_or_else(bad)?;
+        let action = &self.draft_in(&request.get_ref().entry)?;
         let v1::TrialRequest { containers, releases, force, .. } = *request.get_ref();
         self.node
             .containers
@@ -167,6 +172,12 @@ impl Mesh for Service {
             .map(Response::new)
             // A broken link has other codes.
             .map_err(Status::aborted)
+    }
+
+    async fn inspect_image(&self, request: Request<v1::InspectImageRequest>) -> Reply<v1::InspectImageReply> {
+        let action = self.draft_in(&request.get_ref().entry)?;
+        let unkept_paths = Box::pin(self.node.containers.unkept_paths(&action)).await.map_err(Status::aborted)?;
+        Ok(Response::new(v1::InspectImageReply { unkept_paths }))
     }
 
     async fn logs(&self, request: Request<v1::LogsRequest>) -> Reply<v1::LogsReply> {
@@ -222,11 +233,16 @@ impl Mesh for Service {
                     serde_json::from_slice(&scope).map_err(|_| convert::bad("scope", "the ids of cursors in JSON"))?;
                 serde_json::to_vec(&self.node.events.own_standings(&ids))
             }
+            local_data::SUBJECT => {
+                let services: Vec<_> = serde_json::from_slice(&scope)
+                    .map_err(|_| convert::bad("scope", "the names of services in JSON"))?;
+                serde_json::to_vec(&self.node.containers.search_services(&namespace, &services).await)
+            }
             "settings" => serde_json::to_vec(&self.node.operations.shared_settings()),
             "status" => serde_json::to_vec(&self.node.operations.status()),
             _ => {
                 return Err(Status::invalid_argument(format!(
-                    "`{what}` can't be inspected: try containers, overview, schedules, settings, status, use or usage"
+                    "`{what}` can't be inspected: try containers, databases, overview, schedules, settings, status, use or usage"
                 )));
             }
         };

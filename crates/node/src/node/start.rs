@@ -243,6 +243,7 @@ impl Node {
                 authenticator.clone(),
                 parts.clone(),
                 parts.clone(),
+                membership.clone(),
                 context.clone(),
             ));
             let leases = Arc::new(Leases::new(

@@ -9,10 +9,11 @@ use embermesh_core::{ActionId, NodeId};
 use embermesh_host::detached::Detached;
 use embermesh_proto::v1;
 use embermesh_proto::v1::operate_request::Command;
+use embermesh_types::annotations::DISPOSABLE;
 use embermesh_types::deploy_api::Deployed;
 use embermesh_types::service::Workload;
 use futures::FutureExt as _;
-use futures::future::{join_all, ready};
+use futures::future::{OptionFuture, join_all, ready};
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use tonic::Code;
@@ -25,7 +26,7 @@ use crate::actions::registry::{Draft, wire};
 use crate::containers::trials::TrialOptions;
 use crate::containers::volumes::UPDATE_PATIENCE;
 
-const MOST_NODES: usize = 3;
+pub(super) const MOST_NODES: usize = 3;
 
 /// What a draft has to pass.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,7 +77,7 @@ impl Operations {
     ) -> Result<Deployed, ActionError> {
         let before = draft.replaces().cloned();
         let (outcome, published) = match &before {
-            Some(before) if draft.entry.changes_since(before).is_empty() && !before.follows_tag() => {
+            Some(before) if draft.is_unchanged() => {
                 // The published version may not have started yet, for want of a snapshot.
                 if force {
                     self.prepare_volume(&draft.entry, Some(&before.version)).await?;
@@ -90,8 +91,8 @@ impl Operations {
     }
 
     /// Deploys a draft that changes nothing, so that all containers get successors.
-    pub(crate) async fn restart(self: &Arc<Self>, draft: Draft) -> Result<Deployed, ActionError> {
-        let published = self.try_and_publish(draft, Trial::Start, false).await?;
+    pub(crate) async fn restart(self: &Arc<Self>, draft: Draft, force: bool) -> Result<Deployed, ActionError> {
+        let published = self.try_and_publish(draft, Trial::Start, force).await?;
         Ok(self.deployed("restarted", published, None).await)
     }
 
@@ -131,12 +132,21 @@ impl Operations {
     async fn deployed(&self, outcome: &str, published: Published, before: Option<&Action>) -> Deployed {
         let entry = &published.entry;
         let of_certificates = self.certificates.await_hosts_of(entry).await;
+        let tried_on = entry.tried_on.as_deref().map(NodeId::new);
+        let of_data =
+            OptionFuture::from(tried_on.as_ref().map(|node| self.warn_of_local_data(entry, node))).await.flatten();
         let server = entry.service().filter(|service| service.workload() == Workload::Http);
         Deployed {
             action: format!("{}/{}", entry.namespace, entry.name),
             outcome: outcome.to_owned(),
             current: entry.view(before),
-            warnings: [self.actions.warnings(entry), of_certificates, Vec::from_iter(published.warning)].concat(),
+            warnings: [
+                self.actions.warnings(entry),
+                of_certificates,
+                Vec::from_iter(published.warning.into_iter().chain(of_data)),
+            ]
+            .concat(),
+            notes: Vec::new(),
             urls: self.actions.urls(entry),
             ingress_addr: server.and(self.context.config().listen.ingress),
             private: self.keyring.is_some() && server.is_some_and(|service| !service.public),
@@ -172,7 +182,14 @@ impl Operations {
             let warning =
                 why_no_undo.map(|why| format!("its volume has no snapshot from before this deployment: {why}"));
             let traces = tried_on.as_ref().and_then(|_| traces_of(&draft.entry, releases));
-            let published = operations.actions.publish(draft, tried_on).await.map_err(|cause| match traces {
+            // The old containers have served during the trial, and may have written their first database.
+            let must_check = !is_switch && !force && !draft.entry.has_flag(DISPOSABLE);
+            let replaced = Vec::from_iter(draft.replaces().filter(|_| must_check).cloned());
+            let published = match operations.check_drops_no_data(&replaced).await {
+                Ok(()) => operations.actions.publish(draft, tried_on).await,
+                Err(refusal) => Err(ActionError::DropsData(refusal.to_string())),
+            };
+            let published = published.map_err(|cause| match traces {
                 Some(traces) => ActionError::Unpublished { cause: Box::new(cause), traces },
                 None => cause,
             });
@@ -317,7 +334,7 @@ impl Operations {
     }
 
     /// A host that loses its power closes no connection, and the patience for a bundle or a volume is long.
-    async fn loss_of(&self, node: &NodeId) {
+    pub(super) async fn loss_of(&self, node: &NodeId) {
         let peers = self.membership.peers();
         let epoch = peers.epoch(node);
         while peers.epoch(node) == epoch && peers.live().iter().any(|(live, _)| live == node) {

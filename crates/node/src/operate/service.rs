@@ -116,6 +116,19 @@ pub(super) async fn run(operations: &Arc<Operations>, command: Command) -> Resul
         Command::Releasing(v1::ReleasingCommand { namespace, service }) => {
             json!(operations.is_releasing(&ActionId::new(&namespace, &service)))
         }
+        Command::SeedVolume(command) => {
+            let containers = operations.containers.clone();
+            // A copy that has begun has to be noted, even if its caller goes away.
+            let seeded = Detached::new(async move { containers.begin_seeding(command).await }).await;
+            json!(seeded.map_err(|error| {
+                OperatorError::Conflict(format!("the container's files can't be copied to its new volume: {error}"))
+            })?)
+        }
+        Command::CancelSeeding(command) => {
+            let containers = operations.containers.clone();
+            let cancelled = Detached::new(async move { containers.cancel_seeding(command).await }).await;
+            json!(cancelled.map_err(|error| OperatorError::Conflict(error.to_string()))?)
+        }
         Command::Requests(command) => json!(operations.requests_here(command)),
         Command::Pause(container) => json!(operations.open_intent(&container, IntentKind::Pause, false).await?),
         Command::Veto(container) => json!(operations.veto_next(&container).await?),

@@ -50,22 +50,20 @@ impl Operations {
         Volumes { volumes: self.newest_of(&survey), errors: survey.errors }
     }
 
-    /// The volume that an earlier service of this name has left, or else a new one at the node that suits the service best.
-    pub(crate) async fn place_volume(
+    /// Makes an empty volume at that node, or else at the one that suits the service best.
+    pub(super) async fn create_volume(
         self: &Arc<Self>,
         service: &Action,
+        node: Option<NodeId>,
         paths: Vec<String>,
     ) -> Result<Place, OperatorError> {
-        if let Some(place) = self.left_volume(service).await? {
-            return Ok(place);
-        }
         // The catalog keeps what it is shown, and a draft that lives on would keep its code.
         let service = Arc::new(service.clone());
-        let best = match self.containers.switches_from(&service) {
+        let best = || match self.containers.switches_from(&service) {
             Some(_) => self.trial_nodes(&service).into_iter().next(),
             None => self.node_for_volume(&service, &[]),
         };
-        let node = best.ok_or_else(|| self.no_node_for_volume(&service))?;
+        let node = node.or_else(best).ok_or_else(|| self.no_node_for_volume(&service))?;
         let command =
             v1::CreateVolumeCommand { namespace: service.namespace.clone(), service: service.name.clone(), paths };
         Member::find(self, node.as_str())?.run(Command::CreateVolume(command), DISK_TIMEOUT).await
@@ -172,6 +170,9 @@ impl Operations {
         deadline: Option<Duration>,
         force: bool,
     ) -> Result<Vec<String>, OperatorError> {
+        if !force {
+            self.check_has_no_local_data().await?;
+        }
         let evacuation = self.volumes.begin_evacuation();
         let evacuees = self.volumes.evacuate(&evacuation, deadline).await;
         if evacuation.is_cancelled() {
@@ -195,6 +196,7 @@ impl Operations {
     }
 
     pub(super) async fn check_leaves_no_volume(&self) -> Result<(), OperatorError> {
+        self.check_has_no_local_data().await?;
         if let Some(volume) = self.volumes.immovable().await {
             return Err(OperatorError::Conflict(no_leave(volume)));
         }
@@ -223,7 +225,8 @@ impl Operations {
         OperatorError::Unavailable(format!("no node can take the volume: {why}"))
     }
 
-    async fn left_volume(self: &Arc<Self>, service: &Action) -> Result<Option<Place>, OperatorError> {
+    /// The volume that an earlier service of this name has left.
+    pub(super) async fn left_volume(self: &Arc<Self>, service: &Action) -> Result<Option<Place>, OperatorError> {
         let survey = self.survey(&service.namespace).await;
         if survey.has_older_node {
             // Such a node would go on running an earlier revision, without the folder.

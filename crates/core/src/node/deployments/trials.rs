@@ -282,6 +282,7 @@ impl Node {
             self.arm_idle(number);
         }
         self.end_action(&trial);
+        self.retire_duplicates(name);
         self.recount(name);
         self.review_switch(name);
     }

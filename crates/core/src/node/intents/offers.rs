@@ -247,7 +247,7 @@ impl Node {
         let is_only = action.staying(&self.pool).map(|(other, _)| other).eq([number])
             && !self.peers.owners(action.hash).any(|(peer, _)| self.peers.is_serving(peer));
         // Each move after the first needs a call, so an idle container can't wander.
-        let may_move = action.moves.taken.is_none() || container.runs_started > 0;
+        let may_move = (action.moves.taken.is_none() || container.runs_started > 0) && !container.has_local_data;
         (self.trades_offers() && is_only && may_move && action.spec.constraints.min_warm == 0).then_some(action)
     }
 

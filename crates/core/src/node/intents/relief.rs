@@ -86,6 +86,7 @@ impl Node {
     fn is_replaced(&self, number: u64) -> bool {
         let container = &self.pool[number];
         self.actions.get(&container.action).is_some_and(|action| action.moves.has_replaced(number))
+            && !container.has_local_data
             && !self.memory().is_last_copy(number)
             && !self.memory().is_claimed(number, container)
             && self.memory().may_take(container, Cause::Memory)

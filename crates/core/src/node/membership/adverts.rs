@@ -105,6 +105,9 @@ impl Node {
                 advert.failing += 1;
                 advert.unready += u32::from(container.is_down() && container.state() == Lifecycle::Warm);
             }
+            if !container.is_ending() {
+                advert.local_data = advert.local_data.max(container.local_data());
+            }
             // Counting the idle slots of all leases can't change the highest bucket.
             free += if Advert::bucket(container.open_free()) == Advert::MANY {
                 container.open_free()

@@ -7,7 +7,7 @@ use crate::history::Fact;
 use crate::ids::{ActionHash, ActionId, Epoch, NodeId};
 use crate::mutations::{Mutation, on};
 use crate::node::Node;
-use crate::output::{Advert, Event, Fit, Room};
+use crate::output::{Advert, Event, Fit, LocalData, Room};
 use crate::parts::peer_view::{Replaced, Up};
 
 impl Node {
@@ -164,6 +164,9 @@ impl Node {
         let has_backlog = !state.queue.is_empty();
         if advert.has_copy() != had_copy {
             self.copies_changed(&action);
+        }
+        if advert.local_data != LocalData::None {
+            self.retire_duplicates(&action);
         }
         if advert.free_bucket > 0 || advert.paused > 0 {
             self.end_backoff(&action, &name);

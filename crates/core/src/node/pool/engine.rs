@@ -65,6 +65,7 @@ impl Node {
             return self.retire_or_keep(number);
         }
         self.arm_idle(number);
+        self.retire_duplicates(&name);
         self.touch(&name);
     }
 
@@ -397,7 +398,7 @@ impl Node {
         self.open_intent(number, kind, crate::container::Cause::Idle);
     }
 
-    /// When an intent for the container's idleness is due; none while it is used or one is open. Open connections put off a removal.
+    /// When an intent for the container's idleness is due; none while it is used or one is open. Open connections and local data put off a removal.
     pub(in crate::node) fn idle_due(&self, number: u64) -> Option<crate::time::Time> {
         let container = self.pool.get(number)?;
         if container.intent.is_some()
@@ -409,7 +410,8 @@ impl Node {
         }
         let due = match container.state() {
             Lifecycle::Warm | Lifecycle::Paused
-                if container.connections > 0 && (container.never_pauses || container.is_frozen) =>
+                if (container.connections > 0 || container.has_local_data)
+                    && (container.never_pauses || container.is_frozen) =>
             {
                 return None;
             }

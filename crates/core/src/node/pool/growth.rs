@@ -121,7 +121,7 @@ impl Node {
     }
 
     /// If no stalled container could go on even without all the others: a stalled service whose end lets one go on. Of
-    /// these, it is the furthest from its limit.
+    /// these, it is the furthest from its limit, unless that has local data.
     fn deadlocked_service(&self) -> Option<u64> {
         let memory = self.memory();
         let stalled = Vec::from_iter(self.claims.queued().iter().filter_map(|claim| claim.grows));
@@ -134,7 +134,8 @@ impl Node {
         }
         let helps =
             |victim: &u64| stalled.iter().any(|other| other != victim && needed_mb(other) <= rest_mb + held_mb(victim));
-        stalled.iter().copied().rfind(|number| self.pool.get(*number).is_some_and(|c| c.is_service) && helps(number))
+        let victims = stalled.iter().copied().filter(|number| self.pool.get(*number).is_some_and(|c| c.is_service));
+        victims.filter(helps).max_by_key(|number| !self.pool[*number].has_local_data)
     }
 
     fn claim_growth(&mut self, number: u64) {

@@ -12,6 +12,8 @@ use crate::time::{Micros, SECOND, Time};
 
 /// A popular server stays in use through a lull, or it would make way for each that has had one visit since.
 const IN_USE_PER_REQUEST_US: Micros = 10 * SECOND;
+/// What peers are told that the eviction of local data costs. It is more than any start.
+const DATA_LOSS_US: Micros = 24 * 3_600 * SECOND;
 
 impl Node {
     /// What peers are told of this node's memory and processors.
@@ -69,12 +71,13 @@ impl Node {
             if container.is_service && view.last_copy {
                 in_use_until = in_use_until.max(earned_until);
             }
-            // Its clients would find their connections broken.
-            if container.connections > 0 {
+            // Its clients would find their connections broken, or their data gone.
+            if container.connections > 0 || container.has_local_data {
                 in_use_until = Time::FAR;
             }
+            let loss_us = if container.has_local_data { DATA_LOSS_US } else { view.start_us * u64::from(starts) };
             self.pool.get_mut(number).into_iter().for_each(|it| it.earned.0 = (earned_until, it.runs_ended));
-            self.pool.rank(number, self.env.keep.value(&view), view.start_us * u64::from(starts), in_use_until);
+            self.pool.rank(number, self.env.keep.value(&view), loss_us, in_use_until);
         }
         self.recount(&name);
     }

@@ -33,6 +33,7 @@ struct VictimRank {
 /// A container that may be given up to get below a cap. The least goes first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Sheddable {
+    has_local_data: bool,
     is_used: bool,
     idle_since: Time,
     number: u64,
@@ -124,8 +125,10 @@ impl Node {
     }
 
     /// Whether the action has all its `instances`, as far as gossip shows. That spares the home a question.
+    /// A container with local data is all that a service may have.
     pub(in crate::node) fn has_all_instances(&self, action: &Action) -> bool {
         action.switch.is_some()
+            || self.has_local_data(action)
             || action.spec.constraints.instances.is_some_and(|most| {
                 let at_peers =
                     self.owners(action).flat_map(|(_, advert)| [advert.warm, advert.paused, advert.starting]);
@@ -252,11 +255,12 @@ impl Node {
         }
     }
 
-    /// The container that should give way next. Those with streams go last.
+    /// The container that should give way next. Those with streams go last, and none loses its local data.
     pub(in crate::node) fn victim(&self, kind: IntentKind, among: impl Fn(&Container) -> bool) -> Option<Victim> {
         let offer = |(number, container): (u64, &Container)| {
             let is_free = container.intent.as_ref().is_none_or(|intent| intent.cause == Cause::Idle);
-            if !is_free || container.stays_on || !among(container) {
+            let would_lose_data = container.has_local_data && (kind == IntentKind::Remove || container.never_pauses);
+            if !is_free || container.stays_on || would_lose_data || !among(container) {
                 return None;
             }
             let is_wanted = self.actions.calls_waiting(&container.action) > 0
@@ -307,6 +311,7 @@ impl Node {
         let own = names.iter().filter_map(|name| self.actions.get(name)).flat_map(|action| action.containers.iter());
         let own = own.filter_map(|number| Some((self.pool.get(*number)?, *number)));
         let mut own = Vec::from_iter(own.map(|(c, number)| Sheddable {
+            has_local_data: c.has_local_data,
             is_used: !c.unused(),
             idle_since: c.idle_since,
             number,
@@ -342,7 +347,7 @@ impl Node {
     }
 
     /// Retires a container now, or as soon as the engine is done with it.
-    fn revoke(&mut self, number: u64) {
+    pub(in crate::node) fn revoke(&mut self, number: u64) {
         if let Some(container) = self.pool.get_mut(number) {
             container.is_revoked = true;
         }

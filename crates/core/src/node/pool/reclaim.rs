@@ -47,6 +47,7 @@ struct Pausable {
 /// What puts a container's eviction off, whatever its worth. The weightiest reason comes first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Reprieve {
+    has_local_data: bool,
     is_busy: bool,
     is_claimed: bool,
     is_vetoed: bool,
@@ -197,11 +198,11 @@ impl Node {
             .chain(awake)
             .filter(|(_, c)| self.memory().usage(c) == Usage::Paused && self.memory().may_take(c, cause));
         // A container that a claim waits to resume goes last, and not at all if room is being made for that claim.
-        // So does one that is kept warm. Vetoed ones go before these.
+        // So does one that is kept warm, or has local data. Vetoed ones go before these.
         let may_go = |(number, c): &(u64, &Container)| {
             if spared.contains(number) {
                 false
-            } else if self.memory().is_claimed(*number, c) {
+            } else if self.memory().is_claimed(*number, c) || c.has_local_data {
                 cause == Cause::Demand
             } else {
                 let is_for_slack = self.claims.queued().is_empty();
@@ -210,6 +211,7 @@ impl Node {
         };
         let mut candidates = Vec::from_iter(candidates.filter(may_go));
         candidates.sort_by_cached_key(|(n, c)| Reprieve {
+            has_local_data: c.has_local_data,
             is_busy: c.veto(self.now, self.cfg()) == Some(VetoReason::Busy),
             is_claimed: self.memory().is_claimed(*n, c),
             is_vetoed: !self.memory().may_take(c, Cause::Memory),

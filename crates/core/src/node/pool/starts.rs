@@ -23,6 +23,7 @@ impl Node {
         !rests
             && !self.awaits_switch(action)
             && !self.awaits_release(action)
+            && !self.has_local_data(action)
             && self.hosts().belongs_here(&action.spec)
             && !self.drains(name)
             && !self.is_unfit(name)

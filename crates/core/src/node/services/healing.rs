@@ -156,6 +156,10 @@ impl Node {
     /// Retires an unready container if that can help, or else starts the successor that will show whether it can.
     fn replace(&mut self, number: u64) {
         let container = &self.pool[number];
+        if container.has_local_data {
+            // A successor would serve without the data.
+            return;
+        }
         let name = container.action.clone();
         let Some((action, relapse)) = self.actions.get(&name).zip(container.vitals.0.relapse) else { return };
         let others = || action.staying(&self.pool).map(|(_, other)| other).filter(|other| !other.is_unready());
@@ -177,7 +181,7 @@ impl Node {
     /// Whether a silent container should retire instead of its pause, which would keep its timeout from passing.
     pub(in crate::node) fn is_not_worth_pausing(&self, number: u64) -> bool {
         let container = &self.pool[number];
-        let relapse = container.vitals.0.relapse.filter(|relapse| relapse.is_mute);
+        let relapse = container.vitals.0.relapse.filter(|relapse| relapse.is_mute && !container.has_local_data);
         relapse.zip(self.actions.get(&container.action)).is_some_and(|(relapse, action)| {
             action.staying(&self.pool).any(|(_, other)| other.vitals.0.passed_at >= relapse.since)
         })

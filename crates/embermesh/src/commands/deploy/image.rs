@@ -5,10 +5,9 @@
 
 mod saved;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
-use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -43,7 +42,6 @@ struct Local {
     architecture: String,
     repo_digests: Option<Vec<String>>,
     metadata: Value,
-    config: Value,
     /// The option that chooses another variant than Docker would.
     #[serde(skip)]
     variant: Option<String>,
@@ -71,14 +69,6 @@ pub(super) async fn upload(
         Ok(local) => local,
         Err(why) => return Ok(by_name(name, &why.to_string(), output)),
     };
-    let kept = service.and_then(|service| service.volume.as_ref()).map_or(&[][..], |volume| &volume.paths);
-    let declared = BTreeMap::<String, Value>::deserialize(&local.config["Volumes"]).unwrap_or_default();
-    for volume in declared.keys().filter(|volume| !kept.iter().any(|path| Path::new(volume).starts_with(path))) {
-        output.remark(&format!(
-            "warning: the image declares the volume {}, whose files are lost with each container: a service keeps them with --volume",
-            visible(volume)
-        ));
-    }
     output.remark(&format!("note: taking `{name}` ({:.19}) from your Docker", local.id));
     let (bundle, id, architecture) = match local.save().await {
         Ok(saved) => saved,

@@ -8,6 +8,7 @@ use hyper::Uri;
 
 use crate::client::Client;
 use crate::interfaces::is_own;
+use crate::output::visible;
 
 pub(super) struct Reach {
     /// The URLs that work here, or else a command that does.
@@ -17,7 +18,10 @@ pub(super) struct Reach {
 
 impl Reach {
     pub(super) async fn of(deployed: &Deployed, client: &Client) -> Self {
-        let mut reach = Self { lines: deployed.urls.clone(), notes: Vec::new() };
+        let mut reach = Self {
+            lines: deployed.urls.clone(),
+            notes: Vec::from_iter(deployed.notes.iter().map(|note| visible(note))),
+        };
         if let Some(ingress) = deployed.ingress_addr
             && let Some(node) = address_of(client).await
         {

@@ -52,7 +52,9 @@ impl Container {
             // A server that is stopped after an absence may need its network to save its work.
             let patience = engine.config.max_absence.map(|it| it + service.stop_timeout + CHANGE).unwrap_or_default();
             let network = host.network_mode.take();
-            let awaits_warden = self.start_warden(engine, firewall_of(spec).await?, network, patience).await?;
+            let host_name = service.host_name.clone();
+            let awaits_warden =
+                self.start_warden(engine, firewall_of(spec).await?, network, host_name, patience).await?;
             let door = self.open_door(awaits_warden, port, spec, service).await?;
             self.server.iter().for_each(|server| server.set_place(Place { port, door: Some(door.clone()) }));
         }
@@ -101,12 +103,13 @@ impl Container {
         Ok(door)
     }
 
-    /// Returns the socket to which it will connect.
+    /// Returns the socket to which it will connect. Containers that join its network get its host name.
     pub(super) async fn start_warden(
         &self,
         engine: &Shared,
         firewall: Firewall,
         network: Option<String>,
+        hostname: Option<String>,
         patience: Duration,
     ) -> Result<UnixListener, Failure> {
         let image = engine.images.of_this_program().await.map_err(no_network)?;
@@ -119,7 +122,8 @@ impl Container {
         let command = [warden::COMMAND.to_owned(), serde_json::to_string(&plan).map_err(no_network)?];
         let listener = self.listen(WARDEN_SOCKET).await.map_err(no_network)?;
         let body = spec::warden_body(&engine.config, engine.flavour, image, command.into(), &self.folder, network);
-        let id = engine.api.create(&engine.owner.warden_name(&self.id), body).await?;
+        let id =
+            engine.api.create(&engine.owner.warden_name(&self.id), ContainerCreateBody { hostname, ..body }).await?;
         engine.api.start(self.warden_id.get_or_init(|| id)).await?;
         Ok(listener)
     }

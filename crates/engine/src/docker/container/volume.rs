@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
 use std::io;
 use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bollard::models::{
@@ -16,16 +17,18 @@ use nix::unistd::{AccessFlags, access, syncfs};
 use tokio::fs;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
+use uuid::Uuid;
 
 use crate::docker::api::{CHANGE, Failure, QUERY_TIMEOUT};
 use crate::docker::engine::Shared;
 use crate::docker::labels::{VOLUME, cluster_labels};
+use crate::local_data::is_scratch;
 use crate::service::VolumeSpec;
 
 const LEFTOVER_POLL: Duration = Duration::from_millis(50);
 
 /// The paths of a volume and those that its image declares, each with where the image's links lead it.
-type RealPaths = BTreeMap<PathBuf, PathBuf>;
+pub(super) type RealPaths = BTreeMap<PathBuf, PathBuf>;
 
 /// Where a mount has its files: in one of the volume's folders on the host, or below it.
 #[derive(Clone)]
@@ -54,16 +57,7 @@ pub(in super::super) async fn release(engine: &Shared, volume: &str) -> Result<(
 pub(super) async fn mount(engine: &Shared, volume: &VolumeSpec, body: &mut ContainerCreateBody) -> Result<(), Failure> {
     release(engine, &volume.id).await?;
     body.labels.get_or_insert_default().insert(VOLUME.to_owned(), volume.id.clone());
-    let declared =
-        engine.api.image(body.image.as_deref().unwrap_or_default()).await?.config.and_then(|config| config.volumes);
-    let declared = declared.unwrap_or_default();
-    let mut paths =
-        RealPaths::from_iter(volume.paths.iter().chain(&declared).map(|path| (cleaned(path), cleaned(path))));
-    if sources(volume, &paths).len() < paths.len() {
-        let container = create_unstarted(engine, &volume.id, body.image.clone(), Vec::new()).await?;
-        let followed = follow_links(engine, &container, &mut paths).await;
-        engine.api.remove(&container).await.and(followed)?;
-    }
+    let paths = real_paths(engine, body.image.as_deref().unwrap_or_default(), volume).await?;
     for (path, source) in sources(volume, &paths) {
         let path = path.display().to_string();
         let folder = source.folder();
@@ -72,16 +66,52 @@ pub(super) async fn mount(engine: &Shared, volume: &VolumeSpec, body: &mut Conta
             fill(engine, &volume.id, body.image.clone(), &source.scratch(), &path).await?;
             on_disk(&path, &source, Source::put_scratch_in_place).await?;
         }
-        let host = body.host_config.get_or_insert_default();
-        if engine.flavour.selinux {
-            host.binds.get_or_insert_default().push(format!("{}:{path}:rw,Z", folder.display()));
-        } else {
-            let source = Some(folder.display().to_string());
-            let mount = Mount { typ: Some(MountType::BIND), source, target: Some(path), ..Mount::default() };
-            host.mounts.get_or_insert_default().push(mount);
-        }
+        bind(engine, body.host_config.get_or_insert_default(), &folder, &path);
     }
     Ok(())
+}
+
+/// The paths that the image declares as `VOLUME`, and that a volume with the `kept` paths would not keep.
+pub(in super::super) async fn unkept_paths(
+    engine: Arc<Shared>,
+    image: String,
+    kept: Vec<String>,
+) -> Result<Vec<String>, Failure> {
+    let id = Uuid::new_v4().simple().to_string();
+    let volume = VolumeSpec { id, lock: PathBuf::new(), folders: vec![PathBuf::new(); kept.len()], paths: kept };
+    let paths = real_paths(&engine, &image, &volume).await?;
+    let mounted = sources(&volume, &paths);
+    let mut unkept = Vec::<&PathBuf>::new();
+    // A folder comes before those in it.
+    for path in paths.keys().filter(|path| !mounted.contains_key(*path) && !is_scratch(path)) {
+        if !unkept.iter().any(|outer| path.starts_with(outer)) {
+            unkept.push(path);
+        }
+    }
+    Ok(unkept.iter().map(|path| path.display().to_string()).collect())
+}
+
+pub(super) fn bind(engine: &Shared, host: &mut HostConfig, folder: &Path, path: &str) {
+    if engine.flavour.selinux {
+        host.binds.get_or_insert_default().push(format!("{}:{path}:rw,Z", folder.display()));
+    } else {
+        let source = Some(folder.display().to_string());
+        let mount = Mount { typ: Some(MountType::BIND), source, target: Some(path.to_owned()), ..Mount::default() };
+        host.mounts.get_or_insert_default().push(mount);
+    }
+}
+
+/// Links are followed only if a declared path could lead into the volume by one.
+async fn real_paths(engine: &Shared, image: &str, volume: &VolumeSpec) -> Result<RealPaths, Failure> {
+    let declared = engine.api.image(image).await?.config.and_then(|config| config.volumes).unwrap_or_default();
+    let mut paths =
+        RealPaths::from_iter(volume.paths.iter().chain(&declared).map(|path| (cleaned(path), cleaned(path))));
+    if !volume.paths.is_empty() && sources(volume, &paths).len() < paths.len() {
+        let container = create_unstarted(engine, &volume.id, Some(image.to_owned()), HostConfig::default()).await?;
+        let followed = follow_links(engine, &container, &mut paths).await;
+        engine.api.remove(&container).await.and(followed)?;
+    }
+    Ok(paths)
 }
 
 /// The mounts by their paths in the container. Over each `VOLUME` of the image that has none, Docker would lay a folder
@@ -99,7 +129,7 @@ fn sources(volume: &VolumeSpec, paths: &RealPaths) -> BTreeMap<PathBuf, Source> 
 }
 
 /// Docker tells the whole target of a link, but only if that is the last part of a path.
-async fn follow_links(engine: &Shared, container: &str, paths: &mut RealPaths) -> Result<(), Failure> {
+pub(super) async fn follow_links(engine: &Shared, container: &str, paths: &mut RealPaths) -> Result<(), Failure> {
     for (path, real) in paths {
         *real = PathBuf::from("/");
         for name in path.iter().skip(1) {
@@ -204,7 +234,8 @@ async fn fill(engine: &Shared, id: &str, image: Option<String>, folder: &Path, p
         volume_options: Some(MountVolumeOptions { driver_config: Some(driver), ..MountVolumeOptions::default() }),
         ..Mount::default()
     };
-    let container = create_unstarted(engine, id, image, vec![mount]).await.map_err(|failure| match failure {
+    let host = HostConfig { mounts: Some(vec![mount]), ..HostConfig::default() };
+    let container = create_unstarted(engine, id, image, host).await.map_err(|failure| match failure {
         // Docker has no code for this.
         Failure::Refused(text) if text.ends_with("is not directory") => Failure::Refused(format!(
             "{path} is no folder in the image: run `embermesh volume delete`, and give --volume the folder that holds it"
@@ -215,15 +246,15 @@ async fn fill(engine: &Shared, id: &str, image: Option<String>, folder: &Path, p
 }
 
 /// It has the volume's label, so the next start removes it if this one can't.
-async fn create_unstarted(
+pub(super) async fn create_unstarted(
     engine: &Shared,
     volume: &str,
     image: Option<String>,
-    mounts: Vec<Mount>,
+    host: HostConfig,
 ) -> Result<String, Failure> {
     let mut labels = cluster_labels(&engine.config.cluster);
     labels.insert(VOLUME.to_owned(), volume.to_owned());
-    let host = HostConfig { mounts: Some(mounts), network_mode: Some("none".to_owned()), ..HostConfig::default() };
+    let host = HostConfig { network_mode: Some("none".to_owned()), ..host };
     let body = ContainerCreateBody {
         image,
         // Docker demands a command, and the image may have none.

@@ -22,6 +22,11 @@ impl Draft {
     pub(crate) fn replaces(&self) -> Option<&Arc<Action>> {
         self.base.as_ref().and_then(Action::of)
     }
+
+    /// Whether its deployment would make no new revision.
+    pub(crate) fn is_unchanged(&self) -> bool {
+        self.replaces().is_some_and(|before| self.entry.changes_since(before).is_empty() && !before.follows_tag())
+    }
 }
 
 impl Registry {

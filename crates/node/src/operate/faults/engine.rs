@@ -11,8 +11,8 @@ use embermesh_core::node::PageOut;
 use embermesh_engine::archives::{Archives, CodeFolder};
 use embermesh_engine::service::{Body, Work};
 use embermesh_engine::{
-    Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Files, Found, Growth, HostSwap, Images, NeededImages,
-    Paged, Preparation, ProcessorTimes, Reply, Runtime, Services, Sleep, UploadedImage,
+    ActionImage, Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Files, Found, Growth, HostSwap, Images,
+    NeededImages, Paged, Preparation, ProcessorTimes, Reply, Runtime, Services, Sleep, UploadedImage,
 };
 use embermesh_http::Stream;
 use embermesh_http::exec::Command;
@@ -263,6 +263,10 @@ impl Images for FaultyEngine {
 
     async fn pull_image(&self, name: &str, of_revision: [&str; 3]) -> Result<(), EngineError> {
         offered(self.inner.images())?.pull_image(name, of_revision).await
+    }
+
+    async fn unkept_paths(&self, image: &ActionImage<'_>, kept: &[String]) -> Result<Vec<String>, EngineError> {
+        offered(self.inner.images())?.unkept_paths(image, kept).await
     }
 
     async fn remove_unused_images(&self, needed: NeededImages<'_>) {

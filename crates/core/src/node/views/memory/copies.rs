@@ -39,6 +39,9 @@ impl Memory<'_> {
 
     /// What the container holds when it is paused, if it is in use and the only one of a service or of a slow function.
     pub(in crate::node) fn kept_from_copies_mb(&self, number: u64, container: &Container) -> u64 {
+        if container.has_local_data && container.never_pauses {
+            return container.charge_mb;
+        }
         if container.state() == Lifecycle::Paused {
             let is_kept = container.is_in_use(self.now) && (container.is_service || container.loss_us.0 > 0);
             return if is_kept { container.charge_mb } else { 0 };

@@ -109,7 +109,8 @@ impl<'n> Memory<'n> {
         let mut costly_mb = [0; Room::LOSSES_US.len()];
         let mut free_mb = survey.ready_mb;
         let mut loss_us = 0;
-        for (_, container) in self.pool.paused() {
+        let paused = |has_data| self.pool.paused().filter(move |(_, container)| container.has_local_data == has_data);
+        for (_, container) in paused(false).chain(paused(true)) {
             if free_mb >= most_mb {
                 break;
             }

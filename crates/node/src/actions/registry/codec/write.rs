@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use std::collections::BTreeSet;
-
 use embermesh_store::{StoredEntry, StoredKind};
 use embermesh_types::action::{EntryRevision, Further, Kind, Limits};
 use embermesh_types::service::Service;
@@ -205,7 +203,9 @@ fn keep_volume(entry: &mut StoredEntry, asked: Option<Volume>, present: Option<V
     let mut service: Service = field(entry, SERVICE).unwrap_or_default();
     if let Some(mut present) = present.filter(|volume| volume.place.is_some()) {
         if let Some(asked) = asked {
-            if BTreeSet::from_iter(&asked.paths) != BTreeSet::from_iter(&present.paths) {
+            // The volume may also have paths that the image has declared.
+            let has_all = asked.paths.iter().all(|path| present.paths.contains(path));
+            if !has_all || asked.paths.is_empty() != present.paths.is_empty() {
                 return Err(RegistryError::BadService(
                     "the paths of its volume can't change: leave --volume out, or deploy it under another name"
                         .to_owned(),

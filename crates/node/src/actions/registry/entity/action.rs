@@ -8,13 +8,13 @@ use embermesh_core::retry::Retries;
 use embermesh_engine::Runtime;
 use embermesh_types::action::{Kind, Limits};
 use embermesh_types::annotations::{
-    IDEMPOTENT, ON_FAILURE, OUTBOUND, PROVIDE_API_KEY, RETRIES, RETRY_BACKOFF, SECRET_ENV, START_TIMEOUT, STOP_TIMEOUT,
-    is_truthy,
+    DISPOSABLE, HOST_NAME, IDEMPOTENT, ON_FAILURE, OUTBOUND, PROVIDE_API_KEY, RETRIES, RETRY_BACKOFF, SECRET_ENV,
+    START_TIMEOUT, STOP_TIMEOUT, is_truthy,
 };
 use embermesh_types::json::Json;
 use embermesh_types::labels;
 use embermesh_types::name::EntityName;
-use embermesh_types::service::{COMMAND_LABEL, IMAGE_LABEL, Service};
+use embermesh_types::service::{COMMAND_LABEL, IMAGE_LABEL, Service, as_host_label, is_host_label};
 use serde::{Deserialize, Serialize};
 
 use super::Head;
@@ -114,6 +114,22 @@ impl Action {
 
     pub fn service(&self) -> Option<&Arc<Service>> {
         self.program()?.service.as_ref()
+    }
+
+    pub(crate) fn runs_image(&self) -> bool {
+        self.service().is_some_and(|service| service.run.is_none())
+    }
+
+    /// Whether it is a service whose files outside a volume may be data.
+    pub(crate) fn protects_local_data(&self) -> bool {
+        self.service().is_some() && !self.has_flag(DISPOSABLE)
+    }
+
+    /// Programs such as RabbitMQ name their data after their host. A command without the annotation has the host's own name.
+    pub(crate) fn host_name(&self) -> Option<String> {
+        let given = self.annotation(HOST_NAME).and_then(Json::as_str).filter(|name| is_host_label(name));
+        let has_volume = self.service()?.volume.is_some();
+        given.map(str::to_owned).or_else(|| (has_volume && self.runs_image()).then(|| as_host_label(&self.name)))
     }
 
     /// The most containers in the mesh.

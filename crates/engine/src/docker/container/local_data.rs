@@ -1,0 +1,147 @@
+//! What an image's container has written outside its volume: finds its databases, and copies its folders into a new volume.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bollard::body_try_stream;
+use bollard::models::{ChangeType, ContainerInspectResponse, HostConfig};
+use bollard::query_parameters::{DownloadFromContainerOptionsBuilder, UploadToContainerOptionsBuilder};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use super::Container;
+use super::volume::{RealPaths, bind, create_unstarted, follow_links};
+use crate::EngineError;
+use crate::docker::api::Failure;
+use crate::docker::engine::Shared;
+use crate::local_data::{self, MOST_DATABASES, Tree, is_named_as_data, is_scratch};
+use crate::service::VolumeSpec;
+
+/// Docker compares all of a container's files with those of its image.
+const CHANGES_TIMEOUT: Duration = Duration::from_secs(120);
+/// For one folder.
+const COPY_TIMEOUT: Duration = Duration::from_secs(600);
+
+impl Container {
+    /// Any file in a `VOLUME` that the service's volume does not keep counts too, since the image says that it is data.
+    pub(in crate::docker) async fn databases(&self, engine: &Shared) -> Option<Vec<PathBuf>> {
+        let id = self.ready_id().ok()?;
+        let inspected = engine.api.inspect(id).await.ok()?;
+        let search = move || {
+            let in_layer = writable_layer(&inspected).and_then(|top| Tree::new(top, "/").databases().ok());
+            (in_layer, in_anonymous_volumes(inspected))
+        };
+        let (in_layer, in_volumes) = spawn_blocking(search).await.ok()?;
+        let in_layer = match in_layer {
+            Some(found) => found,
+            None => changed_databases(engine, id).await?,
+        };
+        Some([in_volumes, in_layer].concat())
+    }
+
+    pub(in crate::docker) async fn copy_to_volume(
+        self: Arc<Self>,
+        engine: Arc<Shared>,
+        volume: &VolumeSpec,
+    ) -> Result<String, EngineError> {
+        let id = self.docker_id().ok_or_else(|| EngineError::Unknown(self.id.to_string()))?.to_owned();
+        let inspected = engine.api.inspect(&id).await?;
+        let host_name = inspected.config.and_then(|config| config.hostname).unwrap_or_default();
+        let copy = copy_folders(engine.clone(), id, inspected.image, volume.clone());
+        if inspected.state.is_none_or(|state| state.running != Some(true)) {
+            copy.await?;
+            return Ok(host_name);
+        }
+        let (done, outcome) = oneshot::channel();
+        let runtime = Handle::current();
+        self.while_frozen(engine, Box::new(move || drop(done.send(runtime.block_on(copy))))).await?;
+        outcome.await.map_err(|_| EngineError::Indeterminate("the copy has broken off".to_owned()))??;
+        Ok(host_name)
+    }
+}
+
+/// Docker names the folder of its own storage drivers. With the containerd image store, only the container's mounts do.
+fn writable_layer(inspected: &ContainerInspectResponse) -> Option<PathBuf> {
+    let of_driver = inspected.graph_driver.as_ref().and_then(|driver| driver.data.get("UpperDir").cloned());
+    let of_mount = || {
+        let mounts = fs::read_to_string(format!("/proc/{}/mounts", inspected.state.as_ref()?.pid?)).ok()?;
+        let options = mounts.lines().find_map(|line| line.strip_prefix("overlay / overlay "))?;
+        Some(options.split([',', ' ']).find_map(|option| option.strip_prefix("upperdir="))?.to_owned())
+    };
+    of_driver.or_else(of_mount).map(PathBuf::from).filter(|top| top.is_dir())
+}
+
+fn in_anonymous_volumes(inspected: ContainerInspectResponse) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    // Only Docker's own volumes have a name.
+    for mount in inspected.mounts.into_iter().flatten().filter(|mount| mount.name.is_some()) {
+        let tree = Tree::new(mount.source.unwrap_or_default(), mount.destination.unwrap_or_default());
+        if is_scratch(&tree.shown) {
+            found.extend(tree.databases().unwrap_or_default());
+        } else if !tree.top.is_dir() || tree.has_written_files().unwrap_or(true) {
+            found.push(tree.shown);
+        }
+    }
+    found
+}
+
+/// For an agent that can't read Docker's folder. It gets only names.
+async fn changed_databases(engine: &Shared, id: &str) -> Option<Vec<PathBuf>> {
+    let changes = timeout(CHANGES_TIMEOUT, engine.api.docker().container_changes(id)).await.ok()?.ok()?;
+    let present = changes.into_iter().flatten().filter(|change| change.kind != ChangeType::_2);
+    Some(
+        present
+            .map(|change| PathBuf::from(change.path))
+            .filter(|path| is_named_as_data(path))
+            .take(MOST_DATABASES)
+            .collect(),
+    )
+}
+
+async fn copy_folders(
+    engine: Arc<Shared>,
+    id: String,
+    image: Option<String>,
+    volume: VolumeSpec,
+) -> Result<(), Failure> {
+    let mut real_paths = RealPaths::from_iter(volume.paths.iter().map(|path| (path.into(), PathBuf::new())));
+    follow_links(&engine, &id, &mut real_paths).await?;
+    for (path, folder) in volume.paths.iter().zip(volume.folders) {
+        let on_disk = |error: io::Error| Failure::Refused(format!("{path}: {error}"));
+        let begun = folder.clone();
+        let replacement = spawn_blocking(move || local_data::begin_replacement(&begun)).await;
+        let replacement = replacement.map_err(io::Error::other).flatten().map_err(on_disk)?;
+        let real_path = &real_paths[Path::new(path)];
+        let mut host = HostConfig::default();
+        bind(&engine, &mut host, &replacement, &real_path.to_string_lossy());
+        // Docker unpacks the files itself, so they keep their owners whoever runs the agent.
+        let receiver = create_unstarted(&engine, &volume.id, image.clone(), host).await?;
+        let copied = timeout(COPY_TIMEOUT, copy_folder(&engine, &id, &receiver, real_path)).await;
+        engine.api.remove(&receiver).await?;
+        copied.map_err(|_| Failure::Refused(format!("{path} takes longer than {COPY_TIMEOUT:?}")))??;
+        let ended = spawn_blocking(move || local_data::end_replacement(&folder, &replacement)).await;
+        ended.map_err(io::Error::other).flatten().map_err(on_disk)?;
+    }
+    Ok(())
+}
+
+/// Does nothing if the container has no such folder.
+async fn copy_folder(engine: &Shared, from: &str, to: &str, path: &Path) -> Result<(), Failure> {
+    let docker = engine.api.docker();
+    let source = DownloadFromContainerOptionsBuilder::new().path(&path.to_string_lossy()).build();
+    let mut tar = Box::pin(docker.download_from_container(from, Some(source)));
+    let first = match tar.try_next().await.map_err(|error| engine.api.failure(&error)) {
+        Err(Failure::Missing(_)) if engine.api.inspect(from).await.is_ok() => return Ok(()),
+        first => first?,
+    };
+    let tar = stream::iter(first.map(Ok)).chain(tar.map_err(io::Error::other));
+    let parent = path.parent().unwrap_or(path).to_string_lossy();
+    let target = UploadToContainerOptionsBuilder::new().path(&parent).build();
+    docker.upload_to_container(to, Some(target), body_try_stream(tar)).await.map_err(|error| engine.api.failure(&error))
+}

@@ -1,0 +1,56 @@
+//! What a command has written into its container's folder.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use nix::unistd::gethostname;
+use tokio::sync::oneshot;
+use tokio::task::spawn_blocking;
+
+use super::Container;
+use crate::EngineError;
+use crate::archives::CODE;
+use crate::local_data::{self, Tree};
+use crate::service::VolumeSpec;
+
+impl Container {
+    pub(in crate::process) async fn databases(self: Arc<Self>) -> Option<Vec<PathBuf>> {
+        let search = move || self.trees().iter().map(Tree::databases).collect::<io::Result<Vec<_>>>();
+        Some(spawn_blocking(search).await.ok()?.ok()?.concat())
+    }
+
+    pub(in crate::process) async fn copy_to_volume(
+        self: Arc<Self>,
+        volume: &VolumeSpec,
+    ) -> Result<String, EngineError> {
+        let folder = volume.folders.first().cloned().unwrap_or_default();
+        let container = self.clone();
+        let copy = move || {
+            let replacement = local_data::begin_replacement(&folder)?;
+            container.trees().iter().try_for_each(|tree| tree.copy_written(&replacement))?;
+            local_data::end_replacement(&folder, &replacement)
+        };
+        let (done, outcome) = oneshot::channel();
+        let while_frozen = copy.clone();
+        let work = Box::new(move || drop(done.send(while_frozen())));
+        let copied = match self.with_control(|control| control.while_frozen(work)).await {
+            Ok(()) => outcome.await.map_err(io::Error::other),
+            // No process is left to freeze.
+            Err(EngineError::Died(_)) => spawn_blocking(copy).await.map_err(io::Error::other),
+            Err(error) => return Err(error),
+        };
+        let host_name = copied.flatten().and_then(|()| Ok(gethostname()?.to_string_lossy().into_owned()));
+        host_name.map_err(|error| EngineError::Refused(error.to_string()))
+    }
+
+    /// By the paths that they get in a volume.
+    fn trees(&self) -> [Tree; 3] {
+        let work = self.folder.work();
+        [
+            Tree::new(work.join(CODE), ""),
+            Tree { except: Some(CODE), ..Tree::new(work, "home") },
+            Tree::new(self.folder.tmp(), "tmp"),
+        ]
+    }
+}

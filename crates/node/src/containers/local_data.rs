@@ -1,0 +1,232 @@
+//! Finds the databases that services write outside their volumes, and tells the core, which protects those containers.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use embermesh_core::input::StartFailure;
+use embermesh_core::output::{EndCause, LocalData};
+use embermesh_core::{Input, NodeId};
+use embermesh_proto::v1;
+use embermesh_types::mesh_api::Problem;
+use embermesh_types::text::shortened;
+use futures::future::join_all;
+use futures::{StreamExt as _, stream};
+use serde::{Deserialize, Serialize};
+use tokio::time::{sleep, timeout};
+use tonic::Code;
+
+use super::start::Failure;
+use super::{Containers, LocalContainer};
+use crate::actions::registry::entity::Action;
+
+/// What `Inspect` is asked for.
+pub(crate) const SUBJECT: &str = "databases";
+/// A command waits so long for a node's search, and then gets what the last one has found.
+pub(crate) const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
+/// A start waits so long for each search. A sick peer must not keep a service from scaling.
+const START_TIMEOUT: Duration = Duration::from_secs(2);
+/// The next start is tried at once, unless gossip has shown the data by then.
+const RETRY_AFTER: Duration = Duration::from_millis(200);
+const SEARCHES_AT_ONCE: usize = 8;
+const PATHS_SHOWN: usize = 3;
+
+/// One container of a service, after a search.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Searched {
+    pub(crate) service: String,
+    pub(crate) revision: String,
+    pub(crate) container: String,
+    pub(crate) databases: Vec<String>,
+    pub(crate) requests: u64,
+    /// Whether it may have served someone.
+    is_used: bool,
+}
+
+/// Why a peer has not told of its containers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Unsearched {
+    Silent,
+    /// Its release makes no search.
+    Older,
+}
+
+impl Containers {
+    /// The containers of these services at a node, which may be this one.
+    pub(crate) async fn search_at(
+        &self,
+        node: &NodeId,
+        namespace: &str,
+        services: &[String],
+        patience: Duration,
+    ) -> Result<Vec<Searched>, Unsearched> {
+        if node == self.context.id() {
+            return timeout(patience, self.search_services(namespace, services)).await.map_err(|_| Unsearched::Silent);
+        }
+        let mut client = self.membership.peers().client(node).ok_or(Unsearched::Silent)?;
+        let request = v1::InspectRequest {
+            what: SUBJECT.to_owned(),
+            namespace: namespace.to_owned(),
+            scope: serde_json::to_vec(services).unwrap_or_default(),
+            ..Default::default()
+        };
+        match timeout(patience, client.inspect(request)).await {
+            Ok(Ok(reply)) => serde_json::from_slice(&reply.get_ref().json).map_err(|_| Unsearched::Silent),
+            Ok(Err(status)) if status.code() == Code::InvalidArgument => Err(Unsearched::Older),
+            _ => Err(Unsearched::Silent),
+        }
+    }
+
+    /// Leaves out the containers that are starting or ending.
+    pub(crate) async fn search_services(&self, namespace: &str, services: &[String]) -> Vec<Searched> {
+        self.search_those(|entry| entry.namespace == namespace && services.contains(&entry.name)).await
+    }
+
+    /// A sentence for each database on this node.
+    pub(crate) async fn all_local_data(&self) -> Vec<String> {
+        let all = self.search_those(|_| true).await.into_iter().filter(|found| !found.databases.is_empty());
+        all.map(|found| format!("`{}` has written {} outside a volume", found.service, shown(&found.databases)))
+            .collect()
+    }
+
+    /// As of the last searches.
+    pub(crate) fn local_data_problems(&self) -> Vec<Problem> {
+        let problem = |local: &Arc<LocalContainer>| {
+            let databases = Some(local.databases.lock().clone()).filter(|databases| !databases.is_empty())?;
+            Some(Problem {
+                found: format!("{}/{} {}", local.entry.namespace, local.entry.name, at_risk(&local.id, &databases)),
+                mend: advice(&local.entry).to_owned(),
+            })
+        };
+        self.read().values().filter_map(problem).collect()
+    }
+
+    /// Comes before the engine starts a container.
+    pub(super) async fn admit_start(&self, container: u64) -> Result<(), Failure> {
+        let Some(local) = self.get(container) else { return Ok(()) };
+        local.is_loading.store(true, Ordering::Relaxed);
+        self.check_is_no_duplicate(container, &local).await
+    }
+
+    /// Comes when a container is ready. It or another may have written a database during its start.
+    pub(super) async fn admit_to_requests(
+        &self,
+        container: u64,
+        local: &LocalContainer,
+        is_trial: bool,
+    ) -> Result<(), Failure> {
+        local.is_loading.store(false, Ordering::Relaxed);
+        if is_trial {
+            timeout(START_TIMEOUT, self.search(container, local)).await.ok();
+        }
+        self.check_is_no_duplicate(container, local).await
+    }
+
+    /// Fails if another container of the service has a database, which this one would lack.
+    async fn check_is_no_duplicate(&self, container: u64, local: &LocalContainer) -> Result<(), Failure> {
+        let entry = &local.entry;
+        if !entry.protects_local_data() {
+            return Ok(());
+        }
+        let nodes = self.context.driver().look(|core| core.nodes_to_search(container));
+        if nodes.is_empty() {
+            return Ok(());
+        }
+        timeout(START_TIMEOUT, self.search(container, local)).await.ok();
+        let services = std::slice::from_ref(&entry.name);
+        let revision = &entry.revision.to_string();
+        let search = async |node: NodeId| {
+            let found = self.search_at(&node, &entry.namespace, services, START_TIMEOUT).await.unwrap_or_default();
+            let current = found.iter().filter(|found| found.revision == *revision);
+            (current.map(Searched::local_data).max().unwrap_or_default(), node)
+        };
+        let found = join_all(nodes.into_iter().map(search)).await;
+        if !self.context.driver().look(|core| core.is_duplicate(container, &found)) {
+            return Ok(());
+        }
+        sleep(RETRY_AFTER).await;
+        Err((StartFailure::Busy, EndCause::Duplicate.to_string()))
+    }
+
+    pub(super) async fn search(&self, container: u64, local: &LocalContainer) {
+        let is_wanted = local.entry.protects_local_data() && local.runs_its_server();
+        let Some(files) = self.engine.files().filter(|_| is_wanted) else { return };
+        // The result of an earlier search must not replace that of a later one.
+        let _alone = local.searching.lock().await;
+        let Some(found) = files.databases(&local.id).await else { return };
+        let databases = Vec::from_iter(found.iter().map(|path| path.display().to_string()));
+        let has_local_data = !databases.is_empty();
+        let before = std::mem::replace(&mut *local.databases.lock(), databases.clone());
+        if before.is_empty() != has_local_data {
+            return;
+        }
+        if has_local_data {
+            self.log_line(local, &format!("the service {}: {}", at_risk(&local.id, &databases), advice(&local.entry)));
+        }
+        self.context.step(Input::FilesSearched { container, has_local_data });
+    }
+
+    async fn search_those(&self, is_wanted: impl Fn(&Action) -> bool) -> Vec<Searched> {
+        let mut wanted = Vec::from_iter(self.read().clone());
+        wanted.retain(|(_, local)| is_wanted(&local.entry) && local.runs_its_server());
+        let searches = wanted.clone().into_iter().filter(|(_, local)| local.may_have_written());
+        let searches = stream::iter(searches)
+            .for_each_concurrent(SEARCHES_AT_ONCE, |(number, local)| async move { self.search(number, &local).await });
+        timeout(SEARCH_TIMEOUT, searches).await.ok();
+        let searched = |(number, local): (u64, Arc<LocalContainer>)| {
+            let local_data = self.context.driver().look(|core| core.local_data(number))?;
+            Some(Searched {
+                service: local.entry.name.clone(),
+                revision: local.entry.revision.to_string(),
+                container: local.id.to_string(),
+                databases: local.databases.lock().clone(),
+                requests: local.requests.load(Ordering::Relaxed),
+                is_used: local_data == LocalData::Used,
+            })
+        };
+        wanted.into_iter().filter_map(searched).collect()
+    }
+}
+
+impl LocalContainer {
+    fn runs_its_server(&self) -> bool {
+        self.entry.service().is_some()
+            && !self.is_loading.load(Ordering::Relaxed)
+            && !self.is_one_off.load(Ordering::Relaxed)
+    }
+}
+
+impl Searched {
+    fn local_data(&self) -> LocalData {
+        match (self.databases.is_empty(), self.is_used) {
+            (true, _) => LocalData::None,
+            (false, false) => LocalData::Unused,
+            (false, true) => LocalData::Used,
+        }
+    }
+}
+
+/// The first of these paths, for a message.
+pub(crate) fn shown(paths: &[String]) -> String {
+    let first = paths.iter().take(PATHS_SHOWN).map(|path| format!("`{}`", shortened(path, 120).escape_debug()));
+    Vec::from_iter(first).join(", ") + if paths.len() > PATHS_SHOWN { " and more" } else { "" }
+}
+
+pub(crate) fn at_risk(container: &str, databases: &[String]) -> String {
+    format!("has written {} outside a volume, which ends with container {container}", shown(databases))
+}
+
+/// How a service keeps what it has written outside a volume.
+pub(crate) fn advice(service: &Action) -> &'static str {
+    match (service.volume().is_some(), service.runs_image()) {
+        (false, true) => {
+            "deploy it with `--volume FOLDER`, which begins with what the container has there; or with --disposable, if that is no data"
+        }
+        (false, false) => {
+            "deploy it with --volume, which begins with the files that it has written, and have it use them in $EMBERMESH_VOLUME; or with --disposable, if that is no data"
+        }
+        (true, _) => {
+            "copy that to $EMBERMESH_VOLUME with `embermesh exec`, and deploy a version that uses it there with --force; or deploy it with --disposable, if that is no data"
+        }
+    }
+}
