@@ -54,8 +54,8 @@ fn code_that_does_not_load_is_told_with_file_and_line_and_good_code_is_warm_at_o
     for (file, broken, words) in [
         ("f.py", "import os\ndef main(:\n", ["f.py", "line 2", "SyntaxError"]),
         ("f.py", "\nimport nowhere\n", ["File \"f.py\"", "line 2", "nowhere"]),
-        ("f.js", "\nfunction main(} {\n", ["f.js:2", "nothing was changed", "SyntaxError"]),
-        ("f.js", "\nrequire('nowhere');\n", ["f.js:2", "nothing was changed", "nowhere"]),
+        ("f.js", "\nfunction main(} {\n", ["f.js:2", "is not deployed", "SyntaxError"]),
+        ("f.js", "\nrequire('nowhere');\n", ["f.js:2", "is not deployed", "nowhere"]),
     ] {
         user.saves(file, broken);
         expect_words(&user.types(1, &format!("embermesh deploy {file}")), &words);
