@@ -188,14 +188,21 @@ fn init(args: &InitArgs) -> anyhow::Result<Ready> {
             join_line(token.address, &token.token)
         }
     };
-    ready.text += &format!(
-        " To add a host, run this there before {}:\n\n  {line}\n\n\
-         The token admits {} node(s); `embermesh token` makes more.\n\
-         Commands on a member's host need no key. Other clients need this one, which is shown only now:\n\n  \
-         API key: {api_key}\n  CA pin:  {ca_pin}\n",
-        utc(token.expires_ms),
-        token.uses
-    );
+    if args.launch.foreground && launch::output_is_a_containers_log() {
+        ready.text += &format!(
+            " This output is a container's log, so it has no secrets. In the container, `embermesh token` invites a host, \
+             and `embermesh key create guest --rights administer` makes a key for other clients.\n\n  CA pin:  {ca_pin}\n"
+        );
+    } else {
+        ready.text += &format!(
+            " To add a host, run this there before {}:\n\n  {line}\n\n\
+             The token admits {} node(s); `embermesh token` makes more.\n\
+             Commands on a member's host need no key. Other clients need this one, which is shown only now:\n\n  \
+             API key: {api_key}\n  CA pin:  {ca_pin}\n",
+            utc(token.expires_ms),
+            token.uses
+        );
+    }
     (ready.json["api_key"], ready.json["ca_pin"]) = (json!(api_key), json!(ca_pin));
     Ok(ready)
 }

@@ -23,6 +23,7 @@ mod dial_back;
 mod dialer;
 pub mod enrol;
 mod error;
+mod foreign_folder;
 mod keyring;
 mod plaintext;
 pub(crate) mod sealed;

@@ -19,7 +19,7 @@ use super::dialer::Session;
 use super::keyring::Snapshot;
 use super::tls::Expected;
 use super::views::{Backup, NewToken};
-use super::{CaPin, Token, TokenTerms, TrustError, client, random, verify};
+use super::{CaPin, Token, TokenTerms, TrustError, client, foreign_folder, random, verify};
 use crate::config::NodeConfig;
 use crate::peers::known_peers::{all_saved_peers, saved_peers};
 use crate::peers::net::Net;
@@ -141,6 +141,9 @@ impl Enrolment<'_> {
 
     /// Makes this node an issuer of the backup's mesh. The folder may be new, or a member's.
     pub fn restore(&self, Backup { authority_key, state, .. }: Backup) -> Result<(), TrustError> {
+        if self.was_open() {
+            foreign_folder::check(self.folder, state.membership.members())?;
+        }
         let mut own = match Credentials::load(self.folder.path())? {
             Some(own) if own.membership().mesh_id() != state.membership.mesh_id() => return Err(TrustError::OtherMesh),
             Some(mut own) if !state.membership.is_ejected(&own.identity.key) => {
@@ -198,6 +201,9 @@ impl Enrolment<'_> {
         let session = Session::dial(net, at, own, Expected::IssuerOf(token.pin)).await?;
         if session.standing == v1::Standing::Ejected {
             return Err(TrustError::Ejected);
+        }
+        if self.was_open() {
+            foreign_folder::check(self.folder, [&session.server.identity])?;
         }
         let request = v1::CertificateRequest {
             token: token.to_string(),

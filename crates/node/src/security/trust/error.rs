@@ -38,6 +38,12 @@ pub enum TrustError {
     TooManyUnsigned,
     #[error("the data folder belongs to another mesh: choose a new one with --data-dir")]
     OtherMesh,
+    #[error(
+        "{path} is from an open node that was no peer of this mesh. Its {entries} action(s), secret(s) or deletion(s) would \
+         replace the mesh's own of the same names, so nothing was changed. Move the folder aside, or give another \
+         --data-dir; `embermesh export` and `import` bring its actions along. If it was a peer, join at an issuer that it knew"
+    )]
+    ForeignFolder { path: PathBuf, entries: usize },
     #[error("the CA of this backup was replaced when an issuer was ejected: use a newer backup")]
     ObsoleteBackup,
     #[error("this node was ejected from the mesh: stop it, and run `embermesh join` with a new token")]
