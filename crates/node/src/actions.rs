@@ -93,7 +93,7 @@ pub enum ActionError {
     NotTried(String),
     #[error(
         "the new revision is not deployed, and has not run, since its volume can't be kept as a snapshot first: {0}. \
-         `embermesh deploy --force` goes on without one"
+         With --force, `deploy`, `action rollback` and `restore` go on without one"
     )]
     NoSnapshot(String),
     #[error("the new revision is not deployed: {0}")]

@@ -82,6 +82,10 @@ impl Containers {
             Need::None if self.has_new_secret(service, volume).await => (Need::IfPossible, Cause::Deployment),
             need => (need, Cause::Deployment),
         };
+        // Nobody is served until the snapshot is made, and only this step leaves its work to the next try.
+        if need == Need::Required {
+            self.store_most(volume, size_mb).await.ok();
+        }
         if need != Need::None
             && let Err(error) = self.snapshot_before(service, volume, size_mb, cause, false).await
         {
