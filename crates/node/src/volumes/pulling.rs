@@ -11,12 +11,12 @@ use embermesh_store::volumes::{
 };
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, mpsc};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
 use super::capture::{Capture, Sink};
 use super::session::{IDLE, Session, check_offset};
-use super::{Error, VolumeKey, Volumes};
+use super::{Error, VolumeKey, Volumes, service_id};
 use crate::tenants::shared_room::Taken;
 
 const PARTS_AHEAD: usize = 4;
@@ -24,6 +24,9 @@ const PARTS_AHEAD: usize = 4;
 const READ_PATIENCE: Duration = Duration::from_secs(60);
 /// A call for the next part gets an empty one after this time, as during a long scan.
 const PART_WAIT: Duration = Duration::from_secs(10);
+const DEPLOYMENT_PATIENCE: Duration = Duration::from_mins(15);
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+const MOST_CAPTURES: usize = 5;
 const MOST_KNOWN: usize = MAX_LISTING_BYTES / size_of::<Hash>();
 
 /// With whether it is the last.
@@ -148,10 +151,46 @@ impl Volumes {
         let (volume, _job) = self.begin_job(key).await?;
         self.check_readable(&volume)?;
         let mut capture = Capture::new(self, &volume, self.last_scan(&volume).await?, Listing::default(), known);
-        capture.take(Sink::Puller(parts)).await?;
+        self.capture_between_deployments(&volume, &mut capture, parts).await?;
         capture.keep_scan().await?;
+        // The caller asks its own node which revision these files belong to, and that node may lag.
+        if let Some(service) = self.actions.registry().get(&volume.marker.namespace, &volume.marker.service) {
+            self.actions.push_to_peers(&[service]).await;
+        }
         let listing = Arc::unwrap_or_clone(capture.scan).listing;
         Ok((volume, listing))
+    }
+
+    /// Gets the files of the published revision, and never those of a trial.
+    async fn capture_between_deployments(
+        &self,
+        volume: &StoredVolume,
+        capture: &mut Capture<'_>,
+        parts: &Parts,
+    ) -> Result<(), Error> {
+        let service = service_id(volume);
+        for _ in 0..MOST_CAPTURES {
+            let ended = async {
+                while self.containers.is_deploying(&service) {
+                    sleep(LOOK_EVERY).await;
+                }
+            };
+            if timeout(DEPLOYMENT_PATIENCE, ended).await.is_err() {
+                break;
+            }
+            let snapshot = self.newest_snapshot(volume).await;
+            capture.take(Sink::Puller(parts)).await?;
+            // A deployment that has come and gone meanwhile has left a snapshot.
+            if !self.containers.is_deploying(&service) && self.newest_snapshot(volume).await == snapshot {
+                return Ok(());
+            }
+        }
+        Err(Error::Other("its service is being deployed: try again afterwards".to_owned()))
+    }
+
+    async fn newest_snapshot(&self, volume: &StoredVolume) -> Option<u64> {
+        let kept = self.on_disk(volume, |volume| volume.kept_snapshots()).await.ok()?;
+        kept.taken().last().map(|taken| taken.at_ms)
     }
 
     async fn stream_snapshot(
