@@ -34,4 +34,6 @@ fn one_command_beside_join_brings_the_keys_secrets_and_data_of_a_lost_mesh_to_ot
     let api = format!("https://{}", restored.api_addr());
     expect_words(&joiner.ok(&["volume", "list", "--api", &api, "--auth", key, "--ca", pin]), &["web"]);
     joiner.fails(6, &["backup", "stolen", "--password-file", "word", "--api", &api, "--auth", key, "--ca", pin]);
+    restored.ok(&["eject", "host1", "--yes"]);
+    restored.ok(&["backup", "../saved", "--password-file", "../password"]);
 }

@@ -1,5 +1,9 @@
 //! One backup has the whole mesh, and one command brings it, or a service, back.
 
+mod folders;
+mod targets;
+mod versions;
+
 use std::fs;
 
 use serde_json::Value;
@@ -65,8 +69,10 @@ fn one_service_comes_back_from_an_older_backup_and_nothing_else_does() {
     site.back_up();
     site.types("embermesh schedule delete nightly; for it in other web; do embermesh action delete $it; done");
     site.types("embermesh secret delete WORD; embermesh volume delete web --yes");
+    site.types(&format!("embermesh action create later builtin:echo; {BACKUP}"));
     expect_words(&site.types(&format!("! {} --service wbe", site.restore_of(&site, "saved"))), &["has no service"]);
-    site.types(&format!("{} --service web", site.restore_of(&site, "saved")));
+    let said = site.types(&format!("{} --service web", site.restore_of(&site, "saved")));
+    expect_words(&said, &["from the earlier backup 000002"]);
     assert_eq!(site.about(1, "/count"), 11);
     site.types(&format!("{} --service web --overwrite", site.restore_of(&site, &first)));
     assert_eq!(site.about(1, "/count"), 2);
@@ -106,7 +112,7 @@ fn damage_and_a_wrong_password_are_found_before_anything_is_restored() {
     new.types("! embermesh action get web && ! embermesh secret list | grep WORD");
     expect_words(&new.user.types(1, &format!("{restore} --skip-damaged")), &["is left out", "refused 1"]);
     new.types("! embermesh action get web && embermesh action get other");
-    old.types(&format!("rm saved/packs/*; {BACKUP}"));
+    old.types(BACKUP);
     new.types(&restore);
     assert_eq!(new.about(1, "/count"), 2);
 }
@@ -138,10 +144,7 @@ fn a_volume_that_had_outgrown_its_size_comes_back_and_a_new_mesh_does_not_push_i
     old.back_up();
     let backup = format!("{BACKUP} --api {}", new.mesh[1].settings.api);
     expect_words(&old.user.types(4, &backup), &["this mesh has no apps"]);
-    let restore = new.restore_of(&old, "saved");
-    expect_words(&new.user.types(1, &restore), &["volume resize"]);
-    new.types("embermesh volume resize web 10MiB");
-    expect_words(&new.user.types(4, &restore), &["exists with other content and stays", "has the files of"]);
+    expect_words(&new.types(&new.restore_of(&old, "saved")), &["had outgrown their size", "has the files of"]);
     assert_eq!(new.about(1, "/count"), 2);
 }
 

@@ -1,18 +1,26 @@
 //! Chooses the node that a command means when it names none, and checks the memory of all nodes on this host.
 
+use std::env;
 use std::net::TcpStream;
 use std::time::Duration;
 
 use embermesh_host::local_nodes::{self, LocalNode};
-use embermesh_node::config::{ListenSection, host};
+use embermesh_node::config::{ListenSection, host, path};
 
+use crate::cli::AgentArgs;
 use crate::output::human_mb;
+use crate::settings;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const CONFIG_VARIABLE: &str = "EMBERMESH_CONFIG";
+const FOLDER_VARIABLE: &str = "EMBERMESH_NODE_DATA_DIR";
 
-/// The node at the default address, else the only node, else the one in the standard data folder. `None` means that the
-/// command should try the default address.
+/// The node of the data folder that the agent's variables name, else the one at the default address, else the only node, else
+/// the one in the standard data folder. `None` means that the command should try the default address.
 pub(crate) fn find(takes_node_out: bool) -> Result<Option<LocalNode>, String> {
+    if let Some(node) = of_variables() {
+        return Ok(Some(node));
+    }
     let (mut nodes, default_api) = (local_nodes::running(), ListenSection::default().api);
     if let Some(node) = nodes.iter().find(|node| node.api == default_api) {
         return Ok(Some(node.clone()));
@@ -29,6 +37,19 @@ pub(crate) fn find(takes_node_out: bool) -> Result<Option<LocalNode>, String> {
         let choices: Vec<_> = nodes.iter().map(|node| format!("--api {} for {}", node.api, node.node_id)).collect();
         format!("it is not clear which node of this host is meant: give {}", choices.join(", "))
     })
+}
+
+pub(crate) fn variables_name_folder() -> bool {
+    [CONFIG_VARIABLE, FOLDER_VARIABLE].into_iter().any(|name| env::var_os(name).is_some_and(|value| !value.is_empty()))
+}
+
+fn of_variables() -> Option<LocalNode> {
+    if !variables_name_folder() {
+        return None;
+    }
+    let config = env::var_os(CONFIG_VARIABLE).and_then(|file| path::expand(file.as_ref()).ok());
+    let config = settings::resolve(&AgentArgs { config, ..AgentArgs::default() }).ok()?;
+    local_nodes::running_on(&config.node.data_dir)
 }
 
 /// How the nodes of this host share its memory.

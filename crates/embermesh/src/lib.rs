@@ -32,7 +32,9 @@ mod swap;
 
 use std::process::ExitCode;
 
+use cli::trust::EnrolCommand;
 use cli::{AgentArgs, Cli, Command, DemoArgs, Format};
+use commands::{CommandError, own_node};
 use embermesh_core::policy::Policies;
 use embermesh_engine::docker;
 use embermesh_engine::network::warden;
@@ -84,6 +86,10 @@ pub fn main_with(policies: Policies) -> ExitCode {
     for warning in cli.warnings.iter().chain(&cli.zoneless_warning()) {
         eprintln!("warning: {warning}");
     }
+    if let Err(error) = check_target(&cli) {
+        eprintln!("error: {error}");
+        return error.exit().into();
+    }
     match cli.command {
         Command::Enrol(mut command) => {
             command.launch_mut().agent.policies = policies;
@@ -101,5 +107,16 @@ pub fn main_with(policies: Policies) -> ExitCode {
                 ExitCode::FAILURE
             }
         },
+    }
+}
+
+/// Fails if the command would change this host although another one is named. The restore of a folder looks for itself.
+fn check_target(cli: &Cli) -> Result<(), CommandError> {
+    match &cli.command {
+        Command::Swap(_) => own_node::check_host(&cli.target),
+        Command::Enrol(EnrolCommand::Restore(args)) if args.password_file.is_none() => {
+            own_node::find(&cli.target, &args.launch.agent).map(drop)
+        }
+        _ => Ok(()),
     }
 }

@@ -2,6 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+/// The secret of the namespace `_` that says why a backup, or its check, has failed. A later whole backup outdates it.
+pub const PROBLEM: &str = "backup.problem";
+
 /// What a whole backup has beside the identity, the entities and the volumes.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Extras {

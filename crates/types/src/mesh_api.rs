@@ -296,6 +296,9 @@ pub struct Status {
     /// The Unix time at which the mesh's last whole backup ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_backup_ms: Option<u64>,
+    /// Why a later backup, or a check of the newest one, has failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup_problem: Option<String>,
     /// Counters since start: activations by how served, and what the protocol did.
     pub served: Served,
 }

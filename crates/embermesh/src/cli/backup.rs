@@ -25,7 +25,15 @@ pub(crate) struct ImportArgs {
     #[arg(value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,
 
-    /// Replace actions and packages that exist with other content
+    /// Replace actions and packages that exist with other content, after a list of them
     #[arg(long)]
     pub(crate) overwrite: bool,
+
+    /// Do not ask if that also changes what FILE lacks, such as another action of a package
+    #[arg(short, long)]
+    pub(crate) yes: bool,
+
+    /// Go on even if the present files of a volume can't be kept as a snapshot
+    #[arg(long, requires = "overwrite")]
+    pub(crate) force: bool,
 }

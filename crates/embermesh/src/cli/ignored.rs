@@ -31,7 +31,10 @@ impl Cli {
                 note(&[("--output", as_json)], "--log-format json changes the agent's log");
             }
             Command::Enrol(command) => {
-                note(&of_client, "it is for commands that call a node");
+                let is_restore = matches!(command, EnrolCommand::Restore(_));
+                let unused =
+                    of_client.map(|(option, is_given)| (option, is_given && !(is_restore && option == "--context")));
+                note(&unused, "it is for commands that call a node");
                 let (launch, agent) = (command.launch(), &command.launch().agent);
                 note(&[("--insecure", agent.insecure)], "this command makes a secured node");
                 let unsaved = [

@@ -68,8 +68,8 @@ pub(crate) struct JoinArgs {
     #[arg(env = "EMBERMESH_TOKEN", hide_env_values = true)]
     pub(crate) token: Option<String>,
 
-    /// Read the token from this file instead
-    #[arg(long, value_name = "FILE", value_parser = values::path())]
+    /// Read the token from this file instead, or with `-` from standard input
+    #[arg(long, value_name = "FILE", value_parser = values::input_path())]
     pub(crate) token_file: Option<PathBuf>,
 
     /// Keep trying for this long while the file is missing, the node does not answer, or it can't reach this host
@@ -87,30 +87,38 @@ pub(crate) struct JoinArgs {
 #[derive(Debug, Clone, Args)]
 pub(crate) struct RestoreArgs {
     /// The folder that `backup` wrote, an older backup in its `backups`, or a file with the identity alone
-    #[arg(value_name = "PATH", value_parser = values::path())]
+    #[arg(value_name = "PATH", value_parser = values::input_path())]
     pub(crate) file: PathBuf,
 
-    /// The file with the folder's password
+    /// The file with the folder's password, or `-` for standard input
     #[arg(long, value_name = "FILE", value_parser = values::path())]
     pub(crate) password_file: Option<PathBuf>,
 
-    /// Restore only this service or function, with its secrets, schedules and volume
+    /// Restore only this service or function, with its secrets, schedules and volume, from the newest backup that has it
     #[arg(long, value_name = "NAME", requires = "password_file")]
     pub(crate) service: Option<values::ActionName>,
 
-    /// Replace the actions, secrets and volumes that the mesh has too
+    /// Replace the actions, secrets and volumes that the mesh has too, after a list of them
     #[arg(long, requires = "password_file")]
     pub(crate) overwrite: bool,
+
+    /// Also replace the secrets, package and schedules that the service shares with others
+    #[arg(long, requires_all = ["overwrite", "service"])]
+    pub(crate) overwrite_shared: bool,
+
+    /// Go on even if the present files of a volume can't be kept as a snapshot
+    #[arg(long, requires = "overwrite")]
+    pub(crate) force: bool,
 
     /// Leave out the apps whose code or volume is damaged in the backup, and restore the others
     #[arg(long, requires = "password_file", conflicts_with = "check")]
     pub(crate) skip_damaged: bool,
 
-    /// Only read the whole backup, and say whether it is damaged
+    /// Only read the whole backup, and fail if it is damaged or incomplete
     #[arg(long, requires = "password_file")]
     pub(crate) check: bool,
 
-    /// Do not ask before the backup's API keys and members become valid; nothing is asked without a terminal
+    /// Do not ask before the backup's API keys and members become valid, or before an overwrite
     #[arg(short, long)]
     pub(crate) yes: bool,
 
@@ -177,9 +185,13 @@ pub(crate) enum SecurityCommand {
         #[arg(value_name = "PATH", value_parser = values::path())]
         file: PathBuf,
 
-        /// The file with the folder's password. The first backup makes it if it is missing
+        /// The file with the folder's password, or `-` for standard input. The first backup makes a missing file
         #[arg(long, value_name = "FILE", value_parser = values::path())]
         password_file: Option<PathBuf>,
+
+        /// Begin a new folder although the mesh has had one at this path
+        #[arg(long, requires = "password_file")]
+        new_folder: bool,
 
         /// Replace the identity's file if it exists
         #[arg(long, conflicts_with = "password_file")]

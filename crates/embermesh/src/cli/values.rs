@@ -166,6 +166,11 @@ pub(crate) fn path() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(|path| path::expand(&path))
 }
 
+/// Like `path`, for a file that is read once. `-` is standard input.
+pub(crate) fn input_path() -> impl TypedValueParser<Value = PathBuf> {
+    path().map(|path| if path == Path::new("-") { "/dev/stdin".into() } else { path })
+}
+
 /// Like `path`, but accepts an empty value, since an empty environment variable means unset.
 pub(crate) fn path_or_nothing() -> impl TypedValueParser<Value = PathBuf> {
     OsStringValueParser::new().try_map(|text| path::expand(Path::new(&text)))

@@ -3,20 +3,27 @@
 //! A whole backup does the same with a `folder`, and adds the identity, the secrets and the volumes: see `saving` and `restoring`.
 
 mod bundles;
+mod checked;
+mod fetching;
 mod file;
 mod folder;
+mod history;
+mod ledger;
 mod password;
+mod pruning;
+mod replacements;
 mod restoring;
+mod retention;
 mod saving;
 
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufWriter, IsTerminal as _, Write};
-use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 
 use embermesh_node::config::path;
 use embermesh_types::action::{Collection, KeyValue, Limits};
+use embermesh_types::annotations::SECRET_ENV;
 use embermesh_types::json::Json;
 use embermesh_types::mesh_api::{Entities, EntityRef};
 use embermesh_types::name::EntityName;
@@ -31,9 +38,11 @@ use super::error::HintOn as _;
 use super::{CommandError, Exit, Parts, limits, schedule};
 use crate::cli::{ExportArgs, ImportArgs};
 use crate::client::{Client, ClientError, encoded};
-use crate::output::Output;
+use crate::output::{Output, stdio};
+use crate::question;
+pub(crate) use checked::{CheckedBackup, Unusable};
 use file::{Backup, Body, FORMAT, Line};
-pub(crate) use restoring::CheckedBackup;
+use replacements::Replacements;
 pub(super) use saving::save;
 
 #[derive(Debug, Default, Serialize)]
@@ -44,9 +53,28 @@ struct Imported {
     refused: usize,
 }
 
+/// What becomes of an entity, or of a volume's files, that the mesh has with other content.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Overwrite {
+    No,
+    Yes,
+    /// Also if no snapshot can keep the files of its volume.
+    Forced,
+}
+
+impl Overwrite {
+    fn new(overwrite: bool, force: bool) -> Self {
+        match (overwrite, force) {
+            (false, _) => Self::No,
+            (true, false) => Self::Yes,
+            (true, true) => Self::Forced,
+        }
+    }
+}
+
 pub(super) async fn export(client: &Client, args: &ExportArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
     let Some(path) = named_file(args.file.as_deref())? else {
-        write_backup(client, args, io::stdout(), output).await?;
+        write_backup(client, args, stdio::stdout(), output).await?;
         return Ok(Exit::Ok);
     };
     let name = path.display();
@@ -80,21 +108,31 @@ pub(super) async fn import(client: &Client, args: &ImportArgs, output: &mut Outp
     let (name, backup) = match named_file(args.file.as_deref())? {
         Some(path) => (path.display().to_string(), File::open(path).and_then(Backup::check)),
         None if io::stdin().is_terminal() => return Err(CommandError::Usage("name the FILE to import".to_owned())),
-        None => (
-            "standard input".to_owned(),
-            io::stdin().as_fd().try_clone_to_owned().map(File::from).and_then(Backup::check),
-        ),
+        None => ("standard input".to_owned(), Backup::check_stdin()),
     };
     let unreadable = |error: io::Error| {
         CommandError::Input(format!("{name} can't be imported: {error}; give a file as `embermesh export` wrote it"))
     };
-    let (backup, mut imported) = (backup.map_err(unreadable)?, Imported::default());
+    let backup = backup.map_err(unreadable)?;
+    if args.overwrite {
+        let ids = backup.entities().map(|entity| Ok(entity?.0)).collect::<io::Result<Vec<_>>>().map_err(unreadable)?;
+        let mut replacements = Replacements::new(client, &ids).await?;
+        for entity in backup.entities() {
+            let (id, body) = entity.map_err(unreadable)?;
+            replacements.add_entity(&id, &body).await?;
+        }
+        replacements.list(false, output);
+        if !replacements.shared().is_empty() && !args.yes && question::goes_on() != Some(true) {
+            return Err(CommandError::Conflict("nothing was imported: to go on, repeat this with --yes".to_owned()));
+        }
+    }
+    let mut imported = Imported::default();
     for entity in backup.entities() {
         let (id, body) = entity.map_err(unreadable)?;
         let bundles = backup.bundles_of(&body).map_err(unreadable)?;
         let has_volume = volume_of(&body).is_some();
         let written = imported.written;
-        imported.add(client, &id, body, &bundles, args.overwrite, output).await?;
+        imported.add(client, &id, body, &bundles, Overwrite::new(args.overwrite, args.force), output).await?;
         if has_volume && imported.written > written {
             output
                 .remark(&format!("note: if the mesh lacks the volume of {id}, `embermesh volume fill` brings it back"));
@@ -111,7 +149,7 @@ impl Imported {
         id: &EntityRef,
         body: Body,
         bundles: &[Bundle],
-        overwrite: bool,
+        overwrite: Overwrite,
         output: &mut Output<'_>,
     ) -> Result<bool, CommandError> {
         let restoring = resending(output, async |output| {
@@ -123,7 +161,7 @@ impl Imported {
         });
         let restored = match restoring.await {
             Err(CommandError::Client(error) | CommandError::Hinted(error, _))
-                if error.status() == Some(StatusCode::CONFLICT) && !overwrite =>
+                if error.status() == Some(StatusCode::CONFLICT) && overwrite == Overwrite::No =>
             {
                 Ok(None)
             }
@@ -238,7 +276,7 @@ async fn restore(
     client: &Client,
     id: &EntityRef,
     body: Body,
-    overwrite: bool,
+    overwrite: Overwrite,
     output: &mut Output<'_>,
 ) -> Result<bool, ClientError> {
     let (present, code_is_lost) = match fetch(client, id, true).await {
@@ -254,9 +292,11 @@ async fn restore(
         let error = "a binding has this name, and an update would keep it a binding: delete it first".to_owned();
         return Err(ClientError::Api { status: StatusCode::CONFLICT, error, code: None, retry_after: None });
     }
+    let force = overwrite == Overwrite::Forced;
+    let overwrite = overwrite != Overwrite::No;
     let before = present.clone().filter(|_| overwrite).map(Parts::from);
     let request = present.map_or_else(|| body.clone(), |present| replacement(&present, code_is_lost, &body));
-    let path = format!("{}?overwrite={overwrite}&code=false&check=false", path_of(id));
+    let path = format!("{}?overwrite={overwrite}&force={force}&code=false&check=false", path_of(id));
     let patience = if bundles::named_by(&body).is_empty() { 2 * client.deadline() } else { TRANSFER };
     match client.send(Method::PUT, &path, Some(&request), patience).await?.ok() {
         // A node stores code by its hash before it refuses the name. If that was the lost code, the action is whole.
@@ -302,6 +342,32 @@ fn volume_of(body: &Body) -> Option<Volume> {
     body.get("exec")?.read::<Body>()?.get("service")?.read::<Body>()?.get("volume")?.read()
 }
 
+/// `None` also until a deployment has made the volume.
+fn volume_id(body: &Body) -> Option<String> {
+    Some(volume_of(body)?.place?.id)
+}
+
+/// The entity's `exec`, in which its volume, if it has one, is changed.
+fn exec_with_volume(body: &Body, change: impl FnOnce(Volume) -> Volume) -> Option<Body> {
+    let mut exec = exec_of(body)?;
+    if let Some((mut service, volume)) = exec.get("service").and_then(Json::read::<Body>).zip(volume_of(body)) {
+        service.insert("volume".to_owned(), Json::of(&change(volume)));
+        exec.insert("service".to_owned(), Json::of(&service));
+    }
+    Some(exec)
+}
+
+fn annotations(body: &Body) -> Vec<KeyValue> {
+    body.get("annotations").and_then(Json::read).unwrap_or_default()
+}
+
+/// The names of the secrets that an action gets.
+fn secrets_of(body: &Body) -> Vec<String> {
+    let variables = annotations(body).into_iter().find(|annotation| annotation.key == SECRET_ENV);
+    let variables: BTreeMap<String, String> = variables.and_then(|it| it.value.read()).unwrap_or_default();
+    variables.into_values().collect()
+}
+
 /// Omits empty code, because a container gets the same `/init` with empty code as with none.
 fn exec_of(body: &Body) -> Option<Body> {
     let mut exec: Body = body.get("exec")?.read()?;
@@ -330,12 +396,8 @@ async fn fetch(client: &Client, id: &EntityRef, with_code: bool) -> Result<Body,
 fn content(body: &Body) -> Body {
     let mut fields = body.clone();
     fields.remove("updated");
-    if let Some(mut exec) = exec_of(body) {
-        // A volume moves without a change of its service.
-        if let Some((mut service, volume)) = exec.get("service").and_then(Json::read::<Body>).zip(volume_of(body)) {
-            service.insert("volume".to_owned(), Json::of(&Volume { place: None, ..volume }));
-            exec.insert("service".to_owned(), Json::of(&service));
-        }
+    // A volume moves without a change of its service.
+    if let Some(exec) = exec_with_volume(body, |volume| Volume { place: None, ..volume }) {
         fields.insert("exec".to_owned(), Json::of(&exec));
     }
     fields.into_iter().map(|(field, value)| (field, value.compact())).collect()

@@ -48,7 +48,7 @@ pub(super) struct Environment {
 
 /// A value, and where it came from.
 pub(super) struct Setting {
-    source: &'static str,
+    pub(super) source: &'static str,
     pub(super) value: String,
 }
 
@@ -103,7 +103,7 @@ impl Settings {
     }
 
     /// Also returns the context whose addresses they have. Its key goes to other addresses only with `--context`.
-    fn with_context(
+    pub(super) fn with_context(
         target: &TargetArgs,
         environment: &Environment,
     ) -> Result<(Self, Option<(String, Context)>), CommandError> {
@@ -231,7 +231,7 @@ fn client_of_node(target: &TargetArgs, api: &Setting, settings: &Settings) -> Re
     Ok(Client::with_credentials(base, target.request_timeout, credentials))
 }
 
-fn is_this_host(address: SocketAddr) -> bool {
+pub(super) fn is_this_host(address: SocketAddr) -> bool {
     address.ip().is_loopback() || interfaces::towards(&address.to_string()).is_ok_and(|source| source == address.ip())
 }
 

@@ -91,7 +91,7 @@ pub(super) async fn run(client: &Client, args: DoctorArgs, output: &mut Output<'
                 if let Some(named) = local.filter(|named| names_a_node && asked.as_ref() != Some(named)) {
                     let LocalNode { node_id: named, api, .. } = named;
                     return Err(CommandError::Usage(format!(
-                        "{node_id} answered in place of {named}: add --api {api}"
+                        "{node_id} answered in place of {named}: give --api {api}"
                     )));
                 }
                 if asked.is_none() {

@@ -27,6 +27,7 @@ mod limits;
 mod mesh;
 mod metadata;
 mod node;
+pub(crate) mod own_node;
 mod package;
 mod page;
 mod parameters;
@@ -49,16 +50,16 @@ mod ui;
 mod volume;
 mod watch;
 
-use std::io;
 use std::process::ExitCode;
 
 use embermesh_host::local_nodes::LocalNode;
 
-use crate::cli::{DrainArgs, OperatorCommand, TargetArgs};
+use crate::cli::trust::RestoreArgs;
+use crate::cli::{AgentArgs, DrainArgs, OperatorCommand, TargetArgs};
+use crate::client::Client;
+use crate::output::{Output, stdio};
 
-use crate::output::Output;
-
-pub(crate) use backup::CheckedBackup;
+pub(crate) use backup::{CheckedBackup, Unusable};
 pub(crate) use code::{exec_of, public_server_exec};
 use connect::{Environment, Reach, client};
 pub(crate) use error::{CommandError, Exit};
@@ -66,7 +67,7 @@ pub(crate) use removals::Parts;
 
 /// Runs a command against the target node, prints its result or error, and returns the exit code.
 pub(crate) async fn run(target: &TargetArgs, command: OperatorCommand) -> ExitCode {
-    let (mut answers, mut remarks) = (io::stdout(), io::stderr());
+    let (mut answers, mut remarks) = (stdio::stdout(), stdio::stderr());
     let mut output = Output::new(target.format, &mut answers, &mut remarks);
     let environment = Environment::of_process();
     run_with(target, environment, command, &mut output).await.into()
@@ -77,24 +78,34 @@ pub(crate) fn restore_at(
     node: &LocalNode,
     target: &TargetArgs,
     backup: &CheckedBackup,
-    overwrite: bool,
+    args: &RestoreArgs,
     hosts: usize,
 ) -> anyhow::Result<ExitCode> {
-    let target = TargetArgs { api: Some(node.api.to_string()), auth: None, ca: None, context: None, ..target.clone() };
-    let (mut answers, mut remarks) = (io::stdout(), io::stderr());
+    let (mut answers, mut remarks) = (stdio::stdout(), stdio::stderr());
     let mut output = Output::new(target.format, &mut answers, &mut remarks);
     let restored = async {
-        let client = client(&target, &Environment::default(), Reach::First).await?;
+        let client = client_of_own(node, target).await?;
         if hosts > 0 {
             trust::invite(&client, hosts, &mut output).await?;
             crate::question::await_enter(
                 "Volumes can go only to hosts that have joined. Press Enter to restore the apps.",
             );
         }
-        backup.restore(&client, overwrite, &mut output).await
+        backup.restore(&client, args, &mut output).await
     };
     let restored = tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(Box::pin(restored));
     Ok(restored.inspect_err(|error| error.report(&mut output)).unwrap_or_else(|error| error.exit()).into())
+}
+
+/// Tells a node of this host of a backup that has failed its check. Must be called outside an async runtime.
+pub(crate) fn tell_of_unusable(node: &LocalNode, target: &TargetArgs, backup: &Unusable) -> anyhow::Result<()> {
+    let told = async { backup.tell(&client_of_own(node, target).await?).await };
+    Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(Box::pin(told))?)
+}
+
+async fn client_of_own(node: &LocalNode, target: &TargetArgs) -> Result<Client, CommandError> {
+    let target = TargetArgs { api: Some(node.api.to_string()), auth: None, ca: None, context: None, ..target.clone() };
+    client(&target, &Environment::default(), Reach::First).await
 }
 
 async fn run_with(
@@ -170,7 +181,15 @@ async fn dispatch(
         OperatorCommand::Undrain(nodes) => node::undrain(&connect.await?, &nodes, output).await,
         OperatorCommand::Leave { force, nodes } => node::leave(&connect.await?, &nodes, force, output).await,
         OperatorCommand::Forget { node } => node::forget(&connect.await?, &node, output).await,
-        OperatorCommand::Doctor(args) => doctor::run(&connect.await?, args, output).await,
+        OperatorCommand::Doctor(args) => {
+            let node =
+                AgentArgs { data_dir: args.data_dir.clone(), config: args.config.clone(), ..AgentArgs::default() };
+            let client = match own_node::of_folder(target, &node) {
+                Some(target) => Box::pin(client(&target, &Environment::default(), Reach::First)).await?,
+                None => connect.await?,
+            };
+            doctor::run(&client, args, output).await
+        }
         OperatorCommand::Chaos(command) => chaos::run(connect, command, output).await,
     }
 }

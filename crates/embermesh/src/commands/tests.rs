@@ -7,6 +7,8 @@ mod calls;
 mod json;
 mod views;
 
+use std::io;
+
 use clap::Parser;
 
 use super::*;

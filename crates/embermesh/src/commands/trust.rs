@@ -26,8 +26,8 @@ pub(super) async fn run(
         SecurityCommand::Token { command, create } => {
             return token(client, command.unwrap_or(TokenCommand::Create(create)), output).await;
         }
-        SecurityCommand::Backup { file, password_file: Some(password_file), .. } => {
-            return Box::pin(super::backup::save(client, &file, &password_file, output)).await;
+        SecurityCommand::Backup { file, password_file: Some(password_file), new_folder, .. } => {
+            return Box::pin(super::backup::save(client, &file, &password_file, new_folder, output)).await;
         }
         SecurityCommand::Backup { file, overwrite, .. } => return backup(client, &file, overwrite, output).await,
         SecurityCommand::Trust(TrustCommand::Status) => return status(client, output).await,
@@ -111,7 +111,7 @@ async fn status(client: &Client, output: &mut Output<'_>) -> Result<Exit, Comman
     let view: TrustView = answer.parse()?;
     let state = match (view.ejected, view.open) {
         (true, _) => "this node was ejected",
-        (_, true) => "open until all nodes have joined",
+        (_, true) => "takes plaintext from the nodes of the open mesh; see `embermesh doctor`",
         _ => "secured",
     };
     let about = details([

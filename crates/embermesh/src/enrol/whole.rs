@@ -1,38 +1,31 @@
 //! `restore FOLDER`: gives a host without a node the mesh's identity and starts its node. Then it brings the rest back.
 
-use std::net::SocketAddr;
 use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, ensure};
-use embermesh_host::local_nodes::{self, LocalNode, running_on};
+use embermesh_host::local_nodes::running_on;
 
 use super::{Usage, restore_identity, start, start_node};
+use crate::cli::TargetArgs;
 use crate::cli::trust::RestoreArgs;
-use crate::cli::{AgentArgs, TargetArgs};
-use crate::commands::{self, CheckedBackup};
-use crate::{host_node, question, restoration, settings};
+use crate::commands::{self, CheckedBackup, own_node};
+use crate::restoration;
 
 pub(super) fn restore(args: &RestoreArgs, password_file: &Path, target: &TargetArgs) -> anyhow::Result<ExitCode> {
-    let elsewhere = "`restore` works on the host of a node, so it takes neither --context nor --auth";
-    ensure!(target.context.is_none() && target.auth.is_none(), Usage(elsewhere.to_owned()));
-    let backup = CheckedBackup::open(args, password_file)?;
+    if args.check {
+        return check(args, password_file, target);
+    }
+    let node = own_node::find(target, &args.launch.agent)?;
+    let backup = CheckedBackup::open(args, password_file).map_err(|unusable| unusable.error)?;
     backup.damaged.iter().for_each(|damage| eprintln!("warning: {damage}, so that is left out"));
-    if backup.damaged.is_empty() {
+    backup.gaps().iter().for_each(|gap| eprintln!("warning: {gap}"));
+    if backup.damaged.is_empty() && backup.gaps().is_empty() {
         eprintln!("{} is whole", backup.path.display());
     }
-    if args.check {
-        return Ok(ExitCode::SUCCESS);
-    }
-    if let Some(node) = running_node(&args.launch.agent)? {
-        if args.overwrite {
-            eprintln!(
-                "warning: the backup replaces what has changed since in the mesh of {}, also in volumes",
-                node.node_id
-            );
-            ensure!(args.yes || question::goes_on() != Some(false), "nothing was restored");
-        }
-        return commands::restore_at(&node, target, &backup, args.overwrite, 0);
+    if let Some(node) = node {
+        eprintln!("note: it goes into the mesh of {}, at {}", node.node_id, node.api);
+        return commands::restore_at(&node, target, &backup, args, 0);
     }
     let no_node = "no node runs here, and only a secured mesh's whole backup can start one: run `embermesh init` or `agent` first";
     let identity = backup.identity().ok_or_else(|| Usage(no_node.to_owned()))?;
@@ -59,19 +52,22 @@ pub(super) fn restore(args: &RestoreArgs, password_file: &Path, target: &TargetA
     // Only a node in the foreground has an exit code of its own.
     _ = start_node(ready.settings, &args.launch, target.format)?;
     let node = running_on(&data_dir).context("the node has ended: see its log, and repeat this command")?;
-    commands::restore_at(&node, target, &backup, args.overwrite, others.max(1))
+    commands::restore_at(&node, target, &backup, args, others.max(1))
 }
 
-/// The one of that data folder, else the one at that address, else the one that other commands would call.
-fn running_node(args: &AgentArgs) -> anyhow::Result<Option<LocalNode>> {
-    let own = running_on(&settings::resolve(args)?.node.data_dir);
-    let is_at = |node: &LocalNode, api: &str| {
-        let is_all = |at: SocketAddr| at.ip().is_unspecified() && at.port() == node.api.port();
-        node.api.to_string() == api || api.parse().is_ok_and(is_all)
-    };
-    Ok(match &args.api {
-        _ if args.data_dir.is_some() || args.config.is_some() => own,
-        Some(api) => local_nodes::running().into_iter().find(|node| is_at(node, api)),
-        None => own.map_or_else(|| host_node::find(false).map_err(Usage), |own| Ok(Some(own)))?,
-    })
+/// Needs no node. If the backup's mesh has one here, its `doctor` learns of damage.
+fn check(args: &RestoreArgs, password_file: &Path, target: &TargetArgs) -> anyhow::Result<ExitCode> {
+    let backup = CheckedBackup::open(args, password_file).map_err(|unusable| {
+        if unusable.concerns_a_mesh()
+            && let Ok(Some(node)) = own_node::find(target, &args.launch.agent)
+            && let Err(error) = commands::tell_of_unusable(&node, target, &unusable)
+        {
+            eprintln!("warning: `doctor` will not know of this check: {error}");
+        }
+        unusable.error
+    })?;
+    let gaps = backup.gaps();
+    ensure!(gaps.is_empty(), "{} is incomplete: {}", backup.path.display(), gaps.join("; "));
+    eprintln!("{} is whole", backup.path.display());
+    Ok(ExitCode::SUCCESS)
 }

@@ -220,6 +220,7 @@ impl Operations {
             volume_copies: self.volumes.copies_here(),
             needed_for_copies: self.volumes.irreplaceable(),
             last_backup_ms: self.actions.registry().last_backup_ms(),
+            backup_problem: self.actions.registry().backup_problem(),
             gossip_buffer: stats.small_buffer(),
             served: self.context.metrics().served_view(),
         }

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use embermesh_host::aead::{Aead, NONCE_BYTES};
-use embermesh_host::data_dir::{create_folder_durably, write_durably};
+use embermesh_host::data_dir::{create_folder_durably, is_full, write_durably};
 use uuid::Uuid;
 
 use super::listing::{HOLE, Hash, PIECE_BYTES, hash_of};
@@ -23,6 +23,11 @@ const ENTRY_BYTES: usize = size_of::<Hash>() + size_of::<u32>();
 const PLAIN: u8 = 0;
 const COMPRESSED: u8 = 1;
 const ZSTD_LEVEL: i32 = 1;
+/// Even on a full disk, a pack is rewritten only if that frees a sixteenth of it.
+const LEAST_GAIN_DIVISOR: u64 = 16;
+
+/// Some pieces of one pack, in their order there.
+type Pieces = Vec<(Place, Hash)>;
 
 /// Only one process may add to a folder, or collect it. All calls block.
 pub struct Packs {
@@ -33,7 +38,9 @@ pub struct Packs {
     places: HashMap<Hash, Place>,
     next: Unwritten,
     written_bytes: u64,
-    damaged: Option<PathBuf>,
+    /// The packs whose table is damaged.
+    unreadable: Vec<Uuid>,
+    overflow: Option<Overflow>,
     last_read: Option<(Uuid, File)>,
     compressor: zstd::bulk::Compressor<'static>,
     decompressor: zstd::bulk::Decompressor<'static>,
@@ -53,6 +60,13 @@ struct Unwritten {
     hashes: HashSet<Hash>,
 }
 
+/// What a full disk has not taken.
+#[derive(Default)]
+struct Overflow {
+    bytes: u64,
+    hashes: HashSet<Hash>,
+}
+
 impl Packs {
     /// A pack with a damaged table counts as missing.
     pub fn open(folder: &Path, cipher: Option<Aead>) -> io::Result<Self> {
@@ -63,7 +77,8 @@ impl Packs {
             places: HashMap::new(),
             next: Unwritten::new(),
             written_bytes: 0,
-            damaged: None,
+            unreadable: Vec::new(),
+            overflow: None,
             last_read: None,
             compressor: zstd::bulk::Compressor::new(ZSTD_LEVEL)?,
             decompressor: zstd::bulk::Decompressor::new()?,
@@ -71,7 +86,8 @@ impl Packs {
         for pack in names_in(folder)?.iter().filter_map(|name| Uuid::try_parse(name).ok()) {
             match packs.read_table(pack) {
                 Ok((size, table)) => packs.enter(pack, size, &table),
-                Err(error) if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::NotFound) => {}
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => packs.unreadable.push(pack),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error),
             }
         }
@@ -79,7 +95,8 @@ impl Packs {
     }
 
     pub fn has(&self, hash: &Hash) -> bool {
-        *hash == HOLE || self.places.contains_key(hash) || self.next.hashes.contains(hash)
+        let has_overflowed = self.overflow.as_ref().is_some_and(|overflow| overflow.hashes.contains(hash));
+        *hash == HOLE || self.places.contains_key(hash) || self.next.hashes.contains(hash) || has_overflowed
     }
 
     pub fn hashes(&self) -> HashSet<Hash> {
@@ -102,9 +119,14 @@ impl Packs {
         self.written_bytes
     }
 
-    /// A pack in which a read has found damage. Its pieces still count as being here.
-    pub fn damaged(&self) -> Option<&Path> {
-        self.damaged.as_deref()
+    /// From now on a full disk fails no write: further pieces are only measured. So the caller learns how much room it lacks,
+    /// and must ask [`Self::overflow_bytes`] before it relies on any piece.
+    pub fn measure_overflow(&mut self) {
+        self.overflow.get_or_insert_default();
+    }
+
+    pub fn overflow_bytes(&self) -> u64 {
+        self.overflow.as_ref().map_or(0, |overflow| overflow.bytes)
     }
 
     /// The piece is on the disk, and can be read, after the next [`Self::flush`].
@@ -120,15 +142,23 @@ impl Packs {
     }
 
     pub fn flush(&mut self) -> io::Result<()> {
-        let Unwritten { pack, mut records, table, .. } = std::mem::replace(&mut self.next, Unwritten::new());
+        let Unwritten { pack, mut records, table, hashes } = std::mem::replace(&mut self.next, Unwritten::new());
         if table.is_empty() {
             return Ok(());
         }
         let sealed = self.seal(pack, records.len(), table.clone());
         records.extend_from_slice(&sealed);
         records.extend_from_slice(&(sealed.len() as u32).to_le_bytes());
-        create_folder_durably(&self.folder, 0o700)?;
-        write_durably(&self.path_of(pack), &records)?;
+        let written = match self.overflow_bytes() {
+            0 => create_folder_durably(&self.folder, 0o700).and_then(|()| write_durably(&self.path_of(pack), &records)),
+            _ => Err(io::ErrorKind::StorageFull.into()),
+        };
+        if let Some(overflow) = self.overflow.as_mut().filter(|_| written.as_ref().is_err_and(is_full)) {
+            overflow.bytes += records.len() as u64;
+            overflow.hashes.extend(hashes);
+            return Ok(());
+        }
+        written?;
         self.written_bytes += records.len() as u64;
         self.enter(pack, records.len() as u64, &table);
         Ok(())
@@ -149,10 +179,8 @@ impl Packs {
             (&COMPRESSED, rest) => self.decompressor.decompress(rest, PIECE_BYTES).ok(),
             (_, rest) => Some(rest.to_vec()),
         });
-        piece.filter(|piece| hash_of(piece) == *hash).map(Bytes::from).ok_or_else(|| {
-            let path = self.path_of(pack);
-            invalid(format!("{} is damaged", self.damaged.insert(path).display()))
-        })
+        let piece = piece.filter(|piece| hash_of(piece) == *hash).map(Bytes::from);
+        piece.ok_or_else(|| invalid(format!("{} is damaged", self.path_of(pack).display())))
     }
 
     /// Reads all these pieces, in their order on the disk.
@@ -162,32 +190,93 @@ impl Packs {
         hashes.into_iter().try_for_each(|hash| self.read(hash).map(drop))
     }
 
+    /// Reads all pieces. Replaces each damaged pack with one of its sound pieces, so the others count as missing from now on.
+    /// Returns the files that were damaged.
+    pub fn scrub(&mut self) -> io::Result<Vec<PathBuf>> {
+        let mut damaged = std::mem::take(&mut self.unreadable);
+        self.remove(damaged.clone())?;
+        for (pack, mut pieces) in self.by_pack(|_| true) {
+            let count = pieces.len();
+            for (place, hash) in std::mem::take(&mut pieces) {
+                match self.read(&hash) {
+                    Ok(_) => pieces.push((place, hash)),
+                    Err(error) if error.kind() == io::ErrorKind::InvalidData => drop(self.places.remove(&hash)),
+                    Err(error) => {
+                        let why = format!("{} can't be read ({error}): check its disk", self.path_of(pack).display());
+                        return Err(io::Error::new(error.kind(), why));
+                    }
+                }
+            }
+            if pieces.len() < count {
+                self.append_again(&pieces)?;
+                self.remove_after_flush(vec![pack])?;
+                damaged.push(pack);
+            }
+        }
+        Ok(damaged.into_iter().map(|pack| self.path_of(pack)).collect())
+    }
+
     /// Frees the room of all other pieces. A pack that is less than half live is rewritten, if it can be.
     pub fn collect(&mut self, live: &HashSet<Hash>) -> io::Result<()> {
+        let mut rewritten = Vec::new();
+        for (pack, pieces) in self.remove_dead(live)? {
+            if 2 * room_of(&pieces) < self.sizes[&pack] && self.append_if_sound(&pieces)? {
+                rewritten.push(pack);
+            }
+        }
+        self.remove_after_flush(rewritten)
+    }
+
+    /// The same for a full disk: it also rewrites packs that are mostly live, and needs room for only one at a time.
+    pub fn compact(&mut self, live: &HashSet<Hash>) -> io::Result<()> {
+        let mut packs = Vec::from_iter(self.remove_dead(live)?);
+        packs.sort_by_cached_key(|(_, pieces)| room_of(pieces));
+        for (pack, pieces) in packs {
+            let size = self.sizes[&pack];
+            if room_of(&pieces) < size - size / LEAST_GAIN_DIVISOR && self.append_if_sound(&pieces)? {
+                self.remove_after_flush(vec![pack])?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Needs no room, and makes some. Returns the live pieces.
+    fn remove_dead(&mut self, live: &HashSet<Hash>) -> io::Result<HashMap<Uuid, Pieces>> {
         for name in names_in(&self.folder)?.iter().filter(|name| name.ends_with(".tmp")) {
             fs::remove_file(self.folder.join(name))?;
         }
-        let mut kept: HashMap<Uuid, Vec<(Place, Hash)>> = HashMap::new();
-        for (hash, place) in self.places.iter().filter(|(hash, _)| live.contains(*hash)) {
-            kept.entry(place.pack).or_default().push((*place, *hash));
-        }
-        // This needs no room, and makes some.
+        let kept = self.by_pack(|hash| live.contains(hash));
         self.remove(Vec::from_iter(self.sizes.keys().copied().filter(|pack| !kept.contains_key(pack))))?;
-        let mut rewritten = Vec::new();
-        for (pack, mut pieces) in kept {
-            let live_bytes: u64 = pieces.iter().map(|(place, _)| u64::from(place.bytes) + ENTRY_BYTES as u64).sum();
-            pieces.sort_by_key(|(place, _)| place.offset);
-            if 2 * live_bytes >= self.sizes[&pack] {
-                continue;
-            }
-            match pieces.iter().try_for_each(|(_, hash)| self.read(hash).and_then(|it| self.append(*hash, &it))) {
-                Ok(()) => rewritten.push(pack),
-                Err(error) if error.kind() == io::ErrorKind::InvalidData => {}
-                Err(error) => return Err(error),
-            }
+        Ok(kept)
+    }
+
+    fn by_pack(&self, is_wanted: impl Fn(&Hash) -> bool) -> HashMap<Uuid, Pieces> {
+        let mut packs: HashMap<Uuid, Pieces> = HashMap::new();
+        for (hash, place) in self.places.iter().filter(|(hash, _)| is_wanted(hash)) {
+            packs.entry(place.pack).or_default().push((*place, *hash));
         }
+        for pieces in packs.values_mut() {
+            pieces.sort_by_key(|(place, _)| place.offset);
+        }
+        packs
+    }
+
+    /// Returns false if one of them is damaged.
+    fn append_if_sound(&mut self, pieces: &[(Place, Hash)]) -> io::Result<bool> {
+        match self.append_again(pieces) {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(false),
+            appended => appended.map(|()| true),
+        }
+    }
+
+    fn append_again(&mut self, pieces: &[(Place, Hash)]) -> io::Result<()> {
+        pieces.iter().try_for_each(|(_, hash)| self.read(hash).and_then(|piece| self.append(*hash, &piece)))
+    }
+
+    /// The packs stay if the disk has not taken their successors.
+    fn remove_after_flush(&mut self, packs: Vec<Uuid>) -> io::Result<()> {
         self.flush()?;
-        self.remove(rewritten)
+        if self.overflow_bytes() == 0 { self.remove(packs) } else { Ok(()) }
     }
 
     fn append(&mut self, hash: Hash, piece: &[u8]) -> io::Result<()> {
@@ -279,6 +368,10 @@ pub(super) fn names_in(folder: &Path) -> io::Result<Vec<String>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         entries => entries?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect(),
     }
+}
+
+fn room_of(pieces: &[(Place, Hash)]) -> u64 {
+    pieces.iter().map(|(place, _)| u64::from(place.bytes) + ENTRY_BYTES as u64).sum()
 }
 
 fn entries(table: &[u8]) -> impl Iterator<Item = (Hash, u32)> {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek as _, Write};
 use std::ops::Range;
+use std::os::fd::AsFd as _;
 use std::sync::Arc;
 
 use base64::Engine as _;
@@ -17,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::bundles;
 use crate::commands::bundle::{Bundle, piece_of, read_range};
+use crate::output::stdio;
 
 pub(super) const FORMAT: u32 = 1;
 
@@ -85,6 +87,11 @@ impl Backup {
         let mut backup = Self { file, entities: Vec::new(), bundles: HashMap::new(), pieces: HashMap::new() };
         backup.check_lines()?;
         Ok(Arc::new(backup))
+    }
+
+    pub(super) fn check_stdin() -> io::Result<Arc<Self>> {
+        let file = File::from(io::stdin().as_fd().try_clone_to_owned()?);
+        Self::check(if file.metadata()?.is_file() { file } else { copy_as_utf8(stdio::stdin())? })
     }
 
     pub(super) fn entities(&self) -> impl Iterator<Item = io::Result<(EntityRef, Body)>> {

@@ -3,10 +3,10 @@
 //! ```text
 //! embermesh-backup.json   the format, and how the key comes from the password
 //! packs/                  the pieces of all backups
-//! backups/NUMBER-TIME     names the contents of one backup; written last
+//! backups/NUMBER-TIME     names the contents of one backup, and its mesh; written last
 //! ```
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashSet};
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::num::NonZeroU32;
@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use embermesh_host::aead::{Aead, NONCE_BYTES};
 use embermesh_host::data_dir::{create_folder_durably, remove_durably, write_durably};
-use embermesh_store::volumes::{Blob, Live, Packs};
+use embermesh_store::volumes::{Blob, Hash, Live, Packs};
 use embermesh_types::backup::Extras;
 use embermesh_types::bundle::Manifest;
 use embermesh_types::json::Json;
@@ -24,16 +24,15 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::password::Password;
 use crate::output::utc;
 
 const HEADER: &str = "embermesh-backup.json";
+const PACKS: &str = "packs";
 const BACKUPS: &str = "backups";
 const FORMAT: u32 = 1;
 /// OWASP's number for PBKDF2 with HMAC-SHA256.
 const ROUNDS: NonZeroU32 = NonZeroU32::new(600_000).unwrap();
-/// The newest backups stay, and so does the last of each of the newest days that have one.
-const NEWEST_KEPT: usize = 3;
-const DAYS_KEPT: usize = 7;
 
 #[derive(Serialize, Deserialize)]
 struct Header {
@@ -46,6 +45,20 @@ struct Header {
     check: Vec<u8>,
 }
 
+/// The file of one backup. Version 0.6 wrote only `contents`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Root {
+    #[serde(flatten)]
+    contents: Blob,
+    /// The id of the mesh that made it.
+    #[serde(default)]
+    pub(super) mesh: Option<String>,
+    #[serde(default)]
+    pub(super) saved_ms: u64,
+    #[serde(default)]
+    pub(super) is_complete: bool,
+}
+
 /// What one backup has.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Contents {
@@ -56,6 +69,16 @@ pub(super) struct Contents {
     pub(super) entities: Vec<Entity>,
     /// Each is a [`Bundle`], by its hash.
     pub(super) bundles: BTreeMap<String, Blob>,
+    #[serde(default)]
+    pub(super) gaps: Vec<Gap>,
+}
+
+/// An entity that could not be saved as it was then.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Gap {
+    pub(super) id: EntityRef,
+    /// Why, and what the backup has instead.
+    pub(super) message: String,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -71,7 +94,7 @@ pub(super) struct Entity {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct SavedVolume {
     pub(super) listing: Blob,
-    /// Before that of the backup if the volume was away then.
+    /// Before that of the backup if the volume was away then. The entity is then as old.
     pub(super) saved_ms: u64,
 }
 
@@ -82,12 +105,23 @@ pub(super) struct Bundle {
     pub(super) pieces: BTreeMap<String, Blob>,
 }
 
-#[derive(Debug)]
 pub(super) struct Folder {
     pub(super) packs: Packs,
     path: PathBuf,
-    cipher: Aead,
+    key: [u8; 32],
     _lock: File,
+}
+
+impl Entity {
+    pub(super) fn is(&self, id: &EntityRef) -> bool {
+        (self.id.collection, &self.id.namespace, &self.id.name) == (id.collection, &id.namespace, &id.name)
+    }
+}
+
+impl Contents {
+    pub(super) fn find(&self, id: &EntityRef) -> Option<&Entity> {
+        self.entities.iter().find(|entity| entity.is(id))
+    }
 }
 
 impl Folder {
@@ -96,12 +130,12 @@ impl Folder {
     }
 
     /// Makes the folder if there is none. Nobody else uses it while the result lives.
-    pub(super) fn open_to_write(path: &Path, password: &str) -> io::Result<Self> {
+    pub(super) fn open_to_write(path: &Path, password: &Password) -> io::Result<Self> {
         if !Self::exists(path) {
             Self::check_unused(path)?;
             create_folder_durably(path, 0o700)?;
             let salt = random()?;
-            let check = seal(&Aead::new(&key(password, &salt, ROUNDS)), Vec::new())?;
+            let check = seal(&Aead::new(&key(&password.canonical(), &salt, ROUNDS)), Vec::new())?;
             let mut header = tempfile::Builder::new().suffix(".tmp").tempfile_in(path)?;
             serde_json::to_writer(&mut header, &Header { format: FORMAT, salt, rounds: ROUNDS, check })?;
             header.as_file().sync_all()?;
@@ -114,7 +148,7 @@ impl Folder {
         Self::open(path, password, lock)
     }
 
-    pub(super) fn open_to_read(path: &Path, password: &str) -> io::Result<Self> {
+    pub(super) fn open_to_read(path: &Path, password: &Password) -> io::Result<Self> {
         let lock = File::open(path.join(HEADER))?;
         lock.try_lock_shared().map_err(in_use)?;
         Self::open(path, password, lock)
@@ -148,13 +182,29 @@ impl Folder {
         Ok(names)
     }
 
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
     pub(super) fn path_of(&self, backup: &str) -> PathBuf {
         self.path.join(BACKUPS).join(backup)
     }
 
     pub(super) fn contents(&mut self, backup: &str) -> io::Result<Contents> {
         let root = self.root(backup)?;
-        self.get(&root)
+        self.get(&root.contents)
+    }
+
+    pub(super) fn root(&self, backup: &str) -> io::Result<Root> {
+        let damaged = || io::Error::new(io::ErrorKind::InvalidData, format!("{BACKUPS}/{backup} is damaged"));
+        let root = unseal(&Aead::new(&self.key), fs::read(self.path_of(backup))?).ok_or_else(damaged)?;
+        Ok(serde_json::from_slice(&root)?)
+    }
+
+    /// Forgets the pieces that are not on the disk.
+    pub(super) fn reopen(&mut self) -> io::Result<()> {
+        self.packs = Packs::open(&self.path.join(PACKS), Some(Aead::new(&self.key)))?;
+        Ok(())
     }
 
     pub(super) fn get<T: DeserializeOwned>(&mut self, blob: &Blob) -> io::Result<T> {
@@ -166,38 +216,50 @@ impl Folder {
     }
 
     /// Adds a backup whose pieces have been put. Returns its name.
-    pub(super) fn commit(&mut self, contents: &Contents, now_ms: u64) -> io::Result<String> {
-        let root = self.put(contents)?;
+    pub(super) fn commit(&mut self, contents: &Contents, mesh: &str, now_ms: u64) -> io::Result<String> {
+        let is_complete = contents.gaps.is_empty();
+        let root = Root { contents: self.put(contents)?, mesh: Some(mesh.to_owned()), saved_ms: now_ms, is_complete };
         self.packs.flush()?;
+        if self.packs.overflow_bytes() > 0 {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
         let number = self.backups()?.last().and_then(|name| number_of(name)).unwrap_or(0) + 1;
         let time = utc(now_ms).replace(':', "-");
         let name = format!("{number:06}-{}Z", time.split('.').next().unwrap_or_default());
         create_folder_durably(&self.path.join(BACKUPS), 0o700)?;
-        write_durably(&self.path_of(&name), &seal(&self.cipher, serde_json::to_vec(&root)?)?)?;
+        write_durably(&self.path_of(&name), &seal(&Aead::new(&self.key), serde_json::to_vec(&root)?)?)?;
         Ok(name)
     }
 
-    /// Removes the old backups, and the pieces that only they need.
-    pub(super) fn prune(&mut self) -> io::Result<()> {
-        let all = self.backups()?;
-        let kept = kept(&all);
-        if kept.len() == all.len() {
-            return Ok(());
-        }
-        all.iter().filter(|name| !kept.contains(*name)).try_for_each(|name| remove_durably(&self.path_of(name)))?;
-        self.collect()
+    /// Its pieces stay until they are collected.
+    pub(super) fn remove(&self, backup: &str) -> io::Result<()> {
+        remove_durably(&self.path_of(backup))
     }
 
     /// Removes the pieces that no backup needs.
     pub(super) fn collect(&mut self) -> io::Result<()> {
+        let live = self.needs_of(&self.backups()?)?;
+        self.packs.collect(&live)
+    }
+
+    /// The pieces of these backups, but for those that only a damaged piece names.
+    pub(super) fn needs_of(&mut self, backups: &[String]) -> io::Result<HashSet<Hash>> {
         let mut live = Live::default();
-        for name in self.backups()? {
-            let root = self.root(&name)?;
-            live.add(&root);
-            let Contents { entities, bundles, .. } = self.get(&root)?;
-            entities.iter().try_for_each(|entity| self.add_needs(entity, &bundles, &mut live))?;
+        for name in backups {
+            let Some(root) = unless_damaged(self.root(name))? else { continue };
+            live.add(&root.contents);
+            let Contents { entities, bundles, .. } = unless_damaged(self.get(&root.contents))?.unwrap_or_default();
+            for entity in &entities {
+                unless_damaged(self.add_needs(entity, &bundles, &mut live))?;
+            }
         }
-        self.packs.collect(&live.hashes)
+        Ok(live.hashes)
+    }
+
+    /// Whether all its pieces are here. Only after a scrub does that show that they are sound.
+    pub(super) fn has_all_of(&mut self, entity: &Entity, bundles: &BTreeMap<String, Blob>) -> bool {
+        let mut live = Live::default();
+        self.add_needs(entity, bundles, &mut live).is_ok() && live.hashes.iter().all(|hash| self.packs.has(hash))
     }
 
     /// Adds the pieces of an entity, with its bundles and its volume.
@@ -208,14 +270,16 @@ impl Folder {
         live: &mut Live,
     ) -> io::Result<()> {
         live.add(&entity.body);
+        // The files are kept also if the code is damaged, since a later backup may bring that back.
+        let files = entity.volume.iter().try_for_each(|volume| live.add_listing(&mut self.packs, &volume.listing));
         for blob in entity.bundles.iter().filter_map(|hash| bundles.get(hash)) {
             live.add(blob);
             self.get::<Bundle>(blob)?.pieces.values().for_each(|piece| live.add(piece));
         }
-        entity.volume.iter().try_for_each(|volume| live.add_listing(&mut self.packs, &volume.listing))
+        files
     }
 
-    fn open(path: &Path, password: &str, lock: File) -> io::Result<Self> {
+    fn open(path: &Path, password: &Password, lock: File) -> io::Result<Self> {
         #[derive(Deserialize)]
         struct AnyFormat {
             format: u32,
@@ -227,29 +291,34 @@ impl Folder {
             return Err(io::Error::other(format!("it has format {format}: use the newer version that wrote it")));
         }
         let Header { salt, rounds, check, .. } = serde_json::from_slice(&json).map_err(damaged)?;
-        let key = key(password, &salt, rounds);
-        let cipher = Aead::new(&key);
-        unseal(&cipher, check).ok_or_else(|| io::Error::other("the password is not that of this folder"))?;
-        let packs = Packs::open(&path.join("packs"), Some(Aead::new(&key)))?;
-        Ok(Self { packs, path: path.to_owned(), cipher, _lock: lock })
+        let mut keys = password.spellings().into_iter().map(|spelling| key(&spelling, &salt, rounds));
+        let key = keys.find(|key| unseal(&Aead::new(key), check.clone()).is_some());
+        let key = key.ok_or_else(|| io::Error::other("the password is not that of this folder"))?;
+        let packs = Packs::open(&path.join(PACKS), Some(Aead::new(&key)))?;
+        Ok(Self { packs, path: path.to_owned(), key, _lock: lock })
     }
+}
 
-    fn root(&self, backup: &str) -> io::Result<Blob> {
-        let damaged = || io::Error::new(io::ErrorKind::InvalidData, format!("{BACKUPS}/{backup} is damaged"));
-        Ok(serde_json::from_slice(&unseal(&self.cipher, fs::read(self.path_of(backup))?).ok_or_else(damaged)?)?)
+/// `None` if a piece or a file is damaged or missing.
+pub(super) fn unless_damaged<T>(read: io::Result<T>) -> io::Result<Option<T>> {
+    match read {
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(None),
+        read => read.map(Some),
     }
+}
+
+/// The absolute path, without symbolic links as far as it exists.
+pub(super) fn real_path(path: &Path) -> PathBuf {
+    let given = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    let real = given.ancestors().find_map(|part| Some(part.canonicalize().ok()?.join(given.strip_prefix(part).ok()?)));
+    // Collecting the components drops a trailing slash.
+    real.unwrap_or(given).components().collect()
 }
 
 pub(super) fn random<const N: usize>() -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     SystemRandom::new().fill(&mut bytes).map_err(|_| io::Error::other("the host gives no random numbers"))?;
     Ok(bytes)
-}
-
-fn kept(oldest_first: &[String]) -> BTreeSet<&String> {
-    let day = |name: &String| name.split_once('-').and_then(|(_, time)| time.split_once('T')).map(|it| it.0.to_owned());
-    let last_of_days = oldest_first.chunk_by(|a, b| day(a) == day(b)).rev().take(DAYS_KEPT).filter_map(<[_]>::last);
-    oldest_first.iter().rev().take(NEWEST_KEPT).chain(last_of_days).collect()
 }
 
 fn number_of(backup: &str) -> Option<u64> {
@@ -291,14 +360,4 @@ fn in_use(error: TryLockError) -> io::Error {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn hourly_backups_leave_the_last_three_and_one_of_each_of_seven_days() {
-        let name = |hour: u64| format!("{hour:06}-2027-01-{:02}T{:02}-00-00Z", 1 + hour / 24, hour % 24);
-        let all = Vec::from_iter((0..=220).map(name));
-        let kept = Vec::from_iter(kept(&all).into_iter().filter_map(|name| number_of(name)));
-        assert_eq!(kept, [95, 119, 143, 167, 191, 215, 218, 219, 220]);
-    }
-}
+mod tests;

@@ -1,125 +1,121 @@
 //! `restore FOLDER`: brings a whole backup, or one service of it, into a running mesh. It may be repeated.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashSet};
 use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
-use embermesh_node::security::trust::views::Backup;
-use embermesh_store::volumes::Live;
-use embermesh_types::action::{Collection, KeyValue};
-use embermesh_types::annotations::{REQUIRE_LABELS, SECRET_ENV};
+use embermesh_host::clock::wall_ms;
+use embermesh_types::annotations::REQUIRE_LABELS;
 use embermesh_types::backup::{RestoredSecret, SavedSecret};
 use embermesh_types::json::Json;
 use embermesh_types::labels;
-use embermesh_types::mesh_api::EntityRef;
-use embermesh_types::volume::{State, Volumes};
-use parking_lot::Mutex;
+use embermesh_types::volume::{State, Volume, Volumes};
 use serde_json::json;
 
 use super::file::Body;
-use super::folder::{self, Contents, Entity, Folder, SavedVolume};
-use super::{Imported, fetch, password, volume_of};
+use super::folder::{self, Entity, Gap, SavedVolume};
+use super::ledger::Ledger;
+use super::replacements::{Replacements, name_of_secret};
+use super::{CheckedBackup, Imported, Overwrite, annotations, exec_with_volume, fetch, volume_id, volume_of};
 use crate::cli::trust::RestoreArgs;
-use crate::cli::values::ActionName;
 use crate::client::Client;
 use crate::commands::all_nodes::members;
 use crate::commands::bundle::Bundle;
 use crate::commands::{CommandError, Exit, volume};
-use crate::output::{Output, utc};
+use crate::output::{Output, human_mb, utc};
+use crate::question;
 
-/// A backup whose every needed piece has been read and found right.
-pub(crate) struct CheckedBackup {
-    pub(crate) path: PathBuf,
-    folder: Arc<Mutex<Folder>>,
-    contents: Contents,
-    /// The entities that are left out, and why.
-    pub(crate) damaged: Vec<String>,
+/// An entity of the backup, as this mesh gets it.
+struct Adapted {
+    body: Body,
+    bundles: Vec<Bundle>,
+    /// What differs from the backup.
+    notes: Vec<String>,
 }
 
 impl CheckedBackup {
-    /// `args.file` is a folder, for its newest backup, or one of its backups.
-    pub(crate) fn open(args: &RestoreArgs, password_file: &Path) -> Result<Self, CommandError> {
-        let (path, service) = (&args.file, args.service.as_ref());
-        let (place, named) = Folder::split(path);
-        if !Folder::exists(place) {
-            let why = format!(
-                "{} is no folder of `embermesh backup`; a single file needs no --password-file",
-                path.display()
-            );
-            return Err(CommandError::Input(why));
-        }
-        let unreadable = |error: io::Error| CommandError::Input(format!("{} can't be read: {error}", path.display()));
-        let mut folder = Folder::open_to_read(place, &password::read(password_file)?).map_err(unreadable)?;
-        let mut all = folder.backups().map_err(unreadable)?;
-        let name = named.map(str::to_owned).or_else(|| all.pop()).filter(|name| folder.path_of(name).exists());
-        let name = name.ok_or_else(|| unreadable(io::Error::other("no such backup has been completed")))?;
-        let path = folder.path_of(&name);
-        let refusal = |why: String| {
-            CommandError::Input(format!(
-                "{} can't be restored, and nothing was changed: {why}. Once a damaged file is deleted, the next backup is whole",
-                path.display()
-            ))
-        };
-        let unusable = |error: io::Error| refusal(format!("{error}. Name an older backup beside it"));
-        let mut contents = folder.contents(&name).map_err(unusable)?;
-        if let Some(service) = service {
-            narrow(&mut contents, service, &mut folder).map_err(unusable)?;
-        }
-        if let Some(service) = service.filter(|_| contents.entities.is_empty()) {
-            return Err(CommandError::Usage(format!(
-                "{} has no service {service}: give /NAMESPACE/NAME",
-                path.display()
-            )));
-        }
-        let damaged = drop_damaged(&mut contents, &mut folder);
-        if !damaged.is_empty() && !args.skip_damaged {
-            let all = damaged.join("; ");
-            return Err(refusal(format!("{all}. Name an older backup beside it, or give --skip-damaged")));
-        }
-        Ok(Self { path, folder: Arc::new(folder.into()), contents, damaged })
-    }
-
-    pub(crate) fn identity(&self) -> Option<Backup> {
-        self.contents.identity.as_ref()?.read()
-    }
-
-    pub(crate) fn age_marks(&self) -> [bool; 3] {
-        self.contents.extras.age_marks
-    }
-
     pub(in crate::commands) async fn restore(
         &self,
         client: &Client,
-        overwrite: bool,
+        args: &RestoreArgs,
         output: &mut Output<'_>,
     ) -> Result<Exit, CommandError> {
-        let mut imported = Imported { refused: self.damaged.len(), ..Imported::default() };
-        for secret in &self.contents.extras.secrets {
-            let restored = restore_secret(client, secret, overwrite).await;
-            imported.count(&format!("the secret /{}/{}", secret.namespace, secret.name), restored, output)?;
-        }
+        let overwrite = args.overwrite;
         let nodes = BTreeSet::from_iter(members(client).await?.into_iter().map(|member| member.node_id));
-        for entity in &self.contents.entities {
-            let (mut body, bundles) = self.read(entity).map_err(|error| CommandError::Input(error.to_string()))?;
-            for node in unpin(&mut body, &nodes) {
-                output
-                    .remark(&format!("note: {} no longer requires the node {node}, which this mesh lacks", entity.id));
-            }
+        let spared = if overwrite { self.confirm(client, args, &nodes, output).await? } else { HashSet::new() };
+        let is_lacking = |gap: &&Gap| self.contents.find(&gap.id).is_none();
+        let left_out = self.damaged.len() + self.contents.gaps.iter().filter(is_lacking).count();
+        let mut imported = Imported { refused: left_out, ..Imported::default() };
+        for secret in self.contents.extras.secrets.iter().filter(|secret| !spared.contains(&name_of_secret(secret))) {
+            imported.count(&name_of_secret(secret), restore_secret(client, secret, overwrite).await, output)?;
+        }
+        for entity in self.contents.entities.iter().filter(|entity| !spared.contains(&entity.id.to_string())) {
+            let Adapted { body, bundles, notes } = self.adapted(entity, &nodes).map_err(unreadable)?;
+            notes.iter().for_each(|note| output.remark(&format!("note: {} {note}", entity.id)));
             let has_volume = volume_of(&body).is_some();
-            let is_there = imported.add(client, &entity.id, body, &bundles, overwrite, output).await?;
+            let replaces = Overwrite::new(overwrite && may_overwrite(entity, &body), args.force);
+            let is_there = imported.add(client, &entity.id, body.clone(), &bundles, replaces, output).await?;
             if has_volume && is_there {
-                let restored = Box::pin(self.restore_volume(client, entity, overwrite, output)).await;
+                let restored = Box::pin(self.restore_volume(client, entity, &body, args, output)).await;
                 imported.count(&format!("the volume of {}", entity.id), restored, output)?;
             }
         }
-        if imported.refused > self.damaged.len() {
+        if args.service.is_none() {
+            self.note_restore(client).await?;
+        }
+        if imported.refused > left_out {
             output.remark("hint: mend the causes, and repeat this command. It leaves alone what is there");
         }
         imported.report("restored", output)
     }
 
-    fn read(&self, entity: &Entity) -> io::Result<(Body, Vec<Bundle>)> {
+    /// Lists what an overwrite replaces, and asks. Returns what stays, because the named service shares it with others.
+    async fn confirm(
+        &self,
+        client: &Client,
+        args: &RestoreArgs,
+        nodes: &BTreeSet<String>,
+        output: &mut Output<'_>,
+    ) -> Result<HashSet<String>, CommandError> {
+        let ids = Vec::from_iter(self.contents.entities.iter().map(|entity| entity.id.clone()));
+        let mut replacements = Replacements::new(client, &ids).await?;
+        replacements.add_secrets(&self.contents.extras.secrets).await?;
+        for entity @ Entity { id, .. } in &self.contents.entities {
+            let Adapted { body, .. } = self.adapted(entity, nodes).map_err(unreadable)?;
+            if may_overwrite(entity, &body) {
+                replacements.add_entity(id, &body).await?;
+            }
+            if entity.volume.is_some() {
+                let Volumes { volumes, .. } = volume::list(client, &id.namespace).await?.parse()?;
+                if volumes.iter().any(|volume| volume.service == id.name) {
+                    replacements.add(format!("the files in the volume of {id}"), Vec::new());
+                }
+            }
+        }
+        let spares_shared = args.service.is_some() && !args.overwrite_shared;
+        replacements.list(spares_shared, output);
+        let shared = replacements.shared();
+        // Without a terminal, the options have to name all that changes.
+        let is_named = shared.is_empty() || args.overwrite_shared;
+        if !replacements.is_empty() && !args.yes && !question::goes_on().unwrap_or(is_named) {
+            return Err(CommandError::Conflict("nothing was restored: to go on, repeat this with --yes".to_owned()));
+        }
+        Ok(if spares_shared { shared } else { HashSet::new() })
+    }
+
+    /// Lets the mesh add its own backups to the folder.
+    async fn note_restore(&self, client: &Client) -> Result<(), CommandError> {
+        let (path, newest_ms) = {
+            let folder = self.folder.lock();
+            let names = folder.backups().map_err(unreadable)?;
+            (folder.path().to_owned(), names.iter().filter_map(|name| Some(folder.root(name).ok()?.saved_ms)).max())
+        };
+        let (ledger, _) = Ledger::fetch(client).await?;
+        // The clock of the backup's host may have been ahead.
+        ledger.add_source(client, self.mesh.as_deref(), wall_ms().max(newest_ms.unwrap_or(0))).await?;
+        Ok(ledger.add_folder(client, &path).await?)
+    }
+
+    fn adapted(&self, entity: &Entity, nodes: &BTreeSet<String>) -> io::Result<Adapted> {
         let mut bundles = Vec::new();
         for blob in entity.bundles.iter().filter_map(|hash| self.contents.bundles.get(hash)) {
             let folder::Bundle { manifest, pieces } = self.folder.lock().get(blob)?;
@@ -127,7 +123,16 @@ impl CheckedBackup {
             let read = move |hash: &str| folder.lock().packs.get(pieces.get(hash).ok_or(io::ErrorKind::NotFound)?);
             bundles.push(Bundle::new(manifest, move |piece| read(&piece.hash)));
         }
-        Ok((self.folder.lock().get(&entity.body)?, bundles))
+        let mut body = self.folder.lock().get(&entity.body)?;
+        let unpinned = unpin(&mut body, nodes).into_iter();
+        let mut notes =
+            Vec::from_iter(unpinned.map(|node| format!("no longer requires the node {node}, which this mesh lacks")));
+        if let Some(saved) = &entity.volume {
+            let bytes = self.folder.lock().packs.get_listing(&saved.listing)?.bytes();
+            let size = enlarge(&mut body, bytes).map(human_mb);
+            notes.extend(size.map(|size| format!("gets a volume of {size}, since its files had outgrown their size")));
+        }
+        Ok(Adapted { body, bundles, notes })
     }
 
     /// Returns whether it was written. Files that the mesh has, or may have, are replaced only with `overwrite`.
@@ -135,14 +140,14 @@ impl CheckedBackup {
         &self,
         client: &Client,
         Entity { id, volume: saved, .. }: &Entity,
-        overwrite: bool,
+        body: &Body,
+        &RestoreArgs { overwrite, force, .. }: &RestoreArgs,
         output: &mut Output<'_>,
     ) -> Result<Option<bool>, CommandError> {
-        let Some(place) = volume_of(&fetch(client, id, false).await?).and_then(|volume| volume.place) else {
-            return Ok(Some(false));
-        };
+        let present = fetch(client, id, true).await?;
+        let Some(volume_id) = volume_id(&present) else { return Ok(Some(false)) };
         let Volumes { volumes, errors } = volume::list(client, &id.namespace).await?.parse()?;
-        let found = volumes.iter().find(|volume| volume.place.id == place.id);
+        let found = volumes.iter().find(|volume| volume.place.id == volume_id);
         if found.is_some_and(|volume| volume.state == State::Present) && !overwrite {
             output
                 .remark(&format!("note: the volume of {id} is there, and keeps its files; --overwrite replaces them"));
@@ -155,34 +160,25 @@ impl CheckedBackup {
                 "{absence}, and may have newer files: bring it back, `forget` it, or restore this --service with --overwrite"
             )));
         }
-        let listing =
-            self.folder.lock().packs.get_listing(listing).map_err(|error| CommandError::Input(error.to_string()))?;
-        let place_path = volume::path_by_id(&id.namespace, &place.id);
+        let program = |body| exec_with_volume(body, |_| Volume::default());
+        if !overwrite && program(&present) != program(body) {
+            let why = "the backup has the files of other code than the mesh's: restore this --service with --overwrite";
+            return Err(CommandError::Unavailable(why.to_owned()));
+        }
+        let listing = self.folder.lock().packs.get_listing(listing).map_err(unreadable)?;
+        let place_path = volume::path_by_id(&id.namespace, &volume_id);
         let read = |hash: &_| self.folder.lock().packs.read(hash);
         let replaced = found.filter(|volume| volume.state == State::Present);
-        let push = volume::pieces::push(client, &place_path, &listing, read);
+        let push = volume::pieces::push(client, &place_path, &listing, force, read);
         volume::snapshots::with_undo(client, replaced, push, output).await?;
         output.remark(&format!("the volume of {id} has the files of {}", utc(*saved_ms)));
         Ok(Some(true))
     }
 }
 
-/// Reads all pieces. Takes the entities that need a damaged one out, and names them.
-fn drop_damaged(contents: &mut Contents, folder: &mut Folder) -> Vec<String> {
-    let mut check = |entities: &[Entity]| {
-        let mut live = Live::default();
-        entities.iter().try_for_each(|entity| folder.add_needs(entity, &contents.bundles, &mut live))?;
-        folder.packs.check(&live.hashes)
-    };
-    let mut damaged = Vec::new();
-    // Entities share pieces, so one pass over all of them is quicker.
-    if check(&contents.entities).is_err() {
-        contents.entities.retain(|entity| {
-            let checked = check(std::slice::from_ref(entity));
-            checked.inspect_err(|error| damaged.push(format!("for {}, {error}", entity.id))).is_ok()
-        });
-    }
-    damaged
+/// Code that comes without its files must not get those of another version.
+fn may_overwrite(entity: &Entity, body: &Body) -> bool {
+    entity.volume.is_some() || volume_id(body).is_none()
 }
 
 /// `None` for a conflict.
@@ -194,34 +190,16 @@ async fn restore_secret(client: &Client, secret: &SavedSecret, overwrite: bool) 
     })
 }
 
-/// Keeps only the service, its package, its secrets and its schedules; or nothing, if the backup lacks it.
-fn narrow(contents: &mut Contents, service: &ActionName, folder: &mut Folder) -> io::Result<()> {
-    let is_it = |EntityRef { collection, namespace, name }: &EntityRef| {
-        let is_in_namespace = *namespace == service.namespace || (service.namespace == "_" && namespace == "guest");
-        *collection == Collection::Actions && is_in_namespace && *name == service.name
-    };
-    let Some(Entity { id, body, .. }) = contents.entities.iter().find(|entity| is_it(&entity.id)).cloned() else {
-        contents.entities.clear();
-        return Ok(());
-    };
-    let secrets = annotations(&folder.get(&body)?).into_iter().find(|annotation| annotation.key == SECRET_ENV);
-    let secrets: BTreeMap<String, String> = secrets.and_then(|it| it.value.read()).unwrap_or_default();
-    contents.extras.secrets.retain(|it| it.namespace == id.namespace && secrets.values().any(|name| *name == it.name));
-    let mut kept = Vec::new();
-    for entity in contents.entities.drain(..).filter(|entity| entity.id.namespace == id.namespace) {
-        let is_its = match entity.id.collection {
-            Collection::Packages => id.name.split_once('/').is_some_and(|(package, _)| package == entity.id.name),
-            Collection::Schedules => {
-                let target = folder.get::<Body>(&entity.body)?.get("target").and_then(Json::read::<String>);
-                target.is_some_and(|target| target == id.name || target == format!("/{}/{}", id.namespace, id.name))
-            }
-            _ => is_it(&entity.id),
-        };
-        kept.extend(is_its.then_some(entity));
+/// Gives a volume that is too small for its files twice their size, and returns that in MB.
+fn enlarge(body: &mut Body, bytes: u64) -> Option<u64> {
+    let used_mb = bytes.div_ceil(1 << 20);
+    if volume_of(body)?.size_mb >= used_mb {
+        return None;
     }
-    contents.entities = kept;
-    contents.identity = None;
-    Ok(())
+    let size_mb = 2 * used_mb;
+    let exec = exec_with_volume(body, |volume| Volume { size_mb, ..volume })?;
+    body.insert("exec".to_owned(), Json::of(&exec));
+    Some(size_mb)
 }
 
 /// Takes the nodes that the mesh lacks out of what an action requires, and returns them.
@@ -239,6 +217,6 @@ fn unpin(body: &mut Body, nodes: &BTreeSet<String>) -> Vec<String> {
     gone
 }
 
-fn annotations(body: &Body) -> Vec<KeyValue> {
-    body.get("annotations").and_then(Json::read).unwrap_or_default()
+fn unreadable(error: io::Error) -> CommandError {
+    CommandError::Input(error.to_string())
 }

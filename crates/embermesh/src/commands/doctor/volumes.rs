@@ -22,8 +22,13 @@ pub(super) fn check(status: &Status) -> impl Iterator<Item = Finding> {
 
 fn check_backup(status: &Status) -> Option<Finding> {
     let mend = "run `embermesh backup FOLDER --password-file FILE` on an issuer, and have cron repeat that";
+    if let Some(problem) = &status.backup_problem {
+        let last = status.last_backup_ms.map(|at_ms| format!(". The last complete one was made {} ago", age_of(at_ms)));
+        let found = format!("{problem}{}", last.unwrap_or_default());
+        return Some(Finding::warning("backup", found, "mend that, and repeat `embermesh backup`"));
+    }
     let Some(at_ms) = status.last_backup_ms else {
-        return (!status.volumes.is_empty())
+        return (!status.volumes.is_empty() || !status.volume_copies.is_empty())
             .then(|| Finding::warning("backup", "the mesh has volumes, and no backup", mend));
     };
     let found = format!("the last backup is {} old", age_of(at_ms));

@@ -302,6 +302,7 @@ async fn status_as_table_and_json() {
         volume_copies: Vec::new(),
         needed_for_copies: Vec::new(),
         last_backup_ms: None,
+        backup_problem: None,
         cells: 1,
         cells_mb: 8,
         sleep: Default::default(),

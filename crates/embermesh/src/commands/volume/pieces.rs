@@ -42,14 +42,16 @@ pub(in crate::commands) async fn pull(
     reader.into_listing().map_err(unreadable)
 }
 
-/// Replaces the files of the volume at `path`. Its service starts with its next request.
+/// Replaces the files of the volume at `path`. Its service starts with its next request. With `force`, the earlier files need no snapshot.
 pub(in crate::commands) async fn push(
     client: &Client,
     path: &str,
     listing: &Listing,
+    force: bool,
     mut read: impl FnMut(&Hash) -> io::Result<bytes::Bytes>,
 ) -> Result<(), CommandError> {
-    let Transfer { transfer } = post(client, &format!("{path}/fill?pieces=true"), json!({})).await?.parse()?;
+    let Transfer { transfer } =
+        post(client, &format!("{path}/fill?pieces=true&force={force}"), json!({})).await?.parse()?;
     let path = format!("{path}/fill/{}", encoded(&transfer));
     let mut seen = HashSet::new();
     let hashes = Vec::from_iter(listing.hashes().filter(|hash| seen.insert(*hash)));

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use embermesh_store::StoredEntry;
 use embermesh_types::action::Collection;
+use embermesh_types::backup;
 use embermesh_types::deploy_api::SecretView;
 use embermesh_types::json::Json;
 
@@ -33,6 +34,12 @@ impl Registry {
 
     pub(crate) fn last_backup_ms(&self) -> Option<u64> {
         Some(self.get(MESH_NAMESPACE, &Secret::entry_name(LAST_BACKUP))?.updated_ms)
+    }
+
+    pub(crate) fn backup_problem(&self) -> Option<String> {
+        let problem = self.get(MESH_NAMESPACE, &Secret::entry_name(backup::PROBLEM))?;
+        let is_outdated = self.last_backup_ms().is_some_and(|at_ms| at_ms >= problem.updated_ms);
+        Secret::of(&problem)?.value.clone().filter(|_| !is_outdated)
     }
 
     /// Deletes a secret that no action uses. Blocks.
