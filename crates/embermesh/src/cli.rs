@@ -7,6 +7,7 @@ pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod chaos;
 pub(crate) mod context;
+mod dashes;
 pub(crate) mod deploy;
 mod doubts;
 pub(crate) mod exec;
@@ -118,6 +119,7 @@ impl Cli {
             ErrorKind::InvalidSubcommand => with_inner_commands(error, &root, words),
             _ => error,
         })?;
+        dashes::check(&root, &matches)?;
         let cli = Self::from_arg_matches(&matches).map_err(|error| error.format(&mut root))?;
         Ok(Self { warnings: doubts::of_options(&root, &matches), ..cli })
     }

@@ -118,7 +118,7 @@ pub(crate) fn compare(folders: &[PathBuf; 2], output: &mut Output<'_>) -> Result
 
 pub(crate) fn example(name: &str, file: Option<&Path>, output: &mut Output<'_>) -> Result<Exit, CommandError> {
     let text = examples::named(name).unwrap_or_default();
-    match file {
+    match file.filter(|file| *file != Path::new("-")) {
         Some(path) => write_new(path, text)?,
         None => output.line(text.trim_end())?,
     }
