@@ -207,7 +207,11 @@ impl Volumes {
 
     /// Fails while its service exists.
     async fn delete(&self, key: &VolumeKey) -> Result<(), Error> {
-        let (volume, _job) = self.begin_job(key).await?;
+        let (volume, _job) = match self.begin_job(key).await {
+            // A spare copy may have gone, or been set aside under another id, since the caller has seen it.
+            Err(Error::Disk(error)) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            begun => begun?,
+        };
         let check_unused = || match self.service_of(&volume) {
             Some(service) => {
                 Err(Error::Other(format!("its service exists: run `embermesh action delete {}` first", service.name)))
