@@ -80,7 +80,14 @@ pub(crate) enum ActionCommand {
     Rollback(RollbackArgs),
 
     /// Replace all containers of an action; the old ones serve until their successors are ready
-    Restart(ActionArgs),
+    Restart {
+        #[command(flatten)]
+        args: ActionArgs,
+
+        /// Go on although a service's container has a database outside a volume, which is dropped
+        #[arg(long)]
+        force: bool,
+    },
 }
 
 #[derive(Debug, Clone, Args)]
@@ -110,7 +117,7 @@ pub(crate) struct RollbackArgs {
     #[arg(value_name = "VERSION")]
     pub(crate) to: Option<String>,
 
-    /// Do not start it first
+    /// Do not start it first, and go on without a snapshot of the volume, or although a database outside it is dropped
     #[arg(long)]
     pub(crate) force: bool,
 }

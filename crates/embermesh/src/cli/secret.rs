@@ -17,7 +17,14 @@ Examples:
 pub(crate) enum SecretCommand {
     /// Set a secret to what comes on standard input
     #[command(after_help = EXAMPLES)]
-    Set(SecretArgs),
+    Set {
+        #[command(flatten)]
+        args: SecretArgs,
+
+        /// Go on although a service's container has a database outside a volume, which is dropped
+        #[arg(long)]
+        force: bool,
+    },
 
     /// List the secrets and the actions that use them, without values
     List(NamespaceArgs),

@@ -37,7 +37,7 @@ pub(super) async fn run(
         ActionCommand::Requests(args) => super::requests::run(client, &args, output).await,
         ActionCommand::History(args) => deploy::history(client, &args.name, output).await,
         ActionCommand::Rollback(args) => deploy::rollback(client, args, output).await,
-        ActionCommand::Restart(args) => deploy::restart(client, &args.name, output).await,
+        ActionCommand::Restart { args, force } => deploy::restart(client, &args.name, force, output).await,
         ActionCommand::Delete(args) => delete(client, &args, output).await,
     }
 }

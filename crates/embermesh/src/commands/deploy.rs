@@ -189,10 +189,16 @@ pub(super) async fn rollback(
     shown
 }
 
-pub(super) async fn restart(client: &Client, name: &ActionName, output: &mut Output<'_>) -> Result<Exit, CommandError> {
+pub(super) async fn restart(
+    client: &Client,
+    name: &ActionName,
+    force: bool,
+    output: &mut Output<'_>,
+) -> Result<Exit, CommandError> {
     let present = client.get(&format!("{}?code=false", super::action::path(name))).await?;
     let patience = TRIAL + bundle::transfer_time(&present.parse::<Before>()?.exec) + client.deadline();
-    let sent = async { client.send(Method::POST, &path("restart", name), None::<&()>, patience).await };
+    let path = path("restart", name) + if force { "?force=true" } else { "" };
+    let sent = async { client.send(Method::POST, &path, None::<&()>, patience).await };
     let answer = with_progress(sent, client, name, false, output).await?;
     show(answer, client, None, output).await
 }

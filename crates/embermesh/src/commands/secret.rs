@@ -26,8 +26,8 @@ pub(super) async fn run(
     output: &mut Output<'_>,
 ) -> Result<Exit, CommandError> {
     match command {
-        SecretCommand::Set(args) => {
-            let path = path_of(&args)?;
+        SecretCommand::Set { args, force } => {
+            let path = path_of(&args)? + if force { "?force=true" } else { "" };
             let all: Secrets = client.get(&self::path(&args.place.namespace)).await?.parse()?;
             let present = all.secrets.iter().find(|it| it.name == args.name);
             if let Some(SecretView { name, actions, .. }) = present.filter(|it| !it.actions.is_empty()) {
