@@ -121,7 +121,10 @@ fn no_way_of_packing_a_folder_ships_its_private_files() {
     let user = User::of(&mesh);
     user.saves(".config/git/ignore", "*.sql");
     user.saves("f/.gitignore", "dist");
-    user.saves("f/package.json", r#"{"scripts": {"prepare": "mkdir -p dist; cp .env dist/.env; touch dist/built"}}"#);
+    user.saves(
+        "f/package.json",
+        r#"{"scripts": {"prepare": "mkdir -p dist; cp .env dump.sql dist; touch dist/built"}}"#,
+    );
     user.saves("f/index.js", "exports.main = () => ['.', 'dist'].flatMap(it => require('fs').readdirSync(it));");
     user.types(0, "cd f; mkdir dist; touch .env dump.sql dist/built");
     for line in ["action create f f", "action update f f", "deploy f", "deploy f --install"] {

@@ -92,6 +92,12 @@ pub(super) fn listing_of(folder: &str, args: &PackArgs) -> Result<Listing, Comma
         )));
     }
     let mut listing = Listing::of(folder.as_ref(), args).map_err(unusable)?;
+    if let Some(file) = listing.program_with_key() {
+        return Err(CommandError::Input(format!(
+            "`{file}` has a private key, and the app may need that file: move the key to a secret, or decide with --exclude \
+             '/{file}' to leave the file out, or '!/{file}' to pack it"
+        )));
+    }
     // The command in an app's settings may need no files.
     if listing.entries.is_empty() && listing.folder().join(APP_FILE).exists() {
         listing.add_empty_folder();

@@ -37,6 +37,8 @@ pub(super) struct Project {
     pub(super) name: String,
     /// Whether the name is that place.
     has_remote: bool,
+    /// Whether its repository is a clone or a worktree of another.
+    is_clone: bool,
     path: Option<String>,
     /// A hash of its repository's first commit, and its place in that.
     history: Option<String>,
@@ -81,6 +83,7 @@ impl Project {
             home_dir().and_then(|home| below(&home, "~")).unwrap_or_else(|| path.to_string_lossy().into_owned());
         Some(Self {
             has_remote: at_server.is_some(),
+            is_clone: repository.as_ref().is_some_and(Repository::is_clone),
             name: at_server.unwrap_or_else(|| local.clone()),
             path: Some(local),
             history: history.as_deref().map(short_hash),
@@ -97,10 +100,25 @@ impl Project {
         if self.has_remote && earlier.has_remote {
             return agree(&self.history, &earlier.history) && agree(&self.inode, &earlier.inode);
         }
-        agree(&self.history, &earlier.history)
+        // A copy beside the original is how a new project begins.
+        let is_copy = !self.is_clone && !earlier.is_clone && earlier.is_still_here();
+        agree(&self.history, &earlier.history) && !is_copy
+            || earlier.path.is_none() && self.has_remote && self.name == without_port(&earlier.name)
             || agree(&self.inode, &earlier.inode)
             || self.path.as_ref() == Some(earlier.path.as_ref().unwrap_or(&earlier.name))
     }
+
+    fn is_still_here(&self) -> bool {
+        let path = Path::new(self.path.as_deref().unwrap_or_default());
+        let in_home = path.strip_prefix("~").ok().zip(home_dir()).map(|(below, home)| home.join(below));
+        in_home.as_deref().unwrap_or(path).exists()
+    }
+}
+
+/// Version 0.6 has noted `host:2222/shop` as `host/2222/shop`.
+fn without_port(name: &str) -> String {
+    let parts = name.split('/').enumerate().filter(|(at, part)| *at != 1 || part.parse::<u16>().is_err());
+    Vec::from_iter(parts.map(|(_, part)| part)).join("/")
 }
 
 /// The number of a deleted folder is used again, but not its time of birth.
@@ -161,6 +179,8 @@ mod tests {
             (":", "rm -r a; mkdir -p a/api", "a/api", true),
             (":", &format!("{COMMIT}; {REMOTE}"), "a/api", true),
             (COMMIT, "git clone -q a b", "b/api", true),
+            (COMMIT, "cp -r a b", "b/api", false),
+            (COMMIT, "cp -r a b; rm -r a", "b/api", true),
             (COMMIT, "mkdir -p a/blog/api", "a/blog/api", false),
             (&format!("{COMMIT}; {REMOTE}"), "git -C a worktree add -q ../b", "b/api", true),
             (&format!("{COMMIT}; {REMOTE}"), "git -C a remote set-url origin git@example.org:store", "a/api", true),
@@ -184,5 +204,7 @@ mod tests {
             let earlier: Origin = serde_json::from_value(json!({"project": name, "procfile": true})).unwrap();
             assert_eq!((project.is(&earlier.project), earlier.procfile), (is_same, true));
         }
+        let cloned = Project { name: "example.org/shop".to_owned(), has_remote: true, ..Project::default() };
+        assert!(cloned.is(&Project { name: "example.org/2222/shop".to_owned(), ..Project::default() }));
     }
 }

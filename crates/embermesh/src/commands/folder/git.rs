@@ -24,7 +24,8 @@ pub(super) struct GitIgnores {
     repository: Option<Repository>,
     /// Each with the folder at which its patterns begin. The later ones override.
     files: Vec<(PathBuf, Patterns)>,
-    tracked: OnceCell<BTreeSet<String>>,
+    /// `None` if git can't tell.
+    tracked: OnceCell<Option<BTreeSet<String>>>,
 }
 
 impl Repository {
@@ -41,6 +42,10 @@ impl Repository {
 
     pub(in crate::commands) fn config(&self) -> Option<String> {
         text::read(&self.common.join("config")).ok()
+    }
+
+    pub(in crate::commands) fn is_clone(&self) -> bool {
+        self.top.join(".git").is_file() || self.config().is_some_and(|config| config.contains("[remote \""))
     }
 
     /// The oldest commit that the checkout has.
@@ -82,6 +87,17 @@ impl GitIgnores {
         self.files.iter().rev().find_map(verdict) == Some(true)
     }
 
+    /// The same, without the patterns that match all in a folder.
+    pub(super) fn matches_by_name(&self, path: &Path, is_folder: bool) -> bool {
+        let verdict = |(base, patterns): &(PathBuf, Patterns)| patterns.verdict_by_name(&below(base, path)?, is_folder);
+        self.files.iter().rev().find_map(verdict) == Some(true)
+    }
+
+    /// Whether there is a repository whose tracked files were needed, and git has not listed them.
+    pub(super) fn has_failed(&self) -> bool {
+        self.repository.is_some() && matches!(self.tracked.get(), Some(None))
+    }
+
     pub(super) fn forget_patterns_for(&mut self, file: &Path) {
         for (base, patterns) in &mut self.files {
             patterns.forget_those_for(&below(base, file).unwrap_or_default());
@@ -91,9 +107,11 @@ impl GitIgnores {
     /// Whether it is a tracked file, or a folder with one. Git ignores no such file. Without git, none is known.
     pub(super) fn tracks(&self, name: &str) -> bool {
         let tracked = self.tracked.get_or_init(|| {
-            let list = |_| git(&self.root, &["ls-files", "-z", "--recurse-submodules"]);
-            self.repository.as_ref().and_then(list).unwrap_or_default().split('\0').map(str::to_owned).collect()
+            self.repository.as_ref()?;
+            let list = git(&self.root, &["ls-files", "-z", "--recurse-submodules"])?;
+            Some(list.split('\0').map(str::to_owned).collect())
         });
+        let Some(tracked) = tracked else { return false };
         let folder = format!("{name}/");
         tracked.contains(name) || tracked.range(folder.clone()..).next().is_some_and(|file| file.starts_with(&folder))
     }

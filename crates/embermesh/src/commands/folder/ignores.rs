@@ -93,7 +93,12 @@ impl Ignores {
             _ if is_asked && is_output || is_in_use && has_modules() => Scope::Whole,
             Some(tool) if outer == Scope::Built && needs::is_data(name, true) => Scope::Ignored(tool),
             _ if outer == Scope::Built => Scope::Built,
-            _ if is_output && (is_named || is_in_use && needs::is_built_folder(name)) => Scope::Built,
+            _ if is_output
+                && (is_named
+                    || is_in_use && needs::is_built_folder(name) && !needs::may_hold_uploads(&self.root, name)) =>
+            {
+                Scope::Built
+            }
             Some(tool) => Scope::Ignored(tool),
             None => Scope::Own,
         })
@@ -106,12 +111,21 @@ impl Ignores {
             || self.git.tracks(folder)
     }
 
+    pub(super) fn lacks_tracked_files(&self) -> bool {
+        self.git.has_failed()
+    }
+
     fn ignorer(&self, name: &str, is_folder: bool, outer: Scope) -> Option<&'static str> {
-        if outer == Scope::Ignored(GIT) || self.git.matches(&self.root.join(name), is_folder) {
+        let by_git = match outer {
+            Scope::Ignored(GIT) => true,
+            Scope::Built => self.git.matches_by_name(&self.root.join(name), is_folder),
+            _ => self.git.matches(&self.root.join(name), is_folder),
+        };
+        if by_git {
             return Some(GIT);
         }
         let ignores = |patterns: &Patterns| match outer {
-            Scope::Built => patterns.verdict(name, is_folder) == Some(true),
+            Scope::Built => patterns.verdict_by_name(name, is_folder) == Some(true),
             _ => patterns.cover_as_docker(name, is_folder),
         };
         self.others.iter().find(|(_, patterns)| ignores(patterns)).map(|(file, _)| *file)

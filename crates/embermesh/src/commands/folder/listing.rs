@@ -28,7 +28,7 @@ pub(in crate::commands) struct Listing {
     pub(super) outward: Vec<String>,
     follows_links: bool,
     /// Only a folder that is packed has them.
-    ignores: Option<Ignores>,
+    pub(super) ignores: Option<Ignores>,
     /// The real paths and the names of the root, and of the linked folders that the walk is in.
     trees: Vec<(PathBuf, PathBuf)>,
 }

@@ -17,6 +17,8 @@ const BUILT_FOLDERS: &str = "dist dist-* build _build out target bin lib publish
     .svelte-kit .yarn _site public static staticfiles static_root static-root collected_static collectstatic \
     **/public/assets **/public/packs **/public/vite **/public/css **/public/js **/static/css **/static/js \
     **/static/assets **/static/bundles **/assets/builds virtualenv __pypackages__ *.egg-info";
+/// One of these lies at the top of a project. Phoenix builds into its `priv`.
+const PROJECT_FILES: &str = "package.json manage.py __init__.py pyproject.toml requirements.txt go.mod ../mix.exs";
 /// Compilers write these beside their sources.
 const BUILT_FILES: &str = "*.so *.so.[0-9]* *.node *.wasm *.jar *.class *.mo *.css *.min.js *.bundle.js bundle.js *_pb2.py \
     *_pb2_grpc.py _version.py .pnp.* webpack-stats.json mix-manifest.json";
@@ -86,6 +88,18 @@ pub(super) fn installed_in(folder: &Path) -> Vec<String> {
 pub(super) fn is_built_folder(name: &str) -> bool {
     static NAMES: LazyLock<Patterns> = LazyLock::new(|| Patterns::default().and(BUILT_FOLDERS.split(' ')));
     NAMES.verdict(name, true).is_some()
+}
+
+/// Whether it is a `public` or `static` that lies neither at the top of a project nor holds a site, as Laravel's `storage/app/public`.
+pub(super) fn may_hold_uploads(root: &Path, name: &str) -> bool {
+    let Some((parent, "public" | "static")) = name.rsplit_once('/') else { return false };
+    let is_project = PROJECT_FILES.split(' ').any(|file| root.join(parent).join(file).exists());
+    !is_project && !root.join(name).join("index.html").exists()
+}
+
+pub(super) fn is_program(name: &str) -> bool {
+    name.rsplit_once('.')
+        .is_some_and(|(_, ending)| SCRIPT_ENDINGS.contains(&ending) || SOURCE_ENDINGS.contains(&ending))
 }
 
 pub(super) fn is_built_file(name: &str) -> bool {

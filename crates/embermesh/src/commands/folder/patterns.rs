@@ -64,6 +64,11 @@ impl Patterns {
         self.0.iter().any(|rule| !rule.is_blanket && rule.verdict(name, is_folder) == Some(false))
     }
 
+    /// The verdict without the patterns that match all in a folder.
+    pub(super) fn verdict_by_name(&self, name: &str, is_folder: bool) -> Option<bool> {
+        self.0.iter().rev().filter(|rule| !rule.is_blanket).find_map(|rule| rule.verdict(name, is_folder))
+    }
+
     /// For Docker, the last pattern counts that matches the name or a folder above it.
     pub(super) fn cover_as_docker(&self, name: &str, is_folder: bool) -> bool {
         let verdict =

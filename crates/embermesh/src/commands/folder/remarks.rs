@@ -5,6 +5,7 @@ use std::fs;
 
 use embermesh_types::text;
 
+use super::ignores::Ignores;
 use super::patterns::IGNORE_FILE;
 use super::{Entry, Form, Listing, needs, secrets};
 use crate::output::visible;
@@ -47,6 +48,9 @@ impl Listing {
         let mut remarks = Vec::new();
         for (tool, ignored) in &by_tool {
             remarks.extend(named(ignored, most).map(|names| format!("note: left out what {tool} ignores: {names}")));
+        }
+        if !by_tool.is_empty() && self.ignores.as_ref().is_some_and(Ignores::lacks_tracked_files) {
+            remarks.push("warning: `git ls-files` fails here, so files that git tracks may be among them".to_owned());
         }
         remarks.extend(named(&self.ignored_databases(), most).map(|names| {
             format!("warning: the app starts without the data of these databases, which stay on this machine: {names}")

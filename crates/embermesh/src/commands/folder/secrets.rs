@@ -34,8 +34,25 @@ impl Listing {
     /// Does the same for what an installer has made of this folder, since a build script may copy a `.env`.
     pub(in crate::commands) fn leave_out_secrets_of(&mut self, installed: &mut Self) {
         self.take_secrets_from(&mut installed.entries);
+        // It may also copy `public/dump.sql` to `dist`.
+        let ignored: HashSet<_> = self.ignored.iter().filter_map(|(name, _)| name.rsplit('/').next()).collect();
+        let beside_code = modules_beside_code(&installed.entries);
+        let is_ignored_data = |part: &str| ignored.contains(part) && needs::is_data(part, !part.contains('.'));
+        installed
+            .entries
+            .retain(|it| !it.name.split('/').any(is_ignored_data) || is_part_of_module(&it.name, &beside_code));
         let rebuilt: HashSet<_> = installed.entries.iter().map(|entry| &*entry.name).collect();
         self.ignored.retain(|(name, _)| !rebuilt.contains(&**name));
+    }
+
+    /// A source file that is left out for the key in it. The app may miss it only long after its trial.
+    pub(in crate::commands) fn program_with_key(&self) -> Option<&str> {
+        let is_test =
+            |name: &str| name.split(['/', '.', '_', '-']).any(|word| ["test", "tests", "spec"].contains(&word));
+        self.secrets
+            .iter()
+            .map(String::as_str)
+            .find(|name| needs::is_program(name) && !is_login(name, false) && !is_test(name))
     }
 
     fn take_secrets_from(&mut self, entries: &mut Vec<Entry>) {

@@ -95,7 +95,7 @@ fn what_was_built_or_installed_is_packed_without_the_data_in_it() {
     project.save("six-1.dist-info/RECORD", "six.py,,\nsix-1.dist-info/RECORD,,");
     project.expect(
         ".",
-        "dist/a.js dist/logs/index.html build/a .next/BUILD_ID web/node_modules/a/logs/b.sql vendor/a/b.sql staticfiles/a \
+        "dist/a.js dist/logs/index.html build/a build/a.csv .next/BUILD_ID web/node_modules/a/logs/b.sql vendor/a/b.sql staticfiles/a \
          virtualenv/bin/a fast.so app.ts app.js deps/a/b.py six.py six-1.dist-info/RECORD",
         "dist/dump.sql logs/a config.js old/dist/a.js old/node_modules/a/b old/a.so",
     );
@@ -109,6 +109,21 @@ fn a_folder_that_is_only_named_like_a_built_one_keeps_its_ignored_files_at_home(
         "build/make.sh vendor/list.py public/a",
         "build/a.pdf vendor/acme/deal.pdf public/avatars/ada.png",
     );
+}
+
+#[test]
+fn an_ignored_public_folder_is_packed_only_where_a_build_makes_it() {
+    let project = Project::ignoring("public");
+    project.expect(".", "public/a.png web/package.json web/public/a.png", "storage/app/public/a.png");
+}
+
+#[test]
+fn a_program_that_has_a_key_is_found_unless_it_is_a_test() {
+    let project = Project::ignoring("");
+    project.save("test_login.py", key());
+    assert_eq!(project.listing(".").program_with_key(), None);
+    project.save("login.py", key());
+    assert_eq!(project.listing(".").program_with_key(), Some("login.py"));
 }
 
 #[test]
