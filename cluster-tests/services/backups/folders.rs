@@ -45,9 +45,10 @@ fn a_folder_that_has_vanished_is_begun_anew_only_on_request() {
     site.types(&format!("{BACKUP}; mv saved unmounted; mv password kept"));
     expect_words(&site.user.types(4, BACKUP), &["mount its disk", "--new-folder"]);
     site.types("[ ! -e saved ] && [ ! -e password ]; mv kept password");
-    site.doctor_says("the last backup failed");
     expect_words(&site.types("embermesh backup other --password-file password"), &["is a new folder"]);
+    site.doctor_says("the last backup failed");
     site.types(&format!("{BACKUP} --new-folder"));
+    site.doctor_says("the last backup is");
 }
 
 #[test]

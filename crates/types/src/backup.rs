@@ -1,9 +1,23 @@
 //! The JSON of `/mesh/v1/backup`.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
-/// The secret of the namespace `_` that says why a backup, or its check, has failed. A later whole backup outdates it.
-pub const PROBLEM: &str = "backup.problem";
+/// The names of the secrets in the namespace `_` in which the mesh keeps track of its backups begin like this.
+pub const LEDGER_PREFIX: &str = "backup.";
+/// The one whose value is [`Problems`].
+pub const PROBLEMS: &str = "backup.problems";
+
+/// By the path of a folder, until the next complete backup there.
+pub type Problems = BTreeMap<String, Problem>;
+
+/// Why a backup, or its check, has failed.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Problem {
+    pub at_ms: u64,
+    pub message: String,
+}
 
 /// What a whole backup has beside the identity, the entities and the volumes.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

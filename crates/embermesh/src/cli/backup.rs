@@ -33,7 +33,7 @@ pub(crate) struct ImportArgs {
     #[arg(short, long)]
     pub(crate) yes: bool,
 
-    /// Go on even if the present files of a volume can't be kept as a snapshot
+    /// Go on even if the present files of a volume can't be kept as a snapshot, or a database outside a volume is lost
     #[arg(long, requires = "overwrite")]
     pub(crate) force: bool,
 }

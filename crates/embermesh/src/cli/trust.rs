@@ -106,7 +106,7 @@ pub(crate) struct RestoreArgs {
     #[arg(long, requires_all = ["overwrite", "service"])]
     pub(crate) overwrite_shared: bool,
 
-    /// Go on even if the present files of a volume can't be kept as a snapshot
+    /// Go on even if the present files of a volume can't be kept as a snapshot, or a database outside a volume is lost
     #[arg(long, requires = "overwrite")]
     pub(crate) force: bool,
 

@@ -50,6 +50,7 @@ mod ui;
 mod volume;
 mod watch;
 
+use std::path::Path;
 use std::process::ExitCode;
 
 use embermesh_host::local_nodes::LocalNode;
@@ -98,8 +99,13 @@ pub(crate) fn restore_at(
 }
 
 /// Tells a node of this host of a backup that has failed its check. Must be called outside an async runtime.
-pub(crate) fn tell_of_unusable(node: &LocalNode, target: &TargetArgs, backup: &Unusable) -> anyhow::Result<()> {
-    let told = async { backup.tell(&client_of_own(node, target).await?).await };
+pub(crate) fn tell_of_unusable(
+    node: &LocalNode,
+    target: &TargetArgs,
+    backup: &Unusable,
+    path: &Path,
+) -> anyhow::Result<()> {
+    let told = async { backup.tell(&client_of_own(node, target).await?, path).await };
     Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(Box::pin(told))?)
 }
 

@@ -60,7 +60,7 @@ fn check(args: &RestoreArgs, password_file: &Path, target: &TargetArgs) -> anyho
     let backup = CheckedBackup::open(args, password_file).map_err(|unusable| {
         if unusable.concerns_a_mesh()
             && let Ok(Some(node)) = own_node::find(target, &args.launch.agent)
-            && let Err(error) = commands::tell_of_unusable(&node, target, &unusable)
+            && let Err(error) = commands::tell_of_unusable(&node, target, &unusable, &args.file)
         {
             eprintln!("warning: `doctor` will not know of this check: {error}");
         }

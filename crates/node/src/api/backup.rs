@@ -1,7 +1,8 @@
 //! `/mesh/v1/backup`: what a whole backup needs beside the entities and the volumes. Only the host's key gets the secrets.
 
+use embermesh_host::blocking::aside;
 use embermesh_host::detached::Detached;
-use embermesh_types::backup::{Extras, RestoredSecret, SavedSecret};
+use embermesh_types::backup::{Extras, LEDGER_PREFIX, RestoredSecret, SavedSecret};
 use embermesh_types::deploy_api::SECRET_MAX_BYTES;
 use http::StatusCode;
 
@@ -9,7 +10,7 @@ use super::Shared;
 use super::body::Intake;
 use super::error::ApiError;
 use super::request::{Answer, Request, apart_if, empty, json};
-use crate::actions::registry::entity::{Collected as _, Secret};
+use crate::actions::registry::entity::{Action, Collected as _, Secret};
 use crate::actions::registry::{Change, LAST_BACKUP, MESH_NAMESPACE, check_name};
 use crate::certificates::is_order;
 
@@ -40,6 +41,7 @@ pub(super) async fn note_done(front: Shared, _request: Request) -> Answer {
 
 pub(super) async fn restore_secret(front: Shared, mut request: Request) -> Answer {
     let overwrite = request.query().flag("overwrite", false)?;
+    let force = request.query().flag("force", false)?;
     let body =
         request.read(&Intake::new("the secret", MAX_BODY_BYTES, "send it as `GET /mesh/v1/backup` has it")).await?;
     // The parser's error may quote the value.
@@ -48,7 +50,8 @@ pub(super) async fn restore_secret(front: Shared, mut request: Request) -> Answe
         serde_json::from_slice(&body).ok().filter(|it: &SavedSecret| !it.value.is_empty() && !it.value.contains('\0'));
     let SavedSecret { namespace, name, value } = saved.ok_or_else(bad)?;
     check_name("namespace", &namespace)?;
-    let name = Secret::entry_name(&name);
+    let shown_name = name;
+    let name = Secret::entry_name(&shown_name);
     front.node.actions.look_up_at_peers(&namespace, &name).await;
     let present = front.node.actions.registry().get(&namespace, &name);
     let present = present.as_ref().and_then(Secret::of).and_then(|secret| secret.value.as_ref());
@@ -56,6 +59,18 @@ pub(super) async fn restore_secret(front: Shared, mut request: Request) -> Answe
         Some(present) if *present == value => RestoredSecret::Unchanged,
         Some(_) if !overwrite => RestoredSecret::Conflict,
         _ => {
+            // Every backup writes the ledger, which has nothing to hide.
+            if namespace != MESH_NAMESPACE || !shown_name.starts_with(LEDGER_PREFIX) {
+                super::trust::prepare_for_secret(&front).await?;
+            }
+            // The containers that have the old value are replaced.
+            if !force {
+                let gets_it = |action: &Action| {
+                    action.namespace == namespace && action.secrets().values().any(|it| *it == shown_name)
+                };
+                let users = aside(|| front.node.actions.registry().all::<Action>(gets_it));
+                front.node.operations.check_drops_no_data(&users).await?;
+            }
             let change = Change::Secret { value, key: Some(request.caller()?.key_name()) };
             Detached::new(async move { front.node.actions.put(&namespace, &name, change, None, true).await }).await?;
             RestoredSecret::Written

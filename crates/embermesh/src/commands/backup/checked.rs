@@ -51,10 +51,11 @@ impl From<CommandError> for Unusable {
 }
 
 impl Unusable {
-    /// Tells `doctor`, if it is a backup of that node's mesh.
-    pub(in crate::commands) async fn tell(&self, client: &Client) -> Result<(), CommandError> {
+    /// Tells `doctor`, if `path` names a backup of that node's mesh.
+    pub(in crate::commands) async fn tell(&self, client: &Client, path: &Path) -> Result<(), CommandError> {
         if Ledger::fetch(client).await?.0.has_id(self.mesh.as_deref()) {
-            ledger::note_problem(client, "the check of the last backup", &self.error.to_string()).await?;
+            let (folder, _) = Folder::split(path);
+            ledger::note_problem(client, folder, "the check of the last backup", &self.error.to_string()).await?;
         }
         Ok(())
     }

@@ -92,7 +92,7 @@ impl Writer<'_> {
         }
     }
 
-    /// Version 0.6 wrote no id. A CA or a volume in common shows the mesh, and a name in common may be chance.
+    /// Version 0.6 wrote no id. A CA, a volume or a revision in common shows the mesh, and a name in common may be chance.
     async fn owner_by_contents(&self, contents: &Contents, folder: &mut Folder) -> Owner {
         let was_restored = self.ledger.restored_ms(None).is_some();
         let related = if was_restored { Owner::Predecessor } else { Owner::Own };
@@ -100,17 +100,30 @@ impl Writer<'_> {
         if shares_ca == Some(true) {
             return related;
         }
-        let mut owner = if contents.entities.is_empty() { Owner::Unknown } else { Owner::Other };
+        let mut has_same_name = false;
+        let mut has_other_volume = false;
         for entity in contents.entities.iter().filter(|it| self.entities.iter().any(|id| it.is(id))) {
             let Ok(saved) = folder.get::<Body>(&entity.body) else { continue };
             let Ok(present) = fetch(self.client, &entity.id, false).await else { continue };
-            match (volume_id(&saved), volume_id(&present)) {
-                (Some(saved), Some(present)) if saved == present => return related,
-                (None, _) if shares_ca.is_none() || was_restored => owner = Owner::Predecessor,
-                _ => {}
+            let is_same_volume = volume_id(&saved).map(|id| Some(id) == volume_id(&present));
+            let is_same_revision = saved.get("updated").is_some_and(|at| Some(at) == present.get("updated"));
+            if is_same_volume == Some(true) || is_same_revision {
+                return related;
             }
+            has_same_name = true;
+            has_other_volume |= is_same_volume == Some(false);
         }
-        owner
+        if contents.entities.is_empty() {
+            Owner::Unknown
+        } else if !has_same_name || has_other_volume {
+            Owner::Other
+        } else if was_restored {
+            Owner::Predecessor
+        } else if shares_ca.is_none() {
+            Owner::Relative
+        } else {
+            Owner::Other
+        }
     }
 
     /// Compares their first CAs, which no ejection replaces. `None` unless both meshes are secured.

@@ -1,11 +1,12 @@
 //! What a mesh remembers of its backups. Each entry is a secret of the mesh's own namespace, so all nodes have it, also those of 0.6.
 //! No backup has these entries: a mesh that is restored from one is another mesh, which only knows its source.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use embermesh_host::clock::wall_ms;
-use embermesh_types::backup::{Extras, PROBLEM, SavedSecret};
+use embermesh_types::backup::{Extras, LEDGER_PREFIX, PROBLEMS, Problem, Problems, SavedSecret};
 use embermesh_types::text::shortened;
 use hyper::StatusCode;
 use serde_json::json;
@@ -19,8 +20,6 @@ use crate::output::utc;
 
 const EXTRAS: &str = "/mesh/v1/backup";
 const MESH_NAMESPACE: &str = "_";
-/// The names of all entries begin like this.
-const PREFIX: &str = "backup.";
 /// An id is in the name, so that two first backups at once replace nothing.
 const OWN_ID: &str = "backup.mesh.";
 const SOURCE: &str = "backup.source.";
@@ -28,6 +27,7 @@ const FOLDERS: &str = "backup.folders";
 /// Stands for the mesh of a backup from version 0.6.
 const NO_ID: &str = "unknown";
 const MOST_FOLDERS: usize = 32;
+const MOST_PROBLEMS: usize = 8;
 const MAX_PROBLEM_CHARS: usize = 600;
 
 #[derive(Debug, Default)]
@@ -38,6 +38,7 @@ pub(super) struct Ledger {
     pub(super) sources: BTreeMap<String, u64>,
     /// The paths of its folders, the last used first.
     pub(super) folders: Vec<String>,
+    pub(super) problems: Problems,
 }
 
 impl Ledger {
@@ -54,6 +55,8 @@ impl Ledger {
                 ledger.sources.insert(id.to_owned(), value.parse().unwrap_or(0));
             } else if name == FOLDERS {
                 ledger.folders = serde_json::from_str(&value).unwrap_or_default();
+            } else if name == PROBLEMS {
+                ledger.problems = serde_json::from_str(&value).unwrap_or_default();
             }
         }
         Ok((ledger, extras))
@@ -99,21 +102,34 @@ impl Ledger {
 }
 
 pub(super) fn is_entry(secret: &SavedSecret) -> bool {
-    is_of_mesh(secret) && secret.name.starts_with(PREFIX)
+    is_of_mesh(secret) && secret.name.starts_with(LEDGER_PREFIX)
 }
 
 pub(super) fn is_of_mesh(secret: &SavedSecret) -> bool {
     secret.namespace == MESH_NAMESPACE
 }
 
-/// Tells `doctor` of a complete backup.
-pub(super) async fn note_success(client: &Client) -> Result<(), ClientError> {
-    client.post(EXTRAS, &json!({})).await.map(drop)
+/// Tells `doctor` of a complete backup in that folder.
+pub(super) async fn note_success(client: &Client, folder: &Path) -> Result<(), CommandError> {
+    client.post(EXTRAS, &json!({})).await?;
+    let mut problems = Ledger::fetch(client).await?.0.problems;
+    if problems.remove(&name_of(folder)).is_some() {
+        set(client, PROBLEMS, &json!(problems).to_string()).await?;
+    }
+    Ok(())
 }
 
-/// Tells `doctor`, until the next complete backup.
-pub(super) async fn note_problem(client: &Client, what: &str, why: &str) -> Result<(), ClientError> {
-    set(client, PROBLEM, &format!("{what} failed at {}: {}", utc(wall_ms()), shortened(why, MAX_PROBLEM_CHARS))).await
+/// Tells `doctor`, until the next complete backup in that folder.
+pub(super) async fn note_problem(client: &Client, folder: &Path, what: &str, why: &str) -> Result<(), CommandError> {
+    let name = name_of(folder);
+    let at_ms = wall_ms();
+    let message = format!("{what} failed at {} in {name}: {}", utc(at_ms), shortened(why, MAX_PROBLEM_CHARS));
+    let mut problems = Ledger::fetch(client).await?.0.problems;
+    problems.insert(name, Problem { at_ms, message });
+    let mut newest = Vec::from_iter(problems);
+    newest.sort_by_key(|(_, problem)| Reverse(problem.at_ms));
+    let problems = Problems::from_iter(newest.into_iter().take(MOST_PROBLEMS));
+    Ok(set(client, PROBLEMS, &json!(problems).to_string()).await?)
 }
 
 async fn set(client: &Client, name: &str, value: &str) -> Result<(), ClientError> {

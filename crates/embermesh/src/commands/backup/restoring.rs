@@ -46,7 +46,7 @@ impl CheckedBackup {
         let left_out = self.damaged.len() + self.contents.gaps.iter().filter(is_lacking).count();
         let mut imported = Imported { refused: left_out, ..Imported::default() };
         for secret in self.contents.extras.secrets.iter().filter(|secret| !spared.contains(&name_of_secret(secret))) {
-            imported.count(&name_of_secret(secret), restore_secret(client, secret, overwrite).await, output)?;
+            imported.count(&name_of_secret(secret), restore_secret(client, secret, args).await, output)?;
         }
         for entity in self.contents.entities.iter().filter(|entity| !spared.contains(&entity.id.to_string())) {
             let Adapted { body, bundles, notes } = self.adapted(entity, &nodes).map_err(unreadable)?;
@@ -182,8 +182,13 @@ fn may_overwrite(entity: &Entity, body: &Body) -> bool {
 }
 
 /// `None` for a conflict.
-async fn restore_secret(client: &Client, secret: &SavedSecret, overwrite: bool) -> Result<Option<bool>, CommandError> {
-    Ok(match client.put(&format!("/mesh/v1/backup/secrets?overwrite={overwrite}"), &json!(secret)).await?.parse()? {
+async fn restore_secret(
+    client: &Client,
+    secret: &SavedSecret,
+    args: &RestoreArgs,
+) -> Result<Option<bool>, CommandError> {
+    let path = format!("/mesh/v1/backup/secrets?overwrite={}&force={}", args.overwrite, args.force);
+    Ok(match client.put(&path, &json!(secret)).await?.parse()? {
         RestoredSecret::Written => Some(true),
         RestoredSecret::Unchanged => Some(false),
         RestoredSecret::Conflict => None,

@@ -10,9 +10,9 @@ const DAYS_KEPT: usize = 7;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Owner {
     Own,
-    /// The mesh that this one was restored from, or one that may be this one.
+    /// The mesh that this one was restored from.
     Predecessor,
-    /// Another mesh with the same first CA, such as one that was restored from this one.
+    /// Another mesh with the same first CA, or an unnamed one that may be this one.
     Relative,
     /// The backup is too damaged to tell.
     Unknown,

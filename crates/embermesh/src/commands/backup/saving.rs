@@ -57,8 +57,8 @@ pub(in crate::commands) async fn save(
         Err(error) => Some(error.to_string()),
     };
     let noted = match &problem {
-        Some(why) => ledger::note_problem(client, "the last backup", why).await,
-        None => ledger::note_success(client).await,
+        Some(why) => ledger::note_problem(client, path, "the last backup", why).await,
+        None => ledger::note_success(client, path).await,
     };
     let reported = report(&saved?, output);
     if let Err(error) = noted {

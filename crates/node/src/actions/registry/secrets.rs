@@ -15,6 +15,8 @@ use super::{Deleted, LAST_BACKUP, MESH_NAMESPACE, Registry, RegistryError, check
 
 const NAME_MAX_BYTES: usize = 128;
 const MOST_PER_ACTION: usize = 64;
+/// A weekly backup that keeps failing is never silent for so long.
+const ABANDONED_FOLDER_MS: u64 = 8 * 86_400_000;
 
 impl Registry {
     pub(crate) fn secrets(&self, namespace: &str) -> Vec<SecretView> {
@@ -36,10 +38,13 @@ impl Registry {
         Some(self.get(MESH_NAMESPACE, &Secret::entry_name(LAST_BACKUP))?.updated_ms)
     }
 
+    /// The newest one. A folder that is no longer used stops counting once the backups in others have gone on for a while.
     pub(crate) fn backup_problem(&self) -> Option<String> {
-        let problem = self.get(MESH_NAMESPACE, &Secret::entry_name(backup::PROBLEM))?;
-        let is_outdated = self.last_backup_ms().is_some_and(|at_ms| at_ms >= problem.updated_ms);
-        Secret::of(&problem)?.value.clone().filter(|_| !is_outdated)
+        let entry = self.get(MESH_NAMESPACE, &Secret::entry_name(backup::PROBLEMS))?;
+        let problems: backup::Problems = serde_json::from_str(Secret::of(&entry)?.value.as_ref()?).ok()?;
+        let newest = problems.into_values().max_by_key(|problem| problem.at_ms)?;
+        let is_outdated = self.last_backup_ms().is_some_and(|ms| ms.saturating_sub(newest.at_ms) > ABANDONED_FOLDER_MS);
+        (!is_outdated).then_some(newest.message)
     }
 
     /// Deletes a secret that no action uses. Blocks.

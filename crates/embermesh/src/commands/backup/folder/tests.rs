@@ -68,7 +68,9 @@ async fn an_earlier_folder_is_that_of_the_mesh_which_has_its_volume() {
         (service("a"), service("a"), false, Owner::Own),
         (service("a"), service("a"), true, Owner::Predecessor),
         (service("a"), service("b"), false, Owner::Other),
-        (json!({"version": "1"}), json!({"version": "2"}), false, Owner::Predecessor),
+        (json!({"updated": 1}), json!({"updated": 1}), false, Owner::Own),
+        (json!({"updated": 1}), json!({"updated": 2}), false, Owner::Relative),
+        (json!({"updated": 1}), json!({"updated": 2}), true, Owner::Predecessor),
     ] {
         let old = written_by_0_6("word", &saved);
         let server = TestServer::saying(200, &present.to_string()).await;
