@@ -148,7 +148,7 @@ fn after_a_power_cut_at_any_sync_of_a_fill_a_restore_or_an_undo_the_files_and_ea
         assert!(steps == 0 || sizes_of_snapshots.len() > steps, "{sizes_of_snapshots:?} after {steps} steps");
         if let Some(undo) = volume.pending_undo().unwrap() {
             undos += usize::from(steps == 3);
-            match volume.undo(&undo, Room::default(), 0, 0).unwrap() {
+            match volume.undo(&undo, Room::default(), true, 0, 0).unwrap() {
                 UndoOutcome::Undone(_) => {}
                 // The first deployment has passed.
                 UndoOutcome::Kept => assert!(undo.is_exposed && steps == 0),

@@ -104,6 +104,22 @@ fn a_small_snapshot_is_made_within_the_margin_of_the_disk() {
 }
 
 #[test]
+#[ignore = "needs root and Python"]
+fn changes_that_no_snapshot_can_keep_are_undone_after_a_release_command_and_stay_after_a_server() {
+    let place = Place::new();
+    let disk = Disk::in_memory(&place, "8m");
+    let site = Site::on_small_disk(&disk, Plan::nodes(1));
+    let photos = site.count_file().with_file_name("photos");
+    let fails = "'head -c 5000000 /dev/urandom > $EMBERMESH_VOLUME/photos; exit 1'";
+    let said = site.user.types(1, &format!("embermesh deploy web --release {fails}"));
+    expect_words(&said, &["its volume is as it was (no snapshot has"]);
+    assert!(!photos.exists());
+    let said = site.user.types(1, &format!("embermesh deploy web --run {fails}"));
+    expect_words(&said, &["has written to its volume stays", "no room", "embermesh volume restore web"]);
+    assert!(photos.exists());
+}
+
+#[test]
 #[ignore = "needs Python"]
 fn a_restart_of_a_version_that_has_not_had_the_files_gets_a_snapshot() {
     let site = Site::with_volume(Plan::nodes(1));

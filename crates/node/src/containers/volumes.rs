@@ -196,9 +196,11 @@ impl Containers {
         if trial.is_some_and(|trial| !self.trials.has(trial)) {
             return Err(super::start::given_up());
         }
-        let fetches_work = service.service().is_some_and(|it| it.stays_on()) && !local.is_one_off.load(Relaxed);
-        if trial.is_some() && fetches_work {
-            Box::pin(self.expose_trial(&volume, service)).await.map_err(unusable)?;
+        if trial.is_some() && !local.is_one_off.load(Relaxed) {
+            self.change_attempt(service, |it| it.had_server = true);
+            if service.service().is_some_and(|it| it.stays_on()) {
+                Box::pin(self.expose_trial(&volume, service)).await.map_err(unusable)?;
+            }
         }
         // Under this lock, the container's removal can't miss the entry.
         let containers = self.read();

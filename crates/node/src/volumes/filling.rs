@@ -256,7 +256,10 @@ impl Volumes {
             )));
         }
         let outcome = match self.containers.go_back(&volume, snapshot).await {
-            Ok(UndoOutcome::Undone(_)) => "so it has its earlier ones again".to_owned(),
+            Ok(UndoOutcome::Undone(Ok(_))) => "so it has its earlier ones again".to_owned(),
+            Ok(UndoOutcome::Undone(Err(error))) => {
+                format!("so it has its earlier ones again. No snapshot has what the service has written since: {error}")
+            }
             Ok(UndoOutcome::Kept) => format!("which stay. The snapshot {snapshot} has the earlier ones"),
             Ok(UndoOutcome::Failed(error)) | Err(error) => {
                 format!("and the undo to the snapshot {snapshot} has failed ({error})")

@@ -1,6 +1,6 @@
 //! Puts the files of a snapshot back after a deployment has failed. That needs no room, and may be cut off and repeated.
 //!
-//! The files that it replaces become a snapshot, if there is room.
+//! The files that it replaces become a snapshot first.
 
 use std::fs;
 use std::io;
@@ -14,7 +14,7 @@ use super::StoredVolume;
 use super::beneath::if_present;
 use super::listing::hashes;
 use super::scan::{NS_PER_SECOND, Scan, Writers};
-use super::snapshots::{Room, Snapshots};
+use super::snapshots::{Room, Snapshots, is_disk_full};
 
 const TRYING: &str = "undo.json";
 /// The file gets this name when the trial is exposed, which works on a full disk too. Its time of change then tells that moment.
@@ -65,7 +65,17 @@ impl StoredVolume {
     }
 
     /// No program may have the volume. An exposed trial is undone only if it has written nothing since its exposure.
-    pub fn undo(&self, undo: &Undo, room: Room, now_ms: u64, epoch: u64) -> io::Result<UndoOutcome> {
+    ///
+    /// Files that can't be kept as a snapshot are replaced only if they `are_expendable`, or if the disk is full. There the
+    /// service could not run, and the snapshot to go back to would soon give way.
+    pub fn undo(
+        &self,
+        undo: &Undo,
+        room: Room,
+        are_expendable: bool,
+        now_ms: u64,
+        epoch: u64,
+    ) -> io::Result<UndoOutcome> {
         let changed = self.changed_since(undo.snapshot, epoch);
         if undo.is_exposed {
             let exposure = self.path.join(EXPOSED).metadata()?;
@@ -79,6 +89,13 @@ impl StoredVolume {
             Ok(Some(changed)) => self.keep_replaced(undo, &changed, room, now_ms).map(Some),
             other => other.map(|_| None),
         };
+        if let Err(error) = &replaced
+            && !are_expendable
+            && !is_disk_full(&self.path)
+        {
+            let why = format!("the present files can't be kept as a snapshot: {error}");
+            return self.end_undo(undo).map(|()| UndoOutcome::Failed(io::Error::other(why)));
+        }
         Ok(match self.put_back(undo, epoch)? {
             Ok(()) => UndoOutcome::Undone(replaced),
             Err(error) => UndoOutcome::Failed(error),

@@ -16,6 +16,8 @@ pub(super) struct Attempt {
     pub(super) options: TrialOptions,
     /// Why its snapshot was given up while the old container served. Another try would only keep the visitors waiting.
     pub(super) obstacle: Option<String>,
+    /// Whether the service's own program has got the volume, and not only its release command.
+    pub(super) had_server: bool,
     pub(super) fate: Fate,
 }
 
@@ -62,7 +64,7 @@ impl Containers {
         self.mounts.with(&volume, |it| match it.attempts.entry(revision.clone()) {
             Entry::Occupied(_) => Err("another deployment of the service is under way; try again".to_owned()),
             Entry::Vacant(place) => {
-                place.insert(Attempt { options, obstacle: None, fate: Fate::Untouched });
+                place.insert(Attempt { options, obstacle: None, had_server: false, fate: Fate::Untouched });
                 Ok(())
             }
         })?;
@@ -119,7 +121,7 @@ impl Fate {
             Self::Restarted => "a restart makes no snapshot".to_owned(),
             Self::Unprotected(why) => format!("no snapshot was made: {why}"),
             Self::Kept(snapshot) => format!("it may have finished work for others. {}", way_back(snapshot)),
-            Self::Stuck(snapshot, why) => format!("the undo to the snapshot {snapshot} has failed: {why}"),
+            Self::Stuck(snapshot, why) => format!("the undo has failed: {why}. {}", way_back(snapshot)),
             Self::Pending(snapshot) => {
                 let why_no_undo = format!("the undo to the snapshot {snapshot} has not ended: see the node's log");
                 return Ok(TrialReply {

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use embermesh_core::volume::snapshots::Undo;
 use embermesh_proto::v1::TrialReply;
-use embermesh_store::volumes::{Room, StoredVolume, UndoOutcome};
+use embermesh_store::volumes::{Room, Spare, StoredVolume, UndoOutcome};
 use tokio::time::{sleep, timeout};
 
 use super::Mount;
@@ -100,7 +100,7 @@ impl Containers {
         let undone = self.in_volumes(move |_| {
             let _lock = lock;
             volume.begin_undo(&undo)?;
-            volume.undo(&undo, room, now_ms, undo.epoch)
+            volume.undo(&undo, room, false, now_ms, undo.epoch)
         });
         let undone = undone.await;
         self.note_volume_changed(&id);
@@ -123,12 +123,15 @@ impl Containers {
         }
         let room = self.room_for_replaced(volume);
         let now_ms = self.context.wall_ms();
+        // A release command works for nobody, so its changes are undone even if no snapshot can keep them.
+        let is_of_release =
+            self.mounts.with(&volume.id, |it| it.attempts.get(&undo.tried).is_some_and(|it| !it.had_server));
         let epoch = self.context.epoch().0;
         let (mounts, volume) = (self.mounts.clone(), volume.clone());
         self.in_volumes(move |_| {
             let _lock = lock;
             let outcome = if is_unpublished {
-                let outcome = volume.undo(&undo, room, now_ms, epoch)?;
+                let outcome = volume.undo(&undo, room, is_of_release, now_ms, epoch)?;
                 tracing::info!(
                     volume = volume.id,
                     undo.snapshot,
@@ -196,9 +199,9 @@ impl Containers {
         undo.is_unpublished(self.context.epoch().0, self.published_revision(volume).as_deref())
     }
 
-    /// A first deployment has no published size.
+    /// Their only copy is worth the disk's margin. A first deployment has no published size.
     fn room_for_replaced(&self, volume: &StoredVolume) -> Room {
-        Room::before_change(self.published_volume(volume).unwrap_or_default().size_mb)
+        Room { spare: Spare::Bytes(0), ..Room::of_volume(self.published_volume(volume).unwrap_or_default().size_mb) }
     }
 
     fn published_revision(&self, StoredVolume { marker, .. }: &StoredVolume) -> Option<String> {

@@ -36,7 +36,7 @@ impl Folder {
     /// The replaced files get that much room.
     fn settle(&self, most_bytes: u64) -> UndoOutcome {
         let undo = self.volume.pending_undo().unwrap().unwrap();
-        self.volume.undo(&undo, Room { most_bytes, ..Room::default() }, 1, 1).unwrap()
+        self.volume.undo(&undo, Room { most_bytes, ..Room::default() }, true, 1, 1).unwrap()
     }
 
     fn ids(&self) -> Vec<u64> {
@@ -75,6 +75,15 @@ fn an_undo_keeps_the_files_that_it_replaces() {
     assert_eq!(folder.run("cat db"), b"old\n");
     folder.go_back(replaced).unwrap();
     assert_eq!(folder.run("cat db"), b"new\n");
+}
+
+#[test]
+fn files_that_may_hold_work_stay_if_they_can_not_be_kept_as_a_snapshot() {
+    let folder = Folder::after("echo old > db");
+    let undo = folder.begin_undo(folder.snapshot(ROOM).unwrap());
+    folder.run("echo new > db");
+    assert!(matches!(folder.volume.undo(&undo, Room::default(), false, 1, 1).unwrap(), UndoOutcome::Failed(_)));
+    assert_eq!((folder.run("cat db"), folder.volume.pending_undo().unwrap()), (b"new\n".to_vec(), None));
 }
 
 #[test]
