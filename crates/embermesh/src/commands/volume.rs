@@ -58,7 +58,7 @@ pub(super) async fn run(
     }
 }
 
-/// Tells a deployment of the volume that an earlier service of its name has left.
+/// Warns a deployment without a volume of the one that an earlier service of its name has left.
 pub(super) async fn tell_of_earlier(
     client: &Client,
     service: &ActionName,
@@ -73,12 +73,12 @@ pub(super) async fn tell_of_earlier(
         _ => None,
     };
     let Volumes { volumes, .. } = listed.and_then(|answer| answer.parse().ok()).unwrap_or_default();
-    if let Some(left) = volumes.iter().find(|volume| volume.service == service.name && volume.state == State::Present) {
-        let found = format!("an earlier service of this name has left a volume on {}", left.place.node);
-        output.remark(&match wanted {
-            Some(_) => format!("note: {found}, which this one gets"),
-            None => format!("warning: {found}; this one gets it only with --volume"),
-        });
+    let left = volumes.iter().find(|volume| volume.service == service.name && volume.state == State::Present);
+    if let Some(left) = left.filter(|_| wanted.is_none()) {
+        output.remark(&format!(
+            "warning: an earlier service of this name has left a volume on {}; this one gets it only with a --volume of the same paths",
+            left.place.node
+        ));
     }
     Ok(())
 }
