@@ -108,6 +108,18 @@ fn no_command_at_any_node_drops_the_database_unless_it_is_forced() {
 
 #[test]
 #[ignore = "needs Python"]
+fn a_backup_is_incomplete_until_the_database_is_in_a_volume() {
+    let site = Site::with_row(Plan::nodes(1), "");
+    let backup = "embermesh backup saved --password-file password";
+    let check = "embermesh restore saved --password-file password --check";
+    expect_words(&site.user.types(5, backup), &["the backup lacks a database", "`rows`"]);
+    expect_words(&site.user.types(0, &format!("! {check}")), &["is incomplete"]);
+    site.deploy("--volume");
+    site.user.types(0, &format!("{backup} && {check}"));
+}
+
+#[test]
+#[ignore = "needs Python"]
 fn a_volume_that_is_added_to_a_command_begins_with_its_database() {
     let site = Site::with_row(Plan::nodes(2), "");
     expect_words(&site.deploy("--volume --api $n2"), &["look for `rows` in $EMBERMESH_VOLUME"]);

@@ -26,6 +26,18 @@ pub struct Extras {
     pub secrets: Vec<SavedSecret>,
     /// Whether the mesh has the defaults that came with versions 0.4, 0.5 and 0.6.
     pub age_marks: [bool; 3],
+    /// What no backup can have. The node searches for that only with `local_data=true`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub local_data: Vec<LocalDatabases>,
+}
+
+/// A service that has written databases outside a volume.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct LocalDatabases {
+    pub namespace: String,
+    pub service: String,
+    /// Which they are, and how to keep them.
+    pub message: String,
 }
 
 #[derive(Clone, Serialize, Deserialize)]

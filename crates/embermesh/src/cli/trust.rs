@@ -167,7 +167,7 @@ pub(crate) enum SecurityCommand {
         #[arg(value_name = "NODE")]
         node_id: String,
 
-        /// Do not ask before the ejection of an issuer, which replaces the mesh's CA
+        /// Do not ask before the ejection of a node with a volume, or of an issuer, which replaces the mesh's CA
         #[arg(short, long)]
         yes: bool,
     },

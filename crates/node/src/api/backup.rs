@@ -1,6 +1,5 @@
 //! `/mesh/v1/backup`: what a whole backup needs beside the entities and the volumes. Only the host's key gets the secrets.
 
-use embermesh_host::blocking::aside;
 use embermesh_host::detached::Detached;
 use embermesh_types::backup::{Extras, LEDGER_PREFIX, RestoredSecret, SavedSecret};
 use embermesh_types::deploy_api::SECRET_MAX_BYTES;
@@ -10,14 +9,16 @@ use super::Shared;
 use super::body::Intake;
 use super::error::ApiError;
 use super::request::{Answer, Request, apart_if, empty, json};
-use crate::actions::registry::entity::{Action, Collected as _, Secret};
+use crate::actions::registry::entity::{Collected as _, Secret};
 use crate::actions::registry::{Change, LAST_BACKUP, MESH_NAMESPACE, check_name};
 use crate::certificates::is_order;
 
 /// JSON escapes a byte in six at most.
 const MAX_BODY_BYTES: u64 = 7 * SECRET_MAX_BYTES as u64;
 
-pub(super) async fn extras(front: Shared, _request: Request) -> Answer {
+pub(super) async fn extras(front: Shared, request: Request) -> Answer {
+    let searches = request.query().flag("local_data", false)?;
+    let local_data = if searches { front.node.operations.local_data().await } else { Vec::new() };
     let list = move || {
         let is_passing = |secret: &Secret| {
             secret.namespace == MESH_NAMESPACE && (secret.shown_name() == LAST_BACKUP || is_order(secret.shown_name()))
@@ -27,7 +28,10 @@ pub(super) async fn extras(front: Shared, _request: Request) -> Answer {
             let value = secret.value.clone()?;
             Some(SavedSecret { namespace: secret.namespace.clone(), name: secret.shown_name().to_owned(), value })
         });
-        json(StatusCode::OK, &Extras { secrets: secrets.collect(), age_marks: front.node.membership.age_marks() })
+        json(
+            StatusCode::OK,
+            &Extras { secrets: secrets.collect(), age_marks: front.node.membership.age_marks(), local_data },
+        )
     };
     apart_if(true, list).await
 }
@@ -63,13 +67,8 @@ pub(super) async fn restore_secret(front: Shared, mut request: Request) -> Answe
             if namespace != MESH_NAMESPACE || !shown_name.starts_with(LEDGER_PREFIX) {
                 super::trust::prepare_for_secret(&front).await?;
             }
-            // The containers that have the old value are replaced.
             if !force {
-                let gets_it = |action: &Action| {
-                    action.namespace == namespace && action.secrets().values().any(|it| *it == shown_name)
-                };
-                let users = aside(|| front.node.actions.registry().all::<Action>(gets_it));
-                front.node.operations.check_drops_no_data(&users).await?;
+                front.node.operations.check_secret_drops_no_data(&namespace, &shown_name).await?;
             }
             let change = Change::Secret { value, key: Some(request.caller()?.key_name()) };
             Detached::new(async move { front.node.actions.put(&namespace, &name, change, None, true).await }).await?;

@@ -11,7 +11,7 @@ use super::body::Intake;
 use super::error::ApiError;
 use super::request::{Answer, Request, empty, json};
 use crate::actions::registry::Change;
-use crate::actions::registry::entity::{Action, Secret};
+use crate::actions::registry::entity::Secret;
 
 /// JSON escapes a byte in six at most.
 const MAX_BODY_BYTES: u64 = 7 * SECRET_MAX_BYTES as u64;
@@ -35,11 +35,8 @@ pub(super) async fn set(front: Shared, mut request: Request) -> Answer {
     let change = Change::Secret { value, key: Some(request.caller()?.key_name()) };
     super::trust::prepare_for_secret(&front).await?;
     let (namespace, name) = find(&front, &request).await?;
-    // The containers that have the old value are replaced.
-    let gets_it = |action: &Action| action.namespace == namespace && action.secrets().values().any(|it| *it == name);
     if !request.query().flag("force", false)? {
-        let users = aside(|| front.node.actions.registry().all::<Action>(gets_it));
-        front.node.operations.check_drops_no_data(&users).await?;
+        front.node.operations.check_secret_drops_no_data(&namespace, &name).await?;
     }
     Detached::new(async move {
         front.node.actions.put(&namespace, &Secret::entry_name(&name), change, None, true).await?;

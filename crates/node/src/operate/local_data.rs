@@ -6,8 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::NodeId;
+use embermesh_host::blocking::aside;
 use embermesh_proto::v1;
 use embermesh_proto::v1::operate_request::Command;
+use embermesh_types::backup::LocalDatabases;
 use embermesh_types::volume::Place;
 use futures::{StreamExt as _, stream};
 use tokio::time::timeout;
@@ -62,6 +64,34 @@ impl Operations {
     pub(crate) async fn check_drops_no_data(&self, services: &[Arc<Action>]) -> Result<(), OperatorError> {
         let protected = Vec::from_iter(services.iter().filter(|service| service.protects_local_data()).cloned());
         self.containers_of(&protected).await.check(&protected, |_, _| false)
+    }
+
+    /// Comes before a secret gets another value, which replaces the containers that have the old one.
+    pub(crate) async fn check_secret_drops_no_data(&self, namespace: &str, secret: &str) -> Result<(), OperatorError> {
+        let gets_it =
+            |action: &Action| action.namespace == namespace && action.secrets().values().any(|it| it == secret);
+        self.check_drops_no_data(&aside(|| self.actions.registry().all::<Action>(gets_it))).await
+    }
+
+    /// Those of the whole mesh, as far as its nodes answer.
+    pub(crate) async fn local_data(&self) -> Vec<LocalDatabases> {
+        let mut services = aside(|| self.actions.registry().all::<Action>(Action::protects_local_data));
+        services.sort_by(|one, other| one.namespace.cmp(&other.namespace));
+        let mut all = Vec::new();
+        for of_namespace in services.chunk_by(|one, other| one.namespace == other.namespace) {
+            let survey = self.containers_of(of_namespace).await;
+            for service in of_namespace {
+                let mut containers = survey.containers.iter().map(|(_, found)| found);
+                all.extend(containers.find(|it| it.service == service.name && !it.databases.is_empty()).map(|found| {
+                    LocalDatabases {
+                        namespace: service.namespace.clone(),
+                        service: service.name.clone(),
+                        message: format!("{}: {}", at_risk(&found.container, &found.databases), advice(service)),
+                    }
+                }));
+            }
+        }
+        all
     }
 
     /// A sentence if the service's containers have databases outside a volume.

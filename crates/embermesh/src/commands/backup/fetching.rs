@@ -5,7 +5,8 @@ use std::io;
 
 use embermesh_host::clock::wall_ms;
 use embermesh_store::volumes::{Blob, Hash};
-use embermesh_types::backup::SavedSecret;
+use embermesh_types::action::Collection;
+use embermesh_types::backup::{Extras, LocalDatabases, SavedSecret};
 use embermesh_types::bundle::Piece;
 use embermesh_types::mesh_api::EntityRef;
 use hyper::StatusCode;
@@ -62,6 +63,7 @@ impl<'a> Fetching<'a> {
         for id in vanished.iter().filter(|id| still_listed.contains(&id.to_string())) {
             self.add_earlier(id, "the node does not find it");
         }
+        self.note_local_data().await?;
         // A version that was deployed meanwhile may need a new secret, and its predecessor a deleted one.
         let (_, mut extras) = Ledger::fetch(self.client).await?;
         let mut names =
@@ -69,6 +71,16 @@ impl<'a> Fetching<'a> {
         let earlier = at_first.secrets.into_iter().chain(self.earlier_secrets);
         extras.secrets.extend(earlier.filter(|it| names.insert((it.namespace.clone(), it.name.clone()))));
         Ok(Contents { extras, ..self.contents })
+    }
+
+    /// A database outside a volume is in no backup, so that is incomplete.
+    async fn note_local_data(&mut self) -> Result<(), CommandError> {
+        let Extras { local_data, .. } = self.client.get("/mesh/v1/backup?local_data=true").await?.parse()?;
+        for LocalDatabases { namespace, service, message } in local_data {
+            let id = EntityRef { collection: Collection::Actions, namespace, name: service };
+            self.contents.gaps.push(Gap { message: format!("the backup lacks a database: {id} {message}"), id });
+        }
+        Ok(())
     }
 
     /// A service's code and files are of one version, since it is the same before and after they are read.
