@@ -199,8 +199,10 @@ impl Node {
             .filter(|(_, c)| self.memory().usage(c) == Usage::Paused && self.memory().may_take(c, cause));
         // A container that a claim waits to resume goes last, and not at all if room is being made for that claim.
         // So does one that is kept warm, or has local data. Vetoed ones go before these.
+        // Data is also worth the wait for a program that is slow to end.
+        let is_any_exiting = || self.pool.iter().any(|(_, container)| container.is_exiting(self.now));
         let may_go = |(number, c): &(u64, &Container)| {
-            if spared.contains(number) {
+            if spared.contains(number) || (c.has_local_data && is_any_exiting()) {
                 false
             } else if self.memory().is_claimed(*number, c) || c.has_local_data {
                 cause == Cause::Demand

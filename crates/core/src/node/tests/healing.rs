@@ -141,6 +141,16 @@ fn the_only_container_stays_while_it_serves_some_requests() {
 }
 
 #[test]
+fn a_container_with_local_data_is_not_replaced_for_failing_its_checks() {
+    for has_local_data in [false, true] {
+        let (mut rig, _, container) = Rig::with(Config { memory_mb: 256, ..Config::default() }).with_errors();
+        rig.step(Input::FilesSearched { container, has_local_data });
+        let out = rig.periods(100, container, Readiness::Refused);
+        assert_eq!(noted(&out, |event| matches!(event, Event::ContainerReplaced { .. })), !has_local_data);
+    }
+}
+
+#[test]
 fn a_hung_container_whose_callers_give_up_gets_a_successor_at_once_and_goes_after_its_timeout() {
     let (mut rig, spec, container) = Rig::new().with_warm(checked());
     rig.fail_requests(&spec, container, RunFailure::Abandoned);

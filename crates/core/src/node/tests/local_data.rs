@@ -1,8 +1,6 @@
 //! Services that have written a database file outside a volume.
 
 use super::*;
-use crate::fitness::Check;
-use crate::input::Readiness;
 use crate::output::{EndCause, LocalData};
 
 const DAY_US: Micros = 24 * 3_600 * SECOND;
@@ -74,7 +72,7 @@ fn idleness_removes_no_container_with_data_that_never_pauses() {
 }
 
 #[test]
-fn a_container_with_data_is_the_last_to_be_evicted() {
+fn a_container_with_data_is_the_last_to_be_evicted_even_if_the_others_are_slow_to_end() {
     let mut rig = Rig::with(Config { memory_mb: 512, ..Config::default() });
     let [with_data, without] = ["a", "b"].map(|name| {
         let container = rig.warm(&service_named(name));
@@ -117,34 +115,6 @@ fn of_two_copies_that_have_served_nobody_that_of_the_later_node_stays() {
         rig.peer(peer);
         let out = rig.advert(peer, &spec, Advert { local_data: LocalData::Unused, ..FREE });
         assert_eq!(removes(&out, container), !stays);
-    }
-}
-
-#[test]
-fn a_container_with_data_is_not_replaced_for_failing_its_checks() {
-    for has_local_data in [false, true] {
-        let constraints = Constraints {
-            has_ready_path: true,
-            never_pauses: true,
-            instances: Some(1),
-            ..service(1).constraints.clone()
-        };
-        let spec = Arc::new(ActionSpec { constraints, ..(*service(80)).clone() });
-        let mut rig = Rig::with(Config { alone: true, ..Config::default() });
-        let out = [rig.invoke(1, &spec), rig.pass(20 * SECOND)].concat();
-        let container = started(&out).unwrap();
-        let (_, run) = ran(&rig.comes_up(container)).unwrap();
-        rig.step(Input::FilesSearched { container, has_local_data });
-        let mut is_replaced = false;
-        for _ in 0..100 {
-            let out = [rig.pass(2 * SECOND), rig.step(Input::PeriodBegan)].concat();
-            for container in Vec::from_iter(pick!(out, Output::Check(Check::Readiness(container)) => *container)) {
-                let out = rig.step(Input::ReadinessChecked { container, outcome: Readiness::Silent });
-                is_replaced |= noted(&out, |event| matches!(event, Event::ContainerReplaced { .. }));
-            }
-        }
-        rig.finish(container, run, RunEnd::Answered);
-        assert_eq!(is_replaced, !has_local_data);
     }
 }
 
