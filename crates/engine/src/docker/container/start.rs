@@ -7,7 +7,7 @@ use std::time::Duration;
 use bollard::models::ContainerCreateBody;
 use bollard::query_parameters::ContainerArchiveInfoOptionsBuilder;
 use tokio::sync::oneshot;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::lines::read_lines;
 use super::{Container, describe_exit, exec};
@@ -21,6 +21,8 @@ use crate::{ContainerSpec, EngineError};
 /// The port on which custom images serve.
 pub(super) const PORT: u16 = 8080;
 const READY_POLL: Duration = Duration::from_millis(2);
+/// How long Docker may take to report that a container has ended.
+const END_NOTICE: Duration = Duration::from_secs(3);
 
 /// Starts the container and sends the result to `caller`. Removes the container unless the caller answers with
 /// the receipt, since it may also give up after the result was sent.
@@ -120,8 +122,14 @@ async fn create_and_start(
     container.enforce_allowance(engine, spec);
     // This comes first, since it says why a container has ended at once.
     container.connect(engine, &id, spec).await?;
-    if container.has_firewall {
-        Box::pin(container.install_firewall(engine, &id, spec)).await?;
+    if container.has_firewall
+        && let Err(failure) = Box::pin(container.install_firewall(engine, &id, spec)).await
+    {
+        // A network goes with its container, whose end says more.
+        return Err(match timeout(END_NOTICE, container.ended.wait()).await {
+            Ok(reason) => EngineError::Refused(format!("the container ended while it started: {reason}")),
+            Err(_) => failure.into(),
+        });
     }
     Ok(())
 }
