@@ -101,7 +101,7 @@ fn a_command_replaces_that_of_an_image_until_it_is_taken_back() {
     let user = User::of(&mesh);
     let visit = format!("curl -s -m 60 -H 'Host: shop.guest.localhost' {}", mesh[1].status()["ingress_addr"]);
     user.saves("shop/embermesh-app.toml", &format!("image = '{}'\nrun = 'python3 -m http.server $PORT'", image.0));
-    expect_words(&user.types(0, &format!("embermesh deploy shop && {visit}")), &["Directory listing"]);
+    expect_words(&user.types(0, &format!("embermesh deploy shop --disposable && {visit}")), &["Directory listing"]);
     expect_words(
         &user.types(0, &format!("rm -r shop; embermesh deploy shop --run none && {visit}")),
         &[r#"{"build":1}"#],

@@ -34,7 +34,10 @@ fn each_way_to_change_an_action_names_the_secret_that_it_removes() {
             ("action rollback echo 0.0.2", &[db]),
             (
                 "import first --overwrite",
-                &["note: removed secret MAIL from action guest/echo; --secret sets the whole list"],
+                &[
+                    "warning: this replaces action guest/echo",
+                    "note: removed secret MAIL from action guest/echo; --secret sets the whole list",
+                ],
             ),
         ],
     );

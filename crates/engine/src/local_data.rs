@@ -263,7 +263,7 @@ mod tests {
             let path = top.path().join(name);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(&path, content).unwrap();
-            if name.starts_with("shipped") {
+            if name.starts_with("shipped") && !name.ends_with(LOG_ENDING) {
                 File::open(path).unwrap().set_modified(UNIX_EPOCH).unwrap();
             }
         }
