@@ -87,3 +87,20 @@ fn a_lost_volume_gets_no_files_of_other_code_unasked() {
     new.types(&format!("{restore} --overwrite"));
     assert_eq!(new.about(1, "/count"), 1);
 }
+
+mod timed {
+    use std::time::{Duration, Instant};
+
+    use super::*;
+
+    #[test]
+    #[ignore = "needs Python"]
+    fn a_backup_does_not_wait_for_a_deployment_that_is_published() {
+        let site = Site::start(Plan::nodes(1));
+        site.deploy("--volume --env VERSION=1");
+        site.deploy("--env VERSION=2");
+        let began = Instant::now();
+        site.types(BACKUP);
+        assert!(began.elapsed() < Duration::from_secs(20));
+    }
+}

@@ -189,7 +189,12 @@ impl Containers {
     /// Whether a new revision of the service is on trial here, or waits for its publication.
     pub(crate) fn is_deploying(&self, service: &ActionId) -> bool {
         let is_its = |entry: &Action| entry.namespace == service.namespace() && entry.name == service.name();
-        self.trials.lock().values().any(|trial| trial.one_off.is_none() && is_its(&trial.entry))
+        let published = self.actions.registry().get_any(service.namespace(), service.name());
+        let published = published.as_ref().and_then(Action::of).map(|action| Revision::from(&action.revision));
+        // The core holds a trial for a while after its publication.
+        let is_over =
+            |trial: &Trial| trial.verdict.is_none() && Some(Revision::from(&trial.entry.revision)) <= published;
+        self.trials.lock().values().any(|trial| trial.one_off.is_none() && is_its(&trial.entry) && !is_over(trial))
     }
 }
 
