@@ -73,7 +73,7 @@ impl Operations {
         self.check_drops_no_data(&aside(|| self.actions.registry().all::<Action>(gets_it))).await
     }
 
-    /// Those of the whole mesh, as far as its nodes answer.
+    /// Those of the whole mesh. For a node that does not answer, its advert counts.
     pub(crate) async fn local_data(&self) -> Vec<LocalDatabases> {
         let mut services = aside(|| self.actions.registry().all::<Action>(Action::protects_local_data));
         services.sort_by(|one, other| one.namespace.cmp(&other.namespace));
@@ -82,12 +82,17 @@ impl Operations {
             let survey = self.containers_of(of_namespace).await;
             for service in of_namespace {
                 let mut containers = survey.containers.iter().map(|(_, found)| found);
-                all.extend(containers.find(|it| it.service == service.name && !it.databases.is_empty()).map(|found| {
-                    LocalDatabases {
-                        namespace: service.namespace.clone(),
-                        service: service.name.clone(),
-                        message: format!("{}: {}", at_risk(&found.container, &found.databases), advice(service)),
-                    }
+                let found = containers.find(|it| it.service == service.name && !it.databases.is_empty());
+                let risk = found.map(|found| at_risk(&found.container, &found.databases)).or_else(|| {
+                    let spec = self.actions.catalog().spec(service);
+                    let owners = self.context.driver().look(|core| core.owners_with_data(&spec));
+                    let silent = survey.unsearched.iter().find(|it| owners.contains(&(it.node.clone(), true)))?;
+                    Some(format!("has written a database outside a volume on {}, which does not answer", silent.node))
+                });
+                all.extend(risk.map(|risk| LocalDatabases {
+                    namespace: service.namespace.clone(),
+                    service: service.name.clone(),
+                    message: format!("{risk}: {}", advice(service)),
                 }));
             }
         }
