@@ -195,10 +195,7 @@ impl Keyring {
                 }
                 Ok(())
             })?;
-            if let Some(next) = next {
-                keyring.publish(next);
-                keyring.store_current();
-            }
+            keyring.publish_then_store(next);
             Ok(())
         })
         .await
@@ -211,13 +208,17 @@ impl Keyring {
                 own.state.plaintext.iter_mut().for_each(PlaintextWindow::close);
                 Ok(())
             })?;
-            if let Some(next) = next {
-                keyring.publish(next);
-                keyring.store_current();
-            }
+            keyring.publish_then_store(next);
             Ok(())
         })
         .await
+    }
+
+    fn publish_then_store(&self, next: Option<Snapshot>) {
+        if let Some(next) = next {
+            self.publish(next);
+            self.store_current();
+        }
     }
 
     /// Repeats a write that failed after a merge.
