@@ -82,7 +82,9 @@ impl Host {
         let home = place.file(&name);
         fs::create_dir(&home).unwrap();
         // The shell reaps orphans while it waits for `cat`, which ends when the test closes its input or dies.
-        let init = "mount -t tmpfs -o mode=755 none /run; mount -t sysfs none /sys; ip link set lo up
+        // Programs such as faketime name their shared memory after a pid, which is unique only within a host.
+        let init = "mount -t tmpfs -o mode=755 none /run; mount -t tmpfs none /dev/shm; mount -t sysfs none /sys
+                    ip link set lo up
                     echo $0 > /proc/sys/kernel/hostname; echo up; cat; exit";
         let mut command = Command::new("unshare");
         command.args(["--net", "--uts", "--pid", "--fork", "--mount-proc", "--", "sh", "-ec", init, &name]);
