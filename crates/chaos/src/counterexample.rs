@@ -188,6 +188,7 @@ fn subjects(record: &Record) -> Vec<Subject> {
         | Fact::Entered { container, .. }
         | Fact::RunStreams { container, .. }
         | Fact::Works { container, .. }
+        | Fact::HasLocalData { container }
         | Fact::RunCut { container, .. }
         | Fact::RunEnded { container, .. } => vec![own(container)],
         _ => Vec::new(),

@@ -267,6 +267,10 @@ pub enum Fact {
         container: u64,
         busy_until: Option<Time>,
     },
+    /// A database outside a volume has been found in the container, which so is kept although it is idle.
+    HasLocalData {
+        container: u64,
+    },
     /// A service has stopped for the move of its volume.
     VolumeHeld,
     /// This node's disk says that its volume belongs to the heir.

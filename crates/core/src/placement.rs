@@ -42,6 +42,8 @@ pub struct Constraints {
     pub never_pauses: bool,
     /// All of its `instances` run, whatever the demand. It also never pauses, and has them as its `min_warm`.
     pub stays_on: bool,
+    /// It stays on, and has no port.
+    pub is_worker: bool,
     /// The first container of its trial runs a release command, for up to so long.
     pub release_us: Option<Micros>,
     /// The time that its owner has given the service between SIGTERM and SIGKILL.

@@ -17,6 +17,7 @@ mod engine;
 mod gossip;
 mod growth;
 mod limits;
+mod local_data;
 mod network;
 pub mod plan;
 mod setup;

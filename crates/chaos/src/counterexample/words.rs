@@ -75,6 +75,7 @@ pub(super) fn of(record: &Record) -> String {
         Fact::Entered { container, run } => format!("hands run {} to container {container}", run.0),
         Fact::Streams { activation } => format!("takes {} for a stream", call(activation)),
         Fact::RunStreams { container, run } => format!("takes run {} in container {container} for a stream", run.0),
+        Fact::HasLocalData { container } => format!("finds a database outside a volume in container {container}"),
         Fact::Works { container, busy_until: Some(_) } => format!("keeps container {container} for its busy program"),
         Fact::Works { container, .. } => format!("notes that the program of container {container} has worked"),
         Fact::VolumeHeld => "has stopped a service, to move its volume".to_owned(),

@@ -103,6 +103,7 @@ impl Life {
             | Fact::PagesOut { container }
             | Fact::PagedOut { container }
             | Fact::Works { container, .. }
+            | Fact::HasLocalData { container }
             | Fact::Granted { container, .. }
             | Fact::RunBegan { container, .. }
             | Fact::RunEnded { container, .. }
@@ -202,6 +203,10 @@ impl Life {
                     awaits_engine: false,
                     vetoes: BTreeMap::new(),
                 });
+            }
+            Fact::HasLocalData { .. } => {
+                container.explain(|end| *end == IntentEnd::Overtaken, false);
+                container.rounds_since = Aside(None);
             }
             Fact::AwaitsEngine { .. } => {
                 if let Some(round) = &mut container.round {

@@ -16,6 +16,8 @@ use crate::effect::EngineCall;
 pub(crate) struct Container {
     up: bool,
     dead: bool,
+    /// Its node has been told of a database outside a volume.
+    pub(crate) has_data: bool,
     /// Runs in progress, each with whether its node has given it up.
     pub(crate) runs: BTreeMap<RunId, bool>,
     /// `None` if the container is charged its limit.

@@ -1,6 +1,7 @@
 //! What one case does. A plan is plain data, so that a failure shrinks to the few operations that matter.
 
 use proptest::prelude::*;
+use proptest::sample::Index;
 
 use super::setup::{ACTIONS, SERVICES};
 
@@ -120,6 +121,11 @@ pub enum Op {
         node: usize,
         nth: usize,
     },
+    /// A container of a service is found to have a database outside a volume.
+    WriteData {
+        node: usize,
+        nth: usize,
+    },
     Intent {
         node: usize,
         nth: usize,
@@ -221,6 +227,17 @@ pub fn offer_plans() -> impl Strategy<Value = Plan> {
     prop_oneof![3 => plans(), 1 => stream_plans(), 2 => growth_plans()].prop_map(|Plan { setting, mut ops }| {
         ops.insert(0, Op::Restart { node: 0, down_ms: 2_000 });
         Plan { setting: Setting { has_heir: true, ..setting }, ops }
+    })
+}
+
+/// Services write databases outside a volume, on nodes with and without swap, and beside a node that takes offers.
+pub fn data_plans() -> impl Strategy<Value = Plan> {
+    let writes = prop::collection::vec((any::<Index>(), 0..4usize, 0..6usize), 5..30);
+    (prop_oneof![plans(), swap_plans(), offer_plans()], writes).prop_map(|(Plan { setting, mut ops }, writes)| {
+        for (at, node, nth) in writes {
+            ops.insert(at.index(ops.len()), Op::WriteData { node, nth });
+        }
+        Plan { setting: Setting { has_services: true, ..setting }, ops }
     })
 }
 

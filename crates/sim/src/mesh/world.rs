@@ -48,7 +48,7 @@ pub(crate) struct World {
 
 #[derive(Default)]
 pub(crate) struct Driver {
-    stalled_until: u64,
+    pub(crate) stalled_until: u64,
     pub(crate) containers: BTreeMap<u64, Container>,
     /// Calls awaiting a response, by request.
     pub(crate) parked: BTreeMap<RequestId, Vec<CallId>>,
@@ -177,6 +177,7 @@ impl World {
             Op::Suspect { observer, peer } => self.suspect(observer % nodes, peer % nodes),
             Op::StaleGossip { observer, peer } => self.stale_gossip(observer % nodes, peer % nodes),
             Op::Kill { node, nth } => self.kill(node % nodes, nth),
+            Op::WriteData { node, nth } => self.write_data(node % nodes, nth),
             Op::Intent { node, nth, pause, force } => {
                 let node = node % nodes;
                 let kind = if pause { IntentKind::Pause } else { IntentKind::Remove };
@@ -230,6 +231,9 @@ impl World {
         self.calm = true;
         self.cuts.clear();
         self.advance(16 * SECOND);
+        if self.delete_data() {
+            self.advance(16 * SECOND);
+        }
         if let Err(violation) = self.judge.at_rest(&self.glance(None)) {
             self.violated(violation);
         }
@@ -345,6 +349,7 @@ impl World {
         if self.judges_majority && self.has_two_guards() {
             return self.violate("P2_majority_is_strict", format!("two containers at {} µs", self.now));
         }
+        self.check_keeps_data(host, &outputs);
         self.count(&outputs);
         for output in outputs {
             self.carry_out(host, output);
@@ -608,7 +613,7 @@ impl World {
         drawn && !self.calm
     }
 
-    fn violate(&mut self, invariant: &'static str, what: String) {
+    pub(crate) fn violate(&mut self, invariant: &'static str, what: String) {
         self.violated(Violation { invariant, what, story: Vec::new(), leases: Vec::new() });
     }
 

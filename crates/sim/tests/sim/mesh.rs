@@ -33,6 +33,12 @@ proptest! {
     }
 
     #[test]
+    fn every_invariant_holds_with_local_data(plan in plan::data_plans()) {
+        let violation = run(&plan).violation;
+        prop_assert!(violation.is_none(), "{}", violation.unwrap());
+    }
+
+    #[test]
     fn every_invariant_holds_with_streams(plan in plan::stream_plans()) {
         let violation = run(&plan).violation;
         prop_assert!(violation.is_none(), "{}", violation.unwrap());
@@ -93,6 +99,11 @@ fn the_cases_with_streams_reach_each_of_their_ends() {
         "program overruled",
     ];
     expect_to_reach(plan::stream_plans(), &expected);
+}
+
+#[test]
+fn the_cases_with_local_data_retire_duplicates_and_evict_data() {
+    expect_to_reach(plan::data_plans(), &["duplicate retired", "data evicted"]);
 }
 
 #[test]

@@ -11,7 +11,7 @@ pub(super) const INVARIANT: Invariant = Invariant {
     ..Invariant::named(
         "R5_unopposed_intent_commits",
         "a round commits unless it is vetoed, the owner notices its end too late, an urgent round replaces it, or the \
-         container is used, claimed for a resume, changes state or is handed over, or still lacks its successor; \
+         container is used, claimed for a resume, found to have a database, changes state or is handed over, or still lacks its successor; \
          an offer's round never commits",
     )
 };

@@ -7,6 +7,7 @@
 use std::cmp::Reverse;
 
 use crate::container::Cause;
+use crate::history::Fact;
 use crate::ids::{ActionId, ActionSpec, NodeId};
 use crate::node::{Action, Node};
 use crate::output::{EndCause, IntentKind, LocalData};
@@ -60,6 +61,9 @@ impl Node {
             self.end_offer(number);
             self.overtake_intent(number);
         }
+        if has_local_data {
+            self.record(|_| Fact::HasLocalData { container: number });
+        }
         self.reassess(number);
         self.arm_idle(number);
         self.retire_duplicates(&name);
@@ -89,9 +93,8 @@ impl Node {
 }
 
 impl Action {
-    /// Whether several containers would each get a part of its requests. The owner of a worker has asked for their number, and
-    /// a trial gets no requests.
+    /// Whether several containers would each get a part of its requests. A worker and a trial get none.
     fn may_be_split(&self) -> bool {
-        self.spec.constraints.is_service && !self.spec.constraints.stays_on && self.trial.is_none()
+        self.spec.constraints.is_service && !self.spec.constraints.is_worker && self.trial.is_none()
     }
 }

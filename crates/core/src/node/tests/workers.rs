@@ -5,6 +5,7 @@ use super::*;
 fn worker(instances: u32) -> Arc<ActionSpec> {
     let mut spec = ActionSpec::clone(&service(80));
     spec.constraints.stays_on = true;
+    spec.constraints.is_worker = true;
     spec.constraints.never_pauses = true;
     spec.constraints.min_warm = instances;
     Arc::new(spec)
@@ -69,5 +70,20 @@ fn workers_give_way_only_to_another_namespace_that_holds_less() {
         let (mut rig, containers) = Rig::with(config).with_workers(workers);
         let out = [rig.invoke(1, &named(namespace, "call", 1)), rig.pass(20 * SECOND)].concat();
         assert_eq!(containers.iter().filter(|it| removes(&out, **it)).count(), usize::from(gives_way), "{namespace}");
+    }
+}
+
+#[test]
+fn a_database_outside_a_volume_leaves_a_server_one_instance_and_a_worker_all() {
+    for (is_worker, instances) in [(false, 1), (true, 2)] {
+        let mut spec = worker(2);
+        Arc::make_mut(&mut spec).constraints.is_worker = is_worker;
+        let mut rig = Rig::new();
+        rig.step(Input::ActionChanged { spec });
+        let containers = rig.keeps(20);
+        assert_eq!(containers.len(), 2);
+        rig.step(Input::FilesSearched { container: containers[0], has_local_data: true });
+        assert_eq!(rig.keeps(120), [] as [u64; 0]);
+        assert_eq!(containers.iter().filter(|it| rig.state(**it) == Some(Lifecycle::Warm)).count(), instances);
     }
 }

@@ -59,6 +59,7 @@ impl Specs {
                     has_ready_path: entry.service().is_some_and(|service| service.ready.is_some() && !service.tcp),
                     never_pauses: entry.service().is_some_and(|service| service.no_pause || service.stays_on()),
                     stays_on: entry.service().is_some_and(|service| service.stays_on()),
+                    is_worker: entry.service().is_some_and(|service| service.worker),
                     release_us: None,
                     stop_timeout_us: entry.stop_timeout_ms().map(|ms| ms * 1000),
                     volume_label: entry.volume().and_then(|volume| Some(format!("node={}", volume.place?.node))),
