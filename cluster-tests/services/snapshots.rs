@@ -57,6 +57,21 @@ fn a_failed_deployment_gives_the_old_version_its_files_back_while_requests_wait(
 
 #[test]
 #[ignore = "needs Python"]
+fn a_snapshot_builds_on_no_piece_that_the_disk_has_damaged() {
+    let site = Site::with_volume(Plan::nodes(1));
+    let file = site.count_file().with_file_name("cold").display().to_string();
+    site.types(&format!("head -c 100000 /dev/urandom | tee cold > {file}"));
+    site.deploy("--env A=1");
+    let volumes = site.mesh[1].data_dir().join("volumes").display().to_string();
+    let pack = site.types(&format!("find {volumes} -path '*/snapshots/packs/*' -size +90k"));
+    site.types(&format!("echo damage | dd of={} bs=1 seek=70000 conv=notrunc", pack.trim()));
+    let said = site.types("! embermesh deploy web --run 'rm $EMBERMESH_VOLUME/cold; exit 1'");
+    expect_words(&said, &["its volume is as it was"]);
+    site.types(&format!("cmp cold {file}"));
+}
+
+#[test]
+#[ignore = "needs Python"]
 fn a_deployment_that_a_crash_of_the_agent_cuts_off_is_undone() {
     let mut site = Site::with_volume(Plan::nodes(1));
     let mut deploy = site.begin_migration();

@@ -188,6 +188,11 @@ impl Snapshots {
         })
     }
 
+    /// Drops the damaged pieces, so that no new snapshot builds on them. Returns the files that had them.
+    pub fn scrub(&mut self) -> io::Result<Vec<PathBuf>> {
+        self.packs.scrub()
+    }
+
     /// Stores the pieces of the volume's files that are not here yet. The oldest snapshots make room, if that helps.
     pub fn catch_up(&mut self, listing: &Listing) -> io::Result<()> {
         let missing = listing.missing(&Listing::default(), |hash| self.packs.has(hash));

@@ -45,7 +45,7 @@ impl Containers {
         self.in_volumes(move |_| Ok(OpenSnapshots { snapshots: Snapshots::open(&volume, room)?, _lock: lock })).await
     }
 
-    /// Stores the pieces of the present files.
+    /// Stores the pieces of the present files, and again those that the disk has damaged.
     pub(crate) async fn store_ahead(&self, volume: &StoredVolume, room: Room) -> io::Result<OpenSnapshots> {
         let stored = async {
             self.await_settled(volume).await?;
@@ -53,6 +53,9 @@ impl Containers {
             let volume = volume.clone();
             let epoch = self.context.epoch().0;
             self.in_volumes(move |_| {
+                for file in open.snapshots.scrub()? {
+                    tracing::warn!(file = %file.display(), "a part of the volume's snapshots was damaged: check the disk");
+                }
                 let scan = volume.scan(&volume.last_scan(epoch), Writers::Running)?;
                 volume.keep_scan(epoch, &scan);
                 open.snapshots.catch_up(&scan.listing).map(|()| open)
