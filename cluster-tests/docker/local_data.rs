@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::engine::{DockerMesh, Image};
+use super::engine::{DockerMesh, Image, relay_at};
 use crate::support::expect_words;
 use crate::support::user::User;
 
@@ -101,4 +101,26 @@ fn a_database_in_an_images_own_files_stops_a_deployment_that_would_not_keep_it()
     let size = "embermesh exec web -- /usr/bin/python3 -c \"print(len(open('/app/site.db').read()))\"";
     assert_eq!(user.types(0, size).trim(), "2");
     user.types(0, "embermesh action delete web && embermesh volume delete web --yes");
+}
+
+#[test]
+#[ignore = "needs Docker and Python"]
+fn a_container_that_a_hung_engine_keeps_from_being_searched_is_not_dropped() {
+    let python = Image::of_python_alone("unsearched");
+    let image = python.running(&counter("/data/db"), &[]);
+    let folder = tempfile::tempdir().unwrap();
+    let socket = folder.path().join("docker.sock");
+    let relay = relay_at(&socket);
+    let mesh = DockerMesh::with(1, |node| {
+        node.arg("--ingress=127.0.0.1:0").set("EMBERMESH_DOCKER_SOCKET", socket.to_str().unwrap())
+    });
+    let user = User::of(&mesh);
+    user.types(0, &format!("embermesh deploy web --no-upload --image {}", image.0));
+    assert_eq!(get(&mesh, "/count"), 1);
+    relay.stall();
+    for command in ["action restart web", "drain"] {
+        expect_words(&user.types(0, &format!("! embermesh {command}")), &["could not be searched", "--force"]);
+    }
+    relay.resume();
+    assert_eq!(get(&mesh, "/count"), 2);
 }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use nix::sys::signal::Signal;
+
 use super::{DEPLOY, Site};
 use crate::support::{Plan, at_once, expect_words, until};
 
@@ -59,10 +61,12 @@ fn a_rush_at_several_nodes_gets_no_second_container_just_after_the_first_write()
 #[test]
 #[ignore = "needs Python"]
 fn a_database_that_is_made_at_the_start_leaves_one_of_the_warm_containers() {
-    let site = Site::of_rows(Plan::nodes(2));
-    expect_words(&site.deploy("--env EARLY=1 --min-warm 2"), &["has written `rows` outside a volume"]);
-    until("one container is left", || site.containers_of("web").len() == 1);
-    site.expect_no_row_lost_in_a_rush(0);
+    for two in ["--min-warm 2", "--always-on --instances 2"] {
+        let site = Site::of_rows(Plan::nodes(2));
+        expect_words(&site.deploy(&format!("--env EARLY=1 {two}")), &["has written `rows` outside a volume"]);
+        until("one container is left", || site.containers_of("web").len() == 1);
+        site.expect_no_row_lost_in_a_rush(0);
+    }
 }
 
 #[test]
@@ -116,6 +120,19 @@ fn a_backup_is_incomplete_until_the_database_is_in_a_volume() {
     expect_words(&site.user.types(0, &format!("! {check}")), &["is incomplete"]);
     site.deploy("--volume");
     site.user.types(0, &format!("{backup} && {check}"));
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_backup_is_incomplete_while_the_node_that_advertises_a_database_is_silent() {
+    let site = Site::of_rows(Plan::nodes(2));
+    site.deploy("--env EARLY=1 --require node=n2");
+    assert_eq!(site.about(1, "/add"), 1);
+    site.mesh.hears_of_container(1, 2);
+    site.mesh[2].signal(Signal::SIGSTOP);
+    let said = site.user.types(5, "embermesh backup saved --password-file password");
+    site.mesh[2].signal(Signal::SIGCONT);
+    expect_words(&said, &["the backup lacks a database", "on n2, which does not answer"]);
 }
 
 #[test]

@@ -118,8 +118,8 @@ pub trait Files: Send + Sync {
     async fn footprint(&self, id: &str) -> Option<Footprint>;
 
     /// Some of the databases that a service has written. An image's have whole paths, and a command's those that
-    /// [`Self::copy_to_volume`] gives them. `None` if the container has ended, or can't be searched.
-    async fn databases(&self, id: &str) -> Option<Vec<PathBuf>>;
+    /// [`Self::copy_to_volume`] gives them. `Unknown`, `Died` and `Refused` mean that the container does not serve.
+    async fn databases(&self, id: &str) -> Result<Vec<PathBuf>, EngineError>;
 
     /// Replaces the files of a volume that no container has: with what an image's container has at its paths, or with what a
     /// command has written. The service is frozen meanwhile. It may have been stopped, but not removed. Returns

@@ -299,7 +299,7 @@ impl Files for BothEngines {
         self.owner_of(id).footprint(id).await
     }
 
-    async fn databases(&self, id: &str) -> Option<Vec<PathBuf>> {
+    async fn databases(&self, id: &str) -> Result<Vec<PathBuf>, EngineError> {
         self.owner_of(id).databases(id).await
     }
 

@@ -412,8 +412,8 @@ impl Files for DockerEngine {
         self.shared.table.get(id).ok()?.footprint(&self.shared).await
     }
 
-    async fn databases(&self, id: &str) -> Option<Vec<PathBuf>> {
-        self.shared.table.get(id).ok()?.databases(&self.shared).await
+    async fn databases(&self, id: &str) -> Result<Vec<PathBuf>, EngineError> {
+        self.shared.table.get(id)?.databases(&self.shared).await
     }
 
     async fn copy_to_volume(&self, id: &str, volume: &VolumeSpec) -> Result<String, EngineError> {

@@ -509,8 +509,8 @@ impl Files for ProcessEngine {
         tokio::task::spawn_blocking(measure).await.ok()?
     }
 
-    async fn databases(&self, id: &str) -> Option<Vec<PathBuf>> {
-        self.shared.table.get(id).ok()?.databases().await
+    async fn databases(&self, id: &str) -> Result<Vec<PathBuf>, EngineError> {
+        self.shared.table.get(id)?.databases().await
     }
 
     async fn copy_to_volume(&self, id: &str, volume: &VolumeSpec) -> Result<String, EngineError> {

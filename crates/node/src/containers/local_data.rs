@@ -7,6 +7,7 @@ use std::time::Duration;
 use embermesh_core::input::StartFailure;
 use embermesh_core::output::{EndCause, LocalData};
 use embermesh_core::{Input, NodeId};
+use embermesh_engine::EngineError;
 use embermesh_proto::v1;
 use embermesh_types::mesh_api::Problem;
 use embermesh_types::text::shortened;
@@ -22,9 +23,9 @@ use crate::actions::registry::entity::Action;
 
 /// What `Inspect` is asked for.
 pub(crate) const SUBJECT: &str = "databases";
-/// A command waits so long for a node's search, and then gets what the last one has found.
-pub(crate) const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
-/// A start waits so long for each search. A sick peer must not keep a service from scaling.
+/// How long a node has to tell of its containers.
+pub(crate) const SEARCH_TIMEOUT: Duration = Duration::from_secs(15);
+/// A start waits only so long for a peer that is silent, which must not keep a service from scaling.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
 /// The next start is tried at once, unless gossip has shown the data by then.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
@@ -41,6 +42,15 @@ pub(crate) struct Searched {
     pub(crate) requests: u64,
     /// Whether it may have served someone.
     is_used: bool,
+    /// The search has failed or not ended in time, so `databases` are those of an earlier one.
+    pub(crate) is_outdated: bool,
+}
+
+/// The scope of an `Inspect` call.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Search {
+    services: Vec<String>,
+    timeout: Duration,
 }
 
 /// Why a peer has not told of its containers.
@@ -58,19 +68,21 @@ impl Containers {
         node: &NodeId,
         namespace: &str,
         services: &[String],
-        patience: Duration,
+        reply_timeout: Duration,
     ) -> Result<Vec<Searched>, Unsearched> {
+        // The rest of the time is for the reply, which tells a slow search from a silent node.
+        let search = Search { services: services.to_vec(), timeout: reply_timeout * 2 / 3 };
         if node == self.context.id() {
-            return timeout(patience, self.search_services(namespace, services)).await.map_err(|_| Unsearched::Silent);
+            return Ok(self.search_services(namespace, &search).await);
         }
         let mut client = self.membership.peers().client(node).ok_or(Unsearched::Silent)?;
         let request = v1::InspectRequest {
             what: SUBJECT.to_owned(),
             namespace: namespace.to_owned(),
-            scope: serde_json::to_vec(services).unwrap_or_default(),
+            scope: serde_json::to_vec(&search).unwrap_or_default(),
             ..Default::default()
         };
-        match timeout(patience, client.inspect(request)).await {
+        match timeout(reply_timeout, client.inspect(request)).await {
             Ok(Ok(reply)) => serde_json::from_slice(&reply.get_ref().json).map_err(|_| Unsearched::Silent),
             Ok(Err(status)) if status.code() == Code::InvalidArgument => Err(Unsearched::Older),
             _ => Err(Unsearched::Silent),
@@ -78,15 +90,13 @@ impl Containers {
     }
 
     /// Leaves out the containers that are starting or ending.
-    pub(crate) async fn search_services(&self, namespace: &str, services: &[String]) -> Vec<Searched> {
-        self.search_those(|entry| entry.namespace == namespace && services.contains(&entry.name)).await
+    pub(crate) async fn search_services(&self, namespace: &str, search: &Search) -> Vec<Searched> {
+        let is_wanted = |entry: &Action| entry.namespace == namespace && search.services.contains(&entry.name);
+        self.search_those(is_wanted, search.timeout.min(SEARCH_TIMEOUT)).await
     }
 
-    /// A sentence for each database on this node.
-    pub(crate) async fn all_local_data(&self) -> Vec<String> {
-        let all = self.search_those(|_| true).await.into_iter().filter(|found| !found.databases.is_empty());
-        all.map(|found| format!("`{}` has written {} outside a volume", found.service, shown(&found.databases)))
-            .collect()
+    pub(crate) async fn search_all(&self) -> Vec<Searched> {
+        self.search_those(|_| true, SEARCH_TIMEOUT).await
     }
 
     /// As of the last searches.
@@ -136,43 +146,67 @@ impl Containers {
         let services = std::slice::from_ref(&entry.name);
         let revision = &entry.revision.to_string();
         let search = async |node: NodeId| {
-            let found = self.search_at(&node, &entry.namespace, services, START_TIMEOUT).await.unwrap_or_default();
-            let current = found.iter().filter(|found| found.revision == *revision);
-            (current.map(Searched::local_data).max().unwrap_or_default(), node)
+            let mut found = Vec::new();
+            for reply_timeout in [START_TIMEOUT, SEARCH_TIMEOUT] {
+                found = self.search_at(&node, &entry.namespace, services, reply_timeout).await.unwrap_or(found);
+                found.retain(|found| found.revision == *revision);
+                if !found.iter().any(|found| found.is_outdated) {
+                    break;
+                }
+            }
+            (found, node)
         };
-        let found = join_all(nodes.into_iter().map(search)).await;
-        if !self.context.driver().look(|core| core.is_duplicate(container, &found)) {
-            return Ok(());
-        }
+        let searched = join_all(nodes.into_iter().map(search)).await;
+        let most = |found: &[Searched]| found.iter().map(Searched::local_data).max().unwrap_or_default();
+        let data = Vec::from_iter(searched.iter().map(|(found, node)| (most(found), node.clone())));
+        let obstacle = if self.context.driver().look(|core| core.is_duplicate(container, &data)) {
+            Some(EndCause::Duplicate.to_string())
+        } else {
+            searched.iter().flat_map(|(found, _)| found).find_map(Searched::doubt)
+        };
+        let Some(obstacle) = obstacle else { return Ok(()) };
         sleep(RETRY_AFTER).await;
-        Err((StartFailure::Busy, EndCause::Duplicate.to_string()))
+        Err((StartFailure::Busy, obstacle))
     }
 
-    pub(super) async fn search(&self, container: u64, local: &LocalContainer) {
+    /// Returns whether the container's databases are known now.
+    pub(super) async fn search(&self, container: u64, local: &LocalContainer) -> bool {
         let is_wanted = local.entry.protects_local_data() && local.runs_its_server();
-        let Some(files) = self.engine.files().filter(|_| is_wanted) else { return };
+        let Some(files) = self.engine.files().filter(|_| is_wanted) else { return true };
         // The result of an earlier search must not replace that of a later one.
         let _alone = local.searching.lock().await;
-        let Some(found) = files.databases(&local.id).await else { return };
+        let found = match files.databases(&local.id).await {
+            Ok(found) => found,
+            Err(EngineError::Unknown(_) | EngineError::Died(_) | EngineError::Refused(_)) => return true,
+            Err(error) => {
+                tracing::debug!(container = %local.id, %error, "cannot search the container for databases");
+                return false;
+            }
+        };
         let databases = Vec::from_iter(found.iter().map(|path| path.display().to_string()));
         let has_local_data = !databases.is_empty();
         let before = std::mem::replace(&mut *local.databases.lock(), databases.clone());
         if before.is_empty() != has_local_data {
-            return;
+            return true;
         }
         if has_local_data {
             self.log_line(local, &format!("the service {}: {}", at_risk(&local.id, &databases), advice(&local.entry)));
         }
         self.context.step(Input::FilesSearched { container, has_local_data });
+        true
     }
 
-    async fn search_those(&self, is_wanted: impl Fn(&Action) -> bool) -> Vec<Searched> {
+    async fn search_those(&self, is_wanted: impl Fn(&Action) -> bool, search_timeout: Duration) -> Vec<Searched> {
         let mut wanted = Vec::from_iter(self.read().clone());
         wanted.retain(|(_, local)| is_wanted(&local.entry) && local.runs_its_server());
-        let searches = wanted.clone().into_iter().filter(|(_, local)| local.may_have_written());
-        let searches = stream::iter(searches)
-            .for_each_concurrent(SEARCHES_AT_ONCE, |(number, local)| async move { self.search(number, &local).await });
-        timeout(SEARCH_TIMEOUT, searches).await.ok();
+        let mut writers = wanted.clone();
+        writers.retain(|(_, local)| local.entry.protects_local_data() && local.may_have_written());
+        let asked = Vec::from_iter(writers.iter().map(|(number, _)| *number));
+        let search = |(number, local): (u64, Arc<LocalContainer>)| async move {
+            self.search(number, &local).await.then_some(number)
+        };
+        let searches = stream::iter(writers).map(search).buffer_unordered(SEARCHES_AT_ONCE);
+        let known: Vec<_> = searches.take_until(sleep(search_timeout)).collect().await;
         let searched = |(number, local): (u64, Arc<LocalContainer>)| {
             let local_data = self.context.driver().look(|core| core.local_data(number))?;
             Some(Searched {
@@ -182,6 +216,7 @@ impl Containers {
                 databases: local.databases.lock().clone(),
                 requests: local.requests.load(Ordering::Relaxed),
                 is_used: local_data == LocalData::Used,
+                is_outdated: asked.contains(&number) && !known.contains(&Some(number)),
             })
         };
         wanted.into_iter().filter_map(searched).collect()
@@ -197,6 +232,14 @@ impl LocalContainer {
 }
 
 impl Searched {
+    /// A sentence if the container may have a database that is not known.
+    pub(crate) fn doubt(&self) -> Option<String> {
+        let Self { service, container, .. } = self;
+        self.is_outdated.then(|| {
+            format!("container {container} of `{service}` could not be searched for a database outside a volume")
+        })
+    }
+
     fn local_data(&self) -> LocalData {
         match (self.databases.is_empty(), self.is_used) {
             (true, _) => LocalData::None,

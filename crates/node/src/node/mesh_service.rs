@@ -234,9 +234,9 @@ impl Mesh for Service {
                 serde_json::to_vec(&self.node.events.own_standings(&ids))
             }
             local_data::SUBJECT => {
-                let services: Vec<_> = serde_json::from_slice(&scope)
-                    .map_err(|_| convert::bad("scope", "the names of services in JSON"))?;
-                serde_json::to_vec(&self.node.containers.search_services(&namespace, &services).await)
+                let search = serde_json::from_slice(&scope)
+                    .map_err(|_| convert::bad("scope", "the services and a timeout in JSON"))?;
+                serde_json::to_vec(&self.node.containers.search_services(&namespace, &search).await)
             }
             "settings" => serde_json::to_vec(&self.node.operations.shared_settings()),
             "status" => serde_json::to_vec(&self.node.operations.status()),

@@ -79,13 +79,13 @@ impl Operations {
         services.sort_by(|one, other| one.namespace.cmp(&other.namespace));
         let mut all = Vec::new();
         for of_namespace in services.chunk_by(|one, other| one.namespace == other.namespace) {
+            // A silent node's adverts may be gone after the survey.
+            let owners = Vec::from_iter(of_namespace.iter().map(|service| self.owners_with_data(service)));
             let survey = self.containers_of(of_namespace).await;
-            for service in of_namespace {
+            for (service, owners) in of_namespace.iter().zip(owners) {
                 let mut containers = survey.containers.iter().map(|(_, found)| found);
                 let found = containers.find(|it| it.service == service.name && !it.databases.is_empty());
                 let risk = found.map(|found| at_risk(&found.container, &found.databases)).or_else(|| {
-                    let spec = self.actions.catalog().spec(service);
-                    let owners = self.context.driver().look(|core| core.owners_with_data(&spec));
                     let silent = survey.unsearched.iter().find(|it| owners.contains(&(it.node.clone(), true)))?;
                     Some(format!("has written a database outside a volume on {}, which does not answer", silent.node))
                 });
@@ -227,9 +227,13 @@ impl Operations {
 
     /// Comes before a drain or a leave, which ends all containers here.
     pub(super) async fn check_has_no_local_data(&self) -> Result<(), OperatorError> {
-        let Some(first) = self.containers.all_local_data().await.into_iter().next() else { return Ok(()) };
+        let all = self.containers.search_all().await;
+        let Some(found) = all.iter().find(|found| !found.databases.is_empty()) else { return check_is_known(&all) };
         Err(OperatorError::Conflict(format!(
-            "{first}, which would be lost: `embermesh doctor` on that node says how to keep it. --force goes on all the same"
+            "`{}` has written {} outside a volume, which would be lost: `embermesh doctor` on that node says how to keep it. \
+             --force goes on all the same",
+            found.service,
+            shown(&found.databases)
         )))
     }
 
@@ -238,20 +242,22 @@ impl Operations {
         self.context.driver().look(|core| core.trial_nodes(&spec))
     }
 
+    fn owners_with_data(&self, service: &Arc<Action>) -> Vec<(NodeId, bool)> {
+        let spec = self.actions.catalog().spec(service);
+        self.context.driver().look(|core| core.owners_with_data(&spec))
+    }
+
     async fn containers_of(&self, services: &[Arc<Action>]) -> Survey {
         let Some(namespace) = services.first().map(|service| &service.namespace) else { return Survey::default() };
         let mut owners = BTreeMap::from([(self.context.id().clone(), false)]);
-        for service in services {
-            let spec = self.actions.catalog().spec(service);
-            for (peer, has_data) in self.context.driver().look(|core| core.owners_with_data(&spec)) {
-                *owners.entry(peer).or_default() |= has_data;
-            }
+        for (peer, has_data) in services.iter().flat_map(|service| self.owners_with_data(service)) {
+            *owners.entry(peer).or_default() |= has_data;
         }
         let names = &Vec::from_iter(services.iter().map(|service| service.name.clone()));
         let owners = &owners;
         let ask = |node: NodeId| async move {
-            let patience = if owners.contains_key(&node) { SEARCH_TIMEOUT + CALL_TIMEOUT } else { OTHERS_TIMEOUT };
-            let found = self.containers.search_at(&node, namespace, names, patience).await;
+            let reply_timeout = if owners.contains_key(&node) { SEARCH_TIMEOUT } else { OTHERS_TIMEOUT };
+            let found = self.containers.search_at(&node, namespace, names, reply_timeout).await;
             (node, found)
         };
         let mut nodes = Vec::from_iter(self.membership.peers().live().into_iter().map(|(id, _)| id));
@@ -306,9 +312,14 @@ impl Survey {
                 owner.node,
                 owner.remedy()
             ))),
-            None => Ok(()),
+            None => check_is_known(self.containers.iter().map(|(_, found)| found)),
         }
     }
+}
+
+fn check_is_known<'a>(containers: impl IntoIterator<Item = &'a Searched>) -> Result<(), OperatorError> {
+    let Some(doubt) = containers.into_iter().find_map(Searched::doubt) else { return Ok(()) };
+    Err(OperatorError::Unavailable(format!("{doubt}, which would be lost: try again, or go on with --force")))
 }
 
 impl Owner {

@@ -30,19 +30,19 @@ const COPY_TIMEOUT: Duration = Duration::from_secs(600);
 
 impl Container {
     /// Any file in a `VOLUME` that the service's volume does not keep counts too, since the image says that it is data.
-    pub(in crate::docker) async fn databases(&self, engine: &Shared) -> Option<Vec<PathBuf>> {
-        let id = self.ready_id().ok()?;
-        let inspected = engine.api.inspect(id).await.ok()?;
+    pub(in crate::docker) async fn databases(&self, engine: &Shared) -> Result<Vec<PathBuf>, EngineError> {
+        let id = self.ready_id()?;
+        let inspected = engine.api.inspect(id).await?;
         let search = move || {
             let in_layer = writable_layer(&inspected).and_then(|top| Tree::new(top, "/").databases().ok());
             (in_layer, in_anonymous_volumes(inspected))
         };
-        let (in_layer, in_volumes) = spawn_blocking(search).await.ok()?;
+        let (in_layer, in_volumes) = spawn_blocking(search).await.map_err(|_| EngineError::shutting_down())?;
         let in_layer = match in_layer {
             Some(found) => found,
             None => changed_databases(engine, id).await?,
         };
-        Some([in_volumes, in_layer].concat())
+        Ok([in_volumes, in_layer].concat())
     }
 
     pub(in crate::docker) async fn copy_to_volume(
@@ -92,16 +92,11 @@ fn in_anonymous_volumes(inspected: ContainerInspectResponse) -> Vec<PathBuf> {
 }
 
 /// For an agent that can't read Docker's folder. It gets only names.
-async fn changed_databases(engine: &Shared, id: &str) -> Option<Vec<PathBuf>> {
-    let changes = timeout(CHANGES_TIMEOUT, engine.api.docker().container_changes(id)).await.ok()?.ok()?;
+async fn changed_databases(engine: &Shared, id: &str) -> Result<Vec<PathBuf>, Failure> {
+    let changes = engine.api.within(CHANGES_TIMEOUT, engine.api.docker().container_changes(id)).await?;
     let present = changes.into_iter().flatten().filter(|change| change.kind != ChangeType::_2);
-    Some(
-        present
-            .map(|change| PathBuf::from(change.path))
-            .filter(|path| is_named_as_data(path))
-            .take(MOST_DATABASES)
-            .collect(),
-    )
+    let paths = present.map(|change| PathBuf::from(change.path));
+    Ok(paths.filter(|path| is_named_as_data(path)).take(MOST_DATABASES).collect())
 }
 
 async fn copy_folders(

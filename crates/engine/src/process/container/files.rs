@@ -15,9 +15,10 @@ use crate::local_data::{self, Tree};
 use crate::service::VolumeSpec;
 
 impl Container {
-    pub(in crate::process) async fn databases(self: Arc<Self>) -> Option<Vec<PathBuf>> {
+    pub(in crate::process) async fn databases(self: Arc<Self>) -> Result<Vec<PathBuf>, EngineError> {
         let search = move || self.trees().iter().map(Tree::databases).collect::<io::Result<Vec<_>>>();
-        Some(spawn_blocking(search).await.ok()?.ok()?.concat())
+        let found = spawn_blocking(search).await.map_err(io::Error::other).flatten();
+        Ok(found.map_err(|error| EngineError::Indeterminate(error.to_string()))?.concat())
     }
 
     pub(in crate::process) async fn copy_to_volume(
