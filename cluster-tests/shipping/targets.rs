@@ -114,6 +114,13 @@ fn the_procfiles_release_is_followed_through_edits_and_only_by_the_server() {
     assert_eq!(releases_of("release: echo five", "--release none"), "");
     assert_eq!(releases_of("release: echo six", ""), "");
     expect_words(&user.types(0, "embermesh deploy shop"), &["the worker jobs keeps its code"]);
+
+    // The refusal is stored although nothing else changes.
+    user.saves("shop/index.html", "");
+    assert_eq!(releases_of("release: echo seven", "--exclude Procfile --release 'echo seven'"), "seven");
+    assert_eq!(releases_of("", "--exclude Procfile"), "");
+    assert_eq!(releases_of("release: echo eight", "--exclude Procfile --release none"), "");
+    assert_eq!(releases_of("release: echo eight", "--exclude Procfile"), "");
 }
 
 #[test]

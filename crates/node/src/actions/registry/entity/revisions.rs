@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use embermesh_types::action::KeyValue;
 use embermesh_types::annotations::{DEPLOYED_FROM, EXPAND_VOLUME, SECRET_ENV};
 use embermesh_types::deploy_api::RevisionView;
-use serde_json::json;
+use embermesh_types::json::Json;
+use serde_json::{Value, json};
 
 use super::Action;
 
@@ -45,7 +46,20 @@ impl Action {
                 _ => format!("{noun} {key}"),
             }));
         }
+        if self.declines_release() && !before.declines_release() && before.release_command().is_none() {
+            changes.push("release of the Procfile declined".to_owned());
+        }
         changes
+    }
+
+    fn release_command(&self) -> Option<&str> {
+        self.service()?.release.as_deref()
+    }
+
+    /// Whether `deploy --release none` has said that later deployments must not run the Procfile's `release` line.
+    fn declines_release(&self) -> bool {
+        let origin = self.annotation(DEPLOYED_FROM).and_then(Json::read::<Value>);
+        self.release_command().is_none() && origin.is_some_and(|origin| origin["procfile_release"] == false)
     }
 
     /// Whether its containers are known to run the same program, with the same variables. Limits and host names don't count.
