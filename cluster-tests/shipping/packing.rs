@@ -141,3 +141,17 @@ fn a_checkout_that_a_pipeline_has_made_its_home_is_packed() {
     user.saves("f/main.py", "");
     expect_words(&user.types(0, "HOME=$PWD/f embermesh deploy f --list"), &["main.py"]);
 }
+
+#[test]
+#[ignore = "needs Node.js with npm"]
+fn a_build_keeps_its_code_and_loses_the_copied_data_in_a_folder_with_an_ignored_name() {
+    let mesh = Mesh::of(1);
+    let user = User::of(&mesh);
+    user.saves("f/.gitignore", "dist\n/uploads");
+    user.saves("f/package.json", r#"{"scripts": {"prepare": "mkdir -p dist; cp -r src/uploads uploads dist"}}"#);
+    user.saves("f/index.js", "exports.main = () => require('fs').readdirSync('dist/uploads');");
+    user.saves("f/src/uploads/route.js", "");
+    user.saves("f/uploads/passport.png", "");
+    user.types(0, "npm_config_offline=true embermesh deploy f --install");
+    assert_eq!(mesh[1].run("f", &json!({})).result, json!(["route.js"]));
+}

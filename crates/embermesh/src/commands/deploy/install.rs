@@ -137,7 +137,7 @@ impl Installer {
         if modules.entries.iter().any(|entry| entry.name.starts_with("virtualenv/lib/python")) {
             own.entries.retain(|entry| !Path::new(&*entry.name).starts_with(virtualenv::FOLDER));
         }
-        own.leave_out_secrets_of(&mut modules);
+        own.leave_out_secrets_of(&mut modules, Path::new(&args.file));
         own.remarks(&args.file, args.list).iter().for_each(|remark| output.remark(remark));
         match self {
             Self::Pip => python::settle_clashes(own, &mut modules, output),

@@ -1,6 +1,6 @@
 //! Recognises the files that hold passwords and keys, and takes them out of a listing.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::path::Path;
 use std::sync::LazyLock;
 
@@ -32,15 +32,22 @@ impl Listing {
     }
 
     /// Does the same for what an installer has made of this folder, since a build script may copy a `.env`.
-    pub(in crate::commands) fn leave_out_secrets_of(&mut self, installed: &mut Self) {
+    pub(in crate::commands) fn leave_out_secrets_of(&mut self, installed: &mut Self, folder: &Path) {
         self.take_secrets_from(&mut installed.entries);
-        // It may also copy `public/dump.sql` to `dist`.
-        let ignored: HashSet<_> = self.ignored.iter().filter_map(|(name, _)| name.rsplit('/').next()).collect();
+        // It may also copy `public/uploads` to `dist/uploads`, where it may put what it builds of `src/uploads` too.
+        let mut ignored_data = HashMap::<_, Vec<_>>::new();
+        for (name, _) in self.ignored.iter().filter(|(name, _)| needs::is_data(name, folder.join(name).is_dir())) {
+            ignored_data.entry(name.rsplit('/').next()).or_default().push(folder.join(name));
+        }
+        let is_copy = |name: &str| {
+            let parts = Vec::from_iter(name.split('/'));
+            parts.iter().enumerate().any(|(at, part)| {
+                let mut sources = ignored_data.get(&Some(*part)).into_iter().flatten();
+                sources.any(|source| parts[at + 1..].iter().fold(source.clone(), |path, it| path.join(it)).is_file())
+            })
+        };
         let beside_code = modules_beside_code(&installed.entries);
-        let is_ignored_data = |part: &str| ignored.contains(part) && needs::is_data(part, !part.contains('.'));
-        installed
-            .entries
-            .retain(|it| !it.name.split('/').any(is_ignored_data) || is_part_of_module(&it.name, &beside_code));
+        installed.entries.retain(|it| !is_copy(&it.name) || is_part_of_module(&it.name, &beside_code));
         let rebuilt: HashSet<_> = installed.entries.iter().map(|entry| &*entry.name).collect();
         self.ignored.retain(|(name, _)| !rebuilt.contains(&**name));
     }
