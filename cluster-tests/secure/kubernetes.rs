@@ -34,10 +34,15 @@ fn the_manifests_commands_form_a_mesh_on_ipv6_only_and_again_when_all_pods_have_
 #[test]
 #[ignore = "needs root"]
 fn the_log_of_the_first_container_has_neither_a_key_nor_a_token() {
-    let hosts = Hosts::new(1);
+    let hosts = Hosts::new(2);
     let pod = hosts.host(1);
     pod.start_with("unshare --pid --fork --mount-proc embermesh init --foreground");
     let log = pod.log();
     expect_words(&log, &["CA pin:", "embermesh token", "embermesh key create guest --rights administer"]);
     assert!(!log.contains("API key:") && !log.contains("EMBER1-"), "{log}");
+
+    let pod = hosts.host(2);
+    pod.start_with("unshare --pid --fork --mount-proc embermesh init --foreground --output json");
+    let log = pod.log();
+    assert!(log.contains("ca_pin") && !log.contains("api_key") && !log.contains("EMBER1-"), "{log}");
 }

@@ -183,10 +183,7 @@ fn init(args: &InitArgs) -> anyhow::Result<Ready> {
             file.write(token.token.as_bytes()).context("the token was not saved: `embermesh token` makes another")?;
             join_line(token.address, "--token-file FILE")
         }
-        None => {
-            ready.json["token"] = json!(token.token);
-            join_line(token.address, &token.token)
-        }
+        None => join_line(token.address, &token.token),
     };
     if args.launch.foreground && launch::output_is_a_containers_log() {
         ready.text += &format!(
@@ -202,8 +199,12 @@ fn init(args: &InitArgs) -> anyhow::Result<Ready> {
             utc(token.expires_ms),
             token.uses
         );
+        if args.token_file.is_none() {
+            ready.json["token"] = json!(token.token);
+        }
+        ready.json["api_key"] = json!(api_key);
     }
-    (ready.json["api_key"], ready.json["ca_pin"]) = (json!(api_key), json!(ca_pin));
+    ready.json["ca_pin"] = json!(ca_pin);
     Ok(ready)
 }
 
