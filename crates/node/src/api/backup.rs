@@ -63,12 +63,12 @@ pub(super) async fn restore_secret(front: Shared, mut request: Request) -> Answe
         Some(present) if *present == value => RestoredSecret::Unchanged,
         Some(_) if !overwrite => RestoredSecret::Conflict,
         _ => {
+            if !force {
+                front.node.operations.check_secret_drops_no_data(&namespace, &shown_name).await?;
+            }
             // Every backup writes the ledger, which has nothing to hide.
             if namespace != MESH_NAMESPACE || !shown_name.starts_with(LEDGER_PREFIX) {
                 super::trust::prepare_for_secret(&front).await?;
-            }
-            if !force {
-                front.node.operations.check_secret_drops_no_data(&namespace, &shown_name).await?;
             }
             let change = Change::Secret { value, key: Some(request.caller()?.key_name()) };
             Detached::new(async move { front.node.actions.put(&namespace, &name, change, None, true).await }).await?;

@@ -33,11 +33,11 @@ pub(super) async fn set(front: Shared, mut request: Request) -> Answer {
     };
     let value = value.ok_or_else(|| ApiError::BadJson { what: "the secret", why: why() })?.to_owned();
     let change = Change::Secret { value, key: Some(request.caller()?.key_name()) };
-    super::trust::prepare_for_secret(&front).await?;
     let (namespace, name) = find(&front, &request).await?;
     if !request.query().flag("force", false)? {
         front.node.operations.check_secret_drops_no_data(&namespace, &name).await?;
     }
+    super::trust::prepare_for_secret(&front).await?;
     Detached::new(async move {
         front.node.actions.put(&namespace, &Secret::entry_name(&name), change, None, true).await?;
         json(
