@@ -237,16 +237,9 @@ fn numbers_at_their_limits_and_unknown_values_harm_nobody() {
                 peer.release(release).await.ok();
             }
             peer.recall(v1::RecallRequest { owner: n2(), owner_epoch: MOST, fence }).await.ok();
-            for (from, slots) in [("n2", 0), ("ghost", u32::MAX)] {
-                let notice = v1::NoticeRequest {
-                    from: from.into(),
-                    from_epoch: MOST,
-                    action_hash: number,
-                    queued: u32::MAX,
-                    slots,
-                    start_us: MOST,
-                    service_us: MOST,
-                };
+            for from in ["n2", "ghost"] {
+                let notice =
+                    v1::NoticeRequest { from: from.into(), from_epoch: MOST, action_hash: number, start_us: MOST };
                 peer.notice(notice).await.ok();
             }
         }

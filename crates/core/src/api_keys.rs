@@ -25,7 +25,7 @@ pub enum Right {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Grant {
-    /// A visitor's grant has `NAMESPACE/SERVICE,…` here, which is no namespace. Older members would drop a further field.
+    /// A visitor's grant has `NAMESPACE/SERVICE,…` here, which is no namespace.
     pub namespace: String,
     pub rights: BTreeSet<Right>,
 }

@@ -85,8 +85,6 @@ pub enum Lack {
     Placement,
     /// The action runs only at nodes that see most members.
     Majority,
-    /// Only older peers can run the action, and they take no body larger than this.
-    NewerPeer { most_bytes: u64 },
 }
 
 /// The limit that a call would have passed by waiting.

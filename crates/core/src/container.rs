@@ -462,7 +462,6 @@ impl Container {
     pub fn frees_mb(&self, kind: IntentKind) -> u64 {
         self.charge_mb.saturating_sub(match kind {
             IntentKind::Pause => self.paused_mb,
-            IntentKind::Sleep => self.charge_mb,
             IntentKind::Remove => 0,
         })
     }
@@ -481,7 +480,6 @@ impl Container {
     pub(crate) fn fits(&self, kind: IntentKind) -> bool {
         match kind {
             IntentKind::Pause => self.state == Lifecycle::Warm,
-            IntentKind::Sleep => false,
             IntentKind::Remove => matches!(self.state, Lifecycle::Warm | Lifecycle::Paused),
         }
     }

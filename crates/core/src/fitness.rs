@@ -92,8 +92,6 @@ struct Unheard {
 pub(crate) struct Heard<'a> {
     pub(crate) own: &'a NodeId,
     pub(crate) peers: &'a [NodeId],
-    /// Those of them that know neither relays nor fitness.
-    pub(crate) older: &'a BTreeSet<NodeId>,
 }
 
 impl Fitness {
@@ -118,7 +116,7 @@ impl Fitness {
         self.newcomers.retain(|_, since| self.periods - *since <= NEWCOMER_PERIODS);
         let may_relay = |relay: &NodeId, to: &NodeId| {
             let is_able = |health: &Health| !health.is_starved && health.reaches_directly(to);
-            !heard.older.contains(relay) && self.reports.get(relay).is_none_or(is_able)
+            self.reports.get(relay).is_none_or(is_able)
         };
         let probes = self.links.begin_period(heard, may_relay);
         let is_due = |streak: &Streak| match streak.is_broken() {

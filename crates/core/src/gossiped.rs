@@ -40,7 +40,6 @@ impl fmt::Display for IntentNotice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kind = match self.kind {
             IntentKind::Pause => 'p',
-            IntentKind::Sleep => 's',
             IntentKind::Remove => 'r',
         };
         let (urgent, last) = (u8::from(self.urgent), u8::from(self.last_copy));
@@ -49,7 +48,7 @@ impl fmt::Display for IntentNotice {
     }
 }
 
-/// Whether the node drains, and its room. Older versions read the first two fields, and take the second for free memory.
+/// Whether the node drains, and its room.
 pub fn facts_text(draining: bool, room: Room) -> String {
     let Room { ready_mb, unused_mb, total_mb, idle_s, costly_mb, pressure, paging, swaps } = room;
     let pressure = PRESSURES.iter().position(|known| *known == pressure).unwrap_or(0) as u64;
@@ -63,21 +62,18 @@ pub fn facts(text: &str) -> Option<(bool, Room)> {
     let mut parts = text.split(',');
     let draining = parts.next()? == "1";
     let mut number = || parts.next()?.parse().ok();
-    let ready_mb = number()?;
     let small = |number: Option<u64>| u8::try_from(number.unwrap_or(0)).unwrap_or(u8::MAX);
-    let mut whole = || {
-        Some(Room {
-            ready_mb,
-            unused_mb: number()?,
-            total_mb: number()?,
-            idle_s: number()?,
-            costly_mb: std::array::from_fn(|_| number().unwrap_or(0)),
-            pressure: number().and_then(|code| PRESSURES.get(code as usize).copied()).unwrap_or_default(),
-            paging: Paging { level: small(number()), excess: small(number()) },
-            swaps: number() == Some(1),
-        })
+    let room = Room {
+        ready_mb: number()?,
+        unused_mb: number()?,
+        total_mb: number()?,
+        idle_s: number()?,
+        costly_mb: std::array::from_fn(|_| number().unwrap_or(0)),
+        pressure: number().and_then(|code| PRESSURES.get(code as usize).copied()).unwrap_or_default(),
+        paging: Paging { level: small(number()), excess: small(number()) },
+        swaps: number() == Some(1),
     };
-    Some((draining, whole().unwrap_or(Room::free(ready_mb))))
+    Some((draining, room))
 }
 
 /// A page of a list: its hashes, without separators.
@@ -156,7 +152,6 @@ pub fn intent(owner: NodeId, epoch: Epoch, text: &str) -> Option<IntentNotice> {
         round: round.parse().ok()?,
         kind: match *kind {
             "p" => IntentKind::Pause,
-            "s" => IntentKind::Sleep,
             "r" => IntentKind::Remove,
             _ => return None,
         },
@@ -196,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn facts_of_older_and_newer_versions_are_read_as_far_as_they_are_known() {
+    fn facts_are_read_as_far_as_they_are_known() {
         let room = Room {
             ready_mb: 1,
             unused_mb: 2,
@@ -209,8 +204,8 @@ mod tests {
         };
         assert_eq!(facts(&facts_text(true, room)), Some((true, room)));
         assert_eq!(facts(&(facts_text(false, room) + ",x")), Some((false, room)));
-        assert_eq!(facts("1,640"), Some((true, Room::free(640))));
-        assert_eq!((facts("1"), facts("1,"), facts("")), (None, None, None));
+        assert_eq!(facts(&facts_text(false, Room::default())), Some((false, Room::default())));
+        assert_eq!((facts("1,640"), facts("1,"), facts("")), (None, None, None));
     }
 
     #[test]

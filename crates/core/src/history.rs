@@ -187,7 +187,7 @@ pub enum Fact {
         revision: Revision,
         slots: u32,
         memory_mb: u64,
-        /// Its first charge, if that is not its limit. Version 0.5 gave it only for a container that was found paused.
+        /// Its first charge, if that is not its limit.
         #[cfg_attr(feature = "serde", serde(rename = "paused_mb", default, skip_serializing_if = "Option::is_none"))]
         charge_mb: Option<u64>,
         #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "std::ops::Not::not"))]
@@ -206,11 +206,7 @@ pub enum Fact {
     Lowered {
         container: u64,
     },
-    /// The engine is asked to move a paused container's memory to swap. Only nodes of 0.4 and 0.5 do that.
-    PagesOut {
-        container: u64,
-    },
-    /// A container has fallen asleep, or that call has ended.
+    /// A container has fallen asleep.
     PagedOut {
         container: u64,
     },

@@ -192,17 +192,11 @@ pub enum Input {
         peer: NodeId,
         quotes: Vec<Quote>,
     },
-    /// Only peers that take part in limits and placement tell one.
+    /// A peer takes part in limits and placement from then on.
     PeerProfile {
         peer: NodeId,
         epoch: Epoch,
         profile: Arc<Profile>,
-    },
-    /// A peer of an older version runs no larger bodies for this node.
-    PeerBodyLimit {
-        peer: NodeId,
-        epoch: Epoch,
-        most_bytes: u64,
     },
     /// A peer's process is about to end.
     PeerGoes {

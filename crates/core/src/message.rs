@@ -22,11 +22,11 @@ pub struct Reserve {
     pub wait_us: Micros,
     /// Asks the owner to start a container if it has no slot.
     pub start: bool,
-    /// The calls for which the holder counts on this owner within one start. An older holder says 0.
+    /// The calls for which the holder counts on this owner within one start. At least 1.
     pub demand: u32,
     /// How long the first of those calls has waited.
     pub waited_us: Micros,
-    /// The number of the only container that will do, for its visitors. An owner before 0.5 grants any.
+    /// The number of the only container that will do, for its visitors.
     pub container: Option<u64>,
     /// The activation whose body travels with the request, to run as soon as the lease is granted.
     pub run: Option<Attempt>,
@@ -81,20 +81,14 @@ pub struct Recall {
 }
 
 /// Tells an action's home that the sender is about to start a container. The answer is an
-/// [`Advice`](crate::input::Advice). Only homes of older versions read `queued`, `slots` and `service_us`.
+/// [`Advice`](crate::input::Advice).
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Notice {
     pub from: NodeId,
     pub from_epoch: Epoch,
     pub hash: ActionHash,
-    /// Activations that wait at the sender.
-    pub queued: u32,
-    /// Slots of one container.
-    pub slots: u32,
     /// The sender's estimate of a start.
     pub start_us: Micros,
-    /// The sender's estimate of a run; 0 if it has none.
-    pub service_us: Micros,
 }
 
 /// Tells an action's home of the calls that wait at the sender. The answer is how many containers the sender should add.

@@ -215,9 +215,7 @@ impl Node {
             memory_mb: cfg.memory_mb,
             labels: cfg.labels.clone(),
             dedication: cfg.dedication.clone(),
-            starts_ahead: true,
             takes_offers: true,
-            sums_demand: true,
             // The streams of containers that give way have ended by then.
             call_extension_us: if cfg.charges_use || cfg.swap_mb > 0 {
                 cfg.max_memory_wait_us + cfg.stream_grace_us
@@ -425,7 +423,6 @@ impl Node {
             Input::PricesRecalled { own, others } => self.recall_prices(own, others),
             Input::PricesReceived { peer, quotes } => self.on_prices(&peer, quotes),
             Input::PeerProfile { peer, epoch, profile } => self.on_profile(&peer, epoch, profile),
-            Input::PeerBodyLimit { peer, epoch, most_bytes } => self.peers.on_body_limit(&peer, epoch, most_bytes),
             Input::PeerGoes { peer, epoch, restarts } => self.on_peer_goes(&peer, epoch, restarts),
             Input::PeerLeft { peer, epoch, for_good } => self.on_peer_left(&peer, epoch, for_good),
             Input::PeerUp { peer, epoch } => self.on_peer_up(peer, epoch),
@@ -664,7 +661,7 @@ impl Node {
     }
 
     fn hosts(&self) -> Hosts<'_> {
-        let Self { id, peers, quotas, backlog, env: Env { profile, missing_bytes, .. }, .. } = self;
+        let Self { id, peers, quotas, env: Env { profile, missing_bytes, .. }, .. } = self;
         let is_draining = self.drain.is_some();
         let pressure = self.env.processors.pressure;
         Hosts {
@@ -676,7 +673,6 @@ impl Node {
             peers,
             quotas,
             verdicts: self.fitness.verdicts(),
-            backlog,
             missing_bytes,
         }
     }

@@ -453,9 +453,9 @@ pub enum Denial {
     /// The owner's own activations wait for these slots.
     Busy,
     Draining,
-    /// The owner's next epoch adopts the service's containers. An older holder reads `NoCapacity`.
+    /// The owner's next epoch adopts the service's containers.
     Restarting,
-    /// A service failed to start in the container that the holder waited for. An older holder reads `NoCapacity`.
+    /// A service failed to start in the container that the holder waited for.
     StartFailed,
     /// The owner keeps no more answers for this holder.
     Full,
@@ -484,8 +484,6 @@ pub enum RunRefusal {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum IntentKind {
     Pause,
-    /// Page a paused container out. Only nodes of 0.4 and 0.5 announce this.
-    Sleep,
     Remove,
 }
 

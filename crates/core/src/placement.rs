@@ -76,15 +76,9 @@ pub struct Profile {
     pub labels: BTreeSet<String>,
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
     pub dedication: Option<Dedication>,
-    /// It knows [`StartAhead`](crate::message::StartAhead), as nodes do since 0.4.
-    #[cfg_attr(feature = "serde", serde(default))]
-    pub starts_ahead: bool,
-    /// It starts successors for peers that are short of memory, as nodes do since 0.5 unless their vetoes are off.
+    /// It starts successors for peers that are short of memory. A node whose vetoes are off does not.
     #[cfg_attr(feature = "serde", serde(default))]
     pub takes_offers: bool,
-    /// It sends and answers [`Demand`](crate::message::Demand), as nodes do since 0.5.
-    #[cfg_attr(feature = "serde", serde(default))]
-    pub sums_demand: bool,
     /// A run there may outlast its timeout by so much, since that stands still while its container is stalled.
     #[cfg_attr(feature = "serde", serde(default))]
     pub call_extension_us: u64,

@@ -35,7 +35,7 @@ pub struct TrustState {
     /// Raised to make every node renew its certificate.
     pub renewals: u64,
     pub api_keys: Arc<ApiKeys>,
-    /// While the mesh is being secured in place. Version 0.6 drops it.
+    /// While the mesh is being secured in place. A member that does not know the field drops it.
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
     pub plaintext: Option<PlaintextWindow>,
 }

@@ -14,6 +14,7 @@ pub(crate) mod links;
 pub(crate) mod membership;
 pub mod mesh_age;
 pub mod net;
+pub(crate) mod predecessor;
 mod probes;
 pub(crate) mod proxy;
 pub(crate) mod relay;

@@ -21,7 +21,7 @@ pub(crate) struct Host<D> {
     pub(crate) config: Arc<Config>,
     /// The node vetoes every intent for as long as allowed.
     pub(crate) always_vetoes: bool,
-    /// The node gossips only its free memory, as older versions do, so peers ask it for no start that needs room made.
+    /// The node gossips only its free memory, so peers ask it for no start that needs room made.
     pub(crate) tells_only_free: bool,
     pub(crate) clock: Clock,
     pub(crate) adverts: AdvertSlots,

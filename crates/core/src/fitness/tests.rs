@@ -6,7 +6,6 @@ use super::*;
 
 struct Mesh {
     nodes: BTreeMap<NodeId, Fitness>,
-    older: BTreeSet<NodeId>,
     /// From and to.
     closed: BTreeSet<(NodeId, NodeId)>,
 }
@@ -18,7 +17,7 @@ fn n(number: usize) -> NodeId {
 impl Mesh {
     fn of(size: usize) -> Self {
         let nodes = (1..=size).map(|number| (n(number), Fitness::default())).collect();
-        Self { nodes, older: BTreeSet::new(), closed: BTreeSet::new() }
+        Self { nodes, closed: BTreeSet::new() }
     }
 
     fn close_port(&mut self, at: usize) {
@@ -33,9 +32,9 @@ impl Mesh {
     fn pass(&mut self, periods: usize) -> usize {
         let all = Vec::from_iter(self.nodes.keys().cloned());
         let mut most = 0;
-        for own in all.iter().cycle().take(periods * all.len()).filter(|own| !self.older.contains(own)) {
+        for own in all.iter().cycle().take(periods * all.len()) {
             let peers = Vec::from_iter(all.iter().filter(|peer| *peer != own).cloned());
-            let heard = Heard { own, peers: &peers, older: &self.older };
+            let heard = Heard { own, peers: &peers };
             let is_open = |from: &NodeId, to: &NodeId| !self.closed.contains(&(from.clone(), to.clone()));
             let passes = |probe: &&Probe| match &probe.via {
                 Some(via) => is_open(own, via) && is_open(via, &probe.to),
@@ -137,10 +136,11 @@ fn a_relay_that_fails_is_replaced() {
 #[test]
 fn two_sides_that_share_a_node_lose_nobody() {
     let mut mesh = Mesh::of(3);
-    mesh.older.insert(n(3));
+    mesh.starve(3);
+    mesh.pass(2);
     mesh.cut(1, 2);
     mesh.pass(30);
-    assert_eq!(mesh.at(1).routes, [(n(2), Route::None)].into(), "an older node is no relay");
+    assert_eq!(mesh.at(1).routes, [(n(2), Route::None)].into(), "a starved node is no relay");
     assert!(mesh.at(1).lost.is_empty() && mesh.at(2).lost.is_empty());
 }
 
@@ -195,25 +195,16 @@ fn nobody_is_put_aside_when_most_nodes_are_starved() {
 }
 
 #[test]
-fn a_starved_node_stays_a_home_beside_an_older_node() {
-    let mut mesh = Mesh::of(3);
-    mesh.older.insert(n(3));
-    mesh.starve(1);
-    mesh.pass(2);
-    assert!(mesh.at(2).is_starved(&n(1)) && mesh.at(2).keeps_homes);
-}
-
-#[test]
 fn a_broken_runtime_is_checked_until_it_works() {
     let mut mesh = Mesh::of(2);
     mesh.node(1).on_runtime("python", false);
     mesh.pass(2);
     assert_eq!(mesh.at(2).ailments[&n(1)], [Ailment::BrokenRuntime("python".into())]);
     assert!(!mesh.at(2).is_sick(&n(1)));
-    let (own, peers, older) = (n(1), [], BTreeSet::new());
+    let own = n(1);
     let mut checked = 0;
     for _ in 0..20 {
-        let (_, checks) = mesh.node(1).begin_period(Heard { own: &own, peers: &peers, older: &older });
+        let (_, checks) = mesh.node(1).begin_period(Heard { own: &own, peers: &[] });
         if checks.contains(&Check::Runtime("python")) {
             mesh.node(1).on_runtime("python", true);
             checked += 1;
@@ -238,15 +229,6 @@ fn a_node_is_cut_off_if_it_misses_more_live_nodes_than_its_side_has() {
         mesh.pass(UNHEARD_PERIODS as usize + 1);
         assert!(mesh.is_calm());
     }
-}
-
-#[test]
-fn an_older_node_is_avoided_but_never_lost() {
-    let mut mesh = Mesh::of(3);
-    mesh.older.insert(n(1));
-    mesh.close_port(1);
-    mesh.pass(20);
-    assert!(mesh.at(2).is_sick(&n(1)) && mesh.at(2).lost.is_empty());
 }
 
 #[test]

@@ -24,8 +24,6 @@ pub struct Verdicts {
     pub(crate) lost: BTreeSet<NodeId>,
     /// The starved nodes, unless they are more than half of this side.
     pub(crate) starved: BTreeSet<NodeId>,
-    /// An older node is live. It takes a starved node for a home, so all do.
-    pub(crate) keeps_homes: bool,
 }
 
 /// What is wrong with a node, as this node sees it.
@@ -60,12 +58,9 @@ impl Verdicts {
         // Two sides that share a node would each have a home, and might each have a majority.
         let has_lost = |peer: &NodeId, other| !report(peer).reaches(other) || !report(other).reaches(peer);
         let agrees = |peer: &NodeId, other| {
-            (!heard.older.contains(peer) && has_lost(peer, other))
-                || (fitness.newcomers.contains_key(peer) && fitness.verdicts.lost.contains(other))
+            has_lost(peer, other) || (fitness.newcomers.contains_key(peer) && fitness.verdicts.lost.contains(other))
         };
-        // An older node chooses homes among all that it hears, itself included.
-        let misses_older = out_of_touch.iter().any(|peer| heard.older.contains(peer));
-        let lost = out_of_touch.iter().filter(|other| !misses_older && in_touch.iter().all(|peer| agrees(peer, other)));
+        let lost = out_of_touch.iter().filter(|other| in_touch.iter().all(|peer| agrees(peer, other)));
         let all = || heard.peers.iter().map(|peer| (peer, report(peer))).chain([(own, &health)]);
         let starved = all().filter(|(node, health)| health.is_starved && !out_of_touch.contains(node));
         let starved = BTreeSet::from_iter(starved.map(|(node, _)| node.clone()));
@@ -80,7 +75,6 @@ impl Verdicts {
         ailments.entry(own.clone()).or_default().extend(of_links.into_iter().flatten());
         ailments.retain(|_, ailments| !ailments.is_empty());
         Self {
-            keeps_homes: !starved.is_empty() && !heard.older.is_empty(),
             lost: lost.map(|peer| (*peer).clone()).collect(),
             out_of_touch: out_of_touch.into_iter().cloned().collect(),
             starved: if 2 * starved.len() <= side { starved } else { BTreeSet::new() },

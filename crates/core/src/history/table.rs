@@ -20,7 +20,6 @@ pub(super) struct Container {
     pub(super) charge_mb: u64,
     pub(super) is_service: bool,
     pub(super) state: Lifecycle,
-    pub(super) pages_out: bool,
     /// The engine is lowering its allowance.
     pub(super) lowers: bool,
     /// When its last start or resume began, and when that ended.
@@ -100,7 +99,6 @@ impl Life {
             | Fact::Charged { container, .. }
             | Fact::Lowers { container }
             | Fact::Lowered { container }
-            | Fact::PagesOut { container }
             | Fact::PagedOut { container }
             | Fact::Works { container, .. }
             | Fact::HasLocalData { container }
@@ -124,11 +122,6 @@ impl Life {
             Fact::Charged { charge_mb, .. } => container.charge_mb = *charge_mb,
             Fact::Lowers { .. } => container.lowers = true,
             Fact::Lowered { .. } => container.lowers = false,
-            Fact::PagesOut { .. } => {
-                container.explain(|end| *end == IntentEnd::Committed, false);
-                container.pages_out = true;
-            }
-            Fact::PagedOut { .. } => container.pages_out = false,
             Fact::Granted { request, fence, slots, .. } => {
                 container.explain(|end| *end == IntentEnd::Used, true);
                 let (holder, holder_epoch) = (request.holder.clone(), request.epoch);
@@ -236,7 +229,6 @@ impl Container {
             charge_mb: memory_mb,
             is_service: false,
             state: Lifecycle::Starting,
-            pages_out: false,
             lowers: false,
             woke: Aside::default(),
             leases: BTreeMap::new(),

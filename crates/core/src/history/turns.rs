@@ -66,9 +66,8 @@ impl Life {
     /// An action that would fit in the holder's place, and has nothing running, nor memory on its way.
     fn starved_beside(&self, holder: &Container) -> Option<&ActionId> {
         let all = || self.containers.values();
-        let is_settled = |c: &Container| {
-            c.round.is_none() && !c.pages_out && !c.lowers && matches!(c.state, Lifecycle::Warm | Lifecycle::Paused)
-        };
+        let is_settled =
+            |c: &Container| c.round.is_none() && !c.lowers && matches!(c.state, Lifecycle::Warm | Lifecycle::Paused);
         let free_mb = self.premises.memory_mb.saturating_sub(all().map(|c| c.charge_mb).sum());
         let is_starved = |action: &ActionId| {
             let between_actions = action.namespace() == holder.action.namespace();

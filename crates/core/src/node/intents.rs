@@ -98,7 +98,7 @@ impl Node {
         match (cause, kind) {
             (Cause::Demand | Cause::Limit, _) => 0,
             (Cause::Memory, _) if !has_askers && (!self.claims.queued().is_empty() || self.live_peers() == 0) => 0,
-            (Cause::Memory, IntentKind::Pause | IntentKind::Sleep) => self.short_window_us(),
+            (Cause::Memory, IntentKind::Pause) => self.short_window_us(),
             (Cause::Memory, IntentKind::Remove) => self.cfg().urgent_window_us,
             (Cause::Idle | Cause::Drain | Cause::Offer | Cause::Operator | Cause::Force, _) => self.cfg().window_us,
         }
@@ -284,8 +284,6 @@ impl Node {
                     self.emit(Output::PauseContainer { container: number });
                 }
             }
-            // No container fits it.
-            IntentKind::Sleep => {}
             IntentKind::Remove => {
                 self.note_if_overruled(number);
                 self.note_end_cause(number, cause.into());

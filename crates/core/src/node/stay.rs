@@ -41,7 +41,6 @@ impl Node {
         if let Some(intent) = &container.intent {
             let verb = match intent.kind {
                 IntentKind::Pause => "pause it",
-                IntentKind::Sleep => "let it sleep",
                 IntentKind::Remove => "remove it",
             };
             let rest = if intent.awaits_engine {

@@ -30,7 +30,6 @@ mod load;
 mod local_data;
 mod min_warm;
 mod offers;
-mod older_peers;
 mod origin;
 mod owner;
 mod peers;

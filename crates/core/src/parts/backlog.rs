@@ -103,11 +103,6 @@ impl Backlog {
         self.get(*queue.values().next()?)
     }
 
-    /// The size of the body that gets the next slot; 0 if none waits.
-    pub(crate) fn next_bytes(&self, queue: &Queue) -> u64 {
-        self.first_in(queue).map_or(0, |first| first.body_bytes)
-    }
-
     pub(crate) fn last_in(&self, queue: &Queue) -> Option<&Activation> {
         self.get(*queue.values().next_back()?)
     }

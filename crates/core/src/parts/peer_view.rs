@@ -40,8 +40,6 @@ pub(crate) struct Peer {
     pub(crate) draining: bool,
     pub(crate) room: Room,
     pub(crate) profile: Option<Arc<Profile>>,
-    /// The largest body that it runs for this node, if its version has such a limit.
-    pub(crate) most_body_bytes: Option<u64>,
     /// When it was last known to be starved. Such a node falls silent again and again.
     pub(crate) starved_at: Aside<Option<Time>>,
     /// The action in each of its advert slots.
@@ -68,23 +66,8 @@ pub(crate) struct Replaced {
 
 impl Peer {
     /// Assumed until its profile says otherwise.
-    pub(crate) fn starts_ahead(&self) -> bool {
-        self.profile.as_ref().is_none_or(|profile| profile.starts_ahead)
-    }
-
-    /// Assumed until its profile says otherwise.
     pub(crate) fn takes_offers(&self) -> bool {
         self.profile.as_ref().is_none_or(|profile| profile.takes_offers)
-    }
-
-    /// Assumed until its profile says otherwise.
-    pub(crate) fn sums_demand(&self) -> bool {
-        self.profile.as_ref().is_none_or(|profile| profile.sums_demand)
-    }
-
-    /// Whether its profile shows a version that has relays and fitness. They came with starts ahead.
-    pub(crate) fn is_current(&self) -> bool {
-        self.profile.as_ref().is_some_and(|profile| profile.starts_ahead)
     }
 }
 
@@ -142,11 +125,6 @@ impl PeerView {
         self.peers.get(peer).is_some_and(|peer| peer.is_heard && peer.epoch == epoch)
     }
 
-    /// Whether a body of that size is worth sending to the peer.
-    pub(crate) fn takes(&self, name: &NodeId, body_bytes: u64) -> bool {
-        self.get(name).is_some_and(|peer| peer.live && peer.most_body_bytes.is_none_or(|most| body_bytes <= most))
-    }
-
     pub(crate) fn advert(&self, name: &NodeId, hash: ActionHash) -> Option<Advert> {
         self.adverts.get(&hash)?.get(name).copied()
     }
@@ -183,7 +161,7 @@ impl PeerView {
             Some(peer) => {
                 (peer.epoch, peer.is_heard, peer.live) = (epoch, true, true);
                 (peer.draining, peer.room) = (false, Room::default());
-                (peer.profile, peer.most_body_bytes) = (None, None);
+                peer.profile = None;
                 Some(Up::Restarted)
             }
             None => {
@@ -224,12 +202,6 @@ impl PeerView {
         self.knows_dedicated |= profile.dedication.is_some();
         peer.profile = Some(profile);
         peer.is_heard
-    }
-
-    pub(crate) fn on_body_limit(&mut self, name: &NodeId, epoch: Epoch, most_bytes: u64) {
-        if let Some(peer) = self.in_epoch(name, epoch) {
-            peer.most_body_bytes = Some(most_bytes);
-        }
     }
 
     /// Replaces a page of a peer's list, if it is valid. Returns the actions that have left it, and those that are new.

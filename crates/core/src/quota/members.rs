@@ -1,4 +1,4 @@
-//! The nodes that take part in limits. Nodes of older versions do not.
+//! The nodes that take part in limits.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -55,7 +55,7 @@ pub enum Fact {
     Ejected {
         key: String,
     },
-    /// The mesh began as an open one, whose nodes may join in place. Only version 0.6 reads the field.
+    /// The mesh began as an open one, whose nodes may join in place. The field is signed, and no longer read.
     Open {
         loopback_only: bool,
     },

@@ -113,7 +113,7 @@ impl InvokeError {
             Self::QueueFull { limit: QueueLimit::Bytes, .. } => "queue_bytes",
             Self::NoCapacity { lack: Lack::Limit { limit, .. }, .. } => limit.name(),
             Self::NoCapacity { lack: Lack::Permit, .. } => "permit",
-            Self::NoCapacity { lack: Lack::Placement | Lack::NewerPeer { .. }, .. } => "placement",
+            Self::NoCapacity { lack: Lack::Placement, .. } => "placement",
             Self::NoCapacity { lack: Lack::Majority, .. } => "minority",
             Self::Throttled(refusal) => refusal.throttle.limit.name(),
             Self::Draining => "draining",
@@ -133,13 +133,6 @@ fn lack_text(lack: Lack) -> Cow<'static, str> {
     Cow::Borrowed(match lack {
         Lack::Limit { limit, most } => {
             return format!("the limit `{}` of {most} allows no further container", limit.name()).into();
-        }
-        Lack::NewerPeer { most_bytes } => {
-            return format!(
-                "the nodes that can run it take parameters of {most_bytes} bytes at most from their peers, since their \
-                 version has no `limits.payload_max` above 1 MiB (upgrade them)"
-            )
-            .into();
         }
         Lack::Permit => {
             "the node that enforces its mesh-wide limits did not allow another container in time (see `embermesh limits show`)"

@@ -89,7 +89,6 @@ pub(crate) fn intent(message: v1::IntentRequest) -> Result<Option<IntentNotice>,
     let container = container(message.container)?;
     let kind = match proposed {
         v1::IntentKind::Pause => IntentKind::Pause,
-        v1::IntentKind::Sleep => IntentKind::Sleep,
         v1::IntentKind::Remove => IntentKind::Remove,
         v1::IntentKind::Unspecified => return Ok(None),
     };
@@ -107,7 +106,6 @@ pub(crate) fn intent(message: v1::IntentRequest) -> Result<Option<IntentNotice>,
 pub(crate) fn intent_message(notice: &IntentNotice) -> v1::IntentRequest {
     let kind = match notice.kind {
         IntentKind::Pause => v1::IntentKind::Pause,
-        IntentKind::Sleep => v1::IntentKind::Sleep,
         IntentKind::Remove => v1::IntentKind::Remove,
     };
     v1::IntentRequest {
@@ -134,7 +132,7 @@ pub(crate) fn reserve(message: v1::ReserveRequest) -> Result<(Reserve, Option<v1
         slots: message.slots.max(1),
         wait_us: message.wait_us,
         start: message.start,
-        demand: message.demand,
+        demand: message.demand.max(1),
         waited_us: message.waited_us,
         container: message.container,
         run: message.run.as_ref().map(attempt).transpose()?,
@@ -254,10 +252,7 @@ pub(crate) fn notice(message: &v1::NoticeRequest) -> Result<Notice, Status> {
         from: node_id(&message.from, "from")?,
         from_epoch: Epoch(message.from_epoch),
         hash: ActionHash(message.action_hash),
-        queued: message.queued,
-        slots: message.slots,
         start_us: message.start_us,
-        service_us: message.service_us,
     })
 }
 
@@ -266,10 +261,7 @@ pub(crate) fn notice_message(notice: &Notice) -> v1::NoticeRequest {
         from: notice.from.to_string(),
         from_epoch: notice.from_epoch.0,
         action_hash: notice.hash.0,
-        queued: notice.queued,
-        slots: notice.slots,
         start_us: notice.start_us,
-        service_us: notice.service_us,
     }
 }
 

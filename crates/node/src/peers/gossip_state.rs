@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use super::About;
 use super::duplicate_id::is_confirmed_twin;
 use super::membership::Membership;
+use super::predecessor::WithProfileFlags;
 use crate::context::Leaving;
 
 const INTENT_SLOTS: u64 = 8;
@@ -47,7 +48,9 @@ impl Membership {
     }
 
     pub(crate) fn publish_profile(&self) {
-        if let Ok(text) = self.context.driver().look(|core| serde_json::to_string(core.profile())) {
+        if let Ok(text) =
+            self.context.driver().look(|core| serde_json::to_string(&WithProfileFlags::of(core.profile())))
+        {
             self.publish("p", &text);
         }
     }
@@ -226,10 +229,6 @@ impl Membership {
             self.context.step(Input::IntentReceived { notice });
         } else if key == "n" {
             let about: About = serde_json::from_str(value).ok()?;
-            if about.max_message_bytes == 0 {
-                let most_bytes = super::OLDER_PARAMETERS_BYTES as u64;
-                self.context.step(Input::PeerBodyLimit { peer: peer.clone(), epoch, most_bytes });
-            }
             self.on_mesh_age(peer.as_str(), &about);
             self.peers().change(&peer, epoch, |p| p.about = about);
         } else if key == "p" {

@@ -208,7 +208,6 @@ fn snake_case(variant: &impl std::fmt::Debug) -> String {
 pub(crate) fn kind_name(kind: IntentKind) -> &'static str {
     match kind {
         IntentKind::Pause => "pause",
-        IntentKind::Sleep => "sleep",
         IntentKind::Remove => "remove",
     }
 }

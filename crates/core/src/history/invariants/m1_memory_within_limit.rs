@@ -37,10 +37,6 @@ fn observe(before: &Ledger, record: &Record) -> Checked {
             Some(c) => fits(charge_mb - c.charge_mb),
             None => Err(format!("container {container} is charged, but does not exist")),
         },
-        Fact::PagesOut { container } => match life.containers.get(container).map(|c| c.state) {
-            Some(Lifecycle::Paused) => Ok(()),
-            other => Err(format!("container {container} is paged out while {other:?}")),
-        },
         Fact::Moved { container, to: Lifecycle::Resuming } => {
             let function = life.containers.get(container).filter(|c| !c.is_service);
             function.map_or(Ok(()), |c| can_finish(container, c.memory_mb))

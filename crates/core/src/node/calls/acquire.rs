@@ -177,11 +177,6 @@ impl Node {
         if let Some(refusal) = self.hopeless(action) {
             return self.refuse_queue(name, refusal, false);
         }
-        if let Some(lack) = self.lack_of_newer_peer(action)
-            && let Some(first) = action.queue.values().next()
-        {
-            return self.refuse(*first, Refusal::NoCapacity { retry_after_us: SECOND, lack });
-        }
         let at_peers = || action.asked.is_reserving() || !action.held.is_empty() || self.owners(action).count() > 0;
         if !self.is_unfit(name) || at_peers() || self.worth_waiting(name) {
             return;
@@ -251,8 +246,7 @@ impl Node {
         supply.planned = (action.claims.count() + u32::from(asks_home)) * slots_of_one;
         let starts_soon = asks_home && is_soon(self.memory().outlook_for(action));
         supply.coming = supply.under_way + (soon + u32::from(starts_soon)) * slots_of_one;
-        let takes_next = |owner: &NodeId| self.peers.takes(owner, self.backlog.next_bytes(&action.queue));
-        let held = self.held.slots(&action.held, &action.spec.revision, self.now, takes_next);
+        let held = self.held.slots(&action.held, &action.spec.revision, self.now, |owner| self.peers.is_live(owner));
         supply.slots += held;
         let expected = |r: &&OutReserve| {
             self.peers.get(&r.send.to).is_some_and(|peer| self.lends(peer, action)) && !r.is_overdue(self.now)

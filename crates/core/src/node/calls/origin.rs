@@ -84,7 +84,7 @@ impl Node {
                 self.enqueue(id);
             }
         } else if queued == 0
-            && let Some(slot) = self.idle_slot(&name, body_bytes)
+            && let Some(slot) = self.idle_slot(&name)
         {
             self.bind(id, slot);
         } else {
@@ -194,7 +194,7 @@ impl Node {
     pub(in crate::node) fn serve_queue(&mut self, name: &ActionId) {
         while let Some(id) = self.actions.get(name).and_then(|a| a.queue.values().next().copied()) {
             let Some(first) = self.backlog.get(id) else { break };
-            if let Some(slot) = self.idle_slot(name, first.body_bytes) {
+            if let Some(slot) = self.idle_slot(name) {
                 self.bind(id, slot);
             } else if let Some(overflow) = self.overflow(name, self.now.since(first.waits_since)) {
                 self.bind_local(id, overflow.container);

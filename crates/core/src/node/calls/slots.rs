@@ -12,15 +12,14 @@ pub(super) enum Slot {
 }
 
 impl Node {
-    /// An open slot that can take a body of that size now.
-    pub(super) fn idle_slot(&self, name: &ActionId, body_bytes: u64) -> Option<Slot> {
+    /// An open slot that can take a call now.
+    pub(super) fn idle_slot(&self, name: &ActionId) -> Option<Slot> {
         let own = self.idle_container(name, |_| true);
         let Some(action) = self.actions.get(name).filter(|action| !action.held.is_empty()) else {
             return own.map(Slot::Own);
         };
-        let leases = || {
-            self.held.usable(&action.held, &action.spec.revision, self.now, |owner| self.peers.takes(owner, body_bytes))
-        };
+        let leases =
+            || self.held.usable(&action.held, &action.spec.revision, self.now, |owner| self.peers.is_live(owner));
         let rtt_us = |key: &&LeaseKey| self.env.estimates.rtt(&key.owner);
         if self.takes_turns(action) {
             let run_us = self.costs().run_us(action);

@@ -17,7 +17,6 @@ use crate::input::{Advice, StartFailure};
 use crate::node::views::HostRank;
 use crate::node::{Action, Node, Timer};
 use crate::output::{EndCause, Fit, Output, TrialLapse};
-use crate::parts::peer_view::Peer;
 use crate::time::{MS, Micros, SECOND};
 
 /// The time for a start, beside the timeout for loading its code.
@@ -180,14 +179,11 @@ impl Node {
             .get(&old.action)
             .map_or(0, |action| action.current(&self.pool).filter(|(_, c)| c.takes_work()).count());
         let in_use = self.peers.owners(old.action_hash()).map(|(_, advert)| advert.warm as usize).sum::<usize>() + own;
-        // An older node keeps a trial's container only if the trial was its own.
-        let shares = self.hosts().warm_shares(&next, true).into_iter();
-        for (node, share) in shares.filter(|(node, _)| self.peers.get(node).is_none_or(Peer::starts_ahead)) {
+        for (node, share) in self.hosts().warm_shares(&next, true) {
             plan.insert(node.clone(), share);
         }
         let unused_mb = |node: &NodeId| match self.peers.get(node) {
-            Some(peer) if peer.starts_ahead() => peer.room.unused_mb,
-            Some(_) => 0,
+            Some(peer) => peer.room.unused_mb,
             None => self.room().unused_mb,
         };
         let nodes = Vec::from_iter(

@@ -123,11 +123,8 @@ impl Node {
         self.note(Event::LeaseHeld { owner: key.owner.clone(), container: container.clone(), fence, slots });
         self.arm(expires_at, Timer::HeldEnd(key.owner.clone(), fence));
         self.record_belief(&key);
-        match reserve.send.container {
-            Some(number) if number == container.number => self.serve_visitors(&name, u64::MAX),
-            // An older owner can't be asked for one container.
-            Some(number) => self.dismiss_visitors(&name, &ContainerId { number, ..container }),
-            None => {}
+        if reserve.send.container.is_some() {
+            self.serve_visitors(&name, u64::MAX);
         }
         self.serve_queue(&name);
         if recalled {

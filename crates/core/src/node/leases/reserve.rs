@@ -135,7 +135,7 @@ impl Node {
             self.peers.owners(action.hash).filter(move |(peer, _)| lead.is_none_or(|lead| lead.owner != **peer));
         let all = others.chain(lead.map(|lead| (&lead.owner, lead.advert)));
         all.filter(|(name, _)| {
-            self.peers.get(name).is_some_and(|peer| self.lends(peer, action) && self.hosts().may_run_next(peer, action))
+            self.peers.get(name).is_some_and(|peer| self.lends(peer, action) && self.hosts().may_host(peer, action))
                 && !self.hosts().shuns_containers(name, &action.spec)
         })
     }
@@ -260,7 +260,7 @@ impl Node {
             let rank = hosts.rank(name, spec, peer.room.fit(spec.memory_mb));
             let is_wanted = (rank.relieves(own) || rank.spares_fetch(own))
                 && !failed.contains(name)
-                && hosts.may_run_next(peer, action)
+                && hosts.may_host(peer, action)
                 && self.may_ask(action, name, Ask::Start)
                 && !hosts.shuns(name, spec);
             is_wanted.then_some((rank, peer.room.ready_mb, name))
@@ -284,7 +284,7 @@ impl Node {
         let hosts = self.hosts();
         let spec = &*action.spec;
         let unseen = Vec::from_iter(self.requests.starts());
-        let peers = hosts.starters(action).filter(|(_, peer)| hosts.may_run_next(peer, action)).map(|(name, peer)| {
+        let peers = hosts.starters(action).filter(|(_, peer)| hosts.may_host(peer, action)).map(|(name, peer)| {
             let asked = unseen.iter().filter(|send| send.to == *name).filter_map(|send| self.actions.get(&send.action));
             let asked_mb: u64 = asked.clone().map(|other| other.spec.memory_mb).sum();
             let rank = HostRank {
@@ -322,7 +322,7 @@ impl Node {
         };
         let is_better = |name, peer: &Peer| {
             self.hosts().prefers(name, &action.spec, peer.room.fit(action.spec.memory_mb))
-                && self.hosts().may_run_next(peer, action)
+                && self.hosts().may_host(peer, action)
         };
         last.failed_starters.len() < MOST_STARTERS
             && self.peers.serving().any(|(name, peer)| is_better(name, peer) && is_willing(name))

@@ -142,8 +142,7 @@ impl Node {
         } else if awaits_permit && !still_comes {
             Denial::AtLimit
         } else if self.beats_start(&name) {
-            // An older holder would take the newer denial for a final one.
-            if reserve.demand > 0 { Denial::WorthWaiting } else { Denial::StillComing }
+            Denial::WorthWaiting
         } else if still_comes {
             Denial::StillComing
         } else if reserve.start && self.actions.get(&name).is_some_and(is_yet_to_start) {

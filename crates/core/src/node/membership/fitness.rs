@@ -1,7 +1,5 @@
 //! Which roles follow the verdicts of [`crate::fitness`]. They are hints, and replace no vote and no permit's expiry.
 
-use std::collections::BTreeSet;
-
 use crate::fitness::{Ailment, Fitness, Health, Heard, Probe, Route, Verdicts};
 use crate::history::Fact;
 use crate::ids::{ActionId, Epoch, NodeId, RequestId};
@@ -106,7 +104,7 @@ impl Node {
             self.emit(Output::RoutesChanged);
         }
         before.lost.symmetric_difference(&now.lost).for_each(|peer| self.follow_loss(peer));
-        self.quotas.set_aside(if now.keeps_homes { BTreeSet::new() } else { now.starved });
+        self.quotas.set_aside(now.starved);
         self.members_changed();
         Vec::from_iter(self.actions.keys().cloned()).iter().for_each(|name| self.follow_verdicts(name));
     }
@@ -140,9 +138,7 @@ impl Node {
     }
 
     fn with_heard<T>(&mut self, with: impl FnOnce(&mut Fitness, Heard<'_>) -> T) -> T {
-        let heard = || self.peers.iter().filter(|(_, peer)| peer.is_heard);
-        let peers = Vec::from_iter(heard().map(|(name, _)| name.clone()));
-        let older = heard().filter(|(_, peer)| !peer.is_current()).map(|(name, _)| name.clone()).collect();
-        with(&mut self.fitness, Heard { own: &self.id, peers: &peers, older: &older })
+        let peers = Vec::from_iter(self.peers.iter().filter(|(_, peer)| peer.is_heard).map(|(name, _)| name.clone()));
+        with(&mut self.fitness, Heard { own: &self.id, peers: &peers })
     }
 }

@@ -84,7 +84,7 @@ impl Node {
         if known.is_none() || known == epoch {
             self.quotas.on_left(name, for_good);
             if let Some(epoch) = known {
-                // An older version does not announce its stop.
+                // An ejected peer has announced no stop.
                 self.on_peer_goes(name, epoch, false);
                 self.on_peer_down(name, epoch);
             }

@@ -8,7 +8,6 @@ use crate::node::leases::reserve::Lead;
 use crate::node::views::overdue_after;
 use crate::node::{Node, Timer};
 use crate::output::{Advert, Event, Output};
-use crate::parts::peer_view::Peer;
 use crate::time::{MS, Micros, SECOND, Time};
 
 /// The shortest wait for a home's advice.
@@ -49,16 +48,8 @@ impl Node {
         }
         let hash = action.hash;
         let start_us = self.costs().start_us(action);
-        let notice = Notice {
-            from: self.id.clone(),
-            from_epoch: self.epoch,
-            hash,
-            queued: action.queue.len() as u32,
-            slots: action.spec.concurrency,
-            start_us,
-            service_us: self.costs().run_us(action),
-        };
-        let home = self.home_of(hash, |_| true);
+        let notice = Notice { from: self.id.clone(), from_epoch: self.epoch, hash, start_us };
+        let home = self.home_of(hash);
         if home == self.id {
             let advice = self.notices.advise(notice, notice_lasts_us(start_us), self.now);
             self.follow(name, advice);
@@ -73,9 +64,9 @@ impl Node {
         true
     }
 
-    /// The first node in rendezvous order that is fit, of this one and the peers that `can` do the job.
-    pub(in crate::node) fn home_of(&self, hash: ActionHash, can: impl Fn(&Peer) -> bool) -> NodeId {
-        let nodes = self.peers.serving().filter(|(_, peer)| can(peer)).map(|(name, _)| name).chain([&self.id]);
+    /// The first node in rendezvous order that is fit.
+    pub(in crate::node) fn home_of(&self, hash: ActionHash) -> NodeId {
+        let nodes = self.peers.serving().map(|(name, _)| name).chain([&self.id]);
         let nodes = nodes.filter(|node| !self.verdicts().is_starved(node));
         nodes.max_by_key(|node| (hash.weight(node), *node)).unwrap_or(&self.id).clone()
     }

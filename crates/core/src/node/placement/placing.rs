@@ -20,7 +20,7 @@ impl Node {
         &self.env.profile
     }
 
-    /// The profiles of this node and of the live peers. A peer of an older version has none.
+    /// The profiles of this node and of the live peers. A peer has none until gossip has brought it.
     pub fn profiles(&self) -> impl Iterator<Item = (&NodeId, Option<&Profile>)> {
         self.hosts().profiles()
     }
@@ -55,25 +55,6 @@ impl Node {
         }
         self.share_out_warmth(name);
         self.touch(name);
-    }
-
-    /// Set if the first activation in the queue can't run here, and is too large for all peers that may host its action.
-    pub(in crate::node) fn lack_of_newer_peer(&self, action: &Action) -> Option<Lack> {
-        let first = self.backlog.first_in(&action.queue).filter(|first| !first.has_small_body)?;
-        if (self.hosts().belongs_here(&action.spec) && !self.is_unfit(&first.action))
-            || self.worth_waiting(&first.action)
-        {
-            return None;
-        }
-        // A call that was promised waits for a newer peer that is away, or that gossip has yet to show.
-        let is_promised = self.backlog.is_kept(*action.queue.values().next()?);
-        if is_promised && self.quotas.is_joining() {
-            return None;
-        }
-        let peers = self.peers.iter().filter(|(name, _)| is_promised || self.peers.is_serving(name));
-        let hosts = peers.filter(|(_, peer)| self.hosts().may_host(peer, action));
-        let most_bytes = hosts.map(|(_, peer)| peer.most_body_bytes.unwrap_or(u64::MAX)).max()?;
-        (most_bytes < first.body_bytes).then_some(Lack::NewerPeer { most_bytes })
     }
 
     /// Whether a call of the action would be refused at once.

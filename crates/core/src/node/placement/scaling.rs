@@ -7,7 +7,6 @@ use crate::ids::{ActionHash, ActionId};
 use crate::message::Demand;
 use crate::node::{Action, Node};
 use crate::output::Output;
-use crate::parts::peer_view::Peer;
 use crate::time::Micros;
 
 /// The most containers that one answer adds.
@@ -17,7 +16,7 @@ impl Node {
     pub(in crate::node) fn report_demand(&mut self, name: &ActionId) {
         let Some(demand) = self.actions.get(name).and_then(|action| self.own_demand(action)) else { return };
         self.arm_decide(name);
-        let home = self.home_of(demand.hash, Peer::sums_demand);
+        let home = self.home_of(demand.hash);
         if home == self.id {
             let more = self.sum_demand(&demand);
             self.add_containers(demand.hash, more);
@@ -82,12 +81,11 @@ impl Node {
         })
     }
 
-    /// How long each call has waited, here or in a peer's line. Older peers don't report theirs, so their owner does.
+    /// How long each call has waited, here or in a peer's line.
     fn ages_us(&self, action: &Action) -> Vec<Micros> {
         let in_lines = self.requests.reserves(&action.asked).filter(|it| it.send.wait_us > 0).filter_map(|it| it.run);
         let own = in_lines.chain(action.queue.values().copied()).filter_map(|id| self.backlog.get(id));
-        let unreported = action.waiting.values().filter(|it| !self.peers.get(&it.holder).is_none_or(Peer::sums_demand));
-        own.map(|call| self.now.since(call.waits_since)).chain(unreported.map(|_| SHORTEST_US)).collect()
+        own.map(|call| self.now.since(call.waits_since)).collect()
     }
 
     /// Those that are here, claimed or wanted.

@@ -39,7 +39,7 @@ impl Node {
         }
         let name = container.action.clone();
         let run_us = pace.mean.value().unwrap_or(0);
-        // A peer's quote may have replaced the price, and an older peer knows no capacities.
+        // A peer's quote may have replaced the price by one without a capacity.
         let is_unpriced = pace.capacity.is_own()
             && container.capacity().is_some()
             && self.actions.get(&name).is_some_and(|action| self.costs().capacity(action).is_none());

@@ -19,15 +19,8 @@ fn python() -> Arc<ActionSpec> {
 fn mesh(peers: &[&str]) -> Rig {
     let labels = BTreeSet::from([PYTHON.to_owned()]);
     let mut rig = Rig::with(Config { labels: labels.clone(), ..Config::default() });
-    let profile = Arc::new(Profile {
-        memory_mb: 4096,
-        labels,
-        dedication: None,
-        starts_ahead: true,
-        takes_offers: true,
-        sums_demand: true,
-        call_extension_us: 0,
-    });
+    let profile =
+        Arc::new(Profile { memory_mb: 4096, labels, dedication: None, takes_offers: true, call_extension_us: 0 });
     for peer in peers {
         rig.peer(peer);
         rig.step(facts(peer, Room::free(4096)));

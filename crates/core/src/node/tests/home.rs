@@ -28,10 +28,7 @@ fn notice(from: &str, spec: &ActionSpec) -> Input {
         from: NodeId::new(from),
         from_epoch: Epoch(1),
         hash: spec.action_hash(),
-        queued: 1,
-        slots: 1,
         start_us: 300 * MS,
-        service_us: 0,
     })
 }
 

@@ -92,9 +92,7 @@ fn a_start_ahead_goes_to_a_preferred_peer_before_one_in_the_own_zone() {
             memory_mb: 4096,
             labels: [label.to_owned()].into(),
             dedication: None,
-            starts_ahead: true,
             takes_offers: true,
-            sums_demand: true,
             call_extension_us: 0,
         };
         rig.peer(peer);

@@ -24,7 +24,7 @@ fn pool(config: Config) -> Pool {
     pool
 }
 
-/// A peer with room. Without a label it is of an older version.
+/// A peer with room. Without a label it has gossiped no profile yet.
 fn labelled(rig: &mut Rig, peer: &str, label: Option<&str>) {
     rig.peer(peer);
     rig.step(facts(peer, Room::free(4096)));
@@ -33,9 +33,7 @@ fn labelled(rig: &mut Rig, peer: &str, label: Option<&str>) {
             memory_mb: 4096,
             labels: [label.to_owned()].into(),
             dedication: None,
-            starts_ahead: true,
             takes_offers: true,
-            sums_demand: true,
             call_extension_us: 0,
         });
         rig.step(Input::PeerProfile { peer: NodeId::new(peer), epoch: Epoch(1), profile });
@@ -105,7 +103,7 @@ fn an_executable_goes_only_to_a_node_with_its_processor() {
 }
 
 #[test]
-fn a_node_of_an_older_version_is_not_asked_to_start_a_limited_action() {
+fn a_node_whose_profile_is_unknown_is_not_asked_to_start_a_limited_action() {
     for (instances, is_asked) in [(None, true), (Some(1), false)] {
         let mut rig = Rig::without_memory();
         labelled(&mut rig, "n2", None);

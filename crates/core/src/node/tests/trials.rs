@@ -209,9 +209,7 @@ fn in_a_full_mesh_a_trial_goes_to_the_preferred_node() {
         memory_mb: 256,
         labels: ["ssd".to_owned()].into(),
         dedication: None,
-        starts_ahead: true,
         takes_offers: true,
-        sums_demand: true,
         call_extension_us: 0,
     };
     rig.peer("n2");

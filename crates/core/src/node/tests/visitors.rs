@@ -108,12 +108,12 @@ fn a_visitor_of_a_peers_container_asks_until_it_gets_a_slot_there() {
 }
 
 #[test]
-fn a_visitor_goes_elsewhere_if_the_owner_lacks_its_container_or_is_dead_or_too_old() {
+fn a_visitor_goes_elsewhere_if_the_owner_lacks_its_container_or_is_dead() {
     let (_, reserve) = Rig::new().with_visit_sent(4);
     let death = Input::PeerDown { peer: NodeId::new("n2"), epoch: Epoch(1) };
     let lack = denied(&reserve.request, Denial::NoContainer);
     // A dead owner may only have crashed, and come back with its containers.
-    for (news, wait_us) in [(lack, 0), (death, 10 * SECOND), (granted_by("n2", &reserve, FENCE, 1), 0)] {
+    for (news, wait_us) in [(lack, 0), (death, 10 * SECOND)] {
         let (mut rig, _) = Rig::new().with_visit_sent(4);
         let mut out = rig.step(news);
         out.extend(rig.pass(wait_us + 100 * MS));

@@ -11,7 +11,6 @@ use crate::fitness::Verdicts;
 use crate::ids::{ActionSpec, NodeId};
 use crate::mutations::{Mutation, on};
 use crate::node::action::Action;
-use crate::parts::backlog::Backlog;
 use crate::parts::peer_view::{Peer, PeerView};
 use crate::placement::{Profile, Wishes};
 use crate::pressure::{Paging, Pressure};
@@ -33,7 +32,6 @@ pub(in crate::node) struct Hosts<'n> {
     pub(in crate::node) peers: &'n PeerView,
     pub(in crate::node) quotas: &'n Quotas,
     pub(in crate::node) verdicts: &'n Verdicts,
-    pub(in crate::node) backlog: &'n Backlog,
     pub(in crate::node) missing_bytes: &'n BTreeMap<String, u64>,
 }
 
@@ -41,8 +39,7 @@ impl<'n> Hosts<'n> {
     /// The peers that could start a container of the action.
     pub(in crate::node) fn starters(self, action: &'n Action) -> impl Iterator<Item = (&'n NodeId, &'n Peer)> {
         self.peers.serving().filter(move |(name, peer)| {
-            peer.starts_ahead()
-                && !self.shuns(name, &action.spec)
+            !self.shuns(name, &action.spec)
                 && self.may_host(peer, action)
                 && peer.profile.as_ref().is_none_or(|profile| profile.has_runtime(&action.spec))
         })
@@ -92,7 +89,7 @@ impl<'n> Hosts<'n> {
         spec.constraints.needs_majority && !self.has_majority() && !on(Mutation::MinorityServes)
     }
 
-    /// A peer of an older version knows no labels, limits or secrets, and gets no action that has any.
+    /// Until gossip has brought its profile, a peer gets no action that has labels, limits or secrets.
     pub(in crate::node) fn may_host(&self, peer: &Peer, action: &Action) -> bool {
         let wishes = self.wishes(&action.spec);
         match &peer.profile {
@@ -103,12 +100,6 @@ impl<'n> Hosts<'n> {
                     && !self.quotas.is_limited(&action.spec)
             }
         }
-    }
-
-    /// Whether the peer may run the first activation in the action's queue.
-    pub(in crate::node) fn may_run_next(&self, peer: &Peer, action: &Action) -> bool {
-        self.may_host(peer, action)
-            && peer.most_body_bytes.is_none_or(|most| self.backlog.next_bytes(&action.queue) <= most)
     }
 
     /// Whether new containers of the action are left to other nodes. A sick node still gets what no other can run.
@@ -161,7 +152,7 @@ impl<'n> Hosts<'n> {
             || copies::keeps(node, &bundle_key(name.namespace(), name.name()), self.profiles().map(|(other, _)| other))
     }
 
-    /// The profiles of this node and of the live peers. A peer of an older version has none.
+    /// The profiles of this node and of the live peers. A peer has none until gossip has brought it.
     pub(in crate::node) fn profiles(self) -> impl Iterator<Item = (&'n NodeId, Option<&'n Profile>)> {
         self.peers.live().map(|(name, peer)| (name, peer.profile.as_deref())).chain([(self.id, Some(self.profile))])
     }
