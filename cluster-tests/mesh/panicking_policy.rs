@@ -3,14 +3,13 @@
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use embermesh_core::Micros;
-use embermesh_core::policy::{Policies, VetoPolicy, VetoView};
+use embermesh_core::policy::{Policies, Veto, VetoPolicy, VetoView};
 
 #[derive(Debug)]
 struct Panicking;
 
 impl VetoPolicy for Panicking {
-    fn hold(&self, _: &VetoView) -> Option<Micros> {
+    fn judge(&self, _: &VetoView) -> Option<Veto> {
         panic!("a bug in the policy")
     }
 }

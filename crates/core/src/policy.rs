@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 pub use entitlement::{Configured, Entitled, Entitlement, TenantView};
 pub use keep_alive::{GreedyDual, KeepAlive, KeepView};
-pub use veto::{DemandVeto, Foresight, NoVeto, Veto, VetoPolicy, VetoReason, VetoView};
+pub use veto::{DemandVeto, NoVeto, Veto, VetoPolicy, VetoReason, VetoView};
 pub(crate) use veto::{MOST_SILENT_GAPS, STARTS_HELD, holding_pays};
 
 /// All policies of a node.

@@ -12,15 +12,14 @@
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use embermesh_core::Micros;
-use embermesh_core::policy::{Policies, VetoPolicy, VetoView};
+use embermesh_core::policy::{Policies, Veto, VetoPolicy, VetoReason, VetoView};
 
 #[derive(Debug)]
 struct LastCopy;
 
 impl VetoPolicy for LastCopy {
-    fn hold(&self, view: &VetoView) -> Option<Micros> {
-        (view.last_copy && view.gap.is_some()).then_some(view.max_hold_us)
+    fn judge(&self, view: &VetoView) -> Option<Veto> {
+        (view.last_copy && view.gap.is_some()).then_some(Veto { hold_us: view.max_hold_us, reason: VetoReason::Policy })
     }
 }
 

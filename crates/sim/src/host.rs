@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use embermesh_core::history::{Fact, Record};
 use embermesh_core::output::{Advert, Room};
-use embermesh_core::policy::{GreedyDual, VetoPolicy, VetoView};
+use embermesh_core::policy::{GreedyDual, Veto, VetoPolicy, VetoReason, VetoView};
 use embermesh_core::{ActionHash, Config, Epoch, Input, Node, NodeId, Time};
 
 type AdvertSlots = BTreeMap<usize, (ActionHash, Advert)>;
@@ -51,8 +51,8 @@ pub(crate) struct GossipState {
 struct AlwaysVeto;
 
 impl VetoPolicy for AlwaysVeto {
-    fn hold(&self, view: &VetoView) -> Option<u64> {
-        Some(view.max_hold_us)
+    fn judge(&self, view: &VetoView) -> Option<Veto> {
+        Some(Veto { hold_us: view.max_hold_us, reason: VetoReason::Policy })
     }
 }
 

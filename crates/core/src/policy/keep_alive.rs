@@ -24,9 +24,7 @@ pub trait KeepAlive: Debug + Send + Sync {
 
     /// How long after its last run a container counts as *in use*. Others are evicted before it, whatever their value,
     /// and a claim waits rather than evict it if that is quicker than its next start.
-    fn in_use_us(&self, _view: &KeepView) -> Micros {
-        0
-    }
+    fn in_use_us(&self, view: &KeepView) -> Micros;
 }
 
 #[derive(Debug, Clone, Copy)]

@@ -19,12 +19,7 @@ const LEAST_HOLD_US: Micros = 500 * MS;
 
 /// Whether this node objects to an owner's intent, and for how long it needs the container.
 pub trait VetoPolicy: Debug + Send + Sync {
-    fn hold(&self, view: &VetoView) -> Option<Micros>;
-
-    /// The method that the node calls. A policy implements it to see more than the view, or to name its reasons.
-    fn judge(&self, view: &VetoView, _: &Foresight) -> Option<Veto> {
-        self.hold(view).map(|hold_us| Veto { hold_us, reason: VetoReason::Policy })
-    }
+    fn judge(&self, view: &VetoView) -> Option<Veto>;
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,7 +43,7 @@ pub enum VetoReason {
     Successor,
     RecentCalls,
     Operator,
-    /// A user's policy or an older node has named no reason.
+    /// The reason of a user's policy, or one that this node does not know.
     Policy,
     /// The container's own program holds a connection to `$EMBERMESH_BUSY`.
     Busy,
@@ -97,26 +92,9 @@ impl VetoReason {
     }
 }
 
-/// What an intent puts at stake, and what this node knows beyond its owner. A pause or a sleep has only `is_urgent`.
+/// What a node knows when it hears of an intent. The fields after `removes` are set only for a removal.
 #[derive(Debug, Clone, Copy, Default)]
 #[non_exhaustive]
-pub struct Foresight {
-    pub removes: bool,
-    /// The owner needs the memory, so a veto costs another container.
-    pub is_urgent: bool,
-    /// A start takes a second or more.
-    pub is_slow: bool,
-    pub other_copy_stays: bool,
-    /// This node's copy is going, or went too lately for the owner to know.
-    pub own_copy_goes: bool,
-    /// The journal has a call that is not queued yet.
-    pub is_journaled: bool,
-    /// The time until the next tick, retry or step of a sequence, and which it is.
-    pub expected: Option<(Micros, VetoReason)>,
-}
-
-/// What a node knows when it hears of an intent.
-#[derive(Debug, Clone, Copy)]
 pub struct VetoView {
     /// Own activations that wait for this action.
     pub queued: u32,
@@ -131,6 +109,19 @@ pub struct VetoView {
     /// Whether the owner says that no other warm copy is known.
     pub last_copy: bool,
     pub max_hold_us: Micros,
+    /// The owner needs the memory, so a veto costs another container.
+    pub is_urgent: bool,
+    /// The intent is to remove the container, and not to pause it.
+    pub removes: bool,
+    /// A start takes a second or more.
+    pub is_slow: bool,
+    pub other_copy_stays: bool,
+    /// This node's copy is going, or went too lately for the owner to know.
+    pub own_copy_goes: bool,
+    /// The journal has a call that is not queued yet.
+    pub is_journaled: bool,
+    /// The time until the next tick, retry or step of a sequence, and which it is.
+    pub expected: Option<(Micros, VetoReason)>,
 }
 
 /// Vetoes for work on the way, and for a last copy of which it knows more than the owner. Recent calls, which the owner has
@@ -139,44 +130,41 @@ pub struct VetoView {
 pub struct DemandVeto;
 
 impl VetoPolicy for DemandVeto {
-    fn judge(&self, view: &VetoView, knows: &Foresight) -> Option<Veto> {
-        let is_cheap_to_undo = !knows.removes || knows.other_copy_stays || (knows.is_urgent && !knows.is_slow);
+    fn judge(&self, view: &VetoView) -> Option<Veto> {
+        let is_cheap_to_undo = !view.removes || view.other_copy_stays || (view.is_urgent && !view.is_slow);
         let (hold_us, reason) = if view.queued > 0 {
             (WORK_HOLD_US, VetoReason::Queue)
         } else if view.leased > 0 {
             (WORK_HOLD_US, VetoReason::Lease)
         } else if is_cheap_to_undo {
             return None;
-        } else if let Some((in_us, reason)) = knows.expected
+        } else if let Some((in_us, reason)) = view.expected
             && holding_pays(in_us, view.start_us)
         {
             (in_us + WORK_HOLD_US, reason)
-        } else if knows.is_journaled {
+        } else if view.is_journaled {
             (WORK_HOLD_US, VetoReason::Journal)
-        } else if knows.own_copy_goes && knows.is_slow && !view.last_copy {
+        } else if view.own_copy_goes && view.is_slow && !view.last_copy {
             (WORK_HOLD_US, VetoReason::LastCopy)
-        } else if knows.is_urgent {
+        } else if view.is_urgent {
             return None;
         } else {
-            (self.hold(view)?, VetoReason::RecentCalls)
+            (hold_for_recent_calls(view)?, VetoReason::RecentCalls)
         };
         Some(Veto { hold_us: hold_us.min(view.max_hold_us), reason })
     }
+}
 
-    /// Holds for work on the way, or if the next call is expected within `max_hold` and within a thousand starts.
-    fn hold(&self, view: &VetoView) -> Option<Micros> {
-        if view.queued > 0 || view.leased > 0 {
-            return Some(view.max_hold_us.min(WORK_HOLD_US));
-        }
-        if view.own_free > 0 {
-            return None;
-        }
-        let (gap, since_last) = view.gap?;
-        let expected_soon =
-            gap <= view.max_hold_us && since_last <= gap.saturating_mul(MOST_SILENT_GAPS).max(LEAST_SILENCE_US);
-        let pays = holding_pays(gap, view.start_us);
-        (expected_soon && pays).then(|| gap.saturating_mul(GAPS_HELD).max(LEAST_HOLD_US).min(view.max_hold_us))
+/// Holds if the next call is expected within `max_hold_us` and within a thousand starts.
+fn hold_for_recent_calls(view: &VetoView) -> Option<Micros> {
+    if view.own_free > 0 {
+        return None;
     }
+    let (gap, since_last) = view.gap?;
+    let expected_soon =
+        gap <= view.max_hold_us && since_last <= gap.saturating_mul(MOST_SILENT_GAPS).max(LEAST_SILENCE_US);
+    let pays = holding_pays(gap, view.start_us);
+    (expected_soon && pays).then(|| gap.saturating_mul(GAPS_HELD).max(LEAST_HOLD_US))
 }
 
 pub(crate) fn holding_pays(hold_us: Micros, start_us: Micros) -> bool {
@@ -188,7 +176,7 @@ pub(crate) fn holding_pays(hold_us: Micros, start_us: Micros) -> bool {
 pub struct NoVeto;
 
 impl VetoPolicy for NoVeto {
-    fn hold(&self, _: &VetoView) -> Option<Micros> {
+    fn judge(&self, _: &VetoView) -> Option<Veto> {
         None
     }
 }
@@ -197,33 +185,32 @@ impl VetoPolicy for NoVeto {
 mod tests {
     use super::*;
 
-    const IDLE: VetoView = VetoView {
-        queued: 0,
-        leased: 0,
-        own_free: 0,
-        gap: None,
-        start_us: 300 * MS,
-        last_copy: true,
-        max_hold_us: 30_000 * MS,
-    };
+    /// The removal of an idle last copy.
+    fn idle() -> VetoView {
+        VetoView { start_us: 300 * MS, last_copy: true, max_hold_us: 30_000 * MS, removes: true, ..VetoView::default() }
+    }
+
+    fn hold_us(view: &VetoView) -> Option<Micros> {
+        DemandVeto.judge(view).map(|veto| veto.hold_us)
+    }
 
     #[test]
     fn queued_work_vetoes_and_its_absence_does_not() {
-        assert!(DemandVeto.hold(&VetoView { queued: 1, ..IDLE }).is_some());
-        assert_eq!(DemandVeto.hold(&IDLE), None);
+        assert!(hold_us(&VetoView { queued: 1, ..idle() }).is_some());
+        assert_eq!(hold_us(&idle()), None);
     }
 
     #[test]
     fn a_forecast_vetoes_while_it_holds_and_pays() {
-        let steady = VetoView { gap: Some((200 * MS, 100 * MS)), ..IDLE };
-        assert_eq!(DemandVeto.hold(&steady), Some(500 * MS));
-        let ended = VetoView { gap: Some((200 * MS, 5_000 * MS)), ..IDLE };
-        assert_eq!(DemandVeto.hold(&ended), None);
+        let steady = VetoView { gap: Some((200 * MS, 100 * MS)), ..idle() };
+        assert_eq!(hold_us(&steady), Some(500 * MS));
+        let ended = VetoView { gap: Some((200 * MS, 5_000 * MS)), ..idle() };
+        assert_eq!(hold_us(&ended), None);
         let own = VetoView { own_free: 1, ..steady };
-        assert_eq!(DemandVeto.hold(&own), None);
+        assert_eq!(hold_us(&own), None);
         let cheap_start = VetoView { start_us: MS / 10, ..steady };
-        assert_eq!(DemandVeto.hold(&cheap_start), None);
+        assert_eq!(hold_us(&cheap_start), None);
         let short_holds = VetoView { max_hold_us: 300 * MS, ..steady };
-        assert_eq!(DemandVeto.hold(&short_holds), Some(300 * MS));
+        assert_eq!(hold_us(&short_holds), Some(300 * MS));
     }
 }

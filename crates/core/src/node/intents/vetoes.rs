@@ -5,7 +5,7 @@ use crate::history::Fact;
 use crate::ids::{ActionHash, ContainerId, IntentId};
 use crate::node::{Action, Node};
 use crate::output::{Event, IntentKind, IntentNotice, Output};
-use crate::policy::{Foresight, MOST_SILENT_GAPS, Veto, VetoReason, VetoView};
+use crate::policy::{MOST_SILENT_GAPS, Veto, VetoReason, VetoView};
 use crate::time::Micros;
 
 impl Node {
@@ -49,7 +49,7 @@ impl Node {
     }
 
     fn consider(&mut self, notice: &IntentNotice) {
-        let veto = self.env.veto.judge(&self.veto_view(notice), &self.foresight(notice));
+        let veto = self.env.veto.judge(&self.veto_view(notice));
         if notice.window_us > 0
             && let Some(veto) = veto
         {
@@ -64,24 +64,19 @@ impl Node {
             .filter(move |n| n.hash == hash && n.kind == IntentKind::Remove)
     }
 
-    fn foresight(&self, notice: &IntentNotice) -> Foresight {
-        let stake =
-            Foresight { removes: notice.kind == IntentKind::Remove, is_urgent: notice.urgent, ..Foresight::default() };
-        if !stake.removes {
-            return stake;
-        }
-        let Some(action) = self.actions.with_hash(notice.hash) else { return stake };
+    /// Adds what matters only if the intent is to remove the container.
+    fn removal_view(&self, action: &Action, notice: &IntentNotice, view: VetoView) -> VetoView {
         let goes = |c: &Container| {
             c.is_ending() || c.intent.as_ref().is_some_and(|i| i.kind == IntentKind::Remove && i.cause != Cause::Offer)
         };
-        Foresight {
+        VetoView {
             is_slow: self.costs().is_slow(action),
             other_copy_stays: action.current(&self.pool).any(|(_, c)| !goes(c)) || self.stays_at_peers(action, notice),
             own_copy_goes: action.current(&self.pool).any(|(_, c)| goes(c))
                 || action.gone_news_until.is_some_and(|until| self.now < until),
             is_journaled: self.backlog.awaits(&action.spec.action),
             expected: action.forecast.next().map(|(at, reason)| (at.since(self.now), reason)),
-            ..stake
+            ..view
         }
     }
 
@@ -115,7 +110,7 @@ impl Node {
         let is_sooner = |(gap, since): &(Micros, Micros)| {
             scheduled.is_none_or(|(left, _)| *gap < left && *since <= MOST_SILENT_GAPS * gap)
         };
-        VetoView {
+        let view = VetoView {
             queued: action.map_or(0, |a| a.queue.len() as u32),
             leased,
             own_free,
@@ -123,6 +118,13 @@ impl Node {
             start_us: action.map_or(0, |a| self.costs().start_us(a)),
             last_copy: notice.last_copy,
             max_hold_us: self.cfg().max_hold_us,
+            is_urgent: notice.urgent,
+            removes: notice.kind == IntentKind::Remove,
+            ..VetoView::default()
+        };
+        match action {
+            Some(action) if view.removes => self.removal_view(action, notice, view),
+            _ => view,
         }
     }
 }
