@@ -1,12 +1,14 @@
 //! Messages that no peer of this version sends: empty ones, unknown values, numbers at their limits.
 
 use std::assert_matches;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_gossip::{Gossip, GossipConfig, UdpDatagrams};
 use embermesh_http::multiplex::Caller;
 use embermesh_http::{Headers, client};
+use embermesh_node::peers::protocol::PROTOCOL;
 use embermesh_proto::v1;
 use embermesh_proto::v1::mesh_client::MeshClient;
 use prost::Message as _;
@@ -18,7 +20,7 @@ use tonic::{Code, Request, Status};
 use super::expect_it_serves;
 use crate::support::agent::free_address;
 use crate::support::api::{action_path, revision_counter};
-use crate::support::{Mesh, until};
+use crate::support::{Mesh, expect_words, until};
 
 /// A mesh of two, `n1` with a container of the action `there`, and a client that talks to `n1` as a peer does.
 struct Bench {
@@ -132,6 +134,44 @@ fn gossiped_values_that_make_no_sense_are_counted_and_dropped() {
         bench.runtime.block_on(async { tokio::time::sleep(Duration::from_millis(20)).await });
         dropped() >= 5
     });
+    bench.runtime.block_on(stranger.shutdown());
+    bench.expect_nothing_changed();
+}
+
+#[test]
+fn a_peer_that_is_two_releases_behind_is_refused_with_the_release_that_it_needs_first() {
+    let mut bench = Bench::new();
+    // In an open mesh only its address tells a caller, so the peer gets one of its own.
+    let address = SocketAddr::from(([127, 0, 0, 2], free_address().port()));
+    let target = bench.mesh[1].mesh_addr();
+    let config = GossipConfig {
+        seeds: vec![target.to_string()],
+        interval: Duration::from_millis(100),
+        ..GossipConfig::new(&bench.mesh[1].settings.cluster, "n9", 1, address)
+    };
+    let stranger = bench.runtime.block_on(async {
+        let (events, _) = tokio::sync::mpsc::channel(100);
+        let gossip = Gossip::start(config, Arc::new(UdpDatagrams), events).await.unwrap();
+        gossip.set("n", &json!({"instance": "i", "version": "old", "protocol": PROTOCOL - 2}).to_string()).unwrap();
+        gossip
+    });
+    let member = || bench.mesh[1].get("/mesh/v1/members").expect(200)["members"][2].clone();
+    until("it is refused", || {
+        bench.runtime.block_on(async { tokio::time::sleep(Duration::from_millis(20)).await });
+        member()["ailments"][0]["cause"] == "release"
+    });
+    assert_eq!(member()["state"], "dead");
+    let words = ["n9 is refused", "its version old", "install release"];
+    expect_words(&member()["ailments"].to_string(), &words);
+    until("the log tells", || words.iter().all(|word| bench.mesh[1].log().contains(word)));
+
+    let endpoint = Channel::from_shared(format!("http://{target}")).unwrap().local_address(Some(address.ip()));
+    let refusal = bench.runtime.block_on(async {
+        let mut peer = MeshClient::new(endpoint.connect().await.unwrap());
+        peer.sync_actions(v1::SyncActionsRequest::default()).await.unwrap_err()
+    });
+    assert_eq!(refusal.code(), Code::FailedPrecondition, "{refusal}");
+    bench.say(async |mut peer| drop(peer.sync_actions(v1::SyncActionsRequest::default()).await.unwrap()));
     bench.runtime.block_on(stranger.shutdown());
     bench.expect_nothing_changed();
 }

@@ -148,7 +148,7 @@ fn a_run_whose_host_stood_still_says_so_and_a_report_without_such_measurements_s
         expect_words(&text, &["The host was overloaded", " ms late"]);
     }
 
-    // Version 0.3 wrote no such file.
+    // The simulator writes no such file.
     let mut run: Value = serde_json::from_slice(&fs::read(tool.path("report/run.json")).unwrap()).unwrap();
     run["files"].as_object_mut().unwrap().remove("host.jsonl").unwrap();
     tool.file("report/run.json", &run.to_string());

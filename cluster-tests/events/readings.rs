@@ -51,7 +51,7 @@ fn a_zone_in_brackets_counts_in_a_new_time_while_a_stored_schedule_keeps_its_tim
     assert_eq!(remarks(&user, &format!("embermesh schedule create new {ECHO} --at '{at}'")), "");
     assert_eq!(next(&mesh, "new"), "2090-01-31T08:00:00+00:00");
 
-    // An import stores the text as version 0.3 did.
+    // An import stores the text as it is.
     let old = json!({"target": ECHO, "timing": {"at": at}});
     mesh[1].put("/mesh/v1/namespaces/_/schedules/old?check=false", &old).expect(200);
     for line in ["get old", "update old --overlap queue --stop 2091-01-01"] {

@@ -75,7 +75,6 @@ fn a_backup_restores_triggers_rules_and_schedules_but_shares_no_package_of_an_ea
     let user = User::of(&new);
     user.saves("earlier", &backup.replace("\"shared\":true,", ""));
     expect_words(&user.types(0, "embermesh import earlier"), &["imported 6,"]);
-    expect_words(&user.types(0, "embermesh doctor || :"), &["/guest/p was published by an earlier version"]);
     user.saves("backup", &backup);
     expect_words(&user.types(0, "embermesh import backup --overwrite"), &["imported 1, unchanged 5,"]);
     expect_words(&user.types(0, "embermesh import backup"), &["unchanged 6,"]);

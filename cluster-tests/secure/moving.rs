@@ -135,15 +135,13 @@ fn a_given_address_that_is_gone_is_an_error_until_init_is_repeated_without_it() 
 
 #[test]
 #[ignore = "needs root"]
-fn an_address_that_an_earlier_version_has_saved_is_replaced_only_within_its_network() {
+fn a_saved_address_that_is_not_noted_as_detected_is_replaced_only_by_another_init() {
     let hosts = Hosts::new(1);
     let [host] = members(&hosts);
     host.stop();
     host.sh("grep '^# Detected' embermesh/agent.toml; sed -i '/^# Detected/d' embermesh/agent.toml");
-    readdress(host, "10.7.0.1");
-    expect_words(&host.fails(1, &["agent"]), &["10.9.0.1 is not an address of this host"]);
-    host.sh("ip addr flush dev eth0");
-    host.start();
     readdress(host, "10.9.0.11");
+    expect_words(&host.fails(1, &["agent"]), &["10.9.0.1 is not an address of this host"]);
+    host.ok(&["init"]);
     expect_at(host, "10.9.0.11");
 }

@@ -38,7 +38,7 @@ fn join_names_each_closed_port_and_leaves_no_member_and_the_same_token_works_onc
     for host in [first, second] {
         host.sh("iptables -A INPUT -p udp ! --dport 7411 -j DROP");
     }
-    assert!(!second.sh(&format!("embermesh join 10.9.0.1 {token} 2>&1")).contains("not checked"));
+    second.ok(&join);
     expect_one_mesh(first, second);
 }
 
@@ -104,5 +104,5 @@ fn a_member_starts_by_its_join_line_although_nobody_reaches_it() {
     second.sh("iptables -A INPUT -p udp -j DROP");
     second.ok(&["join", "10.9.0.1"]);
     second.stop();
-    assert!(!second.sh(&format!("embermesh join 10.9.0.1 {} 2>&1", token_of(first))).contains("not checked"));
+    second.ok(&["join", "10.9.0.1", &token_of(first)]);
 }

@@ -4,14 +4,10 @@
 
 runs_packaged() { systemctl show --property ExecStart "$1" | grep -q 'path=/usr/bin/embermesh '; }
 
-# An agent that handles SIGUSR2 starts the new program in its process, and keeps its containers. That signal would kill one of 0.5.
+# At SIGUSR2 an agent starts the new program in its process, and keeps its containers.
 restart() {
   pid=$(systemctl show --property MainPID --value "$1")
-  handled=$(sed -n 's/^SigCgt:.*\(....\)$/\1/p' "/proc/$pid/status" 2>/dev/null)
-  if [ $((0x${handled:-0} & 0x800)) = 0 ]; then
-    systemctl try-restart "$1"
-    return
-  fi
+  [ "${pid:-0}" != 0 ] || return 0
   kill -USR2 "$pid"
   for _ in $(seq 900); do
     state=$(systemctl show --property ActiveState --value "$1")

@@ -44,8 +44,10 @@ fn a_command_sends_a_key_in_plain_text_only_to_its_users_own_node() {
         let listener = listening.inside(|| TcpListener::bind(api.trim_start_matches("http://"))).unwrap();
         node.fails(5, &["members", "--api", api, "--auth", &site.admin, "--request-timeout", "1s"]);
         listener.set_nonblocking(true).unwrap();
-        let sent = std::io::read_to_string(listener.accept().unwrap().0).unwrap();
-        assert!(sent.starts_with("GET /mesh") && !sent.contains("authorization"), "{sent}");
+        for request in ["GET / ", "GET /mesh"] {
+            let sent = std::io::read_to_string(listener.accept().unwrap().0).unwrap();
+            assert!(sent.starts_with(request) && !sent.contains("authorization"), "{sent}");
+        }
     }
     node.ok(&["members", "--auth", &site.admin]);
     node.fails(6, &["members", "--auth", "wrong:key"]);

@@ -74,7 +74,7 @@ impl Watch {
     }
 }
 
-/// The simulator's reports and those of version 0.3 have no samples.
+/// The simulator's reports have no samples.
 pub(crate) fn read(folder: &Path) -> Result<Vec<Sample>, ReportError> {
     let path = folder.join(FILE);
     if path.exists() { evidence::read_lines(&path) } else { Ok(Vec::new()) }

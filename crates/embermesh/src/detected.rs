@@ -1,13 +1,12 @@
 //! The addresses that `init` or `join` has detected, and those that take their place while the host lacks them.
 //!
 //! The saved address stays saved. So a node that starts before its network is up does not settle on another interface,
-//! and a start on a full disk needs no write. A comment in the saved settings says what was detected, because earlier
-//! versions refuse unknown keys. It repeats the addresses, so that one that the operator has edited counts as given.
+//! and a start on a full disk needs no write. A comment in the saved settings says what was detected.
+//! It repeats the addresses, so that one that the operator has edited counts as given.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
-use embermesh_node::config::address::MESH_PORT;
 use embermesh_node::config::{ListenSection, NodeConfig};
 use embermesh_node::security::trust::enrol::known_addresses;
 
@@ -24,32 +23,21 @@ pub(crate) struct Detected {
     pub(crate) mesh: Option<IpAddr>,
     /// Follows the mesh address.
     pub(crate) api: Option<IpAddr>,
-    /// A version before 0.4 has saved the settings, so the addresses may as well have been given.
-    pub(crate) is_guess: bool,
 }
 
 impl Detected {
     /// Reads the text of saved settings, whose addresses are `saved`.
     pub(crate) fn read(text: &str, saved: &ListenSection) -> Self {
-        let (mesh, api) = (saved.mesh.ip(), saved.api.ip());
-        let Some(listed) = text.lines().find_map(|line| line.strip_prefix(COMMENT)) else {
-            let is_usual = saved.mesh.port() == MESH_PORT && !mesh.is_loopback() && !mesh.is_unspecified();
-            let api = (api == mesh && !api.is_loopback()).then_some(api);
-            return Self { mesh: is_usual.then_some(mesh), api, is_guess: true };
-        };
+        let listed = text.lines().find_map(|line| line.strip_prefix(COMMENT)).unwrap_or_default();
         let if_listed = |key, ip| listed.split_whitespace().any(|word| word == format!("{key}={ip}")).then_some(ip);
-        Self { mesh: if_listed("mesh", mesh), api: if_listed("api", api), is_guess: false }
+        Self { mesh: if_listed("mesh", saved.mesh.ip()), api: if_listed("api", saved.api.ip()) }
     }
 
-    /// The line for the saved settings. A guess has none, and so stays a guess.
+    /// The line for the saved settings.
     pub(crate) fn comment(&self) -> String {
         let listed = [("mesh", self.mesh), ("api", self.api)].into_iter();
         let listed: String = listed.filter_map(|(key, ip)| Some(format!(" {key}={}", ip?))).collect();
-        match (self.is_guess, listed.is_empty()) {
-            (true, _) => String::new(),
-            (false, true) => format!("{COMMENT} none\n"),
-            (false, false) => format!("{COMMENT}{listed}\n"),
-        }
+        format!("{COMMENT}{}\n", if listed.is_empty() { " none" } else { &listed })
     }
 
     /// Puts in the addresses that the host has now.
@@ -116,10 +104,6 @@ impl Detected {
         if !neighbours.is_empty() {
             return neighbours;
         }
-        // An address that was perhaps given, such as that of a private network, is not replaced by one of another.
-        if self.is_guess && !others.is_empty() {
-            return vec![saved];
-        }
         let routed = routes.chain(those(&Interface::has_default_route)).collect();
         let loopback = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()].into_iter().filter(|ip| is_own(*ip));
         [routed, others].into_iter().find(|ips| !ips.is_empty()).unwrap_or_else(|| loopback.collect())
@@ -140,25 +124,10 @@ mod tests {
         let ip = "fd00::1".parse().ok();
         let saved = listen("[fd00::1]:7411", "[fd00::1]:3233");
         for (mesh, api) in [(ip, ip), (ip, None), (None, ip), (None, None)] {
-            let detected = Detected { mesh, api, is_guess: false };
+            let detected = Detected { mesh, api };
             assert_eq!(Detected::read(&detected.comment(), &saved), detected);
             let edited = listen("[fd00::11]:7411", "[fd00::1]:3233");
             assert_eq!(Detected::read(&detected.comment(), &edited), Detected { mesh: None, ..detected });
-        }
-    }
-
-    #[test]
-    fn of_an_earlier_versions_addresses_only_those_that_it_could_have_detected_are_guessed_to_be() {
-        for (mesh, api, guessed) in [
-            ("10.0.0.1:7411", "10.0.0.1:3233", (true, true)),
-            ("10.0.0.1:7411", "127.0.0.1:3233", (true, false)),
-            ("10.0.0.1:7412", "10.0.0.1:3233", (false, true)),
-            ("127.0.0.1:7411", "127.0.0.1:3233", (false, false)),
-            ("0.0.0.0:7411", "10.0.0.1:3233", (false, false)),
-        ] {
-            let detected = Detected::read("", &listen(mesh, api));
-            assert_eq!((detected.mesh.is_some(), detected.api.is_some()), guessed, "{mesh} {api}");
-            assert_eq!(detected.comment(), "");
         }
     }
 }

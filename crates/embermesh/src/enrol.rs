@@ -20,7 +20,7 @@ use embermesh_node::config::address::MESH_PORT;
 use embermesh_node::peers::mesh_age;
 use embermesh_node::peers::net::HostNet;
 use embermesh_node::security::api_keys;
-use embermesh_node::security::trust::enrol::{Enrolment, Reach, cluster_of, enrolled, member_mark};
+use embermesh_node::security::trust::enrol::{Enrolment, cluster_of, enrolled, member_mark};
 use embermesh_node::security::trust::views::Backup;
 use embermesh_node::security::trust::{Token, TrustError};
 use embermesh_types::text;
@@ -279,12 +279,8 @@ async fn join_at(at: SocketAddr, token: &Token, config: &NodeConfig, args: &Join
     let enrolment = Enrolment { config, folder: &open_folder(config)?, now_ms: wall_ms() };
     if args.no_check {
         enrolment.join(&HostNet, at, token).await?;
-    } else if enrolment.join_if_reached(&HostNet, at, token).await? == Reach::Unchecked {
-        eprintln!(
-            "note: it was not checked that members reach this host at {}, because the issuer's version is before 0.4: run \
-             `embermesh doctor` here",
-            config.listen.advertised()
-        );
+    } else {
+        enrolment.join_if_reached(&HostNet, at, token).await?;
     }
     Ok(())
 }

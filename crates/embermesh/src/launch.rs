@@ -57,7 +57,7 @@ pub(crate) fn plan(launch: &LaunchArgs, peer: Option<&str>, route: Option<&str>)
             _ => (default_address(), true),
         };
         mesh.set_ip(ip);
-        (detected.mesh, detected.is_guess) = (may_move.then_some(ip), false);
+        detected.mesh = may_move.then_some(ip);
     }
     // An API at the address of the mesh port moves with it.
     let moves = saved.api.ip() == saved.mesh.ip() && !api.ip().is_loopback() && api.ip() != mesh.ip();

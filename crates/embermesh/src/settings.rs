@@ -114,7 +114,7 @@ fn read_over(defaults: NodeConfig, args: &AgentArgs) -> anyhow::Result<Written> 
     let mut detected = text.map(|text| Detected::read(&text, &saved)).unwrap_or_default();
     let (mesh_is_given, api_is_given) = (config.listen.mesh != UNSET, config.listen.api != UNSET);
     match mesh_is_given {
-        true => (detected.mesh, detected.is_guess) = (None, false),
+        true => detected.mesh = None,
         false => config.listen.mesh = saved.mesh,
     }
     match api_is_given {

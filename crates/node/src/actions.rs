@@ -271,7 +271,7 @@ impl Actions {
         let before = self.find_action(namespace, name).await;
         if let Change::Action(change) = &change {
             self.check_labels(change, before.as_deref())?;
-            self.check_older_nodes(change, before.as_deref())?;
+            self.check_host_name(change, before.as_deref())?;
             self.registry().set_default_ceilings(self.membership.default_ceilings());
         }
         let references = change.needs().iter().take(MAX_SEQUENCE_ACTIONS);

@@ -96,8 +96,8 @@ impl Events {
         Self { cursors, untold: TaskTracker::new(), actions, invoker, records, journal, membership, context }
     }
 
-    /// A peer that is live and has schedules, among those that gave no answer.
+    /// A peer that is live, among those that gave no answer.
     fn slow_peer(&self, was_silent: impl Fn(&NodeId) -> bool) -> Option<NodeId> {
-        self.membership.peers().folders(|peer| peer.live && peer.about.has_schedules).into_keys().find(was_silent)
+        self.membership.peers().folders(|peer| peer.live).into_keys().find(was_silent)
     }
 }

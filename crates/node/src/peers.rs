@@ -1,5 +1,6 @@
 //! The other nodes: who they are (`membership`, `gossip_state`, `known_peers`), and how to reach them ([`net`],
-//! `channel`, `run_client`, `proxy`, `relay`), and whether that works (`probes`, `links`, `ailments`). This file has the table of each peer's address, gossiped metadata and connection.
+//! `channel`, `run_client`, `proxy`, `relay`), and whether that works (`probes`, `links`, `ailments`).
+//! Which releases work together is in [`protocol`] and `predecessor`. This file has the table of each peer's address, gossiped metadata and connection.
 
 mod ailments;
 pub(crate) mod channel;
@@ -16,6 +17,7 @@ pub mod mesh_age;
 pub mod net;
 pub(crate) mod predecessor;
 mod probes;
+pub mod protocol;
 pub(crate) mod proxy;
 pub(crate) mod relay;
 pub(crate) mod roster;
@@ -49,18 +51,17 @@ use crate::peers::channel::{CallError, Channel};
 use crate::peers::exchange::Exchange;
 use crate::peers::net::{Dial, Net};
 use crate::peers::probes::Probed;
+use crate::peers::protocol::Release;
 use crate::peers::proxy::ProxyClient;
 use crate::peers::routes::Clients;
 use crate::peers::run_client::RunClient;
 
 pub(crate) type Client = MeshClient<Channel>;
 
-/// The largest message that all versions take.
+/// The largest message that carries no parameters, result or record.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 16 << 20;
-/// The largest message that this version takes: the largest parameters or record, and the rest of a batch.
+/// The largest of all messages: the largest parameters or record, and the rest of a batch.
 pub(crate) const MAX_LARGE_MESSAGE_BYTES: usize = 80 << 20;
-/// The largest parameters that the containers of older nodes take.
-const OLDER_PARAMETERS_BYTES: usize = 9 << 20;
 
 pub(crate) const INSPECT: Duration = Duration::from_secs(2);
 /// How long the records of a node that left are reported as missing. The node may restart and bring them back.
@@ -73,37 +74,19 @@ pub(crate) struct About {
     pub(crate) instance: String,
     #[serde(default)]
     pub(crate) api: String,
-    #[serde(default)]
-    pub(crate) version: String,
+    #[serde(flatten)]
+    pub(crate) release: Release,
     #[serde(default)]
     pub(crate) memory_mb: u64,
     #[serde(default)]
     pub(crate) zone: String,
-    /// Older versions leave it out.
-    #[serde(default)]
-    pub(crate) max_message_bytes: usize,
-    #[serde(default)]
-    pub(crate) has_schedules: bool,
-    /// It answers `ActionDigests`.
-    #[serde(default)]
-    pub(crate) has_hash_tree: bool,
-    #[serde(default)]
-    pub(crate) has_services: bool,
     /// See [`mesh_age`].
-    #[serde(default)]
+    #[serde(default, skip_serializing)]
     pub(crate) new_mesh: bool,
-    #[serde(default)]
+    #[serde(default, skip_serializing)]
     pub(crate) strict_mesh: bool,
-    #[serde(default)]
+    #[serde(default, skip_serializing)]
     pub(crate) swapping_mesh: bool,
-    #[serde(default)]
-    pub(crate) has_bundles: bool,
-    /// It knows `embermesh exec`.
-    #[serde(default)]
-    pub(crate) runs_commands: bool,
-    /// It knows TCP services, workers and release commands.
-    #[serde(default)]
-    pub(crate) has_workloads: bool,
     /// Those of its epochs whose containers it may have adopted, under the same numbers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) earlier_epochs: Vec<u64>,
@@ -118,6 +101,8 @@ pub(crate) struct Peer {
     pub(crate) mesh: SocketAddr,
     /// Gossip shows it.
     pub(crate) is_heard: bool,
+    /// Gossip shows it, but its release can't work beside this one. It counts as not heard.
+    is_refused: bool,
     /// It is heard, and this node has a route to it.
     pub(crate) live: bool,
     pub(crate) left: bool,
@@ -126,8 +111,6 @@ pub(crate) struct Peer {
     pub(crate) exchange: Exchange,
     /// The digest of its trust state, in a secured mesh.
     pub(crate) trust_digest: Option<String>,
-    /// The peer's version does not support queries for activation records.
-    pub(crate) lacks_record_queries: bool,
     /// When the peer went down or left. Cleared when it returns.
     gone_since: Option<Instant>,
     route: Route,
@@ -144,6 +127,7 @@ impl Peer {
     /// Marks the peer as down. `left` means that it announced its departure.
     pub(crate) fn goes(&mut self, left: bool) {
         (self.is_heard, self.live, self.left) = (false, false, self.left || left);
+        self.is_refused = false;
         self.gone_since.get_or_insert_with(Instant::now);
     }
 
@@ -158,7 +142,7 @@ impl Peer {
 /// Nodes that may have activation records.
 #[derive(Debug, Default)]
 pub(crate) struct RecordSources {
-    pub(crate) to_ask: Vec<(NodeId, Epoch, Client)>,
+    pub(crate) to_ask: Vec<(NodeId, Client)>,
     /// Nodes whose records are currently unavailable.
     pub(crate) silent: Vec<NodeId>,
 }
@@ -202,6 +186,7 @@ impl Peers {
             }
             if peer.epoch == epoch && peer.mesh == mesh {
                 (peer.is_heard, peer.live, peer.gone_since) = (true, peer.route != Route::None, None);
+                peer.is_refused = false;
                 return true;
             }
         }
@@ -209,13 +194,13 @@ impl Peers {
             epoch,
             mesh,
             is_heard: true,
+            is_refused: false,
             live: true,
             left: false,
             draining: false,
             about: About::default(),
             exchange: Exchange::default(),
             trust_digest: None,
-            lacks_record_queries: false,
             gone_since: None,
             route: Route::Direct,
             probed: Probed::NotYet,
@@ -248,30 +233,6 @@ impl Peers {
         self.lock().get(id).map(|p| p.clients.code.clone())
     }
 
-    pub(crate) fn has_hash_tree(&self, id: &NodeId) -> bool {
-        self.lock().get(id).is_some_and(|p| p.about.has_hash_tree)
-    }
-
-    pub(crate) fn runs_commands(&self, id: &NodeId) -> bool {
-        self.lock().get(id).is_some_and(|p| p.about.runs_commands)
-    }
-
-    pub(crate) fn max_message_bytes(&self, id: &NodeId) -> usize {
-        self.lock().get(id).map_or(0, |p| p.about.max_message_bytes).max(MAX_MESSAGE_BYTES)
-    }
-
-    /// Why one of the chosen live peers can't take these parameters.
-    #[inline]
-    pub(crate) fn too_old_for(&self, params: &[u8], choose: impl Fn(&NodeId) -> bool) -> Option<String> {
-        let bytes = Some(params.len()).filter(|bytes| *bytes > OLDER_PARAMETERS_BYTES)?;
-        let is_older = |p: &Peer| p.live && !p.about.instance.is_empty() && p.about.max_message_bytes == 0;
-        let older = self.lock().iter().find(|(id, p)| is_older(p) && choose(id))?.0.clone();
-        Some(format!(
-            "the parameters have {bytes} bytes, and node {older} takes {OLDER_PARAMETERS_BYTES} from its peers, since its \
-             version has no `limits.payload_max` above 1 MiB; upgrade that node"
-        ))
-    }
-
     pub(crate) fn run_client(&self, id: &NodeId) -> Option<Arc<RunClient>> {
         self.lock().get(id).map(|p| p.clients.runs.clone())
     }
@@ -283,7 +244,7 @@ impl Peers {
     /// Removes a peer unless gossip shows it. Returns whether it was removed.
     pub(crate) fn forget(&self, id: &NodeId) -> bool {
         let mut table = self.lock();
-        table.get(id).is_some_and(|peer| !peer.is_heard) && table.remove(id).is_some()
+        table.get(id).is_some_and(|peer| !peer.is_heard && !peer.is_refused) && table.remove(id).is_some()
     }
 
     pub(crate) fn epoch(&self, id: &NodeId) -> Option<Epoch> {
@@ -343,13 +304,13 @@ impl Peers {
     }
 
     /// The peers to query for activation records, and the peers whose records are unavailable. The latter died within
-    /// `retention`, left recently (perhaps to restart), or don't support the query.
+    /// `retention`, or left recently (perhaps to restart).
     pub(crate) fn record_sources(&self, retention: Duration) -> RecordSources {
         let mut sources = RecordSources::default();
         for (id, peer) in self.lock().iter() {
             let missed_for = if peer.left { COMES_BACK } else { retention };
-            if peer.live && !peer.lacks_record_queries {
-                sources.to_ask.push((id.clone(), peer.epoch, peer.clients.usual.clone()));
+            if peer.live {
+                sources.to_ask.push((id.clone(), peer.clients.usual.clone()));
             } else if peer.gone_since.is_none_or(|since| since.elapsed() < missed_for) {
                 sources.silent.push(id.clone());
             }
@@ -483,33 +444,14 @@ mod tests {
         assert!(peers.up(&id(MOST_PEERS), epoch, mesh));
     }
 
-    #[tokio::test]
-    async fn only_a_live_peer_that_gossip_has_shown_to_be_older_is_spared_large_parameters() {
-        let peers = Peers::new(Arc::new(HostNet), "c");
-        let (epoch, large) = (Epoch(1), vec![0; OLDER_PARAMETERS_BYTES + 1]);
-        for (id, instance, max_message_bytes) in [("new", "a", 80 << 20), ("old", "b", 0), ("unheard", "", 0)] {
-            let about = About { instance: instance.to_owned(), max_message_bytes, ..About::default() };
-            peers.up(&NodeId::new(id), epoch, SocketAddr::from(([127, 0, 0, 1], 1)));
-            peers.change(&NodeId::new(id), epoch, |peer| peer.about = about);
-        }
-        let why = peers.too_old_for(&large, |_| true).unwrap();
-        assert!(why.contains("node old") && why.contains("`limits.payload_max`"), "{why}");
-        assert_eq!(peers.too_old_for(&large[1..], |_| true), None);
-        assert_eq!(peers.too_old_for(&large, |id| id.as_str() != "old"), None);
-        assert_eq!(["new", "old"].map(|id| peers.max_message_bytes(&NodeId::new(id))), [80 << 20, 16 << 20]);
-        peers.down(&NodeId::new("old"), epoch);
-        assert_eq!(peers.too_old_for(&large, |_| true), None);
-    }
-
     #[tokio::test(start_paused = true)]
     async fn records_of_nodes_that_are_gone_are_missed_for_as_long_as_they_may_come_back() {
         let peers = Peers::new(Arc::new(HostNet), "c");
         let (epoch, mesh) = (Epoch(1), SocketAddr::from(([127, 0, 0, 1], 1)));
-        let [live, old, dead, left] = ["live", "old", "dead", "left"].map(NodeId::new);
-        for id in [&live, &old, &dead, &left] {
+        let [live, dead, left] = ["live", "dead", "left"].map(NodeId::new);
+        for id in [&live, &dead, &left] {
             assert!(peers.up(id, epoch, mesh));
         }
-        peers.change(&old, epoch, |peer| peer.lacks_record_queries = true);
         peers.down(&dead, epoch);
         peers.change(&left, epoch, |peer| peer.goes(true));
         peers.down(&left, epoch);
@@ -519,12 +461,12 @@ mod tests {
             let asked: Vec<NodeId> = sources.to_ask.into_iter().map(|(id, ..)| id).collect();
             (asked, sources.silent)
         };
-        assert_eq!(shown(), (vec![live.clone()], vec![dead.clone(), left.clone(), old.clone()]));
+        assert_eq!(shown(), (vec![live.clone()], vec![dead.clone(), left.clone()]));
         tokio::time::sleep(COMES_BACK).await;
-        assert_eq!(shown(), (vec![live.clone()], vec![dead.clone(), old.clone()]));
+        assert_eq!(shown(), (vec![live.clone()], vec![dead.clone()]));
         tokio::time::sleep(hour).await;
-        assert_eq!(shown(), (vec![live.clone()], vec![old.clone()]));
+        assert_eq!(shown(), (vec![live.clone()], vec![]));
         assert!(peers.up(&dead, epoch, mesh));
-        assert_eq!(shown(), (vec![dead, live], vec![old]));
+        assert_eq!(shown(), (vec![dead, live], vec![]));
     }
 }

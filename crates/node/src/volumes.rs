@@ -91,8 +91,6 @@ pub(crate) enum Error {
     Other(String),
     #[error("node {node} refuses: {why}")]
     Refused { node: NodeId, why: String },
-    #[error("node {0} runs an older version, which can't do this: upgrade it")]
-    Older(NodeId),
     #[error("node {0} is draining")]
     PeerDrains(NodeId),
     #[error("node {node} did not answer ({why})")]

@@ -11,7 +11,7 @@ const MOST_LINES = 200;
 const MOST_ROUNDS = 7;
 const MOST_OPEN = 4;
 /** @type {Texts} */
-const STATES = { dead: 'dead or cut off', silent: 'silent, or too old to ask' };
+const STATES = { dead: 'dead or cut off', silent: 'silent' };
 /** By the kind of an intent.
  * @type {Texts} */
 const VERBS = { pause: 'pause', sleep: 'page out', remove: 'remove' };

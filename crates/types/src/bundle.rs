@@ -12,8 +12,6 @@ use serde::{Deserialize, Serialize};
 
 pub const MAX_PIECE_BYTES: u64 = 4 << 20;
 pub const END_OF_ARCHIVE: [u8; 1024] = [0; 1024];
-/// Nodes that can run a bundle have this label.
-pub const LABEL: &str = "runtime=bundle";
 
 /// The hash of its JSON names the bundle.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

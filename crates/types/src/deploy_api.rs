@@ -11,7 +11,7 @@ pub struct RevisionView {
     pub version: String,
     pub revision: String,
     pub updated_ms: u64,
-    /// The id of the API key that made it, `host` or `action`. Older nodes do not note it.
+    /// The id of the API key that made it, `host` or `action`. A revision that an early release has stored lacks it.
     pub key: Option<String>,
     pub tried_on: Option<String>,
     /// How it differs from the revision before it. Empty if that is not known.

@@ -18,7 +18,7 @@ pub struct FaultsView {
     pub clock_shift_s: Option<i32>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub messages: Vec<MessageFault>,
-    /// Those of `messages` that have hit no message yet. A node before 0.5 lists none.
+    /// Those of `messages` that have hit no message yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub idle_messages: Vec<MessageFault>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -49,7 +49,7 @@ pub struct FaultsRequest {
     pub links: Vec<LinkFaultView>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub engine_stalled: Option<bool>,
-    /// No new container starts. Older agents refuse this field, so `engine_stalled` without it ends this fault too.
+    /// No new container starts. `engine_stalled` without it ends this fault too.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub runtime_broken: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -61,7 +61,7 @@ pub struct FaultsRequest {
     /// Only the first to spring takes effect.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub traps: Option<Vec<Trap>>,
-    /// Older agents refuse this field, so `traps` without it ends these faults too.
+    /// `traps` without it ends these faults too.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub servers: Option<Vec<ServerFault>>,
 }
@@ -104,10 +104,10 @@ pub struct Direction {
     pub loss: f64,
     /// Share of datagrams that are duplicated, 0 to 1.
     pub duplicate: f64,
-    /// The most that is added to the delay at random. Older agents refuse this field.
+    /// The most that is added to the delay at random.
     #[serde(skip_serializing_if = "is_zero")]
     pub jitter_ms: u64,
-    /// Connections hang, and datagrams pass. Older agents refuse this field.
+    /// Connections hang, and datagrams pass.
     #[serde(skip_serializing_if = "is_false")]
     pub closed: bool,
 }

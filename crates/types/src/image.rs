@@ -22,14 +22,6 @@ const PROCESSORS: [(&str, &str); 4] =
 pub struct Support {
     /// The processors of the live nodes that run Docker, by Rust's names.
     pub archs: BTreeSet<String>,
-    /// The live nodes whose version runs no uploaded image.
-    pub older: Vec<String>,
-    /// Whether the answering node knows `image_run`.
-    #[serde(default)]
-    pub commands: bool,
-    /// Whether it knows TCP services, workers and release commands.
-    #[serde(default)]
-    pub workloads: bool,
 }
 
 /// The part of an image's configuration that running it takes.

@@ -37,7 +37,7 @@ pub struct Member {
     /// The node's `node.zone`; empty if unset.
     #[serde(default)]
     pub zone: String,
-    /// Those that its operator gave it, and those that it found itself. An older version has none.
+    /// Those that its operator gave it, and those that it found itself.
     #[serde(default)]
     pub labels: Vec<String>,
     /// As `node.dedicated` is written; empty if unset.
@@ -52,7 +52,7 @@ pub struct Member {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ailment {
-    /// Of links: `unreachable`, `relayed`, `unreached` or `cut-off`. Of hosts: `starved` or `runtime`.
+    /// Of links: `unreachable`, `relayed`, `unreached` or `cut-off`. Of hosts: `starved`, `runtime` or `release`.
     pub cause: String,
     #[serde(flatten)]
     pub problem: Problem,
@@ -191,9 +191,6 @@ pub struct Entities {
     /// The number of secrets, which are not listed.
     #[serde(default)]
     pub secrets: usize,
-    /// The packages that were published before that shared them.
-    #[serde(default)]
-    pub unshared: Vec<String>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -364,7 +361,7 @@ pub struct LinkCheck {
     pub mesh_addr: std::net::SocketAddr,
     /// Why a new connection got no answer.
     pub error: Option<String>,
-    /// The peer's clock minus this node's. `None` after an error, and for an older peer.
+    /// The peer's clock minus this node's. `None` after an error.
     pub clock_offset_ms: Option<i64>,
     /// Whether full-sized packets pass in both directions. `None` in the same cases.
     pub large_packets: Option<bool>,
@@ -507,7 +504,7 @@ pub struct Addresses {
 pub struct Disagreements {
     /// The nodes, by setting and value.
     pub differing: BTreeMap<String, BTreeMap<String, Vec<String>>>,
-    /// Nodes that are slow, or of an older version.
+    /// Nodes that did not answer in time.
     pub unanswered: Vec<String>,
 }
 

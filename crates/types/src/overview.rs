@@ -155,7 +155,7 @@ pub struct Namespace {
 #[serde(default)]
 pub struct Node {
     pub node_id: String,
-    /// A member's state, or `silent` for a live one that did not answer or is too old.
+    /// A member's state, or `silent` for a live one that did not answer.
     pub state: String,
     pub memory_mb: u64,
     pub queued: u64,
@@ -227,7 +227,7 @@ impl Load {
         self.calls.latencies = Vec::new();
     }
 
-    /// The health, also if the node that answered is too old to tell it.
+    /// The health, also if the answer does not tell it.
     pub fn judged(&self) -> Option<Health> {
         self.health.or(self.crashes.map(|_| Health::Failing)).or(self.latest_calls().map(|latest| {
             match latest.failures {
@@ -253,7 +253,7 @@ impl Load {
         }
     }
 
-    /// A node of version 0.3 does not tell which of its calls are the latest, so they all count.
+    /// Without `latest`, all calls count.
     fn latest_calls(&self) -> Option<Latest> {
         self.latest.or_else(|| Latest::of(&self.calls, 0))
     }

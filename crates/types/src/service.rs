@@ -18,8 +18,6 @@ pub const IMAGE_LABEL: &str = "runtime=service-image";
 pub const USUAL_SLOTS: u32 = 80;
 /// That of a new TCP service, where it counts open connections.
 pub const USUAL_CONNECTIONS: u32 = 500;
-/// The label of the nodes that know all that [`Service::needs_workloads`] asks about.
-pub const WORKLOADS_LABEL: &str = "runtime=workloads";
 /// The value of `Upgrade` for a connection to a TCP service, through the API.
 pub const FORWARD_PROTOCOL: &str = "embermesh-forward";
 /// Begins each line of a release command in its service's log.
@@ -109,11 +107,6 @@ impl Service {
     /// Whether it has one instance, unless a limit says otherwise.
     pub fn is_single_by_default(&self) -> bool {
         self.tcp || self.stays_on()
-    }
-
-    /// Whether it has a setting that nodes before version 0.6 would ignore.
-    pub fn needs_workloads(&self) -> bool {
-        self.is_single_by_default() || self.release.is_some()
     }
 
     /// `None` without a release command.

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use embermesh_node::peers::protocol::PROTOCOL;
 use futures::{StreamExt, stream};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
@@ -13,7 +14,7 @@ use hyper::body::{Frame, Incoming};
 use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
@@ -50,6 +51,14 @@ pub(crate) struct TestServer {
 impl TestServer {
     /// `answer` gets `METHOD /path?query` and how many requests there were before.
     pub(crate) async fn start(answer: impl Fn(&str, usize) -> Reply + Send + Sync + 'static) -> Self {
+        Self::describing(json!({"version": embermesh_types::release!(), "protocol": PROTOCOL}), answer).await
+    }
+
+    /// `about` is the answer to `GET /`, which a command sends first. That request is neither counted nor recorded.
+    pub(crate) async fn describing(
+        about: Value,
+        answer: impl Fn(&str, usize) -> Reply + Send + Sync + 'static,
+    ) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let received = Arc::new(Mutex::new(Vec::new()));
@@ -59,7 +68,8 @@ impl TestServer {
             let mut connections = JoinSet::new();
             while let Ok((socket, _)) = listener.accept().await {
                 let (answer, seen) = (answer.clone(), seen.clone());
-                let service = service_fn(move |request| respond(request, answer.clone(), seen.clone()));
+                let about = about.to_string();
+                let service = service_fn(move |request| respond(request, about.clone(), answer.clone(), seen.clone()));
                 let connection =
                     hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(socket), service);
                 connections.spawn(async move {
@@ -87,10 +97,14 @@ impl TestServer {
 
 async fn respond(
     request: Request<Incoming>,
+    about: String,
     answer: Arc<impl Fn(&str, usize) -> Reply>,
     received: Arc<Mutex<Vec<ReceivedRequest>>>,
 ) -> Result<Response<BoxBody<Bytes, !>>, !> {
     let line = format!("{} {}", request.method(), request.uri());
+    if line == "GET /" {
+        return Ok(Response::new(Full::new(Bytes::from(about)).boxed()));
+    }
     let body = request.into_body().collect().await.map(|b| b.to_bytes()).unwrap_or_default();
     let before = {
         let mut received = received.lock().unwrap();

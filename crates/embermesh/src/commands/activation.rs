@@ -90,9 +90,6 @@ async fn list(client: &Client, args: &ActivationListArgs, output: &mut Output<'_
     let path = |limit, skip| format!("{}&{which}=true", list_path(&page.place, args.name.as_ref(), limit, skip));
     let answer = client.get(&path(page.limit, page.skip)).await?;
     let summaries: Vec<Summary> = answer.parse()?;
-    if args.failed && summaries.iter().any(|summary| summary.status_code == Some(0)) {
-        return Err(CommandError::Conflict("this node is too old for --failed: ask a newer one".to_owned()));
-    }
     output.answer(&answer.body, || table(&HEADINGS, summaries.iter().map(row)))?;
     tell_the_rest(client, (page, summaries.len()), path, "there are no activations to list", output).await;
     if let Some(nodes) = &answer.unanswered {

@@ -11,8 +11,7 @@ use crate::output::{Output, table};
 
 const CALLS_AT_ONCE: usize = 128;
 
-/// The path of a command for a member, or for the asked node. The member is in the path because an older node would ignore
-/// a query, and drain itself.
+/// The path of a command for a member, or for the asked node.
 pub(super) fn path(node: Option<&str>, command: &str) -> String {
     match node {
         Some(node) => format!("/mesh/v1/nodes/{}/{command}", encoded(node)),

@@ -34,7 +34,6 @@ use serde_json::json;
 use tempfile::NamedTempFile;
 
 use super::bundle::{Bundle, Download, TRANSFER, resending};
-use super::error::HintOn as _;
 use super::{CommandError, Exit, Parts, limits, schedule};
 use crate::cli::{ExportArgs, ImportArgs};
 use crate::client::{Client, ClientError, encoded};
@@ -376,8 +375,7 @@ fn exec_of(body: &Body) -> Option<Body> {
 }
 
 async fn list(client: &Client) -> Result<Entities, CommandError> {
-    let listed = client.get("/mesh/v1/entities").await;
-    Ok(listed.hint_on(StatusCode::NOT_FOUND, || "ask a node of this version".to_owned())?.parse()?)
+    Ok(client.get("/mesh/v1/entities").await?.parse()?)
 }
 
 fn unavailable(id: &EntityRef, error: ClientError) -> CommandError {

@@ -1,6 +1,6 @@
 //! Turns an action's code into its `exec` object, and back.
 
-use std::io::{Cursor, IsTerminal as _};
+use std::io::IsTerminal as _;
 use std::path::Path;
 
 use base64::Engine as _;
@@ -9,12 +9,9 @@ use embermesh_action::proxy::{ArchiveFormat, Runtime, list, other_file};
 use embermesh_types::action::Kind;
 use embermesh_types::bundle::END_OF_ARCHIVE;
 use serde_json::{Value, json};
-use zip::result::ZipResult;
-use zip::write::SimpleFileOptions;
-use zip::{ZipArchive, ZipWriter};
 
 use super::bundle::Download;
-use super::source::{Source, is_folder};
+use super::source::Source;
 use super::{CommandError, Exit, kind};
 use crate::output::Output;
 
@@ -46,7 +43,7 @@ pub(super) fn exec(
     kind: Option<&str>,
     main: Option<&str>,
 ) -> Result<Value, CommandError> {
-    let Source { file, mut bytes, uploaded, .. } = source;
+    let Source { file, bytes, uploaded, .. } = source;
     if let Some(builtin) = file.strip_prefix(BUILTIN) {
         return builtin_exec(builtin, kind, main);
     }
@@ -56,9 +53,6 @@ pub(super) fn exec(
     let kind = kind
         .ok_or_else(|| CommandError::Usage(format!("the kind of `{file}` can't be detected: give --kind {KINDS}")))?;
     let mut exec = json!({ "kind": kind });
-    if kind.starts_with(PYTHON) && is_folder(file) && ArchiveFormat::of(&bytes) == Some(ArchiveFormat::Zip) {
-        link_main_py(&mut bytes).map_err(|error| CommandError::Input(format!("`{file}` can't be packed: {error}")))?;
-    }
     match uploaded {
         Some(hash) => exec["bundle"] = hash.into(),
         None if kind.starts_with(PYTHON) && names_encoding(&bytes) => set_binary(&mut exec, &bytes),
@@ -176,23 +170,6 @@ fn builtin_exec(name: &str, kind: Option<&str>, main: Option<&str>) -> Result<Va
         return Err(CommandError::Usage(format!("write {BUILTIN}NAME without --main, e.g. {BUILTIN}echo")));
     }
     Ok(json!({ "kind": kind.unwrap_or("builtin:1"), "main": name }))
-}
-
-/// Nodes before 0.4 don't look for a `main.py`, so it gets a second name that they know.
-fn link_main_py(zip: &mut Vec<u8>) -> ZipResult<()> {
-    let archive = ZipArchive::new(Cursor::new(&**zip))?;
-    if ["main.py", "main__.py", "__main__.py"].map(|name| archive.index_for_name(name).is_some())
-        == [true, false, false]
-    {
-        let mut writer = ZipWriter::new_append(Cursor::new(std::mem::take(zip)))?;
-        writer.add_symlink(
-            "main__.py",
-            "main.py",
-            SimpleFileOptions::default().last_modified_time(zip::DateTime::default()),
-        )?;
-        *zip = writer.finish()?.into_inner();
-    }
-    Ok(())
 }
 
 /// Whether the first two lines may declare an encoding (PEP 263). Python then uses that encoding instead of UTF-8.

@@ -21,7 +21,7 @@ use crate::client::{BaseUrl, Client, ClientError, DEFAULT_API};
 use crate::{host_node, interfaces};
 
 /// How long a node may take to show that it serves, when there are others.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 const MOST_LEARNED: usize = 8;
 
 /// Which node a command needs.

@@ -7,7 +7,6 @@ mod origin;
 mod procfile;
 mod project;
 mod reach;
-mod refusal;
 mod release;
 mod repeats;
 mod saves;
@@ -17,6 +16,7 @@ mod target;
 use std::path::Path;
 use std::time::Duration;
 
+use embermesh_core::quota::Limit;
 use embermesh_node::actions::registry::{Referrer, Role};
 use embermesh_types::annotations::{DEPLOYED_FROM, DISPOSABLE};
 use embermesh_types::deploy_api::{Deployed, History, Rollback};
@@ -30,7 +30,6 @@ use self::image::Uploaded;
 pub(super) use self::image::copy_upload;
 use self::install::{Installer, Platform};
 use self::reach::Reach;
-use self::refusal::Refusal;
 use self::saves::Saves;
 use super::action::{Before, Change};
 use super::source::Source;
@@ -166,7 +165,7 @@ pub(super) async fn rollback(
         None => {
             let History { revisions } = client.get(&path("history", &name)).await?.parse()?;
             // An update may have changed nothing.
-            // An older node notes neither its key nor the revision that it replaces.
+            // A revision that an early release has stored names neither its key nor the one that it replaces.
             let changed =
                 revisions.windows(2).take_while(|pair| pair[0].key.is_some()).find(|pair| !pair[0].changes.is_empty());
             let unknown = || {
@@ -232,9 +231,8 @@ impl Deployment<'_> {
         let service = service::wanted(self.args, self.service.clone(), &before.exec)?;
         if let Some(service) = &service {
             service::check_variables(self.args, service, &planned)?;
-            image::check_support(self.client, service).await?;
             let is_new = !before.exec["service"].is_object();
-            super::volume::tell_of_earlier(self.client, &self.name, service.volume.as_ref(), is_new, output).await?;
+            super::volume::tell_of_earlier(self.client, &self.name, service.volume.as_ref(), is_new, output).await;
         }
         if service.is_none() && service::may_be_meant(self.args, &before.exec) {
             output.remark(&format!(
@@ -252,7 +250,7 @@ impl Deployment<'_> {
         } else if Path::new(file).exists() {
             output.remark(&format!("note: the service runs an image, so `{file}` is not uploaded"));
         }
-        let image = self.image(service.as_ref(), output).await?;
+        let image = self.image(output).await?;
         // Installing and uploading may take minutes, in which somebody may have changed the action.
         let mut change = self.settings.clone();
         let before = change.base_on_present(self.client, &self.name).await?;
@@ -279,13 +277,9 @@ impl Deployment<'_> {
         shown
     }
 
-    async fn image(
-        &self,
-        service: Option<&Service>,
-        output: &mut Output<'_>,
-    ) -> Result<Option<&Uploaded>, CommandError> {
+    async fn image(&self, output: &mut Output<'_>) -> Result<Option<&Uploaded>, CommandError> {
         let Some(image) = self.args.settings.image.as_ref().filter(|_| !self.args.no_upload) else { return Ok(None) };
-        let upload = Box::pin(image::upload(self.client, &self.name.namespace, image, service, output));
+        let upload = Box::pin(image::upload(self.client, &self.name.namespace, image, output));
         Ok(self.image.get_or_try_init(|| upload).await?.as_ref())
     }
 
@@ -307,18 +301,13 @@ impl Deployment<'_> {
         let path = path("deploy", &self.name) + if query.is_empty() { "" } else { "?" } + &query.join("&");
         let patience = TRIAL + release + change.transfer_time() + self.client.deadline();
         let answer = self.client.send(Method::PUT, &path, Some(change), patience).await?;
-        let refusal = Refusal::of(answer.status, &answer.body);
+        let is_at_code_limit = || answer.parse::<Value>().is_ok_and(|refusal| refusal["limit"] == Limit::Code.name());
         match answer.status {
-            StatusCode::NOT_FOUND => {
-                let older = || "a node of an older version takes only `action update`".to_owned();
-                Err(CommandError::Hinted(answer.into_error(), self.name.advice_on_package().unwrap_or_else(older)))
-            }
-            _ if refusal == Some(Refusal::NoServices) => {
-                let hint = "this node's version has no services: upgrade it, or ask another";
-                Err(CommandError::Hinted(answer.into_error(), hint.to_owned()))
+            StatusCode::NOT_FOUND if let Some(advice) = self.name.advice_on_package() => {
+                Err(CommandError::Hinted(answer.into_error(), advice))
             }
             StatusCode::UNPROCESSABLE_ENTITY => Ok(answer),
-            _ if matches!(self.image.get(), Some(Some(_))) && refusal == Some(Refusal::CodeLimit) => {
+            _ if matches!(self.image.get(), Some(Some(_))) && is_at_code_limit() => {
                 let hint = "an uploaded image counts as code; with --no-upload the nodes pull it";
                 Err(CommandError::Hinted(answer.into_error(), hint.to_owned()))
             }

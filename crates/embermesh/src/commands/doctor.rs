@@ -14,7 +14,7 @@ use embermesh_host::local_nodes::{self, LocalNode};
 use embermesh_node::config::{ListenSection, NodeConfig};
 use embermesh_node::operate::own_view::OwnView;
 use embermesh_types::event_api::ScheduleView;
-use embermesh_types::mesh_api::{Ailment, Disagreements, Entities, LinkChecks, Members, Sleep, Status};
+use embermesh_types::mesh_api::{Ailment, Disagreements, LinkChecks, Member, Members, Sleep, Status};
 use embermesh_types::overview::Overview;
 use hyper::StatusCode;
 use serde::Serialize;
@@ -101,7 +101,7 @@ pub(super) async fn run(client: &Client, args: DoctorArgs, output: &mut Output<'
                     findings.push(Finding::warning("node", found, "run `embermesh doctor` as its user, on its host"));
                 }
                 (local, is_running) = (asked, true);
-                view = get_if_offered(client, "/mesh/v1/host").await.ok().flatten();
+                view = get(client, "/mesh/v1/host").await.ok();
             }
             Err(ClientError::Connect { base, .. }) if local.is_none() && base == DEFAULT_API => {}
             Err(error) => {
@@ -213,74 +213,61 @@ async fn ask_node(client: &Client, findings: &mut Vec<Finding>) -> Result<Status
     }
     findings.extend(volumes::check(&status));
     let Members { members } = client.get("/mesh/v1/members").await?.parse()?;
-    let of_hosts = |ailment: &&Ailment| matches!(&*ailment.cause, "starved" | "runtime");
+    let is_refused = |member: &Member| member.ailments.iter().any(|ailment| ailment.cause == "release");
+    let of_hosts = |ailment: &&Ailment| matches!(&*ailment.cause, "starved" | "runtime" | "release");
     for Ailment { problem, .. } in members.iter().flat_map(|member| &member.ailments).filter(of_hosts) {
         status.problems.retain(|other| other != problem);
         findings.push(Finding::failed("health", &problem.found, &problem.mend));
     }
-    findings.extend(members.into_iter().filter(|member| member.state == "dead").map(|member| {
+    findings.extend(members.into_iter().filter(|member| member.state == "dead" && !is_refused(member)).map(|member| {
         let id = member.node_id;
         Finding::warning("node", format!("{id} is dead"), format!("start it, or run `embermesh forget {id}`"))
     }));
-    if let Some(LinkChecks { links }) = get_if_offered(client, "/mesh/v1/links").await? {
-        findings.extend(network::open_ports(&status, &links));
-        findings.extend(network::peer_clocks(&links));
-        findings.extend(network::path_mtu(&links));
+    let LinkChecks { links } = get(client, "/mesh/v1/links").await?;
+    findings.extend(network::open_ports(&status, &links));
+    findings.extend(network::peer_clocks(&links));
+    findings.extend(network::path_mtu(&links));
+    let found: Disagreements = get(client, "/mesh/v1/settings").await?;
+    if !found.unanswered.is_empty() {
+        let silent = format!("those of {} were not compared", found.unanswered.join(", "));
+        findings.push(Finding::warning("settings", silent, "try again"));
     }
-    if let Some(found) = get_if_offered::<Disagreements>(client, "/mesh/v1/settings").await? {
-        if !found.unanswered.is_empty() {
-            let silent = format!("those of {} were not compared", found.unanswered.join(", "));
-            findings.push(Finding::warning("settings", silent, "upgrade older nodes, or try again"));
-        }
-        findings.extend(found.lines().map(|line| {
-            Finding::warning("settings", line, "give all nodes one value in agent.toml, and restart them in turn")
-        }));
-    }
+    findings.extend(found.lines().map(|line| {
+        Finding::warning("settings", line, "give all nodes one value in agent.toml, and restart them in turn")
+    }));
     // A node that is too busy for a survey still gets the other checks.
-    if let Ok(Some(Overview { crash_loops, .. })) = get_if_offered(client, "/mesh/v1/overview?limit=1").await {
+    if let Ok(Overview { crash_loops, .. }) = get(client, "/mesh/v1/overview?limit=1").await {
         findings.extend(crash_loops.into_iter().map(|(service, crashes)| {
             let found = format!("{service} is in a crash loop: it has crashed {crashes} times lately");
             Finding::warning("services", found, format!("`embermesh action logs /{service}` shows why"))
         }));
     }
-    if let Some(all @ [first, ..]) = stopped_schedules(client).await?.as_deref() {
+    if let all @ [first, ..] = stopped_schedules(client).await?.as_slice() {
         let found = format!("{} stopped, such as /{}/{}", all.len(), first.namespace, first.name);
         findings.push(Finding::failed("schedules", found, first.problem.clone().unwrap_or_default()));
     }
-    for package in
-        get_if_offered::<Entities>(client, "/mesh/v1/entities").await?.into_iter().flat_map(|all| all.unshared)
-    {
-        let found = format!("{package} was published by an earlier version, and is not shared");
-        findings.push(Finding::warning(
-            "packages",
-            found,
-            format!("run `embermesh package update {package} --shared yes`, or `no`"),
-        ));
-    }
-    if let Some(view) = get_if_offered(client, "/mesh/v1/trust").await? {
-        findings.extend(trust::check(&view, wall_ms()));
+    match get(client, "/mesh/v1/trust").await {
+        // An open node has no trust state.
+        Err(error) if error.status() == Some(StatusCode::CONFLICT) => {}
+        view => findings.extend(trust::check(&view?, wall_ms())),
     }
     Ok(status)
 }
 
 /// Those that stay stopped. A node that has just restarted knows no peer yet, and its schedules wait for a vote.
-async fn stopped_schedules(client: &Client) -> Result<Option<Vec<ScheduleView>>, ClientError> {
+async fn stopped_schedules(client: &Client) -> Result<Vec<ScheduleView>, ClientError> {
     let deadline = Instant::now() + SCHEDULES_SETTLE;
     loop {
-        let stopped: Option<Vec<ScheduleView>> = get_if_offered(client, schedule::STOPPED).await?;
-        if stopped.as_ref().is_none_or(Vec::is_empty) || Instant::now() >= deadline {
+        let stopped: Vec<ScheduleView> = get(client, schedule::STOPPED).await?;
+        if stopped.is_empty() || Instant::now() >= deadline {
             return Ok(stopped);
         }
         tokio::time::sleep(SCHEDULES_POLL).await;
     }
 }
 
-/// `None` from a version without that route, and from an open node that is asked about trust.
-async fn get_if_offered<T: DeserializeOwned>(client: &Client, path: &str) -> Result<Option<T>, ClientError> {
-    match client.get(path).await {
-        Err(ClientError::Api { status: StatusCode::NOT_FOUND | StatusCode::CONFLICT, .. }) => Ok(None),
-        answer => answer?.parse().map(Some),
-    }
+async fn get<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, ClientError> {
+    client.get(path).await?.parse()
 }
 
 fn print(mut findings: Vec<Finding>, output: &mut Output<'_>) -> Result<Exit, CommandError> {

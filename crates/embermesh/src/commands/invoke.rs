@@ -152,9 +152,7 @@ fn show(args: &InvokeArgs, record: &Record, body: &Bytes, output: &mut Output<'_
         output.answer(body, || activation::record_details(record))?;
     }
     if args.trace {
-        output.remark(
-            record.time_line().as_deref().unwrap_or("note: there is no trace: the node is older, or has restarted"),
-        );
+        output.remark(record.time_line().as_deref().unwrap_or("note: there is no trace: the node has restarted"));
     }
     if record.response.success {
         return Ok(Exit::Ok);

@@ -6,9 +6,8 @@ use embermesh_host::clock::wall_ms;
 use embermesh_node::config::ByteSize;
 use embermesh_types::json::Json;
 use embermesh_types::tenant_api::{CUSTOM, DOMAINS, LimitsBody, LimitsInUse, LimitsSet, REQUIRE, Usage, Used};
-use hyper::{Method, StatusCode};
+use hyper::Method;
 
-use super::error::HintOn as _;
 use super::{CommandError, Exit, Parts};
 use crate::cli::limits::{LimitsCommand, OPTIONS, Unit, UsageArgs};
 use crate::client::{Answer, Client, encoded};
@@ -67,7 +66,7 @@ pub(super) async fn usage(client: &Client, args: &UsageArgs, output: &mut Output
     output.answer(&answer.body, || usage_tables(&usage))?;
     if !usage.unreachable.is_empty() {
         let nodes = usage.unreachable.join(", ");
-        output.remark(&format!("warning: the figures of {nodes} are missing: a node is down, or its version is older"));
+        output.remark(&format!("warning: the figures of {nodes} are missing: a node is down"));
     }
     Ok(Exit::Ok)
 }
@@ -90,8 +89,7 @@ async fn change(
 }
 
 async fn ask(client: &Client, method: Method, path: &str, body: Option<LimitsBody>) -> Result<Answer, CommandError> {
-    let answer = client.send(method, path, body.as_ref(), client.deadline()).await?.ok();
-    answer.hint_on(StatusCode::NOT_FOUND, || "this node's version has no limits: upgrade it, or ask another".to_owned())
+    Ok(client.send(method, path, body.as_ref(), client.deadline()).await?.ok()?)
 }
 
 async fn list(client: &Client, output: &mut Output<'_>) -> Result<Exit, CommandError> {

@@ -13,7 +13,7 @@ use crate::output::{Output, details, human_bytes, human_mb, human_ms, human_us, 
 pub(super) async fn status(client: &Client, nodes: &NodesArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
     let exit =
         if nodes.all_nodes { status_of_all(client, output).await } else { status_of_one(client, nodes, output).await }?;
-    // An older node lacks the route.
+    // The status stands without this comparison.
     if let Ok(found) = client.get("/mesh/v1/settings").await.and_then(|answer| answer.parse::<Disagreements>()) {
         found.lines().for_each(|line| output.remark(&format!("warning: {}", visible(&line))));
     }

@@ -47,6 +47,7 @@ mod top;
 mod trigger;
 mod trust;
 mod ui;
+mod version;
 mod volume;
 mod watch;
 
@@ -114,6 +115,12 @@ async fn client_of_own(node: &LocalNode, target: &TargetArgs) -> Result<Client, 
     client(&target, &Environment::default(), Reach::First).await
 }
 
+async fn checked_client(target: &TargetArgs, environment: &Environment, reach: Reach) -> Result<Client, CommandError> {
+    let client = client(target, environment, reach).await?;
+    version::check(&client).await?;
+    Ok(client)
+}
+
 async fn run_with(
     target: &TargetArgs,
     environment: Environment,
@@ -150,7 +157,7 @@ async fn dispatch(
     command: OperatorCommand,
     output: &mut Output<'_>,
 ) -> Result<Exit, CommandError> {
-    let connect = Box::pin(client(target, environment, reach_of(&command)));
+    let connect = Box::pin(checked_client(target, environment, reach_of(&command)));
     match command {
         OperatorCommand::Context(command) => context::run(target, environment, command, output),
         OperatorCommand::Deploy(args) => deploy::run(&connect.await?, &args, output).await,
@@ -191,7 +198,7 @@ async fn dispatch(
             let node =
                 AgentArgs { data_dir: args.data_dir.clone(), config: args.config.clone(), ..AgentArgs::default() };
             let client = match own_node::of_folder(target, &node) {
-                Some(target) => Box::pin(client(&target, &Environment::default(), Reach::First)).await?,
+                Some(target) => Box::pin(checked_client(&target, &Environment::default(), Reach::First)).await?,
                 None => connect.await?,
             };
             doctor::run(&client, args, output).await

@@ -1,7 +1,6 @@
 //! Says what still refers to an entity that is gone, or that can no longer be used as before. The node finds the references.
 
 use embermesh_node::actions::registry::{Referrer, Referrers, Role};
-use hyper::StatusCode;
 
 use super::deploy;
 use crate::cli::values::ActionName;
@@ -25,9 +24,6 @@ pub(super) async fn tell(
         Ok(Referrers { referrers, hidden }) => {
             let hidden = (hidden > 0).then(|| format!("{hidden} in other namespaces"));
             warn(news, referrers.iter().filter(|referrer| breaks(referrer)).map(words).chain(hidden), output);
-        }
-        Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => {
-            output.remark(&format!("note: this node's version can't tell what still refers to {name}"));
         }
         Err(error) => output.remark(&format!("warning: can't tell what still refers to {name}: {error}")),
     }

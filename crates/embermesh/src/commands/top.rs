@@ -7,14 +7,12 @@ use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use embermesh_types::overview::SORTS;
-use hyper::StatusCode;
 use ratatui::termion::event::Key;
 use ratatui::termion::input::TermRead as _;
 use ratatui::widgets::TableState;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use super::error::HintOn as _;
 use super::{CommandError, Exit};
 use crate::cli::{Format, TopArgs};
 use crate::client::{Answer, Client};
@@ -89,10 +87,7 @@ pub(super) async fn run(
 }
 
 pub(super) async fn overview(client: &Client, query: &str) -> Result<Answer, CommandError> {
-    client
-        .get(&format!("/mesh/v1/overview?{query}"))
-        .await
-        .hint_on(StatusCode::NOT_FOUND, || "this node is too old for the command: ask a newer one".to_owned())
+    Ok(client.get(&format!("/mesh/v1/overview?{query}")).await?)
 }
 
 impl Top {

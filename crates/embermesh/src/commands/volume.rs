@@ -10,7 +10,7 @@ use std::time::Duration;
 use embermesh_host::clock::wall_ms;
 use embermesh_types::mesh_api::{Member, Status};
 use embermesh_types::volume::{CopyView, RestoreRequest, State, Transfer, Volume, VolumeView, Volumes};
-use hyper::{Method, StatusCode};
+use hyper::Method;
 use serde_json::{Value, json};
 
 use super::{CommandError, Exit, action, all_nodes, code, deploy};
@@ -65,22 +65,19 @@ pub(super) async fn tell_of_earlier(
     wanted: Option<&Volume>,
     is_new: bool,
     output: &mut Output<'_>,
-) -> Result<(), CommandError> {
-    let listed = match wanted {
-        // An older node would ignore the field, and deploy the service without a volume.
-        Some(Volume { place: None, .. }) => Some(list(client, &service.namespace).await?),
-        None if is_new => list(client, &service.namespace).await.ok(),
-        _ => None,
-    };
+) {
+    if wanted.is_some() || !is_new {
+        return;
+    }
+    let listed = list(client, &service.namespace).await.ok();
     let Volumes { volumes, .. } = listed.and_then(|answer| answer.parse().ok()).unwrap_or_default();
     let left = volumes.iter().find(|volume| volume.service == service.name && volume.state == State::Present);
-    if let Some(left) = left.filter(|_| wanted.is_none()) {
+    if let Some(left) = left {
         output.remark(&format!(
             "warning: an earlier service of this name has left a volume on {}; this one gets it only with a --volume of the same paths",
             left.place.node
         ));
     }
-    Ok(())
 }
 
 /// A volume whose copy has nowhere else to go is worth a question, and so is all that `force` leaves behind.
@@ -143,12 +140,7 @@ fn ask(warning: &str, yes: bool, output: &mut Output<'_>) -> Result<(), CommandE
 }
 
 pub(super) async fn list(client: &Client, namespace: &str) -> Result<Answer, CommandError> {
-    client.get(&path(namespace)).await.map_err(|error| match error.status() {
-        Some(StatusCode::NOT_FOUND) => {
-            CommandError::Conflict("this node is older than version 0.5, which volumes need: upgrade it".to_owned())
-        }
-        _ => error.into(),
-    })
+    Ok(client.get(&path(namespace)).await?)
 }
 
 /// Such as `on n2, 3m old`.

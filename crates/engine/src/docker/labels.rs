@@ -100,7 +100,7 @@ impl Owner {
     }
 }
 
-/// `None` for a function, and for a service of version 0.5.
+/// `None` for a function.
 pub(super) fn stop_timeout(listed: &ContainerSummary) -> Option<Duration> {
     listed.labels.as_ref()?.get(STOP_TIMEOUT)?.parse().ok().map(Duration::from_millis)
 }

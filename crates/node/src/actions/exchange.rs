@@ -77,9 +77,6 @@ impl Actions {
 
     async fn exchange(self: &Arc<Self>, peer: &NodeId) -> Result<(), Status> {
         let client = &mut self.membership.peers().client(peer).ok_or_else(|| Status::not_found("the peer is gone"))?;
-        if !self.membership.peers().has_hash_tree(peer) {
-            return self.sync(client, &[]).await;
-        }
         let groups = self.differing(client, &[]).await?;
         if !groups.is_empty() {
             for buckets in self.differing(client, &groups).await?.chunks(BUCKETS_PER_MESSAGE) {
@@ -106,7 +103,7 @@ impl Actions {
                 v1::SyncActionsRequest { known, entries, buckets }
             });
             let reply = answer(client.sync_actions(message.await?)).await?;
-            // A peer that requests an entry twice can't store it: the peer runs an older version, or is full.
+            // A peer that requests an entry twice can't store it: the peer does not know its kind, or is full.
             let wanted = Vec::from_iter(reply.wanted.into_iter().map(summary_item).filter(|item| !sent.contains(item)));
             let learned = self.merge_entries(reply.entries).await;
             let found = Vec::from_iter(

@@ -4,15 +4,13 @@ use std::sync::Arc;
 
 use embermesh_core::placement::{Profile, Wishes};
 use embermesh_engine::Runtime;
-use embermesh_types::annotations::{EXPAND_VOLUME, REQUIRE_LABELS};
-use embermesh_types::service::Service;
-use embermesh_types::variables::VOLUME;
+use embermesh_types::annotations::{HOST_NAME, REQUIRE_LABELS};
 use embermesh_types::{labels, name};
 
 use super::registry::{ActionChange, RegistryError};
 use super::{ActionError, Actions, variables};
 use crate::actions::registry::entity::Action;
-use crate::peers::{About, Peer};
+use crate::peers::protocol::Feature;
 
 /// A message names at most this many nodes.
 const MOST_NAMED: usize = 8;
@@ -29,18 +27,14 @@ impl Actions {
         }
     }
 
-    /// Refuses a revision that older nodes would not get, while they would go on running the one before.
-    pub(super) fn check_older_nodes(&self, change: &ActionChange, before: Option<&Action>) -> Result<(), ActionError> {
-        let service = change.service.as_ref().or_else(|| Some(change.restores.as_ref()?.service()?));
-        let is_news = service.is_some_and(Service::needs_workloads) && before.is_some_and(|it| !it.needs_workloads());
-        // One that is down now would run it after its return.
-        match self.peers_named(|peer| is_news && !peer.about.has_workloads) {
-            Some(names) => Err(RegistryError::BadService(format!(
-                "the version of {names} knows no --tcp, --worker, --always-on or --release, and would go on running its earlier revision: upgrade first, or delete the action"
-            ))
-            .into()),
-            None => Ok(()),
+    /// Refuses a `host-name` that the user gives while a member would ignore it.
+    pub(super) fn check_host_name(&self, change: &ActionChange, before: Option<&Action>) -> Result<(), ActionError> {
+        let set = change.metadata.annotations.iter().flatten().rfind(|annotation| annotation.key == HOST_NAME);
+        let is_new = set.is_some_and(|set| before.and_then(|before| before.annotation(HOST_NAME)) != Some(&set.value));
+        if is_new && !change.is_import && change.restores.is_none() {
+            self.membership.peers().check_all_know(Feature::HostName).map_err(RegistryError::BadService)?;
         }
+        Ok(())
     }
 
     pub(crate) fn lacks_labels(&self, wanted: &[String]) -> Option<String> {
@@ -54,16 +48,7 @@ impl Actions {
 
     pub(crate) fn warnings(&self, entry: &Arc<Action>) -> Vec<String> {
         let package = name::split(&entry.name).0.and_then(|name| self.registry().get_as(&entry.namespace, name).ok());
-        let unfilled = Vec::from_iter(self.unfilled_volume(entry));
-        [self.obstacles(entry), variables::warnings(entry, package.as_deref()), unfilled].concat()
-    }
-
-    fn unfilled_volume(&self, entry: &Action) -> Option<String> {
-        entry.service().filter(|service| service.volume.is_some() && entry.has_flag(EXPAND_VOLUME))?;
-        let names = self.unaware(|about| !about.version.starts_with("0.5."))?;
-        Some(format!(
-            "on {names}, whose version is older, a variable gets `${VOLUME}` as plain text, and files there are not kept: upgrade first"
-        ))
+        [self.obstacles(entry), variables::warnings(entry, package.as_deref())].concat()
     }
 
     /// What the mesh lacks for the action.
@@ -74,25 +59,11 @@ impl Actions {
         if !entry.kind.has_containers() {
             return Vec::from_iter(unheard);
         }
-        let spec = self.catalog().spec(entry);
         let fits_nowhere = self.fits_nowhere(entry).or_else(|| self.without_network(entry));
-        if entry.service().is_some() {
-            let older = match entry.needs_workloads() {
-                true => self.unaware(|about| about.has_workloads).map(|names| {
-                    format!("the version of {names} is older, so neither visitors nor containers there reach this service: upgrade")
-                }),
-                false => self.unreached("a service", |about| about.has_services),
-            };
-            return fits_nowhere.into_iter().chain(older).chain(self.url_warnings(entry)).collect();
+        match entry.service() {
+            Some(_) => fits_nowhere.into_iter().chain(self.url_warnings(entry)).collect(),
+            None => fits_nowhere.into_iter().chain(unheard).collect(),
         }
-        if entry.has_bundle() {
-            let older = self.unreached("large code or an uploaded image", |about| about.has_bundles);
-            return fits_nowhere.into_iter().chain(older).chain(unheard).collect();
-        }
-        let asks = &spec.constraints;
-        let is_bound = asks.instances.is_some() || asks.min_warm > 0 || asks.needs_majority || !asks.require.is_empty();
-        let hidden = self.older().filter(|_| !asks.secrets.is_empty()).map(|older| format!("an action with secrets does not reach {older}, whose version is older: upgrade them, or send users to other nodes"));
-        fits_nowhere.into_iter().chain(self.older_nodes().filter(|_| is_bound)).chain(hidden).chain(unheard).collect()
     }
 
     fn without_network(&self, entry: &Action) -> Option<String> {
@@ -117,38 +88,6 @@ impl Actions {
         // An engine that refuses executables runs no code at all, and knows why.
         let refusal = self.engine.supports(Runtime::Native, 1).err().map(|refusal| format!("; {refusal}"));
         Some(format!("the action fits no live node: {why}{}", refusal.unwrap_or_default()))
-    }
-
-    /// Names the live peers that lack something.
-    fn unaware(&self, is_known: fn(&About) -> bool) -> Option<String> {
-        self.peers_named(|peer| peer.live && !is_known(&peer.about))
-    }
-
-    fn peers_named(&self, choose: impl Fn(&Peer) -> bool) -> Option<String> {
-        let chosen = self.membership.peers().folders(choose);
-        (!chosen.is_empty()).then(|| first_few(chosen.keys().map(ToString::to_string).collect()))
-    }
-
-    fn unreached(&self, what: &str, is_known: fn(&About) -> bool) -> Option<String> {
-        let names = self.unaware(is_known)?;
-        Some(format!(
-            "{what} does not reach {names}, whose version is older: upgrade them, or send users to other nodes. They go on running any earlier revision that they have, and a change there brings it back everywhere"
-        ))
-    }
-
-    /// A warning if live nodes take no part in limits and placement.
-    pub(crate) fn older_nodes(&self) -> Option<String> {
-        Some(format!(
-            "limits and labels do not hold for the calls and changes that arrive at {}, whose version is older: upgrade them, or send users to other nodes",
-            self.older()?
-        ))
-    }
-
-    fn older(&self) -> Option<String> {
-        let older: Vec<_> = self.context.driver().look(|core| {
-            core.profiles().filter(|(_, profile)| profile.is_none()).map(|(node, _)| node.to_string()).collect()
-        });
-        (!older.is_empty()).then(|| first_few(older))
     }
 }
 

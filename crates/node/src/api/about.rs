@@ -9,6 +9,7 @@ use super::request::{Answer, Request, json};
 use super::{Shared, openapi};
 use crate::actions::registry::MAX_SEQUENCE_ACTIONS;
 use crate::config::{Ceilings, LimitsSection};
+use crate::peers::protocol::PROTOCOL;
 
 const MEGABYTE: u64 = 1 << 20;
 /// Stands for no limit, where OpenWhisk's clients expect a number.
@@ -46,6 +47,7 @@ fn description(limits: &LimitsSection, ceilings: Ceilings) -> Value {
     json!({
         "description": "Embermesh, with the OpenWhisk API",
         "version": embermesh_types::release!(),
+        "protocol": PROTOCOL,
         "api_paths": ["/api/v1", "/mesh/v1"],
         "openapi": openapi::PATH,
         "runtimes": runtimes(),

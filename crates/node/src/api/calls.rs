@@ -52,7 +52,7 @@ pub(super) async fn logs(front: Shared, request: Request) -> Answer {
         Sought::Record(record) => {
             LogTail { logs: record.logs.get(skip as usize..).unwrap_or_default().to_vec(), ended: true, runs_at: None }
         }
-        // If a node is silent or older, the lines come with the record.
+        // If a node is silent, the lines come with the record.
         Sought::Unfinished { at } => front.node.operations.tail(&at, namespace, id, skip).await.unwrap_or_default(),
         Sought::Unknown => return Err(ApiError::NoActivation { id: id.to_string(), unanswered }),
     };

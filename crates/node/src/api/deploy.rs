@@ -1,5 +1,4 @@
-//! `…/deploy`, `…/history`, `…/rollback` and `…/restart`. They are paths of their own, because an older node would ignore a query, and
-//! publish without a trial.
+//! `…/deploy`, `…/history`, `…/rollback` and `…/restart`.
 
 use std::sync::Arc;
 

@@ -14,8 +14,9 @@ use super::error::ApiError;
 use super::nodes::member;
 use super::request::{Answer, Request, apart_if, empty, json};
 use crate::actions::registry::MESH_NAMESPACE;
-use crate::actions::registry::entity::{Package, Secret};
+use crate::actions::registry::entity::Secret;
 use crate::peers::known_peers::is_alone;
+use crate::peers::predecessor;
 
 const MAX_BODY_BYTES: u64 = 64 << 10;
 
@@ -47,10 +48,7 @@ pub(super) async fn entities(front: Shared, _request: Request) -> Answer {
         });
         let unconfirmed = entities.len() == 0 && !is_confirmed && !is_alone(front.node.context.config());
         let secrets = front.node.actions.registry().all::<Secret>(|secret| secret.namespace != MESH_NAMESPACE).len();
-        let unshared =
-            front.node.actions.registry().all::<Package>(|package| package.is_published() && !package.is_shared);
-        let unshared = unshared.iter().map(|package| format!("/{}/{}", package.namespace, package.name)).collect();
-        json(StatusCode::OK, &Entities { entities: entities.collect(), unconfirmed, secrets, unshared })
+        json(StatusCode::OK, &predecessor::entities(Entities { entities: entities.collect(), unconfirmed, secrets }))
     };
     apart_if(true, list).await
 }

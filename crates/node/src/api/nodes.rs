@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
+use embermesh_types::image;
 use embermesh_types::mesh_api::{Addresses, LeaveRequest};
-use embermesh_types::{bundle, image};
 use http::StatusCode;
 
 use super::Shared;
@@ -11,6 +11,7 @@ use super::error::ApiError;
 use super::mesh::{body, nothing};
 use super::request::{Answer, Request, empty, json};
 use crate::operate::remote::{Member, forget_everywhere};
+use crate::peers::predecessor;
 
 /// The member that the path names, else this node.
 pub(super) fn member<'a>(front: &'a Shared, request: &Request) -> Result<Member<'a>, ApiError> {
@@ -77,14 +78,11 @@ pub(super) async fn addresses(front: Shared, _request: Request) -> Answer {
 }
 
 pub(super) async fn image_support(front: Shared, _request: Request) -> Answer {
-    let mut support = image::Support { commands: true, workloads: true, ..Default::default() };
+    let mut support = image::Support::default();
     for member in front.node.operations.members().members.iter().filter(|member| member.state == "live") {
-        let has = |wanted: &str| member.labels.iter().any(|label| label == wanted);
-        if !has(bundle::LABEL) {
-            support.older.push(member.node_id.clone());
-        } else if has("engine=docker") {
+        if member.labels.iter().any(|label| label == "engine=docker") {
             support.archs.extend(member.labels.iter().filter_map(|it| it.strip_prefix("arch=")).map(str::to_owned));
         }
     }
-    json(StatusCode::OK, &support)
+    json(StatusCode::OK, &predecessor::image_support(support))
 }

@@ -33,7 +33,6 @@ pub(super) async fn revoke_token(front: Shared, request: Request) -> Answer {
 }
 
 pub(super) async fn eject(front: Shared, request: Request) -> Answer {
-    // In the query, because older nodes refuse unknown fields of the body.
     let keeps_ca = request.query().flag("keep_ca", false)?;
     let (trust, NodeRequest { node_id }) = (secured(&front)?, read(request).await?);
     if keeps_ca {

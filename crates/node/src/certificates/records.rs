@@ -1,5 +1,5 @@
 //! What nodes share about ACME. Each record is a secret of the mesh's own namespace, so it is signed, spread and stored
-//! encrypted, also by nodes of 0.4. A host's order and certificate are apart, so that no failure replaces a certificate.
+//! encrypted. A host's order and certificate are apart, so that no failure replaces a certificate.
 
 use std::sync::Arc;
 

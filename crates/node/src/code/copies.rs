@@ -38,8 +38,6 @@ pub(super) struct Spread {
 pub(super) enum Stored {
     Yes,
     NotNow,
-    /// The peer's version does not support code replication.
-    Never,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -66,7 +64,7 @@ pub(super) async fn spread(requests: Vec<BoxFuture<'_, Stored>>, copies: usize, 
             Ok(Some(Stored::NotNow)) => spread.failed += 1,
             Ok(None) => break,
             Err(_) if size == Size::Small => silent = (silent + 1).min(COPIES),
-            Ok(Some(Stored::Never)) | Err(_) => {}
+            Err(_) => {}
         }
     }
     spread
@@ -108,7 +106,6 @@ impl CodeFiles {
         let message = v1::KeepCodeRequest { hash: hash.to_owned(), from: self.context.id().to_string() };
         match client.clone().keep_code(message).await {
             Ok(_) => Stored::Yes,
-            Err(status) if status.code() == tonic::Code::Unimplemented => Stored::Never,
             Err(status) => {
                 tracing::debug!(peer = %peer, hash, reason = status.message(), "a peer could not store a copy of code");
                 Stored::NotNow

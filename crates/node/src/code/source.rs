@@ -24,8 +24,6 @@ pub(super) type Chunks = BoxStream<'static, Result<v1::CodeChunk, Status>>;
 /// One peer's answer.
 pub(super) struct Source {
     chunks: Chunks,
-    /// The offset of the next chunk, once the first has come.
-    sent: Option<u64>,
 }
 
 impl CodeFiles {
@@ -61,7 +59,7 @@ pub(super) fn ask(mut client: Client, request: v1::FetchCodeRequest) -> Chunks {
 
 impl Source {
     pub(super) fn new(chunks: Chunks) -> Self {
-        Self { chunks, sent: None }
+        Self { chunks }
     }
 
     /// The part of the next chunk that follows `offset`, which may be empty. `None` at the end of the code.
@@ -69,10 +67,7 @@ impl Source {
         let chunk = timeout(CHUNK_WAIT, self.chunks.next()).await;
         let chunk = chunk.map_err(|_| Status::deadline_exceeded("the peer has gone silent"))?.transpose()?;
         let Some(chunk) = chunk.filter(|chunk| !chunk.data.is_empty()) else { return Ok(None) };
-        // A node before 0.4 always sends from the beginning, and numbers no chunk.
-        let (begins, bytes) = (self.sent.unwrap_or(chunk.offset), chunk.data.len() as u64);
-        let known = offset.checked_sub(begins).ok_or_else(|| Status::data_loss("the peer has left bytes out"))?;
-        self.sent = Some(begins + bytes);
-        Ok(Some(chunk.data.slice(known.min(bytes) as usize..)))
+        let known = offset.checked_sub(chunk.offset).ok_or_else(|| Status::data_loss("the peer has left bytes out"))?;
+        Ok(Some(chunk.data.slice(known.min(chunk.data.len() as u64) as usize..)))
     }
 }

@@ -15,7 +15,6 @@ use futures::future::join_all;
 use futures::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
-use tonic::Code;
 
 use super::start::Failure;
 use super::{Containers, LocalContainer};
@@ -53,40 +52,29 @@ pub(crate) struct Search {
     timeout: Duration,
 }
 
-/// Why a peer has not told of its containers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Unsearched {
-    Silent,
-    /// Its release makes no search.
-    Older,
-}
-
 impl Containers {
-    /// The containers of these services at a node, which may be this one.
+    /// The containers of these services at a node, which may be this one. `None` if it does not tell.
     pub(crate) async fn search_at(
         &self,
         node: &NodeId,
         namespace: &str,
         services: &[String],
         reply_timeout: Duration,
-    ) -> Result<Vec<Searched>, Unsearched> {
+    ) -> Option<Vec<Searched>> {
         // The rest of the time is for the reply, which tells a slow search from a silent node.
         let search = Search { services: services.to_vec(), timeout: reply_timeout * 2 / 3 };
         if node == self.context.id() {
-            return Ok(self.search_services(namespace, &search).await);
+            return Some(self.search_services(namespace, &search).await);
         }
-        let mut client = self.membership.peers().client(node).ok_or(Unsearched::Silent)?;
+        let mut client = self.membership.peers().client(node)?;
         let request = v1::InspectRequest {
             what: SUBJECT.to_owned(),
             namespace: namespace.to_owned(),
             scope: serde_json::to_vec(&search).unwrap_or_default(),
             ..Default::default()
         };
-        match timeout(reply_timeout, client.inspect(request)).await {
-            Ok(Ok(reply)) => serde_json::from_slice(&reply.get_ref().json).map_err(|_| Unsearched::Silent),
-            Ok(Err(status)) if status.code() == Code::InvalidArgument => Err(Unsearched::Older),
-            _ => Err(Unsearched::Silent),
-        }
+        let reply = timeout(reply_timeout, client.inspect(request)).await.ok()?.ok()?;
+        serde_json::from_slice(&reply.get_ref().json).ok()
     }
 
     /// Leaves out the containers that are starting or ending.

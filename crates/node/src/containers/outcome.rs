@@ -23,8 +23,6 @@ const RESULT_TOO_LARGE: u16 = 507;
 const PARAMETERS_TOO_LARGE: u16 = 413;
 /// OpenWhisk's words, which its clients look for.
 const EXCEEDED: &str = "The action produced a response that exceeded the allowed length of ";
-/// How older nodes go on, without naming the limit.
-const OLDER_ADVICE: &str = " bytes; it was truncated. Large data is returned by reference.";
 
 /// The size of the largest result of a run, and what sets it.
 #[derive(Debug, Clone, Copy)]
@@ -38,13 +36,10 @@ impl ResultLimit {
         Self { bytes: limits.json_bytes(), set_by: "`limits.payload_max`, with room for base64" }
     }
 
-    /// The limit for a peer that takes results of `bytes`. Older peers say 0.
+    /// The limit for a peer that takes results of `bytes`. A peer that says 0 has named no limit.
     pub(crate) fn for_peer(self, bytes: u32) -> Self {
-        let peers = match bytes as usize {
-            0 => Self { bytes: 1 << 20, set_by: "`limits.payload_max` of the older node that took the call" },
-            bytes => Self { bytes, set_by: "`limits.payload_max` of the node that took the call" },
-        };
-        if peers.bytes < self.bytes { peers } else { self }
+        let peers = Self { bytes: bytes as usize, set_by: "`limits.payload_max` of the node that took the call" };
+        if (1..self.bytes).contains(&peers.bytes) { peers } else { self }
     }
 
     /// The lower limit that a runtime names in its refusal, or this one.
@@ -156,10 +151,9 @@ impl Outcome {
             2 => ActivationStatus::DeveloperError,
             _ => ActivationStatus::InternalError,
         };
-        let older_limit = (status == ActivationStatus::ApplicationError).then(|| older_nodes_limit(body)).flatten();
         Self {
             status,
-            result: older_limit.map_or_else(|| raw(body).ok(), |limit| Self::too_large(limit).result),
+            result: raw(body).ok(),
             took,
             log_lines,
             timed_out: false,
@@ -223,13 +217,6 @@ impl Outcome {
     pub(crate) fn take_body(&mut self) -> Bytes {
         self.result.take().map_or_else(Bytes::new, |result| String::from(Box::<str>::from(result)).into())
     }
-}
-
-/// The limit of the older node whose refusal of a result this is.
-fn older_nodes_limit(body: &[u8]) -> Option<ResultLimit> {
-    let error = str::from_utf8(body.strip_circumfix(br#"{"error":""#, br#""}"#)?).ok()?;
-    let bytes = error.strip_circumfix(EXCEEDED, OLDER_ADVICE)?.parse().ok()?;
-    Some(ResultLimit { bytes, set_by: "`limits.payload_max` of the older node that ran the action" })
 }
 
 /// The error message of a failed `/init`.
@@ -323,15 +310,12 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_of_an_older_runtime_or_node_is_named_instead_of_this_nodes() {
-        let older_node = format!(r#"{{"error":"{EXCEEDED}77{OLDER_ADVICE}"}}"#).into();
-        let older_caller = ResultLimit { bytes: 2 << 20, ..LIMIT }.for_peer(0);
+    fn the_lower_limit_of_a_runtime_or_a_caller_is_named_instead_of_this_nodes() {
         for (outcome, words) in [
             (judge(507, r#"{"error": "it has 101 bytes, more than the 100 that"}"#), ["100 bytes", "payload_max`:"]),
             (judge(507, r#"{"error": "it has 61 bytes, more than the 60 that"}"#), ["60 bytes", "MAX_RESULT_BYTES"]),
             (judge(413, r#"{"error": "the body is larger than 50 bytes"}"#), ["50 bytes", "MAX_RUN_BODY_BYTES"]),
-            (Outcome::of_parts(1, &older_node, Duration::ZERO, None), ["77 bytes", "older node that ran"]),
-            (Outcome::too_large(older_caller), ["1048576 bytes", "older node that took"]),
+            (Outcome::too_large(LIMIT.for_peer(0)), ["100 bytes", "payload_max`:"]),
             (Outcome::too_large(LIMIT.for_peer(99)), ["99 bytes", "of the node that took"]),
             (Outcome::too_large(LIMIT.for_peer(101)), ["100 bytes", "payload_max`:"]),
         ] {

@@ -1,7 +1,7 @@
 //! Warns of a timing that other tools read differently, and settles the times in a new one.
 //!
-//! A calendar ignores a zone in brackets, as version 0.3 did, so that stored schedules keep their times and all nodes
-//! agree on them. A new time gets the offset of that zone written into it instead.
+//! A calendar ignores a zone in brackets. A new time gets the offset of that zone written into it instead, so all nodes agree
+//! on it, and a time that was stored without an offset keeps its meaning.
 
 use embermesh_types::event_api::Timing;
 use embermesh_types::quantity;
@@ -113,7 +113,7 @@ pub(super) fn time_doubt(text: &str, zone: &TimeZone, is_settled: bool) -> Optio
         (Some(_), _) => None,
         (None, Some(named)) if !is_settled => {
             let (ours, other) = (zone.to_timestamp(clock).ok()?, named.to_timestamp(clock).ok()?);
-            let but = "that is only kept from a version before 0.4: the zone in brackets gives";
+            let but = "that is how it was stored: the zone in brackets gives";
             (ours != other).then(|| doubt(shown(ours, zone), but, shown(other, &named)))
         }
         (None, None) if has_bracket => {

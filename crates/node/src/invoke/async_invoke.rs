@@ -12,7 +12,7 @@ use bytes::Bytes;
 use embermesh_core::history::Fact;
 use embermesh_core::mutations::{Mutation, on};
 use embermesh_core::output::{SendReserve, SendRun};
-use embermesh_core::{ActivationId, Input, NodeId, RunId};
+use embermesh_core::{ActivationId, Input, RunId};
 use embermesh_host::boxed::boxed;
 use embermesh_proto::v1;
 use embermesh_store::journal::{AcceptedCall, JournalError, Request, Started};
@@ -191,7 +191,7 @@ impl Invoker {
     /// Accepts an asynchronous activation. Returns `Ok` once its journal entry is on disk. The work runs in its own
     /// task and continues even if the caller disconnects.
     pub(crate) async fn accept(self: &Arc<Self>, activation: Arc<Activation>) -> Result<(), InvokeError> {
-        self.may_promise(&activation)?;
+        self.may_promise()?;
         let (reply, replied) = oneshot::channel();
         self.context.lifecycle().track(boxed(|| self.clone().accept_and_run(activation, reply)));
         replied.await.unwrap_or(Err(InvokeError::Draining))
@@ -254,7 +254,7 @@ impl Invoker {
             let nowhere = || Started::nowhere(durability.attempt());
             let started =
                 durability.dispatch().map_or_else(nowhere, |dispatch| Some(dispatch.started(&invoker.context)));
-            let promised = match invoker.may_promise(&activation) {
+            let promised = match invoker.may_promise() {
                 Ok(()) => {
                     // Notify the core before the write, so that a drain that begins meanwhile finishes this activation.
                     let (action, bytes) = (
@@ -454,14 +454,11 @@ impl Invoker {
         false
     }
 
-    fn may_promise(&self, activation: &Activation) -> Result<(), InvokeError> {
+    fn may_promise(&self) -> Result<(), InvokeError> {
         if self.journal.promises_no_more() {
             return Err(InvokeError::Draining);
         }
-        // Any peer may become the backup.
-        let copies_to = |_: &NodeId| self.context.config().journal.copies > 1;
-        match self.journal.trouble().or_else(|| self.membership.peers().too_old_for(&activation.call.params, copies_to))
-        {
+        match self.journal.trouble() {
             Some(reason) => Err(InvokeError::NotDurable { reason }),
             None => Ok(()),
         }

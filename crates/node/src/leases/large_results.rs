@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_core::output::Attempt;
-use embermesh_proto::v1;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
@@ -49,14 +48,6 @@ impl LargeResults {
         timeout(LAST_FETCHES, self.0.subscribe().wait_for(|all| all.awaited.is_empty())).await.ok();
     }
 
-    /// Completes a reply that has left its result out.
-    pub(super) fn put_back(&self, attempt: Attempt, reply: &mut v1::RunReply) -> Result<(), Status> {
-        if let Some(v1::run_reply::End::Result(result @ v1::RunResult { large_body_bytes: 1.., .. })) = &mut reply.end {
-            (result.body, result.large_body_bytes) = (self.fetch(attempt)?, 0);
-        }
-        Ok(())
-    }
-
     fn stop_awaiting(&self, attempt: Attempt) {
         self.0.send_modify(|Results { awaited, latest }| {
             awaited.extract_if(.., |(of, _)| *of == attempt).for_each(|result| push_within(latest, result, MOST_BYTES));
@@ -86,20 +77,6 @@ mod tests {
         let (results, half) = (LargeResults::default(), Bytes::from(vec![0; MOST_BYTES / 2]));
         (0..count).for_each(|number| results.keep(of(number), half.clone()));
         results
-    }
-
-    #[tokio::test]
-    async fn a_reply_for_an_older_node_gets_its_result_back_or_is_no_reply() {
-        let (results, attempt) = (LargeResults::default(), of(1));
-        let reply = |body: &'static str, large_body_bytes| {
-            let result = v1::RunResult { body: body.into(), large_body_bytes, ..Default::default() };
-            v1::RunReply { end: Some(v1::run_reply::End::Result(result)) }
-        };
-        let mut left_out = reply("", 2);
-        assert!(results.put_back(attempt, &mut left_out).is_err());
-        results.keep(attempt, "{}".into());
-        assert!(results.put_back(attempt, &mut left_out).is_ok());
-        assert_eq!(left_out, reply("{}", 0));
     }
 
     #[tokio::test]

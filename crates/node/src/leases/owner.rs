@@ -63,7 +63,7 @@ impl Leases {
             Some(RunAnswer::Accepted { run, container, renewed_us }) => {
                 self.run_for_peer(run, container, attempt, activation, renewed_us).await
             }
-            Some(RunAnswer::Joined { run, .. }) => Box::pin(self.join_run(run, attempt, &activation)).await,
+            Some(RunAnswer::Joined { run, .. }) => Box::pin(self.runs_for_peers.join(run)).await,
             Some(RunAnswer::Refused(refusal)) => Ok(convert::refusal_message(refusal)),
             None => Err(not_answered("request")),
         }
@@ -94,7 +94,7 @@ impl Leases {
             if is_first {
                 leases.run_for_peer(run, number, attempt, body, 0).await
             } else {
-                leases.join_run(run, attempt, &body).await
+                leases.runs_for_peers.join(run).await
             }
         });
         let second = stream::once(async move { end.await.map(|r| reply(v1::reserve_reply::Reply::Run(r))) });
@@ -132,7 +132,7 @@ impl Leases {
             if !local.is_some_and(|local| local.is_handed_over()) {
                 self.context.step(Input::RunFinished { container, run, end: run_end });
             }
-            // All versions take this for an unknown outcome, as if this node had crashed.
+            // The holder takes this for an unknown outcome, as if this node had crashed.
             let reply = v1::RunReply { end: None };
             running.end(&reply, 0);
             return Ok(reply);
@@ -142,7 +142,7 @@ impl Leases {
         }
         let mut result = outcome.map(|outcome| result_message(outcome, renewed_us));
         // Before the run ends in the core, since that may let the node stop.
-        if let Some(large) = result.as_mut().filter(|r| r.body.len() >= LARGE_BYTES && body.max_result_bytes > 0) {
+        if let Some(large) = result.as_mut().filter(|r| r.body.len() >= LARGE_BYTES) {
             large.large_body_bytes = large.body.len() as u32;
             self.large_results.keep(attempt, std::mem::take(&mut large.body));
         }
@@ -154,15 +154,6 @@ impl Leases {
         };
         let (bytes, reply) = (result.body.len(), v1::RunReply { end: Some(v1::run_reply::End::Result(result)) });
         running.end(&reply, bytes);
-        Ok(reply)
-    }
-
-    /// The reply to a repeated request. An older backup may repeat that of its primary, and can't fetch a result.
-    async fn join_run(&self, run: RunId, attempt: Attempt, body: &v1::Activation) -> Result<v1::RunReply, Status> {
-        let mut reply = self.runs_for_peers.join(run).await?;
-        if body.max_result_bytes == 0 {
-            self.large_results.put_back(attempt, &mut reply)?;
-        }
         Ok(reply)
     }
 

@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::codegen::http;
 use tonic::service::InterceptorLayer;
+use tonic::{Request, Status};
 use tower::util::MapResponseLayer;
 
 use super::Parts;
@@ -56,6 +57,15 @@ pub(super) async fn serve(
         response
     });
     let refuse_others = InterceptorLayer::new(cluster::refuse_others(&node.context.config().node.cluster));
+    let membership = node.membership.clone();
+    let own = node.context.identity().mesh_addr().ip();
+    let refuse_releases =
+        InterceptorLayer::new(move |request: Request<()>| match request.extensions().get::<Caller>() {
+            Some(caller) if membership.peers().is_refused_caller(caller, own) => Err(Status::failed_precondition(
+                "the caller's release can't work beside this node's: see `embermesh doctor` here",
+            )),
+            _ => Ok(request),
+        });
     let operator = crate::operate::service::server(node.operations.clone());
     let volumes = crate::volumes::link::server(node.volumes.clone());
     let service = MeshServer::new(Service { node })
@@ -64,6 +74,7 @@ pub(super) async fn serve(
     let mut router = tonic::transport::Server::builder()
         .layer(count_malformed)
         .layer(refuse_others)
+        .layer(refuse_releases)
         .http2_keepalive_interval(Some(Duration::from_secs(5)))
         .http2_keepalive_timeout(Some(Duration::from_secs(5)))
         .initial_stream_window_size(4 << 20)

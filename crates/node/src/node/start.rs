@@ -15,8 +15,8 @@ use embermesh_host::supervision::{self, vital};
 use embermesh_store::journal::JournalOptions;
 use embermesh_store::{CodeError, CodeStore, Journal, Store, StoreError};
 use embermesh_types::action::Kind;
-use embermesh_types::service::{COMMAND_LABEL, IMAGE_LABEL, WORKLOADS_LABEL};
-use embermesh_types::{bundle, labels};
+use embermesh_types::labels;
+use embermesh_types::service::{COMMAND_LABEL, IMAGE_LABEL};
 use futures::future::BoxFuture;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -48,7 +48,8 @@ use crate::peers::known_peers::{is_alone, save_periodically};
 use crate::peers::membership::Membership;
 use crate::peers::mesh_age::MeshAge;
 use crate::peers::net::Net;
-use crate::peers::{About, Peers, roster};
+use crate::peers::protocol::Release;
+use crate::peers::{About, Peers, predecessor, roster};
 use crate::security::Security;
 use crate::security::api_keys::host_key::HostKeyError;
 use crate::security::trust::sealed::SealedDatagrams;
@@ -483,16 +484,9 @@ impl Parts {
         self.membership.publish_about(&About {
             instance: identity.instance().to_owned(),
             api: identity.api_addr().to_string(),
-            version: embermesh_types::release!().to_owned(),
+            release: Release::own(),
             memory_mb: identity.memory_mb(),
             zone: self.context.config().node.zone.clone(),
-            max_message_bytes: crate::peers::MAX_LARGE_MESSAGE_BYTES,
-            has_schedules: true,
-            has_hash_tree: true,
-            has_services: true,
-            has_bundles: true,
-            runs_commands: true,
-            has_workloads: true,
             orders_certificates: self.context.config().services.acme_directory().is_some(),
             new_mesh,
             strict_mesh,
@@ -523,7 +517,7 @@ fn core_config(config: &NodeConfig, engine: &dyn Engine) -> embermesh_core::Conf
     let runtimes = Kind::ALL.into_iter().filter_map(|kind| kind.runtime_label().filter(|_| offers(kind)));
     let services = [(Runtime::Service, COMMAND_LABEL), (Runtime::ServiceImage, IMAGE_LABEL)].into_iter();
     let runtimes = runtimes.chain(services.filter(|(runtime, _)| engine.offers(*runtime)).map(|(_, label)| label));
-    let runtimes = runtimes.chain(engine.services().map(|_| WORKLOADS_LABEL));
+    let runtimes = runtimes.chain(engine.services().map(|_| predecessor::WORKLOADS_LABEL));
     let given = node.labels.iter().chain(dedication.as_ref().map(|dedication| &dedication.label)).cloned();
     let memory_mb = config.engine.memory_or_share().as_mb();
     let cells_mb = config.engine.cell_memory.map_or(memory_mb / 8, |size| size.as_mb());
@@ -539,7 +533,7 @@ fn core_config(config: &NodeConfig, engine: &dyn Engine) -> embermesh_core::Conf
             .filter_map(Kind::runtime_label)
             .collect(),
         alone: is_alone(config),
-        labels: found.chain(runtimes.chain([bundle::LABEL]).map(str::to_owned)).chain(given).collect(),
+        labels: found.chain(runtimes.chain([predecessor::BUNDLE_LABEL]).map(str::to_owned)).chain(given).collect(),
         dedication,
         ..protocol_config(config)
     }

@@ -25,6 +25,7 @@ use crate::actions::registry::entity::{Action, Entity};
 use crate::actions::registry::{Draft, wire};
 use crate::containers::trials::TrialOptions;
 use crate::containers::volumes::UPDATE_PATIENCE;
+use crate::peers::predecessor;
 
 pub(super) const MOST_NODES: usize = 3;
 
@@ -264,7 +265,7 @@ impl Operations {
                 }
             }
             if obstacles.is_empty() {
-                obstacles.push("the nodes that it fits are draining, or of an older version".to_owned());
+                obstacles.push("the nodes that it fits are draining".to_owned());
             }
             Err(ActionError::NotTried(obstacles.join("; ")))
         };
@@ -344,17 +345,13 @@ impl Operations {
 }
 
 fn failed_trial(entry: &Action, node: &NodeId, reply: v1::TrialReply, releases: bool) -> ActionError {
-    let v1::TrialReply { error, logs, volume_is_unchanged, why_no_undo, volume_outcome, lacks_snapshot } = reply;
-    if lacks_snapshot {
-        return no_snapshot(node, &error);
+    if reply.lacks_snapshot {
+        return no_snapshot(node, &reply.error);
     }
-    // A node before 0.7 sends no `volume_outcome`.
     let volume = match entry.volume() {
         None => String::new(),
-        Some(_) if !volume_outcome.is_empty() => format!(", and {volume_outcome}"),
-        Some(_) if volume_is_unchanged => ", and its volume is as it was".to_owned(),
-        Some(_) if why_no_undo.is_empty() => ", and what it has written to its volume may stay".to_owned(),
-        Some(_) => format!(", and what it has written to its volume stays: {why_no_undo}"),
+        Some(_) if reply.volume_outcome.is_empty() => format!(", and {}", predecessor::volume_outcome(&reply)),
+        Some(_) => format!(", and {}", reply.volume_outcome),
     };
     let elsewhere = match entry.service() {
         None => "",
@@ -362,7 +359,7 @@ fn failed_trial(entry: &Action, node: &NodeId, reply: v1::TrialReply, releases: 
         Some(_) => ". What it may have changed elsewhere, as in a database, stays",
     };
     let outcome = format!("the new revision does not start on node {node}, so it is not deployed{volume}{elsewhere}");
-    ActionError::TrialFailed { outcome, error, logs }
+    ActionError::TrialFailed { outcome, error: reply.error, logs: reply.logs }
 }
 
 fn no_snapshot(node: &NodeId, why: &str) -> ActionError {

@@ -31,7 +31,7 @@ impl Operations {
         used.extend(registry.use_of(namespace).map(|(limit, amount)| (limit.name().to_owned(), amount)));
         let uncounted = (!unreachable.is_empty()).then(|| format!("the use at {} is missing", unreachable.join(", ")));
         let lacks_labels = self.actions.lacks_labels(&registry.limits_of(namespace).require);
-        let warnings = [self.actions.older_nodes(), lacks_labels, registry.lost_hosts(namespace), uncounted];
+        let warnings = [lacks_labels, registry.lost_hosts(namespace), uncounted];
         LimitsInUse {
             namespace: namespace.to_owned(),
             home: self.context.driver().look(|core| core.quotas().members().home(namespace).to_string()),

@@ -21,13 +21,15 @@ use super::{Operations, OperatorError};
 use crate::actions::ActionError;
 use crate::actions::registry::entity::{Action, Entity};
 use crate::actions::registry::wire;
-use crate::containers::local_data::{SEARCH_TIMEOUT, Searched, Unsearched, advice, at_risk, shown};
+use crate::containers::local_data::{SEARCH_TIMEOUT, Searched, advice, at_risk, shown};
 use crate::containers::seeding::Seeded;
+use crate::peers::protocol::Feature;
 
 /// For a peer that advertises no container of the service. It is asked only since gossip may be behind.
 const OTHERS_TIMEOUT: Duration = Duration::from_secs(1);
 const SEED_TIMEOUT: Duration = Duration::from_mins(15);
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(60);
+const IS_SILENT: &str = "That node does not answer: try again, or give `deploy --force` to go on without those files";
 
 /// The containers that the nodes have of the published revisions of some services.
 #[derive(Default)]
@@ -40,7 +42,6 @@ struct Survey {
 struct Owner {
     node: NodeId,
     advertises_data: bool,
-    why: Unsearched,
 }
 
 /// A volume for a service that had none.
@@ -102,7 +103,7 @@ impl Operations {
     /// A sentence if the service's containers have databases outside a volume.
     pub(crate) async fn warn_of_local_data(&self, service: &Action, node: &NodeId) -> Option<String> {
         let names = service.protects_local_data().then(|| [service.name.clone()])?;
-        let found = self.containers.search_at(node, &service.namespace, &names, OTHERS_TIMEOUT).await.ok()?;
+        let found = self.containers.search_at(node, &service.namespace, &names, OTHERS_TIMEOUT).await?;
         let revision = service.revision.to_string();
         let found = found.iter().find(|it| it.revision == revision && !it.databases.is_empty())?;
         Some(format!("it {}: {}", at_risk(&found.container, &found.databases), advice(service)))
@@ -119,6 +120,9 @@ impl Operations {
     ) -> Result<Added, OperatorError> {
         let left = self.left_volume(new).await?;
         let before = Vec::from_iter(before.filter(|before| before.service().is_some()).cloned());
+        if !before.is_empty() {
+            self.membership.peers().check_all_know(Feature::AddedVolume).map_err(OperatorError::Conflict)?;
+        }
         let survey = self.containers_of(&before).await;
         let is_alike = before.iter().any(|before| before.runs_image() == new.runs_image());
         let source = survey.source().filter(|_| is_alike);
@@ -126,9 +130,8 @@ impl Operations {
         let is_needed = |has_data: bool| !force && (has_data || new.runs_image());
         if let Some(owner) = survey.unsearched.iter().find(|owner| is_needed(owner.advertises_data)) {
             return Err(OperatorError::Unavailable(format!(
-                "the volume has to begin with the files of the container on {}. {}",
-                owner.node,
-                owner.remedy()
+                "the volume has to begin with the files of the container on {}. {IS_SILENT}",
+                owner.node
             )));
         }
         let can_run = |node: &NodeId| self.fitting_nodes(new).contains(node);
@@ -207,7 +210,7 @@ impl Operations {
         if obstacles.is_empty() { Ok(Vec::new()) } else { Err(ActionError::NotTried(obstacles.join("; "))) }
     }
 
-    /// `None` if the node's release does not tell.
+    /// `None` from a node of the preceding release, beside which a deployment has to go on.
     async fn unkept_paths_at(&self, node: &NodeId, entry: &Arc<Action>) -> Result<Option<Vec<String>>, String> {
         if node == self.context.id() {
             return self.containers.unkept_paths(entry).await.map(Some);
@@ -270,11 +273,11 @@ impl Operations {
         let mut survey = Survey::default();
         for (node, found) in stream::iter(nodes).map(ask).buffered(CALLS_AT_ONCE).collect::<Vec<_>>().await {
             match (found, owners.get(&node)) {
-                (Ok(found), _) => {
+                (Some(found), _) => {
                     survey.containers.extend(found.into_iter().filter(is_published).map(|it| (node.clone(), it)))
                 }
-                (Err(why), Some(&advertises_data)) => survey.unsearched.push(Owner { node, advertises_data, why }),
-                (Err(_), None) => {}
+                (None, Some(&advertises_data)) => survey.unsearched.push(Owner { node, advertises_data }),
+                (None, None) => {}
             }
         }
         survey
@@ -308,9 +311,8 @@ impl Survey {
         }
         match self.unsearched.iter().find(|owner| owner.advertises_data) {
             Some(owner) => Err(OperatorError::Unavailable(format!(
-                "this would drop a database that a container on {} has written outside a volume. {}",
-                owner.node,
-                owner.remedy()
+                "this would drop a database that a container on {} has written outside a volume. {IS_SILENT}",
+                owner.node
             ))),
             None => check_is_known(self.containers.iter().map(|(_, found)| found)),
         }
@@ -320,19 +322,6 @@ impl Survey {
 fn check_is_known<'a>(containers: impl IntoIterator<Item = &'a Searched>) -> Result<(), OperatorError> {
     let Some(doubt) = containers.into_iter().find_map(Searched::doubt) else { return Ok(()) };
     Err(OperatorError::Unavailable(format!("{doubt}, which would be lost: try again, or go on with --force")))
-}
-
-impl Owner {
-    fn remedy(&self) -> &'static str {
-        match self.why {
-            Unsearched::Silent => {
-                "That node does not answer: try again, or give `deploy --force` to go on without those files"
-            }
-            Unsearched::Older => {
-                "That node's release can't copy them: upgrade it, or give `deploy --force` to go on without them"
-            }
-        }
-    }
 }
 
 fn beside_left_volume(refusal: OperatorError, left: Option<&Place>) -> OperatorError {

@@ -43,7 +43,6 @@ impl<'a> Member<'a> {
         if self.client.is_none() {
             return Ok(self.operations.status());
         }
-        // Older versions answer `Inspect`, too.
         let mut client =
             self.operations.membership.peers().client(&self.id).ok_or_else(|| unknown(self.id.as_str()))?;
         let request = v1::InspectRequest { what: "status".to_owned(), ..Default::default() };
@@ -104,9 +103,9 @@ impl<'a> Member<'a> {
         reply.map(Response::into_inner).map_err(|status| match status.code() {
             Code::NotFound => OperatorError::NotFound(format!("node {id}: {}", status.message())),
             Code::FailedPrecondition => OperatorError::Conflict(format!("node {id} refuses: {}", status.message())),
-            Code::Unimplemented => OperatorError::Conflict(format!(
-                "node {id} runs an older version that does not take this command from peers: upgrade it, or try on its host"
-            )),
+            Code::Unimplemented => {
+                OperatorError::Conflict(format!("the release of node {id} does not know this command: upgrade it"))
+            }
             _ => OperatorError::Unavailable(format!(
                 "node {id} did not answer ({}): see `embermesh members`; it is safe to repeat the command",
                 status.message()

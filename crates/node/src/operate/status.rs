@@ -45,7 +45,7 @@ impl Operations {
                 api_addr: peer.about.api,
                 state: state.to_owned(),
                 ailments: Vec::new(),
-                version: peer.about.version,
+                version: peer.about.release.version,
                 memory_mb: peer.about.memory_mb,
                 zone: peer.about.zone,
                 labels: Vec::new(),

@@ -32,7 +32,6 @@ struct Survey {
     /// The live nodes that may have more.
     silent: Vec<NodeId>,
     errors: Vec<String>,
-    has_older_node: bool,
 }
 
 /// Ranks the folders of one volume. The order of the fields is the rule.
@@ -228,11 +227,6 @@ impl Operations {
     /// The volume that an earlier service of this name has left.
     pub(super) async fn left_volume(self: &Arc<Self>, service: &Action) -> Result<Option<Place>, OperatorError> {
         let survey = self.survey(&service.namespace).await;
-        if survey.has_older_node {
-            // Such a node would go on running an earlier revision, without the folder.
-            let why = "a node is older than version 0.5, which volumes need: see `embermesh members`, and upgrade it";
-            return Err(OperatorError::Conflict(why.to_owned()));
-        }
         let mut volumes = self.newest_of(&survey);
         let earlier = self.actions.registry().get_any(&service.namespace, &service.name);
         let last = earlier.as_ref().and_then(|entity| entity.volume()?.place);
@@ -300,7 +294,6 @@ impl Operations {
                     survey.folders.extend(volumes.into_iter().map(|volume| (node.clone(), volume)));
                     survey.errors.extend(errors);
                 }
-                Err(OperatorError::Conflict(_)) => survey.has_older_node = true,
                 Err(error) => {
                     survey.silent.push(node);
                     survey.errors.push(error.to_string());

@@ -19,12 +19,20 @@ impl Membership {
         let of_own = all.entry(own.clone()).or_default();
         if !of_own.iter().any(|ailment| matches!(ailment, Ailment::Unreached { .. })) {
             let table = self.peers().lock();
-            let older = table.iter().filter(|(_, peer)| peer.live && peer.probed == Probed::CannotConnect);
-            let by = Vec::from_iter(older.map(|(id, _)| id.clone()));
+            let cut_off = table.iter().filter(|(_, peer)| peer.live && peer.probed == Probed::CannotConnect);
+            let by = Vec::from_iter(cut_off.map(|(id, _)| id.clone()));
             of_own.extend((!by.is_empty()).then_some(Ailment::Unreached { by }));
         }
         let each = all.iter().flat_map(|(node, ailments)| ailments.iter().map(move |ailment| (node, ailment)));
-        each.map(|(node, ailment)| (node.clone(), self.describe(node, ailment))).collect()
+        let described = each.map(|(node, ailment)| (node.clone(), self.describe(node, ailment)));
+        self.refusals().into_iter().chain(described).collect()
+    }
+
+    fn refusals(&self) -> Vec<(NodeId, mesh_api::Ailment)> {
+        let table = self.peers().lock();
+        let refused = table.iter().filter(|(_, peer)| peer.is_refused);
+        let problems = refused.filter_map(|(id, peer)| Some((id.clone(), peer.about.release.problem(id)?)));
+        problems.map(|(id, problem)| (id, mesh_api::Ailment { cause: "release".to_owned(), problem })).collect()
     }
 
     fn describe(&self, node: &NodeId, ailment: &Ailment) -> mesh_api::Ailment {
@@ -83,7 +91,7 @@ impl Membership {
     }
 }
 
-fn names(nodes: &[NodeId]) -> String {
+pub(super) fn names(nodes: &[NodeId]) -> String {
     let named = Vec::from_iter(nodes.iter().take(MOST_NAMED).map(NodeId::as_str)).join(", ");
     match nodes.len().saturating_sub(MOST_NAMED) {
         0 => named,

@@ -10,10 +10,9 @@ use embermesh_core::{Epoch, Input, NodeId, gossiped};
 use embermesh_gossip::{GossipError, GossipEvent, STATE_KEY, STATE_LEFT};
 use parking_lot::Mutex;
 
-use super::About;
 use super::duplicate_id::is_confirmed_twin;
 use super::membership::Membership;
-use super::predecessor::WithProfileFlags;
+use super::{About, predecessor};
 use crate::context::Leaving;
 
 const INTENT_SLOTS: u64 = 8;
@@ -32,7 +31,7 @@ pub(crate) struct GossipSlots {
 impl Membership {
     /// Gossips the node's static metadata.
     pub(crate) fn publish_about(&self, about: &About) {
-        if let Ok(text) = serde_json::to_string(about) {
+        if let Ok(text) = serde_json::to_string(&predecessor::about(about)) {
             self.publish("n", &text);
         }
     }
@@ -49,7 +48,7 @@ impl Membership {
 
     pub(crate) fn publish_profile(&self) {
         if let Ok(text) =
-            self.context.driver().look(|core| serde_json::to_string(&WithProfileFlags::of(core.profile())))
+            self.context.driver().look(|core| serde_json::to_string(&predecessor::profile(core.profile())))
         {
             self.publish("p", &text);
         }
@@ -212,6 +211,9 @@ impl Membership {
         value: &str,
         on_registry: impl FnOnce(NodeId, Epoch, u64),
     ) -> Option<()> {
+        if key != STATE_KEY && key != "g" && self.peers().is_refused(&peer) {
+            return Some(());
+        }
         if let Some(slot) = key.strip_prefix("a/") {
             let (hash, advert) = gossiped::advert(value)?;
             self.context.step(Input::AdvertReceived { peer, epoch, slot: slot.parse().ok()?, hash, advert });
@@ -230,7 +232,11 @@ impl Membership {
         } else if key == "n" {
             let about: About = serde_json::from_str(value).ok()?;
             self.on_mesh_age(peer.as_str(), &about);
+            let problem = about.release.problem(&peer);
             self.peers().change(&peer, epoch, |p| p.about = about);
+            if let Some(problem) = problem {
+                self.refuse(peer, epoch, &problem);
+            }
         } else if key == "p" {
             self.context.step(Input::PeerProfile { peer, epoch, profile: serde_json::from_str(value).ok()? });
         } else if key == "h" {

@@ -90,13 +90,13 @@ fn targets(membership: &Membership) -> Vec<(SocketAddr, Target)> {
     let dead = membership.peers().addresses(|peer| !peer.is_heard && !peer.left).into_iter();
     let lost = dead.chain(gossip.silent_former_peers()).map(|address| (address, Target::Lost));
     let seeds = gossip.silent_seeds().into_iter().filter_map(|(name, at)| Some((at.ok()?, Target::Seed(name))));
-    let heard = membership.peers().addresses(|peer| peer.is_heard);
+    let heard = membership.peers().addresses(|peer| peer.is_heard || peer.is_refused);
     lost.chain(seeds).filter(|(address, _)| !heard.contains(address)).collect()
 }
 
 async fn examine(membership: &Membership, address: SocketAddr, target: &Target) -> Option<Finding> {
     match membership.probe(address, membership.peers().direct_operator_client(address, None), 0).await {
-        Ok(Some(reply)) if membership.hears(&reply.node_id, reply.hears) => None,
+        Ok(reply) if membership.hears(&reply.node_id, reply.hears) => None,
         Ok(_) => Some(Finding::NoUdp),
         // A node that answers on neither protocol is dead, as `members` shows.
         Err(_) if *target == Target::Lost => None,

@@ -14,7 +14,7 @@ use embermesh_proto::v1::operator_client::OperatorClient;
 use embermesh_types::mesh_api::{LinkCheck, LinkChecks};
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::channel::Channel;
 use super::membership::Membership;
@@ -34,7 +34,7 @@ pub(crate) enum Probed {
     NoTcp(String),
     /// The peer takes this node for dead.
     Unheard,
-    /// The peer can't connect to this node. Older versions say that only here.
+    /// The peer can't connect to this node.
     CannotConnect,
 }
 
@@ -77,11 +77,11 @@ impl Membership {
     async fn probe_peer(&self, probe: &Probe, epoch: Epoch, padding: usize) -> Option<Probed> {
         let (address, client) = self.peers().probe_client(probe)?;
         let probed = match self.probe(address, client, padding).await {
-            Ok(Some(reply)) if reply.node_id != probe.to.as_str() => {
+            Ok(reply) if reply.node_id != probe.to.as_str() => {
                 Probed::NoTcp(format!("node {} answers there", reply.node_id))
             }
-            Ok(Some(reply)) if reply.takes_for_dead => Probed::Unheard,
-            Ok(Some(reply)) if reply.misses_tcp => Probed::CannotConnect,
+            Ok(reply) if reply.takes_for_dead => Probed::Unheard,
+            Ok(reply) if reply.misses_tcp => Probed::CannotConnect,
             Ok(_) => Probed::Well,
             Err(cause) => Probed::NoTcp(cause),
         };
@@ -121,13 +121,12 @@ impl Membership {
         is_heard
     }
 
-    /// `None` is the answer of a version without probes.
     pub(super) async fn probe(
         &self,
         address: SocketAddr,
         mut client: OperatorClient<Channel>,
         padding: usize,
-    ) -> Result<Option<v1::ProbeReply>, String> {
+    ) -> Result<v1::ProbeReply, String> {
         let request = v1::ProbeRequest {
             node_id: self.context.id().to_string(),
             mesh_addr: self.context.identity().mesh_addr().to_string(),
@@ -136,9 +135,7 @@ impl Membership {
             hears: self.peers().count_heard(),
         };
         match timeout(TIMEOUT, client.probe(request)).await {
-            Ok(Ok(reply)) => Ok(Some(reply.into_inner())),
-            // gRPC reads a web server's 404 as the same code, but with a message.
-            Ok(Err(status)) if status.code() == Code::Unimplemented && status.message().is_empty() => Ok(None),
+            Ok(Ok(reply)) => Ok(reply.into_inner()),
             Ok(Err(status)) => Err(status.message().trim_start_matches(&format!("not sent to {address}: ")).to_owned()),
             Err(_) => Err(format!("no answer within {TIMEOUT:?}")),
         }
@@ -151,7 +148,7 @@ impl Membership {
             let probe =
                 |padding| self.probe(peer.mesh, self.peers().direct_operator_client(peer.mesh, Some(&id)), padding);
             let small = probe(0).await;
-            let reply = small.as_ref().ok().and_then(Option::as_ref);
+            let reply = small.as_ref().ok();
             let clock_offset_ms = reply.map(|reply| reply.wall_ms.wrapping_sub(self.context.wall_ms()).cast_signed());
             let large_packets = match reply {
                 Some(_) => Some(probe(PADDING_BYTES).await.is_ok()),

@@ -27,9 +27,9 @@ use super::{Client, cluster, convert, never_sent};
 const OFFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The target of the request that offers frames.
 pub(crate) const PATH: &str = "/runs";
-/// The least time between two offers. An owner of an older version refuses each.
+/// The least time between two offers.
 const OFFER_EVERY: Duration = Duration::from_secs(5);
-/// More than any reply of an older owner. Newer ones leave large results out.
+/// More than any reply, since those leave large results out.
 const MAX_ANSWER_BYTES: usize = 4 << 20;
 
 #[derive(Debug)]

@@ -64,7 +64,7 @@ impl Sender for AnyMember {
 /// A holder's permission to repeat one request.
 pub(crate) struct Mandate<'a> {
     holder: &'a str,
-    /// The request, without the fields that a backup changes, or that an older node drops.
+    /// The request, without the fields that are not signed, such as those that a backup changes.
     text: Vec<u8>,
     signature: &'a str,
 }

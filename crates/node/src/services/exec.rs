@@ -90,8 +90,7 @@ impl Services {
     pub(super) fn check_assignment(&self, exec: &Exec, assignment: &Assignment) -> Result<(), Error> {
         let container = match assignment {
             Assignment::Local { container, .. } => self.context.identity().container_id(*container),
-            Assignment::Leased(send) if self.membership.peers().runs_commands(&send.to) => send.container.clone(),
-            Assignment::Leased(send) => return Err(too_old(&send.to)),
+            Assignment::Leased(send) => send.container.clone(),
             _ => return Ok(()),
         };
         match exec.container() {
@@ -153,11 +152,10 @@ impl Services {
     fn node_for_one_off(&self, action: &Arc<Action>) -> Result<NodeId, Error> {
         let spec = self.actions.catalog().spec(action);
         let nodes = self.context.driver().look(|core| core.trial_nodes(&spec));
-        let is_able = |node: &&NodeId| *node == self.context.id() || self.membership.peers().runs_commands(node);
-        nodes.iter().find(is_able).cloned().ok_or_else(|| match nodes.first() {
-            Some(node) => too_old(node),
-            None => Error::NotRun("no node that may run the service is up and undrained".to_owned()),
-        })
+        nodes
+            .into_iter()
+            .next()
+            .ok_or_else(|| Error::NotRun("no node that may run the service is up and undrained".to_owned()))
     }
 }
 
@@ -211,10 +209,6 @@ impl Session {
             None => drop(caller.join(self.program, &Notify::new()).await),
         }
     }
-}
-
-fn too_old(node: &NodeId) -> Error {
-    Error::NotRun(format!("it would have to run on node {node}, whose version has no `exec`: upgrade that node"))
 }
 
 fn container_ended() -> Error {

@@ -20,7 +20,6 @@ use tokio::time::timeout;
 
 use super::pump::{Sink, Tunnel, pump};
 use super::slot::Slot;
-use super::sticky::Tokens;
 use super::upload::Upload;
 use super::wire::{self, Receiver, Replies};
 use super::{Errand, Error, Exec, Offer, Rest, Sent, Services, relay};
@@ -114,8 +113,6 @@ impl Services {
         authorize(self.keyring.as_deref(), Some(&holder.caller), &run)?;
         let (mut head, ()) = Request::builder().method(&*request.method).uri(request.target).body(())?.into_parts();
         head.headers = wire::headers(request.headers)?;
-        // A holder before 0.5 leaves them in.
-        Tokens::take(&mut head.headers);
         let (upload, incoming) = match receiver.into_body(request.body_bytes) {
             body if request.body_follows => (Upload::streamed(body), Body::default()),
             incoming => (Upload::Whole(activation.body), incoming),

@@ -81,18 +81,8 @@ impl Volumes {
     }
 
     async fn hand_copy_on(self: Arc<Self>, volume: StoredVolume) -> Result<(), String> {
-        let (primary, key) = (self.primary_of(&volume), VolumeKey::of(&volume));
-        let handed = match self
-            .link(&primary, key.clone())
-            .call(Step::Relieve(self.context.id().to_string()), LONGEST_JOB)
-            .await
-        {
-            // It makes another copy a minute after this node has gone.
-            Err(Error::Older(_)) if matches!(self.title_at(&primary, &key).await, Ok(Some(title)) if title.role == Role::Primary) => {
-                Ok(())
-            }
-            handed => handed.map(drop),
-        };
+        let link = self.link(&self.primary_of(&volume), VolumeKey::of(&volume));
+        let handed = link.call(Step::Relieve(self.context.id().to_string()), LONGEST_JOB).await.map(drop);
         handed.map_err(|error| format!("no other node has got its copy of {}: {error}", service_id(&volume)))
     }
 

@@ -55,8 +55,7 @@ impl Link {
         reply.unwrap_or_else(|_| Err(Status::deadline_exceeded(format!("waited {patience:.0?}")))).map_err(|status| {
             let why = status.message().to_owned();
             match status.code() {
-                Code::FailedPrecondition => Error::Refused { node, why },
-                Code::Unimplemented => Error::Older(node),
+                Code::FailedPrecondition | Code::Unimplemented => Error::Refused { node, why },
                 Code::Aborted => Error::PeerDrains(node),
                 _ => Error::Silent { node, why },
             }

@@ -85,7 +85,7 @@ impl Volumes {
         self.tell(volume, heir, MoveStep::Intended);
         let given = Box::pin(self.give(volume, heir, undone)).await;
         let (given, hold, had_container) = given.inspect_err(|error| {
-            let is_veto = matches!(error, Error::Refused { .. } | Error::Older(_) | Error::PeerDrains(_));
+            let is_veto = matches!(error, Error::Refused { .. } | Error::PeerDrains(_));
             self.tell(volume, heir, if is_veto { MoveStep::Vetoed } else { MoveStep::Failed }(error.to_string()));
         })?;
         self.context.record_history(Fact::VolumeGiven { heir: heir.clone() });

@@ -75,7 +75,7 @@ impl Volumes {
     /// `None` if the node has no folder of the volume.
     pub(super) async fn title_at(self: &Arc<Self>, node: &NodeId, key: &VolumeKey) -> Result<Option<Title>, Error> {
         match self.link(node, key.clone()).call(Step::Inspect(true), CALL_TIMEOUT).await {
-            Err(Error::Refused { .. } | Error::Older(_)) => Ok(None),
+            Err(Error::Refused { .. }) => Ok(None),
             reply => Ok(serde_json::from_slice(&reply?.data).ok()),
         }
     }

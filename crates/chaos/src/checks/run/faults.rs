@@ -29,7 +29,7 @@ impl Evidence {
         violations.check(format!("{planned} of {planned} faults struck"))
     }
 
-    /// Finds the idle faults that the nemesis can't see, and those that agents and reports before 0.5 don't name.
+    /// Finds the idle faults that the nemesis can't see, or has not named.
     fn why_idle(&self, fault: &InjectedFault, hits_ms: &BTreeSet<u64>) -> Option<&'static str> {
         match fault.kind {
             _ if fault.nodes.is_empty() => Some("it hit no node"),

@@ -97,7 +97,7 @@ impl CheckedBackup {
         let unusable = |error: io::Error| refusal(format!("{error}. Name an older backup beside it"));
         let mesh = folder.root(name).map_err(unusable)?.mesh;
         let mut contents = folder.contents(name).map_err(unusable)?;
-        // Version 0.6 takes these for ordinary secrets.
+        // A backup of version 0.6 may have these among its secrets.
         contents.extras.secrets.retain(|secret| !ledger::is_entry(secret));
         if let Some(service) = &args.service {
             narrow(&mut contents, service, &mut folder).map_err(unusable)?;

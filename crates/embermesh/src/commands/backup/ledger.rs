@@ -1,4 +1,4 @@
-//! What a mesh remembers of its backups. Each entry is a secret of the mesh's own namespace, so all nodes have it, also those of 0.6.
+//! What a mesh remembers of its backups. Each entry is a secret of the mesh's own namespace, so all nodes have it.
 //! No backup has these entries: a mesh that is restored from one is another mesh, which only knows its source.
 
 use std::cmp::Reverse;
@@ -8,14 +8,12 @@ use std::path::Path;
 use embermesh_host::clock::wall_ms;
 use embermesh_types::backup::{Extras, LEDGER_PREFIX, PROBLEMS, Problem, Problems, SavedSecret};
 use embermesh_types::text::shortened;
-use hyper::StatusCode;
 use serde_json::json;
 use uuid::Uuid;
 
 use super::folder::real_path;
 use crate::client::{Client, ClientError};
 use crate::commands::CommandError;
-use crate::commands::error::HintOn as _;
 use crate::output::utc;
 
 const EXTRAS: &str = "/mesh/v1/backup";
@@ -44,9 +42,7 @@ pub(super) struct Ledger {
 impl Ledger {
     /// Also returns the secrets that a backup has.
     pub(super) async fn fetch(client: &Client) -> Result<(Self, Extras), CommandError> {
-        let answer = client.get(EXTRAS).await;
-        let answer = answer.hint_on(StatusCode::NOT_FOUND, || "it needs a node of version 0.6 or later".to_owned())?;
-        let mut extras: Extras = answer.parse()?;
+        let mut extras: Extras = client.get(EXTRAS).await?.parse()?;
         let mut ledger = Self::default();
         for SavedSecret { name, value, .. } in extras.secrets.extract_if(.., |secret| is_entry(secret)) {
             if let Some(id) = name.strip_prefix(OWN_ID) {

@@ -1,7 +1,5 @@
 #![allow(clippy::unwrap_used)]
 
-use std::assert_matches;
-
 use serde_json::json;
 
 use super::*;
@@ -49,11 +47,6 @@ async fn an_upload_is_announced_again_after_a_failure_that_may_pass() {
     assert_eq!(upload(&[200, 503, 200, 200]).await.unwrap(), "b");
     assert_eq!(upload(&[200, 404, 200, 200]).await.unwrap(), "b");
     assert!(upload(&[200, 507]).await.is_err());
-}
-
-#[tokio::test]
-async fn an_older_node_is_named_as_the_cause() {
-    assert_matches!(upload(&[404]).await, Err(CommandError::Hinted(_, hint)) if hint.contains("before 0.4"));
 }
 
 #[tokio::test]

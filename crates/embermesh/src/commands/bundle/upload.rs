@@ -15,7 +15,6 @@ use tokio::time::sleep;
 use super::{Bundle, PAUSES, PIECE_PATIENCE, PIECES_AT_ONCE, may_pass, path, progress_bar};
 use crate::client::{Client, ClientError};
 use crate::commands::CommandError;
-use crate::commands::error::HintOn as _;
 use crate::output::{Output, human_bytes};
 
 const MOST_RESENDS: usize = 2;
@@ -97,8 +96,7 @@ impl Transfer<'_> {
         self.sent_bytes += manifest.len() as u64;
         let patience = PIECE_PATIENCE + self.client.deadline();
         let answer = self.client.post_gzip(&path(self.namespace, "bundles"), manifest.into(), patience).await;
-        let hint = "a node before 0.4 takes no uploaded images, and only 48 MB of code: upgrade it, or ask another";
-        Ok(answer.hint_on(StatusCode::NOT_FOUND, || hint.to_owned())?.parse()?)
+        Ok(answer?.parse()?)
     }
 }
 

@@ -12,7 +12,6 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use embermesh_types::image::{Support, arch_of, architecture_of};
-use embermesh_types::service::Service;
 use hyper::StatusCode;
 use serde::Deserialize;
 use serde_json::Value;
@@ -52,19 +51,9 @@ pub(super) async fn upload(
     client: &Client,
     namespace: &str,
     name: &str,
-    service: Option<&Service>,
     output: &mut Output<'_>,
 ) -> Result<Option<Uploaded>, CommandError> {
-    let Support { archs, older, .. } = match client.get("/mesh/v1/image-support").await {
-        Err(error) if matches!(error.status(), Some(StatusCode::NOT_FOUND | StatusCode::FORBIDDEN)) => {
-            return Ok(by_name(name, "this node's version takes no images", output));
-        }
-        answer => answer?.parse()?,
-    };
-    // Older nodes would lose sight of a function. They see no service anyway.
-    if service.is_none() && !older.is_empty() {
-        return Ok(by_name(name, &format!("the version of {} takes no images", older.join(", ")), output));
-    }
+    let Support { archs } = client.get("/mesh/v1/image-support").await?.parse()?;
     let local = match Local::obtain(name, &archs, output).await {
         Ok(local) => local,
         Err(why) => return Ok(by_name(name, &why.to_string(), output)),
@@ -88,22 +77,6 @@ pub(super) async fn upload(
         }
         hash => Ok(Some(Uploaded([hash?, id, arch_of(&architecture).to_owned()]))),
     }
-}
-
-/// An older node would drop the settings that it does not know in silence.
-pub(super) async fn check_support(client: &Client, service: &Service) -> Result<(), CommandError> {
-    if service.image_run.is_none() && !service.needs_workloads() {
-        return Ok(());
-    }
-    let support: Support = client.get("/mesh/v1/image-support").await?.parse()?;
-    let unknown = if service.needs_workloads() && !support.workloads {
-        "--tcp, --worker, --always-on or --release"
-    } else if service.image_run.is_some() && !support.commands {
-        "--run for an image"
-    } else {
-        return Ok(());
-    };
-    Err(CommandError::Conflict(format!("this node's version takes no {unknown}: upgrade it, or ask another")))
 }
 
 /// Gives `exec` the upload of the `exec` in `from`, or none if that has none.

@@ -1,13 +1,11 @@
 //! `volume snapshots|restore`.
 
 use embermesh_types::volume::{RestoreRequest, Restored, SnapshotList, SnapshotView, VolumeView};
-use hyper::StatusCode;
 use serde_json::json;
 
 use super::{age_of, confirm, describe_files, find, path_of, post, service_of};
 use crate::cli::volume::{ConfirmedArgs, VolumeArgs};
 use crate::client::{Answer, Client};
-use crate::commands::error::HintOn as _;
 use crate::commands::{CommandError, Exit};
 use crate::output::{Output, human_bytes, table, utc};
 
@@ -99,6 +97,5 @@ fn option_of(VolumeView { namespace, .. }: &VolumeView) -> String {
 }
 
 async fn list(client: &Client, volume: &VolumeView) -> Result<Answer, CommandError> {
-    let listed = client.get(&format!("{}/snapshots", path_of(volume))).await;
-    listed.hint_on(StatusCode::NOT_FOUND, || "snapshots need nodes of version 0.6".to_owned())
+    Ok(client.get(&format!("{}/snapshots", path_of(volume))).await?)
 }

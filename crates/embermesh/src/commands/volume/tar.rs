@@ -119,13 +119,7 @@ async fn download(
 ) -> Result<u64, CommandError> {
     let path = match begin(client, &path_of(volume), "save").await {
         Err(CommandError::Client(refusal)) if refusal.status() == Some(StatusCode::CONFLICT) => {
-            return match Box::pin(download_pieces(client, volume, spare, write)).await {
-                // The node is older than version 0.6.
-                Err(CommandError::Client(error)) if error.status() == Some(StatusCode::NOT_FOUND) => {
-                    Err(refusal.into())
-                }
-                outcome => outcome,
-            };
+            return Box::pin(download_pieces(client, volume, spare, write)).await;
         }
         begun => begun?,
     };

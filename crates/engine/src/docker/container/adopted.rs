@@ -65,7 +65,7 @@ impl Container {
         }
         if let Some(meter) = self.meter.get() {
             if meter.parent.is_some() != engine.parent.is_some() {
-                return Err(EngineError::Refused("it was started with another engine.swap, or by version 0.5".into()));
+                return Err(EngineError::Refused("it was started with another engine.swap".into()));
             }
             if let Some(parent) = &engine.parent {
                 parent.note(Some(meter));

@@ -6,8 +6,6 @@ use std::sync::{Arc, Weak};
 use embermesh_core::placement::{Bundle, Constraints};
 use embermesh_core::{ActionId, ActionSpec, NodeId, Revision};
 use embermesh_types::annotations::{NEEDS_MAJORITY, PREFER_LABELS, REQUIRE_LABELS};
-use embermesh_types::bundle;
-use embermesh_types::service::WORKLOADS_LABEL;
 use foldhash::fast::FixedState;
 use parking_lot::RwLock;
 
@@ -28,14 +26,10 @@ impl Specs {
         let key = Arc::as_ptr(entry).addr();
         let known = self.0.read().get(&key).map(|(_, spec)| spec.clone());
         known.unwrap_or_else(|| {
-            // A runtime is usually only preferred. But an older node must never be asked for a service or a bundle, and no
-            // node should fetch a bundle that it can't run.
-            let needed = [
-                entry.runtime_label().filter(|_| entry.service().is_some() || entry.has_bundle()),
-                entry.has_bundle().then_some(bundle::LABEL),
-                entry.needs_workloads().then_some(WORKLOADS_LABEL),
-            ];
-            let needed = needed.into_iter().flatten().map(str::to_owned);
+            // A runtime is usually only preferred. But a service needs its engine, and no node should fetch a bundle that it
+            // can't run.
+            let needed =
+                entry.runtime_label().filter(|_| entry.service().is_some() || entry.has_bundle()).map(str::to_owned);
             let spec = Arc::new(ActionSpec {
                 action: ActionId::new(&entry.namespace, &entry.name),
                 revision: Revision::from(&entry.revision),

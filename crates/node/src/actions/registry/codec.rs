@@ -11,7 +11,7 @@
 //! | secret | `.secret.NAME` | | | one parameter, `value` or `sealed` |
 //! | limits | `.limits` | | | an annotation for each limit |
 //!
-//! All may have `origin`, `ancestry` and `signature`. An older node keeps the `further` fields that it does not know, even in
+//! All may have `origin`, `ancestry` and `signature`. A node keeps the `further` fields that it does not know, even in
 //! the revisions that it makes itself.
 
 mod history;
@@ -38,7 +38,7 @@ pub const LIMITS_ENTRY: &str = ".limits";
 const SCHEDULE_PREFIX: &str = ".schedule.";
 const SECRET_PREFIX: &str = ".secret.";
 
-/// It names the code too, since an older node passes it on when it replaces that.
+/// It names the code too, since a stored entry may have kept the field when that was replaced.
 const ARCH: &str = "arch";
 /// The API key and the node of the trial. It names its revision, for the same reason.
 const ORIGIN: &str = "origin";
@@ -59,7 +59,7 @@ const SINCE: &str = "since_ms";
 
 #[derive(Serialize, Deserialize)]
 struct UploadedImage {
-    /// An older node passes the field on when it replaces the image.
+    /// A stored entry may have kept the field when its image was replaced.
     name: String,
     id: String,
     bundle: BundleRef,
@@ -136,7 +136,7 @@ pub(super) fn set_field(entry: &mut StoredEntry, name: &str, value: impl Seriali
     };
 }
 
-/// An older node passes the field on when it sets other code.
+/// A stored entry may have kept the field when it got other code.
 fn bundle(entry: &StoredEntry) -> Option<BundleRef> {
     field(entry, BUNDLE).filter(|_| entry.code_hash.is_none())
 }

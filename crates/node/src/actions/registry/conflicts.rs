@@ -82,7 +82,7 @@ impl Registry {
     }
 }
 
-/// A node before 0.4 passes the field on to its own revisions unchanged.
+/// A stored entry may have kept the field of an earlier revision.
 fn ancestry(entry: &Entity) -> Ancestry {
     let own = field::<Ancestry>(&entry.stored, ANCESTRY)
         .filter(|ancestry| ancestry.includes(&Revision::from(&entry.revision)));

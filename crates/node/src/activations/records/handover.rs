@@ -115,8 +115,8 @@ impl Records {
         let (peers, bound) = (staying.len() as u64, self.context.config().store.retention_bytes.bytes());
         let mut pass = Pass::new(Among::Newest { bytes: bound / (peers + 1) * peers }, copies, staying, 0);
         self.copy_records(&mut pass).await?;
-        // Peers that run an older version or are also leaving will never accept the records.
-        let may_pass = |status: &Status| !matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition);
+        // Peers that are also leaving will never accept the records.
+        let may_pass = |status: &Status| status.code() != Code::FailedPrecondition;
         if let Some((peer, status)) = pass.refused.iter().find(|(_, status)| pass.unplaced > 0 && may_pass(status)) {
             return Err(format!("{peer}: {}", status.message()));
         }
@@ -162,16 +162,10 @@ impl Records {
     async fn place(&self, key: &str, have: &[FolderId], records: &[RecordCopy], pass: &mut Pass) -> Option<FolderId> {
         let mut peers = self.membership.peers().folders(|peer| peer.stays());
         peers.retain(|peer, folder| !have.contains(folder) && !pass.refused.contains_key(peer));
-        let mut order = in_order(key, peers.keys());
-        // An older peer would get a large record without its result.
-        let fits =
-            |peer| records.iter().all(|copy| wire::fits(&copy.record, self.membership.peers().max_message_bytes(peer)));
-        order.sort_by_cached_key(|peer| !fits(peer));
-        for peer in order {
+        for peer in in_order(key, peers.keys()) {
             let folders: Vec<u64> = have.iter().map(|folder| folder.0).collect();
-            let max_message_bytes = self.membership.peers().max_message_bytes(peer);
             let message = |copy: &RecordCopy| v1::RecordCopy {
-                json: wire::record_json(&copy.record, max_message_bytes),
+                json: wire::record_json(&copy.record, wire::MOST_RECORD_BYTES),
                 folders: folders.clone(),
             };
             let request = v1::KeepRecordsRequest { records: records.iter().map(message).collect() };

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use embermesh_core::{ActivationId, Epoch, NodeId};
+use embermesh_core::{ActivationId, NodeId};
 use embermesh_store::{ActivationFilter, ActivationRecord, ActivationSummary, MAX_LIST_BYTES, StoreError};
 use futures::stream::{self, StreamExt as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -122,7 +122,7 @@ pub(crate) struct Scope<'a> {
 #[derive(Debug, Clone)]
 enum Place {
     Here,
-    Peer(NodeId, Epoch, Client),
+    Peer(NodeId, Client),
 }
 
 impl Records {
@@ -333,9 +333,7 @@ impl Records {
     async fn ask_at(&self, place: Place, namespace: &str, wanted: Wanted) -> Result<Option<Found>, StoreError> {
         match place {
             Place::Here => self.records_here(namespace, wanted).await.map(Some),
-            Place::Peer(peer, epoch, client) => {
-                Ok(self.ask_for_records((peer, epoch, client), namespace, wanted, ANSWER).await)
-            }
+            Place::Peer(peer, client) => Ok(self.ask_for_records((peer, client), namespace, wanted, ANSWER).await),
         }
     }
 
@@ -346,7 +344,7 @@ impl Records {
         }
         let turn = self.turns.for_caller(scope.namespace).await?;
         let RecordSources { to_ask, silent } = self.record_sources().await;
-        let peers = to_ask.into_iter().map(|(peer, epoch, client)| Place::Peer(peer, epoch, client));
+        let peers = to_ask.into_iter().map(|(peer, client)| Place::Peer(peer, client));
         Ok((Some(turn), std::iter::once(Place::Here).chain(peers).collect(), silent))
     }
 

@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use embermesh_core::{Epoch, NodeId};
+use embermesh_core::NodeId;
 use embermesh_host::blocking::aside_if_large;
 use embermesh_proto::v1;
 use embermesh_proto::v1::records_request::Wanted as Message;
 use embermesh_store::{ActivationFilter, MAX_LIST_BYTES};
 use futures::stream::{self, BoxStream, StreamExt as _};
 use tokio::time::timeout;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::local::{Found, Wanted};
 use super::merging::MOST_PAGE;
@@ -44,7 +44,7 @@ impl Records {
     /// Queries a peer's records. Returns `None` on an error or a timeout.
     pub(super) async fn ask_for_records(
         &self,
-        (peer, epoch, mut client): (NodeId, Epoch, Client),
+        (peer, mut client): (NodeId, Client),
         namespace: &str,
         wanted: Wanted,
         patience: Duration,
@@ -67,9 +67,6 @@ impl Records {
         match answer.await {
             Ok(found) => Some(found),
             Err(status) => {
-                if status.code() == Code::Unimplemented {
-                    self.membership.peers().change(&peer, epoch, |peer| peer.lacks_record_queries = true);
-                }
                 tracing::debug!(peer = %peer, reason = status.message(), "a peer's activation record query failed");
                 None
             }

@@ -127,7 +127,7 @@ impl Cursors {
         let may_come = self.replication.membership.peers().addresses(|peer| !(peer.left || peer.live && peer.draining));
         match self.look(|custody| custody.own().is_empty()) || may_come.is_empty() {
             true => Ok(()),
-            false => Err("the others are down, refuse them, or are of an older version".to_owned()),
+            false => Err("the others are down, or refuse them".to_owned()),
         }
     }
 
@@ -325,12 +325,7 @@ impl Cursors {
     }
 
     fn peers(&self) -> Vec<NodeId> {
-        self.replication
-            .membership
-            .peers()
-            .folders(|peer| peer.stays() && peer.about.has_schedules)
-            .into_keys()
-            .collect()
+        self.replication.membership.peers().folders(|peer| peer.stays()).into_keys().collect()
     }
 
     fn settings(&self) -> &JournalSection {

@@ -235,8 +235,7 @@ impl Replicator {
         if let Some(call) = call.as_mut().filter(|_| progress.is_final()) {
             call.params.clear();
         }
-        let max_message_bytes = self.replication.membership.peers().max_message_bytes(&self.link.pair.backup.node);
-        let mut progress = wire::progress_message(progress, max_message_bytes);
+        let mut progress = wire::progress_message(progress, wire::MOST_RECORD_BYTES);
         if let Some(keyring) = self.replication.keyring.as_deref()
             && let Some(v1::journal_progress::State::Dispatched(dispatch)) = &mut progress.state
             && let Some(request) = &mut dispatch.request

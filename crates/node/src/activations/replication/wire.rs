@@ -13,19 +13,18 @@ use embermesh_proto::v1;
 use embermesh_proto::v1::journal_dispatch::Request as RequestMessage;
 use embermesh_proto::v1::journal_progress::State;
 use embermesh_proto::v1::vote::Winner;
+use embermesh_store::ActivationRecord;
 use embermesh_store::journal::{AcceptedCall, Request, Started};
-use embermesh_store::{ActivationRecord, ActivationResponse, ActivationStatus};
 use prost::Message as _;
 use tonic::Status;
 use uuid::Uuid;
 
 use super::{Member, Pair, Progress};
+use crate::peers::MAX_LARGE_MESSAGE_BYTES;
 use crate::peers::convert::{activation_id, bad, missing, node_id};
 
-/// A message keeps this much room for the rest of a batch.
-const BATCH_ROOM_BYTES: usize = 4 << 20;
-const LACKS_RESULT: &str = "This copy of the record lacks its result, which is too large for an older node: its version has no \
-    `limits.payload_max` above 1 MiB.";
+/// The largest record in a message, which keeps room for the rest of a batch.
+pub(crate) const MOST_RECORD_BYTES: usize = MAX_LARGE_MESSAGE_BYTES - (4 << 20);
 
 /// A UUID of version 8: the time, random bits, and a hash of both and of the pair's members.
 pub(super) fn new_id(pair: &Pair) -> PairId {
@@ -83,7 +82,7 @@ pub(super) fn call(id: ActivationId, message: v1::JournalCall) -> Arc<AcceptedCa
     Arc::new(AcceptedCall { id, namespace, name, version, subject, transaction_id, accepted_ms, params })
 }
 
-pub(super) fn progress_message(progress: &Progress, max_message_bytes: usize) -> v1::JournalProgress {
+pub(super) fn progress_message(progress: &Progress, most_record_bytes: usize) -> v1::JournalProgress {
     let state = match progress {
         Progress::Pending(None) => State::Waiting(true),
         Progress::Pending(Some(started)) => State::Dispatched(v1::JournalDispatch {
@@ -95,7 +94,7 @@ pub(super) fn progress_message(progress: &Progress, max_message_bytes: usize) ->
                 Request::Reserve(message) => RequestMessage::Reserve(message.to_vec()),
             }),
         }),
-        Progress::Ended(record) => State::Ended(record_json(record, max_message_bytes)),
+        Progress::Ended(record) => State::Ended(record_json(record, most_record_bytes)),
         Progress::Withdrawn => State::Withdrawn(true),
     };
     v1::JournalProgress { state: Some(state) }
@@ -149,19 +148,8 @@ pub(super) fn vote(message: &v1::Vote) -> Result<Vote, Status> {
     }
 }
 
-/// Whether a message of that size holds the record's result.
-pub(crate) fn fits(record: &ActivationRecord, max_message_bytes: usize) -> bool {
-    record.response.result_bytes() <= max_message_bytes - BATCH_ROOM_BYTES
-}
-
-/// Encodes a record. A notice replaces what a message of that size can't hold: the result, or the last log lines.
-pub(crate) fn record_json(record: &ActivationRecord, max_message_bytes: usize) -> Vec<u8> {
-    let most_bytes = max_message_bytes - BATCH_ROOM_BYTES;
-    if !fits(record, max_message_bytes) {
-        let notice = serde_json::value::to_raw_value(&serde_json::json!({ "error": LACKS_RESULT })).ok();
-        let response = ActivationResponse::new(ActivationStatus::InternalError, notice);
-        return record_json(&ActivationRecord { response, ..record.clone() }, max_message_bytes);
-    }
+/// A notice replaces the last log lines if they do not fit.
+pub(crate) fn record_json(record: &ActivationRecord, most_bytes: usize) -> Vec<u8> {
     let mut json = aside_if_large(record.approximate_bytes(), || record.to_json());
     let mut lines = record.logs.len();
     while json.len() > most_bytes && lines > 0 {
@@ -200,17 +188,8 @@ mod tests {
     fn a_record_that_no_message_holds_is_copied_with_fewer_log_lines_and_says_so() {
         let mut large = crate::activations::records::tests::record("guest", "loud", 1, 1);
         large.logs = vec!["\u{1}".repeat(1 << 20); 3];
-        let copy = record(&record_json(&large, 16 << 20)).unwrap();
+        let copy = record(&record_json(&large, 12 << 20)).unwrap();
         assert!(copy.logs.len() == 2 && copy.logs[0] == large.logs[0]);
         assert!(copy.logs[1].contains("lacks further lines"));
-    }
-
-    #[test]
-    fn a_result_that_an_older_node_can_not_take_is_replaced_by_an_error_that_names_the_limit() {
-        let mut large = crate::activations::records::tests::record("guest", "photo", 1, 1);
-        large.response.result = serde_json::value::to_raw_value(&["x".repeat(1000)]).ok();
-        let result = |room| record(&record_json(&large, BATCH_ROOM_BYTES + room)).unwrap().response.result.clone();
-        assert_eq!(result(2000).unwrap().get().len(), 1004);
-        assert!(result(1000).unwrap().get().contains("`limits.payload_max`"));
     }
 }

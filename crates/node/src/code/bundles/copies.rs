@@ -23,7 +23,7 @@ use crate::peers::convert;
 const ANSWER: Duration = Duration::from_secs(15);
 /// A peer that has got no further piece for this long has failed. Its last sync has to fit in.
 const STALLED: Duration = Duration::from_secs(180);
-/// How a reply says that it can't tell the missing bytes yet. Nodes of release 0.4 send and expect this value.
+/// How a reply says that it can't tell the missing bytes yet.
 const UNKNOWN_ON_WIRE: u64 = u64::MAX;
 
 impl Bundles {
@@ -65,7 +65,7 @@ impl Bundles {
             // Earlier revisions are kept only as far as there is room.
             let peers = self.files.membership.peers();
             if is_lost && used.age == 0 && (!peers.staying().is_empty() || peers.out_of_reach().is_some()) {
-                return Err(format!("every peer is too old or failed to store the large code of {action}"));
+                return Err(format!("every peer has failed to store the large code of {action}"));
             }
         }
         Ok(())
@@ -85,7 +85,7 @@ impl Bundles {
 
     /// The peers that may be depots.
     pub(super) fn able_peers(&self) -> Vec<NodeId> {
-        let able = self.files.membership.peers().folders(|peer| peer.stays() && peer.about.has_bundles);
+        let able = self.files.membership.peers().folders(|peer| peer.stays());
         able.into_keys().filter(|peer| !self.files.is_starved(peer)).collect()
     }
 

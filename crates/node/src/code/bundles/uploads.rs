@@ -110,7 +110,7 @@ impl Bundles {
 
     async fn at_no_peer(&self, namespace: &str, mut hashes: Vec<String>) -> Vec<String> {
         let peers = self.files.membership.peers();
-        let able = Vec::from_iter(peers.folders(|peer| peer.live && peer.about.has_bundles).into_keys());
+        let able = Vec::from_iter(peers.folders(|peer| peer.live).into_keys());
         for some in able.chunks(PEERS_AT_ONCE) {
             if hashes.is_empty() {
                 break;

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use embermesh_core::NodeId;
 use embermesh_proto::v1::volume_request::Step;
-use embermesh_proto::v1::{BeginFill, RestoreSnapshot, TarPart};
+use embermesh_proto::v1::{BeginFill, RestoreSnapshot};
 use embermesh_types::volume::{RestoreRequest, Restored, SnapshotList, State, Transfer};
 use serde::de::DeserializeOwned;
 
 use super::{DISK_TIMEOUT, Survey, present};
 use crate::actions::registry::entity::Action;
 use crate::operate::{Operations, OperatorError};
-use crate::volumes::{Error, LONGEST_JOB, VolumeKey};
+use crate::volumes::{LONGEST_JOB, VolumeKey};
 
 impl Operations {
     /// Those that any live node keeps, the oldest first.
@@ -51,10 +51,7 @@ impl Operations {
         let found = self.find_in(&survey, key);
         let is_lost = found.as_ref().map_or(true, |volume| volume.state == State::Away && volume.copy.is_none());
         let Some(service) = is_lost.then(|| self.actions.registry().all::<Action>(is_its).pop()).flatten() else {
-            // A node of 0.5 knows only this way.
-            let of_tar = Step::Write(TarPart::default());
-            let begin = BeginFill { of_pieces, force, lost_by: String::new() };
-            let step = if of_pieces || force { Step::BeginFill(begin) } else { of_tar };
+            let step = Step::BeginFill(BeginFill { of_pieces, force, lost_by: String::new() });
             return self.begin_transfer_at(present(found?)?.term().node, key, step).await;
         };
         if let Some(silent) = survey.silent.first() {
@@ -86,7 +83,6 @@ impl Operations {
                     all.snapshots.extend(snapshots);
                     all.bytes += bytes;
                 }
-                Err(Error::Older(_)) => {}
                 Err(error) => all.errors.push(error.to_string()),
             }
         }

@@ -38,16 +38,6 @@ pub struct Enrolled {
     pub plaintext: Option<PlaintextWindow>,
 }
 
-/// Whether the issuer has checked that it and the joiner reach each other.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reach {
-    Checked,
-    /// The issuer was not asked to, or its version can't dial back.
-    Unchecked,
-    /// The node was a member already, and so has spent no token.
-    Member,
-}
-
 pub fn enrolled(data_dir: &Path) -> Result<Option<Enrolled>, TrustError> {
     Ok(Credentials::load(data_dir)?.map(|own| Enrolled {
         ca_pin: CaPin::of(own.membership().authority()),
@@ -126,12 +116,12 @@ impl Enrolment<'_> {
 
     /// Joins at the issuer that made the token. A member spends no token, and an ejected node joins with a new key.
     pub async fn join(&self, net: &dyn Net, at: SocketAddr, token: &Token) -> Result<(), TrustError> {
-        self.join_with(net, at, token, None).await.map(drop)
+        self.join_with(net, at, token, None).await
     }
 
     /// Like [`Enrolment::join`], but only if the issuer reaches this host at the node's address, and is reached at its
     /// own. Listens at the host's mesh port meanwhile.
-    pub async fn join_if_reached(&self, net: &dyn Net, at: SocketAddr, token: &Token) -> Result<Reach, TrustError> {
+    pub async fn join_if_reached(&self, net: &dyn Net, at: SocketAddr, token: &Token) -> Result<(), TrustError> {
         let answerer = Answerer::listen(&self.config.listen).await?;
         tokio::select! {
             joined = self.join_with(net, at, token, Some(&answerer)) => joined,
@@ -165,7 +155,7 @@ impl Enrolment<'_> {
         at: SocketAddr,
         token: &Token,
         answerer: Option<&Answerer>,
-    ) -> Result<Reach, TrustError> {
+    ) -> Result<(), TrustError> {
         let former = Credentials::load(self.folder.path())?;
         let key = match (credentials::read(self.folder.path(), JOINING)?, &former) {
             (Some(key), _) => key,
@@ -173,7 +163,7 @@ impl Enrolment<'_> {
             (None, None) => self.new_joining_key()?,
         };
         let ask = |key| client::within(client::PATIENCE, at, self.ask(net, at, token, key, former.as_ref(), answerer));
-        let (mut own, reach) = match ask(key).await {
+        let mut own = match ask(key).await {
             Err(TrustError::Ejected) => ask(self.new_joining_key()?).await?,
             outcome => outcome?,
         };
@@ -184,7 +174,7 @@ impl Enrolment<'_> {
         self.store(own)?;
         // The credentials have the same key, so a file that stays does no harm.
         fs::remove_file(credentials::path(self.folder.path(), JOINING)).ok();
-        Ok(reach)
+        Ok(())
     }
 
     async fn ask(
@@ -195,7 +185,7 @@ impl Enrolment<'_> {
         key: PrivateKey,
         former: Option<&Credentials>,
         answerer: Option<&Answerer>,
-    ) -> Result<(Credentials, Reach), TrustError> {
+    ) -> Result<Credentials, TrustError> {
         let (identity, names) = (self.identity(&key), api_names(self.config));
         let own = Subject { cluster: &self.config.node.cluster, identity: &identity, names: &[] }.self_signed(&key)?;
         let session = Session::dial(net, at, own, Expected::IssuerOf(token.pin)).await?;
@@ -213,21 +203,18 @@ impl Enrolment<'_> {
             epoch: self.epoch(),
             dial_back: answerer.map(Answerer::request),
         };
-        let is_stranger = session.standing == v1::Standing::Unspecified;
         let reply = client::request(session, Call::Certify(request)).await?;
-        let reach = match answerer.zip(reply.dial_back.as_ref()) {
-            Some((answerer, found)) => answerer.judge(found).map(|()| Reach::Checked)?,
-            None if is_stranger => Reach::Unchecked,
-            None => Reach::Member,
-        };
+        // An issuer does not dial a member back.
+        if let Some((answerer, found)) = answerer.zip(reply.dial_back.as_ref()) {
+            answerer.judge(found)?;
+        }
         let reply = client::read_reply(at, reply)?;
-        let own = Credentials {
+        Ok(Credentials {
             certificate: Certificate { pem: reply.certificate, names, renewals: reply.state.renewals },
             authority_key: reply.authority_key,
             joined_with: Some(token.id()),
             ..self.credentials(key, reply.state)
-        };
-        Ok((own, reach))
+        })
     }
 
     fn make_issuer(&self, own: &mut Credentials, authority_key: PrivateKey, inherits: bool) -> Result<(), TrustError> {

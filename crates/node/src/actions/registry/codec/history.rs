@@ -1,4 +1,4 @@
-//! An action's entry carries its earlier revisions. So they are stored, signed and spread with it, also by older nodes.
+//! An action's entry carries its earlier revisions. So they are stored, signed and spread with it.
 
 use std::sync::Arc;
 
@@ -63,7 +63,7 @@ pub(super) fn without_history(entry: &StoredEntry) -> StoredEntry {
     entry
 }
 
-/// The tombstone that an older node makes still has the field.
+/// A stored tombstone may still have the field.
 fn history(entry: &StoredEntry) -> &[Value] {
     entry.further.get(HISTORY).filter(|_| !entry.deleted).and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }

@@ -1,4 +1,4 @@
-//! Pins the stored form, which older nodes read too.
+//! Pins the stored form, which peers read too.
 
 #![allow(clippy::unwrap_used)]
 

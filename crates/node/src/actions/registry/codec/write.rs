@@ -81,7 +81,7 @@ pub(crate) fn relocated(live: &Head, place: Place, revision: EntryRevision) -> S
 
 pub(crate) fn tombstone(last: &Head, revision: EntryRevision, now_ms: u64) -> StoredEntry {
     let StoredEntry { namespace, name, version, kind, publish, limits, further, .. } = without_history(&last.stored);
-    // An older node has to read it too: it may still have a function that the service replaced.
+    // The stored form of a deleted service has no kind of its own.
     let kind = if kind == StoredKind::Action(Kind::Service) { StoredKind::Action(Kind::Blackbox) } else { kind };
     StoredEntry {
         namespace,

@@ -142,10 +142,6 @@ impl Action {
         if self.service().is_some_and(|service| service.stays_on()) { self.instances() } else { self.limits.min_warm() }
     }
 
-    pub(crate) fn needs_workloads(&self) -> bool {
-        self.service().is_some_and(|service| service.needs_workloads())
-    }
-
     /// The label of the nodes that can run it, unless all can.
     pub(crate) fn runtime_label(&self) -> Option<&'static str> {
         let of_service = self.service().map(|service| if service.run.is_some() { COMMAND_LABEL } else { IMAGE_LABEL });

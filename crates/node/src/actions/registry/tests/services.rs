@@ -45,16 +45,6 @@ fn services_with_similar_names_get_valid_hosts_of_their_own() {
 }
 
 #[test]
-fn a_service_travels_under_a_kind_that_older_nodes_skip_and_its_deletion_under_one_that_they_know() {
-    let (registry, mut change) = (registry_of("n1"), service(&[]));
-    change.metadata.parameters = Some(vec![KeyValue { init: true, ..pair("A", json!(1)) }]);
-    let made = registry.create("guest", "s", change, 1).unwrap();
-    let deleted = registry.delete(Collection::Actions, "guest", "s", 2).unwrap().tombstones.remove(0);
-    let kinds = [made, deleted].map(|it| serde_json::from_slice::<Value>(&wire::encode(&it)).unwrap()["kind"].take());
-    assert_eq!(kinds, ["service", "blackbox"]);
-}
-
-#[test]
 fn a_service_is_refused_the_safeguards_of_functions_but_keeps_those_that_it_has_stored() {
     for (key, on, off) in [
         ("require-whisk-auth", json!("s3cret"), json!(false)),

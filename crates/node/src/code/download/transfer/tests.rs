@@ -28,7 +28,6 @@ impl Senders for Peers {
         let (rest, error) = (stream::iter(Vec::from_iter(rest)), stream::iter([Err(Status::unavailable(""))]));
         Some(match peer.as_str() {
             "good" => rest.boxed(),
-            "older" => stream::iter(Vec::from_iter(CODE.chunks(5).map(|data| chunk(data, 0)))).boxed(),
             "slow" | "slow too" => rest.then(|chunk| async { (sleep(Duration::from_secs(7)).await, chunk).1 }).boxed(),
             "hangs" => rest.take(2).chain(stream::pending()).boxed(),
             "breaks" if from < 24 => rest.take(4).chain(error).boxed(),
@@ -59,11 +58,6 @@ async fn fetch(names: &'static [&'static str]) -> (Result<String, Unavailable>, 
 async fn another_peer_goes_on_where_one_has_died_or_fallen_silent() {
     assert_eq!(fetch(&["dies", "lacks", "good"]).await, (Ok("dies 0, lacks 6, good 6".into()), 0));
     assert_eq!(fetch(&["hangs", "good"]).await, (Ok("hangs 0, good 6".into()), 2));
-}
-
-#[tokio::test(start_paused = true)]
-async fn what_an_older_peer_sends_a_second_time_is_skipped() {
-    assert_eq!(fetch(&["dies", "older"]).await, (Ok("dies 0, older 6".into()), 0));
 }
 
 #[tokio::test(start_paused = true)]
