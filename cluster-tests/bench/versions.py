@@ -1,224 +1,311 @@
 #!/usr/bin/env python3
-"""Checks that two builds of embermesh serve in one mesh, each in turn as the owner of the containers."""
+"""Upgrades a secured mesh from the last release to another build, node by node and under load.
+
+The mesh has a web app as a process, another as an image, a database with a volume, and a worker. No container may
+restart, no request may fail, and the nodes that are not upgraded yet must keep their guards.
+Needs root, Docker and Perl.
+"""
 
 import argparse
 import json
 import os
+import shutil
+import signal
 import subprocess
 import tempfile
 import time
-from http.client import HTTPConnection
+from collections import Counter
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
+from http.client import HTTPConnection, HTTPException
 from pathlib import Path
+from threading import Event, Lock
 from typing import Any
 
-from agent import (
-    ACTION,
-    ACTIONS,
-    BLOCKING,
-    PATIENCE_S,
-    WAIT,
-    agent,
-    builtin,
-    call,
-    free_port,
-    holder,
-    warm_agent,
-    warm_function,
-)
+from agent import PATIENCE_S, free_port
 
-LIMITS = "/mesh/v1/limits/guest"
-OVERVIEW = "/mesh/v1/overview"
-PYTHON = {"kind": "python:3", "code": "def main(args):\n    print('said')\n    return {'twice': 2 * args['n']}\n"}
-LARGE = {"kind": "python:3", "code": "def main(args):\n    return {'x': 'x' * args['bytes']}\n"}
+HERE = Path(__file__).resolve().parent
+ROOTFS = HERE.parents[1] / "deploy/images/rootfs.sh"
+IMAGE = f"embermesh-versions-{os.getpid()}"
+# Perl needs no module for this, so the image stays small.
+IMAGE_SERVER = r"""
+my $born = rand;
+socket(SERVER, 2, 1, 0) && bind(SERVER, pack("S n x12", 2, $ENV{PORT})) && listen(SERVER, 64) or die $!;
+$SIG{PIPE} = "IGNORE";
+$SIG{TERM} = sub { exit };
+while (accept(CLIENT, SERVER)) {
+    while (<CLIENT>) { last if /^\r$/ }
+    print CLIENT "HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n$born";
+    close CLIENT;
+}
+"""
+FUNCTION = "import os\ndef main(args):\n    return {'word': os.environ['WORD']}\n"
+# What the visitors of each service ask for.
+PATHS = {"web": "/visit", "image": "/"}
+THINK_S = 0.02
+# The requests that each visitor makes between two steps.
+REQUESTS_BETWEEN = 50
 
-
-def ask(api: HTTPConnection, method: str, path: str, body: object = None) -> tuple[int, Any]:
-    api.request(method, path, None if body is None else json.dumps(body))
-    response = api.getresponse()
-    return response.status, json.loads(response.read() or "null")
+failures: list[str] = []
 
 
 def expect(what: str, seen: object, wanted: object) -> None:
+    print(f"  {what}" if seen == wanted else f"  FAILED: {what}: {seen!r} instead of {wanted!r}")
     if seen != wanted:
-        raise SystemExit(f"error: {what}: {seen!r} instead of {wanted!r}")
-    print(f"  {what}")
+        failures.append(what)
 
 
-def record(api: HTTPConnection, activation: str) -> Any:
+def until(what: str, condition: Callable[[], bool]) -> None:
     deadline = time.monotonic() + PATIENCE_S
-    while (found := ask(api, "GET", f"/api/v1/namespaces/_/activations/{activation}"))[0] != 200:
+    while not condition():
         if time.monotonic() > deadline:
-            raise SystemExit(f"error: activation {activation} has no record: {found}")
-        time.sleep(0.05)
-    return found[1]
+            raise SystemExit(f"error: waited in vain until {what}")
+        time.sleep(0.1)
 
 
-def check_limits(*nodes: HTTPConnection) -> None:
-    knowing = [api for api in nodes if ask(api, "GET", LIMITS)[0] == 200]
-    for api in knowing:
-        call(api, "POST", LIMITS, {"limits": {"invocations_per_minute": 0}})
-        expect("a limit holds at a node that knows limits", ask(api, "POST", BLOCKING, {"ms": 0})[0], 429)
-        warns = "whose version is older" in str(ask(api, "GET", LIMITS + "/use")[1]["warnings"])
-        expect("that node warns of one that does not", warns, len(knowing) < len(nodes))
-        call(api, "PUT", ACTIONS + "later", {"exec": builtin("echo")})
-        expect("actions still spread", {ask(other, "GET", ACTIONS + "later")[0] for other in nodes}, {200})
-        call(api, "DELETE", ACTIONS + "later", {})
+def get(port: int, path: str, host: str = "127.0.0.1") -> tuple[int, str]:
+    """The status is 0 if no answer came."""
+    with closing(HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)) as connection:
+        try:
+            connection.request("GET", path, headers={"Host": host})
+            response = connection.getresponse()
+            return response.status, response.read().decode()
+        except (OSError, HTTPException) as error:
+            return 0, repr(error)
 
 
-def check_views(*nodes: HTTPConnection) -> None:
-    knowing = [api for api in nodes if ask(api, "GET", OVERVIEW)[0] == 200]
-    for api in knowing:
-        older = len(nodes) - len(knowing)
-        expect("an overview names the older node", len(ask(api, "GET", OVERVIEW)[1]["unreachable"]), older)
-        cancelled = ask(api, "POST", "/mesh/v1/namespaces/_/cancel", {"action": "noop"})[1]
-        expect("so does a cancel", len(cancelled["errors"]), older)
-        failed = ask(api, "GET", "/api/v1/namespaces/_/activations?failed=true")[1]
-        expect("it adds no successes to the failed calls", all(line["statusCode"] for line in failed), True)
+class Node:
+    """An agent with a program file of its own, as if it had its own host."""
+
+    def __init__(self, folder: Path, name: str, program: Path) -> None:
+        self.name = name
+        self.folder = folder / name
+        self.folder.mkdir()
+        self.program = self.folder / "embermesh"
+        self.program.hardlink_to(program)
+        self.api, self.ingress, self.mesh = free_port(), free_port(), free_port()
+        self.environment = {"PATH": os.environ["PATH"], "HOME": str(folder), "EMBERMESH_LOG": "error"}
+
+    @contextmanager
+    def running(self, *command: str) -> Iterator[None]:
+        ports = {"api": self.api, "ingress": self.ingress, "mesh": self.mesh}
+        options = [f"--{name}=127.0.0.1:{port}" for name, port in ports.items()]
+        options += [f"--node-id={self.name}", f"--data-dir={self.folder / 'data'}", "--engine=both", "--memory=1GiB"]
+        line = [str(self.program), *command, "--foreground", *options]
+        with subprocess.Popen(line, env=self.environment, stdout=subprocess.DEVNULL) as self.agent:
+            try:
+                until(f"{self.name} is ready", self.is_ready)
+                yield
+            finally:
+                self.agent.terminate()
+                try:
+                    self.agent.wait(PATIENCE_S)
+                finally:
+                    self.agent.kill()
+
+    def is_ready(self) -> bool:
+        if self.agent.poll() is not None:
+            raise SystemExit(f"error: the agent of {self.name} has ended")
+        return get(self.api, "/readyz")[0] == 200
+
+    def upgrade(self, program: Path) -> None:
+        """Does what the package does."""
+        self.program.unlink()
+        self.program.hardlink_to(program)
+        self.agent.send_signal(signal.SIGUSR2)
+
+    def tries(self, *words: str, at: "Node | None" = None) -> subprocess.CompletedProcess[str]:
+        """Runs this node's program as a command."""
+        line = [str(self.program), f"--api=127.0.0.1:{(at or self).api}", *words]
+        return subprocess.run(line, env=self.environment, capture_output=True, text=True, timeout=PATIENCE_S)
+
+    def run(self, *words: str, at: "Node | None" = None) -> str:
+        done = self.tries(*words, at=at)
+        if done.returncode:
+            raise SystemExit(f"error: `embermesh {' '.join(words)}` failed at {(at or self).name}: {done.stderr}")
+        return done.stdout
+
+    def json(self, *words: str) -> Any:
+        return json.loads(self.run(*words, "--output=json"))
+
+    def live_epochs(self) -> dict[str, int]:
+        return {it["node_id"]: it["epoch"] for it in self.json("members")["members"] if it["state"] == "live"}
+
+    def dropped_gossip(self) -> int:
+        return int(self.json("status")["gossip_dropped"])
+
+    def guards(self) -> object:
+        """The ceilings show a mesh that has been taken for an old one too."""
+        return self.json("status").get("missing_guards"), json.loads(get(self.api, "/")[1])["limits"]
 
 
-def check_shipping(owner: HTTPConnection, peer: HTTPConnection) -> None:
-    own = "/mesh/v1/namespaces/_/"
-    knowing = [api for api in (owner, peer) if ask(api, "GET", own + "secrets")[0] == 200]
-    if owner not in knowing:
-        status = ask(peer, "PUT", own + "deploy/next", {"exec": PYTHON})[0]
-        expect("an older node tries no revision", status in (404, 503), True)
-        return
-    call(owner, "PUT", own + "secrets/A", {"value": "a"})
-    for code in (PYTHON, LARGE):
-        call(owner, "PUT", own + "deploy/next", {"exec": code})
-    call(peer, "PUT", ACTIONS + "next?overwrite=true", {"limits": {"timeout": 9000}})
-    call(owner, "POST", own + "rollback/next", {"to": "0.0.1"})
-    expect("a rollback holds at both nodes", ask(peer, "POST", ACTIONS + "next" + WAIT, {"n": 2})[1], {"twice": 4})
-    secret = {"annotations": [{"key": "secret-env", "value": {"A": "A"}}]}
-    warnings = ask(owner, "PUT", own + "deploy/next", secret)[1]["warnings"]
-    expect("an action with secrets warns of an older node", bool(warnings), peer not in knowing)
+class Visitor:
+    """Calls one service at each node in turn. Like a load balancer, it leaves out the node that restarts."""
+
+    def __init__(self, service: str, nodes: list[Node]) -> None:
+        self.service = service
+        self.nodes = nodes
+        self.in_request = Lock()
+        self.answers: list[list[str]] = []
+        self.errors: Counter[str] = Counter()
+
+    def requests(self) -> int:
+        return len(self.answers) + self.errors.total()
+
+    def visit(self, stopped: Event) -> None:
+        while not stopped.wait(THINK_S):
+            with self.in_request:
+                node = self.nodes[self.requests() % len(self.nodes)]
+                status, body = get(node.ingress, PATHS[self.service], f"{self.service}.guest.localhost")
+                if status == 200:
+                    self.answers.append(body.split())
+                else:
+                    self.errors[f"{node.name}: {status} {body}"] += 1
+
+    def use(self, nodes: list[Node]) -> None:
+        """Returns once no other node has its request."""
+        with self.in_request:
+            self.nodes = nodes
+
+    def go_on(self) -> None:
+        wanted = self.requests() + REQUESTS_BETWEEN
+        until(f"{self.service} has had more requests", lambda: self.requests() >= wanted)
 
 
-def check_entities(author: HTTPConnection, reader: HTTPConnection) -> None:
-    whisk, own = "/api/v1/namespaces/_/", "/mesh/v1/namespaces/_/"
-    entities: dict[str, object] = {
-        whisk + "packages/tools": {"publish": True, "parameters": [{"key": "a", "value": 1}]},
-        whisk + "packages/bound": {"binding": {"namespace": "_", "name": "tools"}},
-        whisk + "actions/both": {"exec": {"kind": "sequence", "components": ["/_/noop", "/_/twice"]}},
-        whisk + "triggers/news": {},
-        whisk + "rules/on-news": {"trigger": "/_/news", "action": "/_/noop"},
-        own + "schedules/nightly": {"target": "news", "timing": {"cron": "0 3 * * *"}, "catch_up": 3, "paused": True},
-    }
-    for path, body in entities.items():
-        call(author, "PUT", path, body)
-        written, read = (call(api, "GET", path + "?inherit=false", {}) for api in (author, reader))
-        expect(f"both read {path.split('/_/')[1]} alike", json.loads(read), json.loads(written))
+@contextmanager
+def image() -> Iterator[None]:
+    script = f'. "$0"; put /usr/bin/perl; put /bin/sh; cat > "$ROOT/server.pl"; import_as {IMAGE}'
+    subprocess.run(["bash", "-c", script, ROOTFS], input=IMAGE_SERVER, text=True, stdout=subprocess.DEVNULL, check=True)
+    identity = subprocess.check_output(["docker", "image", "inspect", "--format={{.Id}}", IMAGE], text=True).strip()
+    try:
+        yield
+    finally:
+        # A node gives an uploaded image a further name.
+        subprocess.run(["docker", "image", "rm", "--force", identity], stdout=subprocess.DEVNULL, check=False)
 
 
-def check_service(new: str, old: str, folder: Path) -> None:
-    """The older node is the home of some of these services, and has the most room."""
-    mesh, port = f"127.0.0.1:{free_port()}", free_port()
-    (folder / "site").mkdir()
-    (folder / "site/index.html").write_text("Hello")
-    with (
-        agent([old], folder / "old", 4096, [f"--mesh={mesh}"]) as older,
-        agent([new], folder / "new", 512, [*joining(mesh), f"--ingress=127.0.0.1:{port}"]) as api,
-    ):
-        warm_function(older, "noop", builtin("echo"))
-        call(api, "POST", BLOCKING, {})
-        deploy = [new, f"--api=http://127.0.0.1:{api.port}", "deploy", str(folder / "site"), "--instances=1"]
-        for name in "abcdef":
-            subprocess.check_output([*deploy, f"--name={name}", "--run=python3 -m http.server -b 127.0.0.1 $PORT"])
-            ingress = HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)
-            ingress.request("GET", "/", headers={"Host": f"{name}.guest.localhost"})
-            expect(f"service {name} starts beside the older node", ingress.getresponse().read(), b"Hello")
-        subprocess.check_output([*deploy, "--run=python3 -m http.server -b 127.0.0.1 $PORT", "--volume"])
-        ingress.request("GET", "/", headers={"Host": "site.guest.localhost"})
-        expect("so does one with a volume", ingress.getresponse().read(), b"Hello")
-        call(api, "DELETE", ACTIONS + "a", {})
-        call(api, "PUT", ACTIONS + "twice", {"exec": PYTHON})
-        expect("that node runs later functions", ask(older, "POST", ACTIONS + "twice" + WAIT, {"n": 2})[0], 200)
+def app(code: Path, name: str, role: str, node: Node, *options: str) -> list[str]:
+    """The command that deploys a role of versions_app.py."""
+    run = f"--run=exec python3 app.py {role}"
+    return ["deploy", str(code), f"--name={name}", run, f"--require=node={node.name}", "--instances=1", *options]
 
 
-def check_bundle(new: str, old: str, folder: Path) -> None:
-    """The older node has the most room."""
-    mesh, code = f"127.0.0.1:{free_port()}", folder / "code"
+def deploy_apps(nodes: list[Node], code: Path) -> None:
+    first, second, third = nodes
+    first.run(*app(code, "db", "db", second, "--tcp", "--port=5432", "--volume"))
+    first.run(*app(code, "worker", "worker", first, "--worker"))
+    first.run(*app(code, "web", "web", first, "--public"))
+    of_image = [f"--image={IMAGE}", "--run=exec perl /server.pl", "--public", "--instances=1"]
+    first.run("deploy", "image", *of_image, f"--require=node={third.name}")
+
+    def has_worked() -> bool:
+        status, body = get(first.ingress, PATHS["web"], "web.guest.localhost")
+        return status == 200 and "None" not in body
+
+    until("the worker has written to the database", has_worked)
+
+
+def check_mixed_mesh(new: Node, old: Node, code: Path) -> None:
+    """Each release deploys for the other, through the nodes of both."""
+    (code / "function.py").write_text(FUNCTION)
+    for author, runner in [(new, old), (old, new)]:
+        for asked in (new, old):
+            name = f"by-{author.name}-at-{asked.name}"
+            function = ["deploy", str(code / "function.py"), f"--name={name}", f"--require=node={runner.name}"]
+            author.run(*function, "--env", "WORD", name, at=asked)
+            expect(f"{runner.name} runs the function {name}", name in author.run("invoke", name, at=asked), True)
+            author.run("action", "delete", name, at=asked)
+        author.run(*app(code, "later", "web", runner, "--worker", "--set-env", "PORT", "8080"), at=runner)
+        filtered = author.run("exec", "later", "--", "grep", "Seccomp:", "/proc/self/status").split()
+        expect(f"a new worker on {runner.name} has a filter for system calls", filtered, ["Seccomp:", "2"])
+        if runner is old:
+            for change in (["--volume"], ["--annotation", "host-name", "other"]):
+                refusal = new.tries("deploy", str(code), "--name=later", *change).stderr
+                expect(f"`{' '.join(change)}` waits for the older nodes", "needs a newer release" in refusal, True)
+        author.run("action", "delete", "later")
+
+
+def upgrade(nodes: list[Node], program: Path, visitors: list[Visitor], code: Path) -> None:
+    guards = [node.guards() for node in nodes]
+    # The joins may have left a count, which begins anew at a restart.
+    dropped = [node.dropped_gossip() for node in nodes]
+    for done, node in enumerate(nodes, start=1):
+        print(f"upgrading {node.name}")
+        restart(node, [other for other in nodes if other is not node], program, visitors)
+        for visitor in visitors:
+            visitor.use(nodes)
+            visitor.go_on()
+        if done == 1:
+            check_mixed_mesh(node, nodes[-1], code)
+        for older, before in zip(nodes[done:], guards[done:], strict=True):
+            expect(f"{older.name} has kept its guards", older.guards(), before)
+        dropped[done - 1] = 0
+        expect("no node drops gossip", [it.dropped_gossip() for it in nodes], dropped)
+
+
+def restart(node: Node, others: list[Node], program: Path, visitors: list[Visitor]) -> None:
+    for visitor in visitors:
+        visitor.use(others)
+    epoch = node.live_epochs()[node.name]
+    node.upgrade(program)
+    until(f"{node.name} is back", lambda: all(it.live_epochs().get(node.name, 0) > epoch for it in others))
+    until(f"{node.name} is ready", node.is_ready)
+    expect(f"{node.name} runs the new program", Path(f"/proc/{node.agent.pid}/exe").samefile(program), True)
+
+
+def judge(web: Visitor, of_image: Visitor) -> None:
+    print(f"after {web.requests() + of_image.requests()} requests")
+    expect("no request has failed", dict(web.errors + of_image.errors), {})
+    expect("each visit has reached the database", {len(answer) for answer in web.answers}, {4})
+    whole = [answer for answer in web.answers if len(answer) == 4]
+    births = {name: {answer[nth] for answer in whole} for nth, name in enumerate(["web", "db", "worker"])}
+    births["image"] = {answer[0] for answer in of_image.answers}
+    for name, ids in births.items():
+        expect(f"the container of {name} has not restarted", len(ids), 1)
+    expect("the database has a row for each visit", int(whole[-1][3]) - int(whole[0][3]) + 1, len(whole))
+
+
+def check(old: Path, new: Path, folder: Path, stack: ExitStack) -> None:
+    # Confined containers have to reach the programs.
+    folder.chmod(0o755)
+    old, new = Path(shutil.copy(old, folder / "old")), Path(shutil.copy(new, folder / "new"))
+    code = folder / "code"
     code.mkdir()
-    (code / "main.py").write_text(PYTHON["code"])
-    with agent([old], folder / "old", 4096, [f"--mesh={mesh}"]) as older:
+    shutil.copy(HERE / "versions_app.py", code / "app.py")
+    stack.enter_context(image())
+    nodes = [Node(folder, name, old) for name in ("n1", "n2", "n3")]
+    token = f"--token-file={folder / 'token'}"
+    stack.enter_context(nodes[0].running("init", "--uses=2", token))
+    for node in nodes[1:]:
+        stack.enter_context(node.running("join", f"127.0.0.1:{nodes[0].mesh}", token))
+    until("the mesh has formed", lambda: all(len(node.live_epochs()) == len(nodes) for node in nodes))
+    deploy_apps(nodes, code)
 
-        def deploy(api: HTTPConnection, *options: str) -> None:
-            command = [new, f"--api=http://127.0.0.1:{api.port}", "deploy", str(code), *options]
-            subprocess.check_output(command, env={"HOME": str(folder)})
-
-        deploy(older, "--name=small")
-        expect("the older node runs a main.py", ask(older, "POST", ACTIONS + "small" + WAIT, {"n": 2})[0], 200)
-        (code / "weights").write_bytes(os.urandom(50 << 20))
-        deploy(older)
-        expect("it runs large code", ask(older, "POST", ACTIONS + "code" + WAIT, {"n": 2})[0], 200)
-        with agent([new], folder / "new", 1024, joining(mesh)) as api:
-            call(api, "POST", ACTIONS + "code" + WAIT, {"n": 2})
-            for uploader, runner in ((older, api), (api, older)):
-                name = ask(runner, "GET", "/mesh/v1/status")[1]["node_id"]
-                (code / "weights").write_bytes(os.urandom(50 << 20))
-                deploy(uploader, f"--name=at-{name}", f"--require=node={name}")
-                result = json.loads(call(runner, "POST", f"{ACTIONS}at-{name}{WAIT}", {"n": 2}))
-                expect(f"{name} runs large code that its peer was given", result, {"twice": 4})
-
-
-def joining(mesh: str) -> list[str]:
-    return [f"--mesh=127.0.0.1:{free_port()}", f"--join={mesh}"]
-
-
-def check(owners_program: str, holders_program: str, folder: Path) -> None:
-    mesh = free_port()
-    with (
-        warm_agent([owners_program], folder / "owner", 4, mesh) as owner,
-        holder([holders_program], folder / "holder", mesh) as peer,
-    ):
-        containers = {json.loads(call(api, "POST", BLOCKING, {}))["container"] for api in [owner] + [peer] * 200}
-        expect("calls at both nodes share one container", len(containers), 1)
-
-        call(peer, "PUT", ACTIONS + "twice", {"exec": PYTHON})
-        result = json.loads(call(peer, "POST", ACTIONS + "twice" + WAIT, {"n": 2}))
-        expect("the owner starts the holder's code", result, {"twice": 4})
-        accepted = ask(peer, "POST", ACTIONS + "twice", {"n": 3})[1]["activationId"]
-        found = record(owner, accepted)
-        expect("the owner finds the holder's record", found["response"]["result"], {"twice": 6})
-        expect("it has the lines of the owner's container", [line[-4:] for line in found["logs"]], ["said"])
-
-        call(peer, "PUT", ACTIONS + "large", {"exec": LARGE})
-        result = json.loads(call(peer, "POST", ACTIONS + "large" + WAIT, {"bytes": 1_000_000, "x": "x" * 1_000_000}))
-        expect("a megabyte passes both ways", len(result["x"]), 1_000_000)
-        for what, body in [("result", {"bytes": 2 << 20}), ("call", {"bytes": 1, "x": "x" * (10 << 20)})]:
-            status, answer = ask(peer, "POST", ACTIONS + "large" + WAIT, body)
-            # An older node refuses a large call itself, and gives only the limit's value.
-            is_named = "`limits.payload_max`" in answer.get("error", "") or status == 413
-            expect(f"a larger {what} passes, or fails with the older node's limit", status == 200 or is_named, True)
-            peer.close()
-            peer.connect()
-
-        call(peer, "POST", BLOCKING, {})
-        outcome = ask(owner, "POST", f"/mesh/v1/containers/{containers.pop()}/remove", {})[1]
-        expect("the holder vetoes a removal", outcome["outcome"], "vetoed")
-
-        call(owner, "PUT", ACTION + "?overwrite=true", {"exec": builtin("sleep")})
-        expect("an update reaches the holder", ask(peer, "GET", ACTION)[1]["exec"]["main"], "sleep")
-        call(peer, "POST", BLOCKING, {"ms": 0})
-        check_views(owner, peer)
-        check_entities(owner, peer)
-        check_shipping(owner, peer)
-        check_limits(owner, peer)
-        dropped = [ask(api, "GET", "/mesh/v1/status")[1]["gossip_dropped"] for api in (owner, peer)]
-        expect("neither drops the other's gossip", dropped, [0, 0])
+    visitors = [Visitor(service, nodes) for service in PATHS]
+    stopped = Event()
+    with ThreadPoolExecutor() as threads:
+        visits = [threads.submit(visitor.visit, stopped) for visitor in visitors]
+        try:
+            for visitor in visitors:
+                visitor.go_on()
+            upgrade(nodes, new, visitors, code)
+        finally:
+            stopped.set()
+        for visit in visits:
+            visit.result()
+    judge(*visitors)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("programs", nargs=2, type=Path, help="a build of the last release, and one of this checkout")
-    programs = [str(path.resolve(strict=True)) for path in parser.parse_args().programs]
-    for owners, holders in (programs, programs[::-1]):
-        print(f"owner {owners}, holder {holders}")
-        with tempfile.TemporaryDirectory() as folder:
-            check(owners, holders, Path(folder))
-    for check_beside_older in (check_service, check_bundle):
-        with tempfile.TemporaryDirectory() as folder:
-            check_beside_older(programs[1], programs[0], Path(folder))
+    parser.add_argument("old", type=Path, help="a build of the last release")
+    parser.add_argument("new", type=Path, help="a build of this checkout")
+    args = parser.parse_args()
+    with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
+        check(args.old, args.new, Path(folder), stack)
+    if failures:
+        raise SystemExit(f"error: {len(failures)} checks have failed")
 
 
 if __name__ == "__main__":
