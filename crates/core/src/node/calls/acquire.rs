@@ -2,14 +2,14 @@
 //! the one that [`choose`] names. docs/internals/testing.md says what each rule is worth.
 
 use super::choice::{Choice, Ways, choose};
-use crate::ids::{ActionId, NodeId};
+use crate::ids::ActionId;
 use crate::node::leases::reserve::{MOST_FREE_SLOT_ASKS, MOST_STARTERS};
 use crate::node::placement::home::HomeStep;
 use crate::node::{Action, Node, Timer};
 use crate::output::{Fit, Refusal};
 use crate::parts::claims::Outlook;
 use crate::parts::requests::OutReserve;
-use crate::time::{Micros, SECOND, Time};
+use crate::time::{Micros, Time};
 
 /// Steps of one look at a backlog; the next look follows after `decide_interval`.
 const MOST_STEPS: usize = 64;

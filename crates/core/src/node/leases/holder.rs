@@ -4,7 +4,7 @@
 //! ttl − margin. It never touches a container: every run goes through the owner.
 
 use crate::history::Fact;
-use crate::ids::{ActionId, ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId, StreamId};
+use crate::ids::{ActionId, ActivationId, Epoch, Fence, NodeId, RequestId, StreamId};
 use crate::input::RemoteEnd;
 use crate::message::{Granted, Recall, Release, Run};
 use crate::node::{Node, Timer};
