@@ -132,8 +132,8 @@ class Node:
     def live_epochs(self) -> dict[str, int]:
         return {it["node_id"]: it["epoch"] for it in self.json("members")["members"] if it["state"] == "live"}
 
-    def dropped_gossip(self) -> int:
-        return int(self.json("status")["gossip_dropped"])
+    def gossiped(self) -> object:
+        return [(it["node_id"], it["version"], it["labels"]) for it in self.json("members")["members"]]
 
     def guards(self) -> object:
         """The ceilings show a mesh that has been taken for an old one too."""
@@ -228,8 +228,6 @@ def check_mixed_mesh(new: Node, old: Node, code: Path) -> None:
 
 def upgrade(nodes: list[Node], program: Path, visitors: list[Visitor], code: Path) -> None:
     guards = [node.guards() for node in nodes]
-    # The joins may have left a count, which begins anew at a restart.
-    dropped = [node.dropped_gossip() for node in nodes]
     for done, node in enumerate(nodes, start=1):
         print(f"upgrading {node.name}")
         restart(node, [other for other in nodes if other is not node], program, visitors)
@@ -240,8 +238,8 @@ def upgrade(nodes: list[Node], program: Path, visitors: list[Visitor], code: Pat
             check_mixed_mesh(node, nodes[-1], code)
         for older, before in zip(nodes[done:], guards[done:], strict=True):
             expect(f"{older.name} has kept its guards", older.guards(), before)
-        dropped[done - 1] = 0
-        expect("no node drops gossip", [it.dropped_gossip() for it in nodes], dropped)
+        views = [it.gossiped() for it in nodes]
+        expect("each node reads what the others gossip", views, [views[0]] * len(nodes))
 
 
 def restart(node: Node, others: list[Node], program: Path, visitors: list[Visitor]) -> None:
