@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Compares two secured agents, with and without `limits.strict`, in network namespaces of its own.
+"""Measures the calls and connections of a confined function, in network namespaces of its own.
 
 Needs root, iproute2, and an idle machine.
 """
@@ -86,11 +86,11 @@ def request_ms(port: int, method: str, path: str, **more: Any) -> float:
 
 
 @contextmanager
-def secured(program: str, data: Path, strict: str) -> Iterator[Secured]:
+def secured(program: str, data: Path) -> Iterator[Secured]:
     ports = {"--mesh": free_port(), "--api": free_port(), "--ingress": free_port()}
     options = [f"{name}=127.0.0.1:{port}" for name, port in ports.items()]
     options += ["--foreground", f"--data-dir={data}", f"--cluster={data.name}", "--memory=4GiB"]
-    command = ["env", "EMBERMESH_LOG=error", f"EMBERMESH_LIMITS_STRICT={strict}", program, "init", *options]
+    command = ["env", "EMBERMESH_LOG=error", program, "init", *options]
     with serving(command, ports["--api"]):
         key = data / "trust/host.key"
         until("the node has a key", key.exists)
@@ -99,7 +99,7 @@ def secured(program: str, data: Path, strict: str) -> Iterator[Secured]:
         yield node
 
 
-def compare(lax: Secured, strict: Secured) -> None:
+def measure_calls(agent: Secured) -> None:
     measures: dict[str, Callable[[Secured], float]] = {
         "a warm call": lambda node: median(node.warm_call() for _ in range(50)),
         "a first call, from a stem cell": lambda node: node.first_call(PYTHON),
@@ -108,12 +108,8 @@ def compare(lax: Secured, strict: Secured) -> None:
         "100 connections with one query each": lambda node: node.warm_call(connections=100, queries=1, bytes=100),
         "a download of 256 MiB": lambda node: node.warm_call(connections=1, queries=1, bytes=1 << 28),
     }
-    rows = []
-    for name, measure in measures.items():
-        rounds = [(measure(lax), measure(strict)) for _ in range(ROUNDS)]
-        without, guarded = map(median, zip(*rounds, strict=True))
-        rows.append([name, f"{without:.2f}", f"{guarded:.2f}", f"{guarded / without:.2f}"])
-    print_table(["median in ms", "without guards", "with them", "ratio"], rows)
+    rows = [[name, f"{median(measure(agent) for _ in range(ROUNDS)):.2f}"] for name, measure in measures.items()]
+    print_table(["a confined function", "median in ms"], rows)
 
 
 def beside_output(node: Secured, folder: Path) -> None:
@@ -140,13 +136,9 @@ def main() -> None:
         os.execvpe("unshare", ["unshare", "--net", sys.executable, *sys.argv, "--inside"], clean)
     with far_host("100gbit") as far, running([*far.enter, sys.executable, "-c", DATABASE]):
         subprocess.check_call(f"ip route add default via {FAR}".split())
-        with (
-            tempfile.TemporaryDirectory() as folder,
-            secured(given.program, Path(folder, "lax"), "false") as lax,
-            secured(given.program, Path(folder, "strict"), "true") as strict,
-        ):
-            compare(lax, strict)
-            beside_output(strict, Path(folder, "site"))
+        with tempfile.TemporaryDirectory() as folder, secured(given.program, Path(folder, "guards")) as node:
+            measure_calls(node)
+            beside_output(node, Path(folder, "site"))
 
 
 if __name__ == "__main__":

@@ -1,5 +1,6 @@
 //! Images that are ordinary HTTP servers.
 
+use std::fs;
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;
 
@@ -163,22 +164,6 @@ fn files_below_a_volume_are_kept_when_a_later_image_declares_volumes_there() {
 
 #[test]
 #[ignore = "needs Docker and Python"]
-fn in_an_upgraded_mesh_an_image_runs_under_dockers_init_unless_it_has_its_own() {
-    let python = Image::of_python_alone("init");
-    let program = |check| format!("import os\nassert os.getpid() {check} 1\n{}", include_str!("../services/server.py"));
-    let plain = python.running(&program(">"), &[]);
-    // Docker makes that path in the image.
-    let with_init = plain.running(&program("=="), &["--workdir=/init"]);
-    let linked = python.after("import os; os.symlink('python3', '/usr/bin/init')");
-    let runs_init = linked.running(&program("=="), &["--entrypoint=/usr/bin/init"]);
-    let mesh = DockerMesh::with(1, |node| node.set("EMBERMESH_LIMITS_STRICT", "false"));
-    for image in [&plain, &with_init, &runs_init] {
-        User::of(&mesh).types(0, &format!("embermesh deploy web --no-upload --image {}", image.0));
-    }
-}
-
-#[test]
-#[ignore = "needs Docker and Python"]
 fn an_images_server_outlives_a_child_that_the_kernel_kills_and_its_log_tells_of_that() {
     let python = Image::of_python_alone("greedy");
     let greedy = "import os\nif not os.fork(): b'x' * (300 << 20); os._exit(0)\nassert os.wait()[1] == 9\n";
@@ -267,6 +252,33 @@ fn a_server_ends_in_good_order_if_its_agent_stays_away_or_returns_with_other_rul
     mesh.agent(1).kill_and_restart();
     assert_eq!(get(&mesh, "/count"), 4);
     User::of(&mesh).types(0, "embermesh action delete web && embermesh volume delete web --yes");
+}
+
+#[test]
+#[ignore = "needs Docker and Python"]
+fn a_server_that_was_started_without_the_guards_is_replaced_unless_it_has_a_database() {
+    let python = Image::of_python_alone("unguarded");
+    let prelude = "import os\nos.makedirs('/app', exist_ok=True)\nopen('/app/' + os.environ['FILE'], 'w').write('x')\n";
+    let image = python.running(&(prelude.to_owned() + include_str!("../services/server.py")), &[]);
+    for (file, is_kept, finding) in [("note.txt", false, "ran without"), ("site.db", true, "still runs without")] {
+        let mut mesh = DockerMesh::with(1, |node| node.arg("--ingress=127.0.0.1:0"));
+        let deploy = format!("embermesh deploy web --no-upload --no-pause --image {} --env FILE={file}", image.0);
+        User::of(&mesh).types(0, &deploy);
+        let server = get(&mesh, "/")["instance"].take();
+        mesh.agent(1).kill();
+        until("it is paused", || is_paused(&mesh));
+        let containers = mesh[1].data_dir().join("containers");
+        let mut records = mesh[1].container_folders().into_iter().map(|name| containers.join(name).join("record"));
+        let record = records.find(|record| record.exists()).unwrap();
+        let unguarded = fs::read_to_string(&record).unwrap().replace(r#"\"tasks\":1024"#, r#"\"tasks\":null"#);
+        fs::write(record, unguarded).unwrap();
+
+        mesh.agent(1).restart();
+        assert_eq!(get(&mesh, "/")["instance"] == server, is_kept, "{}", mesh[1].log());
+        until("doctor names the app", || {
+            User::of(&mesh).types(0, "embermesh doctor || true").contains(&format!("guest/web {finding}"))
+        });
+    }
 }
 
 #[test]

@@ -63,7 +63,7 @@ def main(args):
 
 /// Runs the action on a secured node of the user that `wrapper` selects. Python lives in the closed home folder.
 /// The data folders lie among the modules, which actions may read.
-fn run_action(host: &Host, wrapper: &str, confined: bool, strict: bool) -> Value {
+fn run_action(host: &Host, wrapper: &str, confined: bool) -> Value {
     let _service = UnixListener::bind(host.home.join("service.sock")).unwrap();
     let _abstract =
         host.inside(|| UnixListener::bind_addr(&SocketAddr::from_abstract_name("service").unwrap()).unwrap());
@@ -76,7 +76,6 @@ fn run_action(host: &Host, wrapper: &str, confined: bool, strict: bool) -> Value
         r#"mkdir modules; touch modules/installed.py saved.key; chmod 755 ..; chmod 700 .; chown -R $({wrapper} id -u) .
         {wrapper} env python3 -m venv --without-pip venv
         export PATH=$HOME/venv/bin:$PATH PYTHONPATH=$HOME/modules SECRET=1 EMBERMESH_ENGINE_CONFINEMENT={setting}
-        export EMBERMESH_LIMITS_STRICT={strict}
         umask 077; e="{wrapper} ./program"
         EMBERMESH_NODE_HISTORY=modules/history $e init --data-dir modules/data >&2
         $e init --data-dir modules/second --node-id second --mesh 127.0.0.1:7412 --api 127.0.0.1:3234 >&2
@@ -91,10 +90,10 @@ fn run_action(host: &Host, wrapper: &str, confined: bool, strict: bool) -> Value
     result
 }
 
-fn expect_confinement(wrapper: &str, user: u32, strict: bool) {
+fn expect_confinement(wrapper: &str, user: u32) {
     let hosts = Hosts::new(2);
-    let control = run_action(hosts.host(1), wrapper, false, false);
-    let confined = run_action(hosts.host(2), wrapper, true, strict);
+    let control = run_action(hosts.host(1), wrapper, false);
+    let confined = run_action(hosts.host(2), wrapper, true);
     assert_eq!(confined["rights"], json!([user, 0, 1]));
     assert_eq!(confined["devices"], "fd full null ptmx pts random shm stderr stdin stdout urandom zero");
     assert_eq!((&confined["writable"], &confined["inherited"]), (&json!(["/tmp"]), &Value::Null));
@@ -105,13 +104,13 @@ fn expect_confinement(wrapper: &str, user: u32, strict: bool) {
 #[test]
 #[ignore = "needs root"]
 fn an_action_of_roots_agent_reaches_keys_and_sockets_only_with_confinement_off() {
-    expect_confinement("", 65532, false);
+    expect_confinement("", 65532);
 }
 
 #[test]
 #[ignore = "needs root"]
 fn an_action_of_a_plain_users_agent_reaches_keys_and_sockets_only_with_confinement_off() {
-    expect_confinement(AS_NOBODY, 65534, true);
+    expect_confinement(AS_NOBODY, 65534);
 }
 
 #[test]

@@ -121,12 +121,3 @@ fn a_service_whose_only_node_is_drained_says_so_to_visitors_and_monitors() {
     site.user.types(0, "embermesh undrain --node n2");
     until("it serves again", || site.curl(1, 0, "/ -i").contains(" 200 "));
 }
-
-#[test]
-#[ignore = "needs Python"]
-fn in_an_upgraded_mesh_a_ready_path_may_refuse_forwarded_requests() {
-    let site = Site::start(Plan::nodes(1).set("EMBERMESH_LIMITS_STRICT", "false"));
-    let choosy = super::SERVER.replace("self.head(200,", "self.head(403 if self.headers['X-Forwarded-For'] else 200,");
-    site.user.saves("web/server.py", &choosy);
-    expect_words(&site.deploy("--ready /up --start-timeout 30s"), &["started on n1"]);
-}

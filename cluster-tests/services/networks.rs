@@ -58,12 +58,6 @@ fn a_command_opens_no_port_of_the_host_and_reaches_that_and_link_local_addresses
     node.stop();
     node.start_with("EMBERMESH_SERVICES_REACH=10.9.0.1/32,169.254.9.0/24,127.0.0.1/32 embermesh agent");
     expect_words(&node.sh(&call), &[&format!(r#""greeting": "{all}""#)]);
-
-    // A mesh that dates from version 0.4 leaves the host open to public services.
-    node.stop();
-    node.start_with("rm embermesh/strict-mesh; embermesh agent");
-    node.sh("embermesh deploy web --public");
-    expect_words(&node.sh(&call), &[r#""greeting": "10.9.0.2 169.254.53.1 10.9.0.1 169.254.77.1 127.0.0.1""#]);
 }
 
 #[test]
@@ -97,7 +91,7 @@ def main(args):
 
 #[test]
 #[ignore = "needs root"]
-fn an_upgraded_mesh_guards_its_functions_only_once_the_operator_has_followed_doctors_advice() {
+fn a_function_of_a_secured_mesh_has_its_own_network_and_a_filter_for_system_calls() {
     let hosts = Hosts::new(3);
     let node = hosts.host(1);
     let _databases =
@@ -109,15 +103,6 @@ fn an_upgraded_mesh_guards_its_functions_only_once_the_operator_has_followed_doc
     node.sh("ip route add default via 10.9.0.2; embermesh init; embermesh deploy one.py; embermesh deploy one.py --name two");
     let guarded = json!({"reaches": 1, "unshares": false});
     assert_eq!([&result(node, "one"), &result(node, "two")], [&guarded; 2], "each has the port to itself");
-
-    node.stop();
-    node.start_with("rm embermesh/strict-mesh; embermesh agent");
-    assert_eq!(result(node, "one"), json!({"reaches": 4, "unshares": true}), "all but the link-local one");
-    expect_words(&node.sh("embermesh doctor || true"), &["limits.strict = true"]);
-
-    node.stop();
-    node.start_with("EMBERMESH_LIMITS_STRICT=yes embermesh agent");
-    assert_eq!(result(node, "one"), guarded);
 }
 
 #[test]
@@ -144,29 +129,6 @@ fn a_service_finds_its_address_on_an_interface_that_has_a_carrier() {
     let call = set_up(node);
     node.sh("embermesh deploy web --run 'GREETING=$(hostname -I; ip link show eth0) python3 server.py'");
     expect_words(&node.sh(&call), &["192.0.0.2", "LOWER_UP"]);
-}
-
-#[test]
-#[ignore = "needs root"]
-fn in_an_upgraded_mesh_a_command_finds_the_host_on_each_port_of_localhost_that_is_not_its_own() {
-    let hosts = Hosts::new(1);
-    let node = hosts.host(1);
-    let call = set_up(node);
-    node.sh("for port in 5432 6379 8080; do GREETING=host PORT=$port python3 web/server.py > log 2>&1 & done");
-    until("the host's servers listen", || node.sh("ss -Hltnp | grep -c python3 || true").trim() == "3");
-    let script = r#"GREETING=own PORT=6379 python3 server.py &
-        until ss -Hltn | grep -q 6379; do sleep 0.1; done
-        ask() { curl -s localhost:$1 | grep -Po 'greeting": "\K\w+' || echo refused; }
-        GREETING=$(for port in 5432 6379 8080 9; do ask $port; done | xargs) exec python3 server.py"#;
-    fs::write(node.home.join("web/run.sh"), script).unwrap();
-    node.sh("embermesh deploy web --public --run 'exec sh run.sh'");
-    expect_words(&node.sh(&call), &["refused own refused refused"]);
-
-    node.stop();
-    node.start_with("rm embermesh/strict-mesh; embermesh agent");
-    expect_words(&node.sh(&call), &["host own refused refused"]);
-    node.sh("embermesh deploy web --volume");
-    expect_words(&node.sh(&call), &["refused own refused refused"]);
 }
 
 #[track_caller]

@@ -1,7 +1,7 @@
 //! TCP services, with a server whose every word the tests choose. `databases` has real ones.
 
 use std::io::{Read as _, Write as _};
-use std::net::{Shutdown, TcpStream};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::thread;
 
 use serde_json::Value;
@@ -228,6 +228,21 @@ fn only_the_containers_of_its_namespace_reach_a_tcp_service_confined_or_not() {
                 .contains("hello")
         );
     }
+}
+
+#[test]
+#[ignore = "needs Python and root"]
+fn beside_a_tcp_service_a_function_of_an_open_mesh_still_reaches_the_hosts_localhost() {
+    let site = Site::of_talkers(Plan::nodes(1), "");
+    let database = TcpListener::bind("127.0.0.1:0").unwrap();
+    let function = "import socket
+def main(args):
+    socket.create_connection(('127.0.0.1', args['port']), 5)
+    return {'database': socket.gethostbyname('db.internal')}";
+    site.user.saves("call.py", function);
+    let port = database.local_addr().unwrap().port();
+    let said = site.user.types(0, &format!("embermesh deploy call.py && embermesh invoke call -p port {port}"));
+    expect_words(&said, &["database"]);
 }
 
 #[test]

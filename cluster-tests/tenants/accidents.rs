@@ -1,10 +1,7 @@
 //! Containers that leak files or threads.
 
-use std::fs;
-
 use serde_json::json;
 
-use super::says;
 use crate::support::{Agent, Plan, expect_words, until};
 
 const LEAKS: &str = "import tempfile, threading
@@ -34,23 +31,6 @@ fn a_container_ends_with_the_reason_once_its_named_and_deleted_files_outgrow_the
     let ended = mesh[1].invoke("leak", &json!({"mb": 6, "kind": "TemporaryFile", "seconds": 50}));
     expect_words(ended.error(), &["its files take", "limit of 10 MiB (engine.files)"]);
     mesh[1].run("leak", &json!({}));
-}
-
-#[test]
-#[ignore = "needs Python"]
-fn beside_an_upgraded_node_a_new_one_only_names_the_container_with_too_many_files() {
-    let mut mesh = Plan::nodes(2).set("EMBERMESH_ENGINE_FILES", "1MiB").start();
-    let mark = |node: &Agent| node.data_dir().join("strict-mesh");
-    mesh.agent(1).stop();
-    fs::remove_file(mark(&mesh[1])).unwrap();
-    mesh.rejoin(1);
-    until("the other node has noted the age", || !mark(&mesh[2]).exists());
-    create(&mesh[2]);
-    says(&mesh[2], 0, "action update leak --require node=n2");
-    mesh[2].run("leak", &json!({"mb": 6, "kind": "TemporaryFile"}));
-    until("it is named", || mesh[2].status()["missing_guards"].to_string().contains("guest/leak: its files take"));
-    mesh[2].run("leak", &json!({}));
-    assert_eq!(mesh[2].containers()[0]["runs"], 2);
 }
 
 #[test]

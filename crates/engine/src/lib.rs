@@ -14,6 +14,7 @@ mod cpu_weight;
 pub mod docker;
 pub mod files;
 mod folder;
+mod guards;
 mod host_swap;
 pub mod http;
 mod last_lines;
@@ -38,6 +39,7 @@ mod zswap;
 pub use abilities::{ActionImage, Adoption, Files, Growth, Images, Paged, Preparation, Services, Sleep};
 pub use both::BothEngines;
 pub use cgroup::own_memory_limit;
+pub use guards::Guards;
 pub use host_swap::HostSwap;
 pub use processors::ProcessorTimes;
 pub use scope_unit::ScopeUnit;
@@ -100,23 +102,6 @@ pub struct ContainerSpec {
     pub api: Option<Arc<dyn CallbackApi>>,
     pub siblings: Option<Arc<dyn network::siblings::Siblings>>,
     pub service: Option<ServiceSpec>,
-}
-
-/// What keeps a container from its neighbours, beyond its memory limit. The default is none of it.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize)]
-pub struct Guards {
-    /// The most processes and threads together. Docker has its own setting.
-    pub tasks: Option<u64>,
-    /// A confined process gets a filter for system calls.
-    pub system_calls: bool,
-    /// A function follows the rule for the network, as a service does.
-    pub function_network: bool,
-    /// Requests reach a server in its own network from another address than localhost.
-    pub visitor_address: bool,
-    /// Its siblings are not offered on the host's loopback, where others could call them.
-    pub private_siblings: bool,
-    /// The image that it names must have come from a registry, by a pull of this agent.
-    pub pulled_image: bool,
 }
 
 impl ContainerSpec {
@@ -371,6 +356,8 @@ pub struct Found {
     pub charge_mb: Option<u64>,
     /// The part of that charge that is in swap.
     pub swap_mb: u64,
+    /// It was started when guards were optional, and has none. If it is a service, its engine still adopts it.
+    pub lacks_guards: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

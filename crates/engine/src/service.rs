@@ -58,8 +58,6 @@ pub struct ServiceSpec {
     pub volume: Option<VolumeSpec>,
     /// In place of a random one, or the host's. A command gets it only in a network of its own.
     pub host_name: Option<String>,
-    /// Whether an image runs under Docker's init, unless it has its own.
-    pub gets_init: bool,
     pub hurry: Option<Hurry>,
     /// The container is there only for this command, which waits for [`exec`](crate::Services::exec). It has no server, and is
     /// never adopted.

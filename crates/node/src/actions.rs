@@ -143,11 +143,6 @@ impl Actions {
         &self.bundles
     }
 
-    /// The setting `limits.strict`, or its default in this mesh.
-    pub(crate) fn is_strict(&self) -> bool {
-        self.membership.is_strict()
-    }
-
     pub(crate) fn tenants(&self) -> &Arc<Tenants> {
         &self.tenants
     }

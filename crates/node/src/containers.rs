@@ -26,6 +26,7 @@ mod sleep;
 mod start;
 pub(crate) mod traffic;
 pub(crate) mod trials;
+mod unguarded;
 mod upkeep;
 pub(crate) mod volumes;
 
@@ -211,6 +212,7 @@ pub(crate) struct Containers {
     trials: trials::Trials,
     /// The latest epochs of this node in which containers have served that it has found.
     earlier_epochs: OnceLock<Vec<u64>>,
+    unguarded: unguarded::Unguarded,
     mounts: Arc<volumes::Mounts>,
     /// By the id of a volume: what it lacks, until a start has told of that.
     failed_seedings: Mutex<HashMap<String, String>>,
@@ -254,6 +256,7 @@ impl Containers {
             failed_seedings: Mutex::default(),
             measuring: tokio::sync::Mutex::default(),
             swap: Mutex::default(),
+            unguarded: Mutex::default(),
             start_errors: Mutex::default(),
             actions,
             authenticator,
@@ -411,7 +414,7 @@ impl Containers {
             image: program.image.clone(),
             upload: None,
             is_outbound: entry.is_outbound() && may_go_out,
-            rule: self.network_rule(runtime, program.service.as_deref()),
+            rule: self.network_rule(runtime),
             guards: self.guards(program.image.as_deref()),
             code_bytes: entry.code_bytes(),
             has_bundle: program.bundle.is_some(),
@@ -429,8 +432,6 @@ impl Containers {
                 env: Vec::new(),
                 volume: None,
                 host_name: entry.host_name(),
-                // As in version 0.4, whose apps may leave orphans.
-                gets_init: !self.actions.is_strict(),
                 hurry: None,
                 one_off: None,
                 stop_timeout: stop_timeout_of(entry),

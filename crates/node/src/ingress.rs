@@ -160,8 +160,7 @@ impl Ingress {
     fn seat(&self, namespace: &str, activity: &Activity) -> Result<(), Refusal> {
         let mut seat = activity.seat.lock();
         if !seat.as_ref().is_some_and(|seat| seat.is_of(namespace)) {
-            let taken =
-                self.actions.tenants().get(namespace).map(|tenant| tenant.visitor_seat(self.actions.is_strict()));
+            let taken = self.actions.tenants().get(namespace).map(|tenant| tenant.visitor_seat());
             *seat = taken.transpose().map_err(Refusal::Connections)?;
         }
         Ok(())

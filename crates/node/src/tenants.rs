@@ -170,13 +170,10 @@ impl Tenant {
     }
 
     /// A connection to the ingress.
-    pub(crate) fn visitor_seat(self: Arc<Self>, may_refuse: bool) -> Result<Seat, Box<Throttled>> {
+    pub(crate) fn visitor_seat(self: Arc<Self>) -> Result<Seat, Box<Throttled>> {
         let used = self.at_ingress.fetch_add(1, Relaxed) + self.at_api.load(Relaxed);
         let seat = Seat { tenant: self, is_visitor: true };
-        if may_refuse {
-            seat.tenant.check_connections(used)?;
-        }
-        Ok(seat)
+        seat.tenant.check_connections(used).map(|()| seat)
     }
 
     fn check_connections(&self, used: u64) -> Result<(), Box<Throttled>> {

@@ -62,6 +62,7 @@ impl Leftover {
             epochs: self.record.as_ref().map(|record| record.epochs.clone()).unwrap_or_default(),
             charge_mb: self.held.map(|(held, limit_mb)| Charge::new(held, limit_mb).mb),
             swap_mb: self.held.map_or(0, |(held, _)| held.swap_mb()),
+            lacks_guards: self.record.as_ref().is_some_and(Record::lacks_guards),
         }
     }
 }
@@ -135,9 +136,9 @@ impl Shared {
     pub(super) async fn adopt(self: &Arc<Self>, found: &Found, spec: &ContainerSpec) -> Result<u32, EngineError> {
         // The container enters the table here. If adoption fails, it is removed like any other container.
         let (container, leftover) = self.insert_leftover(spec, &found.id)?;
-        if leftover.outbound != labels::outbound(spec) {
+        if leftover.outbound != labels::outbound(spec) && !found.lacks_guards {
             return Err(EngineError::Refused(
-                "docker.outbound, services.reach or limits.strict has changed since its start".into(),
+                "docker.outbound or its network's rules have changed since its start".into(),
             ));
         }
         let adopted = container.adopt(self, spec, &leftover).await;

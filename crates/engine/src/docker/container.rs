@@ -21,6 +21,7 @@ mod pausing;
 pub(super) mod record;
 mod service;
 mod start;
+mod terms;
 pub(super) mod volume;
 
 use std::collections::VecDeque;
@@ -36,6 +37,7 @@ use tokio::sync::{Mutex as AsyncMutex, SetOnce};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
+use self::terms::Terms;
 use super::DockerEngineConfig;
 use super::api::Failure;
 use super::engine::Shared;
@@ -82,8 +84,7 @@ pub(super) struct Container {
     pub(super) server: Option<Server>,
     /// Its command is its first process, so Docker starts it only for that.
     is_one_off: bool,
-    /// Of a service: the settings that it keeps for life.
-    terms: String,
+    terms: Terms,
     warden_id: OnceLock<String>,
     concurrency: usize,
     max_answer_bytes: usize,
@@ -127,7 +128,7 @@ impl Container {
             has_firewall: labels::outbound(spec).is_some(),
             server: Server::of(spec),
             is_one_off: spec.one_off().is_some(),
-            terms: record::terms(spec, config),
+            terms: Terms::of(spec, config),
             warden_id: OnceLock::new(),
             concurrency: spec.concurrency as usize,
             max_answer_bytes: call::max_answer_bytes(spec),

@@ -108,8 +108,8 @@ pub(super) fn stop_timeout(listed: &ContainerSummary) -> Option<Duration> {
 /// The value of [`OUTBOUND`].
 pub(super) fn outbound(spec: &ContainerSpec) -> Option<String> {
     let has_firewall = spec.is_outbound || spec.runtime == Runtime::Image && spec.guards.function_network;
-    let guests = if spec.rule.closes_guests { " without guests" } else { "" };
-    has_firewall.then(|| format!("{}{guests}{}", serde_json::json!(spec.rule.reach), spec.rule.note_for_terms()))
+    let closed = if spec.rule.opens_host { "link-local" } else { "guests" };
+    has_firewall.then(|| format!("{} without {closed}", serde_json::json!(spec.rule.reach)))
 }
 
 /// Labels for a container that belongs to the cluster but to no agent.

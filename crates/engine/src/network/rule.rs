@@ -21,14 +21,11 @@ pub struct Rule {
     pub reach: Vec<IpNet>,
     /// The node's own listeners that are open. An unspecified address stands for all of the host's but its loopback.
     pub node_ports: Vec<SocketAddr>,
-    /// Whether the host's other containers and its virtual machines are closed.
-    pub closes_guests: bool,
     /// The address at which peers reach the host.
     pub mesh: Option<IpAddr>,
-    /// The container reaches all that its host does, except link-local addresses and metadata servers. A port of localhost on which it does not listen itself is the host's.
+    /// For functions of an open mesh: the container reaches all that its host does, except link-local addresses and metadata
+    /// servers. A port of localhost on which it does not listen itself is the host's.
     pub opens_host: bool,
-    /// A service's `$PORT`, which never leads to the host. Otherwise a dead server's requests would go there.
-    pub own_port: Option<u16>,
 }
 
 /// The first clause that covers an address decides. An address that none covers is open.
@@ -40,12 +37,6 @@ pub(super) struct Clause {
 }
 
 impl Rule {
-    /// Ends the terms of a container that has this rule. Version 0.6 left link-local addresses open with the host, and
-    /// so no such container of it is adopted.
-    pub(crate) fn note_for_terms(&self) -> &'static str {
-        if self.opens_host { " without link-local" } else { "" }
-    }
-
     pub(super) fn clauses(&self, host: &Host) -> Vec<Clause> {
         let mut clauses = Vec::from_iter(host.resolvers.iter().map(|ip| Clause::port((*ip).into(), DNS_PORT)));
         for listener in &self.node_ports {
@@ -67,9 +58,7 @@ impl Rule {
             [IpNet::V4(Default::default()), IpNet::V6(Default::default())].map(|all| Clause::port(all, DNS_PORT)),
         );
         clauses.extend(host.addresses().map(Clause::closed));
-        if self.closes_guests {
-            clauses.extend(host.guest_networks(self.mesh).map(Clause::closed));
-        }
+        clauses.extend(host.guest_networks(self.mesh).map(Clause::closed));
         clauses
     }
 }
@@ -146,12 +135,11 @@ mod tests {
 
     #[test]
     fn guests_are_closed_but_not_the_way_out_the_mesh_a_bridged_lan_or_a_vpn() {
-        let mut rule = Rule { closes_guests: true, mesh: "10.2.0.1".parse().ok(), ..Rule::default() };
+        let mut rule = Rule { mesh: "10.2.0.1".parse().ok(), ..Rule::default() };
         let machines = "10.1.0.2:80 10.2.0.2:80 10.3.0.2:80 10.4.0.2:80";
         let guests = "10.5.0.2:80 10.6.0.2:80";
         assert_eq!([machines, guests].map(|to| open_among(&rule, to)), [machines, ""]);
         rule.reach.push("10.5.0.2/32".parse().unwrap());
         assert_eq!(open_among(&rule, guests), "10.5.0.2:80");
-        assert_eq!(open_among(&Rule::default(), guests), guests);
     }
 }

@@ -41,7 +41,6 @@ pub(super) struct Confinement {
     pub(super) shown: Vec<PathBuf>,
     /// What stays out even if it lies among that.
     pub(super) hidden: Vec<PathBuf>,
-    pub(super) filters_calls: bool,
 }
 
 impl Confinement {
@@ -51,15 +50,7 @@ impl Confinement {
             true => (Isolation::PidNamespace, ACTION_USER),
             false => (Isolation::UserAndPidNamespace, (geteuid().as_raw(), getegid().as_raw())),
         };
-        Self {
-            isolation,
-            user,
-            own_folders: None,
-            volume: None,
-            shown: Vec::new(),
-            hidden: Vec::new(),
-            filters_calls: false,
-        }
+        Self { isolation, user, own_folders: None, volume: None, shown: Vec::new(), hidden: Vec::new() }
     }
 
     /// Lets the action write the volume's folders, and lock it.
@@ -107,11 +98,10 @@ impl Confinement {
         self.change_user().map_err(|error| Failure::of(format!("cannot become user {}", self.user.0), error))?;
         let restrict = || Ruleset::default().scope(Scope::AbstractUnixSocket)?.create()?.restrict_self();
         restrict().map_err(|error| format!("cannot apply Landlock: {error}"))?;
-        if self.filters_calls {
-            system_calls::filter()
-                .map_err(|error| format!("cannot filter system calls, as limits.strict asks: {error}"))?;
-        }
-        Ok(())
+        system_calls::filter().map_err(|error| match error {
+            seccompiler::Error::Seccomp(refusal) => Failure::of("cannot filter system calls", refusal),
+            other => format!("cannot filter system calls: {other}").into(),
+        })
     }
 
     fn root_fs(&self, home: &Path, has_cgroup: bool) -> io::Result<RootFs> {

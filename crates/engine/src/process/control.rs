@@ -42,7 +42,6 @@ pub(super) struct Control {
 #[derive(Debug)]
 pub(super) struct Limits {
     account: Account,
-    max_processes: u64,
     /// The bound on tasks, unless the kernel enforces it.
     sampled_tasks: Option<u64>,
     folder: PathBuf,
@@ -53,11 +52,10 @@ pub(super) struct Limits {
 }
 
 impl Limits {
-    pub(super) fn new(spec: &ContainerSpec, max_processes: u64, folder: &Path, confined: bool) -> Self {
+    pub(super) fn new(spec: &ContainerSpec, folder: &Path, confined: bool) -> Self {
         Self {
             account: Account::new(spec),
-            max_processes,
-            sampled_tasks: spec.guards.tasks,
+            sampled_tasks: Some(spec.guards.tasks),
             folder: folder.to_owned(),
             confined,
             is_service: spec.service.is_some(),
@@ -276,10 +274,6 @@ impl Control {
 
     /// Takes a sample. Fails with the reason to end the container if it exceeds a limit or its charge.
     pub(super) fn check(&self, pids: &[i32]) -> Result<(), String> {
-        let (processes, most) = (pids.len() as u64, self.limits.max_processes);
-        if processes > most {
-            return Err(format!("too many processes: {processes} over the limit of {most}"));
-        }
         if let Some(most) = self.limits.sampled_tasks {
             let tasks = resident::threads_of(pids);
             if tasks > most {

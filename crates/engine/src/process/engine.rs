@@ -28,6 +28,7 @@ use super::control::Control;
 use super::interpreters::Interpreters;
 use super::launch::{Binary, COMPILED_LAUNCHER};
 use super::leftover::{self, Leftover};
+use super::terms::Terms;
 use super::{Isolation, ProcessEngineConfig, watcher};
 use crate::archives::{Archives, CodeFolder};
 use crate::both::Demand;
@@ -399,7 +400,7 @@ impl Adoption for ProcessEngine {
 
     async fn adopt(&self, found: &Found, spec: ContainerSpec) -> Result<u32, EngineError> {
         let leftover = self.take_leftover(found)?;
-        let has_same_terms = leftover.record.as_ref().is_some_and(|record| record.terms == self.shared.terms(&spec));
+        let has_same_terms = leftover.terms().is_some_and(|stored| stored.fit(&Terms::of(&spec, &self.shared)));
         if !has_same_terms || !self.adopts_services() || self.check_confinement(spec.runtime).is_err() {
             self.stop_leftover(leftover);
             return Err(EngineError::Refused(
@@ -581,18 +582,6 @@ impl Growth for ProcessEngine {
 impl Shared {
     pub(super) fn hands_over(&self) -> bool {
         self.hands_over.load(Ordering::Acquire)
-    }
-
-    /// What a container is launched with, and keeps for life.
-    pub(super) fn terms(&self, spec: &ContainerSpec) -> String {
-        let has_network = self.network_refused.is_none() && (spec.service.is_some() || spec.guards.function_network);
-        let on_host = spec.service.as_ref().filter(|_| !has_network).map(|service| service.may_use_host_network);
-        let hidden = self.confines.then_some(&self.config.hidden);
-        let of_function = spec.service.is_none().then_some((&self.config.api_url, spec.max_result_bytes));
-        let network = (has_network.then_some(&spec.rule), on_host);
-        let cgroups = (self.cgroups.as_ref().map(Cgroups::shared), self.config.scope.is_some());
-        let terms = serde_json::json!((hidden, self.isolation, spec.guards, network, cgroups, of_function));
-        format!("{terms}{}", if has_network { spec.rule.note_for_terms() } else { "" })
     }
 
     fn ensure_memory_watcher(self: &Arc<Self>) {

@@ -146,7 +146,6 @@ pub(super) fn start(
     let created = if engine.confines {
         let interpreters = engine.interpreters.used_by(spec.runtime);
         let mut confinement = confinement(engine, spec.runtime, &interpreters, folder);
-        confinement.filters_calls = spec.guards.system_calls;
         if let Some(volume) = volume {
             confinement.add_volume(volume).map_err(|error| format!("cannot give the container its volume: {error}"))?;
         }
@@ -173,7 +172,7 @@ pub(super) fn start(
         .args(config.scope.iter().flat_map(|scope| scope.entrances()).flat_map(|entrance| ["--scope".into(), entrance]))
         .args(cgroup_arguments(cgroup))
         .args(["--files", &spec.max_files(config.max_files).to_string()])
-        .args(["--processes", &spec.guards.tasks.unwrap_or(config.max_processes).to_string()])
+        .args(["--processes", &spec.guards.tasks.to_string()])
         .arg("--")
         .arg("--socket")
         .arg(folder.socket())

@@ -12,6 +12,7 @@ use tokio::time::timeout;
 
 use super::members::{Scope, members};
 use super::supervised::reap;
+use super::terms::Terms;
 use super::tether::{self, Head, Message, Record, Tether};
 use crate::Found;
 use crate::memory::{Charge, Held};
@@ -69,6 +70,10 @@ impl Leftover {
         Ok(Self { head, record, greeting, socket })
     }
 
+    pub(super) fn terms(&self) -> Option<Terms> {
+        Terms::parse(&self.record.as_ref()?.terms)
+    }
+
     /// Measures the container. Blocks.
     pub(super) fn found(&self) -> Option<Found> {
         let record = self.record.clone()?;
@@ -90,6 +95,7 @@ impl Leftover {
             charge_mb: Some(Charge::new(held, record.limit_mb).mb),
             swap_mb: held.swap_mb(),
             epochs: record.epochs,
+            lacks_guards: self.terms().is_some_and(|terms| terms.lack_guards()),
         })
     }
 

@@ -10,7 +10,7 @@
 //! - `launch`: starts its supervisor; `output` reads what it prints.
 //! - `supervisor`: the program between agent and container; owns the namespace, the limits and the teardown.
 //!   `supervised` is the agent's view of it, and `tether` their protocol.
-//! - `keeper`: the supervisor's part while it has no agent; `leftover` is what the next agent finds.
+//! - `keeper`: the supervisor's part while it has no agent; `leftover` is what the next agent finds, and `terms` what that compares.
 //! - `failure`: the supervisor's exit status for a container that can't start.
 //! - `confinement`, `root_fs`, `system_calls`: keep an action from the files, sockets and processes of the host.
 //! - `members`, `freeze`: which processes are in a container; stopping, continuing, killing them.
@@ -41,6 +41,7 @@ mod root_fs;
 mod supervised;
 pub mod supervisor;
 mod system_calls;
+mod terms;
 pub(crate) mod tether;
 pub(crate) mod volume_link;
 mod watcher;
@@ -70,8 +71,6 @@ pub struct ProcessEngineConfig {
     pub node_id: String,
     /// Where actions find this node's HTTP API.
     pub api_url: String,
-    /// Most processes in a container that has no bound on its tasks.
-    pub max_processes: u64,
     /// Most open files of one process.
     pub max_files: u64,
     /// Without it, each container unpacks its archive itself.
@@ -106,7 +105,6 @@ impl ProcessEngineConfig {
             spare_root,
             node_id: node_id.into(),
             api_url: api_url.into(),
-            max_processes: 256,
             max_files: 1024,
             unpack: None,
             isolation: Isolation::PidNamespace,

@@ -14,7 +14,7 @@ use super::tether::Role;
 use crate::ContainerSpec;
 use crate::folder::{Folder, WARDEN_SOCKET};
 use crate::network::door::Door;
-use crate::network::{Rule, siblings};
+use crate::network::siblings;
 use crate::service::server::Place;
 use crate::service::{ServiceSpec, USUAL_PORT};
 
@@ -47,7 +47,7 @@ impl Network {
         let network = if refused.is_none() && (spec.service.is_some() || spec.guards.function_network) {
             let awaits_warden = folder.listen(WARDEN_SOCKET, (geteuid().as_raw(), getegid().as_raw()))?;
             let port = spec.service.as_ref().map(|service| service.settings.port.unwrap_or(USUAL_PORT));
-            command.arg("--network").arg(serde_json::to_string(&Rule { own_port: port, ..spec.rule.clone() })?);
+            command.arg("--network").arg(serde_json::to_string(&spec.rule)?);
             Self { port, kind: Kind::Own { awaits_warden } }
         } else {
             let listen_on_host = || siblings::listen(TcpSocket::new_v4()?, (siblings::IP, 0).into());

@@ -69,7 +69,7 @@ pub(super) struct Record {
     pub(super) namespace: String,
     pub(super) action: String,
     pub(super) revision: String,
-    /// The settings that it can't change any more.
+    /// [`Terms`](super::terms::Terms) as JSON.
     pub(super) terms: String,
     pub(super) limit_mb: u64,
     pub(super) cgroup: Option<Cgroup>,

@@ -45,10 +45,8 @@ pub(crate) struct Server {
     pub(crate) stop_timeout: Duration,
     /// Its output has told that it is killed.
     is_kill_told: AtomicBool,
-    /// See [`Guards::visitor_address`](crate::Guards::visitor_address).
+    /// Whether connections reach a server in its own network from another address than localhost.
     has_visitor_address: bool,
-    /// Whether checks have none of a visitor's headers, as in version 0.4. A health path may refuse what a proxy forwards.
-    asks_plainly: AtomicBool,
     place: OnceLock<Place>,
     /// Set once the program is ready.
     address: SetOnce<SocketAddr>,
@@ -76,6 +74,8 @@ pub(crate) enum HardStop {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Reached {
     address: SocketAddr,
+    /// Always false. The supervisors that the previous release has started can't read a record without this field.
+    #[serde(skip_deserializing)]
     asks_plainly: bool,
 }
 
@@ -104,7 +104,7 @@ impl Server {
             has_visitor_address: match service.settings.workload() {
                 // Servers that are installed on a host take only its clients by default, and those in images trust these most.
                 Workload::Tcp => service.settings.run.is_none(),
-                Workload::Http | Workload::Worker => spec.guards.visitor_address,
+                Workload::Http | Workload::Worker => true,
             },
             used: spec.memory_use.clone(),
             ..server
@@ -119,7 +119,6 @@ impl Server {
             stop_timeout: STOP_TIMEOUT,
             is_kill_told: AtomicBool::new(false),
             has_visitor_address: false,
-            asks_plainly: AtomicBool::new(false),
             place: OnceLock::new(),
             address: SetOnce::new(),
             pool: Pool::new(slots),
@@ -134,13 +133,12 @@ impl Server {
 
     /// `None` until the program is ready.
     pub(crate) fn reached(&self) -> Option<Reached> {
-        Some(Reached { address: *self.address.get()?, asks_plainly: self.asks_plainly.load(Ordering::Relaxed) })
+        Some(Reached { address: *self.address.get()?, asks_plainly: false })
     }
 
     /// Takes the program for ready, as an earlier agent has found it.
-    pub(crate) fn adopt(&self, Reached { address, asks_plainly }: Reached, door: Option<Arc<Door>>) {
+    pub(crate) fn adopt(&self, Reached { address, .. }: Reached, door: Option<Arc<Door>>) {
         self.set_place(Place { port: address.port(), door });
-        self.asks_plainly.store(asks_plainly, Ordering::Relaxed);
         self.address.set(address).ok();
     }
 
@@ -378,12 +376,7 @@ impl Server {
         let request = Request::get(self.ready_path()).header(USER_AGENT, "embermesh-probe");
         let mut request =
             request.body(Body::default()).map_err(|error| unanswered(format!("can't be sent: {error}")))?;
-        if self.asks_plainly.load(Ordering::Relaxed) {
-            let host = self.settings.hosts.first().map_or("localhost", String::as_str);
-            request.headers_mut().extend(HeaderValue::from_str(host).map(|host| (HOST, host)));
-        } else {
-            request.headers_mut().extend(self.visitor.clone());
-        }
+        request.headers_mut().extend(self.visitor.clone());
         let status = match self.pool.send(connection, self.framed(request)).await {
             Ok(response) => response.status(),
             // A gRPC server may reset a request that is no call.
@@ -398,9 +391,6 @@ impl Server {
         let is_ready = if self.settings.ready.is_some() { status.is_success() } else { status.as_u16() < 500 };
         // Callers can cause that status.
         let is_ready = is_ready || (self.was_ready() && status == StatusCode::TOO_MANY_REQUESTS);
-        if !is_ready && !status.is_server_error() && !self.has_visitor_address && !self.was_ready() {
-            self.asks_plainly.fetch_not(Ordering::Relaxed);
-        }
         let advice = if self.settings.ready.is_some() { "" } else { "; --ready names the path to ask" };
         if is_ready {
             Ok(())

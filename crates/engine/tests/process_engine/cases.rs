@@ -10,13 +10,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use embermesh_engine::process::{Isolation, ProcessEngine, ProcessEngineConfig};
-use embermesh_engine::{ContainerSpec, Engine, EngineError, EngineEvent, Reply, Runtime};
+use embermesh_engine::{ContainerSpec, Engine, EngineError, EngineEvent, Guards, Reply, Runtime};
 use futures::FutureExt as _;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 
-use crate::fixture::{LONG, Lines, SECOND, ask, cases, refused, spec};
+use crate::fixture::{LONG, Lines, OPEN_MESH, SECOND, ask, cases, refused, spec};
 use crate::processes::{self, until};
 
 /// The mode with confinement. The other modes are the names of isolations.
@@ -45,7 +45,7 @@ cases![
     an_abandoned_run_leaves_the_container_usable,
     a_run_over_its_time_out_says_so,
     an_answer_that_is_too_large_says_so,
-    a_container_with_too_many_processes_is_ended_with_the_reason,
+    a_container_gets_no_more_processes_than_its_bound,
     lines_arrive_with_their_activation,
     a_second_socket_is_used_only_inside_the_own_folder,
     many_runs_at_once_share_a_container,
@@ -74,7 +74,6 @@ fn config(root: PathBuf, mode: &str) -> ProcessEngineConfig {
     }
     // As usual on real hosts, only what root uses has cgroups.
     config.cgroups = config.isolation == Isolation::PidNamespace;
-    config.max_processes = 60;
     config.max_files = 300;
     config
 }
@@ -394,9 +393,10 @@ async fn an_answer_that_is_too_large_says_so(bench: &Bench) {
     bench.run(json!({"do": "echo"})).await;
 }
 
-async fn a_container_with_too_many_processes_is_ended_with_the_reason(bench: &Bench) {
-    bench.start().await;
-    if bench.isolation == Isolation::UserAndPidNamespace && !nix::unistd::geteuid().is_root() {
+async fn a_container_gets_no_more_processes_than_its_bound(bench: &Bench) {
+    bench.engine.start(ContainerSpec { guards: Guards { tasks: 60, ..OPEN_MESH }, ..bench.spec() }).await.unwrap();
+    let has_rlimit = bench.isolation == Isolation::UserAndPidNamespace && !nix::unistd::geteuid().is_root();
+    if has_rlimit || !processes::cgroups_of(&bench.id).is_empty() {
         // Here the kernel refuses the process that exceeds the limit. The stand-in panics and closes the connection.
         let outcome = bench.ask(json!({"do": "hogs", "count": 100, "mb": 0}), LONG).await;
         let count = processes::inside(&bench.id).len();
@@ -406,7 +406,7 @@ async fn a_container_with_too_many_processes_is_ended_with_the_reason(bench: &Be
     // The container may be killed before it responds.
     let _ = bench.ask(json!({"do": "hogs", "count": 70, "mb": 0}), LONG).await;
     let reason = bench.only_death().await;
-    assert!(reason.starts_with("too many processes: ") && reason.ends_with("over the limit of 60"), "{reason}");
+    assert!(reason.starts_with("too many threads: ") && reason.contains("over the limit of 60 "), "{reason}");
 }
 
 async fn lines_arrive_with_their_activation(bench: &Bench) {

@@ -5,11 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_engine::logs::{LogSink, Stream};
-use embermesh_engine::{ContainerSpec, Engine, EngineError, Reply, Runtime};
+use embermesh_engine::{ContainerSpec, Engine, EngineError, Guards, Reply, Runtime};
 use serde_json::Value;
 
 pub(crate) const LONG: Duration = Duration::from_secs(30);
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
+/// The guards of a function in an open mesh.
+pub(crate) const OPEN_MESH: Guards =
+    Guards { tasks: 1024, function_network: false, private_siblings: false, pulled_image: false };
 
 /// The list of a file's cases. The file names their type `Case`.
 macro_rules! cases {
@@ -45,7 +48,7 @@ pub(crate) fn spec(id: &str, logs: Arc<dyn LogSink>) -> ContainerSpec {
         upload: None,
         is_outbound: false,
         rule: Default::default(),
-        guards: Default::default(),
+        guards: OPEN_MESH,
         siblings: None,
         code_bytes: 0,
         has_bundle: false,

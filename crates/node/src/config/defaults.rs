@@ -132,7 +132,7 @@ impl Default for LimitsSection {
             bundle_max: None,
             payload_max: ByteSize::mib(8),
             actions_max: 100_000,
-            strict: None,
+            strict: true,
         }
     }
 }

@@ -407,9 +407,9 @@ pub struct LimitsSection {
     pub payload_max: ByteSize,
     /// The maximum number of actions in the registry, including deleted ones. Default 100000.
     pub actions_max: u32,
-    /// Whether the bounds and refusals of version 0.5 apply. Default: only in a mesh that has never had an older node.
-    #[serde(deserialize_with = "values::optional_truth", skip_serializing_if = "Option::is_none")]
-    pub strict: Option<bool>,
+    /// Has no effect, and can only be true. Earlier manuals told operators to write it.
+    #[serde(deserialize_with = "values::truth")]
+    pub strict: bool,
 }
 
 /// What activation records and bundles may take of the disk.

@@ -199,6 +199,14 @@ fn the_docker_section_is_read_from_file_and_environment_and_checked() {
 }
 
 #[test]
+fn strict_limits_are_accepted_and_their_absence_is_refused_with_the_remedy() {
+    let limits = |value| from_file(&format!("[limits]\nstrict = {value}\n")).unwrap().limits;
+    assert_eq!(limits(true), LimitsSection::default());
+    let text = problems_of(|config| config.limits = limits(false));
+    assert!(text.contains("limits.strict is false") && text.contains("remove that setting"), "{text}");
+}
+
+#[test]
 fn an_unknown_key_is_named_with_its_line_and_the_near_one() {
     let error = from_file("[node]\nid = \"n1\"\n\n[protocol]\nttl = \"5s\"\nmax_lease_agee = \"1s\"\n").unwrap_err();
     let text = error.to_string();

@@ -305,6 +305,11 @@ impl Problems {
     }
 
     fn of_limits(&mut self, limits: &LimitsSection) {
+        self.unless(limits.strict, || {
+            "limits.strict is false, but the guards can't be turned off any more: remove that setting. \
+             CHANGELOG.md#strict-limits says what to do if a guard stops an app"
+                .to_owned()
+        });
         self.at_least("limits.memory_min_mb", limits.memory_min_mb, 1);
         let most_mb = limits.memory_max_mb.unwrap_or(u64::MAX);
         self.unless(limits.memory_min_mb <= most_mb, || {

@@ -172,10 +172,6 @@ pub(super) fn labels<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<S
     deserializer.deserialize_any(List("a list of labels such as [\"gpu=a10\"]", labels::label))
 }
 
-pub(super) fn optional_truth<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<bool>, D::Error> {
-    truth(deserializer).map(Some)
-}
-
 pub(super) fn truth<'de, D: Deserializer<'de>>(deserializer: D) -> Result<bool, D::Error> {
     let read = |text: &str| as_truth(text).ok_or_else(|| format!("`{text}` is not a truth value: write true or false"));
     deserializer.deserialize_any(Text("true or false", read))

@@ -116,7 +116,13 @@ impl Containers {
             }
         };
         let id = spec.id.clone();
-        let adopted = async { self.adoption()?.adopt(&found, spec).await }.await;
+        let mut adopted = async { self.adoption()?.adopt(&found, spec).await }.await;
+        if found.lacks_guards {
+            self.unguarded.lock().insert(container, entry.clone());
+            if adopted.is_ok() {
+                adopted = self.stop_unless_it_has_data(&id, &entry).await.and(adopted);
+            }
+        }
         if !self.context.driver().look(|core| core.is_adopting(container)) {
             // The core has given it up, perhaps before the engine knew it by that id. No other task would remove it.
             if let Some(services) = self.engine().services() {

@@ -34,8 +34,6 @@ pub(super) struct Measured {
     began: Instant,
     took: Duration,
     was_paused: bool,
-    /// Why it has to end.
-    excess: Option<String>,
 }
 
 /// Reads the disks' free space. While a reading hangs, the last one stands for it, and no other begins.
@@ -120,15 +118,6 @@ impl Containers {
         }
     }
 
-    /// A sentence for each container that has too many files.
-    pub(super) fn file_excesses(&self) -> Vec<String> {
-        let sentence = |local: &Arc<LocalContainer>| {
-            let excess = local.files.lock().as_ref()?.excess.clone()?;
-            Some(format!("container {} of {}/{}: {excess}", local.id, local.entry.namespace, local.entry.name))
-        };
-        self.read().values().filter_map(sentence).collect()
-    }
-
     fn writers(&self) -> Vec<(u64, Arc<LocalContainer>)> {
         let all = self.read();
         all.iter()
@@ -176,7 +165,7 @@ impl Containers {
             Err(_) => measurement.await,
         };
         if let Some(footprint) = footprint {
-            *local.files.lock() = Some(Measured { footprint, began, took: began.elapsed(), was_paused, excess: None });
+            *local.files.lock() = Some(Measured { footprint, began, took: began.elapsed(), was_paused });
         }
         number
     }
@@ -208,11 +197,7 @@ impl Containers {
                     )
                 }
             };
-            let local = &all[&container];
-            local.files.lock().iter_mut().for_each(|measured| measured.excess = Some(reason.clone()));
-            if self.actions.is_strict() {
-                files.end(&local.id, reason);
-            }
+            files.end(&all[&container].id, reason);
         }
     }
 }

@@ -30,7 +30,6 @@ impl Operations {
         for (setting, default) in ["limits.memory_max_mb", "limits.timeout_max"].into_iter().zip(defaults) {
             settings.entry(setting.to_owned()).or_insert_with(|| default.to_owned());
         }
-        settings.insert("limits.strict".to_owned(), self.membership.is_strict().to_string());
         settings.retain(|setting, _| !OWN.contains(&setting.as_str()));
         (self.context.id().to_string(), settings)
     }

@@ -101,11 +101,6 @@ impl Membership {
         self.age.is_known.load(Ordering::Acquire) && self.age.large.is_set()
     }
 
-    /// A joining node is strict until it hears from its mesh, before which it has no actions.
-    pub(crate) fn is_strict(&self) -> bool {
-        self.context.config().limits.strict.unwrap_or_else(|| self.age.strict.is_set())
-    }
-
     /// A joining node has no containers before it hears from its mesh.
     pub(crate) fn may_swap(&self) -> bool {
         !self.context.config().engine.swaps_if_mesh_is_new || self.age.swapping.is_set()

@@ -58,6 +58,7 @@ impl Engine for Outliving {
             was_running: false,
             epochs: Vec::new(),
             charge_mb: None,
+            lacks_guards: false,
         };
         self.containers.lock().unwrap().insert(found.id.clone(), found);
         self.inner.start(spec).await

@@ -774,6 +774,7 @@ impl Adoption for SimulatedEngine {
             epochs: Vec::new(),
             charge_mb: Some(container.paused_mb),
             swap_mb: container.pages.swap_mb,
+            lacks_guards: false,
         });
         Ok(found.collect())
     }

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::lines::read_lines;
 use super::outbound::no_network;
+use super::terms::Terms;
 use super::{Container, exec};
-use crate::docker::DockerEngineConfig;
 use crate::docker::adoption::Leftover;
 use crate::docker::api::QUERY_TIMEOUT;
 use crate::docker::engine::Shared;
@@ -32,6 +32,7 @@ pub(in crate::docker) struct Record {
     pub(in crate::docker) id: String,
     /// Of its latest agents.
     pub(in crate::docker) epochs: Vec<u64>,
+    /// [`Terms`] as JSON.
     terms: String,
     server: Reached,
 }
@@ -41,12 +42,10 @@ impl Record {
     pub(in crate::docker) fn read(folder: &Folder) -> Option<Self> {
         serde_json::from_slice(&fs::read(file_in(folder)).ok()?).ok().filter(|it: &Self| it.version == VERSION)
     }
-}
 
-pub(super) fn terms(spec: &ContainerSpec, config: &DockerEngineConfig) -> String {
-    let Some(service) = &spec.service else { return String::new() };
-    let terms = serde_json::json!((&spec.rule, spec.guards, service.gets_init, config.max_processes));
-    format!("{terms}{}", spec.rule.note_for_terms())
+    pub(in crate::docker) fn lacks_guards(&self) -> bool {
+        Terms::parse(&self.terms).is_some_and(|terms| terms.lack_guards())
+    }
 }
 
 fn file_in(folder: &Folder) -> PathBuf {
@@ -54,12 +53,12 @@ fn file_in(folder: &Folder) -> PathBuf {
 }
 
 impl Container {
-    /// `epochs` are those of its earlier agents.
-    pub(super) async fn leave_record(&self, mut epochs: Vec<u64>) {
+    /// `terms` are those of its start, and `epochs` those of its earlier agents.
+    pub(super) async fn leave_record(&self, terms: String, mut epochs: Vec<u64>) {
         let Some(server) = self.server.as_ref().and_then(Server::reached) else { return };
         epochs.extend(self.id.parse::<ContainerId>().map(|id| id.epoch.0));
         epochs.drain(..epochs.len().saturating_sub(MOST_EPOCHS));
-        let record = Record { version: VERSION, id: self.id.to_string(), epochs, terms: self.terms.clone(), server };
+        let record = Record { version: VERSION, id: self.id.to_string(), epochs, terms, server };
         let json = serde_json::to_vec(&record).unwrap_or_default();
         if let Err(error) = tokio::fs::write(file_in(&self.folder), json).await {
             tracing::warn!(container = %self.id, %error, "a container will end with this agent");
@@ -82,7 +81,7 @@ impl Container {
         let (server, service) = self.server.as_ref().zip(spec.service.as_ref()).ok_or_else(EngineError::no_service)?;
         let record = leftover.record.clone().filter(|_| leftover.paused);
         let record = record.ok_or_else(|| refused("it was starting or stopping, or is of another version"))?;
-        if record.terms != self.terms {
+        if !Terms::parse(&record.terms).is_some_and(|stored| stored.fit(&self.terms)) {
             return Err(refused("settings that it was started with have changed, such as its network's rules"));
         }
         if self.warden_id.get().is_none() {
@@ -96,7 +95,7 @@ impl Container {
         let output = Box::pin(engine.api.docker().logs(&leftover.docker_id, Some(logs)));
         tokio::spawn(read_lines(engine.api.clone(), self.clone(), output));
         tokio::spawn(end_commands(engine.clone(), leftover.docker_id.clone(), record.id));
-        self.leave_record(record.epochs).await;
+        self.leave_record(record.terms, record.epochs).await;
         Ok(())
     }
 

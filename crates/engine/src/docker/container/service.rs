@@ -134,7 +134,7 @@ impl Container {
         let ready =
             if self.is_one_off { Ok(()) } else { server.await_readiness(&self.ended, patience, Vec::new).await };
         if ready.is_ok() {
-            self.leave_record(Vec::new()).await;
+            self.leave_record(self.terms.to_json(), Vec::new()).await;
         }
         Some(ready.map(|()| Reply { status: 200, body: Default::default(), log_lines: None }))
     }

@@ -4,14 +4,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bollard::models::ContainerCreateBody;
-use bollard::query_parameters::ContainerArchiveInfoOptionsBuilder;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::lines::read_lines;
 use super::{Container, describe_exit, exec};
-use crate::docker::api::{Failure, QUERY_TIMEOUT};
+use crate::docker::api::Failure;
 use crate::docker::engine::Shared;
 use crate::docker::images::Image;
 use crate::docker::{network, spec};
@@ -162,26 +160,8 @@ async fn create(
     let name = engine.owner.name(&spec.id);
     if let Some(command) = spec.one_off() {
         exec::replace_server(&mut body, command);
-    } else if spec.service.as_ref().is_some_and(|service| service.gets_init) {
-        return Box::pin(create_with_init(engine, &name, body)).await;
     }
     engine.api.create(&name, body).await
-}
-
-/// Docker's init reaps orphans. But a program named `init` has to be PID 1 itself, and so has s6-overlay, whose images have an
-/// `/init`. Only a container shows an image's files.
-async fn create_with_init(engine: &Shared, name: &str, plain: ContainerCreateBody) -> Result<String, Failure> {
-    let mut body = plain.clone();
-    body.host_config.get_or_insert_default().init = Some(true);
-    let id = engine.api.create(name, body).await?;
-    let path = ContainerArchiveInfoOptionsBuilder::new().path("/init").build();
-    let found = engine.api.within(QUERY_TIMEOUT, engine.api.docker().get_container_archive_info(&id, Some(path))).await;
-    let runs_init = engine.api.inspect(&id).await?.path.is_some_and(|path| path.rsplit('/').next() == Some("init"));
-    if matches!(found, Err(Failure::Missing(_))) && !runs_init {
-        return Ok(id);
-    }
-    engine.api.remove(&id).await?;
-    engine.api.create(name, plain).await
 }
 
 /// The id of the network for custom images. Fails if the network does not isolate containers.

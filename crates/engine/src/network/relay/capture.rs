@@ -151,10 +151,8 @@ fn rules(own: &[IpAddr], of_hosts_loopback: &[SocketAddr], rule: &Rule) -> Vec<E
     }
     let loopback = ["127.0.0.0/8", "::1/128"].into_iter().flat_map(str::parse);
     if rule.opens_host {
-        let stays_inside =
-            Vec::from_iter(rule.own_port.map(nft::destination_port).into_iter().chain([nft::has_ordinary_socket()]));
         for net in loopback.clone().filter(|net: &IpNet| net.addr().is_ipv4() || own.contains(&OWN_IPV6)) {
-            rules.extend(stays_inside.iter().map(|it| [nft::destination(net), it.clone(), nft::accept()].concat()));
+            rules.push([nft::destination(net), nft::has_ordinary_socket(), nft::accept()].concat());
             rules.extend(capture.iter().map(|it| [nft::destination(net), it.clone()].concat()));
         }
     }

@@ -17,6 +17,7 @@ use crate::process::engine::Shared;
 use crate::process::leftover::Leftover;
 use crate::process::network::Outlets;
 use crate::process::supervised::Supervised;
+use crate::process::terms::Terms;
 use crate::process::tether::{self, Head, Record, Role, Tether};
 use crate::service::server::Server;
 use crate::{ContainerSpec, EngineError, MOST_EPOCHS};
@@ -37,7 +38,7 @@ pub(super) fn first_record(
         namespace,
         action,
         revision,
-        terms: engine.terms(spec),
+        terms: Terms::of(spec, engine).to_json(),
         limit_mb: spec.memory_mb,
         cgroup: container.cgroup.get().cloned(),
         folder: container.folder.path().to_owned(),

@@ -108,12 +108,7 @@ pub(super) fn link_volume(engine: &Shared, spec: &ContainerSpec) -> Result<Optio
 }
 
 pub(super) fn limits(engine: &Shared, container: &Container, spec: &ContainerSpec) -> Limits {
-    Limits::new(
-        spec,
-        spec.guards.tasks.unwrap_or(engine.config.max_processes),
-        container.folder.path(),
-        engine.confines,
-    )
+    Limits::new(spec, container.folder.path(), engine.confines)
 }
 
 pub(super) fn follow_output(container: &Container, process: &Supervised) -> Result<(), String> {

@@ -69,7 +69,7 @@ impl Siblings for SilentSiblings {
 
 async fn a_guarded_image_reaches_its_siblings_but_not_its_host(bench: &Bench) {
     for function_network in [false, true] {
-        let guards = Guards { function_network, ..Guards::default() };
+        let guards = Guards { function_network, ..bench.spec().guards };
         let spec = ContainerSpec { guards, siblings: Some(Arc::new(SilentSiblings)), ..bench.stock("serves") };
         start(&bench.engine, spec).await.unwrap();
         let network = bench.inspect().await.network_settings.unwrap().networks.unwrap().into_values().next().unwrap();

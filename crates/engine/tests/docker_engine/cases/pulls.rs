@@ -81,7 +81,7 @@ async fn a_new_revision_resolves_its_tag_once_and_starts_although_the_registry_f
 }
 
 async fn a_guarded_action_runs_a_pulled_image_but_none_that_merely_lies_in_the_engine(bench: &Bench) {
-    let guards = Guards { pulled_image: true, function_network: true, ..Guards::default() };
+    let guards = Guards { pulled_image: true, function_network: true, ..bench.spec().guards };
     let why = bench.refusal(ContainerSpec { guards, ..bench.stock("serves") }).await;
     assert!(why.contains("docker.local_images"), "{why}");
     let registry = Registry::start(&["/embermesh", "__stock", "serves"]).await;
