@@ -21,7 +21,7 @@ arms:
   on           always on behind HAProxy, with plain swap
   on-zswap     the same, with zswap for about a third of the memory
   on-eager     the same, with zswap and a high swappiness, as `embermesh swap on` tunes a host
-  mesh         an open mesh without any setting, on a host as `embermesh swap on` tunes it, but without encryption
+  mesh         an open mesh with only engine.swap set, on a host as `embermesh swap on` tunes it, but without encryption
   mesh-plain   the same, with plain swap
   secured      like mesh, but made by `embermesh init`, so that its services are confined
   half-off     in no-swap: only the more popular half of the apps is on

@@ -63,18 +63,6 @@ fn a_mere_manifest_takes_no_room_from_another_namespace_and_the_oldest_of_many_g
 }
 
 #[test]
-fn an_upgrade_lets_no_limited_namespace_store_more() {
-    let mut mesh = Mesh::of(1);
-    fs::remove_file(mesh[1].data_dir().join("new-mesh")).unwrap();
-    mesh.agent(1).kill_and_restart();
-    let large = json!({"layers": [vec![json!({"hash": hash(0), "bytes": 4 << 20}); 13]]});
-    for (limit, value, status) in [("--actions", "3", 413), ("--code", "1GiB", 200)] {
-        assert!(mesh[1].cli(&["limits", "set", "guest", limit, value]).status.success());
-        assert_eq!(mesh[1].post(&format!("{GUEST}/bundles"), &large).status, status);
-    }
-}
-
-#[test]
 fn only_a_copy_that_others_keep_gives_way() {
     let mesh = Plan::nodes(4).set("EMBERMESH_STORE_BUNDLES_MAX", &size(3)).start();
     let [depot, .., other] = by_rank("a");

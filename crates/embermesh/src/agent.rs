@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use embermesh_action::proxy::{self, Runtime};
-use embermesh_engine::{Engine, HostSwap, ScopeUnit, usable_swap_mb};
+use embermesh_engine::{Engine, ScopeUnit, usable_swap_mb};
 use embermesh_host::blocking::Blocking;
 use embermesh_host::clock::{Clock, wall_us};
 use embermesh_host::data_dir::{DataDir, is_full, is_secured};
@@ -24,7 +24,6 @@ use embermesh_host::{allocator, supervision};
 use embermesh_node::config::address::connectable;
 use embermesh_node::config::{ByteSize, EngineKind, EngineSection, NodeConfig, OtelVariables};
 use embermesh_node::operate::faults::Faults;
-use embermesh_node::peers::mesh_age::swaps_by_default;
 use embermesh_node::peers::net::HostNet;
 use embermesh_node::security::trust::TrustError;
 use embermesh_node::{Dependencies, Leaving, Node, StartError};
@@ -369,16 +368,11 @@ async fn start(
 
 /// Fills in the default of `engine.swap`.
 fn take_hosts_swap(settings: &mut EngineSection, data_dir: &DataDir) {
-    if settings.swap.is_some() || !(swap::is_on() || swaps_by_default(data_dir)) {
+    if settings.swap.is_some() {
         return;
     }
-    if HostSwap::is_less_protected_than(data_dir.path()) {
-        let plain = HostSwap::unencrypted().join(", ");
-        tracing::warn!(
-            plain,
-            "containers use no swap, since the data folder is encrypted and a swap is not: turn that off"
-        );
-        return;
+    if let Some(why) = swap::why_unused(settings, data_dir.path()) {
+        return tracing::warn!("{why}");
     }
     let usable_mb = match settings.kind {
         EngineKind::Process => usable_swap_mb(true),
@@ -389,14 +383,13 @@ fn take_hosts_swap(settings: &mut EngineSection, data_dir: &DataDir) {
     // The core leaves so much of the swap spare.
     if usable_mb > settings.memory_or_share().as_mb() / 8 {
         settings.swap = Some(ByteSize::mib(usable_mb));
-        settings.swaps_if_mesh_is_new = !swap::is_on();
     }
 }
 
 /// Takes that default back if the engine can't use a swap, and warns of one that is not encrypted.
 fn check_swap(settings: &mut EngineSection, given: &EngineSection, engine: &dyn Engine) {
     let Some(sleep) = engine.sleep().filter(|_| settings.shared_limit().is_some()) else { return };
-    match (sleep.host_swap(true), swap::exposure()) {
+    match (sleep.host_swap(), swap::exposure()) {
         (Err(why), _) if given.swap.is_none() => {
             tracing::info!(%why, "containers can't use this host's swap");
             settings.forgo_swap(given.memory.is_none());

@@ -17,7 +17,6 @@ use embermesh_host::local_nodes::running_on;
 use embermesh_host::names;
 use embermesh_node::config::NodeConfig;
 use embermesh_node::config::address::MESH_PORT;
-use embermesh_node::peers::mesh_age;
 use embermesh_node::peers::net::HostNet;
 use embermesh_node::security::api_keys;
 use embermesh_node::security::trust::enrol::{Enrolment, Reach, cluster_of, enrolled, member_mark};
@@ -129,6 +128,8 @@ fn start_node(settings: Settings, args: &LaunchArgs, format: Format) -> anyhow::
     let may_swap = config.engine.swap.is_none_or(|size| size.as_mb() > 0);
     if may_swap && HostSwap::read().total_mb == 0 {
         eprintln!("note: {}. {}", swap::NO_SWAP, swap::SET_UP);
+    } else if let Some(why) = swap::why_unused(&config.engine, &config.node.data_dir) {
+        eprintln!("note: {why}");
     } else if let Some(exposure) = swap::exposure().filter(|_| may_swap) {
         eprintln!("note: {exposure}. To prevent that, {}", swap::mend_of_exposure());
     }
@@ -303,16 +304,11 @@ fn restore(args: &RestoreArgs) -> anyhow::Result<Ready> {
     let backup: Backup = serde_json::from_str(&read_text(&args.file)?).with_context(|| {
         format!("{} is not from `embermesh backup` (`import` reads the files of `export`)", args.file.display())
     })?;
-    restore_identity(args, backup, None, true)
+    restore_identity(args, backup, true)
 }
 
 /// Without `seeks_members`, the node is the first of its mesh.
-fn restore_identity(
-    args: &RestoreArgs,
-    backup: Backup,
-    age_marks: Option<[bool; 3]>,
-    seeks_members: bool,
-) -> anyhow::Result<Ready> {
+fn restore_identity(args: &RestoreArgs, backup: Backup, seeks_members: bool) -> anyhow::Result<Ready> {
     let mut settings = launch::plan(&args.launch, None, None)?;
     let config = &mut settings.config;
     take_cluster(config, backup.cluster.clone());
@@ -324,7 +320,6 @@ fn restore_identity(
     }
     let folder = open_folder(config)?;
     Enrolment { config, folder: &folder, now_ms: wall_ms() }.restore(backup)?;
-    mesh_age::note_restore(&folder, age_marks).context("the data folder can't be written")?;
     let mut ready = Ready::new(settings, "is now an issuer of");
     ready.text += " If an issuer is lost, eject it and make a new backup.";
     Ok(ready)

@@ -10,7 +10,7 @@ use anyhow::{Context as _, bail, ensure};
 use embermesh_engine::HostSwap;
 use embermesh_host::data_dir::write_if_changed;
 use embermesh_host::local_nodes;
-use embermesh_node::config::{ByteSize, host};
+use embermesh_node::config::{ByteSize, EngineSection, host};
 use nix::fcntl::posix_fallocate;
 use nix::sys::statvfs::statvfs;
 
@@ -26,6 +26,9 @@ const DEVICE: &str = "/dev/mapper/embermesh-swap";
 const SCRIPT: &str = "/etc/embermesh-swap.sh";
 const UNIT: &str = "embermesh-swap.service";
 const UNIT_FILE: &str = "/etc/systemd/system/embermesh-swap.service";
+/// A data folder has this file if version 0.6 has used any swap there by default. Its node goes on with that, since a change
+/// would restart all containers.
+const HAS_SWAPPED: &str = "swapping-mesh";
 
 /// The default size is so many times the memory, and at most the free disk divided by `DISK_DIVISOR`. In a swap that is over
 /// half full, a page that returns loses its place, and has to be written again.
@@ -54,9 +57,17 @@ pub(crate) fn run(command: &SwapCommand) -> ExitCode {
     }
 }
 
-/// Whoever has set it up has agreed that containers may swap.
-pub(crate) fn is_on() -> bool {
-    Path::new(DEVICE).exists()
+/// Says why, if the node of that folder leaves the host's swap alone since it is not encrypted and nobody has asked for it.
+pub(crate) fn why_unused(settings: &EngineSection, data_dir: &Path) -> Option<String> {
+    let plain = HostSwap::unencrypted().join(", ");
+    // Whoever has run `swap on` was told of the host's other swap.
+    let is_accepted = Path::new(DEVICE).exists() || data_dir.join(HAS_SWAPPED).exists();
+    if settings.swap.is_some() || plain.is_empty() || (is_accepted && !HostSwap::is_less_protected_than(data_dir)) {
+        return None;
+    }
+    Some(format!(
+        "containers use no swap, since this one is not encrypted: {plain}. Turn that off, or set engine.swap to use it. {SET_UP}"
+    ))
 }
 
 fn is_set_up() -> bool {

@@ -64,9 +64,8 @@ pub trait Services: Send + Sync {
 
 /// Lets the kernel page containers out, under their [`SharedLimit`](crate::SharedLimit). All calls block.
 pub trait Sleep: Send + Sync {
-    /// Is called each second, and keeps the limit up to date. That allows no swap unless `may_swap`. Fails with what this
-    /// host lacks for containers to swap.
-    fn host_swap(&self, may_swap: bool) -> Result<HostSwap, EngineError>;
+    /// Is called each second, and keeps the limit up to date. Fails with what this host lacks for containers to swap.
+    fn host_swap(&self) -> Result<HostSwap, EngineError>;
 
     /// Has the kernel page other containers out before this one, or ends that.
     fn protect(&self, id: &str, is_protected: bool);

@@ -67,9 +67,9 @@ impl BothEngines {
         if self.found_in_docker.lock().contains(&found.id) { &self.docker } else { &self.process }
     }
 
-    fn portions(&self, may_swap: bool) -> [Portion; 2] {
+    fn portions(&self) -> [Portion; 2] {
         // Without room in the swap the kernel would kill at a portion's limit. The core's charges then keep both within the memory.
-        let Some(limit) = self.limit.filter(|_| may_swap && HostSwap::read().free_mb > 0) else {
+        let Some(limit) = self.limit.filter(|_| HostSwap::read().free_mb > 0) else {
             return [Portion::WHOLE; 2];
         };
         portions::of(limit.memory_mb, [self.process.demand(), self.docker.demand()])
@@ -242,10 +242,10 @@ impl Services for BothEngines {
 }
 
 impl Sleep for BothEngines {
-    fn host_swap(&self, may_swap: bool) -> Result<HostSwap, EngineError> {
-        let [of_process, of_docker] = self.portions(may_swap);
-        let process = self.process.impose(of_process, may_swap);
-        let docker = self.docker.impose(of_docker, may_swap)?;
+    fn host_swap(&self) -> Result<HostSwap, EngineError> {
+        let [of_process, of_docker] = self.portions();
+        let process = self.process.impose(of_process);
+        let docker = self.docker.impose(of_docker)?;
         let process = process?;
         Ok(HostSwap {
             own_mb: process.own_mb + docker.own_mb,

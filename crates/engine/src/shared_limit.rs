@@ -33,15 +33,14 @@ impl Portion {
 impl SharedLimit {
     /// Sizes zswap's pool, and returns the swap's figures with the limit that is due now. The memory that the containers' compressed pages
     /// take comes off that, where the kernel charges it to no cgroup.
-    pub(crate) fn review(self, parent: &MemoryController, portion: Portion, may_swap: bool) -> (HostSwap, Self) {
+    pub(crate) fn review(self, parent: &MemoryController, portion: Portion) -> (HostSwap, Self) {
         let host = HostSwap { own_mb: parent.swapped_mb(), faults: parent.faults(), ..HostSwap::read() };
         let swapped_mb = host.own_mb + portion.others_swap_mb;
-        let is_steered =
-            may_swap && parent.can_pass_zswap() && Zswap::of_host().review(self.memory_mb, swapped_mb, host.memory_mb);
+        let is_steered = parent.can_pass_zswap() && Zswap::of_host().review(self.memory_mb, swapped_mb, host.memory_mb);
         let empties_zswap = is_steered && compressed_pages::can_move();
         let own = Self { memory_mb: self.memory_mb * portion.permille / 1000, ..self };
         let uncharged_mb = own.uncharged_mb(host, parent.version);
-        let limit = Self { memory_mb: own.memory_mb - uncharged_mb, swap_mb: if may_swap { self.swap_mb } else { 0 } };
+        let limit = Self { memory_mb: own.memory_mb - uncharged_mb, ..self };
         (HostSwap { compressed_mb: uncharged_mb + parent.zswap_mb(), empties_zswap, ..host }, limit)
     }
 
@@ -66,12 +65,6 @@ impl SharedLimit {
                 // Linux before 5.11 may not count the children otherwise.
                 write(&file("memory.use_hierarchy"), 1).ok();
                 write(&file("memory.swappiness"), parent.parent().swappiness().max(hosts_swappiness().unwrap_or(0)))?;
-                if self.swap_mb == 0 {
-                    // The host's own reclaim heeds no limit of v1.
-                    for child in fs::read_dir(&parent.folder)?.flatten() {
-                        write(&child.path().join("memory.swappiness"), 0).ok();
-                    }
-                }
                 // Neither may pass the other, and the limits of an earlier start may have been higher or lower.
                 let set_sum = || write(&swap_limit, (self.memory_mb + self.swap_mb) << 20);
                 set_sum().ok();

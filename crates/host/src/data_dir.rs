@@ -176,11 +176,6 @@ impl DataDir {
         self.path.join("store.redb")
     }
 
-    /// Whether no node has ever started in it.
-    pub fn is_unused(&self) -> bool {
-        self.path.join(EPOCH).try_exists().is_ok_and(|exists| !exists)
-    }
-
     /// Persists and returns the next epoch. It exceeds all earlier epochs of this folder and `highest_known`, the
     /// highest that peers know for this node id. It is at least `now_us`, if that time is plausible.
     pub fn next_epoch(&self, now_us: u64, highest_known: Option<u64>) -> Result<u64, DataDirError> {

@@ -218,7 +218,8 @@ pub(crate) struct Containers {
     failed_seedings: Mutex<HashMap<String, String>>,
     /// Held while the processor is measured.
     measuring: tokio::sync::Mutex<()>,
-    swap: Mutex<sleep::SwapState>,
+    /// What keeps containers from using all of `engine.swap`.
+    swap_lack: Mutex<Option<String>>,
     start_errors: Mutex<HashMap<(String, String), StartError>>,
     actions: Arc<Actions>,
     /// Makes the API keys of runs, in a secured mesh.
@@ -255,7 +256,7 @@ impl Containers {
             mounts: Arc::default(),
             failed_seedings: Mutex::default(),
             measuring: tokio::sync::Mutex::default(),
-            swap: Mutex::default(),
+            swap_lack: Mutex::default(),
             unguarded: Mutex::default(),
             start_errors: Mutex::default(),
             actions,

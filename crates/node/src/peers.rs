@@ -12,7 +12,6 @@ mod gossip_state;
 pub(crate) mod known_peers;
 pub(crate) mod links;
 pub(crate) mod membership;
-pub mod mesh_age;
 pub mod net;
 mod probes;
 pub(crate) mod proxy;
@@ -65,7 +64,7 @@ pub(crate) const INSPECT: Duration = Duration::from_secs(2);
 /// How long the records of a node that left are reported as missing. The node may restart and bring them back.
 const COMES_BACK: Duration = Duration::from_secs(600);
 
-/// What a node gossips about itself. Only the marks of the mesh's age may change while it runs.
+/// What a node gossips about itself. It does not change while the node runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct About {
     #[serde(default)]
@@ -88,7 +87,7 @@ pub(crate) struct About {
     pub(crate) has_hash_tree: bool,
     #[serde(default)]
     pub(crate) has_services: bool,
-    /// See [`mesh_age`].
+    /// The previous release drops defaults and guards for good if a peer lacks one of these three.
     #[serde(default)]
     pub(crate) new_mesh: bool,
     #[serde(default)]

@@ -24,7 +24,8 @@ pub struct Problem {
 pub struct Extras {
     /// Those of the namespace `_` are the mesh's own: its ACME account and certificates.
     pub secrets: Vec<SavedSecret>,
-    /// Whether the mesh has the defaults that came with versions 0.4, 0.5 and 0.6.
+    /// Only the previous release's command reads these.
+    #[serde(default)]
     pub age_marks: [bool; 3],
     /// What no backup can have. The node searches for that only with `local_data=true`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

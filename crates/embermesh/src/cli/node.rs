@@ -60,7 +60,7 @@ pub(crate) enum SwapCommand {
     /// Make /var/embermesh.swap, and turn it on now and at each boot
     #[command(after_help = "\
 Needs root and cryptsetup. The swap gets a new key at each boot, and the kernel compresses pages
-before it writes them. The nodes of this host use it from their next start on, also in an upgraded mesh.
+before it writes them. The nodes of this host use it from their next start on.
 
 Example:
   sudo embermesh swap on --size 16GiB")]

@@ -38,7 +38,7 @@ pub(super) fn restore(args: &RestoreArgs, password_file: &Path, target: &TargetA
              otherwise the backup takes the place of its newer data"
         );
     }
-    let ready = restore_identity(args, identity, Some(backup.age_marks()), has_survivors)?;
+    let ready = restore_identity(args, identity, has_survivors)?;
     let data_dir = ready.settings.config.node.data_dir.clone();
     if has_survivors || args.launch.foreground {
         eprintln!(

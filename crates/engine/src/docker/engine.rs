@@ -184,10 +184,10 @@ impl DockerEngine {
     }
 
     /// [`Sleep::host_swap`] for a part of the memory.
-    pub(crate) fn impose(&self, portion: Portion, may_swap: bool) -> Result<HostSwap, EngineError> {
+    pub(crate) fn impose(&self, portion: Portion) -> Result<HostSwap, EngineError> {
         let lack = || self.growth_check.clone().err().unwrap_or_else(|| "containers may not swap".to_owned());
         let parent = self.shared.parent.as_ref().ok_or_else(lack);
-        parent.and_then(|it| it.host_swap(portion, may_swap)).map_err(EngineError::Refused)
+        parent.and_then(|it| it.host_swap(portion)).map_err(EngineError::Refused)
     }
 }
 
@@ -428,8 +428,8 @@ impl Files for DockerEngine {
 }
 
 impl Sleep for DockerEngine {
-    fn host_swap(&self, may_swap: bool) -> Result<HostSwap, EngineError> {
-        self.impose(Portion::WHOLE, may_swap)
+    fn host_swap(&self) -> Result<HostSwap, EngineError> {
+        self.impose(Portion::WHOLE)
     }
 
     fn protect(&self, id: &str, is_protected: bool) {

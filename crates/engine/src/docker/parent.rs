@@ -24,8 +24,8 @@ pub(super) struct Parent {
     flavour: Flavour,
     /// Known from the first container on, unless the agent can't see that.
     found: Mutex<Option<Result<MemoryController, String>>>,
-    /// Its part of the limit, and whether it may swap, as the node said last.
-    terms: Mutex<(Portion, bool)>,
+    /// Its part of the limit, as the node said last.
+    portion: Mutex<Portion>,
 }
 
 impl Parent {
@@ -33,7 +33,7 @@ impl Parent {
         // In the name of a slice, a dash would begin a child.
         let id = String::from_iter(instance.chars().filter(char::is_ascii_alphanumeric));
         let name = format!("{PREFIX}{id}{}", if flavour.has_slices { ".slice" } else { "" });
-        Self { limit, name, flavour, found: Mutex::default(), terms: Mutex::new((Portion::WHOLE, true)) }
+        Self { limit, name, flavour, found: Mutex::default(), portion: Mutex::new(Portion::WHOLE) }
     }
 
     /// Completes the request that creates a container.
@@ -57,22 +57,22 @@ impl Parent {
             *known = Some(found);
         }
         drop(known);
-        let (portion, may_swap) = *self.terms.lock();
-        self.host_swap(portion, may_swap).ok();
+        let portion = *self.portion.lock();
+        self.host_swap(portion).ok();
         // Docker takes no swappiness above 100, and an earlier agent may have left a protection.
-        if let Some(meter) = meter.filter(|_| may_swap) {
+        if let Some(meter) = meter {
             meter.memory.protect(false).ok();
         }
     }
 
     /// Writes the limit again, since systemd resets that of a slice when it reloads. Fails with what the host lacks.
-    pub(super) fn host_swap(&self, portion: Portion, may_swap: bool) -> Result<HostSwap, String> {
-        *self.terms.lock() = (portion, may_swap);
+    pub(super) fn host_swap(&self, portion: Portion) -> Result<HostSwap, String> {
+        *self.portion.lock() = portion;
         let found = self.found.lock().clone().transpose()?.filter(|it| it.folder.exists());
         let host = found.map_or_else(
             || Ok(HostSwap::read()),
             |parent| {
-                let (host, limit) = self.limit.review(&parent, portion, may_swap);
+                let (host, limit) = self.limit.review(&parent, portion);
                 limit.impose(&parent).map(|()| host)
             },
         );

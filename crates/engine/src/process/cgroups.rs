@@ -110,8 +110,8 @@ impl Cgroups {
     }
 
     /// Brings the limit up to date, once it is shared. Fails with what this host lacks.
-    pub(super) fn host_swap(&self, limit: SharedLimit, portion: Portion, may_swap: bool) -> io::Result<HostSwap> {
-        let (host, limit) = limit.review(&self.own.memory, portion, may_swap);
+    pub(super) fn host_swap(&self, limit: SharedLimit, portion: Portion) -> io::Result<HostSwap> {
+        let (host, limit) = limit.review(&self.own.memory, portion);
         limit.impose(&self.own.memory).and(check_swappiness(self.own.memory.version)).map(|()| host)
     }
 

@@ -198,11 +198,11 @@ impl ProcessEngine {
     }
 
     /// [`Sleep::host_swap`] for a part of the memory.
-    pub(crate) fn impose(&self, portion: Portion, may_swap: bool) -> Result<HostSwap, EngineError> {
+    pub(crate) fn impose(&self, portion: Portion) -> Result<HostSwap, EngineError> {
         self.swap_refused.clone().map_or(Ok(()), Err).map_err(EngineError::Refused)?;
         let shared = self.shared.cgroups.as_ref().zip(self.shared.config.shared_limit);
         let (cgroups, limit) = shared.ok_or_else(|| EngineError::lacks("cgroups"))?;
-        cgroups.host_swap(limit, portion, may_swap).map_err(|error| EngineError::Refused(error.to_string()))
+        cgroups.host_swap(limit, portion).map_err(|error| EngineError::Refused(error.to_string()))
     }
 
     /// Built-in actions run nobody's code.
@@ -526,8 +526,8 @@ impl Files for ProcessEngine {
 }
 
 impl Sleep for ProcessEngine {
-    fn host_swap(&self, may_swap: bool) -> Result<HostSwap, EngineError> {
-        self.impose(Portion::WHOLE, may_swap)
+    fn host_swap(&self) -> Result<HostSwap, EngineError> {
+        self.impose(Portion::WHOLE)
     }
 
     fn protect(&self, id: &str, is_protected: bool) {

@@ -93,10 +93,6 @@ impl BundleUses for Catalog {
     fn allowed_bytes(&self, namespace: &str) -> Option<u64> {
         self.registry.allowed_code_bytes(namespace)
     }
-
-    fn has_limits(&self, namespace: &str) -> bool {
-        !self.registry.limits_of(namespace).is_empty()
-    }
 }
 
 impl InheritedEntries for Catalog {

@@ -119,11 +119,11 @@ mod tests {
     #[test]
     fn limits_are_the_configured_ones_in_openwhisks_units() {
         let limits = LimitsSection::default();
-        let about = description(&limits, Ceilings::OF_OLD_MESH);
+        let about = description(&limits, Ceilings::defaults(0));
         assert_eq!(about["limits"]["max_action_memory"], 536_870_912);
-        assert_eq!(about["limits"]["max_action_duration"], 300_000);
+        assert_eq!(about["limits"]["max_action_duration"], 3_600_000);
         assert_eq!(about["runtimes"]["nodejs"][0]["kind"], "nodejs:20");
-        let limits = user_limits(&limits, Ceilings::OF_OLD_MESH, &Limits::default());
+        let limits = user_limits(&limits, Ceilings::defaults(0), &Limits::default());
         assert_eq!(limits["maxActionMemory"], 512);
         assert_eq!(limits["allowedKinds"].as_array().map(Vec::len), Some(Kind::ALL.len()));
     }

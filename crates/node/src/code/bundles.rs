@@ -26,7 +26,6 @@ pub(crate) trait BundleUses: Send + Sync {
     fn bundles_in_use(&self) -> BTreeMap<BundleId, BundleUse>;
     /// The namespace's limit `code_bytes`, or what its actions take if the limit was lowered below that.
     fn allowed_bytes(&self, namespace: &str) -> Option<u64>;
-    fn has_limits(&self, namespace: &str) -> bool;
 }
 
 pub(crate) struct BundleUse {

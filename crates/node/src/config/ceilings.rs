@@ -11,11 +11,9 @@ pub(crate) struct Ceilings {
 }
 
 impl Ceilings {
-    /// OpenWhisk's, which were the defaults up to version 0.3. A mesh from that time keeps them.
-    pub(crate) const OF_OLD_MESH: Self = Self { memory_mb: 512, timeout_ms: 300_000 };
-
-    pub(crate) fn of_new_mesh(largest_node_mb: u64) -> Self {
-        Self { memory_mb: largest_node_mb.max(Self::OF_OLD_MESH.memory_mb), timeout_ms: 3_600_000 }
+    /// On small nodes, an action may still ask for OpenWhisk's 512 MB.
+    pub(crate) fn defaults(largest_node_mb: u64) -> Self {
+        Self { memory_mb: largest_node_mb.max(512), timeout_ms: 3_600_000 }
     }
 }
 
@@ -31,8 +29,8 @@ impl LimitsSection {
         self.timeout_max.map(|most| u64::try_from(most.as_millis()).unwrap_or(u64::MAX))
     }
 
-    /// The longest timeout that an action may have, in a mesh of any age.
+    /// The longest timeout that an action may have.
     pub(crate) fn longest_run(&self) -> Duration {
-        Duration::from_millis(self.ceilings_or(Ceilings::of_new_mesh(0)).timeout_ms)
+        Duration::from_millis(self.ceilings_or(Ceilings::defaults(0)).timeout_ms)
     }
 }

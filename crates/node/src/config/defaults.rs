@@ -50,7 +50,6 @@ impl Default for EngineSection {
             kind: EngineKind::Process,
             memory: None,
             swap: None,
-            swaps_if_mesh_is_new: false,
             swap_writes: None,
             charge: ChargePolicy::Use,
             cell_memory: None,

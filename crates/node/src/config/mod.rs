@@ -188,12 +188,9 @@ pub struct EngineSection {
     /// What a running container counts for in `memory`. Default `use`.
     #[serde(deserialize_with = "values::word")]
     pub charge: ChargePolicy,
-    /// How much of the host's swap containers may fill. Default: all of it, but none in a mesh from before version 0.6.
+    /// How much of the host's swap containers may fill. Default: all of it, if it is encrypted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub swap: Option<ByteSize>,
-    /// No key: the agent has filled `swap` in, and it holds only for as long as the mesh proves to be new.
-    #[serde(skip)]
-    pub swaps_if_mesh_is_new: bool,
     /// How much may be written to the swap in a day. Default: 24 times `swap`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub swap_writes: Option<ByteSize>,
@@ -390,10 +387,10 @@ pub struct LimitsSection {
     /// An action's minimum memory, in megabytes. Default 128.
     #[serde(deserialize_with = "values::megabytes")]
     pub memory_min_mb: u64,
-    /// An action's maximum memory, in megabytes. Default: that of the largest node, or 512 in a mesh from version 0.3.
+    /// An action's maximum memory, in megabytes. Default: that of the largest node, and at least 512.
     #[serde(deserialize_with = "values::optional_megabytes", skip_serializing_if = "Option::is_none")]
     pub memory_max_mb: Option<u64>,
-    /// An action's maximum timeout. Default `1h`, or `5m` in a mesh from version 0.3.
+    /// An action's maximum timeout. Default `1h`.
     #[serde(with = "values::optional_duration", skip_serializing_if = "Option::is_none")]
     pub timeout_max: Option<Duration>,
     /// The maximum number of concurrent activations in one container. Default 500.

@@ -42,7 +42,7 @@ impl Containers {
             image: None,
             upload: None,
             is_outbound: false,
-            rule: self.network_rule(runtime, None),
+            rule: self.network_rule(runtime),
             guards: cell.guards,
             code_bytes: 0,
             has_bundle: false,

@@ -23,22 +23,13 @@ const REST_PER_CONTAINER: Duration = Duration::from_millis(10);
 /// Less time lost to evictions is not worth a swap.
 const NOTABLE_US: u64 = 10 * SECOND;
 
-/// What the last look at the host's swap has found.
-#[derive(Debug, Clone, Default)]
-pub(super) struct SwapState {
-    /// The mesh has proved to be an upgraded one, whose operator has not agreed to swap.
-    is_forbidden: bool,
-    /// What keeps containers from using all of `engine.swap`.
-    lack: Option<String>,
-}
-
 impl Containers {
-    pub(crate) async fn watch_swap(self: Arc<Self>, may_swap: impl Fn() -> bool) {
+    pub(crate) async fn watch_swap(self: Arc<Self>) {
         let Some(limit) = self.context.config().engine.shared_limit() else { return };
         let mut last = None;
         let mut measured = (HostSwap::default(), Instant::now());
         loop {
-            let host = self.host_swap(may_swap()).await;
+            let host = self.host_swap().await;
             let numbers = Vec::from_iter(self.read().keys().copied());
             let is_due = measured.1.elapsed() >= REST_PER_CONTAINER * numbers.len() as u32;
             if let Some(host) = host.filter(|host| *host != measured.0 && is_due) {
@@ -119,8 +110,8 @@ impl Containers {
 
     pub(crate) fn sleep_status(&self) -> Sleep {
         let view = self.context.driver().look(|core| core.sleep_view());
-        let SwapState { is_forbidden, lack } = self.swap.lock().clone();
-        let budget_mb = if is_forbidden { 0 } else { self.context.config().engine.swap_mb() };
+        let lack = self.swap_lack.lock().clone();
+        let budget_mb = self.context.config().engine.swap_mb();
         let mut problems = Vec::new();
         let mut report = |found: String, mend: &str| problems.push(Problem { found, mend: mend.to_owned() });
         if let Some(why) = lack {
@@ -162,17 +153,17 @@ impl Containers {
         Sleep { budget_mb, swap_mb: view.swap_mb, sleepers: view.sleepers, sleeps, wakes, problems }
     }
 
-    /// `None` if containers can't swap, and an empty swap if they may not. Notes what the host lacks.
-    async fn host_swap(&self, may_swap: bool) -> Option<HostSwap> {
+    /// `None` if containers can't swap. Notes what the host lacks.
+    async fn host_swap(&self) -> Option<HostSwap> {
         let engine = self.engine.clone();
-        let read = move || engine.sleep().ok_or_else(|| EngineError::lacks("sleep"))?.host_swap(may_swap);
+        let read = move || engine.sleep().ok_or_else(|| EngineError::lacks("sleep"))?.host_swap();
         let host = self.context.lifecycle().blocking().run(read).await.ok()?;
         let lack = match &host {
             Ok(host) => lack_of(host, self.context.config().engine.swap_mb()),
             Err(error) => Some(error.to_string()),
         };
-        *self.swap.lock() = SwapState { is_forbidden: !may_swap, lack: lack.filter(|_| may_swap) };
-        if may_swap { host.ok() } else { Some(HostSwap::default()) }
+        *self.swap_lack.lock() = lack;
+        host.ok()
     }
 
     async fn with_sleep<T: Send + 'static>(

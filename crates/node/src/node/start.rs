@@ -46,7 +46,6 @@ use crate::peers::container_filter::ContainerFilter;
 use crate::peers::duplicate_id::{self, Taken};
 use crate::peers::known_peers::{is_alone, save_periodically};
 use crate::peers::membership::Membership;
-use crate::peers::mesh_age::MeshAge;
 use crate::peers::net::Net;
 use crate::peers::{About, Peers, roster};
 use crate::security::Security;
@@ -192,7 +191,6 @@ impl Node {
         // responses that none can send yet.
         let mesh_listener =
             net.listen(config.listen.mesh).await.map_err(listen("the mesh port (TCP)", config.listen.mesh))?;
-        let age = MeshAge::load(&config, &data_dir)?;
         let epoch = Epoch(data_dir.next_epoch(clock.wall_us(), known)?);
         let registry =
             Registry::load(store.clone(), config.node.id.clone(), epoch.0, RegistryLimits::from(&config.limits))?
@@ -227,7 +225,7 @@ impl Node {
             let telemetry = Telemetry::new(id, epoch, metrics, history, &config.tracing);
             let context = Arc::new(Context::new(config, identity, Lifecycle::new(blocking), driver, telemetry));
             let (journal, security) = (Arc::new(journal), Arc::new(security));
-            let membership = Arc::new(Membership::new(context.clone(), peers, age));
+            let membership = Arc::new(Membership::new(context.clone(), peers));
             let actions = Arc::new(Actions::new(
                 catalog.clone(),
                 Arc::new(CodeFiles::new(codes, catalog.clone(), ran_ms, membership.clone(), context.clone())),
@@ -360,8 +358,7 @@ impl Node {
         lifecycle.until_stopped(parts.invoker.clone().recover_taken_over(to_recover));
         let unchecked = parts.volumes.hold_back_primaries().await;
         parts.containers.adopt_found().await;
-        let membership = parts.membership.clone();
-        lifecycle.until_stopped(parts.containers.clone().watch_swap(move || membership.may_swap()));
+        lifecycle.until_stopped(parts.containers.clone().watch_swap());
         lifecycle.until_stopped(parts.containers.clone().page_out());
         parts.events.cursors.resume(cursors);
         parts.listen(mesh_listener, api_listener, certificate);
@@ -465,13 +462,9 @@ impl Parts {
         self.membership.publish_adverts();
         self.spawn(|parts| async move {
             while let Some(event) = events.recv().await {
-                let marks = parts.membership.age.marks();
                 parts
                     .membership
                     .on_gossip(event, |peer, epoch, digest| parts.actions.on_registry_digest(peer, epoch, digest));
-                if marks != parts.membership.age.marks() {
-                    parts.publish_about();
-                }
             }
         });
         Ok(())
@@ -479,7 +472,6 @@ impl Parts {
 
     fn publish_about(&self) {
         let identity = self.context.identity();
-        let [new_mesh, strict_mesh, swapping_mesh] = self.membership.age.marks();
         self.membership.publish_about(&About {
             instance: identity.instance().to_owned(),
             api: identity.api_addr().to_string(),
@@ -494,9 +486,9 @@ impl Parts {
             runs_commands: true,
             has_workloads: true,
             orders_certificates: self.context.config().services.acme_directory().is_some(),
-            new_mesh,
-            strict_mesh,
-            swapping_mesh,
+            new_mesh: true,
+            strict_mesh: true,
+            swapping_mesh: true,
             earlier_epochs: self.containers.earlier_epochs().to_vec(),
         });
     }

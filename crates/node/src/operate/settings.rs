@@ -25,9 +25,8 @@ impl Operations {
                 );
             }
         }
-        // Older versions tell these defaults as settings.
-        let defaults = if self.membership.is_new_mesh() { ["the largest node's", "1h"] } else { ["512", "5m"] };
-        for (setting, default) in ["limits.memory_max_mb", "limits.timeout_max"].into_iter().zip(defaults) {
+        // These are left out while they are unset, and could then not differ from another node's.
+        for (setting, default) in [("limits.memory_max_mb", "the largest node's"), ("limits.timeout_max", "1h")] {
             settings.entry(setting.to_owned()).or_insert_with(|| default.to_owned());
         }
         settings.retain(|setting, _| !OWN.contains(&setting.as_str()));

@@ -230,7 +230,6 @@ impl Membership {
                 let most_bytes = super::OLDER_PARAMETERS_BYTES as u64;
                 self.context.step(Input::PeerBodyLimit { peer: peer.clone(), epoch, most_bytes });
             }
-            self.on_mesh_age(peer.as_str(), &about);
             self.peers().change(&peer, epoch, |p| p.about = about);
         } else if key == "p" {
             self.context.step(Input::PeerProfile { peer, epoch, profile: serde_json::from_str(value).ok()? });

@@ -12,7 +12,7 @@ use super::Peers;
 use super::gossip_state::GossipSlots;
 use super::known_peers::{is_alone, saved_peers};
 use super::links::Links;
-use super::mesh_age::MeshAge;
+use crate::config::Ceilings;
 use crate::context::Context;
 
 const GOSSIP_EVENT_BACKLOG: usize = 1024;
@@ -31,17 +31,22 @@ pub(crate) struct Membership {
     pub(super) routing: Mutex<()>,
     /// The peers that this node had saved when it started.
     earlier_peers: Vec<SocketAddr>,
-    pub(crate) age: MeshAge,
     pub(super) context: Arc<Context>,
 }
 
 impl Membership {
-    pub(crate) fn new(context: Arc<Context>, peers: Arc<Peers>, age: MeshAge) -> Self {
+    pub(crate) fn new(context: Arc<Context>, peers: Arc<Peers>) -> Self {
         let period = Duration::from_micros(context.driver().look(|core| core.probe_period_us()));
         let links = Links::new(context.config().listen.advertised(), period);
         let earlier_peers = saved_peers(context.identity().data_dir());
         let (gossip, slots, routing) = Default::default();
-        Self { peers, links, gossip, slots, routing, earlier_peers, age, context }
+        Self { peers, links, gossip, slots, routing, earlier_peers, context }
+    }
+
+    /// What an action may take where no setting says otherwise.
+    pub(crate) fn default_ceilings(&self) -> Ceilings {
+        let of_peers = self.peers().lock().values().filter(|peer| peer.stays()).map(|peer| peer.about.memory_mb).max();
+        Ceilings::defaults(self.context.identity().memory_mb().max(of_peers.unwrap_or(0)))
     }
 
     /// Starts gossip and returns its events.

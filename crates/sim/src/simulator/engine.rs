@@ -687,7 +687,7 @@ impl Services for SimulatedEngine {
 }
 
 impl Sleep for SimulatedEngine {
-    fn host_swap(&self, _: bool) -> Result<HostSwap, EngineError> {
+    fn host_swap(&self) -> Result<HostSwap, EngineError> {
         let Table { containers, kernel, .. } = &mut *self.table();
         let kernel = kernel.as_mut().ok_or_else(|| EngineError::lacks("swap"))?;
         Ok(kernel.reclaim(containers.values_mut().map(|it| (it.held_mb(), &mut it.pages)).collect()))

@@ -121,10 +121,6 @@ impl CheckedBackup {
     pub(crate) fn identity(&self) -> Option<Backup> {
         self.contents.identity.as_ref()?.read()
     }
-
-    pub(crate) fn age_marks(&self) -> [bool; 3] {
-        self.contents.extras.age_marks
-    }
 }
 
 /// The `wanted` backup if it has the service. Otherwise the newest that has it, unless the user has named the backup.

@@ -68,6 +68,11 @@ pub(super) async fn check(config: &NodeConfig, seen: Seen) -> Vec<Finding> {
 /// `budget_mb` is that of a running node.
 fn hosts_swap(config: &NodeConfig, budget_mb: Option<u64>) -> Option<Finding> {
     let may_swap = config.engine.swap.is_none_or(|size| size.as_mb() > 0);
+    if matches!(budget_mb, None | Some(0))
+        && let Some(why) = swap::why_unused(&config.engine, &config.node.data_dir)
+    {
+        return Some(Finding::ok("swap", why));
+    }
     match budget_mb {
         _ if !may_swap => None,
         _ if HostSwap::read().total_mb == 0 => {

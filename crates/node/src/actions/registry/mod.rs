@@ -141,7 +141,7 @@ impl Registry {
             node_id: node_id.into(),
             epoch,
             limits,
-            default_ceilings: Mutex::new(Ceilings::OF_OLD_MESH),
+            default_ceilings: Mutex::new(Ceilings::defaults(0)),
             change: Mutex::new(()),
             known: RwLock::new(known),
             keyring: None,

@@ -377,12 +377,12 @@ fn limits_out_of_range_are_refused_with_the_range() {
     let refused = |result: Result<_, RegistryError>| result.unwrap_err().to_string();
     assert!(refused(with_limits(|l| l.memory = Some(64))).starts_with("memory 64 MB is out of range: use 128 to 512"));
     assert!(refused(with_limits(|l| l.memory = Some(513))).contains("128 to 512"));
-    assert!(refused(with_limits(|l| l.timeout = Some(99))).contains("100 to 300000"));
-    assert!(refused(with_limits(|l| l.timeout = Some(300_001))).contains("100 to 300000"));
+    assert!(refused(with_limits(|l| l.timeout = Some(99))).contains("100 to 3600000"));
+    assert!(refused(with_limits(|l| l.timeout = Some(3_600_001))).contains("100 to 3600000"));
     assert!(refused(with_limits(|l| l.concurrency = Some(0))).contains("1 to 500"));
     assert!(refused(with_limits(|l| l.concurrency = Some(501))).contains("1 to 500"));
     assert!(refused(with_limits(|l| l.logs = Some(11))).contains("0 to 10"));
-    let most = LimitsChange { memory: Some(512), timeout: Some(300_000), concurrency: Some(500), logs: Some(0) };
+    let most = LimitsChange { memory: Some(512), timeout: Some(3_600_000), concurrency: Some(500), logs: Some(0) };
     with_limits(|l| *l = most).unwrap();
 }
 

@@ -91,14 +91,8 @@ impl Bundles {
 
     /// Spares the upload of what no action could have. The registry adds the namespace's other actions later.
     fn check_size(&self, namespace: &str, bytes: u64) -> Result<(), BundleError> {
-        let (limits, allowed) = (self.files.context.limits(), self.uses.allowed_bytes(namespace));
-        // Before the upgrade, `code_max` was all that bounded such a tenant's code.
-        let is_older_tenant =
-            allowed.is_none() && self.uses.has_limits(namespace) && !self.files.membership.is_new_mesh();
-        let of_node = match limits.bundle_max {
-            None if is_older_tenant => limits.code_max.bytes(),
-            _ => limits.bundle_max_bytes(),
-        };
+        let of_node = self.files.context.limits().bundle_max_bytes();
+        let allowed = self.uses.allowed_bytes(namespace);
         let (most, setting) =
             (of_node, "`limits.bundle_max`").min((allowed.unwrap_or(u64::MAX), "the namespace's limit `code_bytes`"));
         if bytes > most {

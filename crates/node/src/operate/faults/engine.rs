@@ -234,8 +234,8 @@ impl Services for FaultyEngine {
 }
 
 impl Sleep for FaultyEngine {
-    fn host_swap(&self, may_swap: bool) -> Result<HostSwap, EngineError> {
-        offered(self.inner.sleep())?.host_swap(may_swap)
+    fn host_swap(&self) -> Result<HostSwap, EngineError> {
+        offered(self.inner.sleep())?.host_swap()
     }
 
     fn protect(&self, id: &str, is_protected: bool) {
