@@ -13,7 +13,6 @@ mod gossip_state;
 pub(crate) mod known_peers;
 pub(crate) mod links;
 pub(crate) mod membership;
-pub mod mesh_age;
 pub mod net;
 pub(crate) mod predecessor;
 mod probes;
@@ -67,7 +66,7 @@ pub(crate) const INSPECT: Duration = Duration::from_secs(2);
 /// How long the records of a node that left are reported as missing. The node may restart and bring them back.
 const COMES_BACK: Duration = Duration::from_secs(600);
 
-/// What a node gossips about itself. Only the marks of the mesh's age may change while it runs.
+/// What a node gossips about itself. It does not change while the node runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct About {
     #[serde(default)]
@@ -80,13 +79,6 @@ pub(crate) struct About {
     pub(crate) memory_mb: u64,
     #[serde(default)]
     pub(crate) zone: String,
-    /// See [`mesh_age`].
-    #[serde(default, skip_serializing)]
-    pub(crate) new_mesh: bool,
-    #[serde(default, skip_serializing)]
-    pub(crate) strict_mesh: bool,
-    #[serde(default, skip_serializing)]
-    pub(crate) swapping_mesh: bool,
     /// Those of its epochs whose containers it may have adopted, under the same numbers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) earlier_epochs: Vec<u64>,

@@ -50,7 +50,6 @@ impl Default for EngineSection {
             kind: EngineKind::Process,
             memory: None,
             swap: None,
-            swaps_if_mesh_is_new: false,
             swap_writes: None,
             charge: ChargePolicy::Use,
             cell_memory: None,
@@ -132,7 +131,7 @@ impl Default for LimitsSection {
             bundle_max: None,
             payload_max: ByteSize::mib(8),
             actions_max: 100_000,
-            strict: None,
+            strict: true,
         }
     }
 }

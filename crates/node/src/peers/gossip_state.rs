@@ -231,7 +231,6 @@ impl Membership {
             self.context.step(Input::IntentReceived { notice });
         } else if key == "n" {
             let about: About = serde_json::from_str(value).ok()?;
-            self.on_mesh_age(peer.as_str(), &about);
             let problem = about.release.problem(&peer);
             self.peers().change(&peer, epoch, |p| p.about = about);
             if let Some(problem) = problem {

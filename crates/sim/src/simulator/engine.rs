@@ -687,7 +687,7 @@ impl Services for SimulatedEngine {
 }
 
 impl Sleep for SimulatedEngine {
-    fn host_swap(&self, _: bool) -> Result<HostSwap, EngineError> {
+    fn host_swap(&self) -> Result<HostSwap, EngineError> {
         let Table { containers, kernel, .. } = &mut *self.table();
         let kernel = kernel.as_mut().ok_or_else(|| EngineError::lacks("swap"))?;
         Ok(kernel.reclaim(containers.values_mut().map(|it| (it.held_mb(), &mut it.pages)).collect()))
@@ -774,6 +774,7 @@ impl Adoption for SimulatedEngine {
             epochs: Vec::new(),
             charge_mb: Some(container.paused_mb),
             swap_mb: container.pages.swap_mb,
+            lacks_guards: false,
         });
         Ok(found.collect())
     }
