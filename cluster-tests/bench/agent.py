@@ -6,7 +6,7 @@ import socket
 import subprocess
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from http.client import HTTPConnection
 from pathlib import Path
 
@@ -96,20 +96,3 @@ def holder(program: Sequence[str], data: Path, owners_mesh_port: int) -> Iterato
     with agent(program, data, 128, addresses) as api:
         call(api, "POST", BLOCKING, {})
         yield api
-
-
-@contextmanager
-def three_agents(program: str, folder: Path) -> Iterator[HTTPConnection]:
-    """A mesh, and the API of its first node."""
-    meshes = [f"127.0.0.1:{free_port()}" for _ in range(3)]
-    nodes = [agent([program], folder / mesh[-5:], 1024, ["--mesh", mesh, "--join", meshes[0]]) for mesh in meshes]
-    with ExitStack() as stack:
-        apis = [stack.enter_context(node) for node in nodes]
-        yield apis[0]
-
-
-def agents_cpu_s() -> list[float]:
-    """The processor time that each agent of this process has used."""
-    pids = Path(f"/proc/self/task/{os.getpid()}/children").read_text().split()
-    ticks = [sum(map(int, Path(f"/proc/{pid}/stat").read_text().split()[13:15])) for pid in pids]
-    return [used / os.sysconf("SC_CLK_TCK") for used in ticks]
