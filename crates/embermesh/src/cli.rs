@@ -13,7 +13,6 @@ mod doubts;
 pub(crate) mod exec;
 pub(crate) mod forward;
 mod groups;
-mod ignored;
 pub(crate) mod key;
 pub(crate) mod limits;
 pub(crate) mod manual;

@@ -79,8 +79,8 @@ pub fn main_with(policies: Policies) -> ExitCode {
     }
     embermesh_host::names::use_built_in_services();
     let (cli, remark) = Cli::read(std::env::args_os()).unwrap_or_else(|error| error.exit());
-    let is_set = |variable: &str| std::env::var_os(variable).is_some_and(|value| !value.is_empty());
-    for remark in remark.into_iter().chain(cli.ignored(is_set)) {
+    let has_api_variable = std::env::var_os("EMBERMESH_API").is_some_and(|value| !value.is_empty());
+    for remark in remark.as_deref().into_iter().chain(cli.uncalled_mesh_note(has_api_variable)) {
         eprintln!("note: {remark}");
     }
     for warning in cli.warnings.iter().chain(&cli.zoneless_warning()) {

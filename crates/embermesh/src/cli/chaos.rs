@@ -11,7 +11,7 @@ use embermesh_chaos::fault::{Kind, Way};
 use embermesh_node::config::EngineKind;
 
 use super::agent::engine_among;
-use super::values;
+use super::{Cli, Command, OperatorCommand, values};
 
 #[derive(Debug, Clone, Subcommand)]
 pub(crate) enum ChaosCommand {
@@ -300,4 +300,35 @@ pub(crate) enum Fault {
 
     /// Clear all faults
     Heal,
+}
+
+impl Cli {
+    /// The verdict on a temporary mesh must not pass for one on the mesh that the user has named.
+    pub(crate) fn uncalled_mesh_note(&self, has_api_variable: bool) -> Option<&'static str> {
+        let Command::Operator(OperatorCommand::Chaos(ChaosCommand::Run(args))) = &self.command else { return None };
+        let names_mesh = self.target.api.is_some() || self.target.context.is_some() || has_api_variable;
+        (names_mesh && !args.running).then_some(
+            "--api, --context and EMBERMESH_API are ignored: without --running this command tests a temporary mesh of its own",
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    #[test]
+    fn a_run_says_so_if_it_does_not_test_the_named_mesh() {
+        for (line, has_api_variable, has_note) in [
+            ("--api h chaos run", false, true),
+            ("chaos run", true, true),
+            ("--api h chaos run --running", false, false),
+            ("members --api h", true, false),
+        ] {
+            let (cli, _) = Cli::read(["embermesh"].into_iter().chain(line.split(' ')).map(Into::into)).unwrap();
+            assert_eq!(cli.uncalled_mesh_note(has_api_variable).is_some(), has_note, "{line}");
+        }
+    }
 }
