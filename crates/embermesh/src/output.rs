@@ -11,6 +11,7 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
+pub(crate) use embermesh_host::clock::utc;
 
 use crate::cli::Format;
 
@@ -150,22 +151,6 @@ pub(crate) fn human_bytes(bytes: u64) -> String {
         10_000..10_000_000 => format!("{} kB", bytes / 1_000),
         _ => format!("{} MB", bytes / 1_000_000),
     }
-}
-
-/// Unix milliseconds as `2025-06-10T07:06:40.123Z`.
-pub(crate) fn utc(unix_ms: u64) -> String {
-    let (days, ms) = (unix_ms / 86_400_000, unix_ms % 86_400_000);
-    // Days since 0000-03-01, so that leap days end a year (Hinnant, 'chrono-compatible low-level date algorithms').
-    let days = days + 719_468;
-    let (era, day_of_era) = (days / 146_097, days % 146_097);
-    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let shifted_month = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * shifted_month + 2) / 5 + 1;
-    let month = if shifted_month < 10 { shifted_month + 3 } else { shifted_month - 9 };
-    let year = era * 400 + year_of_era + u64::from(month <= 2);
-    let (hour, minute, second) = (ms / 3_600_000, ms / 60_000 % 60, ms / 1_000 % 60);
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{:03}Z", ms % 1_000)
 }
 
 /// Like [`harmless`], and also escapes tabs and line breaks, so that untrusted text stays in its cell or line.
@@ -325,15 +310,6 @@ mod tests {
     fn sizes_have_the_unit_that_fits() {
         assert_eq!([256, 10_239, 16_384, 20_000].map(human_mb), ["256 MB", "10239 MB", "16.0 GB", "19.5 GB"]);
         assert_eq!([0, 9_999, 123_456, 48_000_000].map(human_bytes), ["0 B", "9999 B", "123 kB", "48 MB"]);
-    }
-
-    #[test]
-    fn times_are_utc_across_leap_days_and_year_ends() {
-        assert_eq!(utc(0), "1970-01-01T00:00:00.000Z");
-        assert_eq!(utc(951_782_399_999), "2000-02-28T23:59:59.999Z");
-        assert_eq!(utc(951_782_400_000), "2000-02-29T00:00:00.000Z");
-        assert_eq!(utc(1_735_689_599_123), "2024-12-31T23:59:59.123Z");
-        assert_eq!(utc(1_735_689_600_000), "2025-01-01T00:00:00.000Z");
     }
 
     #[test]

@@ -163,12 +163,17 @@ pub fn wall_us() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| u64::try_from(d.as_micros()).unwrap_or(u64::MAX))
 }
 
-/// `2026-11-21T20:37:24.123Z` padded to 30, as log lines in activation records begin.
+/// [`utc`] padded to 30, as log lines in activation records begin.
 pub fn log_stamp(unix_ms: u64) -> String {
+    format!("{:<30}", utc(unix_ms))
+}
+
+/// Unix milliseconds as `2026-11-21T20:37:24.123Z`.
+pub fn utc(unix_ms: u64) -> String {
     let (days, ms) = (unix_ms / 86_400_000, unix_ms % 86_400_000);
     let (year, month, day) = civil(days);
     let (h, m, s) = (ms / 3_600_000, ms / 60_000 % 60, ms / 1000 % 60);
-    format!("{:<30}", format!("{year:04}-{month:02}-{day:02}T{h:02}:{m:02}:{s:02}.{:03}Z", ms % 1000))
+    format!("{year:04}-{month:02}-{day:02}T{h:02}:{m:02}:{s:02}.{:03}Z", ms % 1000)
 }
 
 /// Days since 1970-01-01 to a date (Howard Hinnant, chrono-compatible low-level date algorithms).
@@ -187,6 +192,15 @@ fn civil(days: u64) -> (u64, u64, u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn times_are_utc_across_leap_days_and_year_ends() {
+        assert_eq!(utc(0), "1970-01-01T00:00:00.000Z");
+        assert_eq!(utc(951_782_399_999), "2000-02-28T23:59:59.999Z");
+        assert_eq!(utc(951_782_400_000), "2000-02-29T00:00:00.000Z");
+        assert_eq!(utc(1_735_689_599_123), "2024-12-31T23:59:59.123Z");
+        assert_eq!(utc(1_735_689_600_000), "2025-01-01T00:00:00.000Z");
+    }
 
     #[test]
     fn a_log_stamp_is_a_date_padded_to_thirty() {

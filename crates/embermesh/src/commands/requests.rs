@@ -1,6 +1,6 @@
 //! `action requests`.
 
-use embermesh_host::clock::log_stamp;
+use embermesh_host::clock::utc;
 use embermesh_types::requests::{RequestView, Requests};
 
 use super::{CommandError, Exit};
@@ -28,7 +28,7 @@ fn row(request: RequestView) -> Vec<String> {
     let awaited = request.waited_for.map(|what| format!(" ({})", what.name())).unwrap_or_default();
     let why = request.why.map(|why| format!(": {why}")).unwrap_or_default();
     vec![
-        log_stamp(request.time_us / 1000).trim_end().to_owned(),
+        utc(request.time_us / 1000),
         request.id,
         format!("{} {}", request.method, request.path),
         request.status.to_string(),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use embermesh_host::clock::log_stamp;
+use embermesh_host::clock::utc;
 use embermesh_types::json::Json;
 use embermesh_types::mesh_api::ServiceLog;
 use tokio::time::sleep;
@@ -25,7 +25,7 @@ pub(super) async fn run(
     loop {
         let log: ServiceLog = client.get(&format!("{path}&after={}", encoded(&last.next))).await?.parse()?;
         for line in &log.lines {
-            let text = format!("{} {} {}", log_stamp(line.time_us / 1000).trim_end(), line.container, line.text);
+            let text = format!("{} {} {}", utc(line.time_us / 1000), line.container, line.text);
             output.answer_lines(Json::of(line).get().as_bytes(), &[text])?;
         }
         for error in log.errors.iter().filter(|error| !last.errors.contains(error)) {
