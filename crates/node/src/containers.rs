@@ -1,7 +1,19 @@
 //! Local containers: executes the core's lifecycle commands through the engine, and runs activations.
+//!
+//! `Containers` does that itself. Each other job has a type with its own state, which finds the containers in the `ContainerTable`:
+//!
+//! | type | job |
+//! | --- | --- |
+//! | `Trials` | the revisions that are not published yet |
+//! | `CodeLoader` | fetches and unpacks code and images |
+//! | `VolumeHooks` | the interface to the module `volumes` |
+//! | `Allowances`, `Pager` | memory below a container's limit, and sleep in swap |
+//! | `FileMeter`, `DatabaseSearch` | the size of a container's files, and the databases among them |
+//! | `ReadinessChecks`, `HostChecks`, `ProcessorMeter` | the checks and measurements that the core needs |
+//! | `Crashes`, `StartErrors` | what has failed lately |
+//! | `Adopter` | the containers that an earlier agent has left |
 
-mod adoption;
-mod bundles;
+pub(crate) mod adoption;
 mod busy;
 mod cells;
 mod checks;
@@ -12,6 +24,7 @@ pub(crate) mod growth;
 mod guards;
 mod hooks;
 mod images;
+mod loader;
 pub(crate) mod local_data;
 pub(crate) mod logbook;
 pub(crate) mod outcome;
@@ -23,10 +36,12 @@ mod service_events;
 mod service_logs;
 mod signs_of_work;
 mod sleep;
-mod start;
+pub(crate) mod start;
+mod start_errors;
+pub(crate) mod table;
 pub(crate) mod traffic;
 pub(crate) mod trials;
-mod upkeep;
+pub(crate) mod volume_hooks;
 pub(crate) mod volumes;
 
 use std::collections::HashMap;
@@ -35,11 +50,11 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use embermesh_core::fitness::Check;
 use embermesh_core::history::Fact;
 use embermesh_core::input::{RunEnd, RunFailure};
 use embermesh_core::output::Removal;
-use embermesh_core::{ActionId, ContainerId, Input, NodeId, RunId};
-use embermesh_engine::archives::{Archives, CodeFolder};
+use embermesh_core::{ActionId, ContainerId, Input, RunId};
 use embermesh_engine::network::siblings::Siblings;
 use embermesh_engine::service::{STOP_TIMEOUT, ServiceSpec};
 use embermesh_engine::{CallbackApi, ContainerSpec, Engine, EngineError, EngineEvent, MemoryUse, Reply};
@@ -47,25 +62,33 @@ use embermesh_host::blocking::aside_if_large;
 use embermesh_proto::v1::ContainerStart;
 use embermesh_store::ActivationStatus;
 use embermesh_types::action::Kind;
-use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
-
-use foldhash::fast::FixedState;
+use parking_lot::Mutex;
 use tokio::sync::{SetOnce, watch};
 use tokio::time::Instant;
 
+use self::checks::HostChecks;
+use self::crashes::Crashes;
+use self::files::FileMeter;
+use self::growth::Allowances;
+use self::loader::CodeLoader;
+use self::local_data::DatabaseSearch;
+use self::processors::ProcessorMeter;
+use self::service_events::ReadinessChecks;
+use self::sleep::Pager;
+use self::start_errors::StartErrors;
+use self::table::ContainerTable;
+use self::trials::Trials;
+use self::volume_hooks::VolumeHooks;
 use crate::actions::Actions;
 use crate::actions::parameters::{bytes_of, with_defaults};
 use crate::actions::registry::entity::{Action, Program};
 use crate::containers::logbook::{ContainerLog, LogBook, Unmarked};
 use crate::containers::outcome::{Outcome, ResultLimit};
 use crate::containers::runtime_request::run_body;
-use crate::containers::service_logs::ServiceLogs;
 use crate::context::Context;
 use crate::peers::membership::Membership;
 use crate::security::api_keys::{ActionKey, Authenticator};
 
-/// Actions whose last failure to start is remembered.
-const MOST_START_ERRORS: usize = 1000;
 pub(crate) const ABORTED: &str = "The activation was cancelled while it ran.";
 const INTERRUPTED: &str =
     "The node was stopped or drained by force while the activation ran: whether it ran to its end is not known.";
@@ -83,10 +106,7 @@ pub(crate) struct LocalContainer {
     pub(crate) aborted: watch::Sender<Vec<RunId>>,
     /// Set when the node waits for its runs no longer. `aborted` tells of that too.
     interruption: OnceLock<Interruption>,
-    /// Why a service failed its last readiness check.
-    obstacle: Mutex<Option<String>>,
-    /// The checks that it has left unanswered for paging, since it was last ready.
-    excused_checks: AtomicU32,
+    checks: service_events::CheckState,
     /// Why a service's container ends, if the engine or a check has said more than the core knows.
     end: SetOnce<String>,
     /// A service has refused a connection, so it has probably died.
@@ -105,12 +125,7 @@ pub(crate) struct LocalContainer {
     grants: busy::Grants,
     pub(crate) traffic: Arc<traffic::Traffic>,
     files: Mutex<Option<files::Measured>>,
-    /// Those that its last search has found outside a volume.
-    databases: Mutex<Vec<String>>,
-    /// It is not searched meanwhile, since its code is being copied, and its program may make files only for a moment.
-    is_loading: AtomicBool,
-    searching: tokio::sync::Mutex<()>,
-    seeding: tokio::sync::Mutex<Option<seeding::Seeding>>,
+    search: local_data::SearchState,
 }
 
 /// When a container's start ended, and its last resume. A request that arrived before has waited for that.
@@ -136,6 +151,10 @@ impl LocalContainer {
     /// The core must not hear that the runs of such a container have ended, since it would remove the container.
     pub(crate) fn is_handed_over(&self) -> bool {
         self.interruption.get() == Some(&Interruption::HandedOver)
+    }
+
+    pub(crate) fn is_one_off(&self) -> bool {
+        self.is_one_off.load(Ordering::Relaxed)
     }
 
     fn interrupt(&self, how: Interruption) {
@@ -181,15 +200,6 @@ pub(crate) struct Job<'a> {
     pub(crate) started_ms: u64,
 }
 
-type ByNumber = HashMap<u64, Arc<LocalContainer>, FixedState>;
-
-/// Why the last container of an action did not start.
-#[derive(Debug, Clone)]
-struct StartError {
-    message: String,
-    logs: Vec<String>,
-}
-
 #[derive(Debug, Clone, Copy)]
 enum EngineCall {
     Pause,
@@ -197,40 +207,40 @@ enum EngineCall {
     Remove,
 }
 
-/// This node's containers, with the engine that runs them and their log lines.
+/// Starts, pauses, resumes and removes this node's containers, and runs activations in them.
 pub(crate) struct Containers {
+    pub(crate) table: Arc<ContainerTable>,
+    pub(crate) trials: Arc<Trials>,
+    pub(crate) volumes: Box<dyn VolumeHooks>,
+    pub(crate) loader: CodeLoader,
+    pub(crate) allowances: Arc<Allowances>,
+    pub(crate) pager: Arc<Pager>,
+    pub(crate) search: Arc<DatabaseSearch>,
+    pub(crate) files: FileMeter,
+    pub(crate) processors: ProcessorMeter,
+    pub(crate) readiness: ReadinessChecks,
+    pub(crate) crashes: Crashes,
+    pub(crate) start_errors: StartErrors,
+    host_checks: HostChecks,
     engine: Arc<dyn Engine>,
-    charges_use: bool,
-    call_extension: Duration,
     logbook: Arc<LogBook>,
-    service_logs: ServiceLogs,
-    crashes: crashes::Crashes,
-    /// Invocations only read this table, so they don't block each other.
-    containers: RwLock<ByNumber>,
     cells: Mutex<HashMap<u64, Arc<cells::Cell>>>,
-    trials: trials::Trials,
-    /// The latest epochs of this node in which containers have served that it has found.
-    earlier_epochs: OnceLock<Vec<u64>>,
-    mounts: Arc<volumes::Mounts>,
-    /// By the id of a volume: what it lacks, until a start has told of that.
-    failed_seedings: Mutex<HashMap<String, String>>,
-    /// Held while the processor is measured.
-    measuring: tokio::sync::Mutex<()>,
-    swap: Mutex<sleep::SwapState>,
-    start_errors: Mutex<HashMap<(String, String), StartError>>,
     actions: Arc<Actions>,
     /// Makes the API keys of runs, in a secured mesh.
     authenticator: Option<Arc<Authenticator>>,
     /// Weak, because the node that serves them owns this part.
     api: Weak<dyn CallbackApi>,
     siblings: Weak<dyn Siblings>,
-    membership: Arc<Membership>,
     context: Arc<Context>,
 }
 
 impl Containers {
+    #[expect(clippy::too_many_arguments, reason = "a container's start needs all these parts")]
     pub(crate) fn new(
         engine: Arc<dyn Engine>,
+        table: Arc<ContainerTable>,
+        trials: Arc<Trials>,
+        volumes: Box<dyn VolumeHooks>,
         actions: Arc<Actions>,
         authenticator: Option<Arc<Authenticator>>,
         api: Weak<dyn CallbackApi>,
@@ -238,28 +248,28 @@ impl Containers {
         membership: Arc<Membership>,
         context: Arc<Context>,
     ) -> Self {
-        let logbook = Arc::new(LogBook::new(context.limits().longest_run()));
+        let search = Arc::new(DatabaseSearch::new(engine.clone(), table.clone(), membership, context.clone()));
         Self {
-            charges_use: growth::charges_use(context.config(), engine.as_ref()),
-            call_extension: Duration::from_micros(context.driver().look(|core| core.profile().call_extension_us)),
-            engine,
-            logbook,
-            service_logs: ServiceLogs::default(),
-            crashes: crashes::Crashes::default(),
-            containers: RwLock::default(),
+            loader: CodeLoader::new(engine.clone(), table.clone(), trials.clone(), actions.clone(), context.clone()),
+            allowances: Arc::new(Allowances::new(engine.clone(), table.clone(), context.clone())),
+            pager: Arc::new(Pager::new(engine.clone(), table.clone(), context.clone())),
+            files: FileMeter::new(engine.clone(), table.clone(), search.clone(), actions.clone(), context.clone()),
+            processors: ProcessorMeter::new(engine.clone(), table.clone(), context.clone()),
+            readiness: ReadinessChecks::new(engine.clone(), table.clone(), context.clone()),
+            crashes: Crashes::default(),
+            start_errors: StartErrors::new(context.id().clone()),
+            host_checks: HostChecks::new(engine.clone(), context.clone()),
+            logbook: Arc::new(LogBook::new(context.limits().longest_run())),
             cells: Mutex::default(),
-            trials: trials::Trials::default(),
-            earlier_epochs: OnceLock::new(),
-            mounts: Arc::default(),
-            failed_seedings: Mutex::default(),
-            measuring: tokio::sync::Mutex::default(),
-            swap: Mutex::default(),
-            start_errors: Mutex::default(),
+            table,
+            trials,
+            volumes,
+            search,
+            engine,
             actions,
             authenticator,
             api,
             siblings,
-            membership,
             context,
         }
     }
@@ -272,37 +282,9 @@ impl Containers {
         &self.logbook
     }
 
-    pub(crate) fn service_logs(&self) -> &ServiceLogs {
-        &self.service_logs
-    }
-
     /// Looks up a local container. Returns `None` if it was removed.
     pub(crate) fn get(&self, container: u64) -> Option<Arc<LocalContainer>> {
-        self.read().get(&container).cloned()
-    }
-
-    /// The outcome of an activation whose action's containers do not start, neither here nor at the peers that were `asked`.
-    pub(crate) fn start_failure(&self, action: &Action, status: ActivationStatus, asked: &[NodeId]) -> Outcome {
-        let (own, peers) = (self.context.id(), asked.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", "));
-        let also = if asked.is_empty() { peers } else { format!("; also tried on {peers}: see the log there") };
-        match self.errors().get(&(action.namespace.clone(), action.name.clone())) {
-            Some(error) => Outcome {
-                start_logs: error.logs.clone(),
-                ..Outcome::failed(status, &format!("{} (on node {own}{also})", error.message))
-            },
-            None => Outcome::failed(
-                status,
-                &format!("The action's container started neither on node {own} nor on a peer{also}"),
-            ),
-        }
-    }
-
-    fn note_start_error(&self, namespace: &str, name: &str, message: String, logs: Vec<String>) {
-        let mut errors = self.errors();
-        if errors.len() >= MOST_START_ERRORS {
-            errors.clear();
-        }
-        errors.insert((namespace.to_owned(), name.to_owned()), StartError { message, logs });
+        self.table.get(container)
     }
 
     /// Returns `None` if the call failed. Otherwise a pause returns the container's charge in MB.
@@ -311,7 +293,7 @@ impl Containers {
             // The container failed before the engine was asked to start it.
             return Some(0);
         }
-        let id = self.id_of(container);
+        let id = self.table.id_of(container);
         let ended = match call {
             EngineCall::Pause => self.engine.pause(&id).await,
             EngineCall::Resume => self.engine.resume(&id).await.map(|()| 0),
@@ -333,22 +315,6 @@ impl Containers {
             .then(|| ActionKey::of(&action.namespace, &action.name, &action.revision, self.authenticator.as_ref()))
     }
 
-    fn id_of(&self, container: u64) -> Arc<str> {
-        self.context.identity().container_id(container).to_string().into()
-    }
-
-    fn read(&self) -> RwLockReadGuard<'_, ByNumber> {
-        self.containers.read()
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, ByNumber> {
-        self.containers.write()
-    }
-
-    fn errors(&self) -> MutexGuard<'_, HashMap<(String, String), StartError>> {
-        self.start_errors.lock()
-    }
-
     /// Adds a local container to the table and returns its specification for the engine.
     pub(crate) fn register_container(
         &self,
@@ -357,7 +323,7 @@ impl Containers {
         program: &Program,
         allowance_mb: u64,
     ) -> ContainerSpec {
-        let id = self.id_of(container);
+        let id = self.table.id_of(container);
         let limit_bytes = usize::try_from(entry.limits.logs << 20).unwrap_or(usize::MAX);
         let runtime = program.runtime;
         let unmarked = Unmarked::of(runtime, entry.limits.concurrency);
@@ -366,7 +332,7 @@ impl Containers {
                 cell.log.set_limit(limit_bytes);
                 (cell.log.clone(), cell.memory_use.clone())
             }
-            None => (self.logbook().container(id.clone(), unmarked, limit_bytes), self.new_memory_use()),
+            None => (self.logbook().container(id.clone(), unmarked, limit_bytes), self.allowances.new_memory_use()),
         };
         log.set_namespace(&entry.namespace);
         let grants = busy::Grants::default();
@@ -374,17 +340,13 @@ impl Containers {
             grants: grants.clone(),
             traffic: traffic::Traffic::of(container),
             files: Mutex::default(),
-            databases: Mutex::default(),
-            is_loading: AtomicBool::default(),
-            searching: tokio::sync::Mutex::default(),
-            seeding: tokio::sync::Mutex::default(),
+            search: local_data::SearchState::default(),
             id: id.clone(),
             entry: entry.clone(),
             log: log.clone(),
             aborted: watch::Sender::default(),
             interruption: OnceLock::new(),
-            obstacle: Mutex::default(),
-            excused_checks: AtomicU32::default(),
+            checks: service_events::CheckState::default(),
             end: SetOnce::new(),
             has_refused: AtomicBool::default(),
             is_one_off: AtomicBool::default(),
@@ -396,9 +358,9 @@ impl Containers {
             resumed_at: Mutex::default(),
             memory_use: memory_use.clone(),
         };
-        self.write().insert(container, Arc::new(local));
+        self.table.insert(container, local);
         let logs = match program.service {
-            Some(_) => self.service_logs.sink(ActionId::new(&entry.namespace, &entry.name), id.clone(), log),
+            Some(_) => self.table.service_logs().sink(ActionId::new(&entry.namespace, &entry.name), id.clone(), log),
             None => log,
         };
         let may_go_out = self.context.config().docker.lets_out(&entry.namespace);
@@ -416,7 +378,7 @@ impl Containers {
             code_bytes: entry.code_bytes(),
             has_bundle: program.bundle.is_some(),
             memory_mb: entry.limits.memory,
-            allowance_mb: self.charges_use.then_some(allowance_mb),
+            allowance_mb: self.allowances.for_start(allowance_mb),
             memory_use,
             concurrency: entry.limits.concurrency,
             max_result_bytes: self.context.limits().json_bytes(),
@@ -451,15 +413,15 @@ impl Containers {
         let containers = self.clone();
         tokio::spawn(async move {
             let charge_mb = containers.engine_call(container, EngineCall::Pause).await;
-            containers.report_swap(container);
-            containers.note_volume_rests(container);
+            containers.pager.report_swap(container);
+            containers.volumes.note_pause(container);
             containers.context.step(Input::PauseEnded { container, charge_mb });
         });
     }
 
     pub(crate) fn spawn_resume(self: &Arc<Self>, container: u64, is_wake: bool) {
         if is_wake {
-            self.note_wake(container);
+            self.pager.note_wake(container);
         }
         let containers = self.clone();
         tokio::spawn(async move {
@@ -483,46 +445,53 @@ impl Containers {
         let containers = self.clone();
         tokio::spawn(async move {
             containers.interrupt_cell(container).await;
-            containers.stop_and_seed(container, removal.may_thaw).await;
+            let last_copy = containers.volumes.before_stop(container).await;
+            containers.stop_service(container, removal.may_thaw || last_copy.is_some()).await;
+            if let Some(last_copy) = last_copy {
+                last_copy.await;
+            }
             let mut pause = Duration::from_millis(100);
             while containers.engine_call(container, EngineCall::Remove).await.is_none() {
                 tokio::time::sleep(pause).await;
                 pause = (pause * 2).min(Duration::from_secs(10));
             }
-            containers.log_end(container, removal.cause);
+            containers.table.log_end(container, removal.cause);
             containers.forget(container);
             containers.context.step(ended);
+        });
+    }
+
+    pub(crate) fn spawn_check(self: &Arc<Self>, check: Check) {
+        let containers = self.clone();
+        self.context.lifecycle().until_stopped(async move {
+            match check {
+                Check::Processor => containers.host_checks.measure_processor().await,
+                Check::Readiness(container) => containers.readiness.check_readiness(container).await,
+                Check::Runtime(label) => {
+                    if let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.runtime_label() == Some(label)) {
+                        containers.host_checks.check_runtime(kind).await;
+                    }
+                }
+            }
         });
     }
 
     /// The engine no longer has the container.
     fn forget(&self, container: u64) {
         // Dropping the entry may be slow, so do it outside the lock.
-        let gone = (self.write().remove(&container), self.cells().remove(&container));
+        let gone = (self.table.remove(container), self.cells().remove(&container));
         gone.0.iter().for_each(|local| local.traffic.end());
         drop(gone);
-        self.unmount_volume(container);
+        self.volumes.unmount(container);
     }
 
     pub(crate) fn longest_stop_timeout(&self) -> Duration {
-        self.read().values().map(|local| stop_timeout_of(&local.entry)).max().unwrap_or_default()
+        self.table.read().values().map(|local| stop_timeout_of(&local.entry)).max().unwrap_or_default()
     }
 
     /// Waits no longer for the runs in containers that the next incarnation adopts.
     pub(crate) fn hand_runs_over(&self) {
-        self.read().values().for_each(|local| local.interrupt(Interruption::HandedOver));
-    }
-
-    async fn prepare(&self, spec: &ContainerSpec) -> Result<(), EngineError> {
-        self.engine.preparation().ok_or_else(|| EngineError::lacks("prepared containers"))?.prepare(spec).await
-    }
-
-    fn archives(&self) -> Option<Arc<Archives>> {
-        self.engine.preparation()?.archives()
-    }
-
-    fn code_folder(&self, id: &str) -> Option<CodeFolder> {
-        self.engine.preparation()?.code_folder(id)
+        self.table.read().values().for_each(|local| local.interrupt(Interruption::HandedOver));
     }
 
     async fn stop_service(&self, container: u64, may_thaw: bool) {
@@ -572,7 +541,7 @@ impl Containers {
         let (took, limit) = (job.began.elapsed(), job.result_limit);
         let (mut outcome, end) = match answer {
             Ok(reply) if is_shutting_down(local.entry.kind, &reply) => {
-                self.note_start_error(&local.entry.namespace, &local.entry.name, SHUTTING_DOWN.to_owned(), Vec::new());
+                self.start_errors.note(&local.entry.namespace, &local.entry.name, SHUTTING_DOWN.to_owned(), Vec::new());
                 (None, RunEnd::NeverStarted)
             }
             Ok(reply) => {
@@ -635,13 +604,19 @@ impl Containers {
         }
     }
 
+    fn note_crash(&self, container: u64) {
+        if let Some(local) = self.get(container) {
+            self.crashes.note(&local.entry);
+        }
+    }
+
     fn on_death(&self, id: &str, reason: String) {
         let number = id.parse::<ContainerId>().ok().map(|id| id.number);
         let reason =
             number.and_then(|number| self.get(number)).map(|local| local.log.masked(&reason)).unwrap_or(reason);
         tracing::warn!(container = %id, %reason, "a container ended by itself");
         if let Some(container) = number {
-            self.note_end(container, reason);
+            self.table.note_end(container, reason);
             self.note_crash(container);
             self.context.step(Input::ContainerDied { container });
         }

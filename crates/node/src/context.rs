@@ -3,6 +3,7 @@
 pub(crate) mod activation_id;
 mod identity;
 mod lifecycle;
+mod operator_error;
 pub(crate) mod transaction;
 
 use embermesh_core::history::Fact;
@@ -16,6 +17,7 @@ use crate::telemetry::metrics::Metrics;
 pub(crate) use identity::NodeIdentity;
 pub use lifecycle::Leaving;
 pub(crate) use lifecycle::Lifecycle;
+pub use operator_error::OperatorError;
 
 /// Holds the lock on the data folder, so a part declares it as its last field: the store must close first.
 pub(crate) struct Context {

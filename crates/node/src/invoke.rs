@@ -567,7 +567,7 @@ impl Invoker {
             Refusal::Aborted => Outcome::failed(ActivationStatus::ApplicationError, CANCELLED),
             Refusal::GivenUp => Outcome::failed(ActivationStatus::InternalError, GIVEN_UP),
             Refusal::InitFailed => {
-                self.containers.start_failure(&activation.entry, ActivationStatus::DeveloperError, asked)
+                self.containers.start_errors.outcome(&activation.entry, ActivationStatus::DeveloperError, asked)
             }
             Refusal::TooLarge { needs_mb } => {
                 let has_mb = self.context.identity().memory_mb();
@@ -577,7 +577,7 @@ impl Invoker {
                 );
                 Outcome::failed(ActivationStatus::InternalError, &cause)
             }
-            _ => self.containers.start_failure(&activation.entry, ActivationStatus::InternalError, asked),
+            _ => self.containers.start_errors.outcome(&activation.entry, ActivationStatus::InternalError, asked),
         };
         Ok(Ended::without_run(activation, outcome))
     }

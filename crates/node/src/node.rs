@@ -185,7 +185,12 @@ impl Node {
     /// Moves a volume to this node.
     pub fn fetch_volume(&self, namespace: String, id: String) -> BoxFuture<'_, Result<(), OperatorError>> {
         Box::pin(async move {
-            self.0.operations.move_volume(&VolumeKey { namespace, id }, self.id().to_string()).await.map(drop)
+            self.0
+                .operations
+                .mesh_volumes()
+                .move_volume(&VolumeKey { namespace, id }, self.id().to_string())
+                .await
+                .map(drop)
         })
     }
 
@@ -348,7 +353,7 @@ impl Siblings for Parts {
     async fn serve_siblings(&self, container: &str, namespace: &str, listener: Listener) {
         let first_contact = async {
             if let Ok(ContainerId { number, .. }) = container.parse() {
-                self.containers.note_contact(number).await;
+                self.containers.volumes.note_contact(number).await;
             }
         };
         self.ingress.serve_siblings(namespace.into(), listener, first_contact).await;

@@ -3,6 +3,7 @@
 mod calls;
 mod departure;
 mod deploy;
+mod evacuation;
 mod events;
 pub mod faults;
 mod incidents;
@@ -35,12 +36,14 @@ use self::departure::Departure;
 pub(crate) use self::deploy::Trial;
 pub(crate) use self::local_data::Seed;
 use self::usage::UsageBook;
+use self::volumes::MeshVolumes;
 use crate::actions::Actions;
 use crate::activations::records::Records;
 use crate::activations::replication::Replication;
 use crate::certificates::Certificates;
 use crate::containers::Containers;
 use crate::context::Context;
+pub use crate::context::OperatorError;
 use crate::events::Events;
 use crate::operate::faults::Faults;
 use crate::operate::status::veto_views;
@@ -69,21 +72,6 @@ pub(crate) struct Operations {
     membership: Arc<Membership>,
     keyring: Option<Arc<Keyring>>,
     context: Arc<Context>,
-}
-
-/// Why an operator command failed.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum OperatorError {
-    #[error("{0}")]
-    BadRequest(String),
-    #[error("{0}")]
-    NotFound(String),
-    #[error("{0}")]
-    Conflict(String),
-    #[error("{0}")]
-    Unavailable(String),
-    #[error("{0}")]
-    Forbidden(String),
 }
 
 impl Operations {
@@ -119,6 +107,11 @@ impl Operations {
             keyring,
             context,
         }
+    }
+
+    pub(crate) fn mesh_volumes(self: &Arc<Self>) -> MeshVolumes<'_> {
+        let Self { volumes, actions, containers, membership, context, .. } = &**self;
+        MeshVolumes { members: self, volumes, actions, containers, membership, context }
     }
 
     /// Opens an intent on a local container and waits for its outcome. With `force`, a removal skips the round and a

@@ -229,7 +229,7 @@ impl Services {
         report: &mut Report,
     ) -> Result<(Response<Rest>, Slot), Error> {
         if let Errand::Connection { client: Some(client) } = &offer.errand {
-            Box::pin(self.containers.note_contact(client.number)).await;
+            self.containers.volumes.note_contact(client.number).await;
         }
         let activation = report.activation;
         let driver = self.context.driver();

@@ -53,7 +53,8 @@ use self::session::Session;
 use crate::actions::registry::entity::Action;
 use crate::actions::{ActionError, Actions};
 use crate::containers::Containers;
-use crate::containers::volumes::{EXIT_PATIENCE, LIST_TIMEOUT, Rest, VolumeIndex};
+use crate::containers::seeding::Seeder;
+use crate::containers::volumes::{EXIT_PATIENCE, LIST_TIMEOUT, Mounter, Rest, VolumeIndex};
 use crate::context::Context;
 use crate::peers::membership::Membership;
 use crate::tenants::shared_room::SharedRoom;
@@ -63,6 +64,8 @@ const MOST_OF_A_NAMESPACE: usize = 1_000;
 pub(crate) const LONGEST_JOB: Duration = Duration::from_hours(1);
 
 pub(crate) struct Volumes {
+    pub(crate) mounter: Arc<Mounter>,
+    pub(crate) seeder: Arc<Seeder>,
     by_id: Mutex<BTreeMap<String, Tended>>,
     evacuations: Mutex<evacuation::Evacuations>,
     /// The evacuation of a leave that is under way.
@@ -130,12 +133,16 @@ struct Tended {
 
 impl Volumes {
     pub(crate) fn new(
+        mounter: Arc<Mounter>,
+        seeder: Arc<Seeder>,
         actions: Arc<Actions>,
         containers: Arc<Containers>,
         membership: Arc<Membership>,
         context: Arc<Context>,
     ) -> Self {
         Self {
+            mounter,
+            seeder,
             by_id: Mutex::default(),
             evacuations: Mutex::default(),
             leaving: Mutex::default(),
@@ -166,7 +173,7 @@ impl Volumes {
                 None => StoredVolume::create(root, new_id(), marker, title),
             }
         };
-        let volume = self.containers.in_volumes(create).await?;
+        let volume = self.mounter.in_volumes(create).await?;
         self.index().note_change(&volume.id);
         Ok(place_of(&volume))
     }
@@ -179,7 +186,7 @@ impl Volumes {
             let with_state = |volume: StoredVolume| (volume.has_folders(), volume);
             Ok(Vec::from_iter(StoredVolume::all(root)?.into_iter().map(|volume| volume.map(with_state))))
         };
-        for found in timeout(LIST_TIMEOUT, self.containers.in_volumes(read)).await?? {
+        for found in timeout(LIST_TIMEOUT, self.mounter.in_volumes(read)).await?? {
             match found {
                 Ok((has_files, volume)) => {
                     unseen.remove(&volume.id);
@@ -219,7 +226,7 @@ impl Volumes {
             None => Ok(()),
         };
         check_unused()?;
-        let _fence = self.containers.fence_volume(&volume, EXIT_PATIENCE).await?;
+        let _fence = self.mounter.fence_volume(&volume, EXIT_PATIENCE).await?;
         check_unused()?;
         self.edit(key, |volume, session| {
             *session = None;
@@ -229,11 +236,11 @@ impl Volumes {
     }
 
     async fn all(&self) -> io::Result<Vec<io::Result<StoredVolume>>> {
-        timeout(LIST_TIMEOUT, self.containers.in_volumes(StoredVolume::all)).await?
+        timeout(LIST_TIMEOUT, self.mounter.in_volumes(StoredVolume::all)).await?
     }
 
     fn index(&self) -> &Arc<VolumeIndex> {
-        self.containers.volume_index()
+        self.mounter.volume_index()
     }
 
     async fn last_scan(&self, volume: &StoredVolume) -> io::Result<Scan> {
@@ -242,7 +249,7 @@ impl Volumes {
     }
 
     async fn open(&self, key: &VolumeKey) -> io::Result<StoredVolume> {
-        self.containers.open_volume(&key.namespace, &key.id).await
+        self.mounter.open_volume(&key.namespace, &key.id).await
     }
 
     async fn begin_job(&self, key: &VolumeKey) -> Result<(StoredVolume, OwnedMutexGuard<()>), Error> {
@@ -269,7 +276,7 @@ impl Volumes {
             }
             Ok(outcome)
         };
-        self.containers.in_volumes(edit).await?
+        self.mounter.in_volumes(edit).await?
     }
 
     /// Makes the next title durable. The files are whole by then.
@@ -297,7 +304,7 @@ impl Volumes {
         work: impl FnOnce(&StoredVolume) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let volume = volume.clone();
-        self.containers.in_volumes(move |_| work(&volume)).await
+        self.mounter.in_volumes(move |_| work(&volume)).await
     }
 
     fn tended<T>(&self, id: &str, with: impl FnOnce(&mut Tended) -> T) -> T {
@@ -306,7 +313,7 @@ impl Volumes {
 
     /// The live service that has this volume.
     fn service_of(&self, volume: &StoredVolume) -> Option<Arc<Action>> {
-        self.containers.published_volume(volume)?;
+        self.mounter.published_volume(volume)?;
         self.actions.registry().get_as(&volume.marker.namespace, &volume.marker.service).ok()
     }
 
@@ -317,11 +324,11 @@ impl Volumes {
     }
 
     fn size_mb(&self, volume: &StoredVolume) -> u64 {
-        self.containers.published_volume(volume).map_or(0, |it| it.size_mb)
+        self.mounter.published_volume(volume).map_or(0, |it| it.size_mb)
     }
 
     fn published_term(&self, volume: &StoredVolume) -> Option<Term> {
-        Some(self.containers.published_volume(volume)?.place?.term())
+        Some(self.mounter.published_volume(volume)?.place?.term())
     }
 
     fn is_primary(&self, volume: &StoredVolume) -> bool {
@@ -368,7 +375,7 @@ impl Volumes {
             namespace: volume.marker.namespace.clone(),
             service: volume.marker.service.clone(),
             paths: volume.marker.paths.clone(),
-            used_mb: self.containers.volume_used_mb(&volume.id),
+            used_mb: self.mounter.volume_used_mb(&volume.id),
             size_mb: self.service_of(volume).and_then(|service| service.volume()).map(|it| it.size_mb),
             snapshots_mb: snapshot_bytes.map(|bytes| bytes.div_ceil(1 << 20)),
             problem,

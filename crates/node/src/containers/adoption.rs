@@ -16,7 +16,9 @@ use futures::{StreamExt, stream};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Containers;
+use crate::actions::Actions;
 use crate::actions::registry::entity::Action;
+use crate::context::Context;
 
 /// How many containers are adopted or discarded concurrently.
 const PARALLEL: usize = 8;
@@ -31,11 +33,22 @@ enum Settled {
     Discard(Found),
 }
 
-impl Containers {
+/// Exists from the start of the node until each container that it has found is adopted or discarded.
+pub(crate) struct Adopter {
+    containers: Arc<Containers>,
+    actions: Arc<Actions>,
+    context: Arc<Context>,
+}
+
+impl Adopter {
+    pub(crate) fn new(containers: Arc<Containers>, actions: Arc<Actions>, context: Arc<Context>) -> Self {
+        Self { containers, actions, context }
+    }
+
     /// Adopts or discards the containers of previous incarnations. Returns when the idle ones are ready, or after
     /// `SETTLE`.
     pub(crate) async fn adopt_found(self: &Arc<Self>) {
-        let Some(adoption) = self.engine().adoption() else { return };
+        let Some(adoption) = self.containers.engine().adoption() else { return };
         let mut found = match adoption.found().await {
             Ok(found) if found.is_empty() => return,
             Ok(found) => found,
@@ -48,23 +61,18 @@ impl Containers {
         // Among the others, each keeps its number only if no higher one has come before.
         found.sort_by_key(|found| (!found.paused, number_of(found)));
         let epochs = BTreeSet::from_iter(found.iter().flat_map(|found| found.epochs.iter().copied()));
-        self.earlier_epochs.get_or_init(|| epochs.into_iter().rev().take(MOST_EPOCHS).collect());
+        self.containers.table.set_earlier_epochs(epochs.into_iter().rev().take(MOST_EPOCHS).collect());
         let began = Instant::now();
         let count = found.len();
         // Report all containers to the core before any new one starts, so that their memory is accounted for.
         let settled: Vec<_> = found.into_iter().zip(0..).map(|(found, number)| self.settle(number, found)).collect();
-        let containers = self.clone();
+        let adopter = self.clone();
         let settling = async move {
-            let each = settled.into_iter().map(|settled| containers.clone().carry_out_settled(settled));
+            let each = settled.into_iter().map(|settled| adopter.clone().carry_out_settled(settled));
             stream::iter(each).for_each_concurrent(PARALLEL, |done| done).await;
         };
         let settled = timeout(SETTLE, tokio::spawn(settling)).await.is_ok();
         tracing::info!(containers = count, took = ?began.elapsed(), settled, "found containers of previous runs");
-    }
-
-    /// A session that began in one of these epochs may still have its container.
-    pub(crate) fn earlier_epochs(&self) -> &[u64] {
-        self.earlier_epochs.get().map_or(&[], Vec::as_slice)
     }
 
     /// Decides whether to adopt or discard a container.
@@ -110,7 +118,7 @@ impl Containers {
             Err(why) => {
                 self.discard_in_engine(&found).await;
                 if !self.context.driver().look(|core| core.is_adopting(container)) {
-                    return self.forget(container);
+                    return self.containers.forget(container);
                 }
                 return self.not_adopted(container, &found, &EngineError::Refused(why));
             }
@@ -119,11 +127,11 @@ impl Containers {
         let adopted = async { self.adoption()?.adopt(&found, spec).await }.await;
         if !self.context.driver().look(|core| core.is_adopting(container)) {
             // The core has given it up, perhaps before the engine knew it by that id. No other task would remove it.
-            if let Some(services) = self.engine().services() {
+            if let Some(services) = self.containers.engine().services() {
                 services.stop(&id, true).await;
             }
-            self.engine().remove(&id).await.ok();
-            return self.forget(container);
+            self.containers.engine().remove(&id).await.ok();
+            return self.containers.forget(container);
         }
         match adopted {
             Ok(0) => self.adopted(container, &found),
@@ -144,8 +152,8 @@ impl Containers {
     /// Registers the container, and gives it its volume again if this node still has the title to that.
     async fn spec_of_found(&self, container: u64, entry: &Arc<Action>) -> Result<ContainerSpec, String> {
         let program = entry.program().ok_or("its action has no containers")?;
-        let mut spec = self.register_container(container, entry, program, entry.limits.memory);
-        if let Some(local) = self.get(container) {
+        let mut spec = self.containers.register_container(container, entry, program, entry.limits.memory);
+        if let Some(local) = self.containers.get(container) {
             local.log.had_runs();
             local.log.mask(self.actions.secrets_of(entry).await.unwrap_or_default().values());
         }
@@ -154,7 +162,8 @@ impl Containers {
             self.actions.look_up_at_peers(&entry.namespace, &entry.name).await;
         }
         if let Some((service, volume)) = spec.service.as_mut().zip(entry.volume()) {
-            service.volume = Some(self.mount_volume(container, entry, &volume, None).await.map_err(|(_, why)| why)?);
+            service.volume =
+                Some(self.containers.volumes.mount(container, entry, &volume, None).await.map_err(|(_, why)| why)?);
         }
         Ok(spec)
     }
@@ -179,12 +188,12 @@ impl Containers {
     fn adopted(&self, container: u64, found: &Found) {
         tracing::info!(was = found.id, container = %self.context.identity().container_id(container), "a container is taken over");
         self.context.step(Input::ContainerAdopted { container, paused: found.paused, was_running: found.was_running });
-        self.report_held(container);
+        self.containers.allowances.report_held(container);
     }
 
     fn not_adopted(&self, container: u64, found: &Found, error: &EngineError) {
         tracing::warn!(was = found.id, %error, "removing a container that can't be taken over");
-        self.note_end(container, format!("the restarted agent could not take it over: {error}"));
+        self.containers.table.note_end(container, format!("the restarted agent could not take it over: {error}"));
         self.context.step(Input::ContainerDied { container });
     }
 
@@ -206,7 +215,7 @@ impl Containers {
     }
 
     fn adoption(&self) -> Result<&dyn Adoption, EngineError> {
-        self.engine().adoption().ok_or_else(|| EngineError::lacks("adoption"))
+        self.containers.engine().adoption().ok_or_else(|| EngineError::lacks("adoption"))
     }
 
     fn record_found(&self, found: &Found, what: impl FnOnce(ContainerId) -> Fact) {

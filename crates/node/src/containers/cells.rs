@@ -34,7 +34,7 @@ impl Containers {
         let Some(runtime) = kind.and_then(Runtime::of) else { return };
         let (containers, cell) = (self.clone(), self.cell(number));
         let spec = ContainerSpec {
-            id: self.id_of(number),
+            id: self.table.id_of(number),
             namespace: String::new(),
             action: String::new(),
             revision: String::new(),
@@ -59,7 +59,7 @@ impl Containers {
         tokio::spawn(async move {
             let start = async {
                 containers.engine.start(spec.clone()).await?;
-                containers.prepare(&spec).await
+                containers.loader.prepare(&spec).await
             };
             let started = start
                 .await
@@ -70,7 +70,7 @@ impl Containers {
             });
             cell.is_up.set(started.is_ok()).ok();
             if started.is_err() {
-                containers.broken_interpreter(runtime).await;
+                containers.host_checks.broken_interpreter(runtime).await;
             }
         });
     }
@@ -85,7 +85,7 @@ impl Containers {
         let Some(cell) = self.cells().get(&number).cloned() else { return };
         // The engine's deadlines bound the start.
         while !cell.is_up.initialized() {
-            self.engine.remove(&self.id_of(number)).await.ok();
+            self.engine.remove(&self.table.id_of(number)).await.ok();
             timeout(REMOVE_AGAIN, cell.is_up.wait()).await.ok();
         }
     }
@@ -93,8 +93,13 @@ impl Containers {
     /// The outputs of two steps may be executed in any order, so whichever comes first makes the entry.
     pub(super) fn cell(&self, number: u64) -> Arc<Cell> {
         let new = || {
-            let log = self.logbook.container(self.id_of(number), Unmarked::Containers, 0);
-            Arc::new(Cell { log, memory_use: self.new_memory_use(), guards: self.guards(None), is_up: SetOnce::new() })
+            let log = self.logbook.container(self.table.id_of(number), Unmarked::Containers, 0);
+            Arc::new(Cell {
+                log,
+                memory_use: self.allowances.new_memory_use(),
+                guards: self.guards(None),
+                is_up: SetOnce::new(),
+            })
         };
         self.cells().entry(number).or_insert_with(new).clone()
     }

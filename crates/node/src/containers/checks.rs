@@ -3,26 +3,22 @@
 use std::sync::Arc;
 
 use embermesh_core::Input;
-use embermesh_core::fitness::Check;
-use embermesh_engine::Runtime;
+use embermesh_engine::{Engine, Runtime};
 use embermesh_types::action::Kind;
 
-use super::Containers;
+use crate::context::Context;
 
-impl Containers {
-    pub(crate) fn spawn_check(self: &Arc<Self>, check: Check) {
-        let containers = self.clone();
-        self.context.lifecycle().until_stopped(async move {
-            match check {
-                Check::Processor => containers.measure_processor().await,
-                Check::Readiness(container) => containers.check_readiness(container).await,
-                Check::Runtime(label) => {
-                    if let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.runtime_label() == Some(label)) {
-                        containers.check_runtime(kind).await;
-                    }
-                }
-            }
-        });
+/// Reports the outcome of each check to the core.
+pub(super) struct HostChecks {
+    /// Held while the processor is measured.
+    measuring: tokio::sync::Mutex<()>,
+    engine: Arc<dyn Engine>,
+    context: Arc<Context>,
+}
+
+impl HostChecks {
+    pub(super) fn new(engine: Arc<dyn Engine>, context: Arc<Context>) -> Self {
+        Self { measuring: tokio::sync::Mutex::default(), engine, context }
     }
 
     /// After a failed start: the error of an interpreter that such a container may have used, and that no longer starts.
@@ -44,7 +40,7 @@ impl Containers {
         None
     }
 
-    async fn check_runtime(&self, kind: Kind) -> Option<String> {
+    pub(super) async fn check_runtime(&self, kind: Kind) -> Option<String> {
         let (engine, runtime, label) = (self.engine.clone(), Runtime::of(kind)?, kind.runtime_label()?);
         let error = self.context.lifecycle().blocking().run(move || engine.check(runtime)).await.ok()??.err();
         self.context.step(Input::RuntimeChecked { label, works: error.is_none() });
@@ -52,7 +48,7 @@ impl Containers {
     }
 
     /// On a starved host a measurement may outlast its period.
-    async fn measure_processor(&self) {
+    pub(super) async fn measure_processor(&self) {
         let (engine, Ok(_alone)) = (self.engine.clone(), self.measuring.try_lock()) else { return };
         if let Ok(Some(percent)) = self.context.lifecycle().blocking().run(move || engine.processor_percent()).await {
             self.context.step(Input::ProcessorMeasured { percent });

@@ -46,7 +46,7 @@ impl Containers {
             .zip(self.engine.services())
             .ok_or_else(|| EngineError::Unknown(container.to_string()))?;
         let program = command.words.first().map(|name| format!("{:?}", shortened(name, MOST_LOGGED_CHARS)));
-        self.log_line(&local, &format!("key {key} runs {}", program.as_deref().unwrap_or("a shell")));
+        self.table.log_line(&local, &format!("key {key} runs {}", program.as_deref().unwrap_or("a shell")));
         let connection = engine.exec(&local.id, command).await?;
         let (near, far) = tokio::io::duplex(2 * MOST_FRAME_BYTES);
         let seen_out = see_out(self.context.clone(), container, far, connection);

@@ -7,7 +7,8 @@ use embermesh_core::{ActionId, Revision};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::Containers;
+use crate::actions::Actions;
+use crate::actions::registry::entity::Action;
 
 /// So many crashes of one revision within that time are a loop.
 const LEAST_CRASHES: u64 = 3;
@@ -16,25 +17,28 @@ const MOST_KEPT: usize = 1024;
 
 /// The oldest first.
 #[derive(Default)]
-pub(super) struct Crashes(Mutex<VecDeque<(Instant, ActionId, Revision)>>);
+pub(crate) struct Crashes(Mutex<VecDeque<(Instant, ActionId, Revision)>>);
 
-impl Containers {
-    pub(super) fn note_crash(&self, container: u64) {
-        let Some(local) = self.get(container).filter(|local| local.entry.service().is_some()) else { return };
-        let mut crashes = self.crashes.0.lock();
+impl Crashes {
+    /// Counts only for a service.
+    pub(super) fn note(&self, entry: &Action) {
+        if entry.service().is_none() {
+            return;
+        }
+        let mut crashes = self.0.lock();
         if crashes.len() == MOST_KEPT {
             crashes.pop_front();
         }
-        let service = ActionId::new(&local.entry.namespace, &local.entry.name);
-        crashes.push_back((Instant::now(), service, Revision::from(&local.entry.revision)));
+        let service = ActionId::new(&entry.namespace, &entry.name);
+        crashes.push_back((Instant::now(), service, Revision::from(&entry.revision)));
     }
 
     /// The services that are in a crash loop here, with the crashes of their present revision.
-    pub(crate) fn crash_loops(&self) -> BTreeMap<ActionId, u64> {
-        let crashes = self.crashes.0.lock().clone();
+    pub(crate) fn loops(&self, actions: &Actions) -> BTreeMap<ActionId, u64> {
+        let crashes = self.0.lock().clone();
         let mut counts = BTreeMap::new();
         for (at, service, revision) in crashes {
-            let present = self.actions.registry().get_any(service.namespace(), service.name());
+            let present = actions.registry().get_any(service.namespace(), service.name());
             let is_present = present.is_some_and(|entry| Revision::from(&entry.revision) == revision);
             if is_present && at.elapsed() < WINDOW {
                 *counts.entry(service).or_default() += 1;

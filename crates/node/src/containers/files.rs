@@ -8,15 +8,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::files::{Disk, DiskHistory, Excess, Written};
-use embermesh_engine::Files;
 use embermesh_engine::files::{Disks, Footprint};
+use embermesh_engine::{Engine, Files};
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-use super::{Containers, LocalContainer};
+use super::LocalContainer;
+use super::local_data::DatabaseSearch;
+use super::table::ContainerTable;
+use crate::actions::Actions;
+use crate::context::Context;
 
 const DISK_PERIOD: Duration = Duration::from_millis(200);
 /// While no disk fills, the pause between a container's measurements is this long, or so many times as long as the last one took.
@@ -40,14 +44,14 @@ pub(super) struct Measured {
 
 /// Reads the disks' free space. While a reading hangs, the last one stands for it, and no other begins.
 struct Gauge<'a> {
-    containers: &'a Containers,
+    meter: &'a FileMeter,
     reading: Option<BoxFuture<'a, Disks>>,
     last: Disks,
 }
 
 impl Gauge<'_> {
     async fn read(&mut self) -> Disks {
-        let reading = self.reading.get_or_insert_with(|| Box::pin(self.containers.disks()));
+        let reading = self.reading.get_or_insert_with(|| Box::pin(self.meter.disks()));
         if let Ok(disks) = timeout(DISK_PERIOD, reading).await {
             self.reading = None;
             self.last = disks;
@@ -77,12 +81,31 @@ impl LocalContainer {
     }
 }
 
-impl Containers {
+/// Keeps the containers' files within `engine.files`, and within their disk.
+pub(crate) struct FileMeter {
+    engine: Arc<dyn Engine>,
+    table: Arc<ContainerTable>,
+    search: Arc<DatabaseSearch>,
+    actions: Arc<Actions>,
+    context: Arc<Context>,
+}
+
+impl FileMeter {
+    pub(super) fn new(
+        engine: Arc<dyn Engine>,
+        table: Arc<ContainerTable>,
+        search: Arc<DatabaseSearch>,
+        actions: Arc<Actions>,
+        context: Arc<Context>,
+    ) -> Self {
+        Self { engine, table, search, actions, context }
+    }
+
     pub(crate) async fn keep_files_bounded(&self) {
         let Some(files) = self.engine.files() else { return };
         let turns = Semaphore::new(MEASURED_AT_ONCE);
         let mut histories = BTreeMap::<u64, DiskHistory>::new();
-        let mut gauge = Gauge { containers: self, reading: None, last: Disks::new() };
+        let mut gauge = Gauge { meter: self, reading: None, last: Disks::new() };
         let mut disk_filled = Instant::now();
         // A database has to be found before idleness could remove its container.
         let most_pause = self.context.config().protocol.idle_timeout.map_or(MOST_PAUSE, |it| MOST_PAUSE.min(it / 2));
@@ -126,11 +149,11 @@ impl Containers {
             let excess = local.files.lock().as_ref()?.excess.clone()?;
             Some(format!("container {} of {}/{}: {excess}", local.id, local.entry.namespace, local.entry.name))
         };
-        self.read().values().filter_map(sentence).collect()
+        self.table.read().values().filter_map(sentence).collect()
     }
 
     fn writers(&self) -> Vec<(u64, Arc<LocalContainer>)> {
-        let all = self.read();
+        let all = self.table.read();
         all.iter()
             .filter(|(_, local)| local.may_have_written())
             .map(|(number, local)| (*number, local.clone()))
@@ -166,7 +189,7 @@ impl Containers {
         let was_paused = self.context.driver().look(|core| core.is_paused(number));
         let mut measurement = Box::pin(async {
             let footprint = files.footprint(&local.id).await?;
-            self.search(number, &local).await;
+            self.search.search(number, &local).await;
             Some(footprint)
         });
         let in_turn = timeout(LONGEST_TURN, &mut measurement).await;
@@ -182,7 +205,7 @@ impl Containers {
     }
 
     fn judge_files(&self, files: &dyn Files, device: u64, disk: Disk, is_stale: bool, history: &mut DiskHistory) {
-        let all = self.read().clone();
+        let all = self.table.read().clone();
         let mut written = Vec::new();
         for (container, local) in &all {
             if let Some(measured) = local.files.lock().as_ref().filter(|measured| measured.footprint.device == device) {

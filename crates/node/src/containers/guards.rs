@@ -70,10 +70,10 @@ impl Containers {
 
     pub(crate) fn missing_guards(&self) -> Vec<Problem> {
         let config = self.context.config();
-        let mut missing = self.local_data_problems();
+        let mut missing = self.search.problems();
         let mut report = |found: String, mend: &str| missing.push(Problem { found, mend: mend.to_owned() });
         let has_services =
-            || config.listen.ingress.is_some() || self.read().values().any(|it| it.entry.service().is_some());
+            || config.listen.ingress.is_some() || self.table.read().values().any(|it| it.entry.service().is_some());
         if let Some(why) = self.engine.network_refused()
             && (self.authenticator.is_some() || has_services())
         {
@@ -93,7 +93,7 @@ impl Containers {
                 "read what could stop an app in docs/guides/upgrade.md#strict-limits, then set limits.strict = true on every node",
             );
         }
-        for excess in self.file_excesses() {
+        for excess in self.files.file_excesses() {
             report(
                 excess,
                 "make the app delete files, or raise engine.files; with limits.strict = true the container would be stopped",

@@ -4,20 +4,28 @@ use std::io;
 use std::time::Duration;
 
 use embermesh_core::input::StartFailure;
+use embermesh_engine::Engine;
 use embermesh_engine::logs::{LineParser, LogSink, Stream};
 use embermesh_engine::service::NOT_READY;
 use embermesh_http::exec::{Command, Frame, PING_EVERY};
 use embermesh_types::service::{RELEASE_PREFIX, Service};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::LocalContainer;
 use super::start::Failure;
-use super::{Containers, LocalContainer};
 
 /// Within these bounds, the pause between two tries is a tenth of the time that they have taken.
 const LEAST_PAUSE: Duration = Duration::from_millis(20);
 const MOST_PAUSE: Duration = Duration::from_secs(1);
 /// How long a start is silent about a command that fails.
 const SILENCE: Duration = Duration::from_secs(3);
+
+/// Runs commands in one container while it starts.
+pub(super) struct StartCommands<'a> {
+    pub(super) engine: &'a dyn Engine,
+    pub(super) local: &'a LocalContainer,
+    pub(super) logs: &'a dyn LogSink,
+}
 
 #[derive(Debug)]
 struct Prefixed<'a>(&'a dyn LogSink);
@@ -26,19 +34,15 @@ pub(super) fn command_of(service: &Service, line: &str) -> Command {
     Command { words: service.words_of(line), terminal: None }
 }
 
-impl Containers {
+impl StartCommands<'_> {
     /// The container has been started for that command.
-    pub(super) async fn release(
-        &self,
-        local: &LocalContainer,
-        command: &Command,
-        logs: &dyn LogSink,
-    ) -> Result<(), Failure> {
+    pub(super) async fn release(&self, command: &Command) -> Result<(), Failure> {
+        let Self { local, logs, .. } = *self;
         let patience = local.entry.service().and_then(|service| service.release_patience_ms());
         let patience = Duration::from_millis(patience.unwrap_or_default());
         let prefixed = Prefixed(logs);
         let how = tokio::select! {
-            status = self.run_to_end(local, command, Some(&prefixed)) => match status {
+            status = self.run_to_end(command, Some(&prefixed)) => match status {
                 Ok(0) => return Ok(()),
                 Ok(status) => format!("ended with status {status}"),
                 Err(error) => format!("was cut off: {}", local.end.get().cloned().unwrap_or(error.to_string())),
@@ -48,12 +52,8 @@ impl Containers {
         Err((StartFailure::Init, format!("Its release command {how}")))
     }
 
-    pub(super) async fn await_ready_command(
-        &self,
-        local: &LocalContainer,
-        deadline: Instant,
-        logs: &dyn LogSink,
-    ) -> Result<(), Failure> {
+    pub(super) async fn await_ready(&self, deadline: Instant) -> Result<(), Failure> {
+        let Self { local, logs, .. } = *self;
         let Some((service, line)) = local.entry.service().and_then(|it| Some((it, it.ready_command()?))) else {
             return Ok(());
         };
@@ -61,7 +61,7 @@ impl Containers {
         let (mut obstacle, mut told) = ("its --ready command has not ended".to_owned(), String::new());
         let tries = async {
             loop {
-                obstacle = match self.run_to_end(local, &command, None).await {
+                obstacle = match self.run_to_end(&command, None).await {
                     Ok(0) => return,
                     Ok(status) => format!("its --ready command ends with status {status}"),
                     Err(error) => format!("its --ready command can't be run: {error}"),
@@ -85,15 +85,10 @@ impl Containers {
     }
 
     /// Returns the exit status. The command gets no input.
-    async fn run_to_end(
-        &self,
-        local: &LocalContainer,
-        command: &Command,
-        logs: Option<&dyn LogSink>,
-    ) -> io::Result<u8> {
+    async fn run_to_end(&self, command: &Command, logs: Option<&dyn LogSink>) -> io::Result<u8> {
         let engine = self.engine.services().ok_or(io::ErrorKind::Unsupported)?;
         let (mut reader, mut writer) =
-            tokio::io::split(engine.exec(&local.id, command).await.map_err(io::Error::other)?);
+            tokio::io::split(engine.exec(&self.local.id, command).await.map_err(io::Error::other)?);
         let ping = async {
             Frame::InputEnd.write(&mut writer).await?;
             loop {

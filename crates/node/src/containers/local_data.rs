@@ -1,25 +1,29 @@
 //! Finds the databases that services write outside their volumes, and tells the core, which protects those containers.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use embermesh_core::input::StartFailure;
 use embermesh_core::output::{EndCause, LocalData};
 use embermesh_core::{Input, NodeId};
-use embermesh_engine::EngineError;
+use embermesh_engine::{Engine, EngineError};
 use embermesh_proto::v1;
 use embermesh_types::mesh_api::Problem;
 use embermesh_types::text::shortened;
 use futures::future::join_all;
 use futures::{StreamExt as _, stream};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 use tonic::Code;
 
+use super::LocalContainer;
 use super::start::Failure;
-use super::{Containers, LocalContainer};
+use super::table::ContainerTable;
 use crate::actions::registry::entity::Action;
+use crate::context::Context;
+use crate::peers::membership::Membership;
 
 /// What `Inspect` is asked for.
 pub(crate) const SUBJECT: &str = "databases";
@@ -61,7 +65,35 @@ pub(crate) enum Unsearched {
     Older,
 }
 
-impl Containers {
+/// What the searches know of one container.
+#[derive(Debug, Default)]
+pub(super) struct SearchState {
+    /// Those that its last search has found outside a volume.
+    databases: Mutex<Vec<String>>,
+    /// It is not searched meanwhile, since its code is being copied, and its program may make files only for a moment.
+    is_loading: AtomicBool,
+    /// Held during a search.
+    searching: tokio::sync::Mutex<()>,
+}
+
+/// Searches this node's containers, and asks peers to search theirs.
+pub(crate) struct DatabaseSearch {
+    engine: Arc<dyn Engine>,
+    table: Arc<ContainerTable>,
+    membership: Arc<Membership>,
+    context: Arc<Context>,
+}
+
+impl DatabaseSearch {
+    pub(super) fn new(
+        engine: Arc<dyn Engine>,
+        table: Arc<ContainerTable>,
+        membership: Arc<Membership>,
+        context: Arc<Context>,
+    ) -> Self {
+        Self { engine, table, membership, context }
+    }
+
     /// The containers of these services at a node, which may be this one.
     pub(crate) async fn search_at(
         &self,
@@ -100,21 +132,21 @@ impl Containers {
     }
 
     /// As of the last searches.
-    pub(crate) fn local_data_problems(&self) -> Vec<Problem> {
+    pub(crate) fn problems(&self) -> Vec<Problem> {
         let problem = |local: &Arc<LocalContainer>| {
-            let databases = Some(local.databases.lock().clone()).filter(|databases| !databases.is_empty())?;
+            let databases = Some(local.search.databases.lock().clone()).filter(|databases| !databases.is_empty())?;
             Some(Problem {
                 found: format!("{}/{} {}", local.entry.namespace, local.entry.name, at_risk(&local.id, &databases)),
                 mend: advice(&local.entry).to_owned(),
             })
         };
-        self.read().values().filter_map(problem).collect()
+        self.table.read().values().filter_map(problem).collect()
     }
 
     /// Comes before the engine starts a container.
     pub(super) async fn admit_start(&self, container: u64) -> Result<(), Failure> {
-        let Some(local) = self.get(container) else { return Ok(()) };
-        local.is_loading.store(true, Ordering::Relaxed);
+        let Some(local) = self.table.get(container) else { return Ok(()) };
+        local.search.is_loading.store(true, Ordering::Relaxed);
         self.check_is_no_duplicate(container, &local).await
     }
 
@@ -125,7 +157,7 @@ impl Containers {
         local: &LocalContainer,
         is_trial: bool,
     ) -> Result<(), Failure> {
-        local.is_loading.store(false, Ordering::Relaxed);
+        local.search.is_loading.store(false, Ordering::Relaxed);
         if is_trial {
             timeout(START_TIMEOUT, self.search(container, local)).await.ok();
         }
@@ -174,7 +206,7 @@ impl Containers {
         let is_wanted = local.entry.protects_local_data() && local.runs_its_server();
         let Some(files) = self.engine.files().filter(|_| is_wanted) else { return true };
         // The result of an earlier search must not replace that of a later one.
-        let _alone = local.searching.lock().await;
+        let _alone = local.search.searching.lock().await;
         let found = match files.databases(&local.id).await {
             Ok(found) => found,
             Err(EngineError::Unknown(_) | EngineError::Died(_) | EngineError::Refused(_)) => return true,
@@ -185,19 +217,20 @@ impl Containers {
         };
         let databases = Vec::from_iter(found.iter().map(|path| path.display().to_string()));
         let has_local_data = !databases.is_empty();
-        let before = std::mem::replace(&mut *local.databases.lock(), databases.clone());
+        let before = std::mem::replace(&mut *local.search.databases.lock(), databases.clone());
         if before.is_empty() != has_local_data {
             return true;
         }
         if has_local_data {
-            self.log_line(local, &format!("the service {}: {}", at_risk(&local.id, &databases), advice(&local.entry)));
+            self.table
+                .log_line(local, &format!("the service {}: {}", at_risk(&local.id, &databases), advice(&local.entry)));
         }
         self.context.step(Input::FilesSearched { container, has_local_data });
         true
     }
 
     async fn search_those(&self, is_wanted: impl Fn(&Action) -> bool, search_timeout: Duration) -> Vec<Searched> {
-        let mut wanted = Vec::from_iter(self.read().clone());
+        let mut wanted = Vec::from_iter(self.table.read().clone());
         wanted.retain(|(_, local)| is_wanted(&local.entry) && local.runs_its_server());
         let mut writers = wanted.clone();
         writers.retain(|(_, local)| local.entry.protects_local_data() && local.may_have_written());
@@ -213,7 +246,7 @@ impl Containers {
                 service: local.entry.name.clone(),
                 revision: local.entry.revision.to_string(),
                 container: local.id.to_string(),
-                databases: local.databases.lock().clone(),
+                databases: local.search.databases.lock().clone(),
                 requests: local.requests.load(Ordering::Relaxed),
                 is_used: local_data == LocalData::Used,
                 is_outdated: asked.contains(&number) && !known.contains(&Some(number)),
@@ -226,7 +259,7 @@ impl Containers {
 impl LocalContainer {
     fn runs_its_server(&self) -> bool {
         self.entry.service().is_some()
-            && !self.is_loading.load(Ordering::Relaxed)
+            && !self.search.is_loading.load(Ordering::Relaxed)
             && !self.is_one_off.load(Ordering::Relaxed)
     }
 }

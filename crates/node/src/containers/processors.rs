@@ -1,13 +1,15 @@
 //! Tells the core how busy the host's processors are, and how much of them its containers use.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::Input;
 use embermesh_core::pressure::ProcessorUse;
-use embermesh_engine::ProcessorTimes;
+use embermesh_engine::{Engine, ProcessorTimes};
 use tokio::time::sleep;
 
-use super::Containers;
+use super::table::ContainerTable;
+use crate::context::Context;
 
 const PERIOD: Duration = Duration::from_secs(1);
 
@@ -17,7 +19,18 @@ struct Reading {
     times: ProcessorTimes,
 }
 
-impl Containers {
+/// Reads the processors' times each `PERIOD`.
+pub(crate) struct ProcessorMeter {
+    engine: Arc<dyn Engine>,
+    table: Arc<ContainerTable>,
+    context: Arc<Context>,
+}
+
+impl ProcessorMeter {
+    pub(super) fn new(engine: Arc<dyn Engine>, table: Arc<ContainerTable>, context: Arc<Context>) -> Self {
+        Self { engine, table, context }
+    }
+
     pub(crate) async fn keep_processors_measured(&self) {
         let mut last = None;
         loop {
@@ -32,7 +45,7 @@ impl Containers {
 
     async fn read_processors(&self) -> Option<Reading> {
         let numbers = self.context.driver().look(|core| core.measured_containers());
-        let ids = Vec::from_iter(numbers.iter().map(|number| self.id_of(*number).to_string()));
+        let ids = Vec::from_iter(numbers.iter().map(|number| self.table.id_of(*number).to_string()));
         let engine = self.engine.clone();
         let times = self.context.lifecycle().blocking().run(move || engine.processor_times(&ids)).await.ok()??;
         Some(Reading { numbers, times })

@@ -1,16 +1,19 @@
-//! Repeats a service's readiness check, and writes into its log what the node finds, and why each container ends.
+//! Repeats a service's readiness check, and writes into its log what the node finds.
 
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use embermesh_core::Input;
 use embermesh_core::input::Readiness;
-use embermesh_core::output::{EndCause, Event};
-use embermesh_core::{ActionId, Input};
-use embermesh_engine::EngineError;
-use embermesh_engine::logs::{LogSink as _, Stream};
+use embermesh_core::output::Event;
+use embermesh_engine::{Engine, EngineError};
+use parking_lot::Mutex;
 use tokio::time::timeout;
 
-use super::{Containers, LocalContainer};
+use super::LocalContainer;
+use super::table::ContainerTable;
+use crate::context::Context;
 
 const CHECK_PATIENCE: Duration = Duration::from_secs(10);
 /// How long an engine may take to report a death.
@@ -19,6 +22,15 @@ const NEWS_OF_DEATH: Duration = Duration::from_secs(2);
 const PAGING_FAULTS: u64 = 32;
 /// Paging excuses so many checks in a row. A server that hangs may still have timers that touch its memory.
 const MOST_EXCUSED: u32 = 12;
+
+/// What the readiness checks of one container have found.
+#[derive(Debug, Default)]
+pub(super) struct CheckState {
+    /// Why it failed its last check.
+    obstacle: Mutex<Option<String>>,
+    /// The checks that it has left unanswered for paging, since it was last ready.
+    excused: AtomicU32,
+}
 
 impl LocalContainer {
     pub(crate) fn note_refusal(&self) {
@@ -33,9 +45,20 @@ impl LocalContainer {
     }
 }
 
-impl Containers {
+/// Checks the containers of services when the core asks for that.
+pub(crate) struct ReadinessChecks {
+    engine: Arc<dyn Engine>,
+    table: Arc<ContainerTable>,
+    context: Arc<Context>,
+}
+
+impl ReadinessChecks {
+    pub(super) fn new(engine: Arc<dyn Engine>, table: Arc<ContainerTable>, context: Arc<Context>) -> Self {
+        Self { engine, table, context }
+    }
+
     pub(super) async fn check_readiness(&self, container: u64) {
-        let Some((local, engine)) = self.get(container).zip(self.engine.services()) else { return };
+        let Some((local, engine)) = self.table.get(container).zip(self.engine.services()) else { return };
         if local.is_one_off.load(Ordering::Relaxed) {
             return self.context.step(Input::ReadinessChecked { container, outcome: Readiness::Ready });
         }
@@ -48,7 +71,7 @@ impl Containers {
         };
         let waited_for_memory = || {
             local.memory_use.stalled() > stalled_before
-                || (waited_for_pages() && local.excused_checks.fetch_add(1, Ordering::Relaxed) < MOST_EXCUSED)
+                || (waited_for_pages() && local.checks.excused.fetch_add(1, Ordering::Relaxed) < MOST_EXCUSED)
         };
         let (outcome, obstacle) = match timeout(CHECK_PATIENCE, engine.check_ready(&local.id)).await {
             Ok(Ok(())) => (Readiness::Ready, None),
@@ -58,60 +81,35 @@ impl Containers {
             Err(_) => (Readiness::Silent, Some(format!("it got no answer within {CHECK_PATIENCE:?}"))),
         };
         if outcome == Readiness::Ready {
-            local.excused_checks.store(0, Ordering::Relaxed);
+            local.checks.excused.store(0, Ordering::Relaxed);
         }
-        *local.obstacle.lock() = obstacle;
+        *local.checks.obstacle.lock() = obstacle;
         self.context.step(Input::ReadinessChecked { container, outcome });
     }
 
     pub(crate) fn follow_event(&self, event: &Event) {
-        let obstacle = |local: &LocalContainer| local.obstacle.lock().clone().unwrap_or_default();
+        let obstacle = |local: &LocalContainer| local.checks.obstacle.lock().clone().unwrap_or_default();
         match event {
             Event::ContainerUnready { container, .. } => {
-                if let Some(local) = self.get(*container) {
-                    self.log_line(&local, &format!("the container fails its readiness check: {}", obstacle(&local)));
+                if let Some(local) = self.table.get(*container) {
+                    self.table
+                        .log_line(&local, &format!("the container fails its readiness check: {}", obstacle(&local)));
                 }
             }
             Event::ProgramOverruled { container, reason, .. } => {
-                if let Some(local) = self.get(*container) {
-                    self.log_line(
+                if let Some(local) = self.table.get(*container) {
+                    self.table.log_line(
                         &local,
                         &format!("the container is paused or ended although it is {}", reason.name()),
                     );
                 }
             }
             Event::ContainerReplaced { container, action } => {
-                let why = self.get(*container).map(|local| obstacle(&local)).unwrap_or_default();
+                let why = self.table.get(*container).map(|local| obstacle(&local)).unwrap_or_default();
                 tracing::warn!(container, %action, %why, "retiring a service's container that is no longer ready");
-                self.note_end(*container, format!("it kept failing its readiness check: {why}"));
+                self.table.note_end(*container, format!("it kept failing its readiness check: {why}"));
             }
             _ => {}
         }
-    }
-
-    /// The first cause counts.
-    pub(super) fn note_end(&self, container: u64, cause: String) {
-        if let Some(local) = self.get(container) {
-            local.end.set(cause).ok();
-        }
-    }
-
-    pub(super) fn log_end(&self, container: u64, cause: EndCause) {
-        let Some(local) = self.get(container).filter(|local| local.entry.service().is_some()) else { return };
-        let cause = local.end.get().cloned().unwrap_or_else(|| cause.to_string());
-        self.log_line(&local, &format!("the container has ended: {cause}"));
-    }
-
-    /// Writes a line into the output of a service or a function.
-    pub(crate) fn tell(&self, local: &LocalContainer, text: &str) {
-        match local.entry.service() {
-            Some(_) => self.log_line(local, text),
-            None => local.log.line(Stream::Stderr, None, &format!("embermesh: {text}")),
-        }
-    }
-
-    pub(super) fn log_line(&self, local: &LocalContainer, text: &str) {
-        let service = ActionId::new(&local.entry.namespace, &local.entry.name);
-        self.service_logs.add(service, &local.id, &format!("embermesh: {text}"));
     }
 }

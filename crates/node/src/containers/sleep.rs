@@ -7,12 +7,14 @@ use std::time::Duration;
 use embermesh_core::Input;
 use embermesh_core::node::PageOut;
 use embermesh_core::time::SECOND;
-use embermesh_engine::{EngineError, HostSwap, Paged};
+use embermesh_engine::{Engine, EngineError, HostSwap, Paged};
 use embermesh_host::processor::with_time_blocked;
 use embermesh_types::mesh_api::{Problem, Sleep};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::Containers;
+use super::table::ContainerTable;
+use crate::context::Context;
 
 const MEASURE_EVERY: Duration = Duration::from_secs(1);
 /// Leaves the disk time for reads.
@@ -25,21 +27,33 @@ const NOTABLE_US: u64 = 10 * SECOND;
 
 /// What the last look at the host's swap has found.
 #[derive(Debug, Clone, Default)]
-pub(super) struct SwapState {
+struct SwapState {
     /// The mesh has proved to be an upgraded one, whose operator has not agreed to swap.
     is_forbidden: bool,
     /// What keeps containers from using all of `engine.swap`.
     lack: Option<String>,
 }
 
-impl Containers {
+/// Follows the host's swap, and pages containers out when the core asks for that.
+pub(crate) struct Pager {
+    swap: Mutex<SwapState>,
+    engine: Arc<dyn Engine>,
+    table: Arc<ContainerTable>,
+    context: Arc<Context>,
+}
+
+impl Pager {
+    pub(super) fn new(engine: Arc<dyn Engine>, table: Arc<ContainerTable>, context: Arc<Context>) -> Self {
+        Self { swap: Mutex::default(), engine, table, context }
+    }
+
     pub(crate) async fn watch_swap(self: Arc<Self>, may_swap: impl Fn() -> bool) {
         let Some(limit) = self.context.config().engine.shared_limit() else { return };
         let mut last = None;
         let mut measured = (HostSwap::default(), Instant::now());
         loop {
             let host = self.host_swap(may_swap()).await;
-            let numbers = Vec::from_iter(self.read().keys().copied());
+            let numbers = Vec::from_iter(self.table.read().keys().copied());
             let is_due = measured.1.elapsed() >= REST_PER_CONTAINER * numbers.len() as u32;
             if let Some(host) = host.filter(|host| *host != measured.0 && is_due) {
                 self.with_sleep(|sleep| sleep.measure_paused()).await;
@@ -58,7 +72,7 @@ impl Containers {
 
     /// Tells the core what the container has in swap, if that is news.
     pub(super) fn report_swap(&self, container: u64) {
-        let Some(local) = self.get(container) else { return };
+        let Some(local) = self.table.get(container) else { return };
         let swap_mb = local.memory_use.swap_mb();
         if local.reported_swap_mb.swap(swap_mb, Ordering::Relaxed) != swap_mb {
             self.context.step(Input::SwapMeasured { container, swap_mb: swap_mb.into() });
@@ -69,7 +83,7 @@ impl Containers {
         // After the page-out, this would only make the pages that it has kept look unused.
         let is_paged_out = || self.context.driver().look(|core| core.is_start_paged_out(container));
         if self.context.config().engine.swap_mb() > 0 && !is_paged_out() {
-            let id = self.id_of(container);
+            let id = self.table.id_of(container);
             self.with_sleep(move |sleep| sleep.end_first_request(&id)).await;
         }
     }
@@ -84,7 +98,7 @@ impl Containers {
                 self.context.driver().look(|core| (core.next_page_out(), core.keeps_starts_compressed()));
             let began = Instant::now();
             if let Some((container, what)) = next {
-                let id = self.id_of(container);
+                let id = self.table.id_of(container);
                 let done = self.with_sleep(move |sleep| with_time_blocked(|| sleep.page_out(&id, what))).await;
                 let (paged, blocked) = done.unwrap_or((Paged::Wholly, Duration::ZERO));
                 if paged != Paged::Needless {
@@ -105,13 +119,13 @@ impl Containers {
     /// It takes one write to a cgroup, so the calls keep their order.
     pub(crate) fn protect(&self, container: u64, is_protected: bool) {
         if let Some(sleep) = self.engine.sleep() {
-            sleep.protect(&self.id_of(container), is_protected);
+            sleep.protect(&self.table.id_of(container), is_protected);
         }
     }
 
     /// Before a resume, so that the next run's record and the overview tell of the wake.
     pub(super) fn note_wake(&self, container: u64) {
-        if let Some(local) = self.get(container) {
+        if let Some(local) = self.table.get(container) {
             local.is_waking.store(true, Ordering::Relaxed);
             self.context.telemetry().calls().count(&local.entry.namespace, &local.entry.name, |calls| calls.wakes += 1);
         }

@@ -1,36 +1,33 @@
 //! Starts a container, or binds a stem cell, and gives it its code.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::sync::Arc;
 use std::time::Duration;
 
 use embermesh_core::input::StartFailure;
 use embermesh_core::{ActionId, Input, Revision};
-use embermesh_engine::archives::{Archive, ArchiveError, Packed, Unpacked};
 use embermesh_engine::service::VolumeSpec;
 use embermesh_engine::{ContainerSpec, EngineError, Runtime};
 use embermesh_host::blocking::Blocking;
 use embermesh_proto::v1::TrialReply;
 use embermesh_types::action::Kind;
 use embermesh_types::name;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::cells::Cell;
+use super::hooks::StartCommands;
+use super::loader::{archive_of, unless_stalled};
 use super::outcome::{init_error, with_memory_advice};
 use super::runtime_request::{environment, init_body};
 use super::{Containers, SHUTTING_DOWN, is_shutting_down};
 use crate::actions::registry::entity::{Action, Collected as _, Package};
 use crate::actions::variables;
-use crate::code::Unavailable;
 
-/// How long a start waits for code from peers, while it holds up others. The download goes on for the next one.
-const FETCH_CODE: Duration = Duration::from_secs(20);
 /// How long the lines that a container printed may arrive after its `/init` failed, and how many bytes of them are kept.
 const START_LOGS_DELAY: Duration = Duration::from_millis(100);
 const MOST_START_LOG_BYTES: usize = 64 << 10;
 
-pub(super) type Failure = (StartFailure, String);
+pub(crate) type Failure = (StartFailure, String);
 
 impl Containers {
     pub(crate) fn spawn_start(
@@ -49,17 +46,17 @@ impl Containers {
             };
             let (failure, error) = containers.blame(container, failure).await;
             tracing::warn!(container, action = %action, %error, "a container did not start");
-            containers.note_end(container, format!("it did not start: {error}"));
+            containers.table.note_end(container, format!("it did not start: {error}"));
             if failure == StartFailure::Init {
                 containers.note_crash(container);
-                containers.note_start_on_volume(container, Err(error.clone()));
+                containers.volumes.note_start(container, Err(error.clone()));
             }
             let logs = match failure {
                 StartFailure::Init => containers.start_logs(container).await,
                 _ => Vec::new(),
             };
             if !containers.trials.has(&action) {
-                containers.note_start_error(action.namespace(), action.name(), error, logs);
+                containers.start_errors.note(action.namespace(), action.name(), error, logs);
             } else if failure == StartFailure::Init {
                 containers.trials.note_failure(
                     &action,
@@ -74,28 +71,12 @@ impl Containers {
         });
     }
 
-    /// Fetches and unpacks what a service's start needs, while its old container still serves. The result keeps the code here.
-    pub(crate) async fn fetch_ahead(&self, trial: &ActionId, entry: &Action) -> Result<Option<Arc<Archive>>, Failure> {
-        if self.loaded_image(entry).await?.is_none()
-            && let Some((images, name)) = self.engine().images().zip(entry.program().and_then(|it| it.image.as_ref()))
-        {
-            let revision = self.actions.registry().revision_label(entry);
-            let pulled = images.pull_image(name, [&entry.namespace, &entry.name, &revision]).await;
-            pulled.map_err(|error| (StartFailure::Engine, error.to_string()))?;
-        }
-        let Some(packed) = archive_of(entry) else { return self.unpacked_bundle(entry).await };
-        let file = self.code_file(trial, &packed.hash).await?;
-        let Some(archives) = self.archives() else { return Ok(None) };
-        // Otherwise the container unpacks its own.
-        Ok(archives.zip(&packed, async { Some(file) }).await.ok())
-    }
-
     /// Code that failed to load is not at fault if the host's interpreter does not start without it either.
     async fn blame(&self, container: u64, failure: Failure) -> Failure {
         let runtime = self.get(container).and_then(|local| Some(local.entry.program()?.runtime));
         match (failure.0, runtime) {
             (StartFailure::Init | StartFailure::Engine | StartFailure::Unfit, Some(runtime)) => {
-                match self.broken_interpreter(runtime).await {
+                match self.host_checks.broken_interpreter(runtime).await {
                     // A script may have needed neither interpreter, and so keeps its own error.
                     Some(_) if !matches!(runtime, Runtime::Python | Runtime::NodeJs) => {
                         (StartFailure::Unfit, failure.1)
@@ -145,36 +126,36 @@ impl Containers {
         } else if self.trials.has(action) {
             self.hurry_switch(&entry, &mut spec);
         }
-        Box::pin(self.admit_start(container)).await?;
+        Box::pin(self.search.admit_start(container)).await?;
         let id = spec.id.clone();
-        let bundle = if entry.has_bundle() { self.bring_bundles(container, &entry, &mut spec).await? } else { None };
+        let bundle =
+            if entry.has_bundle() { self.loader.bring_bundles(container, &entry, &mut spec).await? } else { None };
         let archive = archive_of(&entry);
-        let mut code = if archive.is_some() { None } else { self.code_of(action, &entry).await? };
+        let mut code = if archive.is_some() { None } else { self.loader.code_of(action, &entry).await? };
         if let Some((service, volume)) = spec.service.as_mut().zip(entry.volume()) {
-            service.volume = Some(Box::pin(self.mount_volume(container, &entry, &volume, trial)).await?);
+            service.volume = Some(self.volumes.mount(container, &entry, &volume, trial).await?);
         }
         let volume = spec.service.as_ref().and_then(|service| service.volume.as_ref());
-        volume.map_or(Ok(()), |volume| self.check_seeded(volume))?;
         let volume = volume.map(VolumeSpec::path_in_container);
         if let Some(service) = spec.service.as_mut().filter(|_| program.image.is_some()) {
             service.env = self.environment_of_image(container, &entry, volume.as_deref()).await?;
         }
         self.bring_up(&spec, cell).await?;
-        if !self.read().contains_key(&container) {
+        if !self.table.read().contains_key(&container) {
             // A forced drain dropped the container during its start. No other task would remove it.
             self.engine().remove(&id).await.ok();
             return Err(given_up());
         }
         self.context.step(Input::ContainerCreated { container });
-        self.report_held(container);
+        self.allowances.report_held(container);
         let began = Instant::now();
         let unpacked = match (bundle, &archive) {
-            (Some(bundle), _) => Some((self.fill_from_bundle(&entry, &bundle, &spec).await?, bundle)),
-            (None, Some(archive)) => self.unpack(action, archive, &spec).await?,
+            (Some(bundle), _) => Some((self.loader.fill_from_bundle(&entry, &bundle, &spec).await?, bundle)),
+            (None, Some(archive)) => self.loader.unpack(action, archive, &spec).await?,
             (None, None) => None,
         };
         if archive.is_some() && unpacked.is_none() {
-            code = self.code_of(action, &entry).await?;
+            code = self.loader.code_of(action, &entry).await?;
         }
         let (unpacked, shared) = unpacked.unzip();
         let longest = Duration::from_millis(entry.start_timeout_ms());
@@ -206,23 +187,24 @@ impl Containers {
         if reply.status != 200 {
             return Err(failed(init_error(&reply, entry.limits.memory)));
         }
-        if let Some((archive, folder)) = shared.zip(self.code_folder(&id))
+        if let Some((archive, folder)) = shared.zip(self.loader.code_folder(&id))
             && let Err(error) = unless_stalled(folder.keep_compiled(archive).await)?
         {
             tracing::debug!(container = %id, %error, "not all compiled files are kept");
         }
+        let commands = StartCommands { engine: self.engine(), local: &local, logs: &*spec.logs };
         if let Some(command) = release {
             self.trials.begin_release(action).map_err(|why| (StartFailure::Init, why))?;
-            Box::pin(self.release(&local, &command, &*spec.logs)).await?;
+            Box::pin(commands.release(&command)).await?;
             return Ok(Input::Released { container, containers: self.trials.end_release(action) });
         }
         if !is_one_off {
-            Box::pin(self.await_ready_command(&local, began + longest, &*spec.logs)).await?;
+            Box::pin(commands.await_ready(began + longest)).await?;
         }
-        Box::pin(self.admit_to_requests(container, &local, trial.is_some())).await?;
+        Box::pin(self.search.admit_to_requests(container, &local, trial.is_some())).await?;
         local.start.get_or_init(|| [asked, began, Instant::now()]);
-        self.report_held(container);
-        self.note_start_on_volume(container, Ok(()));
+        self.allowances.report_held(container);
+        self.volumes.note_start(container, Ok(()));
         Ok(Input::ContainerReady { container })
     }
 
@@ -273,7 +255,7 @@ impl Containers {
             if !*cell.is_up.wait().await {
                 return Err((StartFailure::Busy, "its stem cell did not start".to_owned()));
             } else if cell.guards == spec.guards {
-                return self.prepare(spec).await.map_err(busy);
+                return self.loader.prepare(spec).await.map_err(busy);
             }
             self.engine().remove(&spec.id).await.map_err(busy)?;
         }
@@ -283,46 +265,6 @@ impl Containers {
                 Err((self.why_not_started(spec, &error, self.context.lifecycle().blocking()).await, error.to_string()))
             }
         }
-    }
-
-    async fn code_file(&self, action: &ActionId, hash: &str) -> Result<File, Failure> {
-        let Ok(file) = timeout(FETCH_CODE, self.actions.code_files().ensure(hash)).await else {
-            // Blocking calls fail after some such starts. A trial keeps trying here until its deadline.
-            let failure = if self.trials.has(action) { StartFailure::Busy } else { StartFailure::Away };
-            return Err((failure, format!("the code {hash} is still on its way to this node")));
-        };
-        file.map_err(|error| without_code(hash, &error))
-    }
-
-    async fn code_of(&self, action: &ActionId, entry: &Action) -> Result<Option<Vec<u8>>, Failure> {
-        let Some(hash) = entry.code().map(|code| &code.hash) else { return Ok(None) };
-        let code = timeout(FETCH_CODE, self.actions.code_files().read(self.code_file(action, hash).await?)).await;
-        let code = code.unwrap_or_else(|_| Err(Unavailable::Disk(format!("reading it took more than {FETCH_CODE:?}"))));
-        code.map(Some).map_err(|error| without_code(hash, &error))
-    }
-
-    /// Gives the container the node's copy of its archive while its interpreter starts. `None` if it has to unpack its own.
-    async fn unpack(
-        &self,
-        action: &ActionId,
-        archive: &Packed,
-        spec: &ContainerSpec,
-    ) -> Result<Option<(Unpacked, Arc<Archive>)>, Failure> {
-        let Some((archives, folder)) = self.archives().zip(self.code_folder(&spec.id)) else {
-            return Ok(None);
-        };
-        let mut missing = None;
-        let fill = async {
-            let code =
-                async { self.code_file(action, &archive.hash).await.map_err(|failure| missing = Some(failure)).ok() };
-            let archive = archives.zip(archive, code).await?;
-            Ok((folder.fill(&archive).await?, archive))
-        };
-        let (filled, prepared) = tokio::join!(fill, self.prepare(spec));
-        let unpacked = prepared.map_err(|error| error.to_string()).and(missing.map_or(unless_stalled(filled), Err)?);
-        Ok(unpacked
-            .inspect_err(|error| tracing::info!(container = %spec.id, %error, "a container unpacks its own archive"))
-            .ok())
     }
 
     async fn why_not_started(&self, spec: &ContainerSpec, error: &EngineError, blocking: Blocking) -> StartFailure {
@@ -354,25 +296,6 @@ impl Containers {
     }
 }
 
-/// The archive that this node unpacks for its containers. An image unpacks its own.
-fn archive_of(action: &Action) -> Option<Packed> {
-    let program = action.program().filter(|_| matches!(action.kind, Kind::Python | Kind::NodeJs | Kind::Service))?;
-    let hash = program.code.as_ref().filter(|code| code.archive)?.hash.clone();
-    Some(Packed { namespace: action.namespace.clone(), hash, kind: action.kind, main: program.main.clone() })
-}
-
-fn without_code(hash: &str, why: &Unavailable) -> Failure {
-    (StartFailure::Away, format!("the code {hash} {why}"))
-}
-
-pub(super) fn given_up() -> Failure {
+pub(crate) fn given_up() -> Failure {
     (StartFailure::Engine, "the container was given up while it started".to_owned())
-}
-
-/// Such a start fails, because nothing may run in a folder that the agent still works in.
-fn unless_stalled<T>(outcome: Result<T, ArchiveError>) -> Result<Result<T, String>, Failure> {
-    match outcome {
-        Err(stalled @ ArchiveError::Stalled) => Err((StartFailure::Away, format!("the code {stalled}"))),
-        other => Ok(other.map_err(|error| format!("the code {error}"))),
-    }
 }

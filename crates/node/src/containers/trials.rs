@@ -9,11 +9,11 @@ use embermesh_core::{ActionId, ActionSpec, Input, Revision};
 use embermesh_http::exec::Command;
 use embermesh_proto::v1::TrialReply;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedMutexGuard, oneshot};
 
 use super::Containers;
 use super::hooks::command_of;
-use super::volumes::{Turn, UNDO_PATIENCE};
+use crate::actions::Actions;
 use crate::actions::registry::entity::{Action, Collected as _};
 
 /// How many trials of one namespace may wait for their start.
@@ -36,8 +36,16 @@ pub(crate) struct TrialOptions {
     pub(crate) force: bool,
 }
 
-#[derive(Default)]
-pub(super) struct Trials(Mutex<HashMap<ActionId, Trial>>);
+/// The exclusive right to change a volume's files.
+///
+/// A trial keeps it from the container of its release command to the next, so that nobody undoes that command in between.
+pub(crate) type Turn = Arc<OwnedMutexGuard<()>>;
+
+/// The revisions that are on trial at this node.
+pub(crate) struct Trials {
+    by_id: Mutex<HashMap<ActionId, Trial>>,
+    actions: Arc<Actions>,
+}
 
 struct Trial {
     entry: Arc<Action>,
@@ -66,13 +74,13 @@ enum Stage {
 }
 
 struct Unbegun<'a> {
-    containers: &'a Containers,
+    trials: &'a Trials,
     trial: &'a ActionId,
 }
 
 impl Drop for Unbegun<'_> {
     fn drop(&mut self) {
-        self.containers.trial_ended(self.trial);
+        self.trials.note_ended(self.trial);
     }
 }
 
@@ -102,7 +110,7 @@ impl Containers {
     pub(crate) fn revision_patience(&self, entry: &Arc<Action>) -> Duration {
         let release_ms = entry.service().and_then(|service| service.release_patience_ms());
         let release = Duration::from_millis(release_ms.map_or(0, |ms| ms + entry.start_timeout_ms()));
-        self.trial_patience(entry) + release + entry.volume().map_or(Duration::ZERO, |_| UNDO_PATIENCE)
+        self.trial_patience(entry) + release + entry.volume().map_or(Duration::ZERO, |_| self.volumes.undo_timeout())
     }
 
     pub(crate) async fn try_revision(self: Arc<Self>, entry: &Action, options: TrialOptions) -> Verdict {
@@ -112,14 +120,8 @@ impl Containers {
         if let Some(ms) = entry.service().filter(|_| releases).and_then(|service| service.release_patience_ms()) {
             Arc::make_mut(&mut spec).constraints.release_us = Some(ms * 1_000);
         }
-        let _attempt = self.begin_attempt(&entry, options)?;
-        let verdict = match Box::pin(self.prepare_undo(&entry)).await {
-            Ok(()) => self.run_trial(entry.clone(), spec, None, containers).await,
-            Err(error) => Ok(TrialReply { error, ..TrialReply::default() }),
-        };
-        let may_have_run = releases && verdict.is_ok();
-        let verdict = Box::pin(self.conclude_undo(&entry, verdict)).await;
-        if may_have_run { as_failure(verdict) } else { verdict }
+        let trial = Box::pin(self.run_trial(entry.clone(), spec, None, containers));
+        self.volumes.guard_trial(&entry, options, trial).await
     }
 
     pub(super) async fn run_trial(
@@ -136,9 +138,9 @@ impl Containers {
         });
         let verdict = self.trials.add(&trial, entry.clone(), one_off, release)?;
         // A trial that is dropped before the core knows it would stay in the table.
-        let unbegun = Unbegun { containers: self, trial: &trial };
+        let unbegun = Unbegun { trials: &self.trials, trial: &trial };
         let _code = if self.switches_to(&spec).is_some() {
-            Some(Box::pin(self.fetch_ahead(&trial, &entry)).await.map_err(|(_, why)| why)?)
+            Some(Box::pin(self.loader.fetch_ahead(&trial, &entry)).await.map_err(|(_, why)| why)?)
         } else {
             None
         };
@@ -156,34 +158,18 @@ impl Containers {
             }
         }
     }
+}
+
+impl Trials {
+    pub(crate) fn new(actions: Arc<Actions>) -> Self {
+        Self { by_id: Mutex::default(), actions }
+    }
 
     /// Whether a trial here has a release command of that service, which has not ended yet.
     pub(crate) fn runs_release(&self, service: &ActionId) -> bool {
         let is_unfinished = |trial: &Trial| trial.release.as_ref().is_some_and(|release| release.stage != Stage::Done);
         let is_its = |trial: &Trial| trial.entry.namespace == service.namespace() && trial.entry.name == service.name();
-        self.trials.lock().values().any(|trial| is_its(trial) && is_unfinished(trial))
-    }
-
-    pub(crate) fn trial_passed(&self, trial: &ActionId) {
-        self.trials.answer(trial, Ok(TrialReply::default()));
-    }
-
-    pub(crate) fn trial_failed(&self, trial: &ActionId, container: u64) {
-        let failure = self.trials.take_failure(trial, container);
-        self.trials.answer(trial, failure.unwrap_or_else(|| Err("its container did not start".to_owned())));
-    }
-
-    pub(crate) fn trial_ended(&self, trial: &ActionId) {
-        let ended = self.trials.lock().remove(trial);
-        if let Some(hash) = ended.and_then(|trial| Some(trial.entry.code()?.hash.clone())) {
-            // Any step may end a trial, so its task takes no lock of the registry.
-            let actions = self.actions.clone();
-            tokio::spawn(async move { actions.registry().release_code(hash) });
-        }
-    }
-
-    pub(crate) fn trial_lapsed(&self, trial: &ActionId, lapse: TrialLapse) {
-        self.trials.answer(trial, Err(lapse.to_string()));
+        self.lock().values().any(|trial| is_its(trial) && is_unfinished(trial))
     }
 
     /// Whether a new revision of the service is on trial here, or waits for its publication.
@@ -194,16 +180,36 @@ impl Containers {
         // The core holds a trial for a while after its publication.
         let is_over =
             |trial: &Trial| trial.verdict.is_none() && Some(Revision::from(&trial.entry.revision)) <= published;
-        self.trials.lock().values().any(|trial| trial.one_off.is_none() && is_its(&trial.entry) && !is_over(trial))
+        self.lock().values().any(|trial| trial.one_off.is_none() && is_its(&trial.entry) && !is_over(trial))
     }
-}
 
-impl Trials {
-    pub(super) fn has(&self, trial: &ActionId) -> bool {
+    pub(crate) fn note_passed(&self, trial: &ActionId) {
+        self.answer(trial, Ok(TrialReply::default()));
+    }
+
+    pub(crate) fn note_failed(&self, trial: &ActionId, container: u64) {
+        let failure = self.take_failure(trial, container);
+        self.answer(trial, failure.unwrap_or_else(|| Err("its container did not start".to_owned())));
+    }
+
+    pub(crate) fn note_ended(&self, trial: &ActionId) {
+        let ended = self.lock().remove(trial);
+        if let Some(hash) = ended.and_then(|trial| Some(trial.entry.code()?.hash.clone())) {
+            // Any step may end a trial, so its task takes no lock of the registry.
+            let actions = self.actions.clone();
+            tokio::spawn(async move { actions.registry().release_code(hash) });
+        }
+    }
+
+    pub(crate) fn note_lapsed(&self, trial: &ActionId, lapse: TrialLapse) {
+        self.answer(trial, Err(lapse.to_string()));
+    }
+
+    pub(crate) fn has(&self, trial: &ActionId) -> bool {
         self.lock().contains_key(trial)
     }
 
-    pub(super) fn has_revision(&self, entry: &Action) -> bool {
+    pub(crate) fn has_revision(&self, entry: &Action) -> bool {
         self.has(&ActionId::new(&entry.namespace, &entry.name).on_trial(&Revision::from(&entry.revision)))
     }
 
@@ -242,13 +248,13 @@ impl Trials {
     }
 
     /// Does nothing for a trial that has no release command, or has its verdict.
-    pub(super) fn keep_turn(&self, trial: &ActionId, turn: &Turn) {
+    pub(crate) fn keep_turn(&self, trial: &ActionId, turn: &Turn) {
         if let Some(Trial { release: Some(release), verdict: Some(_), .. }) = self.lock().get_mut(trial) {
             release.turn = Some(turn.clone());
         }
     }
 
-    pub(super) fn kept_turn(&self, trial: &ActionId) -> Option<Turn> {
+    pub(crate) fn kept_turn(&self, trial: &ActionId) -> Option<Turn> {
         self.with_release(trial, |release| release.turn.clone())?
     }
 
@@ -315,11 +321,11 @@ impl Trials {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<ActionId, Trial>> {
-        self.0.lock()
+        self.by_id.lock()
     }
 }
 
 /// Makes the verdict one after which no other node tries.
-fn as_failure(verdict: Verdict) -> Verdict {
+pub(crate) fn as_failure(verdict: Verdict) -> Verdict {
     verdict.or_else(|error| Ok(TrialReply { error, ..TrialReply::default() }))
 }

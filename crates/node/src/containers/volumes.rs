@@ -3,6 +3,7 @@
 //! A container has its volume until the engine has confirmed its removal. The engines fence off those of earlier epochs.
 
 mod attempts;
+mod hooks;
 mod index;
 mod safeguard;
 mod sizes;
@@ -13,13 +14,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use embermesh_core::ActionId;
 use embermesh_core::input::StartFailure;
 use embermesh_core::mutations::{Mutation, on};
 use embermesh_core::volume::Title;
+use embermesh_engine::Engine;
 use embermesh_engine::service::{VolumeSpec, Work};
 use embermesh_store::volumes::{Marker, StoredVolume, is_disk_full};
 use embermesh_types::volume::Volume;
@@ -29,13 +30,16 @@ use tokio::time::{sleep, timeout};
 
 use self::attempts::Attempt;
 pub(crate) use self::attempts::restore_command;
+pub(crate) use self::hooks::Hooks;
 pub(crate) use self::index::{Folder, VolumeIndex};
 pub(crate) use self::safeguard::UPDATE_PATIENCE;
 pub(crate) use self::snapshots::OpenSnapshots;
-pub(super) use self::undo::UNDO_PATIENCE;
-use super::Containers;
-use super::start::Failure;
+use crate::actions::Actions;
 use crate::actions::registry::entity::Action;
+use crate::containers::start::{Failure, given_up};
+use crate::containers::table::ContainerTable;
+use crate::containers::trials::{Trials, Turn};
+use crate::context::Context;
 
 /// In the data folder.
 const FOLDER: &str = "volumes";
@@ -45,7 +49,7 @@ pub(crate) const LIST_TIMEOUT: Duration = Duration::from_secs(20);
 const LOCK_POLL: Duration = Duration::from_millis(20);
 
 #[derive(Default)]
-pub(super) struct Mounts {
+struct Mounts {
     index: Arc<VolumeIndex>,
     refreshing: Arc<AsyncMutex<()>>,
     by_id: Mutex<BTreeMap<String, Mount>>,
@@ -82,9 +86,6 @@ struct Mount {
     start: Option<Result<(), String>>,
 }
 
-/// A trial keeps it from the container of its release command to the next, so that nobody undoes that command in between.
-pub(super) type Turn = Arc<OwnedMutexGuard<()>>;
-
 struct User {
     container: u64,
     size_mb: u64,
@@ -115,9 +116,30 @@ impl Mount {
     }
 }
 
-impl Containers {
+/// Decides who may change each volume's files, and takes the snapshots by which a change is undone.
+pub(crate) struct Mounter {
+    /// Blocking work takes it along.
+    mounts: Arc<Mounts>,
+    engine: Arc<dyn Engine>,
+    table: Arc<ContainerTable>,
+    trials: Arc<Trials>,
+    actions: Arc<Actions>,
+    context: Arc<Context>,
+}
+
+impl Mounter {
+    pub(crate) fn new(
+        engine: Arc<dyn Engine>,
+        table: Arc<ContainerTable>,
+        trials: Arc<Trials>,
+        actions: Arc<Actions>,
+        context: Arc<Context>,
+    ) -> Self {
+        Self { mounts: Arc::default(), engine, table, trials, actions, context }
+    }
+
     /// Never makes a folder, so a service can't start on an empty one in the place of its data.
-    pub(super) async fn mount_volume(
+    async fn mount_volume(
         &self,
         container: u64,
         service: &Action,
@@ -187,37 +209,37 @@ impl Containers {
         if let Some(excess) = self.excess(id, wanted.size_mb) {
             return Err(refusal(excess));
         }
-        let local = self.get(container).ok_or_else(super::start::given_up)?;
+        let local = self.table.get(container).ok_or_else(given_up)?;
         if is_first {
             Box::pin(self.safeguard(&local, &volume, wanted.size_mb, trial.is_some())).await.map_err(refusal)?;
             trial.inspect(|trial| self.trials.keep_turn(trial, &turn));
         }
         // The verdict of a trial that has ended meanwhile says that the volume is untouched.
         if trial.is_some_and(|trial| !self.trials.has(trial)) {
-            return Err(super::start::given_up());
+            return Err(given_up());
         }
-        if trial.is_some() && !local.is_one_off.load(Relaxed) {
+        if trial.is_some() && !local.is_one_off() {
             self.change_attempt(service, |it| it.had_server = true);
             if service.service().is_some_and(|it| it.stays_on()) {
                 Box::pin(self.expose_trial(&volume, service)).await.map_err(unusable)?;
             }
         }
         // Under this lock, the container's removal can't miss the entry.
-        let containers = self.read();
-        containers.get(&container).ok_or_else(super::start::given_up)?;
+        let containers = self.table.read();
+        containers.get(&container).ok_or_else(given_up)?;
         self.mounts.with(id, |it| it.user = Some(User { container, size_mb: wanted.size_mb, _turn: turn }));
         self.mounts.of_containers.lock().insert(container, id.clone());
         Ok(spec)
     }
 
     /// The engine has removed the container.
-    pub(super) fn unmount_volume(&self, container: u64) {
+    fn unmount_volume(&self, container: u64) {
         self.note_volume_rests(container);
         let id = self.mounts.of_containers.lock().remove(&container);
         id.inspect(|id| self.mounts.with(id, |it| it.user = None));
     }
 
-    pub(super) fn note_volume_rests(&self, container: u64) {
+    fn note_volume_rests(&self, container: u64) {
         if let Some(id) = self.mounts.id_of(container) {
             self.mounts.with(&id, |it| it.rest.0 += 1);
             self.mounts.resting.lock().insert(id);
@@ -245,7 +267,7 @@ impl Containers {
         self.mounts.index.note_change(id);
     }
 
-    pub(super) fn note_start_on_volume(&self, container: u64, outcome: Result<(), String>) {
+    fn note_start_on_volume(&self, container: u64, outcome: Result<(), String>) {
         if let Some(id) = self.mounts.id_of(container) {
             self.mounts.with(&id, |it| it.start = it.start.take().filter(Result::is_ok).or(Some(outcome)));
         }
@@ -273,7 +295,7 @@ impl Containers {
         volume: &StoredVolume,
         patience: Duration,
     ) -> io::Result<OwnedMutexGuard<()>> {
-        let user = self.volume_user(&volume.id).and_then(|container| self.get(container));
+        let user = self.volume_user(&volume.id).and_then(|container| self.table.get(container));
         let stop_timeout = user.and_then(|local| local.entry.stop_timeout_ms()).map(Duration::from_millis);
         let turn = self.turn_at(&volume.id, patience + stop_timeout.unwrap_or_default()).await?;
         self.end_earlier_users(volume).await?;
@@ -302,7 +324,7 @@ impl Containers {
     pub(crate) async fn freeze_volume(&self, id: &str, work: Work) -> io::Result<()> {
         let changes = || io::Error::other("its files keep changing, though no container has them");
         let (container, services) = self.volume_user(id).zip(self.engine.services()).ok_or_else(changes)?;
-        services.while_frozen(&self.id_of(container), work).await.map_err(io::Error::other)?;
+        services.while_frozen(&self.table.id_of(container), work).await.map_err(io::Error::other)?;
         // A frozen container can still be killed, and be followed by another.
         if self.volume_user(id) == Some(container) {
             Ok(())
@@ -342,7 +364,7 @@ impl Containers {
         timeout(patience, turn.lock_owned()).await.map_err(|_| io::Error::other("a container still has it"))
     }
 
-    pub(crate) fn volumes_folder(&self) -> PathBuf {
+    fn volumes_folder(&self) -> PathBuf {
         self.context.identity().data_dir().join(FOLDER)
     }
 

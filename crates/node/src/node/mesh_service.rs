@@ -236,7 +236,7 @@ impl Mesh for Service {
             local_data::SUBJECT => {
                 let search = serde_json::from_slice(&scope)
                     .map_err(|_| convert::bad("scope", "the services and a timeout in JSON"))?;
-                serde_json::to_vec(&self.node.containers.search_services(&namespace, &search).await)
+                serde_json::to_vec(&self.node.containers.search.search_services(&namespace, &search).await)
             }
             "settings" => serde_json::to_vec(&self.node.operations.shared_settings()),
             "status" => serde_json::to_vec(&self.node.operations.status()),

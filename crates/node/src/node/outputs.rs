@@ -28,25 +28,25 @@ impl Executor for Parts {
             Output::StartContainer { container, action, revision, from_cell, allowance_mb } => {
                 containers.spawn_start(container, action, revision, from_cell, allowance_mb)
             }
-            Output::TrialPassed { trial } => containers.trial_passed(&trial),
-            Output::TrialLapsed { trial, lapse } => containers.trial_lapsed(&trial, lapse),
-            Output::TrialFailed { trial, container } => containers.trial_failed(&trial, container),
-            Output::TrialEnded { trial } => containers.trial_ended(&trial),
+            Output::TrialPassed { trial } => containers.trials.note_passed(&trial),
+            Output::TrialLapsed { trial, lapse } => containers.trials.note_lapsed(&trial, lapse),
+            Output::TrialFailed { trial, container } => containers.trials.note_failed(&trial, container),
+            Output::TrialEnded { trial } => containers.trials.note_ended(&trial),
             Output::StartCell { cell, kind } => containers.spawn_cell(cell, kind),
             Output::RemoveCell { cell } => containers.spawn_remove_cell(cell),
             Output::PauseContainer { container } => containers.spawn_pause(container),
-            Output::Allow { container, allowance_mb } => containers.spawn_allow(container, allowance_mb),
+            Output::Allow { container, allowance_mb } => containers.allowances.spawn_allow(container, allowance_mb),
             Output::ResumeContainer { container, is_wake } => containers.spawn_resume(container, is_wake),
             Output::RemoveContainer { container, removal } => {
                 containers.spawn_remove(container, removal, Input::RemoveEnded { container })
             }
-            Output::Protect { container, is_protected } => containers.protect(container, is_protected),
+            Output::Protect { container, is_protected } => containers.pager.protect(container, is_protected),
             Output::OfferVolume { action, heir } => self.volumes.spawn_offer(action, heir),
             Output::PublishAdvert { slot, .. } => membership.publish_advert(slot),
             Output::PublishList { page } => membership.publish_page(page),
             Output::PublishPrices { page } => membership.publish_prices(page),
             Output::Event(event) => {
-                containers.follow_event(&event);
+                containers.readiness.follow_event(&event);
                 context.telemetry().publish_event(event);
             }
             Output::History(record) => context.telemetry().write_history(&record),

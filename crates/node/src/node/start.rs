@@ -32,7 +32,12 @@ use crate::api::{ApiCertificate, CertificateError};
 use crate::certificates::{Certificates, Folder};
 use crate::code::CodeFiles;
 use crate::config::NodeConfig;
+use crate::containers::adoption::Adopter;
 use crate::containers::growth::charges_use;
+use crate::containers::seeding::Seeder;
+use crate::containers::table::ContainerTable;
+use crate::containers::trials::Trials;
+use crate::containers::volumes::{Hooks, Mounter};
 use crate::containers::{Containers, prices};
 use crate::context::{Context, Lifecycle, NodeIdentity};
 use crate::driver::Driver;
@@ -237,8 +242,16 @@ impl Node {
                 context.clone(),
             ));
             let authenticator = security.authenticator().cloned();
+            let table = Arc::new(ContainerTable::new(context.clone()));
+            let trials = Arc::new(Trials::new(actions.clone()));
+            let mounter =
+                Arc::new(Mounter::new(engine.clone(), table.clone(), trials.clone(), actions.clone(), context.clone()));
+            let seeder = Arc::new(Seeder::new(mounter.clone(), engine.clone(), table.clone(), context.clone()));
             let containers = Arc::new(Containers::new(
                 engine,
+                table,
+                trials,
+                Box::new(Hooks { mounter: mounter.clone(), seeder: seeder.clone() }),
                 actions.clone(),
                 authenticator.clone(),
                 parts.clone(),
@@ -298,8 +311,14 @@ impl Node {
                 services.clone(),
                 context.clone(),
             ));
-            let volumes =
-                Arc::new(Volumes::new(actions.clone(), containers.clone(), membership.clone(), context.clone()));
+            let volumes = Arc::new(Volumes::new(
+                mounter,
+                seeder,
+                actions.clone(),
+                containers.clone(),
+                membership.clone(),
+                context.clone(),
+            ));
             let events = Arc::new(Events::new(
                 Arc::new(Cursors::new(replication.clone())),
                 actions.clone(),
@@ -359,10 +378,12 @@ impl Node {
         lifecycle.until_stopped(parts.containers.clone().watch_engine());
         lifecycle.until_stopped(parts.invoker.clone().recover_taken_over(to_recover));
         let unchecked = parts.volumes.hold_back_primaries().await;
-        parts.containers.adopt_found().await;
+        Arc::new(Adopter::new(parts.containers.clone(), parts.actions.clone(), parts.context.clone()))
+            .adopt_found()
+            .await;
         let membership = parts.membership.clone();
-        lifecycle.until_stopped(parts.containers.clone().watch_swap(move || membership.may_swap()));
-        lifecycle.until_stopped(parts.containers.clone().page_out());
+        lifecycle.until_stopped(parts.containers.pager.clone().watch_swap(move || membership.may_swap()));
+        lifecycle.until_stopped(parts.containers.pager.clone().page_out());
         parts.events.cursors.resume(cursors);
         parts.listen(mesh_listener, api_listener, certificate);
         parts.spawn_maintenance();
@@ -432,11 +453,11 @@ impl Parts {
             vital(save_periodically(context.identity(), membership.peers(), context.lifecycle())).await;
         });
         let containers = self.containers.clone();
-        self.context.lifecycle().track(async move { vital(containers.tidy_archives()).await });
-        self.spawn(|parts| async move { parts.containers.keep_bundles_measured().await });
-        self.spawn(|parts| async move { parts.containers.keep_processors_measured().await });
-        self.spawn(|parts| async move { parts.containers.keep_volumes_measured().await });
-        self.spawn(|parts| async move { parts.containers.keep_files_bounded().await });
+        self.context.lifecycle().track(async move { vital(containers.loader.tidy_archives()).await });
+        self.spawn(|parts| async move { parts.containers.loader.keep_bundles_measured().await });
+        self.spawn(|parts| async move { parts.containers.processors.keep_processors_measured().await });
+        self.spawn(|parts| async move { parts.volumes.mounter.keep_volumes_measured().await });
+        self.spawn(|parts| async move { parts.containers.files.keep_files_bounded().await });
         let operations = self.operations.clone();
         self.context.lifecycle().track(async move { vital(operations.keep_usage()).await });
         if self.context.telemetry().has_collector() {
@@ -451,7 +472,7 @@ impl Parts {
         self.spawn(|parts| async move { parts.actions.code_files().remove_unused().await });
         self.spawn(|parts| async move { parts.actions.bundles().restore_copies().await });
         self.spawn(|parts| async move { parts.actions.bundles().remove_unused().await });
-        self.spawn(|parts| async move { parts.containers.remove_unused_images().await });
+        self.spawn(|parts| async move { parts.containers.loader.remove_unused_images().await });
         if self.context.config().journal.copies > 1 {
             self.spawn(|parts| async move { parts.records.restore_copies().await });
         }
@@ -497,7 +518,7 @@ impl Parts {
             new_mesh,
             strict_mesh,
             swapping_mesh,
-            earlier_epochs: self.containers.earlier_epochs().to_vec(),
+            earlier_epochs: self.containers.table.earlier_epochs().to_vec(),
         });
     }
 

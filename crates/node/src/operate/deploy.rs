@@ -105,7 +105,7 @@ impl Operations {
     }
 
     pub(super) fn is_releasing(&self, service: &ActionId) -> bool {
-        self.releases.0.lock().contains(service) || self.containers.runs_release(service)
+        self.releases.0.lock().contains(service) || self.containers.trials.runs_release(service)
     }
 
     /// A node that does not answer now refuses the start later, if it has to.
@@ -202,7 +202,7 @@ impl Operations {
     /// Two migrations must not run at once. Each node notes its own before it asks the others, so at most one goes on.
     async fn begin_release(self: &Arc<Self>, entry: &Action) -> Result<Releasing, ActionError> {
         let service = ActionId::new(&entry.namespace, &entry.name);
-        if self.containers.runs_release(&service) || !self.releases.0.lock().insert(service.clone()) {
+        if self.containers.trials.runs_release(&service) || !self.releases.0.lock().insert(service.clone()) {
             return Err(ActionError::Releasing);
         }
         let releasing = Releasing { operations: self.clone(), service };
@@ -221,7 +221,7 @@ impl Operations {
         releases: bool,
         force: bool,
     ) -> Result<(NodeId, v1::TrialReply), ActionError> {
-        self.containers.measure_bundles(entry).await;
+        self.containers.loader.measure_bundles(entry).await;
         let catalog = self.actions.catalog();
         let (spec, old) = (catalog.spec(entry), before.map(|before| catalog.spec(before)));
         let mut nodes = self.trial_nodes(entry);

@@ -102,7 +102,7 @@ impl Operations {
     /// A sentence if the service's containers have databases outside a volume.
     pub(crate) async fn warn_of_local_data(&self, service: &Action, node: &NodeId) -> Option<String> {
         let names = service.protects_local_data().then(|| [service.name.clone()])?;
-        let found = self.containers.search_at(node, &service.namespace, &names, OTHERS_TIMEOUT).await.ok()?;
+        let found = self.containers.search.search_at(node, &service.namespace, &names, OTHERS_TIMEOUT).await.ok()?;
         let revision = service.revision.to_string();
         let found = found.iter().find(|it| it.revision == revision && !it.databases.is_empty())?;
         Some(format!("it {}: {}", at_risk(&found.container, &found.databases), advice(service)))
@@ -117,7 +117,7 @@ impl Operations {
         paths: Vec<String>,
         force: bool,
     ) -> Result<Added, OperatorError> {
-        let left = self.left_volume(new).await?;
+        let left = self.mesh_volumes().left_volume(new).await?;
         let before = Vec::from_iter(before.filter(|before| before.service().is_some()).cloned());
         let survey = self.containers_of(&before).await;
         let is_alike = before.iter().any(|before| before.runs_image() == new.runs_image());
@@ -155,7 +155,7 @@ impl Operations {
         check(source.map(|(_, found)| found))?;
         let place = match &left {
             Some(left) => left.clone(),
-            None => self.create_volume(new, source.map(|(node, _)| node.clone()), paths.clone()).await?,
+            None => self.mesh_volumes().create_volume(new, source.map(|(node, _)| node.clone()), paths.clone()).await?,
         };
         let note = left
             .as_ref()
@@ -194,7 +194,7 @@ impl Operations {
 
     /// The paths that the service's image declares as `VOLUME`, and that its volume lacks. Only a node with the image knows them.
     pub(crate) async fn unkept_paths(&self, entry: &Arc<Action>) -> Result<Vec<String>, ActionError> {
-        self.containers.measure_bundles(entry).await;
+        self.containers.loader.measure_bundles(entry).await;
         let mut obstacles = Vec::new();
         for node in self.trial_nodes(entry).into_iter().take(MOST_NODES) {
             match self.unkept_paths_at(&node, entry).await {
@@ -227,7 +227,7 @@ impl Operations {
 
     /// Comes before a drain or a leave, which ends all containers here.
     pub(super) async fn check_has_no_local_data(&self) -> Result<(), OperatorError> {
-        let all = self.containers.search_all().await;
+        let all = self.containers.search.search_all().await;
         let Some(found) = all.iter().find(|found| !found.databases.is_empty()) else { return check_is_known(&all) };
         Err(OperatorError::Conflict(format!(
             "`{}` has written {} outside a volume, which would be lost: `embermesh doctor` on that node says how to keep it. \
@@ -257,7 +257,7 @@ impl Operations {
         let owners = &owners;
         let ask = |node: NodeId| async move {
             let reply_timeout = if owners.contains_key(&node) { SEARCH_TIMEOUT } else { OTHERS_TIMEOUT };
-            let found = self.containers.search_at(&node, namespace, names, reply_timeout).await;
+            let found = self.containers.search.search_at(&node, namespace, names, reply_timeout).await;
             (node, found)
         };
         let mut nodes = Vec::from_iter(self.membership.peers().live().into_iter().map(|(id, _)| id));

@@ -96,7 +96,7 @@ impl Operations {
                 load.bottleneck = Some(bottleneck.name().to_owned());
             }
         }
-        for (service, crashes) in self.containers.crash_loops() {
+        for (service, crashes) in self.containers.crashes.loops(&self.actions) {
             if scope.covers(service.namespace(), service.name()) {
                 actions.entry((service.namespace().to_owned(), service.name().to_owned())).or_default().crashes =
                     Some(crashes);

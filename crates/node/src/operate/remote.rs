@@ -3,16 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use embermesh_core::NodeId;
 use embermesh_proto::v1;
 use embermesh_proto::v1::operate_request::Command;
 use embermesh_proto::v1::operator_client::OperatorClient;
 use embermesh_types::mesh_api::{self, DrainOutcome, DrainRequest, EventView, Forgotten};
+use embermesh_types::volume::{Place, Volumes};
 use futures::stream::{self, BoxStream, StreamExt as _};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 use tonic::{Code, Response, Status};
 
+use super::volumes::Members;
 use super::{INTENT_PATIENCE, Operations, OperatorError, events, service};
 use crate::peers::channel::Channel;
 
@@ -121,6 +124,22 @@ impl<'a> Member<'a> {
                 self.id
             ))
         })
+    }
+}
+
+#[async_trait]
+impl Members for Arc<Operations> {
+    async fn list_volumes(&self, node: &NodeId, namespace: &str) -> Result<Volumes, OperatorError> {
+        Member::find(self, node.as_str())?.run(Command::ListVolumes(namespace.to_owned()), CALL_TIMEOUT).await
+    }
+
+    async fn create_volume(
+        &self,
+        node: &NodeId,
+        command: v1::CreateVolumeCommand,
+        timeout: Duration,
+    ) -> Result<Place, OperatorError> {
+        Member::find(self, node.as_str())?.run(Command::CreateVolume(command), timeout).await
     }
 }
 

@@ -106,27 +106,27 @@ pub(super) async fn run(operations: &Arc<Operations>, command: Command) -> Resul
             json!(operations.tail_here(&namespace, id_of(&activation_id)?, skip as usize))
         }
         Command::ServiceLog(v1::ServiceLogCommand { namespace, action, after_us }) => {
-            json!(operations.containers.service_logs().after(&ActionId::new(&namespace, &action), after_us))
+            json!(operations.containers.table.service_logs().after(&ActionId::new(&namespace, &action), after_us))
         }
-        Command::ListVolumes(namespace) => json!(operations.volumes_here(&namespace).await?),
-        Command::CreateVolume(command) => json!(operations.create_volume_here(command).await?),
+        Command::ListVolumes(namespace) => json!(operations.mesh_volumes().volumes_here(&namespace).await?),
+        Command::CreateVolume(command) => json!(operations.mesh_volumes().create_volume_here(command).await?),
         Command::PrepareUpdate(command) => {
-            json!(Box::pin(operations.containers.prepare_update(command)).await.err().map(|why| why.to_string()))
+            json!(Box::pin(operations.volumes.mounter.prepare_update(command)).await.err().map(|why| why.to_string()))
         }
         Command::Releasing(v1::ReleasingCommand { namespace, service }) => {
             json!(operations.is_releasing(&ActionId::new(&namespace, &service)))
         }
         Command::SeedVolume(command) => {
-            let containers = operations.containers.clone();
+            let seeder = operations.volumes.seeder.clone();
             // A copy that has begun has to be noted, even if its caller goes away.
-            let seeded = Detached::new(async move { containers.begin_seeding(command).await }).await;
+            let seeded = Detached::new(async move { seeder.begin_seeding(command).await }).await;
             json!(seeded.map_err(|error| {
                 OperatorError::Conflict(format!("the container's files can't be copied to its new volume: {error}"))
             })?)
         }
         Command::CancelSeeding(command) => {
-            let containers = operations.containers.clone();
-            let cancelled = Detached::new(async move { containers.cancel_seeding(command).await }).await;
+            let seeder = operations.volumes.seeder.clone();
+            let cancelled = Detached::new(async move { seeder.cancel_seeding(command).await }).await;
             json!(cancelled.map_err(|error| OperatorError::Conflict(error.to_string()))?)
         }
         Command::Requests(command) => json!(operations.requests_here(command)),

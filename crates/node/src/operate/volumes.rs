@@ -7,22 +7,47 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use embermesh_core::NodeId;
 use embermesh_core::volume::Term;
 use embermesh_proto::v1;
-use embermesh_proto::v1::operate_request::Command;
 use embermesh_proto::v1::volume_request::Step;
 use embermesh_store::volumes::Marker;
 use embermesh_types::volume::{CopyView, Place, State, Transfer, VolumeView, Volumes};
 use futures::{StreamExt as _, stream};
 
-use super::remote::{CALL_TIMEOUT, CALLS_AT_ONCE, Member};
-use super::{Operations, OperatorError};
+use crate::actions::Actions;
 use crate::actions::registry::entity::Action;
-use crate::volumes::evacuation::{Evacuation, Fate};
+use crate::containers::Containers;
+use crate::context::{Context, OperatorError};
+use crate::peers::membership::Membership;
 use crate::volumes::{Error, LONGEST_JOB, VolumeKey};
 
 const DISK_TIMEOUT: Duration = Duration::from_secs(60);
+const SURVEYED_AT_ONCE: usize = 64;
+
+/// Has a member do something, which may be this node.
+#[async_trait]
+pub(crate) trait Members: Sync {
+    async fn list_volumes(&self, node: &NodeId, namespace: &str) -> Result<Volumes, OperatorError>;
+
+    async fn create_volume(
+        &self,
+        node: &NodeId,
+        command: v1::CreateVolumeCommand,
+        timeout: Duration,
+    ) -> Result<Place, OperatorError>;
+}
+
+/// The volumes of all nodes. It keeps nothing: each command asks the members what they have.
+pub(crate) struct MeshVolumes<'a> {
+    pub(crate) members: &'a dyn Members,
+    pub(crate) volumes: &'a Arc<crate::volumes::Volumes>,
+    pub(crate) actions: &'a Actions,
+    pub(crate) containers: &'a Containers,
+    pub(crate) membership: &'a Membership,
+    pub(crate) context: &'a Context,
+}
 
 /// The folders that the nodes have of a namespace's volumes.
 #[derive(Default)]
@@ -44,15 +69,15 @@ struct Newness {
     as_of_ms: u64,
 }
 
-impl Operations {
-    pub(crate) async fn volumes(self: &Arc<Self>, namespace: &str) -> Volumes {
+impl MeshVolumes<'_> {
+    pub(crate) async fn list(&self, namespace: &str) -> Volumes {
         let survey = self.survey(namespace).await;
         Volumes { volumes: self.newest_of(&survey), errors: survey.errors }
     }
 
     /// Makes an empty volume at that node, or else at the one that suits the service best.
-    pub(super) async fn create_volume(
-        self: &Arc<Self>,
+    pub(crate) async fn create_volume(
+        &self,
         service: &Action,
         node: Option<NodeId>,
         paths: Vec<String>,
@@ -60,17 +85,20 @@ impl Operations {
         // The catalog keeps what it is shown, and a draft that lives on would keep its code.
         let service = Arc::new(service.clone());
         let best = || match self.containers.switches_from(&service) {
-            Some(_) => self.trial_nodes(&service).into_iter().next(),
+            Some(old) => {
+                let spec = self.actions.catalog().spec(&service);
+                self.context.driver().look(|core| core.switch_node(&old, &spec))
+            }
             None => self.node_for_volume(&service, &[]),
         };
         let node = node.or_else(best).ok_or_else(|| self.no_node_for_volume(&service))?;
         let command =
             v1::CreateVolumeCommand { namespace: service.namespace.clone(), service: service.name.clone(), paths };
-        Member::find(self, node.as_str())?.run(Command::CreateVolume(command), DISK_TIMEOUT).await
+        self.members.create_volume(&node, command, DISK_TIMEOUT).await
     }
 
     /// Its copies go first, so that a failure leaves none that passes for the volume.
-    pub(crate) async fn delete_volume(self: &Arc<Self>, key: &VolumeKey) -> Result<(), OperatorError> {
+    pub(crate) async fn delete_volume(&self, key: &VolumeKey) -> Result<(), OperatorError> {
         let survey = self.survey(&key.namespace).await;
         self.find_in(&survey, key)?;
         for (node, _) in survey.folders.iter().rev().filter(|(_, folder)| folder.place.id == key.id) {
@@ -79,18 +107,14 @@ impl Operations {
         Ok(())
     }
 
-    pub(crate) async fn move_volume(
-        self: &Arc<Self>,
-        key: &VolumeKey,
-        to: String,
-    ) -> Result<VolumeView, OperatorError> {
+    pub(crate) async fn move_volume(&self, key: &VolumeKey, to: String) -> Result<VolumeView, OperatorError> {
         self.volumes.link(&self.node_with(key).await?, key.clone()).call(Step::MoveTo(to), LONGEST_JOB).await?;
         self.find_in(&self.survey(&key.namespace).await, key)
     }
 
     /// `agreed` is the copy that the operator was shown.
     pub(crate) async fn recover_volume(
-        self: &Arc<Self>,
+        &self,
         key: &VolumeKey,
         agreed: Option<CopyView>,
     ) -> Result<VolumeView, OperatorError> {
@@ -117,11 +141,7 @@ impl Operations {
     }
 
     /// Begins a save or a pull.
-    pub(crate) async fn begin_transfer(
-        self: &Arc<Self>,
-        key: &VolumeKey,
-        step: Step,
-    ) -> Result<Transfer, OperatorError> {
+    pub(crate) async fn begin_transfer(&self, key: &VolumeKey, step: Step) -> Result<Transfer, OperatorError> {
         self.begin_transfer_at(self.node_with(key).await?, key, step).await
     }
 
@@ -146,14 +166,14 @@ impl Operations {
         Ok(link.call(step, patience).await?)
     }
 
-    pub(super) async fn volumes_here(&self, namespace: &str) -> Result<Volumes, OperatorError> {
+    pub(crate) async fn volumes_here(&self, namespace: &str) -> Result<Volumes, OperatorError> {
         let unreadable = |error| {
             OperatorError::Unavailable(format!("the volumes of node {} can't be read: {error}", self.context.id()))
         };
         self.volumes.list(namespace).await.map_err(unreadable)
     }
 
-    pub(super) async fn create_volume_here(&self, command: v1::CreateVolumeCommand) -> Result<Place, OperatorError> {
+    pub(crate) async fn create_volume_here(&self, command: v1::CreateVolumeCommand) -> Result<Place, OperatorError> {
         let v1::CreateVolumeCommand { namespace, service, paths } = command;
         let created = self.volumes.create(Marker { namespace, service, paths }).await;
         created.map_err(|error| {
@@ -162,45 +182,6 @@ impl Operations {
                 self.context.id()
             ))
         })
-    }
-
-    /// Returns a sentence for each volume. A move that fails leaves the node in service, unless `force`.
-    pub(super) async fn move_volumes_for_drain(
-        &self,
-        deadline: Option<Duration>,
-        force: bool,
-    ) -> Result<Vec<String>, OperatorError> {
-        if !force {
-            self.check_has_no_local_data().await?;
-        }
-        let evacuation = self.volumes.begin_evacuation();
-        let evacuees = self.volumes.evacuate(&evacuation, deadline).await;
-        if evacuation.is_cancelled() {
-            return Err(OperatorError::Conflict("`undrain` ended the drain before it had begun".to_owned()));
-        }
-        if let Some(why) = evacuees.iter().find(|it| !force && matches!(it.fate, Fate::Failed(_))) {
-            return Err(OperatorError::Conflict(format!(
-                "the drain has not begun: {why}. Repeat it, or give --force, which takes the services of unmoved volumes down"
-            )));
-        }
-        self.volumes.keep_evacuation(evacuation);
-        Ok(evacuees.iter().map(ToString::to_string).collect())
-    }
-
-    pub(super) async fn move_volumes_for_leave(&self, evacuation: &Evacuation) -> Result<(), String> {
-        let evacuees = self.volumes.evacuate(evacuation, None).await;
-        if let Some(unmoved) = evacuees.iter().find(|it| !matches!(it.fate, Fate::Moved(_))) {
-            return Err(no_leave(unmoved));
-        }
-        self.volumes.hand_copies_on(evacuation).await.map_err(no_leave)
-    }
-
-    pub(super) async fn check_leaves_no_volume(&self) -> Result<(), OperatorError> {
-        self.check_has_no_local_data().await?;
-        if let Some(volume) = self.volumes.immovable().await {
-            return Err(OperatorError::Conflict(no_leave(volume)));
-        }
-        self.volumes.check_has_no_last_copy().await.map_err(|why| OperatorError::Conflict(no_leave(why)))
     }
 
     /// Those where it has `failed` count as full.
@@ -226,7 +207,7 @@ impl Operations {
     }
 
     /// The volume that an earlier service of this name has left.
-    pub(super) async fn left_volume(self: &Arc<Self>, service: &Action) -> Result<Option<Place>, OperatorError> {
+    pub(crate) async fn left_volume(&self, service: &Action) -> Result<Option<Place>, OperatorError> {
         let survey = self.survey(&service.namespace).await;
         if survey.has_older_node {
             // Such a node would go on running an earlier revision, without the folder.
@@ -259,7 +240,7 @@ impl Operations {
         volumes.pop().map(present).transpose()
     }
 
-    async fn node_with(self: &Arc<Self>, key: &VolumeKey) -> Result<NodeId, OperatorError> {
+    async fn node_with(&self, key: &VolumeKey) -> Result<NodeId, OperatorError> {
         Ok(present(self.find_in(&self.survey(&key.namespace).await, key)?)?.term().node)
     }
 
@@ -285,16 +266,15 @@ impl Operations {
         survey.folders.chunk_by(|(_, a), (_, b)| a.place.id == b.place.id).map(newest).collect()
     }
 
-    async fn survey(self: &Arc<Self>, namespace: &str) -> Survey {
+    async fn survey(&self, namespace: &str) -> Survey {
         let ask = |node: NodeId| async move {
-            let command = Command::ListVolumes(namespace.to_owned());
-            let answer = async { Member::find(self, node.as_str())?.run::<Volumes>(command, CALL_TIMEOUT).await }.await;
+            let answer = self.members.list_volumes(&node, namespace).await;
             (node, answer)
         };
         let mut nodes = Vec::from_iter(self.membership.peers().live().into_iter().map(|(id, _)| id));
         nodes.push(self.context.id().clone());
         let mut survey = Survey { errors: self.absences(), ..Survey::default() };
-        for (node, answer) in stream::iter(nodes).map(ask).buffered(CALLS_AT_ONCE).collect::<Vec<_>>().await {
+        for (node, answer) in stream::iter(nodes).map(ask).buffered(SURVEYED_AT_ONCE).collect::<Vec<_>>().await {
             match answer {
                 Ok(Volumes { volumes, errors }) => {
                     survey.folders.extend(volumes.into_iter().map(|volume| (node.clone(), volume)));
@@ -347,8 +327,4 @@ fn present(VolumeView { place, state, service, .. }: VolumeView) -> Result<Place
         "the volume of `{service}` belongs to node {}, which is away or has lost it: bring that back, or see `embermesh volume recover` and `volume delete`",
         place.node
     )))
-}
-
-fn no_leave(why: impl std::fmt::Display) -> String {
-    format!("the node does not leave: {why}. With --force it would, and the files would stay on its disk")
 }

@@ -89,7 +89,7 @@ impl Services {
             }
             Err(why) => {
                 local.traffic.note_bytes();
-                self.containers.tell(&local, &format!("a connection is reset: {why}"));
+                self.containers.table.tell(&local, &format!("a connection is reset: {why}"));
             }
         }
     }

@@ -34,7 +34,7 @@ impl Services {
             }
             let Some(engine) = self.containers.engine().services() else { return Ok(None) };
             if local.requests.fetch_add(1, Ordering::Relaxed) == 1 {
-                Box::pin(self.containers.end_first_request(container)).await;
+                Box::pin(self.containers.pager.end_first_request(container)).await;
             }
             let mut response = loop {
                 let request = Request::from_parts(offer.head.clone(), offer.upload.lend(&moved));

@@ -51,7 +51,7 @@ impl Services {
                 let number = keys.find_map(|key| key?.open(token))?;
                 Some(ContainerId { owner: owner.clone(), epoch, number })
             };
-            open_at(own.id(), own.instance(), own.epoch(), self.containers.earlier_epochs()).or_else(|| {
+            open_at(own.id(), own.instance(), own.epoch(), self.containers.table.earlier_epochs()).or_else(|| {
                 let peers = self.membership.peers();
                 peers.find_map(|id, peer| open_at(id, &peer.about.instance, peer.epoch, &peer.about.earlier_epochs))
             })

@@ -89,7 +89,7 @@ impl<'v> Capture<'v> {
 
     /// Returns whether nothing had changed, and the sink had everything.
     pub(super) async fn pass(&mut self, sink: Sink<'_>, writers: Writers) -> Result<bool, Error> {
-        self.volumes.containers.await_settled(self.volume).await?;
+        self.volumes.mounter.await_settled(self.volume).await?;
         self.as_of_ms = self.volumes.context.wall_ms();
         let (last, find_missing) = (self.scan.clone(), self.finder());
         let scanned = self.volumes.on_disk(self.volume, move |volume| {
@@ -159,7 +159,7 @@ impl<'v> Capture<'v> {
             let found = look(&volume).and_then(|(missing, found)| Ok((set_aside(&volume, &missing, memory)?, found)));
             drop(done.send(found));
         };
-        let frozen = self.volumes.containers.freeze_volume(&self.volume.id, Box::new(work));
+        let frozen = self.volumes.mounter.freeze_volume(&self.volume.id, Box::new(work));
         let sent = self.send(sink, stream::poll_fn(move |context| in_memory.poll_recv(context)).boxed());
         let (frozen, sent) = tokio::join!(frozen, sent);
         self.sent_bytes += sent?;

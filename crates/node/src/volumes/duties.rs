@@ -56,7 +56,7 @@ impl Volumes {
         let places = SharedRoom::new(COPIES_AT_ONCE, COPIES_OF_NAMESPACE);
         loop {
             let next_look = Instant::now() + LOOK_EVERY;
-            self.containers.refresh_volumes().await;
+            self.mounter.refresh_volumes().await;
             let mut all = self.index().all();
             all.sort_by_key(|folder| folder.volume.title.copy.as_ref().map(|copy| copy.as_of_ms));
             self.tidy();
@@ -76,7 +76,7 @@ impl Volumes {
                     }
                 }
                 self.note_pauses();
-                for folder in self.containers.refresh_volumes().await {
+                for folder in self.mounter.refresh_volumes().await {
                     self.begin_chore(&folder, &places).ok();
                 }
             }
@@ -93,7 +93,7 @@ impl Volumes {
     }
 
     fn note_pauses(&self) {
-        for id in self.containers.take_resting_volumes() {
+        for id in self.mounter.take_resting_volumes() {
             self.tended(&id, |it| it.pace.note_pause());
         }
     }
@@ -113,7 +113,7 @@ impl Volumes {
     /// On a full disk, the volume with the node's oldest snapshot loses one with each look.
     async fn give_way(self: &Arc<Self>, all: &[Arc<Folder>]) {
         let mut keepers = Vec::from_iter(all.iter().filter(|it| it.snapshots.bytes > 0 && !it.is_unsettled));
-        if keepers.is_empty() || !self.containers.is_disk_of_volumes_full().await {
+        if keepers.is_empty() || !self.mounter.is_disk_of_volumes_full().await {
             return;
         }
         keepers.sort_by_key(|folder| folder.snapshots.oldest_first.first().map(|oldest| oldest.taken.at_ms));
@@ -195,7 +195,7 @@ impl Volumes {
             Chore::Daily => {
                 let first_at = if folder.snapshots.oldest_first.is_empty() { now + FIRST_DAILY_US } else { now };
                 let (at, last_rest) = self.tended(id, |it| (*it.daily_at.get_or_insert(first_at), it.daily_in));
-                at <= now && (last_rest.is_none() || last_rest != self.containers.volume_rest(id))
+                at <= now && (last_rest.is_none() || last_rest != self.mounter.volume_rest(id))
             }
             _ => self.tended(id, |it| it.has_rested(chore, now)),
         }
@@ -234,7 +234,7 @@ impl Volumes {
         self.index().note_change(id);
         let volume = opened?;
         match chore {
-            Chore::Settle => Ok(self.containers.await_settled(&volume).await?),
+            Chore::Settle => Ok(self.mounter.await_settled(&volume).await?),
             Chore::Prune => self.remove_snapshots(&volume, self.expired_of(folder)).await,
             Chore::GiveWay => {
                 let snapshot = next_to_make_room(&folder.snapshots.taken());
@@ -242,7 +242,7 @@ impl Volumes {
                 self.remove_snapshots(&volume, Vec::from_iter(snapshot)).await
             }
             Chore::Daily => {
-                let rest = self.containers.volume_rest(id);
+                let rest = self.mounter.volume_rest(id);
                 let taken = Box::pin(self.take_daily(&volume)).await;
                 self.tended(id, |it| {
                     it.daily_at = Some(self.now() + NEXT_DAILY_US);
@@ -259,10 +259,10 @@ impl Volumes {
     }
 
     async fn set_aside(&self, volume: &StoredVolume) -> Result<(), Error> {
-        if let Some(container) = self.containers.volume_user(&volume.id) {
+        if let Some(container) = self.mounter.volume_user(&volume.id) {
             self.context.step(Input::IntentRequested { container, kind: IntentKind::Remove, force: true });
         }
-        let _fence = self.containers.fence_volume(volume, EXIT_PATIENCE).await?;
+        let _fence = self.mounter.fence_volume(volume, EXIT_PATIENCE).await?;
         let title = volume.title.clone();
         let index = self.index().clone();
         self.edit(&VolumeKey::of(volume), move |volume, session| {

@@ -100,7 +100,7 @@ impl Volumes {
         } else {
             self.check_primary(&volume)?;
             let (room, wanted, spool) = self.room_before(&volume, wanted, spool).await?;
-            self.containers.store_ahead(&volume, room).await.ok();
+            self.mounter.store_ahead(&volume, room).await.ok();
             let _hold = self.hold(&volume).await?;
             let before = self.keep_present_files(&volume, room, Cause::Fill, force).await?;
             let had_content = self.replace_files(&volume, wanted, spool).await?;
@@ -124,7 +124,7 @@ impl Volumes {
         force: bool,
     ) -> Result<Option<u64>, Error> {
         self.on_disk(volume, StoredVolume::apply_journal).await?;
-        match self.containers.take_snapshot(volume, room, cause).await {
+        match self.mounter.take_snapshot(volume, room, cause).await {
             Ok(snapshot) => Ok(Some(snapshot)),
             Err(_) if force || self.on_disk(volume, |volume| Ok(volume.is_empty())).await? => Ok(None),
             Err(error) => Err(Error::Other(format!(
@@ -160,7 +160,7 @@ impl Volumes {
     ) -> Result<bool, Error> {
         let epoch = self.context.epoch().0;
         let replaced = self.on_disk(volume, move |volume| replace(volume, epoch, &wanted, spool)).await;
-        self.containers.note_volume_changed(&volume.id);
+        self.mounter.note_volume_changed(&volume.id);
         self.tended(&volume.id, |it| it.pace.note_pause());
         Ok(replaced?)
     }
@@ -216,7 +216,7 @@ impl Volumes {
             service = volume.marker.service,
             "an operator has filled a volume that was lost"
         );
-        self.containers.note_volume_changed(&key.id);
+        self.mounter.note_volume_changed(&key.id);
         self.publish(&volume).await?;
         self.pass_on_if_draining(&key);
         Ok(())
@@ -226,7 +226,7 @@ impl Volumes {
     async fn check_start(&self, key: &VolumeKey, way_back: Option<WayBack>) -> Result<(), Error> {
         let volume = self.open(key).await?;
         self.await_start(&volume).await?;
-        let error = match self.containers.start_on_volume(&key.id) {
+        let error = match self.mounter.start_on_volume(&key.id) {
             Some(Ok(())) => return Ok(()),
             Some(Err(error)) => error,
             None => {
@@ -241,11 +241,11 @@ impl Volumes {
         };
         let _hold = self.hold(&volume).await?;
         // A later start has succeeded, and may have served someone.
-        if self.containers.start_on_volume(&key.id) == Some(Ok(())) {
+        if self.mounter.start_on_volume(&key.id) == Some(Ok(())) {
             return Ok(());
         }
         let is_exposed = |service: &Arc<Action>| {
-            service.service().is_some_and(|it| it.stays_on()) || self.containers.had_contact(&key.id)
+            service.service().is_some_and(|it| it.stays_on()) || self.mounter.had_contact(&key.id)
         };
         if let Some(service) = self.service_of(&volume).filter(is_exposed)
             && !self.on_disk(&volume, StoredVolume::last_change_ns).await.is_ok_and(|now| Some(now) == filled_ns)
@@ -255,7 +255,7 @@ impl Volumes {
                 "which stay, since it may have finished work for others on them. `{command}` goes back to the earlier ones"
             )));
         }
-        let outcome = match self.containers.go_back(&volume, snapshot).await {
+        let outcome = match self.mounter.go_back(&volume, snapshot).await {
             Ok(UndoOutcome::Undone(Ok(_))) => "so it has its earlier ones again".to_owned(),
             Ok(UndoOutcome::Undone(Err(error))) => {
                 format!("so it has its earlier ones again. No snapshot has what the service has written since: {error}")
@@ -275,8 +275,8 @@ impl Volumes {
         let started = async {
             loop {
                 try_for_slot(self.context.clone(), spec.clone()).await.ok();
-                let is_under_way = self.containers.volume_user(&volume.id).is_some();
-                if self.containers.start_on_volume(&volume.id).is_some() || !is_under_way {
+                let is_under_way = self.mounter.volume_user(&volume.id).is_some();
+                if self.mounter.start_on_volume(&volume.id).is_some() || !is_under_way {
                     return;
                 }
                 sleep(LOOK_EVERY).await;

@@ -145,7 +145,7 @@ impl Volumes {
             }
         });
         begun.await.map_err(|_| Error::Other("its service is being deployed: try again afterwards".to_owned()))?;
-        hold.fence = Some(self.containers.fence_volume(volume, patience).await?);
+        hold.fence = Some(self.mounter.fence_volume(volume, patience).await?);
         self.check_primary(volume)?;
         Ok(hold)
     }
@@ -167,7 +167,7 @@ impl Volumes {
             let (link, mut capture) = self.begin_copy(volume, heir, false).await?;
             self.intend(volume, heir).await?;
             capture.pass(Sink::Peer(&link), Writers::Running).await?;
-            let had_container = self.containers.volume_user(&volume.id).is_some();
+            let had_container = self.mounter.volume_user(&volume.id).is_some();
             Ok::<_, Error>((link, capture, had_container, self.hold(volume).await?))
         }));
         let (link, mut capture, had_container, hold) = ahead.await.ok_or(Error::Undone)??;

@@ -171,7 +171,7 @@ impl Volumes {
         let service = service_id(volume);
         for _ in 0..MOST_CAPTURES {
             let ended = async {
-                while self.containers.is_deploying(&service) {
+                while self.containers.trials.is_deploying(&service) {
                     sleep(LOOK_EVERY).await;
                 }
             };
@@ -181,7 +181,7 @@ impl Volumes {
             let snapshot = self.newest_snapshot(volume).await;
             capture.take(Sink::Puller(parts)).await?;
             // A deployment that has come and gone meanwhile has left a snapshot.
-            if !self.containers.is_deploying(&service) && self.newest_snapshot(volume).await == snapshot {
+            if !self.containers.trials.is_deploying(&service) && self.newest_snapshot(volume).await == snapshot {
                 return Ok(());
             }
         }

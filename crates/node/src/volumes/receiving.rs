@@ -83,7 +83,7 @@ impl Volumes {
             Ok(())
         });
         committed.await?;
-        self.containers.note_volume_changed(&key.id);
+        self.mounter.note_volume_changed(&key.id);
         self.tended(&key.id, |it| it.asks_at = self.now() + ASK_AFTER_US);
         if commit.is_last && self.would_give_away(key) { Err(Objection::Draining.into()) } else { Ok(()) }
     }
@@ -111,7 +111,7 @@ impl Volumes {
         if let Some(veto) = self.context.driver().look(|core| core.volume_veto(&spec, gives_away)) {
             return Err(veto.into());
         }
-        self.containers.fetch_ahead(&spec.action, &service).await.map(drop).map_err(|(_, why)| Error::Other(why))
+        self.containers.loader.fetch_ahead(&spec.action, &service).await.map(drop).map_err(|(_, why)| Error::Other(why))
     }
 
     pub(super) async fn on_gift(self: &Arc<Self>, key: &VolumeKey, gift: VolumeGift) -> Result<(), Error> {
@@ -121,7 +121,7 @@ impl Volumes {
         self.note_copy(&key.id, self.now(), false);
         let copy = self.open(key).await?;
         if copy.title.role != Role::Primary {
-            self.containers.set_last_version(&copy, Some(gift.version).filter(|it| !it.is_empty())).await;
+            self.mounter.set_last_version(&copy, Some(gift.version).filter(|it| !it.is_empty())).await;
         }
         let volume = self.retitle(key, |title| title.taken(term, at_giver)).await?;
         if self.is_primary(&volume) {
@@ -136,13 +136,13 @@ impl Volumes {
         let own = self.context.id().clone();
         let copy = self.open(key).await?;
         let room = Room::before_change(self.size_mb(&copy));
-        self.containers.store_ahead(&copy, room).await.ok();
-        let fence = self.containers.fence_volume(&copy, EXIT_PATIENCE).await;
+        self.mounter.store_ahead(&copy, room).await.ok();
+        let fence = self.mounter.fence_volume(&copy, EXIT_PATIENCE).await;
         let volume = self.retitle(key, move |title| title.recovered(&own, generation)).await?;
         let snapshot = match fence {
             Ok(_fence) => {
-                self.containers.set_last_version(&volume, self.version_of_copy(&copy)).await;
-                self.containers.take_snapshot(&volume, room, Cause::Recovery).await
+                self.mounter.set_last_version(&volume, self.version_of_copy(&copy)).await;
+                self.mounter.take_snapshot(&volume, room, Cause::Recovery).await
             }
             Err(error) => Err(error),
         };
@@ -176,6 +176,6 @@ impl Volumes {
                 outcome => outcome.map(|volume| index.note_change(&volume.id)),
             }
         };
-        self.containers.in_volumes(create).await
+        self.mounter.in_volumes(create).await
     }
 }

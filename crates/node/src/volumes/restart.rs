@@ -28,12 +28,12 @@ pub(crate) struct Unchecked(StoredVolume, OwnedMutexGuard<()>);
 impl Volumes {
     /// Comes before the first request, and the first call of a peer.
     pub(crate) async fn hold_back_primaries(&self) -> Vec<Unchecked> {
-        self.containers.refresh_volumes().await;
+        self.mounter.refresh_volumes().await;
         let mut held = Vec::new();
         for volume in self.all().await.into_iter().flatten().flatten() {
             self.on_disk(&volume, StoredVolume::remove_spools).await.ok();
             if self.is_primary(&volume) {
-                let turn = self.containers.turn_at(&volume.id, PATIENCE).await;
+                let turn = self.mounter.turn_at(&volume.id, PATIENCE).await;
                 held.extend(turn.map(|turn| Unchecked(volume, turn)));
             }
         }

@@ -15,7 +15,7 @@ impl Volumes {
         let (volume, _job) = self.begin_job(key).await?;
         self.check_readable(&volume)?;
         let place = self.place_for_transfer(key)?;
-        let used_bytes = self.containers.volume_used_mb(&key.id).unwrap_or(0) << 20;
+        let used_bytes = self.mounter.volume_used_mb(&key.id).unwrap_or(0) << 20;
         let spool =
             self.on_disk(&volume, move |volume| volume.check_room(used_bytes).and_then(|()| volume.new_spool()));
         let spool = Arc::new(Mutex::new(spool.await?));

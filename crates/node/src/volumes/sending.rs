@@ -58,7 +58,7 @@ impl Volumes {
         let peer = self.tended(&key.id, |it| it.pace.choose(&peers));
         let peer = peer.ok_or_else(|| Error::Other("no live peer could run its service".to_owned()))?;
         let confirmed_ms = self.context.wall_ms();
-        let rest = self.containers.volume_rest(&key.id);
+        let rest = self.mounter.volume_rest(&key.id);
         let last = self
             .tended(&key.id, |it| it.copied.as_ref().filter(|it| Some(it.rest) == rest).map(|it| it.replica.clone()));
         let replica = match last.filter(|last| last.node == *peer && known.title.copy.as_ref() == Some(last)) {
@@ -114,7 +114,7 @@ impl Volumes {
         let begin =
             BeginCopy { service, paths, primary: term.node.to_string(), generation: term.generation, digest, verify };
         let mut link = self.link(peer, VolumeKey::of(volume));
-        let used_mb = self.containers.volume_used_mb(&volume.id).unwrap_or(0);
+        let used_mb = self.mounter.volume_used_mb(&volume.id).unwrap_or(0);
         let reply = link.call(Step::Begin(begin), CALL_TIMEOUT + TIME_PER_MB * used_mb as u32).await?;
         link.session = reply.session;
         let known = self.on_disk(volume, move |_| {

@@ -32,20 +32,20 @@ impl Volumes {
 
     /// The caller holds the volume's job.
     pub(super) async fn take_daily(&self, volume: &StoredVolume) -> Result<(), Error> {
-        let open = self.containers.store_ahead(volume, Room::of_volume(self.size_mb(volume))).await?;
+        let open = self.mounter.store_ahead(volume, Room::of_volume(self.size_mb(volume))).await?;
         let known = open.snapshots.packs.hashes();
         let open = Arc::new(Mutex::new(open));
         let mut capture = Capture::new(self, volume, self.last_scan(volume).await?, Listing::default(), known);
         capture.take(Sink::Snapshots(&open)).await?;
         let taken = Taken { at_ms: capture.as_of_ms, cause: Cause::Daily };
-        let (scan, version) = (capture.scan, self.containers.published_version(volume));
+        let (scan, version) = (capture.scan, self.mounter.published_version(volume));
         self.on_disk(volume, move |_| open.lock().snapshots.keep(&scan.listing, taken, version)).await?;
         Ok(())
     }
 
     pub(super) async fn remove_snapshots(&self, volume: &StoredVolume, ids: Vec<u64>) -> Result<(), Error> {
-        self.containers.await_settled(volume).await?;
-        let mut open = self.containers.open_snapshots(volume, Room::default()).await?;
+        self.mounter.await_settled(volume).await?;
+        let mut open = self.mounter.open_snapshots(volume, Room::default()).await?;
         let remove = move |_: &StoredVolume| {
             let open = &mut open;
             open.snapshots.remove(&ids)
@@ -61,7 +61,7 @@ impl Volumes {
         let (wanted, spool) = self.fetch_snapshot(&volume, &from, spool, Writers::Running).await?;
         let (room, _, spool) = self.room_before(&volume, wanted, spool).await?;
         let room = Room { pinned: Some(from.snapshot), ..room };
-        self.containers.store_ahead(&volume, room).await.ok();
+        self.mounter.store_ahead(&volume, room).await.ok();
         let _hold = self.hold(&volume).await?;
         let (wanted, spool) = self.fetch_snapshot(&volume, &from, spool, Writers::Gone).await?;
         let undo = self.keep_present_files(&volume, room, Cause::Restore, from.force).await?;

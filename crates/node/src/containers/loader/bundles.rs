@@ -15,10 +15,10 @@ use embermesh_engine::{ContainerSpec, EngineError, UploadedImage};
 use embermesh_types::bundle::{Manifest, Piece};
 use tokio::time::timeout;
 
-use super::Containers;
-use super::start::Failure;
+use super::CodeLoader;
 use crate::actions::registry::entity::{Action, BundleRef};
 use crate::code::Unavailable;
+use crate::containers::start::Failure;
 
 /// How often the core hears that a start still waits. One whose bundle is ready sooner keeps its place among the parallel starts.
 const REPORT_EVERY: Duration = Duration::from_millis(250);
@@ -26,7 +26,7 @@ const REPORT_EVERY: Duration = Duration::from_millis(250);
 const MEASURE: Duration = Duration::from_secs(2);
 const MOST_DAMAGED_PIECES: usize = 64;
 
-impl Containers {
+impl CodeLoader {
     /// Tells the core how much of the action's bundles this node lacks.
     pub(crate) async fn measure_bundles(&self, action: &Action) {
         for bundle in action.bundles() {
@@ -36,7 +36,7 @@ impl Containers {
     }
 
     /// Puts the action's image into `spec`, and returns its code.
-    pub(super) async fn bring_bundles(
+    pub(crate) async fn bring_bundles(
         &self,
         container: u64,
         action: &Action,
@@ -59,7 +59,7 @@ impl Containers {
     }
 
     /// Gives the container its tree while its interpreter starts.
-    pub(super) async fn fill_from_bundle(
+    pub(crate) async fn fill_from_bundle(
         &self,
         action: &Action,
         archive: &Arc<Archive>,
@@ -92,7 +92,7 @@ impl Containers {
         self.with_pieces(action, bundle, unpack).await
     }
 
-    pub(super) async fn loaded_image(&self, action: &Action) -> Result<Option<UploadedImage>, Failure> {
+    pub(crate) async fn loaded_image(&self, action: &Action) -> Result<Option<UploadedImage>, Failure> {
         let Some((bundle, id)) = action.program().and_then(|it| it.image_bundle.as_ref().zip(it.image_id.as_ref()))
         else {
             return Ok(None);
@@ -101,7 +101,7 @@ impl Containers {
             let (namespace, hash) = (action.namespace.clone(), bundle.hash.clone());
             let image = UploadedImage { namespace, hash, id: id.clone(), bundle: pieces };
             // An engine without images refuses the start, and says what to do.
-            let Some(images) = self.engine().images() else { return Ok(Some(image)) };
+            let Some(images) = self.engine.images() else { return Ok(Some(image)) };
             match images.load_image(&image).await {
                 Ok(()) => Ok(Some(image)),
                 // Another node's Docker may have room for it.

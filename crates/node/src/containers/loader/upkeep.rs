@@ -1,11 +1,11 @@
-//! Keeps the engine's unpacked code, and the core's view of bundles, in step with the registry.
+//! Keeps the engine's unpacked code and uploaded images, and the core's view of bundles, in step with the registry.
 
 use std::collections::HashSet;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::Containers;
+use super::CodeLoader;
 use crate::actions::registry::entity::Action;
 
 const ROUND: Duration = Duration::from_secs(2);
@@ -13,8 +13,9 @@ const ROUND: Duration = Duration::from_secs(2);
 const MOST_IDLE_ROUNDS: u64 = 15;
 /// How long a stop waits for the disk. The next incarnation unpacks again what was not saved.
 const LAST_SAVE: Duration = Duration::from_secs(3);
+const SWEEP_EVERY: Duration = Duration::from_secs(60);
 
-impl Containers {
+impl CodeLoader {
     /// Returns after the node has stopped.
     pub(crate) async fn tidy_archives(&self) {
         let Some(archives) = self.archives() else { return };
@@ -64,8 +65,27 @@ impl Containers {
         }
     }
 
+    /// Removes the uploaded images that no action needs. A rollback loads its image again.
+    pub(crate) async fn remove_unused_images(&self) {
+        let Some(images) = self.engine.images() else { return };
+        let needed = || {
+            let mut actions = self.actions.registry().all::<Action>(|action| image_of(action).is_some());
+            actions.extend(self.table.read().values().map(|container| container.entry.clone()));
+            actions.iter().filter_map(|action| image_of(action)).collect()
+        };
+        loop {
+            images.remove_unused_images(&needed).await;
+            sleep(SWEEP_EVERY).await;
+        }
+    }
+
     fn is_due(&self, round: u64, seen: &mut Option<(u64, u64)>) -> bool {
         let now = (self.actions.registry().digest(), round / MOST_IDLE_ROUNDS);
         seen.replace(now) != Some(now)
     }
+}
+
+fn image_of(action: &Action) -> Option<(String, String)> {
+    let bundle = action.program()?.image_bundle.as_ref()?;
+    Some((action.namespace.clone(), bundle.hash.clone()))
 }

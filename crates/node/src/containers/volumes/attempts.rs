@@ -5,9 +5,8 @@ use std::collections::btree_map::Entry;
 use embermesh_proto::v1::TrialReply;
 use embermesh_store::volumes::UndoOutcome;
 
-use super::Mounts;
+use super::{Mounter, Mounts};
 use crate::actions::registry::entity::Action;
-use crate::containers::Containers;
 use crate::containers::trials::{TrialOptions, Verdict};
 
 /// One revision's trial on a volume.
@@ -40,7 +39,7 @@ pub(super) enum Fate {
 }
 
 /// The attempt is forgotten when this is dropped.
-pub(in crate::containers) struct AttemptGuard<'a> {
+pub(super) struct AttemptGuard<'a> {
     mounts: &'a Mounts,
     volume: String,
     revision: String,
@@ -52,9 +51,9 @@ impl Drop for AttemptGuard<'_> {
     }
 }
 
-impl Containers {
+impl Mounter {
     /// `None` for a service without a volume.
-    pub(in crate::containers) fn begin_attempt(
+    pub(super) fn begin_attempt(
         &self,
         service: &Action,
         options: TrialOptions,

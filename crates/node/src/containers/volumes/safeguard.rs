@@ -1,7 +1,6 @@
 //! Decides which starts need a snapshot first, and refuses another program that can't have one.
 
 use std::io;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use embermesh_core::volume::snapshots::Cause;
@@ -9,10 +8,11 @@ use embermesh_proto::v1::PrepareUpdateCommand;
 use embermesh_store::volumes::{Room, StoredVolume};
 use tokio::time::timeout;
 
+use super::Mounter;
 use super::attempts::Fate;
 use super::snapshots::unfinished;
 use crate::actions::registry::entity::{Action, Collected as _, Secret};
-use crate::containers::{Containers, LocalContainer};
+use crate::containers::LocalContainer;
 
 /// How long an update without a trial waits for its snapshot's pieces. Its client gives up after 30 s.
 pub(crate) const UPDATE_PATIENCE: Duration = Duration::from_secs(20);
@@ -26,9 +26,9 @@ enum Need {
     Required,
 }
 
-impl Containers {
+impl Mounter {
     /// Stores most of a trial's snapshot while the old container serves. An error says why the trial is refused.
-    pub(in crate::containers) async fn prepare_undo(&self, service: &Action) -> Result<(), String> {
+    pub(super) async fn prepare_undo(&self, service: &Action) -> Result<(), String> {
         let Ok(Some((volume, size_mb))) = self.volume_of(service).await else { return Ok(()) };
         let need = self.need_of(service, &volume, true).await;
         if need == Need::None || !volume.title.is_primary_at(self.context.id()) {
@@ -76,7 +76,7 @@ impl Containers {
             return self.safeguard_trial(service, volume, size_mb).await;
         }
         // A command may be the only way to make room, and a leaked secret has to be replaced, so neither is ever refused.
-        let is_command = local.is_one_off.load(Relaxed);
+        let is_command = local.is_one_off();
         let (need, cause) = match self.need_of(service, volume, false).await {
             _ if is_command => (Need::IfPossible, Cause::Command),
             Need::None if self.has_new_secret(service, volume).await => (Need::IfPossible, Cause::Deployment),
@@ -96,7 +96,7 @@ impl Containers {
                     service.version
                 ));
             }
-            self.tell(local, &format!("it starts without a snapshot of its volume: {error}"));
+            self.table.tell(local, &format!("it starts without a snapshot of its volume: {error}"));
         }
         if !is_command {
             self.set_last_version(volume, Some(service.version.clone())).await;

@@ -8,13 +8,13 @@ use embermesh_core::output::IntentKind;
 use embermesh_store::volumes::StoredVolume;
 use tokio::time::{Instant, sleep};
 
-use crate::containers::Containers;
+use super::Mounter;
 
 /// The pause between two measurements is at least this, and so many times as long as the last one took.
 const LEAST_PAUSE: Duration = Duration::from_secs(5);
 const PAUSE_FACTOR: u32 = 50;
 
-impl Containers {
+impl Mounter {
     pub(crate) fn volume_used_mb(&self, id: &str) -> Option<u64> {
         self.mounts.with(id, |it| it.used_mb)
     }
@@ -38,7 +38,7 @@ impl Containers {
                 if let Some((container, size_mb)) = user
                     && let Some(excess) = self.excess(id, size_mb)
                 {
-                    self.note_end(container, excess);
+                    self.table.note_end(container, excess);
                     self.context.step(Input::IntentRequested { container, kind: IntentKind::Remove, force: true });
                 }
             }

@@ -10,9 +10,9 @@ use embermesh_types::annotations::START_TIMEOUT;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
 
+use super::Mounter;
 use super::index::VolumeIndex;
 use crate::actions::registry::entity::{Action, Collected as _};
-use crate::containers::Containers;
 
 /// What has been stored by then counts for the next snapshot.
 pub(super) const AHEAD_PATIENCE: Duration = Duration::from_secs(300);
@@ -38,7 +38,7 @@ impl Drop for SnapshotsLock {
     }
 }
 
-impl Containers {
+impl Mounter {
     pub(crate) async fn open_snapshots(&self, volume: &StoredVolume, room: Room) -> io::Result<OpenSnapshots> {
         let lock = self.lock_snapshots(&volume.id).await?;
         let volume = volume.clone();

@@ -14,7 +14,6 @@
 //! that began the deployment, or on this epoch.
 
 use std::io;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use embermesh_core::volume::snapshots::Undo;
@@ -22,22 +21,21 @@ use embermesh_proto::v1::TrialReply;
 use embermesh_store::volumes::{Room, Spare, StoredVolume, UndoOutcome};
 use tokio::time::{sleep, timeout};
 
-use super::Mount;
 use super::attempts::Fate;
 use super::snapshots::{AHEAD_PATIENCE, STOPPED_PATIENCE, too_slow};
+use super::{Mount, Mounter};
 use crate::actions::registry::entity::Action;
-use crate::containers::Containers;
 use crate::containers::trials::Verdict;
 
 /// What the snapshot and the undo may add to a trial.
-pub(in crate::containers) const UNDO_PATIENCE: Duration =
+pub(super) const UNDO_PATIENCE: Duration =
     AHEAD_PATIENCE.saturating_add(STOPPED_PATIENCE).saturating_add(SETTLE_PATIENCE);
 const SETTLE_PATIENCE: Duration = Duration::from_secs(300);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-impl Containers {
+impl Mounter {
     /// Adds what has become of the volume. A revision that could still be undone as untried must not be published.
-    pub(in crate::containers) async fn conclude_undo(&self, service: &Action, mut verdict: Verdict) -> Verdict {
+    pub(super) async fn conclude_undo(&self, service: &Action, mut verdict: Verdict) -> Verdict {
         let has_passed = |verdict: &Verdict| verdict.as_ref().is_ok_and(|reply| reply.error.is_empty());
         if has_passed(&verdict)
             && let Err(error) = self.note_trial_passed(service).await
@@ -58,9 +56,9 @@ impl Containers {
     }
 
     /// Comes before a container's connection to another service is passed on.
-    pub(crate) async fn note_contact(&self, container: u64) {
+    pub(super) async fn note_contact(&self, container: u64) {
         let Some(id) = self.mounts.id_of(container) else { return };
-        let Some(local) = self.get(container).filter(|local| !local.is_one_off.load(Relaxed)) else { return };
+        let Some(local) = self.table.get(container).filter(|local| !local.is_one_off()) else { return };
         self.mounts.with(&id, |it| it.had_contact = true);
         if !self.trials.has_revision(&local.entry) {
             return;

@@ -1,26 +1,24 @@
 //! Finds the nodes for the commands that replace a volume's files: a fill, and going back to a snapshot.
 
-use std::sync::Arc;
-
 use embermesh_core::NodeId;
 use embermesh_proto::v1::volume_request::Step;
 use embermesh_proto::v1::{BeginFill, RestoreSnapshot, TarPart};
 use embermesh_types::volume::{RestoreRequest, Restored, SnapshotList, State, Transfer};
 use serde::de::DeserializeOwned;
 
-use super::{DISK_TIMEOUT, Survey, present};
+use super::{DISK_TIMEOUT, MeshVolumes, Survey, present};
 use crate::actions::registry::entity::Action;
-use crate::operate::{Operations, OperatorError};
+use crate::context::OperatorError;
 use crate::volumes::{Error, LONGEST_JOB, VolumeKey};
 
-impl Operations {
+impl MeshVolumes<'_> {
     /// Those that any live node keeps, the oldest first.
-    pub(crate) async fn snapshots(self: &Arc<Self>, key: &VolumeKey) -> Result<SnapshotList, OperatorError> {
+    pub(crate) async fn snapshots(&self, key: &VolumeKey) -> Result<SnapshotList, OperatorError> {
         self.snapshots_in(&self.survey(&key.namespace).await, key).await
     }
 
     pub(crate) async fn restore_snapshot(
-        self: &Arc<Self>,
+        &self,
         key: &VolumeKey,
         RestoreRequest { snapshot, force }: RestoreRequest,
     ) -> Result<Restored, OperatorError> {
@@ -38,7 +36,7 @@ impl Operations {
 
     /// A volume that no live node has, not even as a copy, is made anew by its fill.
     pub(crate) async fn begin_fill(
-        self: &Arc<Self>,
+        &self,
         key: &VolumeKey,
         of_pieces: bool,
         force: bool,
