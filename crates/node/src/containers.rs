@@ -31,7 +31,6 @@ pub(crate) mod outcome;
 pub(crate) mod prices;
 mod processors;
 pub(crate) mod runtime_request;
-pub(crate) mod seeding;
 mod service_events;
 mod service_logs;
 mod signs_of_work;
@@ -42,7 +41,6 @@ pub(crate) mod table;
 pub(crate) mod traffic;
 pub(crate) mod trials;
 pub(crate) mod volume_hooks;
-pub(crate) mod volumes;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};

@@ -20,7 +20,7 @@
 //! | `activations` | records, and journal entries at a second node |
 //! | [`invoke`] | the path of a call, from request to record |
 //! | `services` | the path of a request to a service, here or over a lease |
-//! | `volumes` | the copies, moves and tars of volumes |
+//! | `volumes` | volumes: their use by containers, snapshots, copies, moves and commands |
 //! | `events` | triggers, rules and schedules |
 //! | [`operate`] | operators' commands, status and injected faults |
 //! | [`api`] | the HTTP API |

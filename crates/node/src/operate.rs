@@ -18,7 +18,6 @@ mod service_logs;
 mod settings;
 mod status;
 mod usage;
-mod volumes;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +35,6 @@ use self::departure::Departure;
 pub(crate) use self::deploy::Trial;
 pub(crate) use self::local_data::Seed;
 use self::usage::UsageBook;
-use self::volumes::MeshVolumes;
 use crate::actions::Actions;
 use crate::activations::records::Records;
 use crate::activations::replication::Replication;
@@ -51,6 +49,7 @@ use crate::peers::membership::Membership;
 use crate::security::trust::Keyring;
 use crate::telemetry::event_view::{end_words, kind_name};
 use crate::volumes::Volumes;
+use crate::volumes::mesh::MeshVolumes;
 
 /// How long to wait for an intent's outcome beyond its window, since the engine may be busy.
 const INTENT_PATIENCE: Duration = Duration::from_secs(30);

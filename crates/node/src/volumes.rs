@@ -2,6 +2,9 @@
 //!
 //! | module | job |
 //! | --- | --- |
+//! | `mounter` | gives a volume to one container at a time, and undoes a failed deployment's changes. Its `hooks` answer the containers |
+//! | `seeding` | a new volume begins with the files of its service's container |
+//! | `mesh` | operators' commands for the volumes of all nodes |
 //! | `duties` | what each folder needs from time to time |
 //! | `restart` | whether a folder is still the newest |
 //! | `capture`, `sending`, `receiving` | the files of one moment, and their way to a peer |
@@ -19,12 +22,15 @@ pub(crate) mod evacuation;
 mod filling;
 mod leaving;
 pub(crate) mod link;
+pub(crate) mod mesh;
+pub(crate) mod mounter;
 mod moving;
 mod offers;
 mod pulling;
 mod receiving;
 mod restart;
 mod saving;
+pub(crate) mod seeding;
 mod sending;
 mod session;
 mod snapshots;
@@ -47,14 +53,14 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use self::duties::{Chore, Failure};
+use self::mounter::{EXIT_PATIENCE, LIST_TIMEOUT, Mounter, Rest, VolumeIndex};
 use self::pulling::Pull;
+use self::seeding::Seeder;
 use self::sending::Copied;
 use self::session::Session;
 use crate::actions::registry::entity::Action;
 use crate::actions::{ActionError, Actions};
 use crate::containers::Containers;
-use crate::containers::seeding::Seeder;
-use crate::containers::volumes::{EXIT_PATIENCE, LIST_TIMEOUT, Mounter, Rest, VolumeIndex};
 use crate::context::Context;
 use crate::peers::membership::Membership;
 use crate::tenants::shared_room::SharedRoom;

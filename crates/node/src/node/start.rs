@@ -34,10 +34,8 @@ use crate::code::CodeFiles;
 use crate::config::NodeConfig;
 use crate::containers::adoption::Adopter;
 use crate::containers::growth::charges_use;
-use crate::containers::seeding::Seeder;
 use crate::containers::table::ContainerTable;
 use crate::containers::trials::Trials;
-use crate::containers::volumes::{Hooks, Mounter};
 use crate::containers::{Containers, prices};
 use crate::context::{Context, Lifecycle, NodeIdentity};
 use crate::driver::Driver;
@@ -64,6 +62,8 @@ use crate::telemetry::Telemetry;
 use crate::telemetry::history::{HistoryError, HistoryFile, HistorySink};
 use crate::telemetry::metrics::Metrics;
 use crate::volumes::Volumes;
+use crate::volumes::mounter::{Hooks, Mounter};
+use crate::volumes::seeding::Seeder;
 
 /// How often the node gossips its status and starts due registry exchanges.
 const STATUS_EVERY: Duration = Duration::from_millis(500);

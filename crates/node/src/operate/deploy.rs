@@ -24,7 +24,7 @@ use crate::actions::ActionError;
 use crate::actions::registry::entity::{Action, Entity};
 use crate::actions::registry::{Draft, wire};
 use crate::containers::trials::TrialOptions;
-use crate::containers::volumes::UPDATE_PATIENCE;
+use crate::volumes::mounter::UPDATE_PATIENCE;
 
 pub(super) const MOST_NODES: usize = 3;
 

@@ -22,7 +22,7 @@ use crate::actions::ActionError;
 use crate::actions::registry::entity::{Action, Entity};
 use crate::actions::registry::wire;
 use crate::containers::local_data::{SEARCH_TIMEOUT, Searched, Unsearched, advice, at_risk, shown};
-use crate::containers::seeding::Seeded;
+use crate::volumes::seeding::Seeded;
 
 /// For a peer that advertises no container of the service. It is asked only since gossip may be behind.
 const OTHERS_TIMEOUT: Duration = Duration::from_secs(1);

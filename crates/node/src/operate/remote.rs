@@ -15,9 +15,9 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 use tonic::{Code, Response, Status};
 
-use super::volumes::Members;
 use super::{INTENT_PATIENCE, Operations, OperatorError, events, service};
 use crate::peers::channel::Channel;
+use crate::volumes::mesh::Members;
 
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The wait for a peer that drains by its own deadline.

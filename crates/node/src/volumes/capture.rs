@@ -23,7 +23,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::link::{CALL_TIMEOUT, Link};
 use super::pulling::Parts;
 use super::{Error, Volumes};
-use crate::containers::volumes::OpenSnapshots;
+use crate::volumes::mounter::OpenSnapshots;
 
 /// Keeps the disks and the link busy together.
 const BATCHES_AT_ONCE: usize = 4;

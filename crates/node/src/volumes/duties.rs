@@ -17,8 +17,8 @@ use tokio::time::{Instant, timeout_at};
 
 use super::moving::undelivered;
 use super::{Error, Tended, VolumeKey, Volumes, new_id};
-use crate::containers::volumes::{EXIT_PATIENCE, Folder};
 use crate::tenants::shared_room::{SharedRoom, Taken};
+use crate::volumes::mounter::{EXIT_PATIENCE, Folder};
 
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 const COPIES_AT_ONCE: u32 = 3;

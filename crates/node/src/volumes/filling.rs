@@ -13,8 +13,8 @@ use super::session::{Session, Transfer, check_offset};
 use super::{Error, MOST_OF_A_NAMESPACE, VolumeKey, Volumes, too_many};
 use crate::actions::ActionError;
 use crate::actions::registry::entity::Action;
-use crate::containers::volumes::restore_command;
 use crate::services::queue::try_for_slot;
+use crate::volumes::mounter::restore_command;
 
 /// Heads and holes make a tar larger than its files.
 const MOST_TAR_FACTOR: u64 = 4;

@@ -17,7 +17,7 @@ use super::session::{Session, Transfer};
 use super::{Error, VolumeKey, Volumes};
 use crate::actions::ActionError;
 use crate::actions::registry::entity::Action;
-use crate::containers::volumes::EXIT_PATIENCE;
+use crate::volumes::mounter::EXIT_PATIENCE;
 
 impl Volumes {
     /// Returns the session, and the present files unless the primary knows them.

@@ -12,7 +12,7 @@ use embermesh_store::volumes::{Listing, Marker, PIECE_BYTES, StoredVolume};
 use super::capture::{Capture, Sink};
 use super::link::{CALL_TIMEOUT, Link};
 use super::{Error, VolumeKey, Volumes};
-use crate::containers::volumes::Rest;
+use crate::volumes::mounter::Rest;
 
 /// A peer's disk is given time down to these speeds.
 const TIME_PER_MB: Duration = Duration::from_millis(200);

@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 use tokio::time::Instant;
 
-use super::volumes::{EXIT_PATIENCE, Mounter};
+use super::mounter::{EXIT_PATIENCE, Mounter};
 use crate::containers::LocalContainer;
 use crate::containers::start::Failure;
 use crate::containers::table::ContainerTable;

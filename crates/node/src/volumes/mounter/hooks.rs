@@ -13,10 +13,10 @@ use futures::future::BoxFuture;
 use super::Mounter;
 use super::undo::UNDO_PATIENCE;
 use crate::actions::registry::entity::Action;
-use crate::containers::seeding::Seeder;
 use crate::containers::start::Failure;
 use crate::containers::trials::{TrialOptions, Verdict, as_failure};
 use crate::containers::volume_hooks::VolumeHooks;
+use crate::volumes::seeding::Seeder;
 
 pub(crate) struct Hooks {
     pub(crate) mounter: Arc<Mounter>,
