@@ -3,6 +3,7 @@
 mod calls;
 mod departure;
 mod deploy;
+mod evacuation;
 mod events;
 pub mod faults;
 mod incidents;
@@ -17,7 +18,6 @@ mod service_logs;
 mod settings;
 mod status;
 mod usage;
-mod volumes;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,6 +41,7 @@ use crate::activations::replication::Replication;
 use crate::certificates::Certificates;
 use crate::containers::Containers;
 use crate::context::Context;
+pub use crate::context::OperatorError;
 use crate::events::Events;
 use crate::operate::faults::Faults;
 use crate::operate::status::veto_views;
@@ -48,6 +49,7 @@ use crate::peers::membership::Membership;
 use crate::security::trust::Keyring;
 use crate::telemetry::event_view::{end_words, kind_name};
 use crate::volumes::Volumes;
+use crate::volumes::mesh::MeshVolumes;
 
 /// How long to wait for an intent's outcome beyond its window, since the engine may be busy.
 const INTENT_PATIENCE: Duration = Duration::from_secs(30);
@@ -69,21 +71,6 @@ pub(crate) struct Operations {
     membership: Arc<Membership>,
     keyring: Option<Arc<Keyring>>,
     context: Arc<Context>,
-}
-
-/// Why an operator command failed.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum OperatorError {
-    #[error("{0}")]
-    BadRequest(String),
-    #[error("{0}")]
-    NotFound(String),
-    #[error("{0}")]
-    Conflict(String),
-    #[error("{0}")]
-    Unavailable(String),
-    #[error("{0}")]
-    Forbidden(String),
 }
 
 impl Operations {
@@ -119,6 +106,11 @@ impl Operations {
             keyring,
             context,
         }
+    }
+
+    pub(crate) fn mesh_volumes(self: &Arc<Self>) -> MeshVolumes<'_> {
+        let Self { volumes, actions, containers, membership, context, .. } = &**self;
+        MeshVolumes { members: self, volumes, actions, containers, membership, context }
     }
 
     /// Opens an intent on a local container and waits for its outcome. With `force`, a removal skips the round and a

@@ -2,6 +2,9 @@
 //!
 //! | module | job |
 //! | --- | --- |
+//! | `mounter` | gives a volume to one container at a time, and undoes a failed deployment's changes. Its `hooks` answer the containers |
+//! | `seeding` | a new volume begins with the files of its service's container |
+//! | `mesh` | operators' commands for the volumes of all nodes |
 //! | `duties` | what each folder needs from time to time |
 //! | `restart` | whether a folder is still the newest |
 //! | `capture`, `sending`, `receiving` | the files of one moment, and their way to a peer |
@@ -19,12 +22,15 @@ pub(crate) mod evacuation;
 mod filling;
 mod leaving;
 pub(crate) mod link;
+pub(crate) mod mesh;
+pub(crate) mod mounter;
 mod moving;
 mod offers;
 mod pulling;
 mod receiving;
 mod restart;
 mod saving;
+pub(crate) mod seeding;
 mod sending;
 mod session;
 mod snapshots;
@@ -47,13 +53,14 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use self::duties::{Chore, Failure};
+use self::mounter::{EXIT_PATIENCE, LIST_TIMEOUT, Mounter, Rest, VolumeIndex};
 use self::pulling::Pull;
+use self::seeding::Seeder;
 use self::sending::Copied;
 use self::session::Session;
 use crate::actions::registry::entity::Action;
 use crate::actions::{ActionError, Actions};
 use crate::containers::Containers;
-use crate::containers::volumes::{EXIT_PATIENCE, LIST_TIMEOUT, Rest, VolumeIndex};
 use crate::context::Context;
 use crate::peers::membership::Membership;
 use crate::tenants::shared_room::SharedRoom;
@@ -63,6 +70,8 @@ const MOST_OF_A_NAMESPACE: usize = 1_000;
 pub(crate) const LONGEST_JOB: Duration = Duration::from_hours(1);
 
 pub(crate) struct Volumes {
+    pub(crate) mounter: Arc<Mounter>,
+    pub(crate) seeder: Arc<Seeder>,
     by_id: Mutex<BTreeMap<String, Tended>>,
     evacuations: Mutex<evacuation::Evacuations>,
     /// The evacuation of a leave that is under way.
@@ -128,12 +137,16 @@ struct Tended {
 
 impl Volumes {
     pub(crate) fn new(
+        mounter: Arc<Mounter>,
+        seeder: Arc<Seeder>,
         actions: Arc<Actions>,
         containers: Arc<Containers>,
         membership: Arc<Membership>,
         context: Arc<Context>,
     ) -> Self {
         Self {
+            mounter,
+            seeder,
             by_id: Mutex::default(),
             evacuations: Mutex::default(),
             leaving: Mutex::default(),
@@ -164,7 +177,7 @@ impl Volumes {
                 None => StoredVolume::create(root, new_id(), marker, title),
             }
         };
-        let volume = self.containers.in_volumes(create).await?;
+        let volume = self.mounter.in_volumes(create).await?;
         self.index().note_change(&volume.id);
         Ok(place_of(&volume))
     }
@@ -177,7 +190,7 @@ impl Volumes {
             let with_state = |volume: StoredVolume| (volume.has_folders(), volume);
             Ok(Vec::from_iter(StoredVolume::all(root)?.into_iter().map(|volume| volume.map(with_state))))
         };
-        for found in timeout(LIST_TIMEOUT, self.containers.in_volumes(read)).await?? {
+        for found in timeout(LIST_TIMEOUT, self.mounter.in_volumes(read)).await?? {
             match found {
                 Ok((has_files, volume)) => {
                     unseen.remove(&volume.id);
@@ -217,7 +230,7 @@ impl Volumes {
             None => Ok(()),
         };
         check_unused()?;
-        let _fence = self.containers.fence_volume(&volume, EXIT_PATIENCE).await?;
+        let _fence = self.mounter.fence_volume(&volume, EXIT_PATIENCE).await?;
         check_unused()?;
         self.edit(key, |volume, session| {
             *session = None;
@@ -227,11 +240,11 @@ impl Volumes {
     }
 
     async fn all(&self) -> io::Result<Vec<io::Result<StoredVolume>>> {
-        timeout(LIST_TIMEOUT, self.containers.in_volumes(StoredVolume::all)).await?
+        timeout(LIST_TIMEOUT, self.mounter.in_volumes(StoredVolume::all)).await?
     }
 
     fn index(&self) -> &Arc<VolumeIndex> {
-        self.containers.volume_index()
+        self.mounter.volume_index()
     }
 
     async fn last_scan(&self, volume: &StoredVolume) -> io::Result<Scan> {
@@ -240,7 +253,7 @@ impl Volumes {
     }
 
     async fn open(&self, key: &VolumeKey) -> io::Result<StoredVolume> {
-        self.containers.open_volume(&key.namespace, &key.id).await
+        self.mounter.open_volume(&key.namespace, &key.id).await
     }
 
     async fn begin_job(&self, key: &VolumeKey) -> Result<(StoredVolume, OwnedMutexGuard<()>), Error> {
@@ -267,7 +280,7 @@ impl Volumes {
             }
             Ok(outcome)
         };
-        self.containers.in_volumes(edit).await?
+        self.mounter.in_volumes(edit).await?
     }
 
     /// Makes the next title durable. The files are whole by then.
@@ -295,7 +308,7 @@ impl Volumes {
         work: impl FnOnce(&StoredVolume) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let volume = volume.clone();
-        self.containers.in_volumes(move |_| work(&volume)).await
+        self.mounter.in_volumes(move |_| work(&volume)).await
     }
 
     fn tended<T>(&self, id: &str, with: impl FnOnce(&mut Tended) -> T) -> T {
@@ -304,7 +317,7 @@ impl Volumes {
 
     /// The live service that has this volume.
     fn service_of(&self, volume: &StoredVolume) -> Option<Arc<Action>> {
-        self.containers.published_volume(volume)?;
+        self.mounter.published_volume(volume)?;
         self.actions.registry().get_as(&volume.marker.namespace, &volume.marker.service).ok()
     }
 
@@ -315,11 +328,11 @@ impl Volumes {
     }
 
     fn size_mb(&self, volume: &StoredVolume) -> u64 {
-        self.containers.published_volume(volume).map_or(0, |it| it.size_mb)
+        self.mounter.published_volume(volume).map_or(0, |it| it.size_mb)
     }
 
     fn published_term(&self, volume: &StoredVolume) -> Option<Term> {
-        Some(self.containers.published_volume(volume)?.place?.term())
+        Some(self.mounter.published_volume(volume)?.place?.term())
     }
 
     fn is_primary(&self, volume: &StoredVolume) -> bool {
@@ -366,7 +379,7 @@ impl Volumes {
             namespace: volume.marker.namespace.clone(),
             service: volume.marker.service.clone(),
             paths: volume.marker.paths.clone(),
-            used_mb: self.containers.volume_used_mb(&volume.id),
+            used_mb: self.mounter.volume_used_mb(&volume.id),
             size_mb: self.service_of(volume).and_then(|service| service.volume()).map(|it| it.size_mb),
             snapshots_mb: snapshot_bytes.map(|bytes| bytes.div_ceil(1 << 20)),
             problem,

@@ -61,9 +61,9 @@ impl Containers {
 
     pub(crate) fn missing_guards(&self) -> Vec<Problem> {
         let config = self.context.config();
-        let mut missing = self.local_data_problems();
+        let mut missing = self.search.problems();
         let has_services =
-            || config.listen.ingress.is_some() || self.read().values().any(|it| it.entry.service().is_some());
+            || config.listen.ingress.is_some() || self.table.read().values().any(|it| it.entry.service().is_some());
         if let Some(why) = self.engine.network_refused()
             && (self.authenticator.is_some() || has_services())
         {
@@ -72,7 +72,7 @@ impl Containers {
                 mend: "see docs/reference/network.md#what-a-host-needs, and restart the agent".to_owned(),
             });
         }
-        missing.extend(self.unguarded_problems());
+        missing.extend(self.unguarded.problems(&self.table, self.actions.registry()));
         missing
     }
 }
