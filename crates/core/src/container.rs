@@ -29,6 +29,7 @@ use crate::input::RunFailure;
 use crate::mutations::{Mutation, on};
 use crate::output::{EndCause, IntentKind, LocalData, RunRefusal, Served};
 use crate::parts::swap::{Compressed, StartPages};
+use crate::placement::WorkloadKind;
 use crate::policy::VetoReason;
 use crate::time::{Micros, SECOND, Time};
 use crate::usage::Used;
@@ -130,14 +131,12 @@ pub struct Container {
     pub is_revoked: bool,
     /// Why it ends, where its state and its action do not show that.
     pub(crate) end_cause: Aside<Option<EndCause>>,
-    /// Its program may take a while to end.
-    pub(crate) is_service: bool,
+    pub(crate) workload: WorkloadKind,
     pub(crate) stop_timeout_us: Option<Micros>,
     /// The part of its charge that lets a paused service exit. No limit of its namespace counts it.
     pub(crate) exit_mb: u64,
     /// As its action asks.
     pub(crate) never_pauses: bool,
-    pub(crate) stays_on: bool,
     /// The driver has found a database file that would end with it.
     pub(crate) has_local_data: bool,
     /// What it has used up to that moment, and since the driver last asked.
@@ -281,11 +280,10 @@ impl Container {
             cold_cause: None,
             is_revoked: false,
             end_cause: Aside::default(),
-            is_service: false,
+            workload: WorkloadKind::Function,
             stop_timeout_us: None,
             exit_mb: 0,
             never_pauses: false,
-            stays_on: false,
             has_local_data: false,
             meter: Aside((now, Used::default())),
         }
@@ -298,6 +296,10 @@ impl Container {
 
     pub fn state(&self) -> Lifecycle {
         self.state
+    }
+
+    pub(crate) fn is_service(&self) -> bool {
+        self.workload.is_service()
     }
 
     pub fn leases(&self) -> &BTreeMap<Fence, Lease> {
@@ -398,7 +400,7 @@ impl Container {
     /// Whether its removal may be waiting for the program, which usually has `STUCK_CALL_US` after its SIGTERM.
     pub(crate) fn is_exiting(&self, now: Time) -> bool {
         let exit_us = self.stop_timeout_us.unwrap_or(STUCK_CALL_US) + STUCK_CALL_US;
-        self.is_service && self.state == Lifecycle::Removing && now.since(self.since) < exit_us
+        self.is_service() && self.state == Lifecycle::Removing && now.since(self.since) < exit_us
     }
 
     /// Whether its removal has taken the engine `STUCK_CALL_US` or more.
@@ -599,7 +601,7 @@ impl Container {
         let Some(run) = self.runs.get_mut(&run) else { return };
         run.crowd.0 = None;
         let started_at = run.started_at;
-        if self.is_service {
+        if self.is_service() {
             self.note_failure(failure, started_at, now);
         }
     }

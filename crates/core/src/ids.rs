@@ -312,6 +312,10 @@ impl ActionSpec {
     pub fn action_hash(&self) -> ActionHash {
         ActionHash::of(&self.action, &self.revision)
     }
+
+    pub fn is_service(&self) -> bool {
+        self.constraints.workload.is_service()
+    }
 }
 
 /// 40 bits that stand for an action and its revision in gossip; a hint's key, so a clash costs a refusal only.

@@ -32,18 +32,13 @@ pub struct Constraints {
     pub tried_on: Option<NodeId>,
     /// The secrets that its containers get at their start.
     pub secrets: Vec<String>,
-    /// Its runs are HTTP requests, commands, or the openings of connections. None goes along with a Reserve, and none is sent twice.
-    pub is_service: bool,
+    pub workload: WorkloadKind,
     /// It is the trial in whose container one command runs, in place of the server.
     pub is_one_off: bool,
     /// The service has a path for readiness checks, which is cheap enough to be asked all the time.
     pub has_ready_path: bool,
     /// Its containers are removed where others would be paused.
     pub never_pauses: bool,
-    /// All of its `instances` run, whatever the demand. It also never pauses, and has them as its `min_warm`.
-    pub stays_on: bool,
-    /// It stays on, and has no port.
-    pub is_worker: bool,
     /// The first container of its trial runs a release command, for up to so long.
     pub release_us: Option<Micros>,
     /// The time that its owner has given the service between SIGTERM and SIGKILL.
@@ -58,7 +53,32 @@ pub struct Constraints {
 impl Constraints {
     /// Whether it is a service that must never run twice.
     pub fn is_single(&self) -> bool {
-        self.is_service && self.instances == Some(1)
+        self.workload.is_service() && self.instances == Some(1)
+    }
+}
+
+/// What an action's containers run. All kinds but `Function` are *services*: their runs are HTTP requests, commands, or the
+/// openings of connections. No such run goes along with a Reserve, and none is sent twice.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub enum WorkloadKind {
+    #[default]
+    Function,
+    /// A server that starts and pauses with its demand.
+    OnDemand,
+    /// A server whose instances all run.
+    AlwaysOn,
+    /// A program without a port whose instances all run.
+    Worker,
+}
+
+impl WorkloadKind {
+    pub fn is_service(self) -> bool {
+        self != Self::Function
+    }
+
+    /// Whether all `instances` run, whatever the demand. The action then never pauses, and has them as its `min_warm`.
+    pub fn stays_on(self) -> bool {
+        matches!(self, Self::AlwaysOn | Self::Worker)
     }
 }
 

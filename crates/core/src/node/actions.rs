@@ -132,7 +132,7 @@ impl Node {
         }
         // Vetoes rely on the arrival forecast, so keep the state while the forecast can still cause one.
         let forecast_until = self.env.estimates.gap(action).map(|(_, last)| last + 2 * self.env.cfg.max_hold_us);
-        let rests_until = state.starts_rest_until.filter(|_| state.spec.constraints.is_service);
+        let rests_until = state.starts_rest_until.filter(|_| state.spec.is_service());
         match forecast_until
             .max(rests_until)
             .max(state.unfit_until)

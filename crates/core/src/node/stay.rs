@@ -52,7 +52,7 @@ impl Node {
             };
             return format!("Its owner intends to {verb}, and {rest}.");
         }
-        if container.stays_on && !container.is_frozen {
+        if container.workload.stays_on() && !container.is_frozen {
             return "It is a worker, or always on.".to_owned();
         }
         if container.work.0.is_serving {

@@ -63,7 +63,7 @@ use crate::ids::{ActionSpec, ContainerId, Revision, RunId};
 use crate::input::RunEnd;
 use crate::message::{Granted, Notice, Recall, Release, Reserve, Run};
 use crate::output::{Advert, Attempt, Denial, Removal, ReserveAnswer, Room, RunAnswer, SendReserve, SendRun};
-use crate::placement::Constraints;
+use crate::placement::{Constraints, WorkloadKind};
 use crate::policy::VetoReason;
 use crate::price::{Price, Quote};
 use crate::time::{MS, Micros, SECOND};
@@ -397,7 +397,7 @@ fn spec(concurrency: u32) -> Arc<ActionSpec> {
 }
 
 fn service(slots: u32) -> Arc<ActionSpec> {
-    let constraints = Constraints { is_service: true, ..Constraints::default() };
+    let constraints = Constraints { workload: WorkloadKind::OnDemand, ..Constraints::default() };
     Arc::new(ActionSpec { constraints, ..(*spec(slots)).clone() })
 }
 

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use embermesh_core::placement::WorkloadKind;
 use embermesh_core::{ActionSpec, Input, Revision};
 use embermesh_engine::{ContainerSpec, EngineError};
 use embermesh_http::Stream;
@@ -68,7 +69,7 @@ impl Containers {
         let counter = self.context.identity().new_activation_id().0 as u64;
         spec.revision = Revision { counter, node: self.context.id().clone() };
         spec.constraints.is_one_off = true;
-        spec.constraints.stays_on = false;
+        spec.constraints.workload = WorkloadKind::OnDemand;
         spec.constraints.instances = service.volume().map(|_| 1);
         let trial = spec.action.on_trial(&spec.revision);
         let one_off =

@@ -9,9 +9,8 @@ impl World {
     pub(crate) fn write_data(&mut self, host: usize, nth: usize) {
         let here = &self.hosts[host];
         let Some(node) = here.node.as_ref().filter(|_| here.driver.stalled_until <= self.now) else { return };
-        let is_service = |action: &ActionId| {
-            self.registries[host].iter().any(|it| it.action == *action && it.constraints.is_service)
-        };
+        let is_service =
+            |action: &ActionId| self.registries[host].iter().any(|it| it.action == *action && it.is_service());
         let serving = node.containers().filter(|view| !view.container.is_starting() && !view.container.is_ending());
         let numbers = Vec::from_iter(serving.filter(|it| is_service(&it.container.action)).map(|it| it.id.number));
         if let Some(number) = numbers.get(nth % numbers.len().max(1)) {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use embermesh_core::placement::Constraints;
+use embermesh_core::placement::{Constraints, WorkloadKind};
 use embermesh_core::time::{MS, SECOND};
 use embermesh_core::{ActionId, ActionSpec, Config, NodeId, Revision};
 
@@ -82,10 +82,11 @@ pub(crate) fn spec(n: usize, setting: &Setting) -> Arc<ActionSpec> {
         memory_mb: [256, 256, 384, 512, 256][n],
         timeout_us: 400 * MS,
         idempotent: n % 3 == 1 && !is_service,
+
         start_timeout_us: 1_000_000,
         constraints: Constraints {
             runtime: Some(RUNTIME),
-            is_service,
+            workload: if is_service { WorkloadKind::OnDemand } else { WorkloadKind::Function },
             ..if setting.limited { super::limits::constraints(n) } else { Default::default() }
         },
     })

@@ -440,7 +440,7 @@ impl World {
         let id = ActivationId(self.bodies.len() as u128 + 1);
         self.bodies.insert(id, Body { service_us, fate, tries: 0 });
         let spec = self.registries[host][action].clone();
-        let journaled = id.0.is_multiple_of(3) && !spec.constraints.is_service;
+        let journaled = id.0.is_multiple_of(3) && !spec.is_service();
         self.origins.insert(id, Origin { host, action: spec.action.clone(), journaled, cancelled: false });
         let body_bytes = if large { 2_000 } else { 100 };
         self.submit(host, id, spec, body_bytes, 0);
@@ -455,7 +455,7 @@ impl World {
         attempt: u32,
     ) {
         let journaled = self.origins.get(&id).is_some_and(|origin| origin.journaled);
-        let is_visitor = spec.constraints.is_service && id.0.is_multiple_of(4);
+        let is_visitor = spec.is_service() && id.0.is_multiple_of(4);
         let container = if is_visitor { self.container_to_visit(&spec.action, id) } else { None };
         self.deliver(host, Input::InvokeRequested { activation: id, spec, body_bytes, attempt, journaled, container });
     }

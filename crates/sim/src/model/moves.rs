@@ -125,7 +125,7 @@ impl State {
                 }
                 moves.push(Move::Engine { host, nth });
                 if let Op::Run(run) = op
-                    && self.specs[0].constraints.is_service
+                    && self.specs[0].is_service()
                 {
                     moves.push(Move::Stream { host, container, run });
                 }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use embermesh_core::placement::Constraints;
+use embermesh_core::placement::{Constraints, WorkloadKind};
 use embermesh_core::{ActionId, ActionSpec, Config, NodeId, Revision};
 
 use crate::effect::{LARGE_MB, PAUSED_MB};
@@ -542,7 +542,10 @@ impl Setting {
             timeout_us: 20_000,
             idempotent: self.idempotent,
             start_timeout_us: 1_000_000,
-            constraints: Constraints { is_service: self.streams, ..Constraints::default() },
+            constraints: Constraints {
+                workload: if self.streams { WorkloadKind::OnDemand } else { WorkloadKind::Function },
+                ..Constraints::default()
+            },
         })
     }
 

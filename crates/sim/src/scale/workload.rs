@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::sync::Arc;
 
-use embermesh_core::placement::Constraints;
+use embermesh_core::placement::{Constraints, WorkloadKind};
 use embermesh_core::{ActionId, ActionSpec, NodeId, Revision};
 
 use super::busy::{App, BEGINS_US, Clients};
@@ -91,7 +91,9 @@ impl Workload {
             let shape = Shape::draw(rank, count, &mut random);
             if let Load::Busy(app) = setting.load {
                 let mut spec = spec("guest", rank, app.concurrency, MEMORY_MB);
-                Arc::make_mut(&mut spec).constraints.is_service = app.concurrency > 1;
+                if app.concurrency > 1 {
+                    Arc::make_mut(&mut spec).constraints.workload = WorkloadKind::OnDemand;
+                }
                 return Action { spec, paused_mb: 50, start_us: Some(app.start_us), per_s: 0.0, shape };
             }
             if let Some(function) = script.functions.get(rank) {

@@ -2,14 +2,14 @@
 //! the one that [`choose`] names. docs/internals/testing.md says what each rule is worth.
 
 use super::choice::{Choice, Ways, choose};
-use crate::ids::{ActionId, NodeId};
+use crate::ids::ActionId;
 use crate::node::leases::reserve::{MOST_FREE_SLOT_ASKS, MOST_STARTERS};
 use crate::node::placement::home::HomeStep;
 use crate::node::{Action, Node, Timer};
 use crate::output::{Fit, Refusal};
 use crate::parts::claims::Outlook;
 use crate::parts::requests::OutReserve;
-use crate::time::{Micros, SECOND, Time};
+use crate::time::{Micros, Time};
 
 /// Steps of one look at a backlog; the next look follows after `decide_interval`.
 const MOST_STEPS: usize = 64;
@@ -171,7 +171,7 @@ impl Node {
         if self.cfg().alone && self.peers.is_empty() && self.is_too_large(name) {
             return self.refuse_queue(name, Refusal::TooLarge { needs_mb: action.spec.memory_mb }, false);
         }
-        if action.spec.constraints.is_service && self.drains(name) && !self.forwards(action) {
+        if action.spec.is_service() && self.drains(name) && !self.forwards(action) {
             return self.refuse_unpromised(name);
         }
         if let Some(refusal) = self.hopeless(action) {

@@ -3,13 +3,12 @@
 use std::sync::Arc;
 
 use crate::cause::QueueLimit;
-use crate::node::views::LONGEST_FETCH_US;
-use crate::node::{Node, Timer};
-
 use crate::history::{End, Fact};
 use crate::ids::{ActionId, ActionSpec, ActivationId, ContainerId, NodeId, RunId, StreamId};
 use crate::input::{Calls, RunEnd};
 use crate::mutations::{Mutation, on};
+use crate::node::views::LONGEST_FETCH_US;
+use crate::node::{Node, Timer};
 use crate::output::{Attempt, Event, Output, Refusal, Served};
 use crate::parts::backlog::{Activation, Search};
 use crate::time::{MS, Micros, SECOND, Time};
@@ -32,7 +31,7 @@ impl Node {
             return self.turn_away(id, Refusal::Aborted, attempt);
         }
         let is_unowed = self.drain.is_some() && !self.finishes(id);
-        if is_unowed && !spec.constraints.is_service {
+        if is_unowed && !spec.is_service() {
             let refusal = self.drain_refusal(id);
             return self.turn_away(id, refusal, attempt);
         }
@@ -67,7 +66,7 @@ impl Node {
             self.touch(&name);
             return self.turn_away(id, refusal, attempt);
         }
-        let is_service = action.spec.constraints.is_service;
+        let is_service = action.spec.is_service();
         let mut activation =
             Activation::new(name.clone(), self.next_arrival(), body_bytes, attempt, self.now, self.cfg());
         activation.has_small_body &= !is_service;

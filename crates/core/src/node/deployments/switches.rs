@@ -53,7 +53,7 @@ impl Node {
     /// knows only the actions that are in use here.
     pub fn switches_from(&self, published: Option<Arc<ActionSpec>>, new: &ActionSpec) -> Option<Arc<ActionSpec>> {
         let in_use = self.actions.get(&new.action).filter(|action| !action.deleted).map(|action| action.spec.clone());
-        published.or(in_use).filter(|old| old.constraints.is_service && new.constraints.is_single())
+        published.or(in_use).filter(|old| old.is_service() && new.constraints.is_single())
     }
 
     /// The longest that a switch waits for the container of that revision to go.

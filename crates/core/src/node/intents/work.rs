@@ -86,7 +86,7 @@ impl Node {
         let grace_us = self.cfg().pause_after_us(self.pool[number].slots);
         let Some(container) = self.pool.get_mut(number) else { return };
         let left_us = (container.idle_since + grace_us).since(self.now);
-        let is_owed = container.is_service && cause.is_urgent() && container.runs_started > 0;
+        let is_owed = container.is_service() && cause.is_urgent() && container.runs_started > 0;
         container.work.0.paused_at = self.now;
         container.work.0.is_halted = matches!(cause, Cause::Operator | Cause::Force);
         container.work.0.owed_us = if is_owed { left_us } else { 0 };
@@ -119,7 +119,7 @@ impl Node {
             self.review_exit(number);
             self.end_if_retired(number);
         }
-        let paused = self.pool.paused().filter(|(_, c)| c.is_service || c.work.0.talked_at > Time::default());
+        let paused = self.pool.paused().filter(|(_, c)| c.is_service() || c.work.0.talked_at > Time::default());
         Vec::from_iter(paused.map(|(number, _)| number)).into_iter().for_each(|number| self.review_pause(number));
     }
 

@@ -4,7 +4,7 @@
 //! ttl − margin. It never touches a container: every run goes through the owner.
 
 use crate::history::Fact;
-use crate::ids::{ActionId, ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId, StreamId};
+use crate::ids::{ActionId, ActivationId, Epoch, Fence, NodeId, RequestId, StreamId};
 use crate::input::RemoteEnd;
 use crate::message::{Granted, Recall, Release, Run};
 use crate::node::{Node, Timer};
@@ -52,7 +52,7 @@ impl Node {
         let timeout_us = self.longest_run_us(&key.owner, action.spec.timeout_us);
         let visitors = activation.container.as_ref().and_then(|wanted| action.queue.visitors().get(wanted));
         let waiting = (action.queue.len() + visitors.map_or(0, |visitors| visitors.len())) as u32;
-        let is_service = action.spec.constraints.is_service;
+        let is_service = action.spec.is_service();
         let (request, open_from) = self.next_request(&key.owner);
         let number = request.number;
         let Some((lease, served, cold)) = self.held.begin_run(&key, waiting, self.now, &mut self.actions) else {
@@ -271,7 +271,7 @@ impl Node {
         }
         // A service's caller who hangs up leaves the end unknown.
         if let Some(spec) = self.actions.get(name).map(|action| &action.spec)
-            && (matches!(end, RemoteEnd::Answered { .. }) || end == RemoteEnd::Unknown && spec.constraints.is_service)
+            && (matches!(end, RemoteEnd::Answered { .. }) || end == RemoteEnd::Unknown && spec.is_service())
         {
             let used = Used::of_run(spec.memory_mb, spec.concurrency, now.since(sent_at));
             self.env.usage.borrowed.entry(key.owner.clone()).or_default().add(used);

@@ -162,7 +162,7 @@ impl Node {
         if container.revision != run.revision {
             return Err(RunRefusal::StaleRevision);
         }
-        if container.is_service {
+        if container.is_service() {
             self.check_overdue(&run.action);
         }
         let id = self.pool.next_run();

@@ -138,7 +138,7 @@ impl Node {
 
     pub(in crate::node) fn serves_on(&self, name: &ActionId) -> bool {
         self.drain.as_ref().is_some_and(|drain| drain.serves_on)
-            && self.actions.get(name).is_some_and(|action| action.spec.constraints.is_service)
+            && self.actions.get(name).is_some_and(|action| action.spec.is_service())
     }
 
     /// Whether slow work holds a restart up, so that services still take new requests.
@@ -151,7 +151,7 @@ impl Node {
         let Some(drain) = self.drain.as_ref().filter(|drain| drain.serves_on) else { return };
         let is_slow = |c: &Container| {
             let has_slow_run = c.runs().values().any(|run| self.now.since(run.started_at) >= SLOW_RUN_US);
-            has_slow_run || c.is_exiting(self.now) || (c.is_starting() && !c.is_service)
+            has_slow_run || c.is_exiting(self.now) || (c.is_starting() && !c.is_service())
         };
         let is_held_up = !self.successions.is_empty() || self.pool.active().any(|(_, container)| is_slow(container));
         if is_held_up && self.now + SLOW_RUN_US < drain.deadline {
@@ -201,7 +201,7 @@ impl Node {
         let Some(drain) = self.drain.as_ref().filter(|_| !self.serves_on(name)) else { return false };
         let action = self.actions.get(name);
         let waits = action.is_some_and(|action| action.queue.count_all() > 0);
-        match action.filter(|action| action.spec.constraints.is_service) {
+        match action.filter(|action| action.spec.is_service()) {
             Some(service) => !(waits && drain.finishes_requests(self.now)) || self.forwards(service),
             None => !(drain.finishes() && (waits || self.backlog.awaits(name))),
         }
@@ -210,7 +210,7 @@ impl Node {
     /// Whether a draining node takes new requests to this service, because a peer can run them.
     pub(in crate::node) fn forwards(&self, action: &Action) -> bool {
         let has_time = |drain: &Drain| !drain.ends_process() || drain.finishes_requests(self.now);
-        action.spec.constraints.is_service
+        action.spec.is_service()
             && !self.hands_over_services()
             && self.drain.as_ref().is_some_and(has_time)
             && self.hosts().starters(action).next().is_some()
@@ -220,7 +220,7 @@ impl Node {
     pub(in crate::node) fn finishes(&self, id: ActivationId) -> bool {
         let Some(drain) = &self.drain else { return false };
         let action = self.backlog.get(id).and_then(|activation| self.actions.get(&activation.action));
-        match action.filter(|action| action.spec.constraints.is_service) {
+        match action.filter(|action| action.spec.is_service()) {
             Some(service) => drain.finishes_requests(self.now) || self.forwards(service),
             None => self.backlog.is_kept(id) && drain.finishes(),
         }
@@ -330,7 +330,7 @@ impl Node {
             match self.pool.get_mut(number) {
                 Some(container) if container.state() == Lifecycle::Paused => return self.overtake_intent(number),
                 // It serves the requests that wait here, which would otherwise start another.
-                Some(container) if container.state() == Lifecycle::Warm && container.is_service => {
+                Some(container) if container.state() == Lifecycle::Warm && container.is_service() => {
                     container.stays = true;
                     self.overtake_intent(number);
                     return self.recall_all(number);
@@ -357,7 +357,7 @@ impl Node {
 
     /// Whether the next epoch can adopt the container.
     pub(in crate::node) fn is_adoptable(&self, container: &Container) -> bool {
-        if container.is_service { self.hands_over_services() } else { self.hands_over() }
+        if container.is_service() { self.hands_over_services() } else { self.hands_over() }
     }
 
     /// Containers that stay for the next life of this node: nothing runs in them.

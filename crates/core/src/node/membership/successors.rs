@@ -111,7 +111,7 @@ impl Node {
     pub(in crate::node) fn plan_successors(&mut self, deadline_us: Micros) {
         let plan = |(number, container): (u64, &Container)| {
             let action = self.actions.get(&container.action).filter(|action| action.trial.is_none())?;
-            if container.is_service && self.is_adoptable(container) {
+            if container.is_service() && self.is_adoptable(container) {
                 return None;
             }
             let is_needed = container.state() == Lifecycle::Warm && container.runs_started > 0

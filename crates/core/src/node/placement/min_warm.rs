@@ -86,7 +86,7 @@ impl Node {
         let Some(action) = self.actions.get(name) else { return };
         let share = if action.trial.is_some() {
             1
-        } else if action.spec.constraints.stays_on {
+        } else if action.spec.constraints.workload.stays_on() {
             self.share_of_workers(name)
         } else {
             let shares = self.hosts().warm_shares(action, true);

@@ -75,7 +75,7 @@ impl Node {
 
     fn lack_of_nodes(&self, action: &Action) -> Option<Lack> {
         // A function's call may wait for a drain to end, but a visitor should hear at once.
-        let counts = |peer: &Peer| !(action.spec.constraints.is_service && peer.draining);
+        let counts = |peer: &Peer| !(action.spec.is_service() && peer.draining);
         let is_slow = |peer: &Peer| peer.starved_at.0.is_some_and(|at| self.now.since(at) < STARVED_SILENCE_US);
         let mut hosts = self.peers.iter().filter(|(_, peer)| self.hosts().may_host(peer, action));
         if hosts.any(|(_, peer)| (peer.live || is_slow(peer)) && counts(peer)) || self.awaits_host(action) {

@@ -36,7 +36,7 @@ impl Node {
     }
 
     fn may_work(&self, container: &Container) -> bool {
-        container.is_service && container.takes_work() && self.now < container.work.0.bound(self.cfg())
+        container.is_service() && container.takes_work() && self.now < container.work.0.bound(self.cfg())
     }
 
     pub(in crate::node) fn handle_processor_use(&mut self, measured: &ProcessorUse) {

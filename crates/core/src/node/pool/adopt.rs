@@ -58,7 +58,7 @@ impl Node {
         let needs_peers = self.actions.get(&container.action).is_some_and(|it| self.adoption_needs_peers(&it.spec));
         let grace_us = self.cfg().pause_after_us(container.slots);
         let Some(container) = self.pool.get_mut(number) else { return };
-        if (was_running || container.never_pauses) && container.is_service {
+        if (was_running || container.never_pauses) && container.is_service() {
             container.work.0.owed_us = grace_us;
         }
         if paused && needs_peers {

@@ -107,7 +107,7 @@ impl Node {
         }
         let Some(action) = self.actions.get_mut(&name) else { return };
         if failure == StartFailure::Init && !warm {
-            if action.spec.constraints.is_service {
+            if action.spec.is_service() {
                 action.starts_rest_until = Some(self.now + STARTS_REST_US);
                 self.drop_claims_of(&name);
                 self.deny_all_waiting(&name, Denial::StartFailed);
@@ -456,7 +456,7 @@ impl Node {
             c.state() == Lifecycle::Paused || c.is_adopted_soon() || (to == Lifecycle::Removing && c.may_grow())
         };
         let spare_mb = self.memory().free_mb().saturating_sub(self.cells.charged_mb());
-        let Some(service) = self.pool.get_mut(number).filter(|c| c.is_service && exits(c)) else {
+        let Some(service) = self.pool.get_mut(number).filter(|c| c.is_service() && exits(c)) else {
             return;
         };
         let memory_mb = service.memory_mb;

@@ -134,7 +134,7 @@ impl Node {
         }
         let helps =
             |victim: &u64| stalled.iter().any(|other| other != victim && needed_mb(other) <= rest_mb + held_mb(victim));
-        let victims = stalled.iter().copied().filter(|number| self.pool.get(*number).is_some_and(|c| c.is_service));
+        let victims = stalled.iter().copied().filter(|number| self.pool.get(*number).is_some_and(|c| c.is_service()));
         victims.filter(helps).max_by_key(|number| !self.pool[*number].has_local_data)
     }
 

@@ -24,9 +24,8 @@ impl Node {
     pub(in crate::node) fn add_container(&mut self, number: u64, mut container: Container) {
         let name = container.action.clone();
         if let Some(constraints) = self.actions.get(&name).map(|action| &action.spec.constraints) {
-            container.is_service = constraints.is_service;
+            container.workload = constraints.workload;
             container.never_pauses = constraints.never_pauses;
-            container.stays_on = constraints.stays_on;
             container.stop_timeout_us = constraints.stop_timeout_us;
         }
         self.record(|_| Fact::Made {
@@ -36,7 +35,7 @@ impl Node {
             slots: container.slots,
             memory_mb: container.memory_mb,
             charge_mb: (container.charge_mb < container.memory_mb).then_some(container.charge_mb),
-            is_service: container.is_service,
+            is_service: container.is_service(),
         });
         self.pool.add(number, container, &mut self.actions);
         self.note_wanted(&name);
@@ -68,7 +67,7 @@ impl Node {
             let earned_until =
                 (earned_until.max(container.idle_since) + earned_us).min(container.idle_since + VISIT_US);
             let mut in_use_until = visited_until.max(container.idle_since + self.env.keep.in_use_us(&view));
-            if container.is_service && view.last_copy {
+            if container.is_service() && view.last_copy {
                 in_use_until = in_use_until.max(earned_until);
             }
             // Its clients would find their connections broken, or their data gone.

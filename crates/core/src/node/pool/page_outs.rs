@@ -109,7 +109,7 @@ impl Node {
 
 /// Whether it is paused, or between runs that have shown what it needs. A service's first request may still be part of its start.
 fn rests(container: &Container) -> bool {
-    let has_run = container.runs_ended > u64::from(container.is_service) || container.connections > 0;
+    let has_run = container.runs_ended > u64::from(container.is_service()) || container.connections > 0;
     match container.state() {
         Lifecycle::Warm => has_run && container.busy_since().is_none(),
         state => state == Lifecycle::Paused,

@@ -260,7 +260,7 @@ impl Node {
         let offer = |(number, container): (u64, &Container)| {
             let is_free = container.intent.as_ref().is_none_or(|intent| intent.cause == Cause::Idle);
             let would_lose_data = container.has_local_data && (kind == IntentKind::Remove || container.never_pauses);
-            if !is_free || container.stays_on || would_lose_data || !among(container) {
+            if !is_free || container.workload.stays_on() || would_lose_data || !among(container) {
                 return None;
             }
             let is_wanted = self.actions.calls_waiting(&container.action) > 0

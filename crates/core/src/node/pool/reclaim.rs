@@ -137,7 +137,7 @@ impl Node {
     /// Pauses idle functions until `wanted_mb` are spare, or will be.
     fn pause_functions(&mut self, wanted_mb: u64, cause: Cause) {
         let memory = self.memory();
-        let spared_mb = |c: &Container| (!c.is_service && !c.is_frozen).then_some(c.charge_mb);
+        let spared_mb = |c: &Container| (!c.is_service() && !c.is_frozen).then_some(c.charge_mb);
         let leaving = self.pool.active().filter(|(_, c)| matches!(memory.usage(c), Usage::Leaving(_)));
         let coming_mb = memory.survey().spare_mb + leaving.filter_map(|(_, c)| spared_mb(c)).sum::<u64>();
         self.pause_until_freed(wanted_mb.saturating_sub(coming_mb), spared_mb, 0, cause);

@@ -32,7 +32,7 @@ impl Node {
     /// Whether a service's starts rest for a moment, which its requests wait out.
     pub(in crate::node) fn restarts_soon(&self, name: &ActionId) -> bool {
         let rests = |action: &Action| action.starts_rest_until.is_some_and(|until| self.now < until);
-        self.actions.get(name).is_some_and(|action| action.spec.constraints.is_service && rests(action))
+        self.actions.get(name).is_some_and(|action| action.spec.is_service() && rests(action))
     }
 
     /// A service has failed to start at a peer. Refuses the requests that no other node can be expected to serve.

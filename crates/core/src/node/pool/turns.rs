@@ -25,8 +25,8 @@ impl Node {
             return;
         }
         // A worker may be slow to exit, and until then its share seems unchanged.
-        let is_leaving = |c: &Container| c.stays_on && (c.is_ending() || c.gives_way());
-        if container.stays_on && self.pool.active().any(|(_, other)| is_leaving(other)) {
+        let is_leaving = |c: &Container| c.workload.stays_on() && (c.is_ending() || c.gives_way());
+        if container.workload.stays_on() && self.pool.active().any(|(_, other)| is_leaving(other)) {
             return;
         }
         let mut holdings = self.memory().holdings();

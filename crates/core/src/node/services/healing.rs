@@ -41,7 +41,7 @@ pub(in crate::node) struct Replacements {
 impl Node {
     /// Called in each probe period. A check is no use of a container, so it keeps none awake.
     pub(in crate::node) fn check_services(&mut self) {
-        let services = self.pool.active().filter(|(_, container)| container.is_service && container.takes_work());
+        let services = self.pool.active().filter(|(_, container)| container.is_service() && container.takes_work());
         for name in BTreeSet::from_iter(services.map(|(_, container)| container.action.clone())) {
             let Some(action) = self.actions.get(&name) else { continue };
             let has_unready = action.staying(&self.pool).any(|(_, c)| c.takes_work() && c.is_unready());
@@ -64,7 +64,7 @@ impl Node {
 
     /// A request has come. It should avoid the containers whose answers are overdue, until they have answered a check.
     pub(in crate::node) fn check_overdue(&mut self, name: &ActionId) {
-        let Some(action) = self.actions.get(name).filter(|action| action.spec.constraints.is_service) else { return };
+        let Some(action) = self.actions.get(name).filter(|action| action.spec.is_service()) else { return };
         let is_newly_overdue = |c: &Container| {
             c.is_overdue(self.now)
                 && c.takes_work()
@@ -85,7 +85,7 @@ impl Node {
     }
 
     pub(in crate::node) fn note_served(&mut self, number: u64) {
-        if let Some(container) = self.pool.get_mut(number).filter(|container| container.is_service) {
+        if let Some(container) = self.pool.get_mut(number).filter(|container| container.is_service()) {
             container.note_served(self.now);
             self.follow_vitals(number);
         }

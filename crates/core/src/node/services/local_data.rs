@@ -11,6 +11,7 @@ use crate::history::Fact;
 use crate::ids::{ActionId, ActionSpec, NodeId};
 use crate::node::{Action, Node};
 use crate::output::{EndCause, IntentKind, LocalData};
+use crate::placement::WorkloadKind;
 
 impl Node {
     /// The nodes whose containers the driver has to search for local data before this one may serve. An advert may be too old
@@ -95,6 +96,7 @@ impl Node {
 impl Action {
     /// Whether several containers would each get a part of its requests. A worker and a trial get none.
     fn may_be_split(&self) -> bool {
-        self.spec.constraints.is_service && !self.spec.constraints.is_worker && self.trial.is_none()
+        matches!(self.spec.constraints.workload, WorkloadKind::OnDemand | WorkloadKind::AlwaysOn)
+            && self.trial.is_none()
     }
 }

@@ -46,7 +46,7 @@ impl Node {
     }
 
     pub(in crate::node) fn note_failed_start(&mut self, name: &ActionId) {
-        if let Some(action) = self.actions.get(name).filter(|a| a.spec.constraints.is_service && a.trial.is_none()) {
+        if let Some(action) = self.actions.get(name).filter(|a| a.spec.is_service() && a.trial.is_none()) {
             self.env.failed_starts.note(action.hash, self.now);
         }
     }

@@ -161,7 +161,8 @@ impl Node {
 
     /// Other containers are asked for their turn when a run ends, which a stream may never do, and a worker has none.
     pub(in crate::node) fn offer_turns_of_streams(&mut self) {
-        let streaming = self.pool.active().filter(|(_, container)| container.streams() > 0 || container.stays_on);
+        let streaming =
+            self.pool.active().filter(|(_, container)| container.streams() > 0 || container.workload.stays_on());
         Vec::from_iter(streaming.map(|(number, _)| number)).into_iter().for_each(|number| self.offer_turn(number));
     }
 

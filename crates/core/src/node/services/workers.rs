@@ -16,7 +16,7 @@ const NEWS_PER_TURN: u64 = 2;
 impl Node {
     /// Called in each probe period.
     pub(in crate::node) fn review_workers(&mut self) {
-        let workers = self.actions.iter().filter(|(_, action)| action.spec.constraints.stays_on);
+        let workers = self.actions.iter().filter(|(_, action)| action.spec.constraints.workload.stays_on());
         for name in Vec::from_iter(workers.map(|(name, _)| name.clone())) {
             self.share_out_warmth(&name);
             if self.actions.get(&name).is_some_and(|action| action.lacks_warmth(&self.pool, self.now)) {

@@ -13,10 +13,10 @@ fn node() -> Pool {
     pool
 }
 
-fn apps<const N: usize>(is_service: bool, memory_mb: u64) -> [Arc<ActionSpec>; N] {
+fn apps<const N: usize>(workload: WorkloadKind, memory_mb: u64) -> [Arc<ActionSpec>; N] {
     std::array::from_fn(|n| {
         let mut spec = ActionSpec { memory_mb, ..ActionSpec::clone(&named("ns", &format!("app{n}"), 1)) };
-        spec.constraints.is_service = is_service;
+        spec.constraints.workload = workload;
         Arc::new(spec)
     })
 }
@@ -44,15 +44,15 @@ fn grows_to(pool: &mut Pool, container: u64, most_mb: u64) -> bool {
 
 #[test]
 fn nine_apps_of_100_mb_stay_in_a_gib_although_each_may_take_all_of_it() {
-    for is_service in [false, true] {
-        let (mut pool, all) = (node(), apps::<9>(is_service, 1024));
+    for workload in [WorkloadKind::Function, WorkloadKind::OnDemand] {
+        let (mut pool, all) = (node(), apps::<9>(workload, 1024));
         assert_eq!([0; 2].map(|_| starts(&visit_each(&mut pool, &all))), [9, 0]);
     }
 }
 
 #[test]
 fn servers_run_together_although_each_may_take_the_whole_node() {
-    let (mut pool, all) = (node(), apps::<8>(true, 1024));
+    let (mut pool, all) = (node(), apps::<8>(WorkloadKind::OnDemand, 1024));
     call_each(&mut pool, &all);
     assert!(all.iter().all(|spec| pool.runs_of(spec) == 1));
 }
@@ -60,14 +60,14 @@ fn servers_run_together_although_each_may_take_the_whole_node() {
 #[test]
 fn a_function_that_may_take_the_whole_node_grows_beside_a_server_that_became_busy_after_it() {
     let mut pool = node();
-    let ([function], [_, server]) = (apps(false, 1024), apps(true, 256));
+    let ([function], [_, server]) = (apps(WorkloadKind::Function, 1024), apps(WorkloadKind::OnDemand, 256));
     call_each(&mut pool, &[function, server]);
     assert!((0..10).any(|_| grows_to(&mut pool, 1, 600)));
 }
 
 #[test]
 fn paused_containers_go_only_as_far_as_another_really_grows() {
-    let (mut pool, all) = (node(), apps::<9>(false, 1024));
+    let (mut pool, all) = (node(), apps::<9>(WorkloadKind::Function, 1024));
     visit_each(&mut pool, &all);
     call_each(&mut pool, &all[..1]);
     for _ in 0..10 {
@@ -80,7 +80,7 @@ fn paused_containers_go_only_as_far_as_another_really_grows() {
 
 #[test]
 fn servers_that_outgrow_the_node_together_all_answer_one_after_the_other() {
-    let (mut pool, all) = (node(), apps::<5>(true, 450));
+    let (mut pool, all) = (node(), apps::<5>(WorkloadKind::OnDemand, 450));
     call_each(&mut pool, &all);
     pool.held_mb = 400;
     let mut left = Vec::from_iter((1..).zip(&all));
@@ -99,7 +99,7 @@ fn servers_that_outgrow_the_node_together_all_answer_one_after_the_other() {
 
 #[test]
 fn of_two_servers_that_wait_for_each_others_memory_one_is_evicted() {
-    let (mut pool, all) = (node(), apps::<2>(true, 1024));
+    let (mut pool, all) = (node(), apps::<2>(WorkloadKind::OnDemand, 1024));
     call_each(&mut pool, &all);
     let mut out = Vec::new();
     for container in [1, 2].repeat(20) {
@@ -120,7 +120,7 @@ fn of_two_servers_that_wait_for_each_others_memory_one_is_evicted() {
 #[test]
 fn further_copies_take_the_memory_of_idle_apps_and_not_of_those_in_use() {
     for (idle_us, kept, copies) in [(0, 5, 4), (400 * SECOND, 0, 9)] {
-        let (mut pool, all) = (node(), apps::<6>(true, 256));
+        let (mut pool, all) = (node(), apps::<6>(WorkloadKind::OnDemand, 256));
         visit_each(&mut pool, &all);
         pool.pass(idle_us);
         (0..40).for_each(|_| drop(pool.call(&all[0])));
@@ -133,7 +133,7 @@ fn further_copies_take_the_memory_of_idle_apps_and_not_of_those_in_use() {
 #[test]
 fn a_start_on_a_full_node_waits_for_another_only_if_that_saturates_the_processor() {
     for (busy_percent, at_once) in [(20, 3), (100, 1)] {
-        let (mut pool, all) = (node(), apps::<12>(true, 256));
+        let (mut pool, all) = (node(), apps::<12>(WorkloadKind::OnDemand, 256));
         visit_each(&mut pool, &all);
         let evicted = Vec::from_iter(all.iter().filter(|spec| pool.states_of(spec).is_empty()));
         pool.ends_starts = false;
@@ -146,7 +146,7 @@ fn a_start_on_a_full_node_waits_for_another_only_if_that_saturates_the_processor
 #[test]
 fn a_functions_room_pauses_idle_functions_and_no_service() {
     let mut pool = node();
-    let ([large, idle], [_, _, server]) = (apps(false, 1024), apps(true, 256));
+    let ([large, idle], [_, _, server]) = (apps(WorkloadKind::Function, 1024), apps(WorkloadKind::OnDemand, 256));
     visit_each(&mut pool, &[server.clone(), idle.clone()]);
     call_each(&mut pool, &[large]);
     assert_eq!([server, idle].map(|spec| pool.states_of(&spec)), [[Lifecycle::Warm], [Lifecycle::Paused]]);
@@ -154,7 +154,7 @@ fn a_functions_room_pauses_idle_functions_and_no_service() {
 
 #[test]
 fn a_popular_server_outlasts_a_lull_in_which_others_have_one_visit_each() {
-    let (mut pool, all) = (node(), apps::<12>(true, 256));
+    let (mut pool, all) = (node(), apps::<12>(WorkloadKind::OnDemand, 256));
     for _ in 0..30 {
         visit_each(&mut pool, &all[..1]);
     }
@@ -166,7 +166,7 @@ fn a_popular_server_outlasts_a_lull_in_which_others_have_one_visit_each() {
 
 #[test]
 fn requests_of_long_ago_keep_no_server_in_use() {
-    let (mut pool, all) = (node(), apps::<1>(true, 256));
+    let (mut pool, all) = (node(), apps::<1>(WorkloadKind::OnDemand, 256));
     let mut in_use_after = |visits| {
         (0..visits).for_each(|_| drop(visit_each(&mut pool, &all)));
         pool.pass(90 * SECOND);

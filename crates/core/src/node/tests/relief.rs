@@ -25,7 +25,7 @@ fn crowded(volume_label: Option<&str>) -> (Pool, Vec<Arc<ActionSpec>>) {
     pool.held_mb = 200;
     let all = Vec::from_iter((0..10).map(|n| {
         let mut spec = ActionSpec::clone(&named("ns", &format!("app{n}"), 1));
-        spec.constraints.is_service = true;
+        spec.constraints.workload = WorkloadKind::OnDemand;
         spec.constraints.volume_label = volume_label.map(str::to_owned);
         Arc::new(spec)
     }));

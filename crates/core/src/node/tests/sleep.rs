@@ -79,7 +79,7 @@ fn a_paused_container_is_asleep_once_most_of_it_is_in_swap_and_its_resume_is_a_w
 #[test]
 fn a_sleeping_service_that_exits_counts_for_quotas_with_what_it_had_in_memory() {
     let mut pool = with_swap(4096);
-    let constraints = crate::placement::Constraints { is_service: true, ..Default::default() };
+    let constraints = crate::placement::Constraints { workload: WorkloadKind::OnDemand, ..Default::default() };
     let service = Arc::new(ActionSpec { constraints, ..(*spec(1)).clone() });
     pool.run(&service);
     pool.pass(HOUR);
@@ -245,7 +245,7 @@ fn what_starts_have_left_is_paged_out_once_between_runs_and_only_when_the_kernel
 #[test]
 fn a_database_gives_up_its_start_although_it_only_ever_gets_one_connection() {
     let (mut pool, mut all) = (with_swap(8192), functions::<5>());
-    Arc::make_mut(&mut all[4]).constraints.is_service = true;
+    Arc::make_mut(&mut all[4]).constraints.workload = WorkloadKind::OnDemand;
     round(&mut pool, &all);
     pool.step(Input::SwapMeasured { container: 1, swap_mb: 5 });
     assert_eq!(page_outs(&mut pool), [1, 2, 3, 4].map(|container| (container, PageOut::StartToDisk)));

@@ -4,8 +4,7 @@ use super::*;
 
 fn worker(instances: u32) -> Arc<ActionSpec> {
     let mut spec = ActionSpec::clone(&service(80));
-    spec.constraints.stays_on = true;
-    spec.constraints.is_worker = true;
+    spec.constraints.workload = WorkloadKind::Worker;
     spec.constraints.never_pauses = true;
     spec.constraints.min_warm = instances;
     Arc::new(spec)
@@ -75,9 +74,9 @@ fn workers_give_way_only_to_another_namespace_that_holds_less() {
 
 #[test]
 fn a_database_outside_a_volume_leaves_a_server_one_instance_and_a_worker_all() {
-    for (is_worker, instances) in [(false, 1), (true, 2)] {
+    for (workload, instances) in [(WorkloadKind::AlwaysOn, 1), (WorkloadKind::Worker, 2)] {
         let mut spec = worker(2);
-        Arc::make_mut(&mut spec).constraints.is_worker = is_worker;
+        Arc::make_mut(&mut spec).constraints.workload = workload;
         let mut rig = Rig::new();
         rig.step(Input::ActionChanged { spec });
         let containers = rig.keeps(20);

@@ -9,6 +9,7 @@ mod victims;
 pub(in crate::node) use self::needs::{Ahead, Need};
 pub(in crate::node) use self::turns::Holdings;
 pub(in crate::node) use self::victims::Victim;
+
 use super::Costs;
 use crate::config::Config;
 use crate::container::{Cause, Container, Lifecycle};
@@ -137,7 +138,7 @@ impl<'n> Memory<'n> {
         let mut running_mb = busy_mb;
         for (_, container) in self.pool.active() {
             let usage = self.usage(container);
-            if usage == Usage::Busy || !(container.is_service || container.is_frozen) {
+            if usage == Usage::Busy || !(container.is_service() || container.is_frozen) {
                 running_mb += container.charge_mb;
             }
             let lowering_mb = container.charge_mb - container.lowered_mb();
@@ -174,7 +175,7 @@ impl<'n> Memory<'n> {
             // An operator's round runs its course.
             _ if intent.is_some_and(|intent| !matches!(intent.cause, Cause::Idle | Cause::Offer)) => Usage::Busy,
             (Lifecycle::Paused, _) => Usage::Paused,
-            _ if container.streams() > 0 || container.is_stalled() || container.stays_on => Usage::Busy,
+            _ if container.streams() > 0 || container.is_stalled() || container.workload.stays_on() => Usage::Busy,
             // A server that was resumed for a client gets the time to answer.
             _ if container.work.0.is_serving && self.now < container.turn_ends => Usage::Busy,
             (Lifecycle::Warm, _)

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
-use embermesh_core::placement::{Bundle, Constraints};
+use embermesh_core::placement::{Bundle, Constraints, WorkloadKind};
 use embermesh_core::{ActionId, ActionSpec, NodeId, Revision};
 use embermesh_types::annotations::{NEEDS_MAJORITY, PREFER_LABELS, REQUIRE_LABELS};
 use embermesh_types::bundle;
@@ -55,11 +55,14 @@ impl Specs {
                     runtime: entry.runtime_label(),
                     tried_on: entry.tried_on.as_deref().map(NodeId::new),
                     secrets: entry.secrets().into_values().collect(),
-                    is_service: entry.service().is_some(),
+                    workload: match entry.service() {
+                        None => WorkloadKind::Function,
+                        Some(service) if service.worker => WorkloadKind::Worker,
+                        Some(service) if service.always_on => WorkloadKind::AlwaysOn,
+                        Some(_) => WorkloadKind::OnDemand,
+                    },
                     has_ready_path: entry.service().is_some_and(|service| service.ready.is_some() && !service.tcp),
                     never_pauses: entry.service().is_some_and(|service| service.no_pause || service.stays_on()),
-                    stays_on: entry.service().is_some_and(|service| service.stays_on()),
-                    is_worker: entry.service().is_some_and(|service| service.worker),
                     release_us: None,
                     stop_timeout_us: entry.stop_timeout_ms().map(|ms| ms * 1000),
                     volume_label: entry.volume().and_then(|volume| Some(format!("node={}", volume.place?.node))),

@@ -43,12 +43,12 @@ impl Memory<'_> {
             return container.charge_mb;
         }
         if container.state() == Lifecycle::Paused {
-            let is_kept = container.is_in_use(self.now) && (container.is_service || container.loss_us.0 > 0);
+            let is_kept = container.is_in_use(self.now) && (container.is_service() || container.loss_us.0 > 0);
             return if is_kept { container.charge_mb } else { 0 };
         }
         let is_slow = self.actions.get(&container.action).is_some_and(|action| self.costs.is_slow(action));
         let is_in_use = !container.unused() || self.now.since(container.idle_since) < VISIT_US;
-        if !(container.is_service || is_slow) || !is_in_use || !self.is_last_copy(number) {
+        if !(container.is_service() || is_slow) || !is_in_use || !self.is_last_copy(number) {
             0
         } else if container.never_pauses {
             container.charge_mb

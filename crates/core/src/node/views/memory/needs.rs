@@ -61,11 +61,11 @@ impl Memory<'_> {
             Some((_, container)) => container.resumed_mb(),
             None => action.map_or(claim.memory_mb, |action| self.first_allowance_mb(action)),
         };
-        let gap_mb = if action.is_some_and(|action| action.spec.constraints.is_service) {
+        let gap_mb = if action.is_some_and(|action| action.spec.is_service()) {
             0
         } else {
             // The functions that run keep their room too, or a long call would hold their growth up.
-            let others = self.busy().filter(|(_, c)| !c.is_service).map(|(_, c)| c.gap_mb());
+            let others = self.busy().filter(|(_, c)| !c.is_service()).map(|(_, c)| c.gap_mb());
             others.fold(claim.memory_mb.saturating_sub(charge_mb), u64::max)
         };
         Need {
@@ -80,15 +80,15 @@ impl Memory<'_> {
     pub(in crate::node) fn need_to_grow(&self, number: u64) -> Need {
         let Some(container) = self.pool.get(number) else { return Need::default() };
         // A shorter step spares a service the wait for the runs of others.
-        let most_mb = if container.is_service { self.survey().unused_mb.max(LEAST_STEP_MB) } else { u64::MAX };
+        let most_mb = if container.is_service() { self.survey().unused_mb.max(LEAST_STEP_MB) } else { u64::MAX };
         let charge_mb = container.growth_mb().min(most_mb);
         let rest_mb = container.gap_mb().saturating_sub(charge_mb);
         let gap_mb = if self.grows_before(number) {
             rest_mb
-        } else if container.is_service {
+        } else if container.is_service() {
             0
         } else {
-            rest_mb.saturating_sub(self.busy().filter(|(_, c)| c.is_service).map(|(_, c)| c.lowered_mb()).sum())
+            rest_mb.saturating_sub(self.busy().filter(|(_, c)| c.is_service()).map(|(_, c)| c.lowered_mb()).sum())
         };
         Need { charge_mb, gap_mb, ..Need::default() }
     }

@@ -79,7 +79,7 @@ impl Holdings {
         let rotates =
             held(&claim.action, 0) < holder && self.of_action(&claim.action) == 0 && at >= container.turn_ends;
         let is_uneven = held(&claim.action, claim.memory_mb) < holder;
-        if container.stays_on { is_uneven && !between_actions } else { is_uneven || rotates }
+        if container.workload.stays_on() { is_uneven && !between_actions } else { is_uneven || rotates }
     }
 }
 
@@ -141,7 +141,8 @@ impl<'n> Memory<'n> {
             _ if self.costs.is_under_way(container) => container.slots as usize,
             _ => return false,
         };
-        let has_last_calls = self.actions.calls_waiting(&container.action) <= first_calls && !container.stays_on;
+        let has_last_calls =
+            self.actions.calls_waiting(&container.action) <= first_calls && !container.workload.stays_on();
         let ends = has_last_calls || holdings.owes(container, claim, Time::FAR);
         ends && !claim.adds_to(&container.action) && self.is_worth_waiting_for(container, claim)
     }
@@ -158,14 +159,16 @@ impl<'n> Memory<'n> {
             Lifecycle::Starting | Lifecycle::Initializing => container.created_at,
             _ => container.runs().values().next().map_or(self.now, |run| run.started_at),
         };
-        let ends_soon = container.streams() == 0 && !container.stays_on && self.now.since(since) < half_us;
+        let ends_soon = container.streams() == 0 && !container.workload.stays_on() && self.now.since(since) < half_us;
         ends_soon || self.is_foreign_backlog(container, claim)
     }
 
     fn is_foreign_backlog(&self, container: &Container, claim: &Claim) -> bool {
         container.action.namespace() != claim.action.namespace()
             && container.state() == Lifecycle::Warm
-            && (self.actions.calls_waiting(&container.action) > 0 || container.streams() > 0 || container.stays_on)
+            && (self.actions.calls_waiting(&container.action) > 0
+                || container.streams() > 0
+                || container.workload.stays_on())
     }
 
     /// Whether starts hold more of the memory than runs do.

@@ -200,7 +200,7 @@ impl<'n> Memory<'n> {
     pub(in crate::node) fn is_kept_warm(&self, number: u64) -> bool {
         let action = self.pool.get(number).and_then(|container| self.actions.get(&container.action));
         action.is_some_and(|a| {
-            let share = if a.spec.constraints.stays_on { u32::MAX } else { a.warmth.share };
+            let share = if a.spec.constraints.workload.stays_on() { u32::MAX } else { a.warmth.share };
             let kept = share.max(self.costs.holds_for_forecast(a).into());
             kept > 0 && a.staying(self.pool).take(kept as usize).any(|(n, _)| n == number)
         })
