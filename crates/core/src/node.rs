@@ -4,6 +4,7 @@
 //!
 //! | module | subject |
 //! | --- | --- |
+//! | `inputs`, `timers` | the rule that each input and each timer goes to |
 //! | `leases` | slots that this node lends to peers, and those that it holds there |
 //! | `intents` | announcements of pauses and removals, and their vetoes |
 //! | `pool` | own containers: their starts, their memory, and which of them make room |
@@ -19,6 +20,7 @@ mod action;
 mod actions;
 mod calls;
 mod deployments;
+mod inputs;
 mod inspect;
 mod intents;
 mod leases;
@@ -27,12 +29,13 @@ mod placement;
 mod pool;
 mod services;
 mod stay;
+mod timers;
 mod views;
 
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
@@ -40,10 +43,10 @@ use crate::config::Config;
 use crate::estimates::Estimates;
 use crate::fitness::Fitness;
 use crate::history::{Fact, Premises, Record};
-use crate::ids::{ActionHash, ActionId, ActivationId, ContainerId, Epoch, Fence, NodeId, RequestId, StreamId};
+use crate::ids::{ActionId, ContainerId, Epoch, NodeId};
 use crate::input::Input;
 use crate::mutations::{Mutation, is_any_on, on};
-use crate::output::{EndCause, Event, Output};
+use crate::output::{Event, Output};
 use crate::parts::absences::Absences;
 use crate::parts::backlog::Backlog;
 use crate::parts::cells::Cells;
@@ -62,7 +65,7 @@ use crate::parts::request_dedup::RequestDedup;
 use crate::parts::requests::Requests;
 use crate::parts::sequences::Sequences;
 use crate::parts::start_notices::StartNotices;
-use crate::parts::streams::{StreamKind, Streams};
+use crate::parts::streams::Streams;
 use crate::parts::swap::Swap;
 use crate::parts::trial_deadlines::TrialDeadlines;
 use crate::parts::warming::Warming;
@@ -79,7 +82,7 @@ use intents::offers::Offers;
 use membership::drain::Drain;
 use membership::successors::Succession;
 use placement::home::HomeStep;
-use views::{Costs, Hosts, Memory};
+use timers::{Timer, Timers};
 
 pub use inspect::{ContainerView, IntentView, LeaseView, UnfinishedView};
 pub use placement::bottleneck::Bottleneck;
@@ -120,7 +123,7 @@ pub struct Node {
     /// By the number of the container that waits for its successor.
     successions: BTreeMap<u64, Succession>,
     offers: Offers,
-    timers: BTreeSet<(Time, Timer)>,
+    timers: Timers,
     /// How many activations and waiting Reserves have arrived. It orders queues and lines.
     arrivals: u64,
     env: Env,
@@ -128,45 +131,6 @@ pub struct Node {
 
 /// Limit on actions served in one step, beside a few rounds for each known action, since a step may touch them all.
 const MOST_ROUNDS: usize = 10_000;
-
-/// The node's timers. An early or spurious timer is harmless, because each handler checks the state.
-/// Only `TrialHold` has to be disarmed.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-enum Timer {
-    GiveUp(ActivationId),
-    LeaseEnd(u64, Fence),
-    HeldEnd(NodeId, Fence),
-    /// Ordered before `Idle`: if both are due at once, the closing round makes room for the new one.
-    Close(u64),
-    Idle(u64),
-    WaitEnd(RequestId),
-    HomeSilent(ActionId),
-    Decide(ActionId),
-    Limits(ActionId),
-    Claims,
-    Allowance(u64),
-    Advert(ActionHash),
-    Forget(ActionId),
-    Successors,
-    Offers,
-    Drain,
-    Quotas,
-    KeepWarm(ActionId),
-    Forecast(ActionId),
-    /// A removal may be stuck by now.
-    Recount(ActionId),
-    /// Gossip has had the time to show the mesh.
-    Joined,
-    Cells,
-    Trial(ActionId),
-    Stream(StreamId),
-    /// A retiring container waits no longer for its busy program.
-    WorkEnd(u64),
-    /// A trial that has passed waits no longer for its revision to be published.
-    TrialHold(ActionId),
-    /// An adopted container still lacks its permit.
-    Adoption(u64),
-}
 
 /// What is not protocol state: numbers fixed at start, policies, measured figures, randomness, the outbox.
 /// Two nodes that differ only here are the same state to a model checker. docs/internals/testing.md says what that hides.
@@ -251,7 +215,7 @@ impl Node {
             drain: None,
             successions: BTreeMap::new(),
             offers: Offers::default(),
-            timers: BTreeSet::new(),
+            timers: Timers::default(),
             arrivals: 0,
             env: Env {
                 cfg,
@@ -330,7 +294,7 @@ impl Node {
 
     /// When to call [`Node::handle`] at the latest, with [`Input::Tick`] if nothing else.
     pub fn next_deadline(&self) -> Option<Time> {
-        self.timers.first().map(|(at, _)| *at)
+        self.timers.next()
     }
 
     pub fn id(&self) -> &NodeId {
@@ -370,179 +334,6 @@ impl Node {
         self.requests.check(self.actions.values().map(|action| &action.asked))?;
         self.lines.check(self.actions.values().map(|action| &action.waiting))?;
         self.backlog.check(self.actions.iter().map(|(name, action)| (name, &action.queue)))
-    }
-
-    fn take(&mut self, input: Input) {
-        if self.env.step.is_some()
-            && let Some(what) = Fact::of_input(&input)
-        {
-            self.record(|_| what);
-        }
-        match input {
-            Input::Tick => {}
-            Input::InvokeRequested { activation, spec, body_bytes, attempt, journaled, container } => {
-                self.handle_invoke(activation, spec, body_bytes, attempt, journaled, container);
-            }
-            Input::BodyKept { activation, action, bytes } => self.handle_body_kept(activation, action, bytes),
-            Input::BodyDropped { activation } => self.drop_body(activation),
-            Input::SequenceRequested { activation, action, body_bytes, promised } => {
-                self.handle_sequence(activation, action, body_bytes, promised);
-            }
-            Input::SequenceEnded { number } => self.sequences.end(number),
-            Input::AbortRequested { namespace, calls } => self.handle_abort(&namespace, &calls),
-            Input::InvokeCancelled { activation } => self.handle_cancel(activation),
-            Input::IntentRequested { container, kind, force } => self.handle_intent_request(container, kind, force),
-            Input::VetoRequested { container, round, hold_us } => self.handle_veto_request(container, round, hold_us),
-            Input::ReleaseRequested { owner, fence } => self.release_held(&owner, fence),
-            Input::DrainRequested { deadline_us, force } => self.handle_drain(deadline_us, force),
-            Input::UndrainRequested => self.handle_undrain(),
-            Input::StopRequested { deadline_us, force } => self.handle_stop(deadline_us, force),
-            Input::HandOverRequested { deadline_us, with_services } => {
-                self.handle_hand_over(deadline_us, with_services)
-            }
-            Input::ActionChanged { spec } => self.handle_changed(spec),
-            Input::CallExpected { spec, in_us, reason } => self.handle_expected(spec, in_us, reason),
-            Input::StepExpected { after, next } => self.handle_step(&after, next),
-            Input::TrialBegan { spec, containers } => self.handle_deployment(None, &spec, containers),
-            Input::SwitchBegan { old, new } => self.handle_deployment(Some(old), &new, 0),
-            Input::HoldBegan { spec } => self.handle_hold(spec),
-            Input::HoldEnded { action } => self.end_hold(&action),
-            Input::TrialCancelled { trial } => self.end_trial(&trial),
-            Input::SecretChanged { namespace, secret } => self.handle_secret(&namespace, &secret),
-            Input::VariablesChanged { action } => self.replace_containers(&action, EndCause::VariablesChanged),
-            Input::ActionDeleted { action, revision } => self.handle_deleted(&action, &revision),
-            Input::LimitsChanged { namespace, limits } => self.handle_limits(&namespace, limits),
-            Input::CallArrived { namespace, call, bytes } => self.quotas.on_call(&namespace, call, bytes),
-            Input::CallEnded { namespace, call, mb_ms } => self.quotas.on_call_end(&namespace, call, mb_ms),
-            Input::QuotaReceived(message) => self.quotas.on_message(*message),
-            Input::UsageRequested => self.report_usage(),
-            Input::MembersRecalled { members } => {
-                self.quotas.recall(members);
-                self.arm(self.now + self.cfg().news_within_us(), Timer::Joined);
-            }
-            Input::PricesRecalled { own, others } => self.recall_prices(own, others),
-            Input::PricesReceived { peer, quotes } => self.on_prices(&peer, quotes),
-            Input::PeerProfile { peer, epoch, profile } => self.on_profile(&peer, epoch, profile),
-            Input::PeerGoes { peer, epoch, restarts } => self.on_peer_goes(&peer, epoch, restarts),
-            Input::PeerLeft { peer, epoch, for_good } => self.on_peer_left(&peer, epoch, for_good),
-            Input::PeerUp { peer, epoch } => self.on_peer_up(peer, epoch),
-            Input::PeerDown { peer, epoch } => self.on_peer_down(&peer, epoch),
-            Input::PeerFacts { peer, epoch, draining, room } => self.on_peer_facts(&peer, epoch, draining, room),
-            Input::PeerHealth { peer, epoch, health } => self.on_health(&peer, epoch, *health),
-            Input::FailedStartsReceived { peer, epoch, hashes } => self.on_failed_starts(peer, epoch, hashes),
-            Input::PeriodBegan => self.handle_period(),
-            Input::ProbeAnswered { probe, epoch } => self.on_probe_answer(&probe, epoch),
-            Input::PeerSuspected { peer } => self.fitness.suspect(&peer),
-            Input::PeerUnheard { peer, hears } => self.on_unheard(peer, hears),
-            Input::ProcessorMeasured { percent } => self.change_fitness(|fitness| fitness.on_processor(percent)),
-            Input::ProcessorsUsed(measured) => self.handle_processor_use(&measured),
-            Input::RuntimeChecked { label, works } => self.handle_runtime(label, works),
-            Input::ReadinessChecked { container, outcome } => self.handle_readiness(container, outcome),
-            Input::AdvertReceived { peer, epoch, slot, hash, advert } => {
-                self.on_advert(peer, epoch, slot, hash, advert)
-            }
-            Input::ListReceived { peer, epoch, page, hashes } => self.on_list(&peer, epoch, page, hashes),
-            Input::IntentReceived { notice } => self.on_intent(notice),
-            Input::ReserveReceived { reserve, spec } => self.on_reserve(reserve, spec),
-            Input::StartAheadReceived { message, spec } => self.on_start_ahead(*message, spec),
-            Input::RunReceived(run) => self.on_run(run),
-            Input::ReleaseReceived(release) => self.on_release(release),
-            Input::VetoReceived { from, container, round, hold_us, reason } => {
-                self.on_veto(from, container, round, hold_us, reason)
-            }
-            Input::NoticeReceived(notice) => self.on_notice(notice),
-            Input::DemandReceived(demand) => self.on_demand(demand),
-            Input::ReserveGranted { request, granted } => self.on_granted(&request, granted),
-            Input::ReserveDenied { request, denial } => self.on_denied(&request, denial),
-            Input::ReserveFailed { request, never_sent } => self.on_reserve_failed(&request, never_sent),
-            Input::ReserveWithdrawn { request } => self.on_reserve_withdrawn(&request),
-            Input::LinkBroke { request } => self.on_link_broken(&request),
-            Input::RunAnswered { request, end } => self.on_run_answered(&request, end),
-            Input::RecallReceived(recall) => self.on_recall(recall),
-            Input::NoticeAnswered { hash, advice } => self.on_advice(hash, advice),
-            Input::DemandAnswered { hash, more } => self.add_containers(hash, more),
-            Input::CellReady { cell, held_mb } => self.handle_cell_ready(cell, held_mb),
-            Input::CellRemoved { cell } => self.handle_cell_removed(cell),
-            Input::BundleMeasured { namespace, hash, missing_bytes } => {
-                self.handle_bundle_measured(&namespace, &hash, missing_bytes)
-            }
-            Input::CodeAwaited { container } => self.handle_code_awaited(container),
-            Input::CodeArrived { container } => self.handle_code_arrived(container),
-            Input::ContainerCreated { container } => self.handle_created(container),
-            Input::ContainerReady { container } => self.handle_ready(container),
-            Input::ContainerFailed { container, failure } => self.handle_failed(container, failure),
-            Input::Released { container, containers } => self.handle_released(container, containers),
-            Input::PauseEnded { container, charge_mb } => self.handle_pause_ended(container, charge_mb),
-            Input::MemoryHeld { container, held_mb } => self.handle_memory_held(container, held_mb),
-            Input::FilesSearched { container, has_local_data } => self.handle_files_searched(container, has_local_data),
-            Input::AllowEnded { container, allowance_mb } => self.handle_allow_ended(container, allowance_mb),
-            Input::HostSwapMeasured { size_mb, written_mb, faults } => {
-                self.handle_host_swap_measured(size_mb, written_mb, faults)
-            }
-            Input::SwapMeasured { container, swap_mb } => self.handle_swap_measured(container, swap_mb),
-            Input::ZswapMeasured { pool_mb } => self.swap.pool_mb.0 = pool_mb,
-            Input::PagedOut { container, what, has_more, blocked_us } => {
-                self.handle_paged_out(container, what, has_more, blocked_us)
-            }
-            Input::ResumeEnded { container, ok } => self.handle_resume_ended(container, ok),
-            Input::RemoveEnded { container } => self.handle_remove_ended(container),
-            Input::ContainerFound { found, number, spec, paused_mb, swap_mb } => {
-                self.handle_found(found, number, spec, paused_mb, swap_mb)
-            }
-            Input::ContainerAdopted { container, paused, was_running } => {
-                self.handle_adopted(container, paused, was_running)
-            }
-            Input::ContainerDied { container } => self.handle_died(container),
-            Input::RunFailed { container, run, failure } => self.handle_run_failed(container, run, failure),
-            Input::RunFinished { container, run, end } => self.handle_run_finished(container, run, end),
-            Input::BusyBegan { container } => self.handle_busy_began(container),
-            Input::BusyEnded { container } => self.handle_busy_ended(container),
-            Input::SessionBegan { container } => self.handle_session_began(container),
-            Input::Streamed(stream) => self.handle_streamed(stream, StreamKind::Endless),
-            Input::Transferred(stream) => self.handle_streamed(stream, StreamKind::Transfer),
-            Input::CommandRuns(stream) => self.handle_streamed(stream, StreamKind::Command),
-            Input::ConnectionOpened { container } => self.handle_connection_opened(container),
-            Input::ConnectionClosed { container } => self.handle_connection_closed(container),
-            Input::TrafficSeen { container, traffic } => self.handle_traffic(container, traffic),
-            Input::OthersWait { container } => self.handle_others_wait(container),
-        }
-    }
-
-    fn fire_due(&mut self) {
-        while let Some((at, _)) = self.timers.first()
-            && *at <= self.now
-        {
-            let Some((_, timer)) = self.timers.pop_first() else { break };
-            match timer {
-                Timer::GiveUp(activation) => self.give_up(activation),
-                Timer::LeaseEnd(container, fence) => self.lease_end(container, fence),
-                Timer::HeldEnd(owner, fence) => self.held_end(owner, fence),
-                Timer::Idle(container) => self.idle_end(container),
-                Timer::Close(container) => self.close_window(container),
-                Timer::WaitEnd(request) => self.wait_end(&request),
-                Timer::HomeSilent(action) => self.home_silent(&action),
-                Timer::Decide(action) => self.decide_due(&action),
-                Timer::Limits(action) => self.limits_due(&action),
-                Timer::Forget(action) => self.forget_due(&action),
-                Timer::Claims => self.claims_due(),
-                Timer::Allowance(container) => self.review_allowance(container),
-                Timer::Advert(hash) => self.advert_due(hash),
-                Timer::Successors => self.successors_due(),
-                Timer::Offers => self.offers_due(),
-                Timer::Drain => self.drain_due(),
-                Timer::Quotas => self.quotas_due(),
-                Timer::Forecast(action) => self.follow_forecast(&action),
-                Timer::KeepWarm(action) => self.keep_warm_due(&action),
-                Timer::Recount(action) => self.recount(&action),
-                Timer::Joined => self.members_changed(),
-                Timer::Trial(trial) => self.trial_due(&trial),
-                Timer::TrialHold(trial) => self.trial_hold_due(&trial),
-                Timer::WorkEnd(container) => self.end_if_retired(container),
-                Timer::Adoption(container) => self.seek_adoption_permit(container),
-                Timer::Cells => self.cells_due(),
-                Timer::Stream(stream) => self.stream_due(stream),
-            }
-        }
     }
 
     /// Propagates the input's effects: serves queues, begins starts and updates adverts.
@@ -594,20 +385,6 @@ impl Node {
         }
     }
 
-    fn arm(&mut self, at: Time, timer: Timer) {
-        self.timers.insert((at, timer));
-    }
-
-    fn disarm(&mut self, at: Option<Time>, timer: Timer) {
-        if let Some(at) = at {
-            self.timers.remove(&(at, timer));
-        }
-    }
-
-    fn disarm_all(&mut self, timer: &Timer) {
-        self.timers.retain(|(_, other)| other != timer);
-    }
-
     fn emit(&mut self, output: Output) {
         if self.env.step.is_some()
             && let Some(what) = Fact::of_output(&output)
@@ -653,49 +430,6 @@ impl Node {
 
     fn cfg(&self) -> &Config {
         &self.env.cfg
-    }
-
-    fn costs(&self) -> Costs<'_> {
-        let Self { now, actions, pool, env: Env { cfg, prices, estimates, .. }, .. } = self;
-        Costs { now: *now, cfg, actions, pool, prices, estimates }
-    }
-
-    fn hosts(&self) -> Hosts<'_> {
-        let Self { id, peers, quotas, env: Env { profile, missing_bytes, .. }, .. } = self;
-        let is_draining = self.drain.is_some();
-        let pressure = self.env.processors.pressure;
-        Hosts {
-            id,
-            profile,
-            is_draining,
-            pressure,
-            paging: self.swap.paging(self.pool.charged_mb(), self.cfg()),
-            peers,
-            quotas,
-            verdicts: self.fitness.verdicts(),
-            missing_bytes,
-        }
-    }
-
-    fn memory(&self) -> Memory<'_> {
-        let Self { id, now, actions, pool, cells, claims, swap, quotas, peers, env: Env { cfg, keep, .. }, .. } = self;
-        let costs = self.costs();
-        let processors = &self.env.processors;
-        Memory {
-            id,
-            now: *now,
-            cfg,
-            costs,
-            processors,
-            actions,
-            pool,
-            cells,
-            claims,
-            swap,
-            quotas,
-            peers,
-            keep: &**keep,
-        }
     }
 
     fn next_arrival(&mut self) -> u64 {

@@ -141,7 +141,7 @@ impl Node {
         {
             Some(until) if now < until => {
                 if !std::mem::replace(&mut state.forget_armed, true) {
-                    self.arm(until, Timer::Forget(action.clone()));
+                    self.timers.arm(until, Timer::Forget(action.clone()));
                 }
             }
             _ => {

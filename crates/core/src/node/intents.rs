@@ -57,7 +57,7 @@ impl Node {
         let notice = IntentNotice { container: id, hash, round, kind, urgent, window_us, last_copy };
         if cause.asks_heir() {
             // Only the heir is asked.
-            self.arm(closes_at, Timer::Close(number));
+            self.timers.arm(closes_at, Timer::Close(number));
             return Some(intent);
         }
         if is_costly {
@@ -71,7 +71,7 @@ impl Node {
         if window_us == 0 {
             self.close_window(number);
         } else {
-            self.arm(closes_at, Timer::Close(number));
+            self.timers.arm(closes_at, Timer::Close(number));
         }
         Some(intent)
     }
@@ -249,7 +249,7 @@ impl Node {
     fn commit(&mut self, number: u64) {
         if self.pool.engine_calls(self.now) >= self.cfg().parallel_starts {
             // The commit is retried when an engine call ends, or by this timer if all calls are stuck.
-            return self.arm(self.now + STUCK_CALL_US, Timer::Close(number));
+            return self.timers.arm(self.now + STUCK_CALL_US, Timer::Close(number));
         }
         let Some(container) = self.pool.get(number) else { return };
         let Some(intent) = container.intent.as_ref().filter(|i| i.awaits_engine) else { return };

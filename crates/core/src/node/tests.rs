@@ -59,7 +59,7 @@ mod workers;
 
 use super::*;
 use crate::container::Lifecycle;
-use crate::ids::{ActionSpec, ContainerId, Revision, RunId};
+use crate::ids::{ActionHash, ActionSpec, ActivationId, ContainerId, Fence, RequestId, Revision, RunId, StreamId};
 use crate::input::RunEnd;
 use crate::message::{Granted, Notice, Recall, Release, Reserve, Run};
 use crate::output::{Advert, Attempt, Denial, Removal, ReserveAnswer, Room, RunAnswer, SendReserve, SendRun};

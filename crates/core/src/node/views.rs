@@ -11,6 +11,53 @@ mod costs;
 mod hosts;
 mod memory;
 
+use super::{Env, Node};
+
 pub(super) use costs::{Costs, overdue_after};
 pub(super) use hosts::{HostRank, Hosts, LONGEST_FETCH_US, bundle_key};
 pub(super) use memory::{Ahead, Holdings, Memory, Need, Survey, Usage, Victim};
+
+impl Node {
+    pub(super) fn costs(&self) -> Costs<'_> {
+        let Self { now, actions, pool, env: Env { cfg, prices, estimates, .. }, .. } = self;
+        Costs { now: *now, cfg, actions, pool, prices, estimates }
+    }
+
+    pub(super) fn hosts(&self) -> Hosts<'_> {
+        let Self { id, peers, quotas, env: Env { profile, missing_bytes, .. }, .. } = self;
+        let is_draining = self.drain.is_some();
+        let pressure = self.env.processors.pressure;
+        Hosts {
+            id,
+            profile,
+            is_draining,
+            pressure,
+            paging: self.swap.paging(self.pool.charged_mb(), self.cfg()),
+            peers,
+            quotas,
+            verdicts: self.fitness.verdicts(),
+            missing_bytes,
+        }
+    }
+
+    pub(super) fn memory(&self) -> Memory<'_> {
+        let Self { id, now, actions, pool, cells, claims, swap, quotas, peers, env: Env { cfg, keep, .. }, .. } = self;
+        let costs = self.costs();
+        let processors = &self.env.processors;
+        Memory {
+            id,
+            now: *now,
+            cfg,
+            costs,
+            processors,
+            actions,
+            pool,
+            cells,
+            claims,
+            swap,
+            quotas,
+            peers,
+            keep: &**keep,
+        }
+    }
+}

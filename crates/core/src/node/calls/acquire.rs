@@ -206,7 +206,7 @@ impl Node {
     pub(in crate::node) fn arm_decide_at(&mut self, name: &ActionId, at: Time) {
         let Some(action) = self.actions.get_mut(name) else { return };
         if !std::mem::replace(&mut action.decide_armed, true) {
-            self.arm(at, Timer::Decide(name.clone()));
+            self.timers.arm(at, Timer::Decide(name.clone()));
         }
     }
 

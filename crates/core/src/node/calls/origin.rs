@@ -419,21 +419,21 @@ impl Node {
 
     pub(in crate::node) fn dequeue(&mut self, id: ActivationId) {
         if let Some(at) = self.backlog.dequeue(id, &mut self.actions) {
-            self.disarm(Some(at), Timer::GiveUp(id));
+            self.timers.disarm(Some(at), Timer::GiveUp(id));
         }
     }
 
     fn enqueue(&mut self, id: ActivationId) {
         if let Some((name, at)) = self.backlog.enqueue(id, self.now, &self.env.cfg, &mut self.actions) {
-            self.arm(at, Timer::GiveUp(id));
+            self.timers.arm(at, Timer::GiveUp(id));
             self.touch(&name);
         }
     }
 
     fn arm_give_up(&mut self, id: ActivationId) {
         if let Some((before, at)) = self.backlog.renew_deadline(id, self.now, &self.env.cfg) {
-            self.disarm(before, Timer::GiveUp(id));
-            self.arm(at, Timer::GiveUp(id));
+            self.timers.disarm(before, Timer::GiveUp(id));
+            self.timers.arm(at, Timer::GiveUp(id));
         }
     }
 }

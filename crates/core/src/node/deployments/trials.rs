@@ -107,7 +107,7 @@ impl Node {
         // Its container loads the code too, and is still starting while the command runs.
         spec.start_timeout_us += release_us.map_or(0, |us| us + spec.start_timeout_us);
         self.trials.begin(trial.clone(), self.trial_patience_us(spec.start_timeout_us), hold_us, self.now);
-        self.arm(self.now + LOOK_EVERY_US, Timer::Trial(trial.clone()));
+        self.timers.arm(self.now + LOOK_EVERY_US, Timer::Trial(trial.clone()));
         self.learn_spec(Arc::new(spec));
         self.actions.change(&trial, |action| action.trial = Some(Trial::Open));
         self.share_out_warmth(&trial);
@@ -155,7 +155,7 @@ impl Node {
             && self.actions.get(trial).is_some_and(is_done)
         {
             self.trials.end(trial);
-            self.arm(self.now + hold_us, Timer::TrialHold(trial.clone()));
+            self.timers.arm(self.now + hold_us, Timer::TrialHold(trial.clone()));
             self.emit(Output::TrialPassed { trial: trial.clone() });
         }
     }
@@ -214,7 +214,7 @@ impl Node {
         };
         match lapse {
             Some(lapse) => self.lapse_trial(trial, lapse),
-            None => self.arm(self.now + LOOK_EVERY_US, Timer::Trial(trial.clone())),
+            None => self.timers.arm(self.now + LOOK_EVERY_US, Timer::Trial(trial.clone())),
         }
     }
 
@@ -222,7 +222,7 @@ impl Node {
         let is_used = |it: &Container| !it.runs().is_empty() || it.work.0.jobs > 0;
         let is_running = |action: &Action| self.pool.of(&action.containers).any(|(_, it)| is_used(it));
         if self.actions.get(trial).is_some_and(is_running) {
-            self.arm(self.now + SECOND, Timer::TrialHold(trial.clone()));
+            self.timers.arm(self.now + SECOND, Timer::TrialHold(trial.clone()));
         } else {
             self.end_trial(trial);
         }
@@ -250,7 +250,7 @@ impl Node {
     /// Ends a trial and its containers. Code that still loads is not waited for.
     pub(in crate::node) fn end_trial(&mut self, trial: &ActionId) {
         self.trials.end(trial);
-        self.disarm_all(&Timer::TrialHold(trial.clone()));
+        self.timers.disarm_all(&Timer::TrialHold(trial.clone()));
         self.end_action(trial);
         let containers = self.actions.get(trial).into_iter().flat_map(|action| action.current(&self.pool));
         let loading = containers.filter(|(_, container)| container.state() == Lifecycle::Initializing);

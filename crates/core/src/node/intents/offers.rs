@@ -88,7 +88,7 @@ impl Node {
     pub(in crate::node) fn arm_offers(&mut self) {
         if !self.offers.is_armed && self.trades_offers() && self.may_run_short() {
             self.offers.is_armed = true;
-            self.arm(self.now + self.cfg().window_us, Timer::Offers);
+            self.timers.arm(self.now + self.cfg().window_us, Timer::Offers);
         }
     }
 

@@ -153,7 +153,7 @@ impl Node {
         }
         self.pool.get_mut(number).into_iter().for_each(|container| container.work.0.ends_at = Some(ends_at));
         if self.now < ends_at {
-            self.arm(ends_at, Timer::WorkEnd(number));
+            self.timers.arm(ends_at, Timer::WorkEnd(number));
         }
         self.note_work(number);
         self.grant_busy(number);

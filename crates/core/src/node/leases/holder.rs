@@ -121,7 +121,7 @@ impl Node {
             self.note(Event::ColdStart { action: name.clone(), at: key.owner.clone(), cause });
         }
         self.note(Event::LeaseHeld { owner: key.owner.clone(), container: container.clone(), fence, slots });
-        self.arm(expires_at, Timer::HeldEnd(key.owner.clone(), fence));
+        self.timers.arm(expires_at, Timer::HeldEnd(key.owner.clone(), fence));
         self.record_belief(&key);
         if reserve.send.container.is_some() {
             self.serve_visitors(&name, u64::MAX);
@@ -265,7 +265,7 @@ impl Node {
         {
             if before <= now {
                 // The expiry timer fired while the run was in flight.
-                self.arm(at, Timer::HeldEnd(key.owner.clone(), key.fence));
+                self.timers.arm(at, Timer::HeldEnd(key.owner.clone(), key.fence));
             }
             self.record_belief(key);
         }
@@ -368,7 +368,7 @@ impl Node {
         if self.now < lease.expires_at {
             // Renewed since: runs move no timer.
             let at = lease.expires_at;
-            return self.arm(at, Timer::HeldEnd(key.owner, key.fence));
+            return self.timers.arm(at, Timer::HeldEnd(key.owner, key.fence));
         }
         let name = lease.action.clone();
         if lease.running == 0 {

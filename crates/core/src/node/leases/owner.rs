@@ -222,7 +222,7 @@ impl Node {
         let Some(lease) = container.leases().get(&fence) else { return };
         if now < lease.expires_at {
             let at = lease.expires_at;
-            return self.arm(at, Timer::LeaseEnd(number, fence));
+            return self.timers.arm(at, Timer::LeaseEnd(number, fence));
         }
         if let Some(lease) = container.expire(fence, now) {
             self.note(Event::LeaseExpired { holder: lease.holder, container: number, fence });
@@ -327,7 +327,7 @@ impl Node {
         if self.env.step.is_some() {
             self.record_grant(number, request, fence, slots, run.zip(started), (action, revision));
         }
-        self.arm(expires_at, Timer::LeaseEnd(number, fence));
+        self.timers.arm(expires_at, Timer::LeaseEnd(number, fence));
         self.note(Event::LeaseGranted { holder: request.holder.clone(), container: number, fence, slots });
         let granted = Granted { container: id, fence, slots, ttl_us, reused };
         let answer = ReserveAnswer::Granted { granted, run: started, first: true };

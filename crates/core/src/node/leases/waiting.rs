@@ -25,7 +25,7 @@ impl Node {
         let place = self.next_arrival();
         self.answers.keep(&reserve.request, Answer::Waiting);
         let until = self.now + reserve.wait_us.min(self.cfg().max_wait_us);
-        self.arm(until, Timer::WaitEnd(reserve.request.clone()));
+        self.timers.arm(until, Timer::WaitEnd(reserve.request.clone()));
         self.lines.join(reserve, place, &mut self.actions);
     }
 

@@ -35,7 +35,7 @@ impl Node {
         };
         match refresh {
             Refresh::Unchanged => {}
-            Refresh::Later(due) => self.arm(due, Timer::Advert(hash)),
+            Refresh::Later(due) => self.timers.arm(due, Timer::Advert(hash)),
             Refresh::Publish { slot } => {
                 self.set_listed(hash, false);
                 let published = self.publish(slot, hash, advert);

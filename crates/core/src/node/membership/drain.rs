@@ -115,7 +115,7 @@ impl Node {
         } else {
             self.plan_successors(deadline_us);
         }
-        self.arm(deadline, Timer::Drain);
+        self.timers.arm(deadline, Timer::Drain);
         self.review_streams();
         self.turn_work_away();
         self.close_services_if_due();
@@ -155,7 +155,7 @@ impl Node {
         };
         let is_held_up = !self.successions.is_empty() || self.pool.active().any(|(_, container)| is_slow(container));
         if is_held_up && self.now + SLOW_RUN_US < drain.deadline {
-            return self.arm((self.now + SLOW_RUN_US / 10).min(drain.deadline), Timer::Drain);
+            return self.timers.arm((self.now + SLOW_RUN_US / 10).min(drain.deadline), Timer::Drain);
         }
         self.drain.iter_mut().for_each(|drain| drain.serves_on = false);
         self.turn_work_away();
@@ -251,7 +251,7 @@ impl Node {
                 // The drain's end is reported when the engine and the disk are done with the kill.
                 let deadline = now + SETTLES_IN;
                 self.drain = Some(Drain { deadline, forced: Some(Forced::default()), ..drain.clone() });
-                self.arm(deadline, Timer::Drain);
+                self.timers.arm(deadline, Timer::Drain);
                 self.kill();
             }
             Way::Stop => {

@@ -139,7 +139,7 @@ impl Node {
 
     pub(in crate::node) fn begin_offer(&mut self, number: u64, until: Time) {
         self.successions.insert(number, Succession::new(false, self.now, until));
-        self.disarm_all(&Timer::Successors);
+        self.timers.disarm_all(&Timer::Successors);
         self.successors_due();
     }
 
@@ -168,7 +168,7 @@ impl Node {
             }
         }
         if !self.successions.is_empty() {
-            self.arm(self.now + self.cfg().decide_interval_us, Timer::Successors);
+            self.timers.arm(self.now + self.cfg().decide_interval_us, Timer::Successors);
         }
     }
 

@@ -85,7 +85,7 @@ impl Node {
         if let Some(at) =
             starts_at.filter(|at| now < *at).into_iter().chain(again).chain(next.map(|(_, until)| until)).min()
         {
-            self.arm(at, Timer::Forecast(name.clone()));
+            self.timers.arm(at, Timer::Forecast(name.clone()));
         }
         self.touch(name);
     }

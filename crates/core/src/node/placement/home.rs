@@ -127,7 +127,7 @@ impl Node {
         let Some(action) = self.actions.get_mut(name) else { return };
         action.home = step;
         if let HomeStep::Asked { until } | HomeStep::Cleared { until } = step {
-            self.arm(until, Timer::HomeSilent(name.clone()));
+            self.timers.arm(until, Timer::HomeSilent(name.clone()));
         }
         self.touch(name);
     }

@@ -114,7 +114,7 @@ impl Node {
             self.claim(name);
         }
         if self.actions.get_mut(name).is_some_and(|action| !std::mem::replace(&mut action.warmth.is_armed, true)) {
-            self.arm(rests_until.unwrap_or(self.now + SECOND), Timer::KeepWarm(name.clone()));
+            self.timers.arm(rests_until.unwrap_or(self.now + SECOND), Timer::KeepWarm(name.clone()));
         }
     }
 

@@ -99,7 +99,7 @@ impl Node {
         if self.quotas.wanted_since(&name).is_none() {
             self.quotas.want(&name, self.need_of_adoption(action));
         }
-        self.arm(self.now + self.cfg().decide_interval_us, Timer::Adoption(number));
+        self.timers.arm(self.now + self.cfg().decide_interval_us, Timer::Adoption(number));
     }
 
     /// The permit that a container of the action waits for.

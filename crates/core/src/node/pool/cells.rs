@@ -116,7 +116,7 @@ impl Node {
     fn arm_cells(&mut self, at: Time) {
         // No step leaves a timer that is due.
         let (before, at) = self.cells.arm(at.max(self.now + 1));
-        self.disarm(before, Timer::Cells);
-        self.arm(at, Timer::Cells);
+        self.timers.disarm(before, Timer::Cells);
+        self.timers.arm(at, Timer::Cells);
     }
 }

@@ -181,7 +181,7 @@ impl Node {
 
     pub(in crate::node) fn arm_claims(&mut self, at: Time) {
         if self.claims.arm(at) {
-            self.arm(at, Timer::Claims);
+            self.timers.arm(at, Timer::Claims);
         }
     }
 }

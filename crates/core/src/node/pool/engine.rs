@@ -357,7 +357,7 @@ impl Node {
         // A timer that fires early rearms itself, so runs on a warm container need not move the timer.
         if container.idle_timer.is_none_or(|armed| armed > at) {
             container.idle_timer = Some(at);
-            self.arm(at, Timer::Idle(number));
+            self.timers.arm(at, Timer::Idle(number));
         }
     }
 
@@ -393,7 +393,7 @@ impl Node {
             if let Some(container) = self.pool.get_mut(number) {
                 container.idle_timer = Some(later);
             }
-            return self.arm(later, Timer::Idle(number));
+            return self.timers.arm(later, Timer::Idle(number));
         }
         self.open_intent(number, kind, crate::container::Cause::Idle);
     }

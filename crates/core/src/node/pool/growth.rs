@@ -91,8 +91,8 @@ impl Node {
         container.allowance.mb = allowance_mb;
         container.allowance.asked_mb = Some(allowance_mb);
         let kept_before = container.allowance.kept_until.replace(kept_until);
-        self.disarm(kept_before, Timer::Allowance(number));
-        self.arm(kept_until, Timer::Allowance(number));
+        self.timers.disarm(kept_before, Timer::Allowance(number));
+        self.timers.arm(kept_until, Timer::Allowance(number));
         self.env.memory_moved = true;
         self.note(Event::ContainerGrew { container: number, action, allowance_mb, stalled_us });
         self.emit(Output::Allow { container: number, allowance_mb });

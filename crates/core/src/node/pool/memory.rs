@@ -97,7 +97,7 @@ impl Node {
             self.arm_idle(number);
         }
         if is_expected {
-            self.arm(self.now + 1, Timer::Forecast(name.clone()));
+            self.timers.arm(self.now + 1, Timer::Forecast(name.clone()));
         }
     }
 }

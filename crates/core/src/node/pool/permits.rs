@@ -78,7 +78,7 @@ impl Node {
         }
         if let Some(at) = self.quotas.next_deadline().filter(|at| self.quotas_at.is_none_or(|armed| *at < armed)) {
             self.quotas_at = Some(at);
-            self.arm(at, Timer::Quotas);
+            self.timers.arm(at, Timer::Quotas);
         }
     }
 
@@ -180,7 +180,7 @@ impl Node {
     pub(in crate::node) fn recount_when_stuck(&mut self, number: u64) {
         let name = &self.pool[number].action;
         if self.actions.get(name).is_some_and(|action| self.quotas.is_limited(&action.spec)) {
-            self.arm(self.now + STUCK_CALL_US, Timer::Recount(name.clone()));
+            self.timers.arm(self.now + STUCK_CALL_US, Timer::Recount(name.clone()));
         }
     }
 

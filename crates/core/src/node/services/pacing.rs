@@ -82,7 +82,7 @@ impl Node {
             };
             if now < rests_until {
                 // On whole seconds, so that there is one timer.
-                self.arm(now.next_beat(SECOND), Timer::Limits(name.clone()));
+                self.timers.arm(now.next_beat(SECOND), Timer::Limits(name.clone()));
             }
             if self.pool[number].takes_work() && !self.pool[number].leases().is_empty() {
                 self.close_leased_slots(number);

@@ -64,7 +64,7 @@ impl Node {
 
     pub(in crate::node) fn forget_stream(&mut self, id: StreamId) {
         let timer = self.streams.remove(id);
-        self.disarm(timer, Timer::Stream(id));
+        self.timers.disarm(timer, Timer::Stream(id));
     }
 
     /// The container has begun to retire or to give way, or gives way no more.
@@ -126,8 +126,8 @@ impl Node {
             return self.emit(Output::CutStream { stream: id, why });
         }
         let before = self.streams.set_timer(id, at);
-        self.disarm(before, Timer::Stream(id));
-        self.arm(at, Timer::Stream(id));
+        self.timers.disarm(before, Timer::Stream(id));
+        self.timers.arm(at, Timer::Stream(id));
     }
 
     /// Whether a stream whose grace is over gets another.

@@ -1,5 +1,7 @@
 //! Where the next slot comes from.
 
+use std::collections::BTreeSet;
+
 use super::*;
 
 fn denied(reserve: &SendReserve) -> Input {

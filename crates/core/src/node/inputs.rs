@@ -1,0 +1,145 @@
+//! The rule that each input goes to.
+
+use crate::history::Fact;
+use crate::input::Input;
+use crate::node::{Node, Timer};
+use crate::output::EndCause;
+use crate::parts::streams::StreamKind;
+
+impl Node {
+    pub(super) fn take(&mut self, input: Input) {
+        if self.env.step.is_some()
+            && let Some(what) = Fact::of_input(&input)
+        {
+            self.record(|_| what);
+        }
+        match input {
+            Input::Tick => {}
+            Input::InvokeRequested { activation, spec, body_bytes, attempt, journaled, container } => {
+                self.handle_invoke(activation, spec, body_bytes, attempt, journaled, container);
+            }
+            Input::BodyKept { activation, action, bytes } => self.handle_body_kept(activation, action, bytes),
+            Input::BodyDropped { activation } => self.drop_body(activation),
+            Input::SequenceRequested { activation, action, body_bytes, promised } => {
+                self.handle_sequence(activation, action, body_bytes, promised);
+            }
+            Input::SequenceEnded { number } => self.sequences.end(number),
+            Input::AbortRequested { namespace, calls } => self.handle_abort(&namespace, &calls),
+            Input::InvokeCancelled { activation } => self.handle_cancel(activation),
+            Input::IntentRequested { container, kind, force } => self.handle_intent_request(container, kind, force),
+            Input::VetoRequested { container, round, hold_us } => self.handle_veto_request(container, round, hold_us),
+            Input::ReleaseRequested { owner, fence } => self.release_held(&owner, fence),
+            Input::DrainRequested { deadline_us, force } => self.handle_drain(deadline_us, force),
+            Input::UndrainRequested => self.handle_undrain(),
+            Input::StopRequested { deadline_us, force } => self.handle_stop(deadline_us, force),
+            Input::HandOverRequested { deadline_us, with_services } => {
+                self.handle_hand_over(deadline_us, with_services)
+            }
+            Input::ActionChanged { spec } => self.handle_changed(spec),
+            Input::CallExpected { spec, in_us, reason } => self.handle_expected(spec, in_us, reason),
+            Input::StepExpected { after, next } => self.handle_step(&after, next),
+            Input::TrialBegan { spec, containers } => self.handle_deployment(None, &spec, containers),
+            Input::SwitchBegan { old, new } => self.handle_deployment(Some(old), &new, 0),
+            Input::HoldBegan { spec } => self.handle_hold(spec),
+            Input::HoldEnded { action } => self.end_hold(&action),
+            Input::TrialCancelled { trial } => self.end_trial(&trial),
+            Input::SecretChanged { namespace, secret } => self.handle_secret(&namespace, &secret),
+            Input::VariablesChanged { action } => self.replace_containers(&action, EndCause::VariablesChanged),
+            Input::ActionDeleted { action, revision } => self.handle_deleted(&action, &revision),
+            Input::LimitsChanged { namespace, limits } => self.handle_limits(&namespace, limits),
+            Input::CallArrived { namespace, call, bytes } => self.quotas.on_call(&namespace, call, bytes),
+            Input::CallEnded { namespace, call, mb_ms } => self.quotas.on_call_end(&namespace, call, mb_ms),
+            Input::QuotaReceived(message) => self.quotas.on_message(*message),
+            Input::UsageRequested => self.report_usage(),
+            Input::MembersRecalled { members } => {
+                self.quotas.recall(members);
+                self.timers.arm(self.now + self.cfg().news_within_us(), Timer::Joined);
+            }
+            Input::PricesRecalled { own, others } => self.recall_prices(own, others),
+            Input::PricesReceived { peer, quotes } => self.on_prices(&peer, quotes),
+            Input::PeerProfile { peer, epoch, profile } => self.on_profile(&peer, epoch, profile),
+            Input::PeerGoes { peer, epoch, restarts } => self.on_peer_goes(&peer, epoch, restarts),
+            Input::PeerLeft { peer, epoch, for_good } => self.on_peer_left(&peer, epoch, for_good),
+            Input::PeerUp { peer, epoch } => self.on_peer_up(peer, epoch),
+            Input::PeerDown { peer, epoch } => self.on_peer_down(&peer, epoch),
+            Input::PeerFacts { peer, epoch, draining, room } => self.on_peer_facts(&peer, epoch, draining, room),
+            Input::PeerHealth { peer, epoch, health } => self.on_health(&peer, epoch, *health),
+            Input::FailedStartsReceived { peer, epoch, hashes } => self.on_failed_starts(peer, epoch, hashes),
+            Input::PeriodBegan => self.handle_period(),
+            Input::ProbeAnswered { probe, epoch } => self.on_probe_answer(&probe, epoch),
+            Input::PeerSuspected { peer } => self.fitness.suspect(&peer),
+            Input::PeerUnheard { peer, hears } => self.on_unheard(peer, hears),
+            Input::ProcessorMeasured { percent } => self.change_fitness(|fitness| fitness.on_processor(percent)),
+            Input::ProcessorsUsed(measured) => self.handle_processor_use(&measured),
+            Input::RuntimeChecked { label, works } => self.handle_runtime(label, works),
+            Input::ReadinessChecked { container, outcome } => self.handle_readiness(container, outcome),
+            Input::AdvertReceived { peer, epoch, slot, hash, advert } => {
+                self.on_advert(peer, epoch, slot, hash, advert)
+            }
+            Input::ListReceived { peer, epoch, page, hashes } => self.on_list(&peer, epoch, page, hashes),
+            Input::IntentReceived { notice } => self.on_intent(notice),
+            Input::ReserveReceived { reserve, spec } => self.on_reserve(reserve, spec),
+            Input::StartAheadReceived { message, spec } => self.on_start_ahead(*message, spec),
+            Input::RunReceived(run) => self.on_run(run),
+            Input::ReleaseReceived(release) => self.on_release(release),
+            Input::VetoReceived { from, container, round, hold_us, reason } => {
+                self.on_veto(from, container, round, hold_us, reason)
+            }
+            Input::NoticeReceived(notice) => self.on_notice(notice),
+            Input::DemandReceived(demand) => self.on_demand(demand),
+            Input::ReserveGranted { request, granted } => self.on_granted(&request, granted),
+            Input::ReserveDenied { request, denial } => self.on_denied(&request, denial),
+            Input::ReserveFailed { request, never_sent } => self.on_reserve_failed(&request, never_sent),
+            Input::ReserveWithdrawn { request } => self.on_reserve_withdrawn(&request),
+            Input::LinkBroke { request } => self.on_link_broken(&request),
+            Input::RunAnswered { request, end } => self.on_run_answered(&request, end),
+            Input::RecallReceived(recall) => self.on_recall(recall),
+            Input::NoticeAnswered { hash, advice } => self.on_advice(hash, advice),
+            Input::DemandAnswered { hash, more } => self.add_containers(hash, more),
+            Input::CellReady { cell, held_mb } => self.handle_cell_ready(cell, held_mb),
+            Input::CellRemoved { cell } => self.handle_cell_removed(cell),
+            Input::BundleMeasured { namespace, hash, missing_bytes } => {
+                self.handle_bundle_measured(&namespace, &hash, missing_bytes)
+            }
+            Input::CodeAwaited { container } => self.handle_code_awaited(container),
+            Input::CodeArrived { container } => self.handle_code_arrived(container),
+            Input::ContainerCreated { container } => self.handle_created(container),
+            Input::ContainerReady { container } => self.handle_ready(container),
+            Input::ContainerFailed { container, failure } => self.handle_failed(container, failure),
+            Input::Released { container, containers } => self.handle_released(container, containers),
+            Input::PauseEnded { container, charge_mb } => self.handle_pause_ended(container, charge_mb),
+            Input::MemoryHeld { container, held_mb } => self.handle_memory_held(container, held_mb),
+            Input::FilesSearched { container, has_local_data } => self.handle_files_searched(container, has_local_data),
+            Input::AllowEnded { container, allowance_mb } => self.handle_allow_ended(container, allowance_mb),
+            Input::HostSwapMeasured { size_mb, written_mb, faults } => {
+                self.handle_host_swap_measured(size_mb, written_mb, faults)
+            }
+            Input::SwapMeasured { container, swap_mb } => self.handle_swap_measured(container, swap_mb),
+            Input::ZswapMeasured { pool_mb } => self.swap.pool_mb.0 = pool_mb,
+            Input::PagedOut { container, what, has_more, blocked_us } => {
+                self.handle_paged_out(container, what, has_more, blocked_us)
+            }
+            Input::ResumeEnded { container, ok } => self.handle_resume_ended(container, ok),
+            Input::RemoveEnded { container } => self.handle_remove_ended(container),
+            Input::ContainerFound { found, number, spec, paused_mb, swap_mb } => {
+                self.handle_found(found, number, spec, paused_mb, swap_mb)
+            }
+            Input::ContainerAdopted { container, paused, was_running } => {
+                self.handle_adopted(container, paused, was_running)
+            }
+            Input::ContainerDied { container } => self.handle_died(container),
+            Input::RunFailed { container, run, failure } => self.handle_run_failed(container, run, failure),
+            Input::RunFinished { container, run, end } => self.handle_run_finished(container, run, end),
+            Input::BusyBegan { container } => self.handle_busy_began(container),
+            Input::BusyEnded { container } => self.handle_busy_ended(container),
+            Input::SessionBegan { container } => self.handle_session_began(container),
+            Input::Streamed(stream) => self.handle_streamed(stream, StreamKind::Endless),
+            Input::Transferred(stream) => self.handle_streamed(stream, StreamKind::Transfer),
+            Input::CommandRuns(stream) => self.handle_streamed(stream, StreamKind::Command),
+            Input::ConnectionOpened { container } => self.handle_connection_opened(container),
+            Input::ConnectionClosed { container } => self.handle_connection_closed(container),
+            Input::TrafficSeen { container, traffic } => self.handle_traffic(container, traffic),
+            Input::OthersWait { container } => self.handle_others_wait(container),
+        }
+    }
+}
