@@ -38,21 +38,21 @@ impl Container {
 
     /// The runs that are no streams.
     pub(crate) fn crowd(&self) -> u32 {
-        self.runs.len() as u32 - self.streams
+        self.runs().len() as u32 - self.streams()
     }
 
     /// The slots that a queue can count on, busy or not.
     pub(crate) fn open_slots(&self) -> u32 {
-        self.slots.saturating_sub(self.streams + self.connections + self.closed_slots())
+        self.slots.saturating_sub(self.streams() + self.connections + self.closed_slots())
     }
 
     pub(crate) fn closed_slots(&self) -> u32 {
-        let beyond_limit = self.pace.0.limit.map_or(0, |limit| self.slots.saturating_sub(limit + self.streams));
+        let beyond_limit = self.pace.0.limit.map_or(0, |limit| self.slots.saturating_sub(limit + self.streams()));
         beyond_limit.max(self.visitors_slots())
     }
 
     pub(crate) fn visitors_slots(&self) -> u32 {
-        if self.streams > 0 && self.visited_at.0.is_some() { self.slots / VISITORS_DIVISOR } else { 0 }
+        if self.streams() > 0 && self.sessions.0.visited_at.is_some() { self.slots / VISITORS_DIVISOR } else { 0 }
     }
 
     /// Like [`Self::idle`], of the open slots.
@@ -88,7 +88,7 @@ impl Container {
             crowd = (crowd + self.crowd() + 1).div_ceil(2);
         }
         let clearly_before = run.started_at - (took_us / ORDER_DIVISOR).max(SHORTEST_US);
-        let older = self.runs.values().take_while(|other| other.started_at < clearly_before);
+        let older = self.runs().values().take_while(|other| other.started_at < clearly_before);
         let overtook = older.filter(|other| !other.is_stream).count() as u32;
         let sample = Sample { crowd, took_us, overtook, others };
         let pace = &mut self.pace.0;

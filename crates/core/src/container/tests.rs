@@ -3,6 +3,8 @@
 use std::hash::DefaultHasher;
 
 use super::*;
+use crate::ids::{ActivationId, Epoch, Fence, RunId};
+use crate::output::RunRefusal;
 use crate::time::SECOND;
 
 const NOW: Time = Time(1_000_000);
@@ -44,7 +46,7 @@ fn moments_that_no_step_reads_again_are_in_no_hash() {
         hasher.finish()
     };
     let (mut one, mut other) = (warm(1), warm(1));
-    (other.created_at, other.since) = (Time(1), Time(5));
+    (other.start.began_at, other.since) = (Time(1), Time(5));
     assert_ne!(hash(&one), hash(&other), "one that has not served yet is as old as it is");
     let serve = |container: &mut Container, run: u64| container.start_own(RunId(run), ActivationId(1), None, NOW);
     for container in [&mut one, &mut other] {

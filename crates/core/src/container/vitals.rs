@@ -10,9 +10,10 @@ use crate::time::{MS, Micros, SECOND, Time};
 /// The failed requests in a row that make it fail, as in Envoy, and the failed checks that make it unready, as in HAProxy.
 const MOST_FAILED_RUNS: u32 = 5;
 const MOST_FAILED_CHECKS: u32 = 3;
-/// Each further failed request doubles its rest, so many times.
-const FIRST_REST_US: Micros = 2 * SECOND;
-const REST_DOUBLINGS: u32 = 3;
+/// How long a failing container gets no requests. Each further failure doubles this time.
+const BASE_EJECTION_US: Micros = 2 * SECOND;
+/// Limits an ejection to 16 s.
+const MAX_EJECTION_DOUBLINGS: u32 = 3;
 /// An answer is overdue after so many times its slowest recent run, and no sooner than this.
 const OVERDUE_FACTOR: u64 = 2;
 const LEAST_OVERDUE_US: Micros = 40 * MS;
@@ -36,12 +37,12 @@ pub(crate) struct Vitals {
     pub(crate) passed_at: Time,
     /// The latest such time of its service's containers here, as its last check began.
     pub(crate) others_passed_at: Time,
-    pub(crate) relapse: Option<Relapse>,
+    pub(crate) failed_checks: Option<FailedChecks>,
 }
 
 /// The checks in a row that a container has not passed.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Relapse {
+pub(crate) struct FailedChecks {
     /// When the first of them ended.
     pub(crate) since: Time,
     refusals: u32,
@@ -67,7 +68,7 @@ pub(crate) enum Standing {
 
 impl Container {
     pub(crate) fn is_unready(&self) -> bool {
-        self.vitals.0.relapse.is_some_and(|relapse| relapse.is_mute || relapse.refusals >= MOST_FAILED_CHECKS)
+        self.vitals.0.failed_checks.is_some_and(|checks| checks.is_mute || checks.refusals >= MOST_FAILED_CHECKS)
             && !on(Mutation::BrokenServerUnnoticed)
     }
 
@@ -75,7 +76,7 @@ impl Container {
     pub(crate) fn is_down(&self) -> bool {
         let vitals = &self.vitals.0;
         let may_be_busy =
-            vitals.relapse.is_some_and(|it| it.is_mute) && vitals.ignored_at.is_none() && self.crowd() > 0;
+            vitals.failed_checks.is_some_and(|it| it.is_mute) && vitals.ignored_at.is_none() && self.crowd() > 0;
         self.is_unready() && !may_be_busy
     }
 
@@ -86,8 +87,8 @@ impl Container {
     /// Its standing if another container can take its requests.
     pub(crate) fn deserved_standing(&self, now: Time) -> Standing {
         let Vitals { failed_runs, failed_at, is_being_checked, .. } = *self.vitals.0;
-        let rest_us = FIRST_REST_US << failed_runs.saturating_sub(MOST_FAILED_RUNS).min(REST_DOUBLINGS);
-        if self.is_unready() || (self.is_failing() && now < failed_at + rest_us) {
+        let ejection_us = BASE_EJECTION_US << failed_runs.saturating_sub(MOST_FAILED_RUNS).min(MAX_EJECTION_DOUBLINGS);
+        if self.is_unready() || (self.is_failing() && now < failed_at + ejection_us) {
             Standing::Ejected
         } else if is_being_checked && self.is_overdue(now) {
             Standing::Doubted
@@ -102,7 +103,7 @@ impl Container {
     pub(crate) fn is_suspect(&self, now: Time) -> bool {
         let vitals = &self.vitals.0;
         let has_failed = vitals.failed_runs > 0 && vitals.failed_at >= vitals.checked_at;
-        has_failed || vitals.relapse.is_some() || self.is_overdue(now)
+        has_failed || vitals.failed_checks.is_some() || self.is_overdue(now)
     }
 
     /// Whether it has owed an answer for far longer than its runs take.
@@ -111,7 +112,7 @@ impl Container {
             return false;
         }
         // A run that has outlasted a passed check is merely long.
-        let open = self.runs.values().find(|run| !run.is_stream && run.started_at >= self.vitals.0.passed_at);
+        let open = self.runs().values().find(|run| !run.is_stream && run.started_at >= self.vitals.0.passed_at);
         let asked_at = open.map(|run| run.started_at).into_iter().chain(self.vitals.0.ignored_at).min();
         let Some(asked_at) = asked_at else { return false };
         let latest = &self.pace.0.latest;
@@ -129,14 +130,14 @@ impl Container {
         let vitals = &mut self.vitals.0;
         vitals.heard_at = now;
         vitals.ignored_at = None;
-        vitals.relapse.take_if(|relapse| relapse.refusals == 0);
-        vitals.relapse.iter_mut().for_each(|relapse| relapse.is_mute = false);
+        vitals.failed_checks.take_if(|checks| checks.refusals == 0);
+        vitals.failed_checks.iter_mut().for_each(|checks| checks.is_mute = false);
     }
 
     pub(crate) fn note_served(&mut self, now: Time) {
         self.vitals.0.failed_runs = 0;
-        if let Some(relapse) = &mut self.vitals.0.relapse {
-            relapse.served_at = Some(now);
+        if let Some(checks) = &mut self.vitals.0.failed_checks {
+            checks.served_at = Some(now);
         }
         self.note_heard(now);
     }
@@ -157,16 +158,16 @@ impl Container {
             Readiness::Ready => {
                 self.note_heard(now);
                 self.vitals.0.passed_at = self.vitals.0.checked_at;
-                self.vitals.0.relapse = None;
+                self.vitals.0.failed_checks = None;
             }
             Readiness::Refused => {
                 self.note_heard(now);
-                let relapse = self.relapse(now);
-                relapse.refusals = relapse.refusals.saturating_add(1);
+                let checks = self.failed_checks(now);
+                checks.refusals = checks.refusals.saturating_add(1);
             }
             Readiness::Unknown => {}
             Readiness::Silent if self.may_have_queued_check() => {}
-            Readiness::Silent => self.relapse(now).is_mute = true,
+            Readiness::Silent => self.failed_checks(now).is_mute = true,
         }
     }
 
@@ -177,8 +178,8 @@ impl Container {
         vitals.heard_at.max(vitals.streamed_at) > vitals.checked_at || has_one_run
     }
 
-    fn relapse(&mut self, now: Time) -> &mut Relapse {
-        self.vitals.0.relapse.get_or_insert(Relapse {
+    fn failed_checks(&mut self, now: Time) -> &mut FailedChecks {
+        self.vitals.0.failed_checks.get_or_insert(FailedChecks {
             since: now,
             refusals: 0,
             is_mute: false,

@@ -73,8 +73,8 @@ impl Container {
 
     /// A period with requests says nothing of other work.
     pub(crate) fn note_processor_use(&mut self, percent: u32, period_us: Micros, now: Time) {
+        let is_unasked = self.runs().is_empty() && now.since(self.work.0.asked_at.max(self.since)) >= period_us;
         let work = &mut self.work.0;
-        let is_unasked = self.runs.is_empty() && now.since(work.asked_at.max(self.since)) >= period_us;
         let earned_us = if is_unasked { CREDIT_FACTOR * (period_us * u64::from(percent) / 100) } else { 0 };
         work.credit_us = (work.credit_us + earned_us).saturating_sub(period_us).min(MOST_CREDIT_US);
         // A server that computes an answer may take any time.

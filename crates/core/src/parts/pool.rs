@@ -56,6 +56,13 @@ impl ContainerPool {
         self.containers.get_mut(&number)
     }
 
+    /// Like [`Self::get_mut`], for a container that may be gone.
+    pub(crate) fn change(&mut self, number: u64, change: impl FnOnce(&mut Container)) {
+        if let Some(container) = self.get_mut(number) {
+            change(container);
+        }
+    }
+
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, &Container)> {
         self.containers.iter().map(|(number, container)| (*number, container))
     }
@@ -118,7 +125,7 @@ impl ContainerPool {
     /// Containers that the engine makes now.
     pub(crate) fn starting(&self) -> usize {
         self.active()
-            .filter(|(_, container)| container.state() == Lifecycle::Starting && !container.awaits_code)
+            .filter(|(_, container)| container.state() == Lifecycle::Starting && !container.start.awaits_code)
             .count()
     }
 
@@ -214,13 +221,13 @@ impl ContainerPool {
     pub(crate) fn transition(&mut self, number: u64, to: Lifecycle, now: Time, turn_us: Micros) -> Option<Lifecycle> {
         let container = self.containers.get_mut(&number)?;
         let from = container.state();
-        let asked_at = if from == Lifecycle::Initializing { container.created_at } else { container.since };
+        let asked_at = if from == Lifecycle::Initializing { container.start.began_at } else { container.since };
         container.transition(to, now).ok()?;
         if to == Lifecycle::Warm {
             // A turn lasts at least as long as it took to begin.
             container.turn_ends = now + now.since(asked_at).max(turn_us);
         }
-        if let Some(value) = container.value.take() {
+        if let Some(value) = container.worth.value.take() {
             self.by_value.remove(&(value, number));
         }
         self.update_active(number);
@@ -230,9 +237,9 @@ impl ContainerPool {
     /// Gives a paused container its place in the order of eviction.
     pub(crate) fn rank(&mut self, number: u64, value: u64, loss_us: Micros, in_use_until: Time) {
         let Some(container) = self.get_mut(number).filter(|c| c.state() == Lifecycle::Paused) else { return };
-        container.loss_us.0 = loss_us;
-        container.in_use_until.0 = in_use_until;
-        if let Some(before) = container.value.replace(value) {
+        container.worth.loss_us.0 = loss_us;
+        container.worth.in_use_until.0 = in_use_until;
+        if let Some(before) = container.worth.value.replace(value) {
             self.by_value.remove(&(before, number));
         }
         self.by_value.insert((value, number));
@@ -294,7 +301,7 @@ impl ContainerPool {
     pub(crate) fn note_commit(&mut self, number: u64) -> bool {
         let Some(container) = self.containers.get(&number) else { return false };
         self.last_commit = container.action.namespace().to_owned();
-        let evicted = container.value.filter(|_| container.intent.as_ref().is_some_and(OpenIntent::urgent));
+        let evicted = container.worth.value.filter(|_| container.intent.as_ref().is_some_and(OpenIntent::urgent));
         self.eviction_clock = self.eviction_clock.max(evicted.unwrap_or(0));
         evicted.is_some()
     }
@@ -302,7 +309,7 @@ impl ContainerPool {
     /// Resets the container's age for eviction.
     pub(crate) fn note_use(&mut self, number: u64) -> Option<&Container> {
         let container = self.containers.get_mut(&number)?;
-        container.eviction_clock = self.eviction_clock;
+        container.worth.eviction_clock = self.eviction_clock;
         Some(container)
     }
 
@@ -340,7 +347,7 @@ impl ContainerPool {
             let is_paused = container.state() == Lifecycle::Paused;
             let is_active = is_active(container);
             (active, paused) = (active + usize::from(is_active), paused + usize::from(is_paused));
-            if is_active != self.active.contains(number) || is_paused != container.value.is_some() {
+            if is_active != self.active.contains(number) || is_paused != container.worth.value.is_some() {
                 return Err(format!("container {number} is indexed wrongly"));
             }
         }

@@ -30,6 +30,15 @@ pub(crate) struct Swap {
     pub(crate) missed_us: Aside<Micros>,
 }
 
+/// What the engine has been told about one container's pages.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Pages {
+    /// The kernel pages other containers out first.
+    pub(crate) is_protected: bool,
+    pub(crate) of_start: StartPages,
+    pub(crate) compressed: Compressed,
+}
+
 /// Where the engine has put what only a container's start has touched.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum StartPages {

@@ -213,7 +213,7 @@ impl Node {
         // The first run after a start or a resume is the one that paid for it.
         let fresh = container.fresh.take();
         let served = fresh.unwrap_or(Served::Local);
-        let cold = if served == Served::Cold { container.cold_cause.clone() } else { None };
+        let cold = if served == Served::Cold { container.start.cause.clone() } else { None };
         container.start_own(run, id, fresh, now);
         let attempt = self.backlog.get(id).map_or(0, |a| a.attempt);
         let action = container.action.clone();

@@ -55,7 +55,8 @@ impl Node {
             .current(&self.pool)
             .any(|(_, container)| container.takes_work() || self.costs().is_under_way(container));
         since.is_some_and(|since| {
-            self.now.since(since.max(tried.created_at + tried.head_start_us.0)) >= self.cfg().max_memory_wait_us / 2
+            self.now.since(since.max(tried.start.began_at + tried.start.head_start_us.0))
+                >= self.cfg().max_memory_wait_us / 2
         }) && !serves
             && !self.runs_at_peers(action)
     }

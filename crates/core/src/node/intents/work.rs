@@ -64,7 +64,7 @@ impl Node {
         let Some(reason) = container.veto(self.now, self.cfg()) else { return false };
         let held_until = container.work.0.bound(self.cfg()).min(self.now + self.cfg().max_hold_us.max(SECOND));
         self.note(Event::ProgramVetoed { container: number, action: container.action.clone(), reason });
-        self.pool.get_mut(number).into_iter().for_each(|container| container.work.0.held_until = held_until);
+        self.pool.change(number, |container| container.work.0.held_until = held_until);
         self.note_work(number);
         self.arm_idle(number);
         true
@@ -129,7 +129,7 @@ impl Node {
             return;
         };
         let (name, wants_resume) = (container.action.clone(), self.should_resume(container));
-        self.pool.get_mut(number).into_iter().for_each(|container| container.work.0.wants_resume = wants_resume);
+        self.pool.change(number, |container| container.work.0.wants_resume = wants_resume);
         let lacks_claim = |action: &Action| self.memory().awaited_paused(action) > action.claims.count() as usize;
         if wants_resume && self.actions.get(&name).is_some_and(lacks_claim) {
             self.claim(&name);
@@ -151,7 +151,7 @@ impl Node {
                 reason: VetoReason::Busy,
             });
         }
-        self.pool.get_mut(number).into_iter().for_each(|container| container.work.0.ends_at = Some(ends_at));
+        self.pool.change(number, |container| container.work.0.ends_at = Some(ends_at));
         if self.now < ends_at {
             self.timers.arm(ends_at, Timer::WorkEnd(number));
         }
@@ -163,7 +163,7 @@ impl Node {
     pub(in crate::node) fn end_work(&mut self, number: u64) {
         let intent = IntentId { container: self.container_id(number), round: self.pool[number].rounds.last() };
         self.emit(Output::IntentAnswer { container: number, answer: Ok(intent) });
-        self.pool.get_mut(number).into_iter().for_each(|container| container.work.0.ends_at = Some(self.now));
+        self.pool.change(number, |container| container.work.0.ends_at = Some(self.now));
         self.end_if_retired(number);
     }
 
@@ -241,7 +241,7 @@ impl Node {
     pub(in crate::node) fn note_work(&mut self, number: u64) {
         let work = &self.pool[number].work.0;
         let busy_until = (work.jobs > 0).then(|| work.ends_at.unwrap_or(work.bound(self.cfg())));
-        self.pool.get_mut(number).into_iter().for_each(|container| container.rounds.used());
+        self.pool.change(number, |container| container.rounds.used());
         self.record(|_| Fact::Works { container: number, busy_until });
     }
 }

@@ -289,7 +289,7 @@ impl Node {
         let slots = reserve.slots;
         let run = reserve.run;
         if reserve.container.is_some() {
-            self.note_visit(number);
+            self.pool.change(number, |container| container.note_visit(self.now));
         }
         self.note_use(number);
         let now = self.now;

@@ -331,11 +331,11 @@ impl Node {
                 Some(container) if container.state() == Lifecycle::Paused => return self.overtake_intent(number),
                 // It serves the requests that wait here, which would otherwise start another.
                 Some(container) if container.state() == Lifecycle::Warm && container.is_service() => {
-                    container.stays = true;
+                    container.ending.is_handover = true;
                     self.overtake_intent(number);
                     return self.recall_all(number);
                 }
-                Some(container) if container.state() == Lifecycle::Warm => container.stays = true,
+                Some(container) if container.state() == Lifecycle::Warm => container.ending.is_handover = true,
                 _ => {}
             }
         }
@@ -365,7 +365,7 @@ impl Node {
         let stays = |c: &Container| match c.state() {
             Lifecycle::Paused => true,
             Lifecycle::Adopting => c.is_adopted_soon(),
-            Lifecycle::Warm | Lifecycle::Retiring => c.stays && c.unused(),
+            Lifecycle::Warm | Lifecycle::Retiring => c.ending.is_handover && c.unused(),
             _ => false,
         };
         self.pool.iter().filter(|(_, c)| self.is_adoptable(c) && stays(c)).map(|(n, _)| n).collect()

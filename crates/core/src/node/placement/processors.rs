@@ -45,7 +45,7 @@ impl Node {
         let services = self.pool.active().filter(|(_, container)| self.may_work(container));
         for number in Vec::from_iter(services.map(|(number, _)| number)) {
             let percent = percents.get(&number).copied().unwrap_or(0);
-            self.pool.get_mut(number).into_iter().for_each(|it| it.note_processor_use(percent, period_us, self.now));
+            self.pool.change(number, |it| it.note_processor_use(percent, period_us, self.now));
             // Work without requests can't be moved to another container.
             if !self.is_under_load(&self.pool[number]) {
                 percents.remove(&number);
@@ -167,7 +167,7 @@ impl Node {
             return self.starts_asked(action).any(|(_, starts)| starts > 0) || self.start_at(host, name);
         }
         for number in &working[kept..] {
-            self.pool.get_mut(*number).into_iter().for_each(|c| c.pace.0.relieved_until = self.now + RELIEF_US);
+            self.pool.change(*number, |c| c.pace.0.relieved_until = self.now + RELIEF_US);
         }
         self.env.processors.settled_at = self.now + SETTLES_US;
         self.limits_due(name);

@@ -42,7 +42,7 @@ impl Node {
         container.is_frozen = paused_mb.is_some();
         container.swap_mb = swap_mb.min(charge_mb);
         // The engine knows whether there is any.
-        container.start_pages.0 = StartPages::InZswap;
+        container.pages.0.of_start = StartPages::InZswap;
         self.add_container(number, container);
         self.record(|_| Fact::Moved { container: number, to: Lifecycle::Adopting });
         self.emit(Output::AdoptContainer { found, container: number });
@@ -62,7 +62,7 @@ impl Node {
             container.work.0.owed_us = grace_us;
         }
         if paused && needs_peers {
-            container.awaits_permit = true;
+            container.start.awaits_permit = true;
             self.seek_adoption_permit(number);
         } else {
             self.end_adoption(number, paused);

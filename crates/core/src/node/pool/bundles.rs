@@ -22,7 +22,7 @@ impl Node {
             return self.emit(Output::AbandonStart { container: number });
         };
         // The next claim may start in its place.
-        self.env.memory_moved |= !std::mem::replace(&mut container.awaits_code, true);
+        self.env.memory_moved |= !std::mem::replace(&mut container.start.awaits_code, true);
         let name = container.action.clone();
         self.trials.renew(&name, self.now);
         if self.is_outdated(number) || self.drains(&name) {
@@ -37,8 +37,8 @@ impl Node {
     /// The start begins anew, so that its price is that of later starts.
     pub(in crate::node) fn handle_code_arrived(&mut self, number: u64) {
         let Some(container) = self.pool.get_mut(number).filter(|c| c.state() == Lifecycle::Starting) else { return };
-        container.awaits_code = false;
+        container.start.awaits_code = false;
         container.since = self.now;
-        container.created_at = self.now - container.head_start_us.0;
+        container.start.began_at = self.now - container.start.head_start_us.0;
     }
 }

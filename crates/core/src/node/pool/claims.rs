@@ -132,7 +132,7 @@ impl Node {
     fn take_claim(&mut self, at: usize) -> Claim {
         let claim = self.claims.take(at, &mut self.actions);
         match claim.grows {
-            Some(number) => self.pool.get_mut(number).into_iter().for_each(|c| c.allowance.stalled_since = None),
+            Some(number) => self.pool.change(number, |c| c.allowance.stalled_since = None),
             None => self.record(|_| Fact::StartLeft { action: claim.action.clone() }),
         }
         self.touch(&claim.action);

@@ -42,8 +42,8 @@ impl Node {
         let held_mb = container.allowance.held_mb;
         let name = container.action.clone();
         // A cell has to be replaced, so the ladder keeps the price of a whole start.
-        let price_us = now.since(container.created_at);
-        let cold_us = price_us.saturating_sub(container.head_start_us.0);
+        let price_us = now.since(container.start.began_at);
+        let cold_us = price_us.saturating_sub(container.start.head_start_us.0);
         let Some(action) = self.actions.get_mut(&name) else { return };
         action.starts_failed = 0;
         action.starts_away = 0;
@@ -274,7 +274,7 @@ impl Node {
     pub(in crate::node) fn retire_for_good(&mut self, number: u64) {
         self.note_end_cause(number, EndCause::Broken);
         if let Some(container) = self.pool.get_mut(number) {
-            container.stays = false;
+            container.ending.is_handover = false;
         }
         self.retire(number);
     }
@@ -307,7 +307,7 @@ impl Node {
             .is_some_and(|c| c.state() == Lifecycle::Retiring && c.may_end() && !self.is_finishing_work(c));
         // Hand over neither a container with a timed-out run, which can't serve again, nor an outdated one.
         let stays = self.hands_over()
-            && self.pool.get(number).is_some_and(|c| c.stays && c.unused())
+            && self.pool.get(number).is_some_and(|c| c.ending.is_handover && c.unused())
             && !self.is_outdated(number);
         if retired && !stays {
             if self.pool[number].work.0.jobs > 0 {
@@ -334,18 +334,18 @@ impl Node {
     /// The first cause counts.
     pub(in crate::node) fn note_end_cause(&mut self, number: u64, cause: EndCause) {
         if let Some(container) = self.pool.get_mut(number).filter(|container| !container.is_ending()) {
-            container.end_cause.0.get_or_insert(cause);
+            container.ending.cause.0.get_or_insert(cause);
         }
     }
 
     pub(in crate::node) fn end_cause(&self, container: &Container) -> EndCause {
         let action = self.actions.get(&container.action).filter(|action| !action.deleted);
-        match (container.end_cause.0, action) {
+        match (container.ending.cause.0, action) {
             (Some(cause), _) => cause,
             (None, None) => EndCause::Deleted,
             (None, Some(action)) if action.spec.revision != container.revision => EndCause::Outdated,
             _ if self.drain.is_some() => EndCause::Drained,
-            _ if container.is_revoked => EndCause::Revoked,
+            _ if container.ending.is_revoked => EndCause::Revoked,
             _ => EndCause::Broken,
         }
     }
@@ -436,7 +436,7 @@ impl Node {
         self.pool
             .get(number)
             .and_then(|c| {
-                self.actions.get(&c.action).map(|a| a.deleted || a.spec.revision != c.revision || c.is_revoked)
+                self.actions.get(&c.action).map(|a| a.deleted || a.spec.revision != c.revision || c.ending.is_revoked)
             })
             .unwrap_or(true)
     }
@@ -463,7 +463,7 @@ impl Node {
         let exit_mb = service.memory_mb.saturating_sub(service.charge_mb);
         // A running service gets its SIGTERM anyway, so it goes before the claims.
         if exit_mb <= spare_mb && (self.claims.queued().is_empty() || !service.is_frozen) {
-            service.exit_mb = if service.is_frozen { exit_mb } else { 0 };
+            service.ending.exit_mb = if service.is_frozen { exit_mb } else { 0 };
             self.charge(number, memory_mb);
         }
     }

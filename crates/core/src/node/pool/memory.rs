@@ -61,8 +61,8 @@ impl Node {
             // A container that has been called often would be started again and again.
             let is_costly = view.last_copy && view.start_us >= self.cfg().slow_start_us;
             let starts = if is_costly { 1 + view.runs.max(1).ilog2() } else { 0 };
-            let visited_until = container.visited_at.0.map_or(container.idle_since, |at| at + VISIT_US);
-            let (earned_until, counted) = container.earned.0;
+            let visited_until = container.sessions.0.visited_at.map_or(container.idle_since, |at| at + VISIT_US);
+            let (earned_until, counted) = container.worth.earned.0;
             let earned_us = (container.runs_ended - counted).saturating_mul(IN_USE_PER_REQUEST_US);
             let earned_until =
                 (earned_until.max(container.idle_since) + earned_us).min(container.idle_since + VISIT_US);
@@ -75,7 +75,7 @@ impl Node {
                 in_use_until = Time::FAR;
             }
             let loss_us = if container.has_local_data { DATA_LOSS_US } else { view.start_us * u64::from(starts) };
-            self.pool.get_mut(number).into_iter().for_each(|it| it.earned.0 = (earned_until, it.runs_ended));
+            self.pool.change(number, |it| it.worth.earned.0 = (earned_until, it.runs_ended));
             self.pool.rank(number, self.env.keep.value(&view), loss_us, in_use_until);
         }
         self.recount(&name);

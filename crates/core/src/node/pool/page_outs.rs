@@ -46,7 +46,7 @@ impl Node {
             return None;
         }
         let compresses = self.keeps_starts_compressed();
-        let resting = |start| self.pool.iter().filter(move |(_, c)| c.start_pages.0 == start && rests(c));
+        let resting = |start| self.pool.iter().filter(move |(_, c)| c.pages.0.of_start == start && rests(c));
         if let Some((number, _)) = resting(StartPages::InMemory).find(|(_, c)| c.resident_mb() >= LEAST_SLEEPER_MB) {
             return Some((number, if compresses { PageOut::StartToZswap } else { PageOut::StartToDisk }));
         }
@@ -59,13 +59,13 @@ impl Node {
         }
         // The container with the most runs is the least likely to need more of its start.
         let (number, _) = resting(StartPages::InZswap)
-            .filter(|(_, c)| !c.is_protected.0)
+            .filter(|(_, c)| !c.pages.0.is_protected)
             .max_by_key(|(_, container)| container.runs_ended)?;
         Some((number, PageOut::ZswapToDisk))
     }
 
     pub fn is_start_paged_out(&self, number: u64) -> bool {
-        self.pool.get(number).is_some_and(|container| container.start_pages.0 != StartPages::InMemory)
+        self.pool.get(number).is_some_and(|container| container.pages.0.of_start != StartPages::InMemory)
     }
 
     /// Whether [`PageOut::Headroom`] may soon be due.
@@ -82,12 +82,12 @@ impl Node {
         }
         let Some(container) = self.pool.get_mut(number) else { return };
         match what {
-            PageOut::StartToZswap => container.start_pages.0 = StartPages::InZswap,
+            PageOut::StartToZswap => container.pages.0.of_start = StartPages::InZswap,
             PageOut::ZswapToDisk if has_more => {}
-            PageOut::StartToDisk | PageOut::ZswapToDisk => container.start_pages.0 = StartPages::OnDisk,
+            PageOut::StartToDisk | PageOut::ZswapToDisk => container.pages.0.of_start = StartPages::OnDisk,
             PageOut::Headroom => {
                 let mb = if has_more { compressed_mb(container) + PageOut::HEADROOM_MB } else { container.memory_mb };
-                container.compressed.0 = Compressed { after_runs: container.runs_ended, mb };
+                container.pages.0.compressed = Compressed { after_runs: container.runs_ended, mb };
             }
         }
         self.review_protection();
@@ -101,7 +101,10 @@ impl Node {
         }
         // A program may touch its pages again without a run, so it gives its size at most.
         let is_due = |c: &Container| {
-            rests(c) && self.now.since(c.idle_since) >= IDLE_US && !c.is_protected.0 && compressed_mb(c) < c.charge_mb
+            rests(c)
+                && self.now.since(c.idle_since) >= IDLE_US
+                && !c.pages.0.is_protected
+                && compressed_mb(c) < c.charge_mb
         };
         self.pool.iter().filter(|(_, c)| is_due(c)).min_by_key(|(_, c)| c.idle_since).map(|(number, _)| number)
     }
@@ -118,6 +121,6 @@ fn rests(container: &Container) -> bool {
 
 /// What it has given for headroom since its last run.
 fn compressed_mb(container: &Container) -> u64 {
-    let Compressed { after_runs, mb } = container.compressed.0;
+    let Compressed { after_runs, mb } = container.pages.0.compressed;
     if after_runs == container.runs_ended { mb } else { 0 }
 }

@@ -194,7 +194,7 @@ impl Node {
         } else if container.state() == Lifecycle::Paused {
             0
         } else {
-            container.booked_mb().saturating_sub(container.exit_mb)
+            container.booked_mb().saturating_sub(container.ending.exit_mb)
         };
         let gives_way =
             container.gives_way() && container.intent.as_ref().is_some_and(|intent| intent.kind >= freed_by);
@@ -349,7 +349,7 @@ impl Node {
     /// Retires a container now, or as soon as the engine is done with it.
     pub(in crate::node) fn revoke(&mut self, number: u64) {
         if let Some(container) = self.pool.get_mut(number) {
-            container.is_revoked = true;
+            container.ending.is_revoked = true;
         }
         self.retire(number);
         self.reassess(number);

@@ -19,10 +19,10 @@ const PROTECTED_PERCENT: u64 = 75;
 impl Node {
     pub(in crate::node) fn review_protection(&mut self) {
         let protected = self.to_protect();
-        let changed = self.pool.iter().filter(|(number, c)| c.is_protected.0 != protected.contains(number));
+        let changed = self.pool.iter().filter(|(number, c)| c.pages.0.is_protected != protected.contains(number));
         for container in Vec::from_iter(changed.map(|(number, _)| number)) {
             let is_protected = protected.contains(&container);
-            self.pool.get_mut(container).into_iter().for_each(|it| it.is_protected.0 = is_protected);
+            self.pool.change(container, |it| it.pages.0.is_protected = is_protected);
             self.emit(Output::Protect { container, is_protected });
         }
     }
@@ -65,6 +65,6 @@ impl Node {
 
     fn is_new(&self, container: &Container) -> bool {
         let is_young = container.is_starting() || self.now.since(container.since) < BUSY_US;
-        self.is_overfilled() && is_young && container.start_pages.0 == StartPages::InMemory
+        self.is_overfilled() && is_young && container.pages.0.of_start == StartPages::InMemory
     }
 }

@@ -79,7 +79,7 @@ impl Node {
     /// A container has started. After an eviction, that says what sleep would have saved.
     pub(in crate::node) fn note_start_after_eviction(&mut self, number: u64, took_us: Micros) {
         let container = &self.pool[number];
-        if !matches!(container.cold_cause.as_deref(), Some(ColdCause::Evicted { .. })) {
+        if !matches!(container.start.cause.as_deref(), Some(ColdCause::Evicted { .. })) {
             return;
         }
         let held_mb = self.env.prices.get(container.action.price_key()).map_or(0, |price| price.held_mb);

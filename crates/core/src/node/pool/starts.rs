@@ -80,9 +80,9 @@ impl Node {
         let (number, head_start_us) = cell.unwrap_or_else(|| (self.pool.next_number(), 0));
         let mut container =
             Container::new(name.clone(), spec.revision.clone(), spec.concurrency, spec.memory_mb, self.now);
-        container.cold_cause = Some(cause);
-        container.created_at = self.now - head_start_us;
-        container.head_start_us.0 = head_start_us;
+        container.start.cause = Some(cause);
+        container.start.began_at = self.now - head_start_us;
+        container.start.head_start_us.0 = head_start_us;
         container.allowance.mb = allowance_mb;
         container.charge_mb = allowance_mb;
         self.add_container(number, container);

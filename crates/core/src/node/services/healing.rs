@@ -11,7 +11,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::container::{Container, Lifecycle, Relapse, Standing};
+use crate::container::{Container, FailedChecks, Lifecycle, Standing};
 use crate::fitness::Check;
 use crate::ids::{ActionId, RunId};
 use crate::input::{Readiness, RunFailure};
@@ -161,15 +161,15 @@ impl Node {
             return;
         }
         let name = container.action.clone();
-        let Some((action, relapse)) = self.actions.get(&name).zip(container.vitals.0.relapse) else { return };
+        let Some((action, checks)) = self.actions.get(&name).zip(container.vitals.0.failed_checks) else { return };
         let others = || action.staying(&self.pool).map(|(_, other)| other).filter(|other| !other.is_unready());
         // A silent check has failed until its end, and any other perhaps only at its beginning.
-        let passed_at = if relapse.is_mute { self.last_pass(&name) } else { container.vitals.0.others_passed_at };
-        let is_unlike_others = passed_at >= relapse.since && others().next().is_some();
+        let passed_at = if checks.is_mute { self.last_pass(&name) } else { container.vitals.0.others_passed_at };
+        let is_unlike_others = passed_at >= checks.since && others().next().is_some();
         // Until then it may be working on a request.
         let quiet_us = container.unheard_us(self.now).min(self.now.since(container.vitals.0.streamed_at));
-        let may_go = !relapse.is_mute || quiet_us >= action.spec.timeout_us;
-        if may_go && (is_unlike_others || self.blocks_its_successor(action, relapse)) {
+        let may_go = !checks.is_mute || quiet_us >= action.spec.timeout_us;
+        if may_go && (is_unlike_others || self.blocks_its_successor(action, checks)) {
             return self.give_up_container(number);
         }
         let lacks_witness = !is_unlike_others && !others().any(|other| other.is_starting() || other.takes_work());
@@ -181,9 +181,9 @@ impl Node {
     /// Whether a silent container should retire instead of its pause, which would keep its timeout from passing.
     pub(in crate::node) fn is_not_worth_pausing(&self, number: u64) -> bool {
         let container = &self.pool[number];
-        let relapse = container.vitals.0.relapse.filter(|relapse| relapse.is_mute && !container.has_local_data);
-        relapse.zip(self.actions.get(&container.action)).is_some_and(|(relapse, action)| {
-            action.staying(&self.pool).any(|(_, other)| other.vitals.0.passed_at >= relapse.since)
+        let checks = container.vitals.0.failed_checks.filter(|checks| checks.is_mute && !container.has_local_data);
+        checks.zip(self.actions.get(&container.action)).is_some_and(|(checks, action)| {
+            action.staying(&self.pool).any(|(_, other)| other.vitals.0.passed_at >= checks.since)
         })
     }
 
@@ -196,16 +196,16 @@ impl Node {
     }
 
     /// Whether no successor can start beside an unready container, and it has had its time to recover.
-    fn blocks_its_successor(&self, action: &Action, relapse: Relapse) -> bool {
+    fn blocks_its_successor(&self, action: &Action, checks: FailedChecks) -> bool {
         let is_in_vain = |asked_at| {
             action.replacements.0.started_at < asked_at && self.now.since(asked_at) >= self.cfg().max_memory_wait_us
         };
         let is_the_only_one = action.staying(&self.pool).filter(|(_, container)| container.is_unready()).count() == 1
             && self.owners(action).all(|(_, advert)| advert.unready == 0);
         let recovery_us = if is_the_only_one { RECOVERY_US } else { SHARED_RECOVERY_US };
-        let still_serves = relapse.served_at.is_some_and(|at| self.now.since(at) < SERVING_RECOVERY_US);
-        (self.has_all_instances(action) || relapse.successor_asked_at.is_some_and(is_in_vain))
-            && (relapse.is_mute || (self.now.since(relapse.since) >= recovery_us && !still_serves))
+        let still_serves = checks.served_at.is_some_and(|at| self.now.since(at) < SERVING_RECOVERY_US);
+        (self.has_all_instances(action) || checks.successor_asked_at.is_some_and(is_in_vain))
+            && (checks.is_mute || (self.now.since(checks.since) >= recovery_us && !still_serves))
     }
 
     fn ask_for_successor(&mut self, number: u64, name: &ActionId) {
@@ -220,8 +220,9 @@ impl Node {
             if is_repeated { 2 * replacements.rest_us } else { 0 }.clamp(FIRST_REST_US, LONGEST_REST_US);
         replacements.rests_until = now + replacements.rest_us;
         let containers = action.staying(&self.pool).count() as u32 + 1;
-        if let Some(relapse) = self.pool.get_mut(number).and_then(|container| container.vitals.0.relapse.as_mut()) {
-            relapse.successor_asked_at.get_or_insert(now);
+        if let Some(checks) = self.pool.get_mut(number).and_then(|container| container.vitals.0.failed_checks.as_mut())
+        {
+            checks.successor_asked_at.get_or_insert(now);
         }
         self.want_containers(name, containers);
     }

@@ -37,7 +37,7 @@ impl Node {
         let outranks = |(data, node): &(LocalData, NodeId)| {
             *data != LocalData::None && *node != self.id && (*data, node) > (container.local_data(), &self.id)
         };
-        container.end_cause.0 == Some(EndCause::Duplicate) || found.iter().any(outranks)
+        container.ending.cause.0 == Some(EndCause::Duplicate) || found.iter().any(outranks)
     }
 
     /// `None` for a container that is ending.

@@ -21,7 +21,7 @@ const GRACES_OF_PROGRESS: u64 = 3;
 impl Node {
     pub(in crate::node) fn handle_streamed(&mut self, id: StreamId, kind: StreamKind) {
         if let StreamId::Local { container, .. } = id {
-            self.pool.get_mut(container).into_iter().for_each(|container| container.vitals.0.streamed_at = self.now);
+            self.pool.change(container, |container| container.vitals.0.streamed_at = self.now);
         }
         if self.streams.note_move(id, kind, self.now) {
             return;

@@ -18,26 +18,13 @@ const UNREACHABLE_US: Micros = 10 * SECOND;
 
 impl Node {
     pub(in crate::node) fn handle_session_began(&mut self, number: u64) {
-        if let Some(container) = self.pool.get_mut(number) {
-            container.visited_at.0 = Some(self.now);
-            // A peer sends the client's next requests on the lease that it has, where they look like any others.
-            if !container.leases().is_empty() {
-                container.revisited_at.0 = Some(self.now);
-            }
-        }
-    }
-
-    pub(in crate::node) fn note_visit(&mut self, number: u64) {
-        if let Some(container) = self.pool.get_mut(number) {
-            container.visited_at.0 = Some(self.now);
-            container.revisited_at.0 = Some(self.now);
-        }
+        self.pool.change(number, |container| container.begin_session(self.now));
     }
 
     /// Binds a visitor to a slot of its container, if there is one to be had at once.
     pub(in crate::node) fn bind_visitor(&mut self, id: ActivationId, name: &ActionId, wanted: &ContainerId) -> bool {
         if self.owns(wanted) && self.visitable(name, wanted.number).is_some_and(|container| container.idle() > 0) {
-            self.note_visit(wanted.number);
+            self.pool.change(wanted.number, |container| container.note_visit(self.now));
             self.bind_local(id, wanted.number);
         } else if let Some(lease) = self.lease_on(name, wanted) {
             self.bind_leased(id, lease);

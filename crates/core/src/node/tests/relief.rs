@@ -102,7 +102,8 @@ fn only_lasting_paging_offers_an_app_and_the_original_goes_once_its_heir_has_one
 #[test]
 fn no_app_moves_that_has_a_session_or_a_recent_request() {
     let (mut pool, all) = crowded(None);
-    (1..=8).for_each(|number| pool.rig.node.note_visit(number));
+    let now = pool.rig.node.now;
+    (1..=8).for_each(|number| pool.rig.node.pool.change(number, |container| container.note_visit(now)));
     pool.run(&all[9]);
     joins(&mut pool, "n2", Room::free(4096));
     assert_eq!(offered(&pages(&mut pool, 5_000, 55)), [9]);

@@ -102,7 +102,7 @@ impl Costs<'_> {
     /// When the next own container will be ready. One that is late may need a quarter of its start more.
     pub(in crate::node) fn ready_in_us(&self, action: &Action) -> Micros {
         let start_us = self.start_us(action);
-        let left_us = |c: &Container| start_us.checked_sub(self.now.since(c.created_at)).unwrap_or(start_us / 4);
+        let left_us = |c: &Container| start_us.checked_sub(self.now.since(c.start.began_at)).unwrap_or(start_us / 4);
         let coming = action.current(self.pool).filter(|(_, c)| self.is_under_way(c) || c.state() == Lifecycle::Paused);
         coming.map(|(_, c)| if c.is_starting() { left_us(c) } else { 0 }).min().unwrap_or(start_us)
     }
@@ -116,7 +116,7 @@ impl Costs<'_> {
         let (since, takes_us) = match container.state() {
             Lifecycle::Starting | Lifecycle::Initializing => {
                 let start_us = self.actions.get(&container.action).map_or(0, |action| self.start_us(action));
-                (container.created_at, start_us + run_us)
+                (container.start.began_at, start_us + run_us)
             }
             _ => (container.busy_since().unwrap_or(self.now), run_us),
         };

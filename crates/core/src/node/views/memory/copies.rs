@@ -43,7 +43,7 @@ impl Memory<'_> {
             return container.charge_mb;
         }
         if container.state() == Lifecycle::Paused {
-            let is_kept = container.is_in_use(self.now) && (container.is_service() || container.loss_us.0 > 0);
+            let is_kept = container.is_in_use(self.now) && (container.is_service() || container.worth.loss_us.0 > 0);
             return if is_kept { container.charge_mb } else { 0 };
         }
         let is_slow = self.actions.get(&container.action).is_some_and(|action| self.costs.is_slow(action));

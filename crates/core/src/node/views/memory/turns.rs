@@ -156,7 +156,7 @@ impl<'n> Memory<'n> {
         }
         let since = match container.state() {
             Lifecycle::Initializing if self.costs.loads_in_time(container) => return true,
-            Lifecycle::Starting | Lifecycle::Initializing => container.created_at,
+            Lifecycle::Starting | Lifecycle::Initializing => container.start.began_at,
             _ => container.runs().values().next().map_or(self.now, |run| run.started_at),
         };
         let ends_soon = container.streams() == 0 && !container.workload.stays_on() && self.now.since(since) < half_us;

@@ -55,7 +55,7 @@ impl<'n> Memory<'n> {
             Some((container.is_in_use(self.now) && is_recent, Some(self.keep.value(&view))))
         };
         let mut worth = |(number, container): (u64, &Container)| {
-            beyond_share((number, container)).unwrap_or((container.is_in_use(self.now), container.value))
+            beyond_share((number, container)).unwrap_or((container.is_in_use(self.now), container.worth.value))
         };
         let mut all = Vec::from_iter(self.pool.paused().rev().map(|paused| (worth(paused), paused)));
         all.sort_by_key(|(worth, (number, _))| (*worth, *number));
@@ -114,7 +114,7 @@ impl<'n> Memory<'n> {
             if free_mb >= most_mb {
                 break;
             }
-            loss_us += container.loss_us.0;
+            loss_us += container.worth.loss_us.0;
             for (mb, _) in
                 costly_mb.iter_mut().zip(Room::LOSSES_US).filter(|(mb, most_us)| **mb == 0 && loss_us > *most_us)
             {
@@ -157,7 +157,7 @@ impl<'n> Memory<'n> {
             start_us: self.actions.get(&container.action).map_or(0, |action| self.costs.start_us(action)),
             memory_mb: container.charge_mb,
             last_copy: self.is_last_copy(number),
-            clock: container.eviction_clock,
+            clock: container.worth.eviction_clock,
         })
     }
 
