@@ -46,8 +46,8 @@ use slots::SlotTable;
 pub use slots::{Lease, Run, TakenBack};
 use vitals::Vitals;
 pub(crate) use vitals::{FailedChecks, Standing};
-pub(crate) use work::Call;
 use work::Work;
+pub(crate) use work::{Call, LEAST_PAUSE_US};
 
 /// An engine call that takes longer is stuck.
 pub(crate) const STUCK_CALL_US: Micros = 10 * SECOND;

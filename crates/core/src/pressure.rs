@@ -2,6 +2,8 @@
 
 use crate::time::Time;
 
+/// What uses the host's processors divided by this is held back by them when they are saturated.
+const BOUND_DIVISOR: u32 = 5;
 /// A host is saturated from this share on, and idle below the other. The gap keeps work from moving back and forth.
 const SATURATED_PERCENT: u32 = 90;
 const IDLE_PERCENT: u32 = 50;
@@ -71,5 +73,14 @@ impl Processors {
         };
         let pressure = if latest == self.latest { latest } else { Pressure::Moderate };
         *self = Self { pressure, latest, available_percent: measured.available_percent, measured_at: now, ..*self };
+    }
+
+    pub(crate) fn is_saturated(&self) -> bool {
+        self.pressure == Pressure::Saturated
+    }
+
+    /// Whether the host is saturated, and so holds back what uses so much of one processor.
+    pub(crate) fn holds_back(&self, percent: u32) -> bool {
+        self.is_saturated() && percent > self.available_percent / BOUND_DIVISOR
     }
 }

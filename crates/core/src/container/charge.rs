@@ -2,6 +2,7 @@
 
 use crate::container::{Container, Lifecycle};
 use crate::output::IntentKind;
+use crate::quota::Amount;
 use crate::time::Time;
 use crate::usage::Used;
 
@@ -71,5 +72,25 @@ impl Container {
     /// Whether it is paused, and mostly in swap. Its resume is then a *wake*.
     pub fn is_asleep(&self) -> bool {
         self.state == Lifecycle::Paused && self.swap_mb > self.resident_mb()
+    }
+
+    /// What a pause or a removal of the container would free: its running memory, or its place.
+    pub(crate) fn amount_freed_by(&self, freed_by: IntentKind, now: Time) -> Amount {
+        let is_memory = freed_by == IntentKind::Pause;
+        let held = if self.is_stuck(now) || self.is_adopted_soon() {
+            0
+        } else if !is_memory {
+            1
+        } else if self.state() == Lifecycle::Paused {
+            0
+        } else {
+            self.booked_mb().saturating_sub(self.ending.exit_mb)
+        };
+        let gives_way = self.gives_way() && self.intent.as_ref().is_some_and(|intent| intent.kind >= freed_by);
+        if self.is_ending() || gives_way || (is_memory && self.state() == Lifecycle::Pausing) {
+            Amount { held, kept: 0, leaving: if self.unused() { held } else { 0 } }
+        } else {
+            Amount::in_use(held)
+        }
     }
 }

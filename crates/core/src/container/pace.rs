@@ -4,8 +4,11 @@
 use super::{Container, Run};
 use crate::capacity::{Capacity, Latest, SHORTEST_US, Sample};
 use crate::estimates::Ewma;
-use crate::time::{Micros, Time};
+use crate::pressure::{Pressure, Processors};
+use crate::time::{MS, Micros, SECOND, Time};
 
+/// A container that has hardly run after so long is assumed to be quick, so that the one that gets all runs is compared.
+const UNTRIED_US: Micros = 5 * SECOND;
 /// A container with sessions and streams keeps its slots divided by this for its visitors, so that others can't take all.
 const VISITORS_DIVISOR: u32 = 8;
 /// Runs that begin closer together than their time divided by this may reach the program in any order.
@@ -100,6 +103,22 @@ impl Container {
         pace.latest.add(work_us);
         pace.mean.add(work_us);
         Some(work_us)
+    }
+
+    pub(crate) fn run_ms(&self, now: Time) -> Option<u32> {
+        let latest = &self.pace.0.latest;
+        let slowest_us = latest.iter().fold(SHORTEST_US, Micros::max).max(self.silent_us(now));
+        (latest.is_telling() || self.is_untried(now)).then(|| (slowest_us / MS).next_power_of_two() as u32)
+    }
+
+    pub(crate) fn is_untried(&self, now: Time) -> bool {
+        self.slots > 1 && self.runs_started < Latest::TELLING as u64 && now.since(self.since) >= UNTRIED_US
+    }
+
+    pub(crate) fn is_under_load(&self, now: Time, processors: &Processors) -> bool {
+        let has_runs = self.crowd() > 0 || now.since(self.pace.0.ended_at) < 2 * SECOND;
+        (self.is_starting() || (self.takes_work() && has_runs))
+            && (processors.latest != Pressure::Idle || self.slots > 1)
     }
 }
 

@@ -2,9 +2,14 @@
 
 use super::Container;
 use crate::config::Config;
+use crate::container::Lifecycle;
 use crate::policy::VetoReason;
 use crate::time::{Micros, SECOND, Time};
 
+/// An overruled program stays paused for at least this long, so that two which need the same memory take turns.
+pub(crate) const LEAST_PAUSE_US: Micros = 5 * SECOND;
+/// A container that naps is paused for its silence divided by this.
+const NAP_DIVISOR: u64 = 8;
 /// Processor time earns so many times as much credit, which runs down with the clock. So it grows above 1 % of a processor.
 const CREDIT_FACTOR: u64 = 100;
 /// A program with so much credit is working. It takes 100 ms of processor time, so a timer or a small collection is no work.
@@ -81,5 +86,21 @@ impl Container {
         if work.is_serving && work.credit_us >= WORKING_CREDIT_US && earned_us > period_us {
             work.asked_at = now;
         }
+    }
+
+    pub(crate) fn may_nap(&self, now: Time) -> bool {
+        let work = &self.work.0;
+        let silence_us = now.since(work.talked_at.max(work.asked_at));
+        self.state() == Lifecycle::Paused
+            && !work.is_halted
+            && now.since(self.since) >= (silence_us / NAP_DIVISOR).max(LEAST_PAUSE_US)
+    }
+
+    pub(crate) fn is_finishing_work(&self, now: Time) -> bool {
+        self.work.0.jobs > 0 && self.work.0.ends_at.is_some_and(|at| now < at)
+    }
+
+    pub(crate) fn may_work(&self, now: Time, cfg: &Config) -> bool {
+        self.is_service() && self.takes_work() && now < self.work.0.bound(cfg)
     }
 }

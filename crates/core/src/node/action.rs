@@ -17,6 +17,7 @@ use super::placement::forecast::Forecast;
 use super::placement::min_warm::Warmth;
 use super::services::healing::Replacements;
 use crate::aside::Aside;
+use crate::config::Config;
 use crate::container::Container;
 use crate::ids::{ActionHash, ActionId, ActionSpec, ActivationId, NodeId};
 use crate::parts::PerAction;
@@ -278,6 +279,17 @@ impl Actions {
                 names.remove();
             }
         }
+    }
+
+    /// Whether the container's action is deleted or has a newer revision, or the container is revoked.
+    pub(super) fn is_outdated(&self, container: &Container) -> bool {
+        self.get(&container.action)
+            .is_none_or(|a| a.deleted || a.spec.revision != container.revision || container.ending.is_revoked)
+    }
+
+    /// Whether the action needs more memory than all containers here may take.
+    pub(in crate::node) fn is_too_large(&self, name: &ActionId, cfg: &Config) -> bool {
+        self.get(name).is_some_and(|action| action.spec.memory_mb > cfg.memory_mb)
     }
 }
 

@@ -11,7 +11,7 @@
 pub(super) mod offers;
 mod relief;
 mod vetoes;
-pub(super) mod work;
+mod work;
 
 use std::collections::BTreeSet;
 
@@ -111,7 +111,7 @@ impl Node {
 
     pub(super) fn handle_intent_request(&mut self, number: u64, kind: IntentKind, force: bool) {
         self.end_offer(number);
-        if force && kind == IntentKind::Remove && self.pool.get(number).is_some_and(|c| self.is_finishing_work(c)) {
+        if force && kind == IntentKind::Remove && self.pool.get(number).is_some_and(|c| c.is_finishing_work(self.now)) {
             return self.end_work(number);
         }
         let answer = self.check_intent_request(number, kind, force);

@@ -26,7 +26,7 @@ impl Node {
             Lifecycle::Retiring if !container.unused() => {
                 format!("It takes no new calls, and goes when these end: {}.", users(container))
             }
-            Lifecycle::Retiring if self.is_finishing_work(container) => {
+            Lifecycle::Retiring if container.is_finishing_work(self.now) => {
                 let left = time(container.work.0.ends_at.map_or(0, |at| at.since(self.now)));
                 format!("It takes no new calls. Its program is busy, and has {left} to finish.")
             }

@@ -168,7 +168,7 @@ impl Node {
     /// Refuses activations that this node can't start a container for, once no peer can be expected to serve them.
     fn refuse_unstartable(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name) else { return };
-        if self.cfg().alone && self.peers.is_empty() && self.is_too_large(name) {
+        if self.cfg().alone && self.peers.is_empty() && self.actions.is_too_large(name, self.cfg()) {
             return self.refuse_queue(name, Refusal::TooLarge { needs_mb: action.spec.memory_mb }, false);
         }
         if action.spec.is_service() && self.drains(name) && !self.forwards(action) {

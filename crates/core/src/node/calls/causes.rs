@@ -55,7 +55,9 @@ impl Node {
             Lack::Permit
         } else if is_warm || !action.held.is_empty() || self.owners(action).any(|(_, advert)| advert.warm > 0) {
             Lack::Slot
-        } else if self.is_too_large(name) && self.peers.serving().all(|(_, peer)| peer.room.total_mb < needed_mb) {
+        } else if self.actions.is_too_large(name, self.cfg())
+            && self.peers.serving().all(|(_, peer)| peer.room.total_mb < needed_mb)
+        {
             Lack::LargeNode
         } else if action.current(&self.pool).any(|(_, c)| self.costs().is_under_way(c))
             || (self.may_start(name) && self.memory().outlook_for(action).is_coming())

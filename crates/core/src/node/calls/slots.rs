@@ -3,8 +3,10 @@
 
 use crate::capacity::SHORTEST_US;
 use crate::ids::{ActionId, ActivationId};
+use crate::node::views::Costs;
 use crate::node::{Action, Node};
 use crate::parts::held_leases::LeaseKey;
+use crate::pressure::Processors;
 
 pub(super) enum Slot {
     Own(u64),
@@ -21,7 +23,7 @@ impl Node {
         let leases =
             || self.held.usable(&action.held, &action.spec.revision, self.now, |owner| self.peers.is_live(owner));
         let rtt_us = |key: &&LeaseKey| self.env.estimates.rtt(&key.owner);
-        if self.takes_turns(action) {
+        if action.takes_turns(self.costs(), &self.env.processors) {
             let run_us = self.costs().run_us(action);
             let near = leases().filter(|key| rtt_us(key) < run_us);
             let next = near.filter_map(|key| Some((self.held.get(key)?.used_at(self.now), key))).min();
@@ -33,16 +35,18 @@ impl Node {
         own.map(Slot::Own).or_else(|| leases().min_by_key(rtt_us).cloned().map(Slot::Leased))
     }
 
-    /// A host with a quota runs one request at full speed, and then stands still for the rest of its period, with its agent.
-    /// So the slot that has rested longest is the quickest, unless the hop to it counts.
-    pub(in crate::node) fn takes_turns(&self, action: &Action) -> bool {
-        self.env.processors.is_less_than_one() && self.costs().run_us(action) >= SHORTEST_US
-    }
-
     pub(super) fn bind(&mut self, id: ActivationId, slot: Slot) {
         match slot {
             Slot::Own(number) => self.bind_local(id, number),
             Slot::Leased(key) => self.bind_leased(id, key),
         }
+    }
+}
+
+impl Action {
+    /// A host with a quota runs one request at full speed, and then stands still for the rest of its period, with its agent.
+    /// So the slot that has rested longest is the quickest, unless the hop to it counts.
+    pub(in crate::node) fn takes_turns(&self, costs: Costs<'_>, processors: &Processors) -> bool {
+        processors.is_less_than_one() && costs.run_us(self) >= SHORTEST_US
     }
 }

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use crate::container::Lifecycle;
 use crate::ids::{ActionId, ActionSpec, NodeId};
 use crate::mutations::{Mutation, on};
+use crate::node::action::Actions;
 use crate::node::{Action, Node};
 use crate::output::{EndCause, TrialLapse};
 use crate::quota::{Limit, Need};
@@ -99,7 +100,7 @@ impl Node {
 
     /// Asks for the permit that the trial's switch lacks, until it comes or gossip shows who has it.
     pub(super) fn seek_switch_permit(&mut self, trial: &ActionId) {
-        let Some((old, _)) = self.switch_of(trial) else { return };
+        let Some((old, _)) = self.actions.switch_of(trial) else { return };
         let Some((need, new)) = old.need_of_switch().zip(self.actions.get(trial)) else { return };
         let name = trial.published();
         if self.quotas.wanted_since(&name).is_none() {
@@ -167,16 +168,6 @@ impl Node {
         true
     }
 
-    /// Whether a switch keeps the action, or the trial, from starting a container.
-    pub(in crate::node) fn awaits_switch(&self, action: &Action) -> bool {
-        action.switch.is_some() || (action.trial.is_some() && self.awaited_exit(&action.spec.action).is_some())
-    }
-
-    /// Whether the action is a trial, for whose container a switch holds a permit.
-    pub(in crate::node) fn inherits_permit(&self, action: &Action) -> bool {
-        action.trial.is_some() && self.switch_of(&action.spec.action).is_some_and(|(old, _)| old.switch_holds_permit())
-    }
-
     /// The service has been deleted, or has got another revision than that of the trial.
     pub(in crate::node) fn abandon_switch(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name) else { return };
@@ -187,21 +178,6 @@ impl Node {
             None if self.hosts().belongs_here(&action.spec) => {}
             None => self.actions.change(name, |action| action.switch = None),
         }
-    }
-
-    /// Until when the trial waits for the old container or its permit, if it still does, and how it lapses then.
-    pub(in crate::node) fn awaited_exit(&self, trial: &ActionId) -> Option<(Time, TrialLapse)> {
-        let (old, switch) = self.switch_of(trial)?;
-        if !old.containers.is_empty() {
-            return Some((switch.exit_by, TrialLapse::NoExit));
-        }
-        switch.lacks_permit.then_some((switch.exit_by, TrialLapse::NoPermit))
-    }
-
-    /// The service that switches to this trial.
-    fn switch_of(&self, trial: &ActionId) -> Option<(&Action, &Switch)> {
-        let old = self.actions.get(&trial.published())?;
-        old.switch.as_ref().filter(|switch| switch.trial.as_ref() == Some(trial)).map(|switch| (old, switch))
     }
 
     /// A container of the service or of its trial has gone, or the trial has ended.
@@ -229,5 +205,32 @@ impl Node {
         let peers = self.peers.owners(old.action_hash()).map(|(peer, _)| peer);
         let nodes = self.trial_nodes(new);
         own.map(|_| &self.id).into_iter().chain(peers).find(|node| nodes.contains(node)).cloned()
+    }
+}
+
+impl Actions {
+    /// Whether a switch keeps the action, or the trial, from starting a container.
+    pub(in crate::node) fn awaits_switch(&self, action: &Action) -> bool {
+        action.switch.is_some() || (action.trial.is_some() && self.awaited_exit(&action.spec.action).is_some())
+    }
+
+    /// Whether the action is a trial, for whose container a switch holds a permit.
+    pub(in crate::node) fn inherits_permit(&self, action: &Action) -> bool {
+        action.trial.is_some() && self.switch_of(&action.spec.action).is_some_and(|(old, _)| old.switch_holds_permit())
+    }
+
+    /// Until when the trial waits for the old container or its permit, if it still does, and how it lapses then.
+    pub(in crate::node) fn awaited_exit(&self, trial: &ActionId) -> Option<(Time, TrialLapse)> {
+        let (old, switch) = self.switch_of(trial)?;
+        if !old.containers.is_empty() {
+            return Some((switch.exit_by, TrialLapse::NoExit));
+        }
+        switch.lacks_permit.then_some((switch.exit_by, TrialLapse::NoPermit))
+    }
+
+    /// The service that switches to this trial.
+    fn switch_of(&self, trial: &ActionId) -> Option<(&Action, &Switch)> {
+        let old = self.get(&trial.published())?;
+        old.switch.as_ref().filter(|switch| switch.trial.as_ref() == Some(trial)).map(|switch| (old, switch))
     }
 }

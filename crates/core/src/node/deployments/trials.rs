@@ -17,6 +17,7 @@ use crate::input::{Advice, StartFailure};
 use crate::node::views::HostRank;
 use crate::node::{Action, Node, Timer};
 use crate::output::{EndCause, Fit, Output, TrialLapse};
+use crate::parts::pool::ContainerPool;
 use crate::time::{MS, Micros, SECOND};
 
 /// The time for a start, beside the timeout for loading its code.
@@ -126,11 +127,6 @@ impl Node {
         }
     }
 
-    /// Whether a trial waits for a container to go, since it keeps its volume from one to the next.
-    pub(in crate::node) fn awaits_release(&self, action: &Action) -> bool {
-        action.spec.constraints.release_us.is_some() && self.pool.of(&action.containers).any(|(_, c)| c.is_ending())
-    }
-
     /// Ends a trial whose container has failed to start, unless another start may yet show that its code loads.
     pub(in crate::node) fn fail_trial(&mut self, trial: &ActionId, container: u64, failure: StartFailure) {
         let has_sibling = self.actions.get(trial).is_some_and(|action| action.staying(&self.pool).next().is_some());
@@ -205,7 +201,7 @@ impl Node {
         if !self.trials.has(trial) {
             return;
         }
-        let lapse = if let Some((exit_by, lapse)) = self.awaited_exit(trial) {
+        let lapse = if let Some((exit_by, lapse)) = self.actions.awaited_exit(trial) {
             self.trials.renew(trial, self.now);
             (self.now >= exit_by).then_some(lapse)
         } else if self.is_held_up(trial) {
@@ -303,4 +299,11 @@ impl Node {
 /// A trial's container has no permit as one of several `instances`. A switch holds the only one for it.
 fn keeps_trial(spec: &ActionSpec) -> bool {
     spec.constraints.instances.is_none() || spec.constraints.is_single()
+}
+
+impl Action {
+    /// Whether a trial waits for a container to go, since it keeps its volume from one to the next.
+    pub(in crate::node) fn awaits_release(&self, pool: &ContainerPool) -> bool {
+        self.spec.constraints.release_us.is_some() && pool.of(&self.containers).any(|(_, c)| c.is_ending())
+    }
 }

@@ -86,7 +86,7 @@ impl Moves {
 impl Node {
     /// The use of memory has changed, here or at a peer. The look comes a window later, when a short run is over.
     pub(in crate::node) fn arm_offers(&mut self) {
-        if !self.offers.is_armed && self.trades_offers() && self.may_run_short() {
+        if !self.offers.is_armed && self.hosts().trades_offers() && self.may_run_short() {
             self.offers.is_armed = true;
             self.timers.arm(self.now + self.cfg().window_us, Timer::Offers);
         }
@@ -181,7 +181,7 @@ impl Node {
     pub(in crate::node) fn on_offer(&mut self, name: &ActionId, intent: &IntentId) {
         self.touch(name);
         let Some(action) = self.actions.get(name) else { return };
-        if !self.trades_offers() {
+        if !self.hosts().trades_offers() {
             return;
         }
         if action.staying(&self.pool).next().is_none() && action.warmth.asked(self.now) == 0 {
@@ -198,10 +198,6 @@ impl Node {
             self.note(Event::OfferTaken { container: intent.container.clone(), action: name.clone() });
         }
         self.start_and_veto(name, 1, intent);
-    }
-
-    pub(super) fn trades_offers(&self) -> bool {
-        self.profile().takes_offers && self.drain.is_none()
     }
 
     /// A quick check that spares most nodes the timer.
@@ -248,7 +244,7 @@ impl Node {
             && !self.peers.owners(action.hash).any(|(peer, _)| self.peers.is_serving(peer));
         // Each move after the first needs a call, so an idle container can't wander.
         let may_move = (action.moves.taken.is_none() || container.runs_started > 0) && !container.has_local_data;
-        (self.trades_offers() && is_only && may_move && action.spec.constraints.min_warm == 0).then_some(action)
+        (self.hosts().trades_offers() && is_only && may_move && action.spec.constraints.min_warm == 0).then_some(action)
     }
 
     /// Whether a successor fits into a room of which `promised_mb` are taken, or is paged less there than at its owner.

@@ -25,7 +25,7 @@ impl Node {
     }
 
     pub(in crate::node) fn relieve_paging(&mut self) {
-        if !self.keeps_paging() || !self.trades_offers() || !self.successions.is_empty() {
+        if !self.keeps_paging() || !self.hosts().trades_offers() || !self.successions.is_empty() {
             return;
         }
         let unvisited = self.pool.paused().filter(|(_, c)| c.intent.is_none() && self.has_no_visitors(c));

@@ -7,7 +7,7 @@
 //! | memory | only a waiting call overrules it; it then claims memory to resume | the same, but it resumes only into free memory |
 //! | an update or a drain | it retires, and stays until a deadline | no effect |
 
-use crate::container::{Call, Cause, Container, Lifecycle};
+use crate::container::{Call, Cause, Container, LEAST_PAUSE_US, Lifecycle};
 use crate::history::Fact;
 use crate::ids::IntentId;
 use crate::node::{Action, Node, Timer};
@@ -15,8 +15,6 @@ use crate::output::{EndCause, Event, Output};
 use crate::policy::VetoReason;
 use crate::time::{Micros, SECOND, Time};
 
-/// An overruled program stays paused for at least this long, so that two which need the same memory take turns.
-pub(in crate::node) const LEAST_PAUSE_US: Micros = 5 * SECOND;
 /// A TCP service that retires has `stream_grace` divided by this for the answers that it owes. Its new clients wait meanwhile.
 const LAST_ANSWERS_DIVISOR: u64 = 4;
 
@@ -165,10 +163,6 @@ impl Node {
         self.emit(Output::IntentAnswer { container: number, answer: Ok(intent) });
         self.pool.change(number, |container| container.work.0.ends_at = Some(self.now));
         self.end_if_retired(number);
-    }
-
-    pub(in crate::node) fn is_finishing_work(&self, container: &Container) -> bool {
-        container.work.0.jobs > 0 && container.work.0.ends_at.is_some_and(|at| self.now < at)
     }
 
     fn time_to_finish_us(&self, container: &Container) -> Micros {

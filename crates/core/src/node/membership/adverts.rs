@@ -2,6 +2,7 @@
 
 use crate::container::Lifecycle;
 use crate::ids::{ActionHash, ActionId};
+use crate::node::views::Costs;
 use crate::node::{Action, Node, Timer};
 use crate::output::{Advert, Output};
 use crate::parts::own_adverts::{Published, Refresh};
@@ -25,7 +26,7 @@ impl Node {
     pub(in crate::node) fn refresh_advert(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name) else { return };
         let hash = action.hash;
-        let advert = self.advert_for(action);
+        let advert = action.advert(self.costs());
         let refresh = match self.own_adverts.refresh(action.published, advert, self.now, self.cfg()) {
             // A list can't tell peers whether a container is there already, which matters if its start is slow.
             Refresh::List if advert.containers() > advert.paused && self.costs().is_slow(action) => {
@@ -90,10 +91,32 @@ impl Node {
         changed
     }
 
-    pub(in crate::node) fn advert_for(&self, action: &Action) -> Advert {
-        let mut advert = Advert { starting: action.switch.is_some().into(), ..Advert::EMPTY };
+    fn publish(&mut self, slot: usize, hash: ActionHash, advert: Advert) -> Option<Published> {
+        let published = self.own_adverts.publish(slot, hash, advert, self.now);
+        self.emit(Output::PublishAdvert { slot, hash, advert });
+        self.offer_advert_slot();
+        published
+    }
+
+    /// Offers a free slot to the most recently used of the actions that have none.
+    fn offer_advert_slot(&mut self) {
+        if self.own_adverts.free_slot(self.cfg()).is_none() {
+            return;
+        }
+        let used = |action: &&Action| {
+            action.current(&self.pool).map(|(_, c)| if c.unused() { c.idle_since } else { self.now }).max()
+        };
+        if let Some(next) = self.own_adverts.listed().filter_map(|hash| self.actions.with_hash(hash)).max_by_key(used) {
+            self.touch(&next.spec.action.clone());
+        }
+    }
+}
+
+impl Action {
+    pub(in crate::node) fn advert(&self, costs: Costs<'_>) -> Advert {
+        let mut advert = Advert { starting: self.switch.is_some().into(), ..Advert::EMPTY };
         let mut free = 0;
-        for (_, container) in action.current(&self.pool) {
+        for (_, container) in self.current(costs.pool) {
             match container.state() {
                 Lifecycle::Warm => advert.warm += 1,
                 Lifecycle::Paused | Lifecycle::Pausing => advert.paused += 1,
@@ -115,33 +138,13 @@ impl Node {
                 container.open_idle()
             };
         }
-        if action.queue.is_empty() && action.waiting.is_empty() {
+        if self.queue.is_empty() && self.waiting.is_empty() {
             advert.free_bucket = Advert::bucket(free);
         }
         if advert.warm > 0 {
-            advert.run_ms = self.advertised_run_ms(action);
-            advert.cap = self.cap(action);
+            advert.run_ms = self.advertised_run_ms(costs.now, costs.pool);
+            advert.cap = self.cap(costs);
         }
         advert
-    }
-
-    fn publish(&mut self, slot: usize, hash: ActionHash, advert: Advert) -> Option<Published> {
-        let published = self.own_adverts.publish(slot, hash, advert, self.now);
-        self.emit(Output::PublishAdvert { slot, hash, advert });
-        self.offer_advert_slot();
-        published
-    }
-
-    /// Offers a free slot to the most recently used of the actions that have none.
-    fn offer_advert_slot(&mut self) {
-        if self.own_adverts.free_slot(self.cfg()).is_none() {
-            return;
-        }
-        let used = |action: &&Action| {
-            action.current(&self.pool).map(|(_, c)| if c.unused() { c.idle_since } else { self.now }).max()
-        };
-        if let Some(next) = self.own_adverts.listed().filter_map(|hash| self.actions.with_hash(hash)).max_by_key(used) {
-            self.touch(&next.spec.action.clone());
-        }
     }
 }

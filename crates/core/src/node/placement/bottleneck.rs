@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use crate::container::{Container, Lifecycle};
 use crate::ids::ActionId;
+use crate::node::views::Costs;
 use crate::node::{Action, Node};
 use crate::time::{Micros, SECOND, Time};
 
@@ -93,20 +94,7 @@ impl Node {
     }
 
     pub(in crate::node) fn lowest_cap(&self, action: &Action) -> Option<u32> {
-        self.owners(action).map(|(_, advert)| advert.cap).chain([self.cap(action)]).filter(|cap| *cap > 0).min()
-    }
-
-    /// See [`Advert::cap`](crate::output::Advert::cap).
-    pub(in crate::node) fn cap(&self, action: &Action) -> u32 {
-        let throughput @ Throughput { useful: Some(useful), retry: Some(_), .. } = &action.throughput.0 else {
-            return 0;
-        };
-        if throughput.is_current(self.now) && self.makes_progress(action) { useful.next_step() as u32 } else { 0 }
-    }
-
-    pub(in crate::node) fn makes_progress(&self, action: &Action) -> bool {
-        let within_us = STUCK_US + self.costs().run_us(action);
-        action.current(&self.pool).any(|(_, c)| c.runs_ended > 0 && self.now.since(c.pace.0.ended_at) < within_us)
+        self.owners(action).map(|(_, advert)| advert.cap).chain([action.cap(self.costs())]).filter(|cap| *cap > 0).min()
     }
 
     /// An own run has taken so long, without its wait inside the container.
@@ -196,5 +184,20 @@ impl Batch {
 impl Retry {
     fn after(after_us: Micros, now: Time) -> Self {
         Self { at: now + after_us, after_us }
+    }
+}
+
+impl Action {
+    pub(in crate::node) fn makes_progress(&self, costs: Costs<'_>) -> bool {
+        let within_us = STUCK_US + costs.run_us(self);
+        self.current(costs.pool).any(|(_, c)| c.runs_ended > 0 && costs.now.since(c.pace.0.ended_at) < within_us)
+    }
+
+    /// See [`Advert::cap`](crate::output::Advert::cap).
+    pub(in crate::node) fn cap(&self, costs: Costs<'_>) -> u32 {
+        let throughput @ Throughput { useful: Some(useful), retry: Some(_), .. } = &self.throughput.0 else {
+            return 0;
+        };
+        if throughput.is_current(costs.now) && self.makes_progress(costs) { useful.next_step() as u32 } else { 0 }
     }
 }

@@ -1,7 +1,7 @@
 //! Prevents herds of cold starts. Gossip is slower than a start, so a node tells an action's *home* before it starts
 //! what may be the first container. The home knows who else is starting one. Its advice is only a hint.
 
-use crate::ids::{ActionHash, ActionId, NodeId};
+use crate::ids::{ActionHash, ActionId};
 use crate::input::Advice;
 use crate::message::Notice;
 use crate::node::leases::reserve::Lead;
@@ -49,7 +49,7 @@ impl Node {
         let hash = action.hash;
         let start_us = self.costs().start_us(action);
         let notice = Notice { from: self.id.clone(), from_epoch: self.epoch, hash, start_us };
-        let home = self.home_of(hash);
+        let home = self.hosts().home_of(hash);
         if home == self.id {
             let advice = self.notices.advise(notice, notice_lasts_us(start_us), self.now);
             self.follow(name, advice);
@@ -62,13 +62,6 @@ impl Node {
             self.emit(Output::SendNotice { to: home, notice });
         }
         true
-    }
-
-    /// The first node in rendezvous order that is fit.
-    pub(in crate::node) fn home_of(&self, hash: ActionHash) -> NodeId {
-        let nodes = self.peers.serving().map(|(name, _)| name).chain([&self.id]);
-        let nodes = nodes.filter(|node| !self.verdicts().is_starved(node));
-        nodes.max_by_key(|node| (hash.weight(node), *node)).unwrap_or(&self.id).clone()
     }
 
     /// A peer has got the action's first container, while the start of one here still waits for its turn or for memory.

@@ -81,7 +81,9 @@ impl Node {
         if hosts.any(|(_, peer)| (peer.live || is_slow(peer)) && counts(peer)) || self.awaits_host(action) {
             return None;
         }
-        if self.wishes(&action.spec).required().next().is_some() || !self.is_too_large(&action.spec.action) {
+        if self.wishes(&action.spec).required().next().is_some()
+            || !self.actions.is_too_large(&action.spec.action, self.cfg())
+        {
             return Some(Lack::Placement);
         }
         // A node without the memory is a front door, whose calls wait for the nodes behind it to come back.
@@ -117,7 +119,7 @@ impl Node {
                 .sum();
             let running = self.pool.active().filter(|(_, container)| is_outside(self, &container.action));
             let used = running
-                .map(|(_, c)| self.amount_of(c, IntentKind::Pause))
+                .map(|(_, c)| c.amount_freed_by(IntentKind::Pause, self.now))
                 .fold(Amount::in_use(claimed_mb), Amount::plus);
             let short_mb =
                 (used.held + claim.memory_mb).saturating_sub(self.open_mb(&claim.action).unwrap_or(u64::MAX));

@@ -3,16 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use crate::container::Container;
-use crate::ids::{ActionId, NodeId};
+use crate::ids::ActionId;
 use crate::node::{Action, Node};
-use crate::pressure::{Pressure, ProcessorUse};
+use crate::parts::pool::ContainerPool;
+use crate::pressure::ProcessorUse;
 use crate::time::{Micros, SECOND, Time};
 
 /// A program that uses so much of one processor while it has runs computes in one thread.
 const ONE_THREAD_PERCENT: std::ops::RangeInclusive<u64> = 85..=115;
-/// What uses the host's processors divided by this is held back by them when they are saturated.
-const BOUND_DIVISOR: u32 = 5;
 /// An action that uses less of one processor is not worth moving.
 const LEAST_MOVED_PERCENT: u32 = 3;
 /// The time until both hosts have measured what a relief did, and have heard of that.
@@ -24,30 +22,24 @@ const MOST_MEASURED: usize = 128;
 impl Node {
     /// The containers whose processor time the next [`ProcessorUse`] should have.
     pub fn measured_containers(&self) -> Vec<u64> {
-        let loaded = self.pool.active().filter(|(_, container)| self.is_under_load(container));
-        let others = self.pool.active().filter(|(_, c)| self.may_work(c) && !self.is_under_load(c));
+        let loaded =
+            self.pool.active().filter(|(_, container)| container.is_under_load(self.now, &self.env.processors));
+        let others = self
+            .pool
+            .active()
+            .filter(|(_, c)| c.may_work(self.now, self.cfg()) && !c.is_under_load(self.now, &self.env.processors));
         loaded.take(MOST_MEASURED).chain(others.take(MOST_MEASURED)).map(|(number, _)| number).collect()
-    }
-
-    fn is_under_load(&self, container: &Container) -> bool {
-        let has_runs = container.crowd() > 0 || self.now.since(container.pace.0.ended_at) < 2 * SECOND;
-        (container.is_starting() || (container.takes_work() && has_runs))
-            && (self.env.processors.latest != Pressure::Idle || container.slots > 1)
-    }
-
-    fn may_work(&self, container: &Container) -> bool {
-        container.is_service() && container.takes_work() && self.now < container.work.0.bound(self.cfg())
     }
 
     pub(in crate::node) fn handle_processor_use(&mut self, measured: &ProcessorUse) {
         let period_us = self.now.since(self.env.processors.measured_at);
         let mut percents = BTreeMap::from_iter(measured.containers.iter().copied());
-        let services = self.pool.active().filter(|(_, container)| self.may_work(container));
+        let services = self.pool.active().filter(|(_, container)| container.may_work(self.now, self.cfg()));
         for number in Vec::from_iter(services.map(|(number, _)| number)) {
             let percent = percents.get(&number).copied().unwrap_or(0);
             self.pool.change(number, |it| it.note_processor_use(percent, period_us, self.now));
             // Work without requests can't be moved to another container.
-            if !self.is_under_load(&self.pool[number]) {
+            if !self.pool[number].is_under_load(self.now, &self.env.processors) {
                 percents.remove(&number);
             }
         }
@@ -60,10 +52,11 @@ impl Node {
         }
         for number in Vec::from_iter(self.pool.active().map(|(number, _)| number)) {
             let percent = percents.get(&number).copied().unwrap_or(0);
-            let fills_host = of_actions.get(&self.pool[number].action).is_some_and(|sum| self.is_held_to(*sum));
+            let fills_host =
+                of_actions.get(&self.pool[number].action).is_some_and(|sum| self.env.processors.holds_back(*sum));
             self.note_processor_time(number, percent, period_us, fills_host);
             // No event of its own makes its advert say so.
-            if self.is_untried(&self.pool[number]) {
+            if self.pool[number].is_untried(self.now) {
                 self.touch_container(number);
             }
         }
@@ -81,20 +74,17 @@ impl Node {
 
     /// Whether another container of the action would only share the processors that the present ones have here.
     pub(in crate::node) fn lacks_processors(&self, action: &Action) -> bool {
-        let is_full = self.is_held_to(self.processor_percent(action));
+        let is_full = self.env.processors.holds_back(action.processor_percent(&self.pool));
         // One start can use up less than a whole processor.
         let is_small = self.env.processors.is_less_than_one();
-        (is_full && self.makes_progress(action))
+        (is_full && action.makes_progress(self.costs()))
             || (is_small && action.staying(&self.pool).any(|(_, own)| own.is_starting()))
-    }
-
-    fn processor_percent(&self, action: &Action) -> u32 {
-        action.staying(&self.pool).map(|(_, container)| container.pace.0.processor_percent).sum()
     }
 
     /// Such runs often use a period's quota up, and wait for the next, long before the host counts as saturated.
     pub(super) fn strains_quota(&self, action: &Action) -> bool {
-        self.takes_turns(action) && self.processor_percent(action) > self.env.processors.available_percent / 2
+        action.takes_turns(self.costs(), &self.env.processors)
+            && action.processor_percent(&self.pool) > self.env.processors.available_percent / 2
     }
 
     /// Has an idle peer start a container with which those of a strained quota can take turns.
@@ -105,25 +95,17 @@ impl Node {
         let is_coming = self.starts_asked(action).any(|(_, starts)| starts > 0)
             || self.owners(action).any(|(_, advert)| advert.starting > 0);
         if !has_sessions && !is_coming && !self.has_idle_copy(action) {
-            let host = self.better_host(action, Micros::MAX).filter(|host| self.is_idle_peer(&host.peer));
+            let host = self.better_host(action, Micros::MAX).filter(|host| self.hosts().is_idle_peer(&host.peer));
             self.start_at(host, name);
         }
     }
 
     fn has_idle_copy(&self, action: &Action) -> bool {
-        self.owners(action).any(|(peer, advert)| advert.has_copy() && self.is_idle_peer(peer))
-    }
-
-    fn is_idle_peer(&self, peer: &NodeId) -> bool {
-        self.peers.get(peer).is_some_and(|peer| peer.room.pressure == Pressure::Idle)
+        self.owners(action).any(|(peer, advert)| advert.has_copy() && self.hosts().is_idle_peer(peer))
     }
 
     pub fn is_saturated(&self) -> bool {
-        self.env.processors.pressure == Pressure::Saturated
-    }
-
-    fn is_held_to(&self, percent: u32) -> bool {
-        self.is_saturated() && percent > self.env.processors.available_percent / BOUND_DIVISOR
+        self.env.processors.is_saturated()
     }
 
     fn note_processor_time(&mut self, number: u64, percent: u32, period_us: Micros, fills_host: bool) {
@@ -172,5 +154,11 @@ impl Node {
         self.env.processors.settled_at = self.now + SETTLES_US;
         self.limits_due(name);
         true
+    }
+}
+
+impl Action {
+    fn processor_percent(&self, pool: &ContainerPool) -> u32 {
+        self.staying(pool).map(|(_, container)| container.pace.0.processor_percent).sum()
     }
 }

@@ -16,7 +16,7 @@ impl Node {
     pub(in crate::node) fn report_demand(&mut self, name: &ActionId) {
         let Some(demand) = self.actions.get(name).and_then(|action| self.own_demand(action)) else { return };
         self.arm_decide(name);
-        let home = self.home_of(demand.hash);
+        let home = self.hosts().home_of(demand.hash);
         if home == self.id {
             let more = self.sum_demand(&demand);
             self.add_containers(demand.hash, more);
@@ -43,7 +43,7 @@ impl Node {
     }
 
     fn sum_demand(&mut self, demand: &Demand) -> u32 {
-        let own = self.actions.with_hash(demand.hash).map(|action| self.advert_for(action));
+        let own = self.actions.with_hash(demand.hash).map(|action| action.advert(self.costs()));
         let own = Some(&self.id).zip(own);
         let adverts =
             self.peers.owners(demand.hash).filter(|(peer, _)| self.peers.is_serving(peer)).chain(own).collect();

@@ -20,7 +20,7 @@ impl Node {
         }
         let is_limited = self.quotas.is_limited(&action.spec);
         let need = if is_limited { self.need_of(action) } else { None };
-        let may_start = !is_limited || self.inherits_permit(action);
+        let may_start = !is_limited || self.actions.inherits_permit(action);
         match need {
             Some(need) if !self.may_want(action, need) => return false,
             Some(need) => self.quotas.want(name, Some(need)),

@@ -304,7 +304,7 @@ impl Node {
         let retired = self
             .pool
             .get(number)
-            .is_some_and(|c| c.state() == Lifecycle::Retiring && c.may_end() && !self.is_finishing_work(c));
+            .is_some_and(|c| c.state() == Lifecycle::Retiring && c.may_end() && !c.is_finishing_work(self.now));
         // Hand over neither a container with a timed-out run, which can't serve again, nor an outdated one.
         let stays = self.hands_over()
             && self.pool.get(number).is_some_and(|c| c.ending.is_handover && c.unused())
@@ -433,12 +433,7 @@ impl Node {
     }
 
     pub(in crate::node) fn is_outdated(&self, number: u64) -> bool {
-        self.pool
-            .get(number)
-            .and_then(|c| {
-                self.actions.get(&c.action).map(|a| a.deleted || a.spec.revision != c.revision || c.ending.is_revoked)
-            })
-            .unwrap_or(true)
+        self.pool.get(number).is_none_or(|container| self.actions.is_outdated(container))
     }
 
     pub(in crate::node) fn recall_all(&mut self, number: u64) {

@@ -18,7 +18,7 @@ const DATA_LOSS_US: Micros = 24 * 3_600 * SECOND;
 impl Node {
     /// What peers are told of this node's memory and processors.
     pub fn room(&self) -> Room {
-        Room { pressure: self.env.processors.pressure, ..self.memory().room_for(None) }
+        self.memory().room()
     }
 
     pub(in crate::node) fn add_container(&mut self, number: u64, mut container: Container) {

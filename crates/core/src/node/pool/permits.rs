@@ -95,7 +95,7 @@ impl Node {
         let memory_mb = action.spec.memory_mb;
         let instances = action.spec.constraints.instances;
         let is_counted = self.quotas.counts_memory(&action.spec)
-            || (starts && self.quotas.counts_containers(&action.spec) && !self.inherits_permit(action));
+            || (starts && self.quotas.counts_containers(&action.spec) && !self.actions.inherits_permit(action));
         is_counted.then(|| Need { memory_mb, starts, starves: self.starves(action), instances, was_held: false })
     }
 
@@ -160,16 +160,18 @@ impl Node {
         if let Some(action) = self.actions.get(name).filter(|action| self.quotas.is_limited(&action.spec)) {
             let own = || self.pool.of(&action.containers).map(|(_, c)| c);
             let claims = || self.claims.all().filter(|claim| claim.action == *name);
-            if self.quotas.counts_containers(&action.spec) && !self.inherits_permit(action) {
+            if self.quotas.counts_containers(&action.spec) && !self.actions.inherits_permit(action) {
                 let claimed = Amount::in_use(claims().filter(|claim| claim.may_start).count() as u64);
-                holding.containers = own().map(|c| self.amount_of(c, IntentKind::Remove)).fold(claimed, Amount::plus);
+                holding.containers =
+                    own().map(|c| c.amount_freed_by(IntentKind::Remove, self.now)).fold(claimed, Amount::plus);
                 if action.switch_holds_permit() {
                     holding.containers = Amount::in_use(1);
                 }
             }
             if self.quotas.counts_memory(&action.spec) {
                 let claimed = Amount::in_use(claims().map(|claim| claim.memory_mb).sum());
-                holding.memory = own().map(|c| self.amount_of(c, IntentKind::Pause)).fold(claimed, Amount::plus);
+                holding.memory =
+                    own().map(|c| c.amount_freed_by(IntentKind::Pause, self.now)).fold(claimed, Amount::plus);
             }
             holding.instances = action.spec.constraints.instances;
         }
@@ -181,27 +183,6 @@ impl Node {
         let name = &self.pool[number].action;
         if self.actions.get(name).is_some_and(|action| self.quotas.is_limited(&action.spec)) {
             self.timers.arm(self.now + STUCK_CALL_US, Timer::Recount(name.clone()));
-        }
-    }
-
-    /// What a pause or a removal of the container would free: its running memory, or its place.
-    pub(in crate::node) fn amount_of(&self, container: &Container, freed_by: IntentKind) -> Amount {
-        let is_memory = freed_by == IntentKind::Pause;
-        let held = if container.is_stuck(self.now) || container.is_adopted_soon() {
-            0
-        } else if !is_memory {
-            1
-        } else if container.state() == Lifecycle::Paused {
-            0
-        } else {
-            container.booked_mb().saturating_sub(container.ending.exit_mb)
-        };
-        let gives_way =
-            container.gives_way() && container.intent.as_ref().is_some_and(|intent| intent.kind >= freed_by);
-        if container.is_ending() || gives_way || (is_memory && container.state() == Lifecycle::Pausing) {
-            Amount { held, kept: 0, leaving: if container.unused() { held } else { 0 } }
-        } else {
-            Amount::in_use(held)
         }
     }
 
@@ -315,7 +296,7 @@ impl Node {
             is_used: !c.unused(),
             idle_since: c.idle_since,
             number,
-            kept: self.amount_of(c, kind).kept,
+            kept: c.amount_freed_by(kind, self.now).kept,
         }));
         own.sort_unstable();
         let mut excess = self.quotas.kept(namespace, resource).saturating_sub(cap);

@@ -21,8 +21,8 @@ impl Node {
         let stuck = self.pool.of(&action.containers).map(|(_, c)| c).filter(lately);
         let rests = rests || stuck.count() >= MOST_STUCK;
         !rests
-            && !self.awaits_switch(action)
-            && !self.awaits_release(action)
+            && !self.actions.awaits_switch(action)
+            && !action.awaits_release(&self.pool)
             && !self.has_local_data(action)
             && self.hosts().belongs_here(&action.spec)
             && !self.drains(name)
@@ -49,11 +49,6 @@ impl Node {
         for id in Vec::from_iter(action.queue.values().copied().filter(has_tried_all)) {
             self.refuse(id, Refusal::InitFailed);
         }
-    }
-
-    /// Whether the action needs more memory than all containers here may take.
-    pub(in crate::node) fn is_too_large(&self, name: &ActionId) -> bool {
-        self.actions.get(name).is_some_and(|action| action.spec.memory_mb > self.cfg().memory_mb)
     }
 
     /// Whether this host lacks what the action needs, as its last start here has shown, or is too sick for it.

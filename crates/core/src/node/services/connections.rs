@@ -13,11 +13,8 @@
 use crate::container::{Call, Container, Lifecycle};
 use crate::input::Traffic;
 use crate::node::Node;
-use crate::node::intents::work::LEAST_PAUSE_US;
 use crate::time::{Micros, SECOND, Time};
 
-/// A container that naps is paused for its silence divided by this.
-const NAP_DIVISOR: u64 = 8;
 /// A pause that comes so soon after bytes may have cut their handling off.
 const HANDLING_US: Micros = SECOND;
 
@@ -57,7 +54,7 @@ impl Node {
 
     /// A server of the container keeps another client waiting.
     pub(in crate::node) fn handle_others_wait(&mut self, number: u64) {
-        if self.pool.get(number).is_some_and(|container| self.may_nap(container)) {
+        if self.pool.get(number).is_some_and(|container| container.may_nap(self.now)) {
             self.call(number, Call::Nap);
         }
     }
@@ -66,19 +63,11 @@ impl Node {
     pub(in crate::node) fn has_conversation(&self, container: &Container) -> bool {
         let work = &container.work.0;
         let was_cut_off = work.talked_at > Time::default() && work.paused_at.since(work.talked_at) < HANDLING_US;
-        let wants_nap = work.call.is_some() || ((work.is_serving || was_cut_off) && self.may_nap(container));
+        let wants_nap = work.call.is_some() || ((work.is_serving || was_cut_off) && container.may_nap(self.now));
         match work.call {
             Some(Call::Bytes) => !self.drains(&container.action),
             _ => wants_nap && self.drain.is_none(),
         }
-    }
-
-    fn may_nap(&self, container: &Container) -> bool {
-        let work = &container.work.0;
-        let silence_us = self.now.since(work.talked_at.max(work.asked_at));
-        container.state() == Lifecycle::Paused
-            && !work.is_halted
-            && self.now.since(container.since) >= (silence_us / NAP_DIVISOR).max(LEAST_PAUSE_US)
     }
 
     fn note_talk(&mut self, number: u64, at: Time, was_asked: bool) {

@@ -91,7 +91,7 @@ impl Node {
 
     /// Those of the live peers, and this node's own.
     fn adverts_of(&self, hash: ActionHash) -> impl Iterator<Item = Advert> {
-        let own = self.actions.with_hash(hash).map(|action| self.advert_for(action));
+        let own = self.actions.with_hash(hash).map(|action| action.advert(self.costs()));
         self.peers.owners(hash).filter(|(peer, _)| self.peers.is_live(peer)).map(|(_, advert)| advert).chain(own)
     }
 }

@@ -4,6 +4,7 @@ use crate::capacity::{Latest, SHORTEST_US};
 use crate::container::{Container, Run, Standing};
 use crate::ids::{ActionId, RunId};
 use crate::node::{Action, Node, Timer};
+use crate::parts::pool::ContainerPool;
 use crate::price::Sample;
 use crate::time::{MS, Micros, SECOND, Time};
 
@@ -13,8 +14,6 @@ const OUTLIER_FACTOR: u64 = 2;
 const RUNS_RESTED: u64 = 20;
 const LEAST_REST_US: Micros = 2 * SECOND;
 const LONGEST_REST_US: Micros = 30 * SECOND;
-/// A container that has hardly run after so long is assumed to be quick, so that the one that gets all runs is compared.
-const UNTRIED_US: Micros = 5 * SECOND;
 
 impl Node {
     /// The run has just been answered, and was no stream.
@@ -102,19 +101,10 @@ impl Node {
         }
     }
 
-    /// See [`Advert::run_ms`](crate::output::Advert::run_ms).
-    pub(in crate::node) fn advertised_run_ms(&self, action: &Action) -> u32 {
-        if action.spec.concurrency == 1 {
-            return 0;
-        }
-        let warm = action.current(&self.pool).filter(|(_, container)| container.takes_work());
-        warm.filter_map(|(_, container)| self.run_ms(container)).max().unwrap_or(0)
-    }
-
     /// The time within which half of the mesh's warm containers have ended their recent runs. So at most half are outliers.
     fn usual_run_us(&self, action: &Action) -> Option<Micros> {
         let warm = action.current(&self.pool).filter(|(_, container)| container.slots > 1 && container.takes_work());
-        let own = warm.map(|(_, container)| (self.run_ms(container), 1));
+        let own = warm.map(|(_, container)| (container.run_ms(self.now), 1));
         let of_peers = self.owners(action).map(|(_, a)| ((a.run_ms > 0).then_some(a.run_ms), u64::from(a.warm)));
         let mut all = Vec::from_iter(own.chain(of_peers));
         all.sort_unstable_by_key(|(run_ms, _)| run_ms.unwrap_or(u32::MAX));
@@ -125,16 +115,15 @@ impl Node {
         })?;
         Some(u64::from(run_ms?) * MS)
     }
+}
 
-    fn run_ms(&self, container: &Container) -> Option<u32> {
-        let latest = &container.pace.0.latest;
-        let slowest_us = latest.iter().fold(SHORTEST_US, Micros::max).max(container.silent_us(self.now));
-        (latest.is_telling() || self.is_untried(container)).then(|| (slowest_us / MS).next_power_of_two() as u32)
-    }
-
-    pub(in crate::node) fn is_untried(&self, container: &Container) -> bool {
-        container.slots > 1
-            && container.runs_started < Latest::TELLING as u64
-            && self.now.since(container.since) >= UNTRIED_US
+impl Action {
+    /// See [`Advert::run_ms`](crate::output::Advert::run_ms).
+    pub(in crate::node) fn advertised_run_ms(&self, now: Time, pool: &ContainerPool) -> u32 {
+        if self.spec.concurrency == 1 {
+            return 0;
+        }
+        let warm = self.current(pool).filter(|(_, container)| container.takes_work());
+        warm.filter_map(|(_, container)| container.run_ms(now)).max().unwrap_or(0)
     }
 }

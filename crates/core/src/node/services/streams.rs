@@ -169,7 +169,7 @@ impl Node {
     /// Whether so much memory comes free at the end of a grace, for streams, a busy program or after a SIGTERM. Claims outwait that.
     pub(in crate::node) fn awaits_grace(&self, needed_mb: u64) -> bool {
         let has_grace = |c: &Container| {
-            (c.streams() > 0 && sheds_streams(c)) || c.is_exiting(self.now) || self.is_finishing_work(c)
+            (c.streams() > 0 && sheds_streams(c)) || c.is_exiting(self.now) || c.is_finishing_work(self.now)
         };
         let freed_mb: u64 = self.pool.active().filter(|(_, c)| has_grace(c)).map(|(_, c)| c.charge_mb).sum();
         freed_mb > 0 && needed_mb <= self.memory().survey().unused_mb + freed_mb

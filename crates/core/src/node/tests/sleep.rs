@@ -85,7 +85,7 @@ fn a_sleeping_service_that_exits_counts_for_quotas_with_what_it_had_in_memory() 
     pool.pass(HOUR);
     pool.step(Input::SwapMeasured { container: 1, swap_mb: 190 });
     pool.rig.step(Input::IntentRequested { container: 1, kind: IntentKind::Remove, force: true });
-    assert_eq!(pool.rig.node.amount_of(&pool.rig.node.pool[1], IntentKind::Pause).held, 10);
+    assert_eq!(pool.rig.node.pool[1].amount_freed_by(IntentKind::Pause, pool.rig.node.now).held, 10);
 }
 
 #[test]

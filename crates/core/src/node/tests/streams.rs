@@ -163,7 +163,8 @@ fn a_paused_service_is_thawed_for_its_exit_only_with_memory_that_is_charged_to_i
     let out = rig.step(Input::DrainRequested { deadline_us: MINUTE, force: false });
     assert_eq!(both.into_iter().filter(|container| removal_of(&out, *container).unwrap().may_thaw).count(), 1);
     assert_eq!(rig.node.pool.charged_mb(), 276);
-    let counted_for_namespace = both.map(|number| rig.node.amount_of(&rig.node.pool[number], IntentKind::Pause).held);
+    let counted_for_namespace =
+        both.map(|number| rig.node.pool[number].amount_freed_by(IntentKind::Pause, rig.node.now).held);
     assert_eq!(counted_for_namespace, [20, 20]);
 }
 

@@ -5,10 +5,9 @@ mod rank;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-pub(in crate::node) use self::rank::HostRank;
 use crate::copies;
 use crate::fitness::Verdicts;
-use crate::ids::{ActionSpec, NodeId};
+use crate::ids::{ActionHash, ActionSpec, NodeId};
 use crate::mutations::{Mutation, on};
 use crate::node::action::Action;
 use crate::parts::peer_view::{Peer, PeerView};
@@ -16,6 +15,8 @@ use crate::placement::{Profile, Wishes};
 use crate::pressure::{Paging, Pressure};
 use crate::quota::Quotas;
 use crate::time::{Micros, SECOND};
+
+pub(in crate::node) use self::rank::HostRank;
 
 /// The assumed speed of a fetch: about a gigabit link.
 const BYTES_PER_US: u64 = 100;
@@ -166,6 +167,21 @@ impl<'n> Hosts<'n> {
         let members = self.quotas.members();
         let side = members.live().filter(|member| !self.verdicts.out_of_touch.contains(member));
         2 * side.count() > members.peers().count() + 1
+    }
+
+    /// The first node in rendezvous order that is fit.
+    pub(in crate::node) fn home_of(&self, hash: ActionHash) -> NodeId {
+        let nodes = self.peers.serving().map(|(name, _)| name).chain([self.id]);
+        let nodes = nodes.filter(|node| !self.verdicts.is_starved(node));
+        nodes.max_by_key(|node| (hash.weight(node), *node)).unwrap_or(self.id).clone()
+    }
+
+    pub(in crate::node) fn is_idle_peer(&self, peer: &NodeId) -> bool {
+        self.peers.get(peer).is_some_and(|peer| peer.room.pressure == Pressure::Idle)
+    }
+
+    pub(in crate::node) fn trades_offers(&self) -> bool {
+        self.profile.takes_offers && !self.is_draining
     }
 }
 

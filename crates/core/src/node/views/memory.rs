@@ -84,6 +84,10 @@ pub(in crate::node) struct Survey {
 }
 
 impl<'n> Memory<'n> {
+    pub(in crate::node) fn room(&self) -> Room {
+        Room { pressure: self.processors.pressure, ..self.room_for(None) }
+    }
+
     /// The room for any container, or for one of that limit: then only with the losses of the evictions that it needs.
     /// Room in the swap costs nothing, but does not count as ready. So a new container goes where memory is free.
     pub(in crate::node) fn room_for(&self, limit_mb: Option<u64>) -> Room {
