@@ -9,7 +9,7 @@
 //! | `causes` | why a start was needed, or a call refused |
 
 pub(super) mod acquire;
-mod causes;
+pub(super) mod causes;
 mod choice;
 mod origin;
 mod slots;

@@ -5,14 +5,17 @@
 //! | --- | --- |
 //! | [`Costs`] | how long a start, a resume, a wake or a run takes |
 //! | [`Hosts`] | which nodes may run an action, and which suit it best |
+//! | [`Copies`] | which containers an action has in the mesh, and whether there may be more |
 //! | [`Memory`] | what can be freed here, when, and at whose cost |
 
+mod copies;
 mod costs;
 mod hosts;
 mod memory;
 
 use super::{Env, Node};
 
+pub(super) use copies::Copies;
 pub(super) use costs::{Costs, overdue_after};
 pub(super) use hosts::{HostRank, Hosts, LONGEST_FETCH_US, bundle_key};
 pub(super) use memory::{Ahead, Holdings, Memory, Need, Survey, Usage, Victim};
@@ -59,5 +62,12 @@ impl Node {
             peers,
             keep: &**keep,
         }
+    }
+
+    pub(super) fn copies(&self) -> Copies<'_> {
+        let Self { actions, pool, peers, quotas, env: Env { cfg, processors, absences, .. }, .. } = self;
+        let costs = self.costs();
+        let hosts = self.hosts();
+        Copies { now: self.now, cfg, actions, pool, peers, quotas, costs, hosts, processors, absences }
     }
 }

@@ -3,6 +3,7 @@
 
 use super::choice::{Choice, Ways, choose};
 use crate::ids::ActionId;
+use crate::node::calls::causes::hopeless;
 use crate::node::leases::reserve::{MOST_FREE_SLOT_ASKS, MOST_STARTERS};
 use crate::node::placement::home::HomeStep;
 use crate::node::{Action, Node, Timer};
@@ -116,9 +117,10 @@ impl Node {
         let lacking = needed.saturating_sub(ahead);
         let can_resume = self.memory().has_unclaimed_paused(action);
         let may_claim = lacking > 0 && self.may_claim_again(action);
-        let may_add = !can_resume && !self.leaves_starts_to_home(action) && !self.awaits_container(action);
+        let may_add =
+            !can_resume && !self.copies().leaves_starts_to_home(action) && !self.copies().awaits_container(action);
         let may_start = may_claim && may_add && self.starts_here(action);
-        let may_resume = may_claim && can_resume && !self.has_all_that_help(action);
+        let may_resume = may_claim && can_resume && !self.copies().has_all_that_help(action);
         let resume_us = may_resume.then(|| self.resume_cost(action));
         let start_us = may_start.then(|| self.start_cost(action));
         let demand_us = self.demand_us(action, &supply, ahead);
@@ -150,15 +152,16 @@ impl Node {
 
     pub(in crate::node) fn starts_here(&self, action: &Action) -> bool {
         self.may_start(&action.spec.action)
-            && !self.has_all_instances(action)
+            && !self.copies().has_all_instances(action)
             && !self.prefers_peer(action)
-            && !self.lacks_processors(action)
+            && !self.copies().lacks_processors(action)
     }
 
     /// Whether peers are asked to load some of a slow action's further containers. Its first container, without which the
     /// demand takes for ever, is started where a Reserve waits for it.
     fn spreads_starts(&self, action: &Action, lacking_slots: u32, demand_us: Micros) -> bool {
-        let asked_slots = || self.starts_asked(action).map(|(_, starts)| starts * self.costs().slots(action)).sum();
+        let asked_slots =
+            || self.copies().starts_asked(action).map(|(_, starts)| starts * self.costs().slots(action)).sum();
         self.costs().is_slow(action)
             && self.costs().start_us(action) < demand_us
             && demand_us < Micros::MAX
@@ -174,10 +177,11 @@ impl Node {
         if action.spec.is_service() && self.drains(name) && !self.forwards(action) {
             return self.refuse_unpromised(name);
         }
-        if let Some(refusal) = self.hopeless(action) {
+        if let Some(refusal) = hopeless(action, self.copies()) {
             return self.refuse_queue(name, refusal, false);
         }
-        let at_peers = || action.asked.is_reserving() || !action.held.is_empty() || self.owners(action).count() > 0;
+        let at_peers =
+            || action.asked.is_reserving() || !action.held.is_empty() || self.copies().owners(action).count() > 0;
         if !self.is_unfit(name) || at_peers() || self.worth_waiting(name) {
             return;
         }
@@ -249,7 +253,7 @@ impl Node {
         let held = self.held.slots(&action.held, &action.spec.revision, self.now, |owner| self.peers.is_live(owner));
         supply.slots += held;
         let expected = |r: &&OutReserve| {
-            self.peers.get(&r.send.to).is_some_and(|peer| self.lends(peer, action)) && !r.is_overdue(self.now)
+            self.peers.get(&r.send.to).is_some_and(|peer| self.copies().lends(peer, action)) && !r.is_overdue(self.now)
         };
         supply.reserving =
             self.requests.reserves(&action.asked).filter(expected).map(OutReserve::slots_for_queue).sum();

@@ -5,10 +5,15 @@ use std::sync::Arc;
 use crate::cause::{ColdCause, Lack};
 use crate::container::Lifecycle;
 use crate::ids::ActionId;
+use crate::node::views::Copies;
 use crate::node::{Action, Node};
 use crate::output::{IntentNotice, Refusal};
-use crate::quota::Limit;
-use crate::time::SECOND;
+use crate::parts::peer_view::Peer;
+use crate::quota::{Limit, Quotas, Resource};
+use crate::time::{Micros, SECOND};
+
+/// Calls wait so long for a starved peer that has fallen silent, if no other may run them.
+const STARVED_SILENCE_US: Micros = 30 * SECOND;
 
 impl Node {
     pub(in crate::node) fn cold_cause(&self, action: &Action) -> Arc<ColdCause> {
@@ -21,7 +26,7 @@ impl Node {
         Arc::new(match head.and_then(|head| head.search.setback.0.clone()) {
             Some(ColdCause::StaleAdvert) => evicted.unwrap_or(ColdCause::StaleAdvert),
             Some(setback) => setback,
-            None if self.owners(action).next().is_some() => ColdCause::AllBusy,
+            None if self.copies().owners(action).next().is_some() => ColdCause::AllBusy,
             None => evicted.unwrap_or(ColdCause::NoCopy),
         })
     }
@@ -42,8 +47,8 @@ impl Node {
         let name = &action.spec.action;
         let needed_mb = action.spec.memory_mb;
         let is_warm = action.current(&self.pool).any(|(_, c)| c.state() == Lifecycle::Warm);
-        let instances = if self.has_all_instances(action) { action.spec.constraints.instances } else { None };
-        if let Some(Refusal::NoCapacity { lack, .. }) = self.hopeless(action) {
+        let instances = if self.copies().has_all_instances(action) { action.spec.constraints.instances } else { None };
+        if let Some(Refusal::NoCapacity { lack, .. }) = hopeless(action, self.copies()) {
             lack
         } else if self.hosts().are_all_drained(action) {
             Lack::Placement
@@ -53,7 +58,8 @@ impl Node {
             Lack::Limit { limit, most }
         } else if self.quotas.wanted_since(name).is_some() {
             Lack::Permit
-        } else if is_warm || !action.held.is_empty() || self.owners(action).any(|(_, advert)| advert.warm > 0) {
+        } else if is_warm || !action.held.is_empty() || self.copies().owners(action).any(|(_, advert)| advert.warm > 0)
+        {
             Lack::Slot
         } else if self.actions.is_too_large(name, self.cfg())
             && self.peers.serving().all(|(_, peer)| peer.room.total_mb < needed_mb)
@@ -69,4 +75,52 @@ impl Node {
             Lack::Memory
         }
     }
+}
+
+/// Why no wait would get a call of the action a slot.
+pub(in crate::node) fn hopeless(action: &Action, copies: Copies<'_>) -> Option<Refusal> {
+    let lack = match forbidding_limit(action, copies.quotas) {
+        Some((limit, most)) => Lack::Limit { limit, most },
+        None if copies.quotas.is_joining() || copies.hosts.belongs_here(&action.spec) => return None,
+        None if copies.hosts.lacks_majority(&action.spec) => Lack::Majority,
+        None => lack_of_nodes(action, copies)?,
+    };
+    Some(Refusal::NoCapacity { retry_after_us: SECOND, lack })
+}
+
+fn lack_of_nodes(action: &Action, copies: Copies<'_>) -> Option<Lack> {
+    let Copies { peers, .. } = copies;
+    // A function's call may wait for a drain to end, but a visitor should hear at once.
+    let counts = |peer: &Peer| !(action.spec.is_service() && peer.draining);
+    let is_slow = |peer: &Peer| peer.starved_at.0.is_some_and(|at| copies.now.since(at) < STARVED_SILENCE_US);
+    let mut hosts = peers.iter().filter(|(_, peer)| copies.hosts.may_host(peer, action));
+    if hosts.any(|(_, peer)| (peer.live || is_slow(peer)) && counts(peer)) || copies.awaits_host(action) {
+        return None;
+    }
+    if copies.hosts.wishes(&action.spec).required().next().is_some()
+        || !copies.actions.is_too_large(&action.spec.action, copies.cfg)
+    {
+        return Some(Lack::Placement);
+    }
+    // A node without the memory is a front door, whose calls wait for the nodes behind it to come back.
+    let may_come = peers.is_empty()
+        || peers.iter().any(|(_, peer)| copies.hosts.may_host(peer, action))
+        || copies.quotas.members().peers().any(|member| peers.get(member).is_none());
+    let is_too_small =
+        |peer: &Peer| peer.profile.as_ref().is_some_and(|profile| profile.memory_mb < action.spec.memory_mb);
+    if may_come {
+        None
+    } else if peers.iter().all(|(_, peer)| is_too_small(peer)) {
+        Some(Lack::LargeNode)
+    } else {
+        Some(Lack::Placement)
+    }
+}
+
+/// A limit of the namespace that allows not even one container of the action.
+fn forbidding_limit(action: &Action, quotas: &Quotas) -> Option<(Limit, u64)> {
+    [(Resource::Containers, 1), (Resource::Memory, action.spec.memory_mb)].into_iter().find_map(|(resource, needed)| {
+        let most = quotas.most(action.spec.action.namespace(), &resource)?;
+        (most < needed).then(|| (resource.limit(), most))
+    })
 }

@@ -7,6 +7,8 @@ use crate::history::{End, Fact};
 use crate::ids::{ActionId, ActionSpec, ActivationId, ContainerId, NodeId, RunId, StreamId};
 use crate::input::{Calls, RunEnd};
 use crate::mutations::{Mutation, on};
+use crate::node::calls::causes::hopeless;
+use crate::node::services::overflow::overflow;
 use crate::node::views::LONGEST_FETCH_US;
 use crate::node::{Node, Timer};
 use crate::output::{Attempt, Event, Output, Refusal, Served};
@@ -60,7 +62,7 @@ impl Node {
         }
         // A blocking call is refused from its queue, which spares warm calls this look.
         if journaled
-            && let Some(refusal) = self.hopeless(action)
+            && let Some(refusal) = hopeless(action, self.copies())
             && !self.backlog.is_kept(id)
         {
             self.touch(&name);
@@ -195,8 +197,8 @@ impl Node {
             let Some(first) = self.backlog.get(id) else { break };
             if let Some(slot) = self.idle_slot(name) {
                 self.bind(id, slot);
-            } else if let Some(overflow) = self.overflow(name, self.now.since(first.waits_since)) {
-                self.bind_local(id, overflow.container);
+            } else if let Some(opening) = overflow(name, self.now.since(first.waits_since), self.copies()) {
+                self.bind_local(id, opening.container);
             } else {
                 break;
             }
@@ -405,7 +407,7 @@ impl Node {
         let is_large = !action.spec.constraints.bundles.is_empty();
         let loads = action.switch.is_some()
             || action.staying(&self.pool).any(|(_, container)| container.is_starting())
-            || self.owners(action).any(|(_, advert)| advert.starting > 0);
+            || self.copies().owners(action).any(|(_, advert)| advert.starting > 0);
         let for_us = action.spec.start_timeout_us;
         let most_us = if is_large { LONGEST_FETCH_US } else { 0 };
         let waits = loads

@@ -59,7 +59,7 @@ impl Node {
             self.now.since(since.max(tried.start.began_at + tried.start.head_start_us.0))
                 >= self.cfg().max_memory_wait_us / 2
         }) && !serves
-            && !self.runs_at_peers(action)
+            && !self.copies().runs_at_peers(action)
     }
 
     /// How long the container of a trial may take to come up, for an action with that start timeout.

@@ -9,7 +9,7 @@ use crate::history::{Fact, OnLease};
 use crate::ids::{ActionId, ActionSpec, Fence, NodeId, RequestId, Revision, RunId};
 use crate::message::{Granted, Recall, Release, Reserve, Run};
 use crate::mutations::{Mutation, on};
-use crate::node::services::overflow::Opening;
+use crate::node::services::overflow::{Opening, overflow};
 use crate::node::{Node, Timer};
 use crate::output::{Attempt, Denial, Event, Output, ReserveAnswer, RunAnswer, RunRefusal, Served};
 use crate::parts::request_dedup::{Admission, Answer};
@@ -71,7 +71,7 @@ impl Node {
         {
             return self.grant(number, &reserve);
         }
-        if let Some(opening) = self.overflow(&name, reserve.waited_us) {
+        if let Some(opening) = overflow(&name, reserve.waited_us, self.copies()) {
             return self.grant_within(opening, reserve);
         }
         // If no memory is in sight, the peer should ask another node at once.

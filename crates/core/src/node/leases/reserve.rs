@@ -117,7 +117,7 @@ impl Node {
             };
             Some((rank, candidate))
         };
-        let mut ranked: Vec<_> = self.owners(action).filter_map(rank).collect();
+        let mut ranked: Vec<_> = self.copies().owners(action).filter_map(rank).collect();
         let Some(best) = ranked.iter().map(|(rank, _)| *rank).min() else {
             let is_short = action.queue.len() as u32 > supply.reserving + supply.coming;
             return if is_short { self.peer_with_room(action, &pays) } else { None };
@@ -128,31 +128,10 @@ impl Node {
         Some(candidate)
     }
 
-    /// The peers that are believed to have containers of the action.
-    pub(in crate::node) fn owners<'n>(&'n self, action: &'n Action) -> impl Iterator<Item = (&'n NodeId, Advert)> {
-        let lead = action.lead.as_ref().filter(|l| self.peers.get(&l.owner).is_some_and(|p| p.epoch == l.epoch));
-        let others =
-            self.peers.owners(action.hash).filter(move |(peer, _)| lead.is_none_or(|lead| lead.owner != **peer));
-        let all = others.chain(lead.map(|lead| (&lead.owner, lead.advert)));
-        all.filter(|(name, _)| {
-            self.peers.get(name).is_some_and(|peer| self.lends(peer, action) && self.hosts().may_host(peer, action))
-                && !self.hosts().shuns_containers(name, &action.spec)
-        })
-    }
-
-    /// A draining peer still lends the containers that wait for their successors, and its services as it gets ready for a restart.
-    pub(in crate::node) fn lends(&self, peer: &Peer, action: &Action) -> bool {
-        peer.live && (!peer.draining || self.costs().gets_successors(action) || self.awaits_container(action))
-    }
-
     /// Whether the peer answers, and has not lately denied the queue a place in its line.
     pub(in crate::node) fn lets_wait(&self, action: &Action, peer: &NodeId) -> bool {
         action.backoff.get(&(peer.clone(), Ask::Wait)).is_none_or(|until| *until <= self.now)
             && !self.unanswered(action, peer).any(|reserve| reserve.is_overdue(self.now))
-    }
-
-    pub(in crate::node) fn runs_at_peers(&self, action: &Action) -> bool {
-        self.owners(action).any(|(_, advert)| advert.warm > 0 || advert.starting > 0)
     }
 
     /// The first activation in the queue that may still ask a peer.
@@ -235,10 +214,10 @@ impl Node {
             return None;
         }
         // The peer would wait for the same permit.
-        if self.has_all_instances(action) || self.quotas.wanted_since(&action.spec.action).is_some() {
+        if self.copies().has_all_instances(action) || self.quotas.wanted_since(&action.spec.action).is_some() {
             return None;
         }
-        if self.leaves_starts_to_home(action) || self.awaits_container(action) {
+        if self.copies().leaves_starts_to_home(action) || self.copies().awaits_container(action) {
             return None;
         }
         let hosts = self.hosts();
@@ -246,13 +225,13 @@ impl Node {
         if let Some(peer) = self.roomier_peer(action) {
             return candidate(peer, self.env.estimates.rtt(peer) + hosts.fetch_us(peer, spec));
         }
-        let mut own_fit = if self.may_claim_again(action) && !self.lacks_processors(action) {
+        let mut own_fit = if self.may_claim_again(action) && !self.copies().lacks_processors(action) {
             self.own_fit(action)
         } else {
             Fit::Busy
         };
         // A busy peer can only offer a turn, which is for actions that run nowhere.
-        if self.runs_at_peers(action) {
+        if self.copies().runs_at_peers(action) {
             own_fit = own_fit.max(Fit::Busy);
         }
         let own = hosts.rank(&self.id, spec, own_fit);
@@ -276,7 +255,7 @@ impl Node {
         let is_first = action.staying(&self.pool).next().is_none()
             && action.claims.count() == 0
             && action.held.is_empty()
-            && self.owners(action).next().is_none();
+            && self.copies().owners(action).next().is_none();
         let has_asked = action.asked.is_reserving() || !action.backoff.is_empty() || action.home != HomeStep::Unasked;
         if !is_first || has_asked || self.own_fit(action) != Fit::Ready {
             return None;

@@ -4,7 +4,7 @@
 use crate::container::{Container, Lifecycle};
 use crate::ids::{ActionId, RequestId};
 use crate::message::Reserve;
-use crate::node::services::overflow::Opening;
+use crate::node::services::overflow::{Opening, overflow};
 use crate::node::{Action, Node, Timer};
 use crate::output::Denial;
 use crate::parts::claims::Outlook;
@@ -39,7 +39,9 @@ impl Node {
         let is_contended = |action: &Action| {
             !action.queue.is_empty()
                 && !action.waiting.is_empty()
-                && (self.is_capped(action) || self.costs().is_slow(action) || self.costs().capacity(action).is_some())
+                && (self.copies().is_capped(action)
+                    || self.costs().is_slow(action)
+                    || self.costs().capacity(action).is_some())
         };
         if self.actions.get(name).is_some_and(is_contended)
             && self.opening_for_line(name).is_some()
@@ -64,7 +66,7 @@ impl Node {
         self.grantable(name).map(Opening::unbounded).or_else(|| {
             let action = self.actions.get(name)?;
             let first = self.lines.get(action.waiting.values().next()?)?;
-            self.overflow(name, first.waited_us.max(self.waited_us(action)))
+            overflow(name, first.waited_us.max(self.waited_us(action)), self.copies())
         })
     }
 
@@ -99,8 +101,8 @@ impl Node {
     pub(in crate::node) fn has_room_soon(&self, name: &ActionId) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
         // The peer is better off in the line of a container that exists.
-        let is_at_limit = self.is_held_back(name) && !self.expects_permit(name) && self.runs_at_peers(action);
-        if is_at_limit || self.has_all_instances(action) || self.lacks_processors(action) {
+        let is_at_limit = self.is_held_back(name) && !self.expects_permit(name) && self.copies().runs_at_peers(action);
+        if is_at_limit || self.copies().has_all_instances(action) || self.copies().lacks_processors(action) {
             return false;
         }
         let first = self.claims.of(&action.spec.action, &action.claims).next();
@@ -119,7 +121,7 @@ impl Node {
         let serves = |c: &Container| c.may_lend() && (c.open_idle() > 0 || self.costs().is_under_way(c));
         if action.claims.count() == 0
             && self.memory().has_unclaimed_paused(action)
-            && !self.has_all_that_help(action)
+            && !self.copies().has_all_that_help(action)
             && !action.current(&self.pool).any(|(_, c)| serves(c))
         {
             self.claim(name);
@@ -147,7 +149,7 @@ impl Node {
             Denial::StillComing
         } else if reserve.start && self.actions.get(&name).is_some_and(is_yet_to_start) {
             Denial::NoRoom
-        } else if self.actions.get(&name).is_some_and(|action| self.is_capped(action)) {
+        } else if self.actions.get(&name).is_some_and(|action| self.copies().is_capped(action)) {
             Denial::AtLimit
         } else {
             Denial::NoCapacity
@@ -159,7 +161,9 @@ impl Node {
 
     /// Whether code loads or a slow action's containers work, and the line will be served sooner than by a new container.
     fn beats_start(&self, name: &ActionId) -> bool {
-        let Some(action) = self.actions.get(name).filter(|action| !self.is_capped(action)) else { return false };
+        let Some(action) = self.actions.get(name).filter(|action| !self.copies().is_capped(action)) else {
+            return false;
+        };
         let serves =
             |c: &Container| c.state() == Lifecycle::Initializing || (c.takes_work() && self.costs().is_slow(action));
         action.staying(&self.pool).any(|(_, container)| serves(container)) && self.serves_soon(name, 0)
@@ -225,7 +229,7 @@ impl Node {
         waiting <= coming
             || action.switch.is_some()
             || supply.work_us(demand, coming + beside) <= self.costs().start_us(action)
-            || self.is_capped(action)
+            || self.copies().is_capped(action)
             // The home decides on further containers, and a long wait ends in a closed slot.
             || (supply.slots > 0 && self.costs().capacity(action).is_some())
     }

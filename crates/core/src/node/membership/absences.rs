@@ -83,18 +83,6 @@ impl Node {
         self.absence(name).is_some_and(|absence| absence.exit != Exit::Stop)
     }
 
-    /// Whether an absent peer could run the service.
-    pub(in crate::node) fn awaits_host(&self, action: &Action) -> bool {
-        let fits = |absence: &Absence| absence.profile.as_ref().is_some_and(|it| it.fits(self.wishes(&action.spec)));
-        action.spec.is_service() && self.env.absences.all(self.now).any(fits)
-    }
-
-    /// Whether a peer that restarts has a container of the service.
-    pub(in crate::node) fn awaits_container(&self, action: &Action) -> bool {
-        let has_it = |absence: &Absence| absence.exit.kept().is_some_and(|all| all.contains(&action.hash));
-        action.spec.is_service() && self.env.absences.all(self.now).any(has_it)
-    }
-
     fn absence(&self, name: &NodeId) -> Option<&Absence> {
         self.env.absences.get(name, self.now)
     }

@@ -126,8 +126,10 @@ impl Node {
             let new = Succession::new(is_needed, self.now, until);
             match self.successions.get(&number) {
                 Some(begun) => Some((number, Succession { until, ..begun.clone() })),
-                None => (is_worth_it && self.costs().gets_successors(action) && !self.has_all_instances(action))
-                    .then_some((number, new)),
+                None => {
+                    (is_worth_it && self.costs().gets_successors(action) && !self.copies().has_all_instances(action))
+                        .then_some((number, new))
+                }
             }
         };
         self.successions = self.pool.iter().filter_map(plan).collect();

@@ -22,8 +22,8 @@ const STARTS_REMEMBERED: u64 = 4;
 pub(in crate::node) struct AskedAhead {
     /// How many containers the peer has once these starts have begun.
     containers: u32,
-    starts: u32,
-    at: Time,
+    pub(in crate::node) starts: u32,
+    pub(in crate::node) at: Time,
 }
 
 /// A peer that could be asked to start the next container.
@@ -35,15 +35,6 @@ pub(in crate::node) struct BetterHost {
 }
 
 impl Node {
-    /// For each peer, the starts asked of it that are on their way, or too recent for gossip to show.
-    pub(in crate::node) fn starts_asked<'n>(&'n self, action: &'n Action) -> impl Iterator<Item = (&'n NodeId, u32)> {
-        action.asked_ahead.iter().map(|(peer, asked)| {
-            let is_recent = self.now.since(asked.at) < self.cfg().news_within_us();
-            let shown = self.peers.advert(peer, action.hash).map_or(0, |advert| advert.starting);
-            (peer, if is_recent { asked.starts } else { asked.starts.min(shown) })
-        })
-    }
-
     /// The best peer at which the next container fits better than here, or loads beside fewer others, within that time.
     pub(in crate::node) fn better_host(&self, action: &Action, within_us: Micros) -> Option<BetterHost> {
         let spec = &*action.spec;
@@ -55,8 +46,8 @@ impl Node {
             ..self.hosts().rank(node, spec, fit)
         };
         let starting = action.current(&self.pool).filter(|(_, container)| container.is_starting()).count() as u32;
-        let is_slow_here = self.lacks_processors(action)
-            || self.strains_quota(action)
+        let is_slow_here = self.copies().lacks_processors(action)
+            || self.copies().strains_quota(action)
             || action.current(&self.pool).any(|(_, c)| c.pace.0.is_outlier);
         let own = rank_of(&self.id, self.own_fit(action), starting + action.claims.count());
         let price_us = self.costs().start_us(action);
@@ -75,7 +66,8 @@ impl Node {
                 return None;
             }
             let containers = advert.containers().saturating_add(unseen + 1);
-            let starts = self.starts_asked(action).find(|(other, _)| *other == name).map_or(0, |(_, starts)| starts);
+            let starts =
+                self.copies().starts_asked(action).find(|(other, _)| *other == name).map_or(0, |(_, starts)| starts);
             let asked = AskedAhead { containers, starts: starts + 1, at: self.now };
             Some(BetterHost { peer: name.clone(), rank, start_us, asked })
         });
@@ -115,7 +107,7 @@ impl Node {
         match message.succeeds {
             Some(intent) if message.is_offer => self.on_offer(&message.action, &intent),
             Some(intent) => self.start_successor(&message.action, message.containers, &intent),
-            None if self.actions.get(&message.action).is_some_and(|action| self.lacks_processors(action)) => {}
+            None if self.actions.get(&message.action).is_some_and(|action| self.copies().lacks_processors(action)) => {}
             None => self.want_containers(&message.action, message.containers),
         }
     }

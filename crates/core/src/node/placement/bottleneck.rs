@@ -3,9 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::container::{Container, Lifecycle};
 use crate::ids::ActionId;
-use crate::node::views::Costs;
+use crate::node::views::{Copies, Costs};
 use crate::node::{Action, Node};
 use crate::time::{Micros, SECOND, Time};
 
@@ -65,36 +64,7 @@ impl Node {
     /// Of the actions that have running containers here.
     pub fn bottlenecks(&self) -> Vec<(ActionId, Bottleneck)> {
         let names = BTreeSet::from_iter(self.pool.active().map(|(_, container)| &container.action));
-        names.into_iter().filter_map(|name| Some((name.clone(), self.bottleneck(name)?))).collect()
-    }
-
-    fn bottleneck(&self, name: &ActionId) -> Option<Bottleneck> {
-        let action = self.actions.get(name)?;
-        if self.lacks_processors(action) {
-            return Some(Bottleneck::Processors);
-        }
-        self.lowest_cap(action).map(|_| Bottleneck::Shared)
-    }
-
-    /// Under a cap only the home adds containers, since it alone can count them in time. But its answer starts none at a peer
-    /// if that needs a permit.
-    pub(in crate::node) fn leaves_starts_to_home(&self, action: &Action) -> bool {
-        let Some(cap) = self.lowest_cap(action) else { return false };
-        let own = action.staying(&self.pool).count() as u32 + action.claims.count();
-        !self.quotas.is_limited(&action.spec)
-            || self.owners(action).map(|(_, advert)| advert.containers()).fold(own, u32::saturating_add) >= cap
-    }
-
-    /// Whether a resume would add no throughput. An earlier overload may have left many paused containers.
-    pub(in crate::node) fn has_all_that_help(&self, action: &Action) -> bool {
-        let is_awake = |c: &Container| c.takes_work() || c.state() == Lifecycle::Resuming;
-        let own = action.current(&self.pool).filter(|(_, container)| is_awake(container)).count() as u32;
-        let all = || self.owners(action).map(|(_, advert)| advert.warm).fold(own, u32::saturating_add);
-        (own > 0 && self.lacks_processors(action)) || self.lowest_cap(action).is_some_and(|cap| all() >= cap)
-    }
-
-    pub(in crate::node) fn lowest_cap(&self, action: &Action) -> Option<u32> {
-        self.owners(action).map(|(_, advert)| advert.cap).chain([action.cap(self.costs())]).filter(|cap| *cap > 0).min()
+        names.into_iter().filter_map(|name| Some((name.clone(), bottleneck(name, self.copies())?))).collect()
     }
 
     /// An own run has taken so long, without its wait inside the container.
@@ -105,7 +75,7 @@ impl Node {
         let own =
             action.current(&self.pool).filter(|(_, c)| c.takes_work() && (!c.unused() || c.pace.0.ended_at == now));
         let containers =
-            self.owners(action).map(|(_, advert)| advert.warm).fold(own.count() as u32, u32::saturating_add);
+            self.copies().owners(action).map(|(_, advert)| advert.warm).fold(own.count() as u32, u32::saturating_add);
         self.actions
             .change(name, |action| action.throughput.0.add(work_us, containers.clamp(1, u16::MAX.into()).into(), now));
     }
@@ -200,4 +170,12 @@ impl Action {
         };
         if throughput.is_current(costs.now) && self.makes_progress(costs) { useful.next_step() as u32 } else { 0 }
     }
+}
+
+fn bottleneck(name: &ActionId, copies: Copies<'_>) -> Option<Bottleneck> {
+    let action = copies.actions.get(name)?;
+    if copies.lacks_processors(action) {
+        return Some(Bottleneck::Processors);
+    }
+    copies.lowest_cap(action).map(|_| Bottleneck::Shared)
 }

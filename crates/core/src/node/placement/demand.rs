@@ -89,8 +89,8 @@ impl Node {
 
     /// The peers' slots that the queue counts on: all of an owner that lets it wait, and those asked for ahead.
     pub(in crate::node) fn slots_at_peers<'n>(&'n self, action: &'n Action) -> BTreeMap<&'n NodeId, u32> {
-        let mut containers = BTreeMap::from_iter(self.starts_asked(action));
-        for (peer, advert) in self.owners(action).filter(|(peer, _)| self.lets_wait(action, peer)) {
+        let mut containers = BTreeMap::from_iter(self.copies().starts_asked(action));
+        for (peer, advert) in self.copies().owners(action).filter(|(peer, _)| self.lets_wait(action, peer)) {
             let counted = containers.entry(peer).or_default();
             *counted = advert.containers().max(*counted);
         }

@@ -75,7 +75,7 @@ impl Node {
         let is_missing = is_due && !is_here && self.peers.owners(action.hash).next().is_none();
         let is_asked = is_missing
             && self.costs().is_slow(action)
-            && (self.starts_asked(action).any(|(_, starts)| starts > 0)
+            && (self.copies().starts_asked(action).any(|(_, starts)| starts > 0)
                 || action.asked.is_reserving()
                 || self.start_at(self.better_host(action, Micros::MAX), name));
         self.actions

@@ -39,7 +39,7 @@ impl Node {
         let known = if self.costs().is_slow(action) {
             action.staying(&self.pool).next().is_some() || action.claims.count() > 0
         } else {
-            here || self.owners(action).any(|(_, advert)| advert.has_copy())
+            here || self.copies().owners(action).any(|(_, advert)| advert.has_copy())
         };
         if known || self.live_peers() == 0 || matches!(action.home, HomeStep::Cleared { .. }) {
             return self.claim(name);
@@ -69,7 +69,7 @@ impl Node {
     pub(in crate::node) fn drop_first_start(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name).filter(|action| action.claims.count() > 0) else { return };
         let is_promised = !action.waiting.is_empty() || action.lacks_warmth(&self.pool, self.now);
-        if action.containers.is_empty() && !is_promised && self.peer_will_do(action) {
+        if action.containers.is_empty() && !is_promised && self.copies().peer_will_do(action) {
             self.drop_claims_of(name);
         }
     }

@@ -105,7 +105,10 @@ impl Node {
             return;
         };
         let rests_until = action.warmth.rest.map(|rest| rest.until).filter(|until| self.now < *until);
-        if rests_until.is_none() && !self.is_claiming(action) && self.may_start(name) && !self.has_all_instances(action)
+        if rests_until.is_none()
+            && !self.is_claiming(action)
+            && self.may_start(name)
+            && !self.copies().has_all_instances(action)
         {
             // A user waits for a trial, and the driver bounds their number.
             if action.trial.is_none() && !self.warming.take_place(name, self.now) {

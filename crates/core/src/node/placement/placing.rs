@@ -2,18 +2,13 @@
 
 use std::sync::Arc;
 
-use crate::cause::Lack;
 use crate::container::Container;
 use crate::ids::{ActionId, ActionSpec, Epoch, NodeId};
+use crate::node::calls::causes::hopeless;
 use crate::node::{Action, Node};
-use crate::output::{Denial, IntentKind, Refusal};
-use crate::parts::peer_view::Peer;
+use crate::output::{Denial, IntentKind};
 use crate::placement::{Profile, Wishes};
 use crate::quota::{Amount, least_idle_us};
-use crate::time::{Micros, SECOND};
-
-/// Calls wait so long for a starved peer that has fallen silent, if no other may run them.
-const STARVED_SILENCE_US: Micros = 30 * SECOND;
 
 impl Node {
     pub fn profile(&self) -> &Profile {
@@ -59,46 +54,7 @@ impl Node {
 
     /// Whether a call of the action would be refused at once.
     pub fn is_hopeless(&self, spec: &Arc<ActionSpec>) -> bool {
-        self.hopeless(&Action::new(spec.clone(), spec.action_hash())).is_some()
-    }
-
-    /// Why no wait would get a call of the action a slot.
-    pub(in crate::node) fn hopeless(&self, action: &Action) -> Option<Refusal> {
-        let lack = match self.forbidding_limit(action) {
-            Some((limit, most)) => Lack::Limit { limit, most },
-            None if self.quotas.is_joining() || self.hosts().belongs_here(&action.spec) => return None,
-            None if self.hosts().lacks_majority(&action.spec) => Lack::Majority,
-            None => self.lack_of_nodes(action)?,
-        };
-        Some(Refusal::NoCapacity { retry_after_us: SECOND, lack })
-    }
-
-    fn lack_of_nodes(&self, action: &Action) -> Option<Lack> {
-        // A function's call may wait for a drain to end, but a visitor should hear at once.
-        let counts = |peer: &Peer| !(action.spec.is_service() && peer.draining);
-        let is_slow = |peer: &Peer| peer.starved_at.0.is_some_and(|at| self.now.since(at) < STARVED_SILENCE_US);
-        let mut hosts = self.peers.iter().filter(|(_, peer)| self.hosts().may_host(peer, action));
-        if hosts.any(|(_, peer)| (peer.live || is_slow(peer)) && counts(peer)) || self.awaits_host(action) {
-            return None;
-        }
-        if self.wishes(&action.spec).required().next().is_some()
-            || !self.actions.is_too_large(&action.spec.action, self.cfg())
-        {
-            return Some(Lack::Placement);
-        }
-        // A node without the memory is a front door, whose calls wait for the nodes behind it to come back.
-        let may_come = self.peers.is_empty()
-            || self.peers.iter().any(|(_, peer)| self.hosts().may_host(peer, action))
-            || self.quotas.members().peers().any(|member| self.peers.get(member).is_none());
-        let is_too_small =
-            |peer: &Peer| peer.profile.as_ref().is_some_and(|profile| profile.memory_mb < action.spec.memory_mb);
-        if may_come {
-            None
-        } else if self.peers.iter().all(|(_, peer)| is_too_small(peer)) {
-            Some(Lack::LargeNode)
-        } else {
-            Some(Lack::Placement)
-        }
+        hopeless(&Action::new(spec.clone(), spec.action_hash()), self.copies()).is_some()
     }
 
     /// Lets the claims go on that fit into the memory outside this node's dedicated share, and makes room there for the next.

@@ -72,36 +72,17 @@ impl Node {
         }
     }
 
-    /// Whether another container of the action would only share the processors that the present ones have here.
-    pub(in crate::node) fn lacks_processors(&self, action: &Action) -> bool {
-        let is_full = self.env.processors.holds_back(action.processor_percent(&self.pool));
-        // One start can use up less than a whole processor.
-        let is_small = self.env.processors.is_less_than_one();
-        (is_full && action.makes_progress(self.costs()))
-            || (is_small && action.staying(&self.pool).any(|(_, own)| own.is_starting()))
-    }
-
-    /// Such runs often use a period's quota up, and wait for the next, long before the host counts as saturated.
-    pub(super) fn strains_quota(&self, action: &Action) -> bool {
-        action.takes_turns(self.costs(), &self.env.processors)
-            && action.processor_percent(&self.pool) > self.env.processors.available_percent / 2
-    }
-
     /// Has an idle peer start a container with which those of a strained quota can take turns.
     fn spread(&mut self, name: &ActionId) {
-        let Some(action) = self.actions.get(name).filter(|action| self.strains_quota(action)) else { return };
+        let Some(action) = self.actions.get(name).filter(|action| self.copies().strains_quota(action)) else { return };
         // Visitors would not follow.
         let has_sessions = action.current(&self.pool).any(|(_, container)| container.has_sessions(self.now));
-        let is_coming = self.starts_asked(action).any(|(_, starts)| starts > 0)
-            || self.owners(action).any(|(_, advert)| advert.starting > 0);
-        if !has_sessions && !is_coming && !self.has_idle_copy(action) {
+        let is_coming = self.copies().starts_asked(action).any(|(_, starts)| starts > 0)
+            || self.copies().owners(action).any(|(_, advert)| advert.starting > 0);
+        if !has_sessions && !is_coming && !self.copies().has_idle_copy(action) {
             let host = self.better_host(action, Micros::MAX).filter(|host| self.hosts().is_idle_peer(&host.peer));
             self.start_at(host, name);
         }
-    }
-
-    fn has_idle_copy(&self, action: &Action) -> bool {
-        self.owners(action).any(|(peer, advert)| advert.has_copy() && self.hosts().is_idle_peer(peer))
     }
 
     pub fn is_saturated(&self) -> bool {
@@ -113,7 +94,7 @@ impl Node {
         let is_saturated = self.is_saturated();
         let action = self.actions.get(&self.pool[number].action);
         let has_other_copy =
-            action.is_some_and(|action| self.owners(action).any(|(_, advert)| advert.containers() > 0));
+            action.is_some_and(|action| self.copies().owners(action).any(|(_, advert)| advert.containers() > 0));
         let Some(container) = self.pool.get_mut(number) else { return };
         let is_past_start = container.takes_work() && now.since(container.since) >= period_us;
         let silent_us = container.silent_us(now);
@@ -144,9 +125,9 @@ impl Node {
         if kept == working.len() {
             return false;
         }
-        if !self.has_idle_copy(action) {
+        if !self.copies().has_idle_copy(action) {
             let host = self.better_host(action, Micros::MAX).filter(|host| host.rank.processors.is_gt());
-            return self.starts_asked(action).any(|(_, starts)| starts > 0) || self.start_at(host, name);
+            return self.copies().starts_asked(action).any(|(_, starts)| starts > 0) || self.start_at(host, name);
         }
         for number in &working[kept..] {
             self.pool.change(*number, |c| c.pace.0.relieved_until = self.now + RELIEF_US);
@@ -158,7 +139,7 @@ impl Node {
 }
 
 impl Action {
-    fn processor_percent(&self, pool: &ContainerPool) -> u32 {
+    pub(in crate::node) fn processor_percent(&self, pool: &ContainerPool) -> u32 {
         self.staying(pool).map(|(_, container)| container.pace.0.processor_percent).sum()
     }
 }

@@ -54,10 +54,10 @@ impl Node {
     fn own_demand(&self, action: &Action) -> Option<Demand> {
         let ages_us = self.ages_us(action);
         let serving = action.current(&self.pool).filter(|(_, container)| container.takes_work()).count() as u32;
-        let is_served = serving > 0 || self.owners(action).any(|(_, advert)| advert.warm > 0);
+        let is_served = serving > 0 || self.copies().owners(action).any(|(_, advert)| advert.warm > 0);
         // Shorter waits are those for a lease or a resume.
         let is_late = ages_us.iter().any(|us| *us >= SHORTEST_US);
-        if !is_late || !is_served || self.costs().run_us(action) == 0 || self.has_all_instances(action) {
+        if !is_late || !is_served || self.costs().run_us(action) == 0 || self.copies().has_all_instances(action) {
             return None;
         }
         let (start_us, copy_us) = match self.better_host(action, Micros::MAX) {
@@ -77,7 +77,7 @@ impl Node {
             run_us: self.costs().run_us(action),
             start_us: start_us.max(self.catch_up_us(action)),
             copy_us,
-            cap: self.lowest_cap(action),
+            cap: self.copies().lowest_cap(action),
         })
     }
 

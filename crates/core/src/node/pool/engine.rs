@@ -5,6 +5,7 @@ use crate::history::Fact;
 use crate::ids::{ActionId, IntentId};
 use crate::input::StartFailure;
 use crate::node::deployments::trials::Trial;
+use crate::node::services::healing::is_not_worth_pausing;
 use crate::node::{Node, Timer};
 use crate::output::{Denial, EndCause, Event, IntentEnd, IntentKind, Output, Refusal, Removal, Served};
 use crate::price::Sample;
@@ -381,7 +382,7 @@ impl Node {
             _ if self.never_pauses(number) => IntentKind::Remove,
             _ => IntentKind::Pause,
         };
-        if kind == IntentKind::Pause && self.is_not_worth_pausing(number) {
+        if kind == IntentKind::Pause && is_not_worth_pausing(number, self.copies()) {
             return self.give_up_container(number);
         }
         if self.vetoes_idleness(number) {

@@ -100,7 +100,7 @@ impl Node {
     }
 
     pub(in crate::node) fn may_want(&self, action: &Action, need: Need) -> bool {
-        let may_start = || self.may_start(&action.spec.action) && !self.has_all_instances(action);
+        let may_start = || self.may_start(&action.spec.action) && !self.copies().has_all_instances(action);
         self.may_claim(action) && (!need.starts || may_start())
     }
 
@@ -109,7 +109,7 @@ impl Node {
         let serves =
             |c: &Container| c.takes_work() || (self.costs().is_under_way(c) && c.state() != Lifecycle::Pausing);
         let here = action.claims.count() > 0 || action.current(&self.pool).any(|(_, container)| serves(container));
-        (self.actions.calls_waiting(&action.spec.action) > 0 && !here && !self.runs_at_peers(action))
+        (self.actions.calls_waiting(&action.spec.action) > 0 && !here && !self.copies().runs_at_peers(action))
             || self.memory().awaited_paused(action) > action.claims.count() as usize
     }
 
@@ -122,36 +122,6 @@ impl Node {
     pub(in crate::node) fn expects_permit(&self, name: &ActionId) -> bool {
         let is_recent = |since| self.now.since(since) < self.cfg().decide_interval_us;
         self.quotas.wanted_since(name).is_some_and(is_recent) && self.quotas.obstacle(name).is_none()
-    }
-
-    /// Whether the action has all its `instances`, as far as gossip shows. That spares the home a question.
-    /// A container with local data is all that a service may have.
-    pub(in crate::node) fn has_all_instances(&self, action: &Action) -> bool {
-        action.switch.is_some()
-            || self.has_local_data(action)
-            || action.spec.constraints.instances.is_some_and(|most| {
-                let at_peers =
-                    self.owners(action).flat_map(|(_, advert)| [advert.warm, advert.paused, advert.starting]);
-                action.staying(&self.pool).count() as u64 + at_peers.map(u64::from).sum::<u64>() >= most
-            })
-    }
-
-    /// Whether peers have to share this node's containers of the action, because a limit or a bottleneck allows no more.
-    pub(in crate::node) fn is_capped(&self, action: &Action) -> bool {
-        (self.has_all_instances(action)
-            || self.quotas.obstacle(&action.spec.action).is_some()
-            || self.lowest_cap(action).is_some())
-            && action.staying(&self.pool).next().is_some()
-    }
-
-    /// A limit of the namespace that allows not even one container of the action.
-    pub(in crate::node) fn forbidding_limit(&self, action: &Action) -> Option<(Limit, u64)> {
-        [(Resource::Containers, 1), (Resource::Memory, action.spec.memory_mb)].into_iter().find_map(
-            |(resource, needed)| {
-                let most = self.quotas.most(action.spec.action.namespace(), &resource)?;
-                (most < needed).then(|| (resource.limit(), most))
-            },
-        )
     }
 
     /// Tells the quotas what the action's containers and claims take. Has to follow each change of them.

@@ -88,15 +88,7 @@ impl Node {
         let Some(action) = self.actions.get(&claim.action) else { return false };
         let most_us = self.cfg().max_memory_wait_us * DEFERRED_PERCENT / 100;
         self.now.since(claim.counts_from) < (STARTS_DEFERRED * self.costs().start_us(action)).min(most_us)
-            && self.peer_will_do(action)
-    }
-
-    /// Whether a peer has a container that could work the waiting calls off in less time than a start takes.
-    pub(in crate::node) fn peer_will_do(&self, action: &Action) -> bool {
-        let calls = self.actions.calls_waiting(&action.spec.action) as u64;
-        calls > 0
-            && (calls + 1) * self.costs().run_us(action) < self.costs().start_us(action)
-            && self.owners(action).next().is_some()
+            && self.copies().peer_will_do(action)
     }
 }
 

@@ -23,7 +23,7 @@ impl Node {
         !rests
             && !self.actions.awaits_switch(action)
             && !action.awaits_release(&self.pool)
-            && !self.has_local_data(action)
+            && !self.copies().has_local_data(action)
             && self.hosts().belongs_here(&action.spec)
             && !self.drains(name)
             && !self.is_unfit(name)
@@ -40,7 +40,8 @@ impl Node {
         self.note_failed_start(name);
         let Some(action) = self.actions.get(name) else { return };
         self.backlog.change_searches(&action.queue, |search| search.failed_starts += 1);
-        let has_container = self.worth_waiting(name) || self.owners(action).any(|(_, advert)| advert.has_copy());
+        let has_container =
+            self.worth_waiting(name) || self.copies().owners(action).any(|(_, advert)| advert.has_copy());
         if has_container || self.own_fit(action) > Fit::Busy {
             return;
         }

@@ -16,6 +16,7 @@ use crate::fitness::Check;
 use crate::ids::{ActionId, RunId};
 use crate::input::{Readiness, RunFailure};
 use crate::mutations::{Mutation, on};
+use crate::node::views::{Copies, Costs};
 use crate::node::{Action, Node};
 use crate::output::{Event, Output};
 use crate::time::{Micros, SECOND, Time};
@@ -110,26 +111,6 @@ impl Node {
         self.limits_due(&name);
     }
 
-    /// Nobody is ejected while all containers fail, so that callers get the program's own errors.
-    pub(in crate::node) fn standing(&self, action: &Action, container: &Container) -> Standing {
-        let deserved = container.deserved_standing(self.now);
-        if deserved == Standing::Well {
-            return deserved;
-        }
-        // A mere doubt must not wake or start another container.
-        let needs_free_slot = deserved == Standing::Doubted;
-        let stands_in = |c: &Container| {
-            let is_there = if needs_free_slot { c.open_idle() > 0 } else { !c.is_starting() };
-            is_there && c.deserved_standing(self.now) == Standing::Well
-        };
-        let has_stand_in = action.staying(&self.pool).any(|(_, other)| stands_in(other))
-            || self.owners(action).any(|(_, advert)| {
-                advert.warm.saturating_add(advert.paused) > advert.failing
-                    && (!needs_free_slot || advert.free_bucket > 0)
-            });
-        if has_stand_in { deserved } else { Standing::Well }
-    }
-
     fn follow_vitals(&mut self, number: u64) {
         let container = &self.pool[number];
         if container.is_failing() || container.vitals.0.standing != Standing::Well {
@@ -137,14 +118,10 @@ impl Node {
         }
     }
 
-    /// When the last check began that one of the service's ready containers here has passed.
-    fn last_pass(&self, name: &ActionId) -> Time {
-        let own = self.actions.get(name).into_iter().flat_map(|action| action.staying(&self.pool));
-        own.filter(|(_, c)| !c.is_unready()).map(|(_, c)| c.vitals.0.passed_at).max().unwrap_or_default()
-    }
-
     fn begin_check(&mut self, number: u64) {
-        let Some(passed_at) = self.pool.get(number).map(|container| self.last_pass(&container.action)) else { return };
+        let Some(passed_at) = self.pool.get(number).map(|container| last_pass(&container.action, self.costs())) else {
+            return;
+        };
         let Some(container) = self.pool.get_mut(number) else { return };
         if !container.is_stalled() && !std::mem::replace(&mut container.vitals.0.is_being_checked, true) {
             container.vitals.0.checked_at = self.now;
@@ -164,12 +141,13 @@ impl Node {
         let Some((action, checks)) = self.actions.get(&name).zip(container.vitals.0.failed_checks) else { return };
         let others = || action.staying(&self.pool).map(|(_, other)| other).filter(|other| !other.is_unready());
         // A silent check has failed until its end, and any other perhaps only at its beginning.
-        let passed_at = if checks.is_mute { self.last_pass(&name) } else { container.vitals.0.others_passed_at };
+        let passed_at =
+            if checks.is_mute { last_pass(&name, self.costs()) } else { container.vitals.0.others_passed_at };
         let is_unlike_others = passed_at >= checks.since && others().next().is_some();
         // Until then it may be working on a request.
         let quiet_us = container.unheard_us(self.now).min(self.now.since(container.vitals.0.streamed_at));
         let may_go = !checks.is_mute || quiet_us >= action.spec.timeout_us;
-        if may_go && (is_unlike_others || self.blocks_its_successor(action, checks)) {
+        if may_go && (is_unlike_others || blocks_its_successor(action, checks, self.copies())) {
             return self.give_up_container(number);
         }
         let lacks_witness = !is_unlike_others && !others().any(|other| other.is_starting() || other.takes_work());
@@ -178,34 +156,12 @@ impl Node {
         }
     }
 
-    /// Whether a silent container should retire instead of its pause, which would keep its timeout from passing.
-    pub(in crate::node) fn is_not_worth_pausing(&self, number: u64) -> bool {
-        let container = &self.pool[number];
-        let checks = container.vitals.0.failed_checks.filter(|checks| checks.is_mute && !container.has_local_data);
-        checks.zip(self.actions.get(&container.action)).is_some_and(|(checks, action)| {
-            action.staying(&self.pool).any(|(_, other)| other.vitals.0.passed_at >= checks.since)
-        })
-    }
-
     pub(in crate::node) fn give_up_container(&mut self, number: u64) {
         if on(Mutation::UnreadyStays) {
             return;
         }
         self.note(Event::ContainerReplaced { container: number, action: self.pool[number].action.clone() });
         self.retire_for_good(number);
-    }
-
-    /// Whether no successor can start beside an unready container, and it has had its time to recover.
-    fn blocks_its_successor(&self, action: &Action, checks: FailedChecks) -> bool {
-        let is_in_vain = |asked_at| {
-            action.replacements.0.started_at < asked_at && self.now.since(asked_at) >= self.cfg().max_memory_wait_us
-        };
-        let is_the_only_one = action.staying(&self.pool).filter(|(_, container)| container.is_unready()).count() == 1
-            && self.owners(action).all(|(_, advert)| advert.unready == 0);
-        let recovery_us = if is_the_only_one { RECOVERY_US } else { SHARED_RECOVERY_US };
-        let still_serves = checks.served_at.is_some_and(|at| self.now.since(at) < SERVING_RECOVERY_US);
-        (self.has_all_instances(action) || checks.successor_asked_at.is_some_and(is_in_vain))
-            && (checks.is_mute || (self.now.since(checks.since) >= recovery_us && !still_serves))
     }
 
     fn ask_for_successor(&mut self, number: u64, name: &ActionId) {
@@ -226,4 +182,51 @@ impl Node {
         }
         self.want_containers(name, containers);
     }
+}
+
+/// Nobody is ejected while all containers fail, so that callers get the program's own errors.
+pub(in crate::node) fn standing(action: &Action, container: &Container, copies: Copies<'_>) -> Standing {
+    let deserved = container.deserved_standing(copies.now);
+    if deserved == Standing::Well {
+        return deserved;
+    }
+    // A mere doubt must not wake or start another container.
+    let needs_free_slot = deserved == Standing::Doubted;
+    let stands_in = |c: &Container| {
+        let is_there = if needs_free_slot { c.open_idle() > 0 } else { !c.is_starting() };
+        is_there && c.deserved_standing(copies.now) == Standing::Well
+    };
+    let has_stand_in = action.staying(copies.pool).any(|(_, other)| stands_in(other))
+        || copies.owners(action).any(|(_, advert)| {
+            advert.warm.saturating_add(advert.paused) > advert.failing && (!needs_free_slot || advert.free_bucket > 0)
+        });
+    if has_stand_in { deserved } else { Standing::Well }
+}
+
+/// Whether a silent container should retire instead of its pause, which would keep its timeout from passing.
+pub(in crate::node) fn is_not_worth_pausing(number: u64, copies: Copies<'_>) -> bool {
+    let container = &copies.pool[number];
+    let checks = container.vitals.0.failed_checks.filter(|checks| checks.is_mute && !container.has_local_data);
+    checks.zip(copies.actions.get(&container.action)).is_some_and(|(checks, action)| {
+        action.staying(copies.pool).any(|(_, other)| other.vitals.0.passed_at >= checks.since)
+    })
+}
+
+/// Whether no successor can start beside an unready container, and it has had its time to recover.
+fn blocks_its_successor(action: &Action, checks: FailedChecks, copies: Copies<'_>) -> bool {
+    let is_in_vain = |asked_at| {
+        action.replacements.0.started_at < asked_at && copies.now.since(asked_at) >= copies.cfg.max_memory_wait_us
+    };
+    let is_the_only_one = action.staying(copies.pool).filter(|(_, container)| container.is_unready()).count() == 1
+        && copies.owners(action).all(|(_, advert)| advert.unready == 0);
+    let recovery_us = if is_the_only_one { RECOVERY_US } else { SHARED_RECOVERY_US };
+    let still_serves = checks.served_at.is_some_and(|at| copies.now.since(at) < SERVING_RECOVERY_US);
+    (copies.has_all_instances(action) || checks.successor_asked_at.is_some_and(is_in_vain))
+        && (checks.is_mute || (copies.now.since(checks.since) >= recovery_us && !still_serves))
+}
+
+/// When the last check began that one of the service's ready containers here has passed.
+fn last_pass(name: &ActionId, costs: Costs<'_>) -> Time {
+    let own = costs.actions.get(name).into_iter().flat_map(|action| action.staying(costs.pool));
+    own.filter(|(_, c)| !c.is_unready()).map(|(_, c)| c.vitals.0.passed_at).max().unwrap_or_default()
 }

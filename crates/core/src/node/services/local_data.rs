@@ -71,16 +71,9 @@ impl Node {
         self.touch(&name);
     }
 
-    /// Whether a container of the service has local data, here or at a peer.
-    pub(in crate::node) fn has_local_data(&self, action: &Action) -> bool {
-        action.may_be_split()
-            && (action.staying(&self.pool).any(|(_, container)| container.has_local_data)
-                || self.peers.owners(action.hash).any(|(_, advert)| advert.local_data != LocalData::None))
-    }
-
     /// Leaves the requests to the container that has the data. If visitors have written to several, all of those stay.
     pub(in crate::node) fn retire_duplicates(&mut self, name: &ActionId) {
-        let Some(action) = self.actions.get(name).filter(|action| self.has_local_data(action)) else { return };
+        let Some(action) = self.actions.get(name).filter(|action| self.copies().has_local_data(action)) else { return };
         let own = Vec::from_iter(action.staying(&self.pool).map(|(number, it)| (it.local_data(), Reverse(number))));
         let best_peer = self.peers.owners(action.hash).map(|(peer, advert)| (advert.local_data, peer)).max();
         let keeper = own.iter().copied().max().filter(|(data, _)| Some((*data, &self.id)) > best_peer);
@@ -95,7 +88,7 @@ impl Node {
 
 impl Action {
     /// Whether several containers would each get a part of its requests. A worker and a trial get none.
-    fn may_be_split(&self) -> bool {
+    pub(in crate::node) fn may_be_split(&self) -> bool {
         matches!(self.spec.constraints.workload, WorkloadKind::OnDemand | WorkloadKind::AlwaysOn)
             && self.trial.is_none()
     }

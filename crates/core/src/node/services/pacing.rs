@@ -3,6 +3,8 @@
 use crate::capacity::{Latest, SHORTEST_US};
 use crate::container::{Container, Run, Standing};
 use crate::ids::{ActionId, RunId};
+use crate::node::services::healing::standing;
+use crate::node::views::Copies;
 use crate::node::{Action, Node, Timer};
 use crate::parts::pool::ContainerPool;
 use crate::price::Sample;
@@ -58,10 +60,10 @@ impl Node {
     pub(in crate::node) fn review_limits(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name) else { return };
         let capacity = self.costs().capacity(action);
-        let usual_us = self.usual_run_us(action);
+        let usual_us = usual_run_us(action, self.copies());
         let now = self.now;
         let standings =
-            action.current(&self.pool).map(|(number, container)| (number, self.standing(action, container)));
+            action.current(&self.pool).map(|(number, container)| (number, standing(action, container, self.copies())));
         for (number, standing) in Vec::from_iter(standings) {
             let Some(container) = self.pool.get_mut(number) else { continue };
             container.vitals.0.standing = standing;
@@ -100,21 +102,6 @@ impl Node {
             self.free_slots(number, 1);
         }
     }
-
-    /// The time within which half of the mesh's warm containers have ended their recent runs. So at most half are outliers.
-    fn usual_run_us(&self, action: &Action) -> Option<Micros> {
-        let warm = action.current(&self.pool).filter(|(_, container)| container.slots > 1 && container.takes_work());
-        let own = warm.map(|(_, container)| (container.run_ms(self.now), 1));
-        let of_peers = self.owners(action).map(|(_, a)| ((a.run_ms > 0).then_some(a.run_ms), u64::from(a.warm)));
-        let mut all = Vec::from_iter(own.chain(of_peers));
-        all.sort_unstable_by_key(|(run_ms, _)| run_ms.unwrap_or(u32::MAX));
-        let mut left = all.iter().map(|(_, containers)| containers).sum::<u64>().div_ceil(2);
-        let (run_ms, _) = all.into_iter().find(|(_, containers)| {
-            left = left.saturating_sub(*containers);
-            left == 0
-        })?;
-        Some(u64::from(run_ms?) * MS)
-    }
 }
 
 impl Action {
@@ -126,4 +113,19 @@ impl Action {
         let warm = self.current(pool).filter(|(_, container)| container.takes_work());
         warm.filter_map(|(_, container)| container.run_ms(now)).max().unwrap_or(0)
     }
+}
+
+/// The time within which half of the mesh's warm containers have ended their recent runs. So at most half are outliers.
+fn usual_run_us(action: &Action, copies: Copies<'_>) -> Option<Micros> {
+    let warm = action.current(copies.pool).filter(|(_, container)| container.slots > 1 && container.takes_work());
+    let own = warm.map(|(_, container)| (container.run_ms(copies.now), 1));
+    let of_peers = copies.owners(action).map(|(_, a)| ((a.run_ms > 0).then_some(a.run_ms), u64::from(a.warm)));
+    let mut all = Vec::from_iter(own.chain(of_peers));
+    all.sort_unstable_by_key(|(run_ms, _)| run_ms.unwrap_or(u32::MAX));
+    let mut left = all.iter().map(|(_, containers)| containers).sum::<u64>().div_ceil(2);
+    let (run_ms, _) = all.into_iter().find(|(_, containers)| {
+        left = left.saturating_sub(*containers);
+        left == 0
+    })?;
+    Some(u64::from(run_ms?) * MS)
 }

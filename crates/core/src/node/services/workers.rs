@@ -29,8 +29,8 @@ impl Node {
     pub(in crate::node) fn share_of_workers(&mut self, name: &ActionId) -> u32 {
         let Some(action) = self.actions.get(name) else { return 0 };
         let own = action.staying(&self.pool).count() as u32;
-        let at_peers = self.owners(action).map(|(_, advert)| advert.containers()).sum::<u32>();
-        let is_known = !self.quotas.is_joining() && !self.awaits_container(action) && action.switch.is_none();
+        let at_peers = self.copies().owners(action).map(|(_, advert)| advert.containers()).sum::<u32>();
+        let is_known = !self.quotas.is_joining() && !self.copies().awaits_container(action) && action.switch.is_none();
         let missing = if is_known { action.spec.constraints.min_warm.saturating_sub(own + at_peers) } else { 0 };
         let wait_us = (missing > 0).then(|| self.wait_for_turn_us(action, missing)).flatten();
         let now = self.now;
