@@ -119,7 +119,7 @@ pub struct Node {
     quotas: Quotas,
     /// When the quotas' timer fires.
     quotas_at: Option<Time>,
-    drain: Option<Drain>,
+    drain: Drain,
     /// By the number of the container that waits for its successor.
     successions: BTreeMap<u64, Succession>,
     offers: Offers,
@@ -212,7 +212,7 @@ impl Node {
             sequences: Sequences::default(),
             streams: Streams::default(),
             trials: TrialDeadlines::default(),
-            drain: None,
+            drain: Drain::default(),
             successions: BTreeMap::new(),
             offers: Offers::default(),
             timers: Timers::default(),

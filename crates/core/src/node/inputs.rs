@@ -2,6 +2,7 @@
 
 use crate::history::Fact;
 use crate::input::Input;
+use crate::node::membership::drain::Way;
 use crate::node::{Node, Timer};
 use crate::output::EndCause;
 use crate::parts::streams::StreamKind;
@@ -31,9 +32,9 @@ impl Node {
             Input::ReleaseRequested { owner, fence } => self.release_held(&owner, fence),
             Input::DrainRequested { deadline_us, force } => self.handle_drain(deadline_us, force),
             Input::UndrainRequested => self.handle_undrain(),
-            Input::StopRequested { deadline_us, force } => self.handle_stop(deadline_us, force),
+            Input::StopRequested { deadline_us, force } => self.drain_to(deadline_us, Way::Stop, force),
             Input::HandOverRequested { deadline_us, with_services } => {
-                self.handle_hand_over(deadline_us, with_services)
+                self.drain_to(deadline_us, Way::HandOver { with_services }, false)
             }
             Input::ActionChanged { spec } => self.handle_changed(spec),
             Input::CallExpected { spec, in_us, reason } => self.handle_expected(spec, in_us, reason),

@@ -172,7 +172,7 @@ impl Node {
     }
 
     pub fn draining(&self) -> bool {
-        self.drain.is_some()
+        self.drain.is_active()
     }
 
     pub fn live_peers(&self) -> usize {

@@ -15,7 +15,7 @@ impl Node {
         let Some(container) = self.pool.get(number) else { return String::new() };
         if let Some(heir) = self.awaited_successor(number) {
             return match heir {
-                _ if self.drain.is_none() => "Its node is short of memory, and has offered it to a peer.".to_owned(),
+                _ if !self.drain.is_active() => "Its node is short of memory, and has offered it to a peer.".to_owned(),
                 Some(heir) => format!("Its node drains. It serves until its successor on {heir} is warm."),
                 None => "Its node drains. It serves until a peer has room for its successor.".to_owned(),
             };

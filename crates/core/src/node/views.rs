@@ -28,7 +28,7 @@ impl Node {
 
     pub(super) fn hosts(&self) -> Hosts<'_> {
         let Self { id, peers, quotas, env: Env { profile, missing_bytes, .. }, .. } = self;
-        let is_draining = self.drain.is_some();
+        let is_draining = self.drain.is_active();
         let pressure = self.env.processors.pressure;
         Hosts {
             id,

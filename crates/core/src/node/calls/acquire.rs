@@ -174,7 +174,7 @@ impl Node {
         if self.cfg().alone && self.peers.is_empty() && self.actions.is_too_large(name, self.cfg()) {
             return self.refuse_queue(name, Refusal::TooLarge { needs_mb: action.spec.memory_mb }, false);
         }
-        if action.spec.is_service() && self.drains(name) && !self.forwards(action) {
+        if action.spec.is_service() && self.drains(name) && !self.drain.forwards(action, self.copies()) {
             return self.refuse_unpromised(name);
         }
         if let Some(refusal) = hopeless(action, self.copies()) {

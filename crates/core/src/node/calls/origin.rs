@@ -32,9 +32,9 @@ impl Node {
         if journaled && self.backlog.is_aborted(id) {
             return self.turn_away(id, Refusal::Aborted, attempt);
         }
-        let is_unowed = self.drain.is_some() && !self.finishes(id);
+        let is_unowed = self.drain.is_active() && !self.drain.finishes(id, &self.backlog, self.copies());
         if is_unowed && !spec.is_service() {
-            let refusal = self.drain_refusal(id);
+            let refusal = self.drain.refusal(id, &self.backlog);
             return self.turn_away(id, refusal, attempt);
         }
         let name = spec.action.clone();
@@ -45,7 +45,7 @@ impl Node {
             // The activation was accepted before its action was deleted, and is being resubmitted.
             return self.turn_away(id, Refusal::Deleted, attempt);
         }
-        if is_unowed && !self.forwards(action) && !self.serves_on(&name) {
+        if is_unowed && !self.drain.forwards(action, self.copies()) && !self.drain.serves_on(&name, &self.actions) {
             self.touch(&name);
             return self.turn_away(id, Refusal::Draining, attempt);
         }
@@ -103,7 +103,7 @@ impl Node {
         body_bytes: u64,
         promised: bool,
     ) {
-        let answer = if self.drain.is_some() && !promised {
+        let answer = if self.drain.is_active() && !promised {
             Err(Refusal::Draining)
         } else {
             let full = Refusal::QueueFull { retry_after_us: SECOND, limit: QueueLimit::Calls };
@@ -129,7 +129,7 @@ impl Node {
 
     fn emit_refusal(&mut self, id: ActivationId, refusal: Refusal, maybe_ran: bool, failed_starters: Vec<NodeId>) {
         if refusal == Refusal::GivenUp {
-            self.count_given_up();
+            self.drain.count_given_up();
         }
         self.emit(Output::Refuse { activation: id, refusal, maybe_ran, failed_starters });
     }
@@ -334,8 +334,8 @@ impl Node {
             self.refuse(id, refusal);
         } else if self.now.since(activation.waits_since) >= self.backlog.patience_us(id, self.cfg()) {
             self.refuse_for_lack(id);
-        } else if self.drain.is_some() && !self.finishes(id) {
-            let refusal = self.drain_refusal(id);
+        } else if self.drain.is_active() && !self.drain.finishes(id, &self.backlog, self.copies()) {
+            let refusal = self.drain.refusal(id, &self.backlog);
             self.refuse(id, refusal);
         } else if self.actions.get(&activation.action).is_some_and(|a| a.deleted) {
             self.refuse(id, Refusal::Deleted);

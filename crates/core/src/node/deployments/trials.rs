@@ -71,7 +71,7 @@ impl Node {
     pub fn trial_nodes(&self, spec: &ActionSpec) -> Vec<NodeId> {
         let wishes = self.wishes(spec);
         let peers = self.peers.serving().filter_map(|(name, peer)| Some((name, peer.profile.as_deref()?, peer.room)));
-        let own = self.drain.is_none().then(|| (&self.id, self.profile(), self.room()));
+        let own = (!self.drain.is_active()).then(|| (&self.id, self.profile(), self.room()));
         let is_full = own.is_some_and(|(_, _, room)| room.fit(spec.memory_mb) != Fit::Ready);
         let nodes =
             peers.chain(own).filter(|(name, profile, _)| profile.fits(wishes) && !self.hosts().shuns(name, spec));

@@ -183,25 +183,25 @@ impl Node {
         } else {
             self.cfg().max_work_us
         };
-        if self.drain.is_none() {
+        if !self.drain.is_active() {
             return most_us;
         }
         // A drain keeps a third of its time for the removals.
-        most_us.min(self.drain_deadline().map_or(0, |at| at.since(self.now) / 3 * 2))
+        most_us.min(self.drain.deadline().map_or(0, |at| at.since(self.now) / 3 * 2))
     }
 
     fn should_resume(&self, container: &Container) -> bool {
         let Some(action) = self.actions.get(&container.action) else { return false };
         let work = &container.work.0;
         // It was paused while it had no agent.
-        if container.never_pauses && work.owed_us > 0 && !work.is_halted && self.drain.is_none() {
+        if container.never_pauses && work.owed_us > 0 && !work.is_halted && !self.drain.is_active() {
             return true;
         }
         if self.has_conversation(container) {
             return true;
         }
         let is_due = (container.since + LEAST_PAUSE_US..work.bound(self.cfg())).contains(&self.now);
-        if !is_due || work.is_halted || container.state() != Lifecycle::Paused || self.drain.is_some() {
+        if !is_due || work.is_halted || container.state() != Lifecycle::Paused || self.drain.is_active() {
             return false;
         }
         let watermark_mb = self.claims.watermark(self.cfg().memory_mb, self.now).map_or(0, |(mb, _)| mb);

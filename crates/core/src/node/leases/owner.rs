@@ -52,8 +52,8 @@ impl Node {
             }
             _ => return self.deny(&reserve, Denial::UnknownAction),
         };
-        if self.drain.is_some() && !self.serves_peers_in_drain(&reserve.action) {
-            return self.deny(&reserve, self.drain_denial());
+        if self.drain.is_active() && !self.serves_peers_in_drain(&reserve.action) {
+            return self.deny(&reserve, self.drain.denial());
         }
         self.learn_spec(known);
         let name = reserve.action.clone();

@@ -7,21 +7,27 @@
 //! containers that are handed over.
 
 use crate::container::{Container, Lifecycle};
-use crate::history::Fact;
 use crate::ids::{ActionId, ActivationId};
-use crate::node::{Action, Node, Timer};
-use crate::output::{Denial, DrainEnd, Event, Output, Refusal, TrialLapse};
+use crate::node::Action;
+use crate::node::action::Actions;
+use crate::node::views::Copies;
+use crate::output::{Denial, DrainEnd, Refusal};
+use crate::parts::backlog::Backlog;
+use crate::parts::cells::Cells;
+use crate::parts::pool::ContainerPool;
+use crate::parts::requests::Requests;
 use crate::time::{Micros, SECOND, Time};
 
 /// How long the engine and the disk may take after a kill before the drain reports what is left.
-const SETTLES_IN: Micros = 5 * SECOND;
+const KILL_TIMEOUT_US: Micros = 5 * SECOND;
 /// A run that has lasted so long may well last longer than a restart.
 const SLOW_RUN_US: Micros = SECOND;
 
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+/// This node's drain, stop or handover. The default stands for a node that serves.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(in crate::node) struct Drain {
+    way: Option<Way>,
     deadline: Time,
-    way: Way,
     forced: Option<Forced>,
     /// The number of the last arrival before the drain.
     last_arrival: u64,
@@ -40,7 +46,7 @@ struct Forced {
 
 /// What becomes of promises and containers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-enum Way {
+pub(in crate::node) enum Way {
     /// An operator takes the node out: promises are kept here.
     Drain { force: bool },
     /// The process ends, and its containers with it; its next life keeps the promises.
@@ -49,9 +55,189 @@ enum Way {
     HandOver { with_services: bool },
 }
 
+/// What the node does at the drain's deadline.
+pub(super) enum AtDeadline {
+    /// It kills what is left, and reports once that has gone, or at this time.
+    Kill {
+        report_by: Time,
+    },
+    KillAndReport,
+    Report,
+}
+
+/// The parts that hold the work for which a drain waits.
+#[derive(Clone, Copy)]
+pub(super) struct OpenWork<'n> {
+    pub(super) pool: &'n ContainerPool,
+    pub(super) cells: &'n Cells,
+    pub(super) backlog: &'n Backlog,
+    pub(super) requests: &'n Requests,
+}
+
 impl Drain {
-    fn ends_process(&self) -> bool {
-        matches!(self.way, Way::Stop | Way::HandOver { .. })
+    pub(super) fn new(way: Way, deadline: Time, last_arrival: u64) -> Self {
+        let serves_on = way == Way::HandOver { with_services: true };
+        Self { way: Some(way), deadline, last_arrival, serves_on, ..Self::default() }
+    }
+
+    pub(in crate::node) fn is_active(&self) -> bool {
+        self.way.is_some()
+    }
+
+    pub(super) fn ends_process(&self) -> bool {
+        matches!(self.way, Some(Way::Stop | Way::HandOver { .. }))
+    }
+
+    /// Whether idle containers stay for the next life of this node.
+    pub(in crate::node) fn hands_over(&self) -> bool {
+        matches!(self.way, Some(Way::HandOver { .. }))
+    }
+
+    pub(in crate::node) fn hands_over_services(&self) -> bool {
+        self.way == Some(Way::HandOver { with_services: true })
+    }
+
+    /// `None` once the end is reported.
+    pub(in crate::node) fn deadline(&self) -> Option<Time> {
+        (self.is_active() && !self.ended).then_some(self.deadline)
+    }
+
+    pub(super) fn holds_restart_up(&self) -> bool {
+        self.serves_on
+    }
+
+    /// Whether the action is a service that still takes new requests, since the restart is held up.
+    pub(in crate::node) fn serves_on(&self, name: &ActionId, actions: &Actions) -> bool {
+        self.serves_on && actions.get(name).is_some_and(|action| action.spec.is_service())
+    }
+
+    /// Whether nothing of the action is started here any more.
+    pub(in crate::node) fn drains(&self, name: &ActionId, backlog: &Backlog, copies: Copies<'_>) -> bool {
+        if !self.is_active() || self.serves_on(name, copies.costs.actions) {
+            return false;
+        }
+        let action = copies.costs.actions.get(name);
+        let waits = action.is_some_and(|action| action.queue.count_all() > 0);
+        match action.filter(|action| action.spec.is_service()) {
+            Some(service) => !(waits && self.finishes_requests(copies.now)) || self.forwards(service, copies),
+            None => !(self.keeps_promises() && (waits || backlog.awaits(name))),
+        }
+    }
+
+    /// Whether a draining node takes new requests to this service, because a peer can run them.
+    pub(in crate::node) fn forwards(&self, action: &Action, copies: Copies<'_>) -> bool {
+        let has_time = self.is_active() && (!self.ends_process() || self.finishes_requests(copies.now));
+        has_time
+            && action.spec.is_service()
+            && !self.hands_over_services()
+            && copies.hosts.starters(action).next().is_some()
+    }
+
+    /// Whether a draining node still runs this activation: the journal keeps it, or it is a request to a service.
+    pub(in crate::node) fn finishes(&self, id: ActivationId, backlog: &Backlog, copies: Copies<'_>) -> bool {
+        let action = backlog.get(id).and_then(|activation| copies.costs.actions.get(&activation.action));
+        match action.filter(|action| action.spec.is_service()) {
+            Some(service) => self.finishes_requests(copies.now) || self.forwards(service, copies),
+            None => backlog.is_kept(id) && self.keeps_promises(),
+        }
+    }
+
+    /// Why a draining node does not run this activation.
+    pub(in crate::node) fn refusal(&self, id: ActivationId, backlog: &Backlog) -> Refusal {
+        if self.forced.is_some() && backlog.is_kept(id) { Refusal::GivenUp } else { Refusal::Draining }
+    }
+
+    pub(in crate::node) fn denial(&self) -> Denial {
+        if self.hands_over_services() { Denial::Restarting } else { Denial::Draining }
+    }
+
+    /// Whether a stop or a forced drain has passed its deadline, and so ends the runs in the containers that it removes.
+    pub(in crate::node) fn kills_runs(&self, now: Time) -> bool {
+        self.forced.is_some() || (self.way == Some(Way::Stop) && (self.ended || self.deadline <= now))
+    }
+
+    /// Whether the next epoch can adopt the container.
+    pub(in crate::node) fn is_adoptable(&self, container: &Container) -> bool {
+        if container.is_service() { self.hands_over_services() } else { self.hands_over() }
+    }
+
+    /// Whether the container stays for the next life of this node: nothing runs in it.
+    pub(super) fn is_handed_over(&self, container: &Container) -> bool {
+        let is_at_rest = match container.state() {
+            Lifecycle::Paused => true,
+            Lifecycle::Adopting => container.is_adopted_soon(),
+            Lifecycle::Warm | Lifecycle::Retiring => container.ending.is_handover && container.unused(),
+            _ => false,
+        };
+        is_at_rest && self.is_adoptable(container)
+    }
+
+    /// Closes the services to new requests unless slow work holds the restart up, since only the next agent serves them
+    /// from then on. Returns when to look again if they stay open.
+    pub(super) fn close_services(&mut self, awaits_successors: bool, pool: &ContainerPool, now: Time) -> Option<Time> {
+        let is_slow = |c: &Container| {
+            let has_slow_run = c.runs().values().any(|run| now.since(run.started_at) >= SLOW_RUN_US);
+            has_slow_run || c.is_exiting(now) || (c.is_starting() && !c.is_service())
+        };
+        let is_held_up = awaits_successors || pool.active().any(|(_, container)| is_slow(container));
+        self.serves_on = is_held_up && now + SLOW_RUN_US < self.deadline;
+        self.serves_on.then(|| now + SLOW_RUN_US / 10)
+    }
+
+    /// `None` before the deadline. A forced drain counts the runs that it is about to kill.
+    pub(super) fn on_timer(&mut self, pool: &ContainerPool, now: Time) -> Option<AtDeadline> {
+        if now < self.deadline()? {
+            return None;
+        }
+        Some(match self.way? {
+            Way::Drain { force: true } if self.forced.is_none() => {
+                let runs = pool.containers().flat_map(|container| container.runs().values());
+                self.forced = Some(Forced { killed: runs.filter(|run| !run.overdue).count() as u32, given_up: 0 });
+                self.deadline = now + KILL_TIMEOUT_US;
+                AtDeadline::Kill { report_by: self.deadline }
+            }
+            Way::Stop => AtDeadline::KillAndReport,
+            Way::Drain { .. } | Way::HandOver { .. } => AtDeadline::Report,
+        })
+    }
+
+    pub(in crate::node) fn count_given_up(&mut self) {
+        if let Some(forced) = &mut self.forced {
+            forced.given_up += 1;
+        }
+    }
+
+    /// The report, once nothing is left to wait for. A forced drain does not wait for runs at peers.
+    pub(super) fn outcome(&self, work: OpenWork<'_>) -> Option<DrainEnd> {
+        let OpenWork { backlog, requests, .. } = work;
+        let has_containers =
+            work.pool.containers().any(|it| !self.is_handed_over(it)) || work.cells.numbers().next().is_some();
+        if self.serves_on || has_containers {
+            return None;
+        }
+        if self.forced.is_some() {
+            let kept_at_peers = requests.bodies().filter(|(id, _)| backlog.is_kept(*id)).count();
+            return (backlog.kept() == kept_at_peers).then(|| self.left(work));
+        }
+        let owes_nothing = backlog.kept() == 0 || !self.keeps_promises();
+        // Forwarded requests may never cease, and they lose nothing while the process lives.
+        let only_forwards = !self.ends_process() && backlog.first_arrival() > Some(self.last_arrival);
+        (owes_nothing && (only_forwards || requests.is_empty() && backlog.is_idle())).then(DrainEnd::default)
+    }
+
+    /// What the drain still waits for.
+    pub(super) fn left(&self, work: OpenWork<'_>) -> DrainEnd {
+        let own = work.pool.iter().filter(|(_, container)| !self.is_handed_over(container)).map(|(number, _)| number);
+        let containers = own.chain(work.cells.numbers()).collect();
+        let at_peers = work.requests.bodies().count() as u32;
+        DrainEnd { containers, at_peers, owed: work.backlog.kept() as u32, ..DrainEnd::default() }
+    }
+
+    /// Ends the drain, and adds what was ended by force to its report.
+    pub(super) fn end(&mut self, report: DrainEnd) -> DrainEnd {
+        self.ended = true;
+        let Forced { killed, given_up } = self.forced.unwrap_or_default();
+        DrainEnd { killed, given_up, ..report }
     }
 
     /// Whether the requests that wait for a service are still served, here if need be.
@@ -60,333 +246,7 @@ impl Drain {
     }
 
     /// Whether what was promised is still begun.
-    fn finishes(&self) -> bool {
-        match self.way {
-            Way::Drain { .. } => self.forced.is_none(),
-            Way::Stop | Way::HandOver { .. } => false,
-        }
-    }
-}
-
-impl Node {
-    pub(in crate::node) fn handle_drain(&mut self, deadline_us: Micros, force: bool) {
-        if !self.drain.as_ref().is_some_and(Drain::ends_process) {
-            self.drain_to(deadline_us, Way::Drain { force }, force);
-        }
-    }
-
-    /// Containers that have begun to retire still end. A drain that has not ended reports what is left.
-    pub(in crate::node) fn handle_undrain(&mut self) {
-        let Some(drain) = self.drain.as_ref().filter(|drain| !drain.ends_process()) else { return };
-        if !drain.ended {
-            self.end_drain(self.left());
-        }
-        self.drain = None;
-        self.review_streams();
-        self.end_successions();
-        self.note(Event::Undrained);
-        self.emit(Output::DrainChanged);
-    }
-
-    pub(in crate::node) fn handle_stop(&mut self, deadline_us: Micros, force: bool) {
-        self.drain_to(deadline_us, Way::Stop, force);
-    }
-
-    pub(in crate::node) fn handle_hand_over(&mut self, deadline_us: Micros, with_services: bool) {
-        self.drain_to(deadline_us, Way::HandOver { with_services }, false);
-    }
-
-    fn drain_to(&mut self, deadline_us: Micros, way: Way, force: bool) {
-        let deadline = self.now + deadline_us;
-        if self.drain.is_none() {
-            // These are offers.
-            self.end_successions();
-            self.note(Event::Draining);
-            self.emit(Output::DrainChanged);
-        }
-        if matches!(way, Way::HandOver { .. }) {
-            self.record(|_| Fact::HandsOver);
-        }
-        let serves_on = way == Way::HandOver { with_services: true };
-        self.drain = Some(Drain { deadline, way, forced: None, last_arrival: self.arrivals, serves_on, ended: false });
-        self.shrink_cells(0, &[]);
-        if force {
-            self.end_successions();
-        } else {
-            self.plan_successors(deadline_us);
-        }
-        self.timers.arm(deadline, Timer::Drain);
-        self.review_streams();
-        self.turn_work_away();
-        self.close_services_if_due();
-    }
-
-    fn turn_work_away(&mut self) {
-        for name in self.actions.keys().cloned().collect::<Vec<_>>() {
-            self.refuse_unpromised(&name);
-            if !self.serves_peers_in_drain(&name) {
-                self.deny_all_waiting(&name, self.drain_denial());
-            }
-            // Ends the action before the step does, unless something promised waits for it.
-            self.touch(&name);
-        }
-    }
-
-    pub(in crate::node) fn serves_peers_in_drain(&self, name: &ActionId) -> bool {
-        self.awaits_successors(name) || self.serves_on(name)
-    }
-
-    pub(in crate::node) fn serves_on(&self, name: &ActionId) -> bool {
-        self.drain.as_ref().is_some_and(|drain| drain.serves_on)
-            && self.actions.get(name).is_some_and(|action| action.spec.is_service())
-    }
-
-    /// Whether slow work holds a restart up, so that services still take new requests.
-    pub fn holds_restart_up(&self) -> bool {
-        self.drain.as_ref().is_some_and(|drain| drain.serves_on)
-    }
-
-    /// New requests are served only by the next agent from now on, so that begins only when the rest is quick.
-    fn close_services_if_due(&mut self) {
-        let Some(drain) = self.drain.as_ref().filter(|drain| drain.serves_on) else { return };
-        let is_slow = |c: &Container| {
-            let has_slow_run = c.runs().values().any(|run| self.now.since(run.started_at) >= SLOW_RUN_US);
-            has_slow_run || c.is_exiting(self.now) || (c.is_starting() && !c.is_service())
-        };
-        let is_held_up = !self.successions.is_empty() || self.pool.active().any(|(_, container)| is_slow(container));
-        if is_held_up && self.now + SLOW_RUN_US < drain.deadline {
-            return self.timers.arm((self.now + SLOW_RUN_US / 10).min(drain.deadline), Timer::Drain);
-        }
-        self.drain.iter_mut().for_each(|drain| drain.serves_on = false);
-        self.turn_work_away();
-    }
-
-    pub(in crate::node) fn refuse_unpromised(&mut self, name: &ActionId) {
-        let Some(action) = self.actions.get(name) else { return };
-        for id in action.queued() {
-            if !self.finishes(id) {
-                let refusal = self.drain_refusal(id);
-                self.refuse(id, refusal);
-            }
-        }
-    }
-
-    /// Ends an action on a node that drains, once nothing that was promised waits for it, or will: its containers
-    /// retire, and leases go back.
-    pub(in crate::node) fn drain_action(&mut self, name: &ActionId) {
-        if !self.drains(name) {
-            return;
-        }
-        if !self.awaits_successors(name) {
-            self.drop_claims_of(name);
-        }
-        let Some(action) = self.actions.get(name) else { return };
-        let more_may_come = !self.drain.as_ref().is_some_and(Drain::ends_process);
-        let needs_leases = self.forwards(action) && (more_may_come || action.queue.count_all() > 0);
-        let held =
-            action.held.iter().filter(|key| !needs_leases && self.held.get(key).is_some_and(|lease| !lease.recalled));
-        let held: Vec<_> = held.cloned().collect();
-        let containers: Vec<_> =
-            action.containers.iter().copied().filter(|n| !self.successions.contains_key(n)).collect();
-        for number in containers {
-            self.retire_or_keep(number);
-        }
-        for key in held {
-            self.release_held(&key.owner, key.fence);
-        }
-    }
-
-    /// Whether nothing of the action is started here any more.
-    pub(in crate::node) fn drains(&self, name: &ActionId) -> bool {
-        let Some(drain) = self.drain.as_ref().filter(|_| !self.serves_on(name)) else { return false };
-        let action = self.actions.get(name);
-        let waits = action.is_some_and(|action| action.queue.count_all() > 0);
-        match action.filter(|action| action.spec.is_service()) {
-            Some(service) => !(waits && drain.finishes_requests(self.now)) || self.forwards(service),
-            None => !(drain.finishes() && (waits || self.backlog.awaits(name))),
-        }
-    }
-
-    /// Whether a draining node takes new requests to this service, because a peer can run them.
-    pub(in crate::node) fn forwards(&self, action: &Action) -> bool {
-        let has_time = |drain: &Drain| !drain.ends_process() || drain.finishes_requests(self.now);
-        action.spec.is_service()
-            && !self.hands_over_services()
-            && self.drain.as_ref().is_some_and(has_time)
-            && self.hosts().starters(action).next().is_some()
-    }
-
-    /// Whether a draining node still runs this activation: the journal keeps it, or it is a request to a service.
-    pub(in crate::node) fn finishes(&self, id: ActivationId) -> bool {
-        let Some(drain) = &self.drain else { return false };
-        let action = self.backlog.get(id).and_then(|activation| self.actions.get(&activation.action));
-        match action.filter(|action| action.spec.is_service()) {
-            Some(service) => drain.finishes_requests(self.now) || self.forwards(service),
-            None => self.backlog.is_kept(id) && drain.finishes(),
-        }
-    }
-
-    pub(in crate::node) fn drain_deadline(&self) -> Option<Time> {
-        self.drain.as_ref().filter(|drain| !drain.ended).map(|drain| drain.deadline)
-    }
-
-    /// Why a draining node does not run this activation.
-    pub(in crate::node) fn drain_refusal(&self, id: ActivationId) -> Refusal {
-        let by_force = self.drain.as_ref().is_some_and(|drain| drain.forced.is_some());
-        if by_force && self.backlog.is_kept(id) { Refusal::GivenUp } else { Refusal::Draining }
-    }
-
-    pub(in crate::node) fn count_given_up(&mut self) {
-        if let Some(forced) = self.drain.as_mut().and_then(|drain| drain.forced.as_mut()) {
-            forced.given_up += 1;
-        }
-    }
-
-    pub(in crate::node) fn drain_due(&mut self) {
-        self.close_services_if_due();
-        let now = self.now;
-        let Some(drain) = self.drain.as_ref().filter(|drain| !drain.ended && drain.deadline <= now) else { return };
-        match drain.way {
-            Way::Drain { force: true } if drain.forced.is_none() => {
-                // The drain's end is reported when the engine and the disk are done with the kill.
-                let deadline = now + SETTLES_IN;
-                self.drain = Some(Drain { deadline, forced: Some(Forced::default()), ..drain.clone() });
-                self.timers.arm(deadline, Timer::Drain);
-                self.kill();
-            }
-            Way::Stop => {
-                self.kill();
-                self.end_drain(DrainEnd { at_peers: self.at_peers(), ..DrainEnd::default() });
-            }
-            Way::Drain { .. } | Way::HandOver { .. } => self.end_drain(self.left()),
-        }
-    }
-
-    /// Whether a stop or a forced drain has passed its deadline, and so ends the runs in the containers that it removes.
-    pub(in crate::node) fn kills_runs(&self) -> bool {
-        let Some(drain) = &self.drain else { return false };
-        let is_over = drain.ended || drain.deadline <= self.now;
-        drain.forced.is_some() || (drain.way == Way::Stop && is_over)
-    }
-
-    /// Ends all containers with what runs in them, and refuses what waits.
-    fn kill(&mut self) {
-        let containers: Vec<u64> = self.pool.numbers().collect();
-        let runs = self.pool.containers().flat_map(|container| container.runs().values());
-        let killed = runs.filter(|run| !run.overdue).count() as u32;
-        if let Some(forced) = self.drain.as_mut().and_then(|drain| drain.forced.as_mut()) {
-            forced.killed = killed;
-        }
-        for name in self.actions.keys().cloned().collect::<Vec<_>>() {
-            self.lapse_trial(&name, TrialLapse::NodeGoes);
-            self.refuse_unpromised(&name);
-            self.touch(&name);
-        }
-        for number in containers {
-            self.fail_container(number);
-        }
-    }
-
-    /// Reports the drain's end as soon as nothing is left. A forced drain does not wait for runs at peers.
-    pub(in crate::node) fn drain_progress(&mut self) {
-        let Some(drain) = self.drain.as_ref().filter(|drain| !drain.ended) else { return };
-        if drain.serves_on || !self.successions.is_empty() || !self.not_done().is_empty() {
-            return;
-        }
-        if drain.forced.is_some() {
-            if self.backlog.kept() == self.kept_at_peers() {
-                self.end_drain(self.left());
-            }
-            return;
-        }
-        let kept = self.backlog.kept() == 0 || !drain.finishes();
-        // Forwarded requests may never cease, and they lose nothing while the process lives.
-        let only_forwards = !drain.ends_process() && self.backlog.first_arrival() > Some(drain.last_arrival);
-        if kept && (only_forwards || self.requests.is_empty() && self.backlog.is_idle()) {
-            self.end_drain(DrainEnd::default());
-        }
-    }
-
-    fn left(&self) -> DrainEnd {
-        let at_peers = self.at_peers();
-        let owed = self.backlog.kept() as u32;
-        DrainEnd { containers: self.not_done(), at_peers, owed, ..DrainEnd::default() }
-    }
-
-    fn at_peers(&self) -> u32 {
-        self.requests.bodies().count() as u32
-    }
-
-    fn kept_at_peers(&self) -> usize {
-        self.requests.bodies().filter(|(id, _)| self.backlog.is_kept(*id)).count()
-    }
-
-    /// What a drain does with a container that is up, or has come up.
-    pub(in crate::node) fn retire_or_keep(&mut self, number: u64) {
-        if self.successions.contains_key(&number) && !self.is_outdated(number) {
-            return self.touch_container(number);
-        }
-        if self.pool.get(number).is_some_and(|container| self.is_adoptable(container)) && !self.is_outdated(number) {
-            match self.pool.get_mut(number) {
-                Some(container) if container.state() == Lifecycle::Paused => return self.overtake_intent(number),
-                // It serves the requests that wait here, which would otherwise start another.
-                Some(container) if container.state() == Lifecycle::Warm && container.is_service() => {
-                    container.ending.is_handover = true;
-                    self.overtake_intent(number);
-                    return self.recall_all(number);
-                }
-                Some(container) if container.state() == Lifecycle::Warm => container.ending.is_handover = true,
-                _ => {}
-            }
-        }
-        self.retire(number);
-    }
-
-    /// Whether idle containers stay for the next life of this node.
-    pub(in crate::node) fn hands_over(&self) -> bool {
-        self.drain.as_ref().is_some_and(|drain| matches!(drain.way, Way::HandOver { .. }))
-    }
-
-    pub(in crate::node) fn hands_over_services(&self) -> bool {
-        self.drain.as_ref().is_some_and(|drain| drain.way == Way::HandOver { with_services: true })
-    }
-
-    pub(in crate::node) fn drain_denial(&self) -> Denial {
-        if self.hands_over_services() { Denial::Restarting } else { Denial::Draining }
-    }
-
-    /// Whether the next epoch can adopt the container.
-    pub(in crate::node) fn is_adoptable(&self, container: &Container) -> bool {
-        if container.is_service() { self.hands_over_services() } else { self.hands_over() }
-    }
-
-    /// Containers that stay for the next life of this node: nothing runs in them.
-    pub fn handed_over(&self) -> Vec<u64> {
-        let stays = |c: &Container| match c.state() {
-            Lifecycle::Paused => true,
-            Lifecycle::Adopting => c.is_adopted_soon(),
-            Lifecycle::Warm | Lifecycle::Retiring => c.ending.is_handover && c.unused(),
-            _ => false,
-        };
-        self.pool.iter().filter(|(_, c)| self.is_adoptable(c) && stays(c)).map(|(n, _)| n).collect()
-    }
-
-    /// Containers that the drain waits for.
-    fn not_done(&self) -> Vec<u64> {
-        let stay = self.handed_over();
-        self.pool.numbers().filter(|n| !stay.contains(n)).chain(self.cells.numbers()).collect()
-    }
-
-    fn end_drain(&mut self, mut end: DrainEnd) {
-        if let Some(drain) = &mut self.drain {
-            drain.ended = true;
-            let Forced { killed, given_up } = drain.forced.unwrap_or_default();
-            end.killed = killed;
-            end.given_up = given_up;
-        }
-        if end.is_empty() {
-            self.note(Event::Drained);
-        }
-        self.emit(Output::Drained(end));
+    fn keeps_promises(&self) -> bool {
+        matches!(self.way, Some(Way::Drain { .. })) && self.forced.is_none()
     }
 }

@@ -111,7 +111,7 @@ impl Node {
     pub(in crate::node) fn plan_successors(&mut self, deadline_us: Micros) {
         let plan = |(number, container): (u64, &Container)| {
             let action = self.actions.get(&container.action).filter(|action| action.trial.is_none())?;
-            if container.is_service() && self.is_adoptable(container) {
+            if container.is_service() && self.drain.is_adoptable(container) {
                 return None;
             }
             let is_needed = container.state() == Lifecycle::Warm && container.runs_started > 0
@@ -119,8 +119,8 @@ impl Node {
                 || self.actions.calls_waiting(&container.action) > 0
                 || self.memory().is_kept_warm(number);
             let is_expensive = self.costs().start_us(action) >= EXPENSIVE * self.cfg().slow_start_us;
-            let is_worth_it =
-                is_needed || (self.memory().is_last_copy(number) && is_expensive && !self.is_adoptable(container));
+            let is_worth_it = is_needed
+                || (self.memory().is_last_copy(number) && is_expensive && !self.drain.is_adoptable(container));
             let runs_us = (self.costs().run_us(action) + 2 * self.cfg().window_us).min(deadline_us / 2);
             let until = self.now + (deadline_us - runs_us);
             let new = Succession::new(is_needed, self.now, until);
@@ -147,7 +147,7 @@ impl Node {
 
     /// Ends the rounds of a container's offer, if it has one. A successor that is starting still comes.
     pub(in crate::node) fn end_offer(&mut self, number: u64) {
-        if self.drain.is_none() && self.successions.contains_key(&number) {
+        if !self.drain.is_active() && self.successions.contains_key(&number) {
             self.end_succession(number);
         }
     }
@@ -192,7 +192,7 @@ impl Node {
         let advert = advert.map(|(_, advert)| advert).unwrap_or_default();
         if advert.containers() - advert.starting >= containers {
             self.note_offer_accepted(number);
-            let stays = self.drain.is_none() && !on(Mutation::OfferCommits);
+            let stays = !self.drain.is_active() && !on(Mutation::OfferCommits);
             self.end_round(number, if stays { IntentEnd::Replaced } else { IntentEnd::Committed }, |_, _| {});
             return self.end_succession(number);
         }
@@ -259,7 +259,7 @@ impl Node {
             return;
         };
         self.overtake_intent(number);
-        let cause = if self.drain.is_some() { Cause::Drain } else { Cause::Offer };
+        let cause = if self.drain.is_active() { Cause::Drain } else { Cause::Offer };
         if cause == Cause::Offer && is_new {
             self.note_offer(number, &heir.peer);
         }
@@ -273,7 +273,7 @@ impl Node {
         let action = self.actions.get(&self.pool[number].action)?;
         let shares: BTreeMap<_, _> = self.hosts().warm_shares(action, false).into_iter().collect();
         let askable = |peer: &NodeId| succession.declined.len() < MOST_HEIRS && !succession.declined.contains(peer);
-        if self.drain.is_none() {
+        if !self.drain.is_active() {
             return self.heir_of_offer(action, askable).map(|peer| Heir { peer, containers: 1 });
         }
         let ranked = self.hosts().starters(action).filter(|(name, _)| askable(name)).filter_map(|(name, peer)| {
@@ -326,7 +326,7 @@ impl Node {
         if container.asks_heir() {
             self.overtake_intent(number);
         }
-        if self.drain.is_some() && !self.awaits_successors(&name) {
+        if self.drain.is_active() && !self.awaits_successors(&name) {
             self.deny_all_waiting(&name, Denial::Draining);
         }
         self.arm_idle(number);

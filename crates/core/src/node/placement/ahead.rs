@@ -93,13 +93,13 @@ impl Node {
         succeeds: Option<IntentId>,
     ) {
         let Some(revision) = self.actions.get(name).map(|action| action.spec.revision.clone()) else { return };
-        let is_offer = succeeds.is_some() && self.drain.is_none();
+        let is_offer = succeeds.is_some() && !self.drain.is_active();
         let message = Box::new(StartAhead { action: name.clone(), revision, containers, succeeds, is_offer });
         self.emit(Output::SendStartAhead { to, message });
     }
 
     pub(in crate::node) fn on_start_ahead(&mut self, message: StartAhead, spec: Option<Arc<ActionSpec>>) {
-        if self.drain.is_some() {
+        if self.drain.is_active() {
             return;
         }
         let Some(spec) = spec.filter(|spec| spec.revision == message.revision) else { return };

@@ -30,7 +30,7 @@ impl Node {
         let newest = self.actions.get(&spec.action).is_none_or(|a| !a.deleted && a.spec.revision <= spec.revision);
         let needs_peers = self.quotas.is_limited(&spec) || self.hosts().lacks_majority(&spec);
         let belongs = self.hosts().fits(&spec) && (paused_mb.is_some() || !needs_peers);
-        if !fits || !newest || !belongs || self.drain.is_some() {
+        if !fits || !newest || !belongs || self.drain.is_active() {
             return self.emit(Output::DiscardFound { found });
         }
         let name = spec.action.clone();
@@ -78,7 +78,7 @@ impl Node {
         let Some(container) = self.pool.get(number).filter(|c| c.lacks_permit()) else { return };
         let name = container.action.clone();
         let Some(action) = self.actions.get(&name) else { return };
-        if self.is_adoptable(container) {
+        if self.drain.is_adoptable(container) {
             return;
         }
         if !self.adoption_needs_peers(&action.spec) {
@@ -89,7 +89,7 @@ impl Node {
         }
         let is_late = self.now.since(container.since) >= self.cfg().wait_out_us() + self.cfg().permit_ttl_us;
         let is_taken = self.quotas.obstacle(&name).is_some();
-        if self.drain.is_some() || self.is_outdated(number) || is_late || is_taken {
+        if self.drain.is_active() || self.is_outdated(number) || is_late || is_taken {
             if is_late || is_taken {
                 self.note_end_cause(number, EndCause::Revoked);
             }

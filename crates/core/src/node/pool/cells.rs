@@ -66,7 +66,7 @@ impl Node {
 
     /// Brings the cells closer to the demand.
     pub(in crate::node) fn cells_due(&mut self) {
-        for number in self.cells.decay(self.drain.is_some(), self.now, &self.env.cfg) {
+        for number in self.cells.decay(self.drain.is_active(), self.now, &self.env.cfg) {
             self.remove_cell(number);
         }
         let again = self.refill_cells();

@@ -307,7 +307,7 @@ impl Node {
             .get(number)
             .is_some_and(|c| c.state() == Lifecycle::Retiring && c.may_end() && !c.is_finishing_work(self.now));
         // Hand over neither a container with a timed-out run, which can't serve again, nor an outdated one.
-        let stays = self.hands_over()
+        let stays = self.drain.hands_over()
             && self.pool.get(number).is_some_and(|c| c.ending.is_handover && c.unused())
             && !self.is_outdated(number);
         if retired && !stays {
@@ -326,7 +326,8 @@ impl Node {
                 self.actions.get(&container.action).is_some_and(|it| it.spec.constraints.volume_label.is_some());
             let may_thaw =
                 has_volume || container.stop_timeout_us.is_some() || container.charge_mb >= container.memory_mb;
-            let removal = Removal { kills_runs: self.kills_runs(), may_thaw, cause: self.end_cause(container) };
+            let removal =
+                Removal { kills_runs: self.drain.kills_runs(self.now), may_thaw, cause: self.end_cause(container) };
             self.emit(Output::RemoveContainer { container: number, removal });
             self.recount_when_stuck(number);
         }
@@ -345,7 +346,7 @@ impl Node {
             (Some(cause), _) => cause,
             (None, None) => EndCause::Deleted,
             (None, Some(action)) if action.spec.revision != container.revision => EndCause::Outdated,
-            _ if self.drain.is_some() => EndCause::Drained,
+            _ if self.drain.is_active() => EndCause::Drained,
             _ if container.ending.is_revoked => EndCause::Revoked,
             _ => EndCause::Broken,
         }
@@ -404,7 +405,7 @@ impl Node {
         let container = self.pool.get(number)?;
         if container.intent.is_some()
             || !container.unused()
-            || self.hands_over()
+            || self.drain.hands_over()
             || self.successions.contains_key(&number)
         {
             return None;

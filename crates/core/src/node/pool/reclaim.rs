@@ -121,7 +121,7 @@ impl Node {
     /// While less than the watermark is free: the watermark, and how long a container must be idle to be paused for it.
     fn watermark(&self) -> Option<(u64, Micros)> {
         let (watermark_mb, rest_us) = self.claims.watermark(self.cfg().memory_mb, self.now)?;
-        if self.drain.is_some() || self.memory().free_mb() >= watermark_mb {
+        if self.drain.is_active() || self.memory().free_mb() >= watermark_mb {
             return None;
         }
         Some((watermark_mb, rest_us.max(self.short_window_us())))

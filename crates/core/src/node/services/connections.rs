@@ -66,7 +66,7 @@ impl Node {
         let wants_nap = work.call.is_some() || ((work.is_serving || was_cut_off) && container.may_nap(self.now));
         match work.call {
             Some(Call::Bytes) => !self.drains(&container.action),
-            _ => wants_nap && self.drain.is_none(),
+            _ => wants_nap && !self.drain.is_active(),
         }
     }
 

@@ -82,9 +82,9 @@ impl Node {
 
     fn review_stream(&mut self, id: StreamId) {
         let has_to_end = match id {
-            _ if self.hands_over_services() => true,
+            _ if self.drain.hands_over_services() => true,
             StreamId::Local { container, .. } => self.pool.get(container).is_none_or(sheds_streams),
-            StreamId::Leased { .. } => self.drain.is_some(),
+            StreamId::Leased { .. } => self.drain.is_active(),
         };
         let grace_ends = has_to_end.then(|| if self.blocks_service(id) { self.now } else { self.end_of_grace() });
         self.streams.set_grace(id, grace_ends);
@@ -93,7 +93,7 @@ impl Node {
 
     /// Whether the stream is in the one container of its service, which retires, or holds a restart up. A grace would be an outage.
     fn blocks_service(&self, id: StreamId) -> bool {
-        if self.hands_over_services() {
+        if self.drain.hands_over_services() {
             // A client opens other streams again, but a download would be lost.
             return !self.streams.is_transfer_that_moved(id, self.now - self.cfg().stream_grace_us);
         }
@@ -106,7 +106,7 @@ impl Node {
     /// When a grace that begins now ends. The ends are scattered, so that the callers do not all come back at once.
     /// A drain keeps a third of its time for the removals.
     fn end_of_grace(&mut self) -> Time {
-        let left_us = self.drain_deadline().filter(|at| *at > self.now).map(|at| at.since(self.now) / 3 * 2);
+        let left_us = self.drain.deadline().filter(|at| *at > self.now).map(|at| at.since(self.now) / 3 * 2);
         let grace_us = self.cfg().stream_grace_us.min(left_us.unwrap_or(u64::MAX));
         let step_us = grace_us / (2 * SCATTER_STEPS);
         self.now + (grace_us - step_us * self.random(SCATTER_STEPS as usize) as u64)
@@ -134,7 +134,7 @@ impl Node {
     fn may_finish(&self, id: StreamId) -> bool {
         let grace_us = self.cfg().stream_grace_us;
         let has_time =
-            self.drain.is_none() || self.drain_deadline().is_some_and(|at| at.since(self.now) > 2 * grace_us);
+            !self.drain.is_active() || self.drain.deadline().is_some_and(|at| at.since(self.now) > 2 * grace_us);
         let holds_up_others = match id {
             StreamId::Local { container, .. } => self.pool.get(container).is_none_or(|it| self.is_in_the_way(it)),
             StreamId::Leased { .. } => false,

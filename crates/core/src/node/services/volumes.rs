@@ -70,7 +70,7 @@ impl Node {
 
     /// This node's veto of a peer's intent to move the volume here.
     pub fn volume_veto(&self, spec: &ActionSpec, gives_volumes_away: bool) -> Option<Objection> {
-        if self.drain.is_some() || gives_volumes_away {
+        if self.drain.is_active() || gives_volumes_away {
             return Some(Objection::Draining);
         }
         (!self.hosts().belongs_here(&without_volume(spec))).then_some(Objection::Unfit)

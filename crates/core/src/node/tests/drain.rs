@@ -280,7 +280,7 @@ fn only_a_stop_and_a_forced_drain_kill_runs_and_only_from_their_deadline_on() {
     ] {
         let (mut rig, _, container, _) = Rig::new().with_run(spec(1));
         rig.step(input);
-        assert!(!rig.node.kills_runs());
+        assert!(!rig.node.drain.kills_runs(rig.node.now));
         let removal = removal_of(&rig.pass(SECOND), container);
         assert_eq!(removal.map(|removal| removal.kills_runs), kills.then_some(true));
     }
