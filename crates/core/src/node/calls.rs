@@ -8,7 +8,7 @@
 //! | `choice` | which of those ways is taken |
 //! | `causes` | why a start was needed, or a call refused |
 
-pub(super) mod acquire;
+mod acquire;
 pub(super) mod causes;
 mod choice;
 mod origin;

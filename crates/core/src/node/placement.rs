@@ -5,7 +5,6 @@
 //! | `placing` | actions that may not run here, or nowhere |
 //! | `prices` | how prices are measured, and passed between nodes |
 //! | `home` | notices against herds of cold starts |
-//! | `demand` | whether another container will have work |
 //! | `scaling` | the demand of all nodes, summed at an action's home |
 //! | `bottleneck` | whether more containers would add throughput |
 //! | `processors` | what follows from a saturated host |
@@ -15,7 +14,6 @@
 
 pub(super) mod ahead;
 pub(super) mod bottleneck;
-mod demand;
 pub(super) mod forecast;
 pub(super) mod home;
 pub(super) mod min_warm;

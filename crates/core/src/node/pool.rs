@@ -2,7 +2,7 @@
 //!
 //! | file | subject |
 //! | --- | --- |
-//! | `starts` | whether an action may be started here, and its start |
+//! | `starts` | how a start begins |
 //! | `engine` | own containers coming up, pausing, ending |
 //! | `adopt` | containers that survived from an earlier epoch |
 //! | `cells` | containers that are started ahead of their code |

@@ -7,11 +7,15 @@
 //! | [`Hosts`] | which nodes may run an action, and which suit it best |
 //! | [`Copies`] | which containers an action has in the mesh, and whether there may be more |
 //! | [`Memory`] | what can be freed here, when, and at whose cost |
+//! | [`Starts`] | whether a container may start here, and what that needs and costs |
+//! | [`Queues`] | how many calls wait, and how many slots they can count on |
 
 mod copies;
 mod costs;
 mod hosts;
 mod memory;
+mod queues;
+mod starts;
 
 use super::{Env, Node};
 
@@ -19,6 +23,8 @@ pub(super) use copies::Copies;
 pub(super) use costs::{Costs, overdue_after};
 pub(super) use hosts::{HostRank, Hosts, LONGEST_FETCH_US, bundle_key};
 pub(super) use memory::{Ahead, Holdings, Memory, Need, Survey, Usage, Victim};
+pub(super) use queues::{Queues, Supply};
+pub(super) use starts::Starts;
 
 impl Node {
     pub(super) fn costs(&self) -> Costs<'_> {
@@ -69,5 +75,22 @@ impl Node {
         let costs = self.costs();
         let hosts = self.hosts();
         Copies { now: self.now, cfg, actions, pool, peers, quotas, costs, hosts, processors, absences }
+    }
+
+    pub(super) fn starts(&self) -> Starts<'_> {
+        let Self { pool, actions, claims, quotas, drain, backlog, env: Env { cfg, .. }, .. } = self;
+        let costs = self.costs();
+        let hosts = self.hosts();
+        let memory = self.memory();
+        let copies = self.copies();
+        Starts { now: self.now, cfg, pool, actions, claims, quotas, costs, hosts, memory, copies, drain, backlog }
+    }
+
+    pub(super) fn queues(&self) -> Queues<'_> {
+        let Self { pool, backlog, held, requests, lines, .. } = self;
+        let costs = self.costs();
+        let copies = self.copies();
+        let starts = self.starts();
+        Queues { now: self.now, pool, costs, backlog, held, requests, lines, copies, starts }
     }
 }

@@ -272,6 +272,11 @@ impl Requests {
         }
         Ok(())
     }
+
+    /// An action's open Reserves at one peer, without those for visitors.
+    pub(crate) fn unanswered<'r>(&'r self, asked: &'r Asked, peer: &'r NodeId) -> impl Iterator<Item = &'r OutReserve> {
+        self.reserves(asked).filter(move |reserve| reserve.send.to == *peer && reserve.send.container.is_none())
+    }
 }
 
 impl Asked {

@@ -3,59 +3,16 @@
 
 use super::choice::{Choice, Ways, choose};
 use crate::ids::ActionId;
-use crate::node::calls::causes::hopeless;
+use crate::node::calls::causes::{hopeless, no_capacity};
 use crate::node::leases::reserve::{MOST_FREE_SLOT_ASKS, MOST_STARTERS};
+use crate::node::placement::ahead::better_host;
 use crate::node::placement::home::HomeStep;
 use crate::node::{Action, Node, Timer};
-use crate::output::{Fit, Refusal};
-use crate::parts::claims::Outlook;
-use crate::parts::requests::OutReserve;
+use crate::output::Refusal;
 use crate::time::{Micros, Time};
 
 /// Steps of one look at a backlog; the next look follows after `decide_interval`.
 const MOST_STEPS: usize = 64;
-
-/// The slots that a queue can count on.
-#[derive(Debug, Default)]
-pub(in crate::node) struct Supply {
-    /// The slots of own warm containers and held leases, busy or not, without those of streams.
-    pub(in crate::node) slots: u32,
-    /// The slots asked for at peers that can still be expected to answer.
-    pub(in crate::node) reserving: u32,
-    /// The other slots of peers, if the action [counts on them](Node::counts_on_peers).
-    pub(in crate::node) at_peers: u32,
-    /// The slots of own containers that are starting, resuming or pausing.
-    under_way: u32,
-    /// The slots of claims that have yet to be met.
-    planned: u32,
-    /// The slots under way, and those planned whose memory comes sooner than a start elsewhere would.
-    pub(in crate::node) coming: u32,
-    /// The mean run time, or the age of the oldest run in progress if that is more.
-    pub(in crate::node) service_us: Micros,
-    /// How long the oldest run has lasted, while that is below the mean. Only a slow action counts it.
-    done_us: Micros,
-    /// The time until the coming slots are there: the rest of a slow start, and the fetch of large code.
-    ready_in_us: Micros,
-}
-
-impl Supply {
-    /// How long so many calls take with `more` slots beside the present ones; infinite with none at all.
-    pub(in crate::node) fn work_us(&self, calls: u32, more: u32) -> Micros {
-        let work_us = u64::from(calls).saturating_mul(self.service_us).saturating_sub(self.done_us);
-        work_us.checked_div((self.slots + more).into()).unwrap_or(Micros::MAX)
-    }
-
-    /// How long a queue and one more call take with the slots that are there or asked for.
-    pub(in crate::node) fn wait_now_us(&self, queued: u32) -> Micros {
-        self.work_us(queued + 1, self.reserving)
-    }
-
-    /// How long a queue and one more call take if the coming slots count too.
-    pub(in crate::node) fn wait_us(&self, queued: u32) -> Micros {
-        let later_us = self.work_us(queued + 1, self.reserving + self.coming).saturating_add(self.ready_in_us);
-        later_us.min(self.wait_now_us(queued))
-    }
-}
 
 impl Node {
     /// Serves one action: queues first, then peers that wait, then looks for more slots.
@@ -108,7 +65,7 @@ impl Node {
     fn acquire_once(&mut self, name: &ActionId) -> bool {
         let Some(action) = self.actions.get(name).filter(|action| !action.queue.is_empty()) else { return false };
         let queued = action.queue.len() as u32;
-        let supply = self.supply(action);
+        let supply = self.queues().supply(action);
         let needed = queued.saturating_sub(supply.reserving);
         if needed == 0 {
             return false;
@@ -116,16 +73,16 @@ impl Node {
         let ahead = supply.under_way + supply.planned;
         let lacking = needed.saturating_sub(ahead);
         let can_resume = self.memory().has_unclaimed_paused(action);
-        let may_claim = lacking > 0 && self.may_claim_again(action);
+        let may_claim = lacking > 0 && self.starts().may_claim_again(action);
         let may_add =
             !can_resume && !self.copies().leaves_starts_to_home(action) && !self.copies().awaits_container(action);
         let may_start = may_claim && may_add && self.starts_here(action);
         let may_resume = may_claim && can_resume && !self.copies().has_all_that_help(action);
-        let resume_us = may_resume.then(|| self.resume_cost(action));
-        let start_us = may_start.then(|| self.start_cost(action));
-        let demand_us = self.demand_us(action, &supply, ahead);
+        let resume_us = may_resume.then(|| self.starts().resume_cost(action));
+        let start_us = may_start.then(|| self.starts().start_cost(action));
+        let demand_us = self.queues().demand_us(action, &supply, ahead);
         let spreads = may_add && self.spreads_starts(action, lacking, demand_us);
-        let host = if spreads { self.better_host(action, demand_us) } else { None };
+        let host = if spreads { better_host(action, demand_us, self.starts()) } else { None };
         let lease = self.best_candidate(name, &supply);
         let ways = Ways {
             wait_us: supply.wait_us(queued),
@@ -144,14 +101,8 @@ impl Node {
         }
     }
 
-    /// While one claim depends on the end of a run, a second would gain nothing.
-    pub(in crate::node) fn may_claim_again(&self, action: &Action) -> bool {
-        let name = &action.spec.action;
-        self.claims.of(name, &action.claims).all(|claim| claim.outlook.is_coming()) && !self.is_held_back(name)
-    }
-
     pub(in crate::node) fn starts_here(&self, action: &Action) -> bool {
-        self.may_start(&action.spec.action)
+        self.starts().may_start(&action.spec.action)
             && !self.copies().has_all_instances(action)
             && !self.prefers_peer(action)
             && !self.copies().lacks_processors(action)
@@ -182,7 +133,7 @@ impl Node {
         }
         let at_peers =
             || action.asked.is_reserving() || !action.held.is_empty() || self.copies().owners(action).count() > 0;
-        if !self.is_unfit(name) || at_peers() || self.worth_waiting(name) {
+        if !self.starts().is_unfit(name) || at_peers() || self.starts().worth_waiting(name) {
             return;
         }
         for id in action.queue.values().copied().collect::<Vec<_>>() {
@@ -197,7 +148,7 @@ impl Node {
                 (false, false) => 0,
             };
             if self.now.since(activation.waits_since) >= patience_us {
-                self.refuse(id, if may_ask { self.no_capacity(name) } else { Refusal::StartFailed });
+                self.refuse(id, if may_ask { no_capacity(name, self.starts()) } else { Refusal::StartFailed });
             }
         }
     }
@@ -229,87 +180,5 @@ impl Node {
         }
         self.report_demand(name);
         self.touch(name);
-    }
-
-    pub(in crate::node) fn supply(&self, action: &Action) -> Supply {
-        let mut supply = Supply::default();
-        let slots_of_one = self.costs().slots(action);
-        for (_, container) in action.current(&self.pool) {
-            if container.takes_work() {
-                supply.slots += container.open_slots();
-            } else if self.costs().is_under_way(container) {
-                supply.under_way += slots_of_one;
-            }
-        }
-        let asks_home = matches!(action.home, HomeStep::Asked { .. }) || self.expects_permit(&action.spec.action);
-        let is_soon = |outlook: Outlook| {
-            outlook.is_coming() || outlook.wait_us().is_some_and(|wait_us| wait_us <= self.costs().start_us(action))
-        };
-        let soon =
-            self.claims.of(&action.spec.action, &action.claims).filter(|claim| is_soon(claim.outlook)).count() as u32;
-        supply.planned = (action.claims.count() + u32::from(asks_home)) * slots_of_one;
-        let starts_soon = asks_home && is_soon(self.memory().outlook_for(action));
-        supply.coming = supply.under_way + (soon + u32::from(starts_soon)) * slots_of_one;
-        let held = self.held.slots(&action.held, &action.spec.revision, self.now, |owner| self.peers.is_live(owner));
-        supply.slots += held;
-        let expected = |r: &&OutReserve| {
-            self.peers.get(&r.send.to).is_some_and(|peer| self.copies().lends(peer, action)) && !r.is_overdue(self.now)
-        };
-        supply.reserving =
-            self.requests.reserves(&action.asked).filter(expected).map(OutReserve::slots_for_queue).sum();
-        let mean_us = self.costs().run_us(action);
-        let age_us = self.run_age_us(action);
-        supply.service_us = mean_us.max(age_us);
-        if self.counts_on_peers(action) {
-            supply.at_peers = self.slots_at_peers(action).values().sum::<u32>().saturating_sub(held + supply.reserving);
-        }
-        if self.costs().is_slow(action) {
-            supply.done_us = if age_us < mean_us { age_us } else { 0 };
-            supply.ready_in_us = self.costs().ready_in_us(action);
-        }
-        if supply.coming > 0 {
-            supply.ready_in_us += self.hosts().own_fetch_us(action);
-        }
-        supply
-    }
-
-    /// How long the oldest run has lasted. Where runs may queue inside containers, it is the time since any has ended.
-    fn run_age_us(&self, action: &Action) -> Micros {
-        let busy = self.pool.of(&action.containers).filter_map(|(_, c)| Some((c, c.busy_since()?)));
-        if self.costs().capacity(action).is_some() {
-            let silent_us = busy.map(|(container, _)| container.silent_us(self.now)).min().unwrap_or(0);
-            // One slow path says little about the others.
-            return if silent_us > self.cfg().max_wait_us { silent_us } else { 0 };
-        }
-        let oldest = busy.map(|(_, since)| since).chain(self.requests.running_since(&action.asked)).min();
-        oldest.map_or(0, |since| self.now.since(since))
-    }
-
-    fn resume_cost(&self, action: &Action) -> Micros {
-        let sleeper =
-            self.memory().resumable(action).nth(action.claims.count() as usize).filter(|(_, c)| c.is_asleep());
-        self.memory().memory_wait_us(action)
-            + sleeper.map_or_else(|| self.costs().resume_us(action), |(_, c)| self.costs().wake_us(c.swap_mb))
-    }
-
-    /// The cost of a start here, behind those ahead of it. A start that displaces containers costs at least the window
-    /// for that, and their slow starts. Those may never be needed, so they count for one own start at most.
-    pub(in crate::node) fn start_cost(&self, action: &Action) -> Micros {
-        let rounds = 1 + (self.pool.starting() + self.claims.queued().len()) / self.cfg().parallel_starts;
-        let fit = self.own_fit(action);
-        let start_us = self.costs().start_us(action);
-        let eviction_us = if fit == Fit::Ready { 0 } else { self.cfg().urgent_window_us };
-        let displaced_us = fit.loss_us().unwrap_or(0).min(start_us);
-        let waits_us = self.memory().memory_wait_us(action).max(eviction_us) + self.hosts().own_fetch_us(action);
-        start_us.saturating_mul(rounds as u64) + waits_us + displaced_us
-    }
-
-    /// How well another container of the action would fit into this node.
-    pub(in crate::node) fn own_fit(&self, action: &Action) -> Fit {
-        if self.may_start(&action.spec.action) {
-            self.memory().room_for(Some(action.spec.memory_mb)).fit(action.spec.memory_mb)
-        } else {
-            Fit::TooSmall
-        }
     }
 }

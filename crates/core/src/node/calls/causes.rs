@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::cause::{ColdCause, Lack};
 use crate::container::Lifecycle;
 use crate::ids::ActionId;
-use crate::node::views::Copies;
+use crate::node::views::{Copies, Starts};
 use crate::node::{Action, Node};
 use crate::output::{IntentNotice, Refusal};
 use crate::parts::peer_view::Peer;
@@ -35,45 +35,6 @@ impl Node {
     pub(in crate::node) fn note_removal(&mut self, notice: &IntentNotice) {
         let for_action = if notice.container.owner == self.id { self.claims.room_for() } else { None };
         self.env.evictions.note(notice, for_action, self.now);
-    }
-
-    /// The refusal of an activation that has waited in vain.
-    pub(in crate::node) fn no_capacity(&self, name: &ActionId) -> Refusal {
-        let lack = self.actions.get(name).map_or(Lack::Slot, |action| self.lack_of(action));
-        Refusal::NoCapacity { retry_after_us: SECOND, lack }
-    }
-
-    fn lack_of(&self, action: &Action) -> Lack {
-        let name = &action.spec.action;
-        let needed_mb = action.spec.memory_mb;
-        let is_warm = action.current(&self.pool).any(|(_, c)| c.state() == Lifecycle::Warm);
-        let instances = if self.copies().has_all_instances(action) { action.spec.constraints.instances } else { None };
-        if let Some(Refusal::NoCapacity { lack, .. }) = hopeless(action, self.copies()) {
-            lack
-        } else if self.hosts().are_all_drained(action) {
-            Lack::Placement
-        } else if let Some((limit, most)) =
-            instances.map(|most| (Limit::Instances, most)).or(self.quotas.obstacle(name))
-        {
-            Lack::Limit { limit, most }
-        } else if self.quotas.wanted_since(name).is_some() {
-            Lack::Permit
-        } else if is_warm || !action.held.is_empty() || self.copies().owners(action).any(|(_, advert)| advert.warm > 0)
-        {
-            Lack::Slot
-        } else if self.actions.is_too_large(name, self.cfg())
-            && self.peers.serving().all(|(_, peer)| peer.room.total_mb < needed_mb)
-        {
-            Lack::LargeNode
-        } else if action.current(&self.pool).any(|(_, c)| self.costs().is_under_way(c))
-            || (self.may_start(name) && self.memory().outlook_for(action).is_coming())
-        {
-            Lack::Engine
-        } else if self.memory().is_mostly_starting() {
-            Lack::OtherStarts
-        } else {
-            Lack::Memory
-        }
     }
 }
 
@@ -123,4 +84,41 @@ fn forbidding_limit(action: &Action, quotas: &Quotas) -> Option<(Limit, u64)> {
         let most = quotas.most(action.spec.action.namespace(), &resource)?;
         (most < needed).then(|| (resource.limit(), most))
     })
+}
+
+/// The refusal of an activation that has waited in vain.
+pub(in crate::node) fn no_capacity(name: &ActionId, starts: Starts<'_>) -> Refusal {
+    let lack = starts.actions.get(name).map_or(Lack::Slot, |action| lack_of(action, starts));
+    Refusal::NoCapacity { retry_after_us: SECOND, lack }
+}
+
+fn lack_of(action: &Action, starts: Starts<'_>) -> Lack {
+    let Starts { pool, quotas, hosts, memory, copies, .. } = starts;
+    let name = &action.spec.action;
+    let needed_mb = action.spec.memory_mb;
+    let is_warm = action.current(pool).any(|(_, c)| c.state() == Lifecycle::Warm);
+    let instances = if copies.has_all_instances(action) { action.spec.constraints.instances } else { None };
+    if let Some(Refusal::NoCapacity { lack, .. }) = hopeless(action, copies) {
+        lack
+    } else if hosts.are_all_drained(action) {
+        Lack::Placement
+    } else if let Some((limit, most)) = instances.map(|most| (Limit::Instances, most)).or(quotas.obstacle(name)) {
+        Lack::Limit { limit, most }
+    } else if quotas.wanted_since(name).is_some() {
+        Lack::Permit
+    } else if is_warm || !action.held.is_empty() || copies.owners(action).any(|(_, advert)| advert.warm > 0) {
+        Lack::Slot
+    } else if starts.actions.is_too_large(name, starts.cfg)
+        && hosts.peers.serving().all(|(_, peer)| peer.room.total_mb < needed_mb)
+    {
+        Lack::LargeNode
+    } else if action.current(pool).any(|(_, c)| starts.costs.is_under_way(c))
+        || (starts.may_start(name) && memory.outlook_for(action).is_coming())
+    {
+        Lack::Engine
+    } else if memory.is_mostly_starting() {
+        Lack::OtherStarts
+    } else {
+        Lack::Memory
+    }
 }

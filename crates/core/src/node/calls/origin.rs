@@ -7,7 +7,7 @@ use crate::history::{End, Fact};
 use crate::ids::{ActionId, ActionSpec, ActivationId, ContainerId, NodeId, RunId, StreamId};
 use crate::input::{Calls, RunEnd};
 use crate::mutations::{Mutation, on};
-use crate::node::calls::causes::hopeless;
+use crate::node::calls::causes::{hopeless, no_capacity};
 use crate::node::services::overflow::overflow;
 use crate::node::views::LONGEST_FETCH_US;
 use crate::node::{Node, Timer};
@@ -363,7 +363,7 @@ impl Node {
     /// Refuses an activation that has waited in vain.
     pub(in crate::node) fn refuse_for_lack(&mut self, id: ActivationId) {
         if let Some(activation) = self.backlog.get(id) {
-            self.refuse(id, self.no_capacity(&activation.action));
+            self.refuse(id, no_capacity(&activation.action, self.starts()));
         }
     }
 

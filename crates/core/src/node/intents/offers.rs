@@ -190,7 +190,7 @@ impl Node {
             let promised_mb = promised.map(|other| self.memory().first_allowance_mb(other)).sum();
             let at_owner = self.peers.get(&intent.container.owner).map(|owner| owner.room.paging).unwrap_or_default();
             let has_room = self.has_room_for(self.room(), action, promised_mb, at_owner);
-            if has_failed || self.now < self.offers.full_until.0 || !has_room || !self.may_start(name) {
+            if has_failed || self.now < self.offers.full_until.0 || !has_room || !self.starts().may_start(name) {
                 return;
             }
             let taken = Move { peer: intent.container.owner.clone(), at: self.now };

@@ -75,9 +75,9 @@ impl Node {
             return self.grant_within(opening, reserve);
         }
         // If no memory is in sight, the peer should ask another node at once.
-        let starts = reserve.start && (self.may_start(&name) || self.restarts_soon(&name));
+        let starts = reserve.start && (self.starts().may_start(&name) || self.starts().restarts_soon(&name));
         let has_room = starts && self.has_room_soon(&name);
-        let has_container = self.worth_waiting(&name);
+        let has_container = self.starts().worth_waiting(&name);
         if reserve.wait_us > 0 && (has_room || (has_container && self.serves_soon(&name, 1))) {
             return self.wait_for_slot(reserve);
         }

@@ -8,8 +8,7 @@ use crate::cause::ColdCause;
 use crate::history::Fact;
 use crate::ids::{ActionId, ActivationId, ContainerId, Epoch, NodeId};
 use crate::message::Reserve;
-use crate::node::calls::acquire::Supply;
-use crate::node::views::{HostRank, overdue_after};
+use crate::node::views::{HostRank, Supply, overdue_after};
 use crate::node::{Action, HomeStep, Node};
 use crate::output::{Advert, Attempt, Denial, Fit, Output, SendReserve};
 use crate::parts::backlog::Activation;
@@ -102,7 +101,7 @@ impl Node {
             // A slot that is free now is worth taking even while others are on their way.
             Ask::FreeSlot => c.cost < supply.wait_now_us(queued),
             Ask::Wait | Ask::Visit => c.cost < supply.wait_us(queued),
-            Ask::Start => c.cost < self.demand_us(action, supply, supply.coming),
+            Ask::Start => c.cost < self.queues().demand_us(action, supply, supply.coming),
         };
         let is_slow = self.costs().is_slow(action);
         let asker = self.asker(action);
@@ -128,12 +127,6 @@ impl Node {
         Some(candidate)
     }
 
-    /// Whether the peer answers, and has not lately denied the queue a place in its line.
-    pub(in crate::node) fn lets_wait(&self, action: &Action, peer: &NodeId) -> bool {
-        action.backoff.get(&(peer.clone(), Ask::Wait)).is_none_or(|until| *until <= self.now)
-            && !self.unanswered(action, peer).any(|reserve| reserve.is_overdue(self.now))
-    }
-
     /// The first activation in the queue that may still ask a peer.
     fn asker(&self, action: &Action) -> Option<(ActivationId, &Activation)> {
         let mut queue = action.queue.values().filter_map(|id| Some((*id, self.backlog.get(*id)?)));
@@ -149,7 +142,8 @@ impl Node {
     ) -> Option<Candidate> {
         let start_us = self.costs().start_us(action);
         let longest_us = self.cfg().longest_wait_us();
-        let free_slot_asks = || self.unanswered(action, peer).filter(|reserve| reserve.send.wait_us == 0);
+        let free_slot_asks =
+            || self.requests.unanswered(&action.asked, peer).filter(|reserve| reserve.send.wait_us == 0);
         let most_asks = if advert.warm > 0 && asker.search.denials < MOST_FREE_SLOT_ASKS {
             advert.free_at_least().max(1)
         } else {
@@ -172,7 +166,8 @@ impl Node {
             // A body can't be called back, so a backlog beyond the peer's slots stays here. So does all of a
             // slow action's, which may wait long.
             let slots = advert.warm.saturating_mul(self.costs().slots(action)) as usize;
-            let carries = self.unanswered(action, peer).count() <= slots && !self.costs().is_slow(action);
+            let carries =
+                self.requests.unanswered(&action.asked, peer).count() <= slots && !self.costs().is_slow(action);
             Terms { ask: Ask::Wait, delay_us: (2 * service_us).min(start_us / 2), wait_us: start_us, carries }
         } else {
             Terms { ask: Ask::Wait, delay_us: start_us / 2, wait_us: STARTS_IN_LINE * start_us, carries: false }
@@ -225,8 +220,8 @@ impl Node {
         if let Some(peer) = self.roomier_peer(action) {
             return candidate(peer, self.env.estimates.rtt(peer) + hosts.fetch_us(peer, spec));
         }
-        let mut own_fit = if self.may_claim_again(action) && !self.copies().lacks_processors(action) {
-            self.own_fit(action)
+        let mut own_fit = if self.starts().may_claim_again(action) && !self.copies().lacks_processors(action) {
+            self.starts().own_fit(action)
         } else {
             Fit::Busy
         };
@@ -257,7 +252,7 @@ impl Node {
             && action.held.is_empty()
             && self.copies().owners(action).next().is_none();
         let has_asked = action.asked.is_reserving() || !action.backoff.is_empty() || action.home != HomeStep::Unasked;
-        if !is_first || has_asked || self.own_fit(action) != Fit::Ready {
+        if !is_first || has_asked || self.starts().own_fit(action) != Fit::Ready {
             return None;
         }
         let hosts = self.hosts();
@@ -297,7 +292,7 @@ impl Node {
             !last.failed_starters.contains(name)
                 && !self.hosts().shuns(name, &action.spec)
                 && action.backoff.get(&(name.clone(), Ask::Start)).is_none_or(|until| *until <= self.now)
-                && !self.unanswered(action, name).any(|reserve| reserve.is_overdue(self.now))
+                && !self.requests.unanswered(&action.asked, name).any(|reserve| reserve.is_overdue(self.now))
         };
         let is_better = |name, peer: &Peer| {
             self.hosts().prefers(name, &action.spec, peer.room.fit(action.spec.memory_mb))
@@ -312,13 +307,7 @@ impl Node {
         let blocks =
             |reserve: &OutReserve| reserve.is_overdue(self.now) || (ask != Ask::FreeSlot && reserve.run.is_none());
         action.backoff.get(&(peer.clone(), ask)).is_none_or(|until| *until <= self.now)
-            && !self.unanswered(action, peer).any(blocks)
-    }
-
-    fn unanswered<'n>(&'n self, action: &'n Action, peer: &'n NodeId) -> impl Iterator<Item = &'n OutReserve> {
-        self.requests
-            .reserves(&action.asked)
-            .filter(move |reserve| reserve.send.to == *peer && reserve.send.container.is_none())
+            && !self.requests.unanswered(&action.asked, peer).any(blocks)
     }
 
     pub(in crate::node) fn reserve_for_visitors(&mut self, name: &ActionId, wanted: &ContainerId, visitors: u32) {
@@ -341,12 +330,12 @@ impl Node {
         let Some(state) = self.actions.get(name) else { return false };
         let timeout_us = wait_us + run.map_or(SECOND, |_| self.longest_run_us(&to, state.spec.timeout_us));
         let cause = (ask == Ask::Start).then(|| self.cold_cause(state));
-        let demand = if ask == Ask::Wait { self.demand_for(state, &to) } else { 1 };
+        let demand = if ask == Ask::Wait { self.queues().demand_for(state, &to) } else { 1 };
         // A lease is on one container.
         let most_slots = if container.is_some() { state.spec.concurrency } else { self.costs().slots(state) };
         let slots = needed.min(most_slots).min(MOST_SLOTS);
         // No slot is closed before a run has been measured.
-        let waited_us = if self.costs().run_us(state) > 0 { self.waited_us(state) } else { 0 };
+        let waited_us = if self.costs().run_us(state) > 0 { self.queues().waited_us(state) } else { 0 };
         let Some(state) = self.actions.get_mut(name) else { return false };
         if let Some(cause) = cause
             && state.start_asked.0.as_ref().is_none_or(|asked| asked.peer != to)

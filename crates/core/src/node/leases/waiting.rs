@@ -66,7 +66,7 @@ impl Node {
         self.grantable(name).map(Opening::unbounded).or_else(|| {
             let action = self.actions.get(name)?;
             let first = self.lines.get(action.waiting.values().next()?)?;
-            overflow(name, first.waited_us.max(self.waited_us(action)), self.copies())
+            overflow(name, first.waited_us.max(self.queues().waited_us(action)), self.copies())
         })
     }
 
@@ -92,7 +92,11 @@ impl Node {
     pub(in crate::node) fn start_for_waiting(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name) else { return };
         let asked = action.waiting.values().filter_map(|r| self.lines.get(r)).any(|reserve| reserve.start);
-        if asked && self.may_start(name) && !self.slot_comes(name) && self.is_short_of_slots(action) {
+        if asked
+            && self.starts().may_start(name)
+            && !self.starts().slot_comes(name)
+            && self.starts().is_short_of_slots(action)
+        {
             self.claim(name);
         }
     }
@@ -101,7 +105,9 @@ impl Node {
     pub(in crate::node) fn has_room_soon(&self, name: &ActionId) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
         // The peer is better off in the line of a container that exists.
-        let is_at_limit = self.is_held_back(name) && !self.expects_permit(name) && self.copies().runs_at_peers(action);
+        let is_at_limit = self.starts().is_held_back(name)
+            && !self.starts().expects_permit(name)
+            && self.copies().runs_at_peers(action);
         if is_at_limit || self.copies().has_all_instances(action) || self.copies().lacks_processors(action) {
             return false;
         }
@@ -133,11 +139,13 @@ impl Node {
         let name = reserve.action.clone();
         // A peer that asks again keeps the permit wanted.
         let awaits_permit = self.quotas.wanted_since(&name).is_some()
-            && self.actions.get(&name).is_some_and(|action| self.starves(action));
-        let still_comes = self.still_comes(&name) || (reserve.start && self.restarts_soon(&name));
+            && self.actions.get(&name).is_some_and(|action| self.starts().starves(action));
+        let still_comes = self.still_comes(&name) || (reserve.start && self.starts().restarts_soon(&name));
         // The holder takes `NoCapacity` for a failed start, and would not ask again for one that never began.
         let is_yet_to_start = |action: &Action| {
-            action.claims.count() > 0 || self.is_held_back(&name) || action.staying(&self.pool).next().is_none()
+            action.claims.count() > 0
+                || self.starts().is_held_back(&name)
+                || action.staying(&self.pool).next().is_none()
         };
         let denial = if reserve.container.is_some() {
             Denial::StillComing
@@ -217,10 +225,10 @@ impl Node {
     /// Whether all who wait here, and `more`, would be served sooner than a new container would be ready.
     pub(in crate::node) fn serves_soon(&self, name: &ActionId, more: u32) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
-        let in_line = self.demand_in_line(action).saturating_add(more);
+        let in_line = self.queues().demand_in_line(action).saturating_add(more);
         let waiting = in_line.saturating_add(action.queue.len() as u32);
-        let demand = in_line.saturating_add(self.demand(action));
-        let supply = self.supply(action);
+        let demand = in_line.saturating_add(self.queues().demand(action));
+        let supply = self.queues().supply(action);
         let paused = self.memory().resumable(action).skip(action.claims.count() as usize).count() as u32
             * self.costs().slots(action);
         let resumes_soon = paused > 0 && self.memory().memory_wait_us(action) <= self.costs().start_us(action);
@@ -245,44 +253,6 @@ impl Node {
             self.deny_waiting(&last, Denial::NoCapacity);
             self.note_sent_away(name);
         }
-    }
-
-    /// Whether a slot is free or on its way; a full container is neither.
-    pub(in crate::node) fn slot_comes(&self, name: &ActionId) -> bool {
-        let Some(action) = self.actions.get(name) else { return false };
-        let mut containers = self.pool.of(&action.containers).map(|(_, c)| c);
-        action.claims.count() > 0
-            || containers.any(|c| {
-                let coming = matches!(
-                    c.state(),
-                    Lifecycle::Starting | Lifecycle::Initializing | Lifecycle::Pausing | Lifecycle::Resuming
-                );
-                c.revision == action.spec.revision && (coming || c.open_idle() > 0)
-            })
-    }
-
-    /// Whether a container of the action is there, full ones included, or on its way.
-    pub(in crate::node) fn worth_waiting(&self, name: &ActionId) -> bool {
-        let Some(action) = self.actions.get(name) else { return false };
-        let mut containers = self.pool.of(&action.containers).map(|(_, c)| c);
-        action.switch.is_some()
-            || action.claims.count() > 0
-            || matches!(action.home, crate::node::HomeStep::Asked { .. })
-            || self.expects_permit(name)
-            || self.pool.of(&action.containers).any(|(_, c)| c.is_adopted_soon())
-            || containers.any(|c| {
-                c.revision == action.spec.revision
-                    && c.may_lend()
-                    && matches!(
-                        c.state(),
-                        Lifecycle::Starting
-                            | Lifecycle::Initializing
-                            | Lifecycle::Warm
-                            | Lifecycle::Pausing
-                            | Lifecycle::Paused
-                            | Lifecycle::Resuming
-                    )
-            })
     }
 
     /// Denies all Reserves that wait here for the action.

@@ -223,7 +223,7 @@ impl Node {
         let ready = action.staying(&self.pool).filter(|(_, container)| !container.is_starting()).count();
         let is_coming = action.staying(&self.pool).count() > ready
             || self.claims.of(name, &action.claims).any(|claim| claim.outlook.wait_us().is_some())
-            || self.expects_permit(name);
+            || self.starts().expects_permit(name);
         if ready < containers as usize && is_coming {
             let hold_us = self.costs().ready_in_us(action).saturating_sub(window_us).min(HOLD_WINDOWS * window_us);
             self.send_veto(&intent.container, intent.round, Veto { hold_us, reason: VetoReason::Successor });

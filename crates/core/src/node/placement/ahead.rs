@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::ids::{ActionId, ActionSpec, IntentId, NodeId};
 use crate::message::StartAhead;
-use crate::node::views::HostRank;
+use crate::node::views::{HostRank, Starts};
 use crate::node::{Action, Node};
 use crate::output::{Fit, Output};
 use crate::pressure::Pressure;
@@ -35,48 +35,6 @@ pub(in crate::node) struct BetterHost {
 }
 
 impl Node {
-    /// The best peer at which the next container fits better than here, or loads beside fewer others, within that time.
-    pub(in crate::node) fn better_host(&self, action: &Action, within_us: Micros) -> Option<BetterHost> {
-        let spec = &*action.spec;
-        if self.quotas.is_limited(spec) {
-            return None;
-        }
-        let rank_of = |node, fit, starts: u32| HostRank {
-            rounds: Reverse(starts as usize / self.cfg().parallel_starts),
-            ..self.hosts().rank(node, spec, fit)
-        };
-        let starting = action.current(&self.pool).filter(|(_, container)| container.is_starting()).count() as u32;
-        let is_slow_here = self.copies().lacks_processors(action)
-            || self.copies().strains_quota(action)
-            || action.current(&self.pool).any(|(_, c)| c.pace.0.is_outlier);
-        let own = rank_of(&self.id, self.own_fit(action), starting + action.claims.count());
-        let price_us = self.costs().start_us(action);
-        let better = self.hosts().starters(action).filter_map(|(name, peer)| {
-            let advert = self.peers.advert(name, action.hash).unwrap_or_default();
-            let asked =
-                action.asked_ahead.get(name).filter(|asked| self.now.since(asked.at) < STARTS_REMEMBERED * price_us);
-            let unseen = asked.map_or(0, |asked| asked.containers.saturating_sub(advert.containers()));
-            let has_declined = unseen > 0 && asked.is_some_and(|a| self.now.since(a.at) >= self.cfg().news_within_us());
-            let fit = peer.room.fit((u64::from(unseen) + 1) * spec.memory_mb);
-            let rank = rank_of(name, fit, advert.starting.saturating_add(unseen));
-            let start_us = price_us + rank.fetch_us.0;
-            let is_better =
-                rank.relieves(own) || (is_slow_here && fit == Fit::Ready && peer.room.pressure != Pressure::Saturated);
-            if has_declined || start_us >= within_us || !rank.has_room || !is_better {
-                return None;
-            }
-            let containers = advert.containers().saturating_add(unseen + 1);
-            let starts =
-                self.copies().starts_asked(action).find(|(other, _)| *other == name).map_or(0, |(_, starts)| starts);
-            let asked = AskedAhead { containers, starts: starts + 1, at: self.now };
-            Some(BetterHost { peer: name.clone(), rank, start_us, asked })
-        });
-        // Each of these peers has the code in time, so its fetch only breaks ties.
-        better.max_by_key(|host| {
-            (HostRank { fetch_us: Reverse(0), ..host.rank }, host.rank.fetch_us, action.hash.weight(&host.peer))
-        })
-    }
-
     /// Has that peer start the next container. Returns whether there is one.
     pub(in crate::node) fn start_at(&mut self, host: Option<BetterHost>, name: &ActionId) -> bool {
         let Some(BetterHost { peer, asked, .. }) = host else { return false };
@@ -112,17 +70,10 @@ impl Node {
         }
     }
 
-    /// The time that calls must have lost for one more container here.
-    pub(in crate::node) fn own_copy_us(&self, action: &Action) -> Micros {
-        if !self.hosts().suits_best(action) {
-            return Micros::MAX;
-        }
-        copy_us(self.costs().start_us(action) + self.hosts().own_fetch_us(action), self.own_fit(action))
-    }
-
     /// Runs on leases have lost that much time on their links.
     pub(in crate::node) fn note_transit(&mut self, name: &ActionId, lost_us: Micros) {
-        if lost_us > COPY_US && self.actions.get(name).is_some_and(|action| lost_us > self.own_copy_us(action)) {
+        if lost_us > COPY_US && self.actions.get(name).is_some_and(|action| lost_us > self.starts().own_copy_us(action))
+        {
             self.env.estimates.forget_losses(name);
             self.want_containers(name, 1);
         }
@@ -132,4 +83,45 @@ impl Node {
 /// The time that calls must have lost for one more container: its start, its memory, and the slow starts that it displaces.
 pub(in crate::node) fn copy_us(start_us: Micros, fit: Fit) -> Micros {
     fit.loss_us().map_or(Micros::MAX, |loss_us| loss_us.saturating_add(start_us + COPY_US))
+}
+
+/// The best peer at which the next container fits better than here, or loads beside fewer others, within that time.
+pub(in crate::node) fn better_host(action: &Action, within_us: Micros, starts: Starts<'_>) -> Option<BetterHost> {
+    let Starts { now, cfg, pool, hosts, copies, .. } = starts;
+    let spec = &*action.spec;
+    if starts.quotas.is_limited(spec) {
+        return None;
+    }
+    let rank_of = |node, fit, starts: u32| HostRank {
+        rounds: Reverse(starts as usize / cfg.parallel_starts),
+        ..hosts.rank(node, spec, fit)
+    };
+    let starting = action.current(pool).filter(|(_, container)| container.is_starting()).count() as u32;
+    let is_slow_here = copies.lacks_processors(action)
+        || copies.strains_quota(action)
+        || action.current(pool).any(|(_, c)| c.pace.0.is_outlier);
+    let own = rank_of(hosts.id, starts.own_fit(action), starting + action.claims.count());
+    let price_us = starts.costs.start_us(action);
+    let better = hosts.starters(action).filter_map(|(name, peer)| {
+        let advert = hosts.peers.advert(name, action.hash).unwrap_or_default();
+        let asked = action.asked_ahead.get(name).filter(|asked| now.since(asked.at) < STARTS_REMEMBERED * price_us);
+        let unseen = asked.map_or(0, |asked| asked.containers.saturating_sub(advert.containers()));
+        let has_declined = unseen > 0 && asked.is_some_and(|a| now.since(a.at) >= cfg.news_within_us());
+        let fit = peer.room.fit((u64::from(unseen) + 1) * spec.memory_mb);
+        let rank = rank_of(name, fit, advert.starting.saturating_add(unseen));
+        let start_us = price_us + rank.fetch_us.0;
+        let is_better =
+            rank.relieves(own) || (is_slow_here && fit == Fit::Ready && peer.room.pressure != Pressure::Saturated);
+        if has_declined || start_us >= within_us || !rank.has_room || !is_better {
+            return None;
+        }
+        let containers = advert.containers().saturating_add(unseen + 1);
+        let starts = copies.starts_asked(action).find(|(other, _)| *other == name).map_or(0, |(_, starts)| starts);
+        let asked = AskedAhead { containers, starts: starts + 1, at: now };
+        Some(BetterHost { peer: name.clone(), rank, start_us, asked })
+    });
+    // Each of these peers has the code in time, so its fetch only breaks ties.
+    better.max_by_key(|host| {
+        (HostRank { fetch_us: Reverse(0), ..host.rank }, host.rank.fetch_us, action.hash.weight(&host.peer))
+    })
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::ids::{ActionId, ActionSpec};
+use crate::node::placement::ahead::better_host;
 use crate::node::{Node, Timer};
 use crate::policy::VetoReason;
 use crate::time::{MS, Micros, SECOND, Time};
@@ -77,7 +78,7 @@ impl Node {
             && self.costs().is_slow(action)
             && (self.copies().starts_asked(action).any(|(_, starts)| starts > 0)
                 || action.asked.is_reserving()
-                || self.start_at(self.better_host(action, Micros::MAX), name));
+                || self.start_at(better_host(action, Micros::MAX, self.starts()), name));
         self.actions
             .change(name, |action| action.forecast.keeps_one = (is_due && is_here) || (is_missing && !is_asked));
         containers.iter().for_each(|number| self.arm_idle(*number));

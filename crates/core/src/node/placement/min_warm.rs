@@ -106,8 +106,8 @@ impl Node {
         };
         let rests_until = action.warmth.rest.map(|rest| rest.until).filter(|until| self.now < *until);
         if rests_until.is_none()
-            && !self.is_claiming(action)
-            && self.may_start(name)
+            && !self.starts().is_claiming(action)
+            && self.starts().may_start(name)
             && !self.copies().has_all_instances(action)
         {
             // A user waits for a trial, and the driver bounds their number.
@@ -131,7 +131,10 @@ impl Node {
                 self.drop_claims_of(name);
             }
             if is_overdue
-                || !self.actions.get(name).is_some_and(|a| self.is_claiming(a) && a.lacks_warmth(&self.pool, self.now))
+                || !self
+                    .actions
+                    .get(name)
+                    .is_some_and(|a| self.starts().is_claiming(a) && a.lacks_warmth(&self.pool, self.now))
             {
                 self.pass_place_on(name);
             }
@@ -146,10 +149,6 @@ impl Node {
         if let Some(next) = self.warming.pass_on(name) {
             self.touch(&next);
         }
-    }
-
-    fn is_claiming(&self, action: &Action) -> bool {
-        action.claims.count() > 0 || self.is_held_back(&action.spec.action)
     }
 
     pub(in crate::node) fn keep_warm_due(&mut self, name: &ActionId) {

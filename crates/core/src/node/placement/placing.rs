@@ -61,7 +61,7 @@ impl Node {
     pub(in crate::node) fn serve_outside_share(&mut self) {
         let is_outside = |node: &Node, name: &ActionId| node.open_mb(name).is_some();
         loop {
-            let starves = |name| self.actions.get(name).is_some_and(|action| self.starves(action));
+            let starves = |name| self.actions.get(name).is_some_and(|action| self.starts().starves(action));
             let line = self.claims.outside_share().iter().enumerate();
             let Some((at, claim)) = line.min_by_key(|(_, claim)| (!starves(&claim.action), claim.asked_at)) else {
                 return;

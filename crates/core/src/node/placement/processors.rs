@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::ids::ActionId;
+use crate::node::placement::ahead::better_host;
 use crate::node::{Action, Node};
 use crate::parts::pool::ContainerPool;
 use crate::pressure::ProcessorUse;
@@ -80,7 +81,8 @@ impl Node {
         let is_coming = self.copies().starts_asked(action).any(|(_, starts)| starts > 0)
             || self.copies().owners(action).any(|(_, advert)| advert.starting > 0);
         if !has_sessions && !is_coming && !self.copies().has_idle_copy(action) {
-            let host = self.better_host(action, Micros::MAX).filter(|host| self.hosts().is_idle_peer(&host.peer));
+            let host =
+                better_host(action, Micros::MAX, self.starts()).filter(|host| self.hosts().is_idle_peer(&host.peer));
             self.start_at(host, name);
         }
     }
@@ -126,7 +128,7 @@ impl Node {
             return false;
         }
         if !self.copies().has_idle_copy(action) {
-            let host = self.better_host(action, Micros::MAX).filter(|host| host.rank.processors.is_gt());
+            let host = better_host(action, Micros::MAX, self.starts()).filter(|host| host.rank.processors.is_gt());
             return self.copies().starts_asked(action).any(|(_, starts)| starts > 0) || self.start_at(host, name);
         }
         for number in &working[kept..] {

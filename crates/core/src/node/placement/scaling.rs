@@ -5,8 +5,10 @@ use super::ahead::copy_us;
 use crate::capacity::SHORTEST_US;
 use crate::ids::{ActionHash, ActionId};
 use crate::message::Demand;
+use crate::node::placement::ahead::better_host;
 use crate::node::{Action, Node};
 use crate::output::Output;
+use crate::price::Sample;
 use crate::time::Micros;
 
 /// The most containers that one answer adds.
@@ -34,10 +36,10 @@ impl Node {
         for _ in 0..more.min(MOST_ADDED) {
             let Some(action) = self.actions.with_hash(hash) else { return };
             let name = action.spec.action.clone();
-            if let host @ Some(_) = self.better_host(action, Micros::MAX) {
+            if let host @ Some(_) = better_host(action, Micros::MAX, self.starts()) {
                 self.start_at(host, &name);
             } else if self.starts_here(action) {
-                self.want_containers(&name, self.own_containers(action) + 1);
+                self.want_containers(&name, self.starts().own_containers(action) + 1);
             }
         }
     }
@@ -52,7 +54,7 @@ impl Node {
 
     /// `None` unless calls wait for containers that have shown their run time.
     fn own_demand(&self, action: &Action) -> Option<Demand> {
-        let ages_us = self.ages_us(action);
+        let ages_us = self.queues().ages_us(action);
         let serving = action.current(&self.pool).filter(|(_, container)| container.takes_work()).count() as u32;
         let is_served = serving > 0 || self.copies().owners(action).any(|(_, advert)| advert.warm > 0);
         // Shorter waits are those for a lease or a resume.
@@ -60,12 +62,12 @@ impl Node {
         if !is_late || !is_served || self.costs().run_us(action) == 0 || self.copies().has_all_instances(action) {
             return None;
         }
-        let (start_us, copy_us) = match self.better_host(action, Micros::MAX) {
+        let (start_us, copy_us) = match better_host(action, Micros::MAX, self.starts()) {
             Some(host) => (host.start_us, copy_us(host.start_us, host.rank.fit)),
-            None if self.starts_here(action) => (self.start_cost(action), self.own_copy_us(action)),
+            None if self.starts_here(action) => (self.starts().start_cost(action), self.starts().own_copy_us(action)),
             None => (Micros::MAX, Micros::MAX),
         };
-        let containers = self.own_containers(action);
+        let containers = self.starts().own_containers(action);
         Some(Demand {
             from: self.id.clone(),
             hash: action.hash,
@@ -75,23 +77,24 @@ impl Node {
             coming: containers.saturating_sub(serving),
             slots: self.costs().slots(action),
             run_us: self.costs().run_us(action),
-            start_us: start_us.max(self.catch_up_us(action)),
+            start_us: start_us.max(self.queues().catch_up_us(action)),
             copy_us,
             cap: self.copies().lowest_cap(action),
         })
     }
 
-    /// How long each call has waited, here or in a peer's line.
-    fn ages_us(&self, action: &Action) -> Vec<Micros> {
-        let in_lines = self.requests.reserves(&action.asked).filter(|it| it.send.wait_us > 0).filter_map(|it| it.run);
-        let own = in_lines.chain(action.queue.values().copied()).filter_map(|id| self.backlog.get(id));
-        own.map(|call| self.now.since(call.waits_since)).collect()
-    }
-
-    /// Those that are here, claimed or wanted.
-    fn own_containers(&self, action: &Action) -> u32 {
-        let resumes = self.memory().resumable(action).count() as u32;
-        let starts = action.claims.count().saturating_sub(resumes);
-        (action.staying(&self.pool).count() as u32 + starts).max(action.warmth.asked(self.now))
+    /// Looks at the backlog of a slow action whose first run has yet to end.
+    pub(in crate::node) fn await_first_run(&mut self, name: &ActionId) {
+        let Some(action) = self.actions.get(name).filter(|action| self.costs().is_slow(action)) else { return };
+        let supply = self.queues().supply(action);
+        let containers = action.staying(&self.pool).count() as u32;
+        let is_short = supply.service_us == 0 && containers < self.queues().first_containers(action);
+        // Peers in the line can't tell how long the first run is taking.
+        if self.env.estimates.service(name).is_none() && supply.service_us > self.costs().run_us(action) {
+            self.add_sample(action.price_key, Sample::Run(supply.service_us));
+        }
+        if is_short {
+            self.want_containers(name, containers + 1);
+        }
     }
 }

@@ -10,6 +10,7 @@ use crate::container::{Container, Lifecycle};
 use crate::history::Fact;
 use crate::ids::{ActionId, ActionSpec};
 use crate::mutations::{Mutation, on};
+use crate::node::views::Copies;
 use crate::node::{Action, Node, Timer};
 use crate::output::{EndCause, Event, Output};
 use crate::parts::claims::Claim;
@@ -55,7 +56,8 @@ impl Node {
             // It was found paused, and may grow beyond its charge now.
             return self.fail_container(number);
         }
-        let needs_peers = self.actions.get(&container.action).is_some_and(|it| self.adoption_needs_peers(&it.spec));
+        let needs_peers =
+            self.actions.get(&container.action).is_some_and(|it| adoption_needs_peers(&it.spec, self.copies()));
         let grace_us = self.cfg().pause_after_us(container.slots);
         let Some(container) = self.pool.get_mut(number) else { return };
         if (was_running || container.never_pauses) && container.is_service() {
@@ -69,10 +71,6 @@ impl Node {
         }
     }
 
-    fn adoption_needs_peers(&self, spec: &ActionSpec) -> bool {
-        self.quotas.counts_containers(spec) || self.hosts().lacks_majority(spec)
-    }
-
     /// Waits for a majority if the action needs one, and asks until the permit comes or the home says that others have them all.
     pub(in crate::node) fn seek_adoption_permit(&mut self, number: u64) {
         let Some(container) = self.pool.get(number).filter(|c| c.lacks_permit()) else { return };
@@ -81,7 +79,7 @@ impl Node {
         if self.drain.is_adoptable(container) {
             return;
         }
-        if !self.adoption_needs_peers(&action.spec) {
+        if !adoption_needs_peers(&action.spec, self.copies()) {
             return self.end_adoption(number, true);
         }
         if let Some(most) = action.spec.constraints.instances.filter(|_| on(Mutation::AdoptedOnOldPermit)) {
@@ -97,18 +95,9 @@ impl Node {
             return self.fail_container(number);
         }
         if self.quotas.wanted_since(&name).is_none() {
-            self.quotas.want(&name, self.need_of_adoption(action));
+            self.quotas.want(&name, need_of_adoption(action, self.copies()));
         }
         self.timers.arm(self.now + self.cfg().decide_interval_us, Timer::Adoption(number));
-    }
-
-    /// The permit that a container of the action waits for.
-    pub(in crate::node) fn need_of_adoption(&self, action: &Action) -> Option<Need> {
-        let instances = action.spec.constraints.instances;
-        let need = Need { memory_mb: 0, starts: true, starves: true, instances, was_held: true };
-        let is_awaited = self.pool.of(&action.containers).any(|(_, container)| container.lacks_permit());
-        (is_awaited && self.quotas.counts_containers(&action.spec) && !self.hosts().lacks_majority(&action.spec))
-            .then_some(need)
     }
 
     pub(in crate::node) fn permit_adoption(&mut self, name: &ActionId, limits: Vec<(Limit, u64)>) {
@@ -134,4 +123,17 @@ impl Node {
         self.resume_for_waiting(&name);
         self.touch(&name);
     }
+}
+
+fn adoption_needs_peers(spec: &ActionSpec, copies: Copies<'_>) -> bool {
+    copies.quotas.counts_containers(spec) || copies.hosts.lacks_majority(spec)
+}
+
+/// The permit that a container of the action waits for.
+pub(in crate::node) fn need_of_adoption(action: &Action, copies: Copies<'_>) -> Option<Need> {
+    let instances = action.spec.constraints.instances;
+    let need = Need { memory_mb: 0, starts: true, starves: true, instances, was_held: true };
+    let is_awaited = copies.pool.of(&action.containers).any(|(_, container)| container.lacks_permit());
+    (is_awaited && copies.quotas.counts_containers(&action.spec) && !copies.hosts.lacks_majority(&action.spec))
+        .then_some(need)
 }

@@ -7,7 +7,7 @@ use super::planning::Next;
 use crate::container::{Container, Lifecycle};
 use crate::history::Fact;
 use crate::ids::ActionId;
-use crate::node::{Action, Node, Timer};
+use crate::node::{Node, Timer};
 use crate::parts::claims::{Claim, Outlook};
 use crate::time::Time;
 
@@ -15,14 +15,14 @@ impl Node {
     /// Makes a claim, or asks for its permit. Returns false if an earlier one is held back.
     pub(in crate::node) fn claim(&mut self, name: &ActionId) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
-        if self.is_held_back(name) {
+        if self.starts().is_held_back(name) {
             return false;
         }
         let is_limited = self.quotas.is_limited(&action.spec);
-        let need = if is_limited { self.need_of(action) } else { None };
+        let need = if is_limited { self.starts().needed_permit(action) } else { None };
         let may_start = !is_limited || self.actions.inherits_permit(action);
         match need {
-            Some(need) if !self.may_want(action, need) => return false,
+            Some(need) if !self.starts().may_ask_for_permit(action, need) => return false,
             Some(need) => self.quotas.want(name, Some(need)),
             None => self.add_claim(Claim { may_start, ..self.claims.draft(&action.spec, self.now) }),
         }
@@ -90,24 +90,10 @@ impl Node {
         self.drop_needless_claims();
     }
 
-    /// The reason for a claim may have gone: another slot came first, or is on its way.
-    pub(in crate::node) fn is_short_of_slots(&self, action: &Action) -> bool {
-        let coming = action.current(&self.pool).filter(|(_, container)| self.costs().is_under_way(container));
-        action.queue.len() + action.waiting.len() > coming.count() * self.costs().slots(action) as usize
-            || action.lacks_warmth(&self.pool, self.now)
-            || self.memory().awaited_paused(action) > 0
-    }
-
-    /// Whether a claim of the action is of use, and can be met.
-    pub(in crate::node) fn may_claim(&self, action: &Action) -> bool {
-        self.is_short_of_slots(action)
-            && (self.may_start(&action.spec.action) || self.memory().resumable(action).next().is_some())
-    }
-
     pub(in crate::node) fn drop_needless_claims(&mut self) {
         self.drop_claims(|node, claim| match claim.grows {
             Some(number) => !node.pool.get(number).is_some_and(|c| c.lacks_headroom() && c.allowance.is_used_up()),
-            None => !node.actions.get(&claim.action).is_some_and(|action| node.may_claim(action)),
+            None => !node.actions.get(&claim.action).is_some_and(|action| node.starts().may_claim(action)),
         });
     }
 
@@ -170,7 +156,7 @@ impl Node {
             self.dismiss_visitors_of_paused(&name);
             let Some(action) = self.actions.get(&name) else { continue };
             let serves = |c: &Container| c.state() == Lifecycle::Warm || self.costs().is_under_way(c);
-            let hopeful = self.supply(action).reserving > 0
+            let hopeful = self.queues().supply(action).reserving > 0
                 || !action.held.is_empty()
                 || action.current(&self.pool).any(|(_, container)| serves(container));
             if !hopeful {

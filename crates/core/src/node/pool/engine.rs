@@ -93,7 +93,7 @@ impl Node {
             // Peers are asked instead, or the queue is refused where it is looked at next.
             action.unfit_until = Some(self.now + UNFIT_FOR_US);
             self.drop_claims_of(&name);
-            if !self.worth_waiting(&name) {
+            if !self.starts().worth_waiting(&name) {
                 self.deny_all_waiting(&name, Denial::NoCapacity);
             }
             return self.touch(&name);

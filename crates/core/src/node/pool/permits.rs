@@ -7,6 +7,7 @@ use std::sync::Arc;
 use crate::container::{Cause, Container, Lifecycle, STUCK_CALL_US};
 use crate::history::Fact;
 use crate::ids::ActionId;
+use crate::node::pool::adopt::need_of_adoption;
 use crate::node::views::Usage;
 use crate::node::{Action, Node, Timer};
 use crate::output::{IntentKind, Output};
@@ -88,42 +89,6 @@ impl Node {
         self.settle_quotas();
     }
 
-    /// The permit that the action's next claim needs, if any.
-    pub(in crate::node) fn need_of(&self, action: &Action) -> Option<Need> {
-        let is_called = self.actions.calls_waiting(&action.spec.action) > 0 || self.memory().awaited_paused(action) > 0;
-        let starts = !is_called || !self.memory().has_unclaimed_paused(action);
-        let memory_mb = action.spec.memory_mb;
-        let instances = action.spec.constraints.instances;
-        let is_counted = self.quotas.counts_memory(&action.spec)
-            || (starts && self.quotas.counts_containers(&action.spec) && !self.actions.inherits_permit(action));
-        is_counted.then(|| Need { memory_mb, starts, starves: self.starves(action), instances, was_held: false })
-    }
-
-    pub(in crate::node) fn may_want(&self, action: &Action, need: Need) -> bool {
-        let may_start = || self.may_start(&action.spec.action) && !self.copies().has_all_instances(action);
-        self.may_claim(action) && (!need.starts || may_start())
-    }
-
-    /// Whether calls wait for an action of which no container is known to serve, or visitors for a resume.
-    pub(in crate::node) fn starves(&self, action: &Action) -> bool {
-        let serves =
-            |c: &Container| c.takes_work() || (self.costs().is_under_way(c) && c.state() != Lifecycle::Pausing);
-        let here = action.claims.count() > 0 || action.current(&self.pool).any(|(_, container)| serves(container));
-        (self.actions.calls_waiting(&action.spec.action) > 0 && !here && !self.copies().runs_at_peers(action))
-            || self.memory().awaited_paused(action) > action.claims.count() as usize
-    }
-
-    /// Whether a claim of the action waits for a permit, or for memory outside a dedicated share.
-    pub(in crate::node) fn is_held_back(&self, name: &ActionId) -> bool {
-        self.quotas.wanted_since(name).is_some() || self.claims.outside_share().iter().any(|claim| claim.adds_to(name))
-    }
-
-    /// Whether a permit was asked for so lately that it can be expected.
-    pub(in crate::node) fn expects_permit(&self, name: &ActionId) -> bool {
-        let is_recent = |since| self.now.since(since) < self.cfg().decide_interval_us;
-        self.quotas.wanted_since(name).is_some_and(is_recent) && self.quotas.obstacle(name).is_none()
-    }
-
     /// Tells the quotas what the action's containers and claims take. Has to follow each change of them.
     pub(in crate::node) fn recount(&mut self, name: &ActionId) {
         let mut holding = Holding::default();
@@ -159,8 +124,10 @@ impl Node {
     fn report(&mut self, namespace: &str) {
         for name in self.quotas.wanting(namespace) {
             let need = self.actions.get(&name).and_then(|action| {
-                let of_claim = || self.need_of(action).filter(|need| self.may_want(action, *need));
-                action.need_of_switch().or_else(|| self.need_of_adoption(action)).or_else(of_claim)
+                let of_claim = || {
+                    self.starts().needed_permit(action).filter(|need| self.starts().may_ask_for_permit(action, *need))
+                };
+                action.need_of_switch().or_else(|| need_of_adoption(action, self.copies())).or_else(of_claim)
             });
             self.quotas.want(&name, need);
             if need.is_none() {
@@ -186,7 +153,7 @@ impl Node {
         let limits = limits.into_iter().map(|(resource, most)| (resource.limit(), most)).collect();
         if need.was_held {
             self.permit_adoption(name, limits);
-        } else if let Some(action) = self.actions.get(name).filter(|action| self.may_claim(action)) {
+        } else if let Some(action) = self.actions.get(name).filter(|action| self.starts().may_claim(action)) {
             self.add_claim(Claim { may_start: need.starts, limits, ..self.claims.draft(&action.spec, self.now) });
         }
     }

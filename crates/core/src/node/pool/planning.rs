@@ -60,7 +60,7 @@ impl Node {
                 self.claims.expect(at, outlook, need.charge_mb);
                 continue;
             }
-            let may_begin = !is_start || (starts > 0 && self.may_start(&claim.action));
+            let may_begin = !is_start || (starts > 0 && self.starts().may_start(&claim.action));
             let kind = if is_start { self.actions.get(&claim.action).and_then(|a| a.spec.cell_kind()) } else { None };
             let ahead = pass.ahead_now();
             if may_begin

@@ -1,48 +1,20 @@
-//! Whether a container of an action may be started here, and its start.
+//! How the start of a container begins. `views::starts` says whether it may.
 
 use crate::container::Container;
 use crate::ids::ActionId;
+use crate::node::Node;
 use crate::node::leases::reserve::MOST_STARTERS;
-use crate::node::{Action, Node};
 use crate::output::{Event, Fit, Output, Refusal};
-use crate::time::{Micros, SECOND};
-
-/// An action gets no new start while this many of its removals, begun within `STUCK_LATELY_US`, are stuck.
-const MOST_STUCK: usize = 2;
-const STUCK_LATELY_US: Micros = 60 * SECOND;
 
 impl Node {
-    /// Whether a container of the action could ever be started here.
-    pub(in crate::node) fn may_start(&self, name: &ActionId) -> bool {
-        let Some(action) = self.actions.get(name) else { return false };
-        let rests = action.starts_rest_until.is_some_and(|until| self.now < until);
-        // Containers that a hung engine can't remove keep their memory, so limit the rate of new starts.
-        let lately = |c: &&Container| c.is_stuck(self.now) && self.now.since(c.since) < STUCK_LATELY_US;
-        let stuck = self.pool.of(&action.containers).map(|(_, c)| c).filter(lately);
-        let rests = rests || stuck.count() >= MOST_STUCK;
-        !rests
-            && !self.actions.awaits_switch(action)
-            && !action.awaits_release(&self.pool)
-            && !self.copies().has_local_data(action)
-            && self.hosts().belongs_here(&action.spec)
-            && !self.drains(name)
-            && !self.is_unfit(name)
-    }
-
-    /// Whether a service's starts rest for a moment, which its requests wait out.
-    pub(in crate::node) fn restarts_soon(&self, name: &ActionId) -> bool {
-        let rests = |action: &Action| action.starts_rest_until.is_some_and(|until| self.now < until);
-        self.actions.get(name).is_some_and(|action| action.spec.is_service() && rests(action))
-    }
-
     /// A service has failed to start at a peer. Refuses the requests that no other node can be expected to serve.
     pub(in crate::node) fn on_start_failed_at_peer(&mut self, name: &ActionId) {
         self.note_failed_start(name);
         let Some(action) = self.actions.get(name) else { return };
         self.backlog.change_searches(&action.queue, |search| search.failed_starts += 1);
         let has_container =
-            self.worth_waiting(name) || self.copies().owners(action).any(|(_, advert)| advert.has_copy());
-        if has_container || self.own_fit(action) > Fit::Busy {
+            self.starts().worth_waiting(name) || self.copies().owners(action).any(|(_, advert)| advert.has_copy());
+        if has_container || self.starts().own_fit(action) > Fit::Busy {
             return;
         }
         let starters = self.hosts().starters(action).count().min(MOST_STARTERS);
@@ -50,13 +22,6 @@ impl Node {
         for id in Vec::from_iter(action.queue.values().copied().filter(has_tried_all)) {
             self.refuse(id, Refusal::InitFailed);
         }
-    }
-
-    /// Whether this host lacks what the action needs, as its last start here has shown, or is too sick for it.
-    pub(in crate::node) fn is_unfit(&self, name: &ActionId) -> bool {
-        self.actions.get(name).is_some_and(|action| {
-            action.unfit_until.is_some_and(|until| self.now < until) || self.hosts().shuns(&self.id, &action.spec)
-        })
     }
 
     /// Starts a container, and returns its number. The caller has checked that there is room.

@@ -155,7 +155,7 @@ impl Node {
                 action.deleted
                     || action.switch.is_some()
                     || action.spec.constraints.instances.is_some()
-                    || self.is_held_back(&container.action)
+                    || self.starts().is_held_back(&container.action)
             })
     }
 

@@ -6,6 +6,7 @@
 use std::cmp::Reverse;
 
 use crate::ids::{ActionId, NodeId};
+use crate::node::views::Starts;
 use crate::node::{Action, Node};
 use crate::output::Fit;
 use crate::time::Micros;
@@ -32,28 +33,28 @@ impl Node {
         let at_peers = self.copies().owners(action).map(|(_, advert)| advert.containers()).sum::<u32>();
         let is_known = !self.quotas.is_joining() && !self.copies().awaits_container(action) && action.switch.is_none();
         let missing = if is_known { action.spec.constraints.min_warm.saturating_sub(own + at_peers) } else { 0 };
-        let wait_us = (missing > 0).then(|| self.wait_for_turn_us(action, missing)).flatten();
+        let wait_us = (missing > 0).then(|| wait_for_turn_us(action, missing, self.starts())).flatten();
         let now = self.now;
         let Some(action) = self.actions.get_mut(name) else { return 0 };
         let since = action.warmth.note_missing(missing, now);
         own + u32::from(wait_us.is_some_and(|us| now.since(since) >= us))
     }
+}
 
-    /// Even the first waits until gossip would have shown a container that has just begun. `None` if this node can't run one.
-    fn wait_for_turn_us(&self, action: &Action, missing: u32) -> Option<Micros> {
-        let spec = &action.spec;
-        let rank = |node: &NodeId, fit: Fit, containers: u32| {
-            let rank = self.hosts().rank(node, spec, fit);
-            (rank.has_runtime, rank.has_room, rank.preference, Reverse(containers), action.hash.weight(node))
-        };
-        let own_fit = Some(self.own_fit(action)).filter(|fit| *fit > Fit::TooSmall)?;
-        let own = rank(&self.id, own_fit, action.staying(&self.pool).count() as u32);
-        let peers = self.hosts().starters(action).map(|(name, peer)| {
-            let containers = self.peers.advert(name, action.hash).map_or(0, |advert| advert.containers());
-            rank(name, peer.room.fit(spec.memory_mb), containers)
-        });
-        let ahead = peers.filter(|rank| *rank > own).count() as u64;
-        let turn = (ahead + 1).saturating_sub(missing.into());
-        Some(self.cfg().news_within_us() * (1 + NEWS_PER_TURN * turn))
-    }
+/// Even the first waits until gossip would have shown a container that has just begun. `None` if this node can't run one.
+fn wait_for_turn_us(action: &Action, missing: u32, starts: Starts<'_>) -> Option<Micros> {
+    let spec = &action.spec;
+    let rank = |node: &NodeId, fit: Fit, containers: u32| {
+        let rank = starts.hosts.rank(node, spec, fit);
+        (rank.has_runtime, rank.has_room, rank.preference, Reverse(containers), action.hash.weight(node))
+    };
+    let own_fit = Some(starts.own_fit(action)).filter(|fit| *fit > Fit::TooSmall)?;
+    let own = rank(starts.hosts.id, own_fit, action.staying(starts.pool).count() as u32);
+    let peers = starts.hosts.starters(action).map(|(name, peer)| {
+        let containers = starts.hosts.peers.advert(name, action.hash).map_or(0, |advert| advert.containers());
+        rank(name, peer.room.fit(spec.memory_mb), containers)
+    });
+    let ahead = peers.filter(|rank| *rank > own).count() as u64;
+    let turn = (ahead + 1).saturating_sub(missing.into());
+    Some(starts.cfg.news_within_us() * (1 + NEWS_PER_TURN * turn))
 }

@@ -92,7 +92,7 @@ fn no_request_waits_for_the_slot_of_a_stream_and_an_old_stream_makes_no_wait_loo
 #[test]
 fn a_holder_counts_neither_on_the_slot_nor_on_the_duration_of_a_stream() {
     let (mut rig, spec, run) = Rig::without_memory().with_request_sent();
-    let supply = |rig: &Rig| rig.node.supply(&rig.node.actions[&spec.action]);
+    let supply = |rig: &Rig| rig.node.queues().supply(&rig.node.actions[&spec.action]);
     let before = supply(&rig);
     rig.step(Input::Streamed(StreamId::Leased { request: run.request.number }));
     rig.pass(3 * SECOND);
