@@ -82,6 +82,7 @@ use intents::offers::Offers;
 use membership::drain::Drain;
 use membership::successors::Succession;
 use placement::home::HomeStep;
+use pool::page_outs::Pager;
 use timers::{Timer, Timers};
 
 pub use inspect::{ContainerView, IntentView, LeaseView, UnfinishedView};
@@ -150,6 +151,7 @@ struct Env {
     evictions: Evictions,
     failed_starts: FailedStarts,
     absences: Absences,
+    pager: Pager,
     random: u64,
     out: Vec<Output>,
     dirty: Dirty,
@@ -231,6 +233,7 @@ impl Node {
                 evictions: Evictions::default(),
                 failed_starts: FailedStarts::default(),
                 absences: Absences::default(),
+                pager: Pager::default(),
                 random: seed | 1,
                 out: Vec::new(),
                 dirty: Dirty::default(),

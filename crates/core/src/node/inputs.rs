@@ -116,7 +116,7 @@ impl Node {
                 self.handle_host_swap_measured(size_mb, written_mb, faults)
             }
             Input::SwapMeasured { container, swap_mb } => self.handle_swap_measured(container, swap_mb),
-            Input::ZswapMeasured { pool_mb } => self.swap.pool_mb.0 = pool_mb,
+            Input::ZswapMeasured { pool_mb } => self.env.pager.zswap_mb = pool_mb,
             Input::PagedOut { container, what, has_more, blocked_us } => {
                 self.handle_paged_out(container, what, has_more, blocked_us)
             }

@@ -24,7 +24,7 @@ mod engine;
 mod growth;
 mod memory;
 pub(super) mod page_outs;
-mod permits;
+pub(super) mod permits;
 mod planning;
 mod protection;
 mod reclaim;

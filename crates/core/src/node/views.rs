@@ -22,7 +22,7 @@ use super::{Env, Node};
 pub(super) use copies::Copies;
 pub(super) use costs::{Costs, overdue_after};
 pub(super) use hosts::{HostRank, Hosts, LONGEST_FETCH_US, bundle_key};
-pub(super) use memory::{Ahead, Holdings, Memory, Need, Survey, Usage, Victim};
+pub(super) use memory::{Ahead, Holdings, Memory, Need, Pauses, Survey, Usage, Victim};
 pub(super) use queues::{Queues, Supply};
 pub(super) use starts::Starts;
 

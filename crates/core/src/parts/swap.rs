@@ -22,10 +22,6 @@ pub(crate) struct Swap {
     /// When the writes so far will have been earned.
     earned_at: Time,
     faults: Aside<Faults>,
-    /// As in [`Input::ZswapMeasured`](crate::Input::ZswapMeasured).
-    pub(crate) pool_mb: Aside<Option<u64>>,
-    /// No pages go from zswap to the disk before then.
-    pub(crate) moves_from: Aside<Time>,
     /// The starts after evictions that a wake would have replaced, less those wakes.
     pub(crate) missed_us: Aside<Micros>,
 }
@@ -68,8 +64,6 @@ impl Swap {
             room_mb: room_in_mb(cfg.swap_mb, cfg),
             earned_at: Time::default(),
             faults: Aside::default(),
-            pool_mb: Aside::default(),
-            moves_from: Aside::default(),
             missed_us: Aside::default(),
         }
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::container::Container;
 use crate::ids::{ActionId, ActionSpec, Epoch, NodeId};
 use crate::node::calls::causes::hopeless;
+use crate::node::pool::permits::victim_of_limit;
 use crate::node::{Action, Node};
 use crate::output::{Denial, IntentKind};
 use crate::placement::{Profile, Wishes};
@@ -87,8 +88,11 @@ impl Node {
             if short_mb > used.leaving {
                 let least_idle_us = least_idle_us(starves(&claim.action), self.now.since(claim.asked_at), self.cfg());
                 let least_idle_us = least_idle_us.max((short_mb <= used.held - used.kept).into());
-                let victim =
-                    self.victim(IntentKind::Pause, |container: &Container| is_outside(self, &container.action));
+                let victim = victim_of_limit(
+                    IntentKind::Pause,
+                    |container: &Container| is_outside(self, &container.action),
+                    self.memory(),
+                );
                 self.give_way(victim, IntentKind::Pause, least_idle_us);
             }
             return self.arm_claims(self.now + self.cfg().decide_interval_us);

@@ -26,7 +26,7 @@ impl Node {
         let action = self.pool.get(number).and_then(|container| self.actions.get(&container.action));
         if action.is_some_and(|action| (action.trial.is_some() && action.deleted) || action.switch.is_some()) {
             self.fail_container(number);
-        } else if self.is_overfilled() {
+        } else if self.memory().is_overfilled() {
             self.review_protection();
         }
     }
@@ -378,11 +378,9 @@ impl Node {
         if now < at {
             return self.arm_idle(number);
         }
-        let kind = match self.pool.get(number).map(|c| c.state()) {
-            Some(Lifecycle::Paused) => IntentKind::Remove,
-            _ if self.never_pauses(number) => IntentKind::Remove,
-            _ => IntentKind::Pause,
-        };
+        let container = &self.pool[number];
+        let is_for_removal = container.state() == Lifecycle::Paused || container.never_pauses;
+        let kind = if is_for_removal { IntentKind::Remove } else { IntentKind::Pause };
         if kind == IntentKind::Pause && is_not_worth_pausing(number, self.copies()) {
             return self.give_up_container(number);
         }
@@ -428,10 +426,6 @@ impl Node {
             _ => return None,
         };
         Some(due.max(container.rounds.hold_until).max(container.work.0.held_until))
-    }
-
-    pub(in crate::node) fn never_pauses(&self, number: u64) -> bool {
-        self.pool.get(number).is_some_and(|container| container.never_pauses)
     }
 
     pub(in crate::node) fn is_outdated(&self, number: u64) -> bool {

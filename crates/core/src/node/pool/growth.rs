@@ -5,10 +5,8 @@
 //! did so last can always reach its limit and end its runs, which frees enough for the one before. That is Dijkstra's banker's
 //! rule for one resource. Servers wait for each other and seldom use their limits, so they follow it only while another grows.
 
-use crate::container::{Cause, Container, Lifecycle};
+use crate::container::{Cause, Lifecycle};
 use crate::history::Fact;
-use crate::mutations::{Mutation, on};
-use crate::node::views::{Ahead, Usage};
 use crate::node::{Node, Timer};
 use crate::output::{EndCause, Event, IntentKind, Output};
 use crate::parts::claims::Claim;
@@ -59,7 +57,7 @@ impl Node {
             // Its claim may have become needless.
             self.env.memory_moved = true;
         } else if container.lacks_headroom() && allowance.asked_mb.is_none() {
-            if !self.claims.has_growth() && self.has_room_to_grow(number) {
+            if !self.claims.has_growth() && self.memory().has_room_to_grow(number) {
                 self.grow(number);
             } else if allowance.is_used_up() {
                 self.claim_growth(number);
@@ -67,13 +65,6 @@ impl Node {
         } else if allowance.kept_until.is_none() {
             self.lower_allowance(number);
         }
-    }
-
-    fn has_room_to_grow(&self, number: u64) -> bool {
-        let memory = self.memory();
-        let need = memory.need_to_grow(number);
-        need.charge_mb <= memory.vacant_mb(None)
-            && (need.spare_mb(Ahead::default()) <= memory.survey().spare_mb || on(Mutation::GrowsWithoutReserve))
     }
 
     /// Raises the allowance. The caller has checked that there is room for that.
@@ -111,31 +102,13 @@ impl Node {
     /// A container has been stalled for `max_memory_wait`. It takes no further run, so that its action gets a container
     /// elsewhere. Its runs wait on until their timeouts, unless all wait for each other: then one service has to go.
     pub(in crate::node) fn give_up_growth(&mut self, number: u64) {
-        if let Some(victim) = self.deadlocked_service() {
+        if let Some(victim) = self.memory().deadlocked_service() {
             self.note_end_cause(victim, EndCause::Evicted);
             return self.fail_container(victim);
         }
         if self.pool.get(number).is_some_and(|c| c.state() == Lifecycle::Warm && c.intent.is_none()) {
             self.open_urgent(number, IntentKind::Pause, Cause::Demand);
         }
-    }
-
-    /// If no stalled container could go on even without all the others: a stalled service whose end lets one go on. Of
-    /// these, it is the furthest from its limit, unless that has local data.
-    fn deadlocked_service(&self) -> Option<u64> {
-        let memory = self.memory();
-        let stalled = Vec::from_iter(self.claims.queued().iter().filter_map(|claim| claim.grows));
-        let is_held = |c: &&Container| memory.usage(c) == Usage::Busy && (c.is_starting() || !c.unused());
-        let held_mb = |number: &u64| self.pool.get(*number).filter(is_held).map_or(0, |container| container.charge_mb);
-        let rest_mb = memory.capacity_mb().saturating_sub(stalled.iter().map(held_mb).sum());
-        let needed_mb = |number: &u64| memory.need_to_grow(*number).spare_mb(Ahead::default());
-        if stalled.iter().any(|number| needed_mb(number) <= rest_mb) {
-            return None;
-        }
-        let helps =
-            |victim: &u64| stalled.iter().any(|other| other != victim && needed_mb(other) <= rest_mb + held_mb(victim));
-        let victims = stalled.iter().copied().filter(|number| self.pool.get(*number).is_some_and(|c| c.is_service()));
-        victims.filter(helps).max_by_key(|number| !self.pool[*number].has_local_data)
     }
 
     fn claim_growth(&mut self, number: u64) {

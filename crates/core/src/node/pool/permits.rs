@@ -8,7 +8,7 @@ use crate::container::{Cause, Container, Lifecycle, STUCK_CALL_US};
 use crate::history::Fact;
 use crate::ids::ActionId;
 use crate::node::pool::adopt::need_of_adoption;
-use crate::node::views::Usage;
+use crate::node::views::{Memory, Usage};
 use crate::node::{Action, Node, Timer};
 use crate::output::{IntentKind, Output};
 use crate::parts::claims::Claim;
@@ -71,7 +71,8 @@ impl Node {
                 Decision::Shed { namespace, resource, cap } => self.shed(&namespace, &resource, cap),
                 Decision::GiveWay { namespace, order } => {
                     let kind = if order.resource == Resource::Memory { IntentKind::Pause } else { IntentKind::Remove };
-                    let victim = self.victim(kind, |container| container.action.namespace() == &*namespace);
+                    let victim =
+                        victim_of_limit(kind, |container| container.action.namespace() == &*namespace, self.memory());
                     self.give_way(victim, kind, order.least_idle_us);
                 }
                 Decision::Lapsed { namespace } => self.lapse(&namespace),
@@ -136,7 +137,8 @@ impl Node {
         }
         let offer = |resource, kind| {
             self.quotas.most(namespace, &resource)?;
-            self.victim(kind, |container| container.action.namespace() == namespace).map(|victim| victim.idle_us)
+            victim_of_limit(kind, |container| container.action.namespace() == namespace, self.memory())
+                .map(|victim| victim.idle_us)
         };
         let offers = Offers {
             remove: offer(Resource::Containers, IntentKind::Remove),
@@ -171,42 +173,6 @@ impl Node {
                 most: *most,
             });
         }
-    }
-
-    /// The container that should give way next. Those with streams go last, and none loses its local data.
-    pub(in crate::node) fn victim(&self, kind: IntentKind, among: impl Fn(&Container) -> bool) -> Option<Victim> {
-        let offer = |(number, container): (u64, &Container)| {
-            let is_free = container.intent.as_ref().is_none_or(|intent| intent.cause == Cause::Idle);
-            let would_lose_data = container.has_local_data && (kind == IntentKind::Remove || container.never_pauses);
-            if !is_free || container.workload.stays_on() || would_lose_data || !among(container) {
-                return None;
-            }
-            let is_wanted = self.actions.calls_waiting(&container.action) > 0
-                || container.veto(self.now, self.cfg()).is_some()
-                || (kind == IntentKind::Remove && self.memory().is_kept_warm(number));
-            match self.memory().usage(container) {
-                Usage::Idle | Usage::Paused if !is_wanted => {
-                    Some(Victim { number, idle_us: self.now.since(container.idle_since) + 1 })
-                }
-                _ => (self.now >= container.turn_ends).then_some(Victim { number, idle_us: 0 }),
-            }
-        };
-        let warm = self.pool.active().filter(|(_, container)| container.state() == Lifecycle::Warm).filter_map(offer);
-        let rank = |victim: &Victim| {
-            let container = &self.pool[victim.number];
-            VictimRank {
-                idle_us: victim.idle_us,
-                has_no_streams: container.streams() == 0,
-                turn_ends: Reverse(container.turn_ends),
-            }
-        };
-        if kind != IntentKind::Remove {
-            return warm.max_by_key(rank);
-        }
-        let paused = self.pool.paused().filter_map(offer);
-        let mut idle = paused.clone().filter(|victim| victim.idle_us > 0);
-        let spare = idle.clone().find(|victim| !self.pool[victim.number].has_sessions(self.now));
-        spare.or_else(|| idle.next()).or_else(|| warm.chain(paused).max_by_key(rank))
     }
 
     pub(in crate::node) fn give_way(&mut self, victim: Option<Victim>, kind: IntentKind, least_idle_us: Micros) {
@@ -272,4 +238,45 @@ impl Node {
         self.retire(number);
         self.reassess(number);
     }
+}
+
+/// The container that should give way next. Those with streams go last, and none loses its local data.
+pub(in crate::node) fn victim_of_limit(
+    kind: IntentKind,
+    among: impl Fn(&Container) -> bool,
+    memory: Memory<'_>,
+) -> Option<Victim> {
+    let Memory { now, pool, .. } = memory;
+    let offer = |(number, container): (u64, &Container)| {
+        let is_free = container.intent.as_ref().is_none_or(|intent| intent.cause == Cause::Idle);
+        let would_lose_data = container.has_local_data && (kind == IntentKind::Remove || container.never_pauses);
+        if !is_free || container.workload.stays_on() || would_lose_data || !among(container) {
+            return None;
+        }
+        let is_wanted = memory.actions.calls_waiting(&container.action) > 0
+            || container.veto(now, memory.cfg).is_some()
+            || (kind == IntentKind::Remove && memory.is_kept_warm(number));
+        match memory.usage(container) {
+            Usage::Idle | Usage::Paused if !is_wanted => {
+                Some(Victim { number, idle_us: now.since(container.idle_since) + 1 })
+            }
+            _ => (now >= container.turn_ends).then_some(Victim { number, idle_us: 0 }),
+        }
+    };
+    let warm = pool.active().filter(|(_, container)| container.state() == Lifecycle::Warm).filter_map(offer);
+    let rank = |victim: &Victim| {
+        let container = &pool[victim.number];
+        VictimRank {
+            idle_us: victim.idle_us,
+            has_no_streams: container.streams() == 0,
+            turn_ends: Reverse(container.turn_ends),
+        }
+    };
+    if kind != IntentKind::Remove {
+        return warm.max_by_key(rank);
+    }
+    let paused = pool.paused().filter_map(offer);
+    let mut idle = paused.clone().filter(|victim| victim.idle_us > 0);
+    let spare = idle.clone().find(|victim| !pool[victim.number].has_sessions(now));
+    spare.or_else(|| idle.next()).or_else(|| warm.chain(paused).max_by_key(rank))
 }

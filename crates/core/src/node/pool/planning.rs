@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use super::reclaim::Plan;
-use crate::ids::CellKind;
-use crate::node::views::{Ahead, Holdings, Memory, Need, Survey};
+use crate::ids::{ActionId, CellKind};
+use crate::node::views::{Ahead, Copies, Holdings, Memory, Need, Starts, Survey};
 use crate::node::{Action, Node};
 use crate::parts::claims::{Claim, Outlook};
 
@@ -31,64 +31,28 @@ struct Pass {
     ahead: Ahead,
     /// What they will get from runs that end. Later claims need not leave it free.
     from_runs_mb: u64,
+    /// How many more starts the engine may begin.
+    free_starts: usize,
+    starts_yield: bool,
+    /// The starts and resumes so far, by action.
+    earlier: BTreeMap<ActionId, usize>,
 }
 
 impl Node {
     /// Stops at the first claim that can be met now.
     pub(in crate::node) fn plan(&mut self) -> Next {
         let mut pass = Pass::new(self.memory());
-        let starts_yield = self.claims.starts_yield(self.now);
         let has_copy = |action: &Action| action.current(&self.pool).any(|(_, container)| container.state().is_copy());
         self.claims.sort(|claim| {
-            pass.holdings.place_of(claim, starts_yield && !self.actions.get(&claim.action).is_some_and(has_copy))
+            pass.holdings.place_of(claim, pass.starts_yield && !self.actions.get(&claim.action).is_some_and(has_copy))
         });
-        let mut starts = self.cfg().parallel_starts.saturating_sub(self.pool.starting());
-        let mut earlier = BTreeMap::new();
         for at in 0..self.claims.queued().len() {
-            let memory = self.memory();
-            let claim = &self.claims.queued()[at];
-            let nth = earlier.entry(claim.action.clone()).or_insert(0);
-            let need = memory.need_of(claim, *nth);
-            *nth += usize::from(claim.grows.is_none());
-            let is_start = claim.grows.is_none() && need.paused.is_none();
-            if is_start && self.may_defer_to_peer(claim) && memory.is_crowded_by(&need, &pass.survey) {
-                self.claims.expect(at, Outlook::Unknown, need.charge_mb);
-                continue;
+            match pass.consider(at, self.starts()) {
+                (need, None) => return Next::Meet { at, paused: need.paused },
+                (need, Some(outlook)) => self.claims.expect(at, outlook, need.charge_mb),
             }
-            if let Some(short_mb) = memory.copy_lacks_mb(claim, &need) {
-                let outlook = memory.outlook_after_runs(claim, short_mb, &pass.holdings);
-                self.claims.expect(at, outlook, need.charge_mb);
-                continue;
-            }
-            let may_begin = !is_start || (starts > 0 && self.starts().may_start(&claim.action));
-            let kind = if is_start { self.actions.get(&claim.action).and_then(|a| a.spec.cell_kind()) } else { None };
-            let ahead = pass.ahead_now();
-            if may_begin
-                && need.free_mb(ahead) <= memory.vacant_mb(kind)
-                && need.spare_mb(ahead) <= pass.survey.spare_mb
-            {
-                return Next::Meet { at, paused: need.paused };
-            }
-            let mut outlook = pass.outlook(memory, claim, &need);
-            if may_begin && outlook != Outlook::Unknown {
-                starts -= usize::from(is_start);
-                pass.plan.first.get_or_insert(at);
-                pass.reserve(memory, claim, &need, kind, outlook);
-            } else if outlook == Outlook::Unknown && (starts_yield || memory.awaits_start(claim, &pass.holdings)) {
-                outlook = pass.outlook_far_back(memory, claim, &need);
-            }
-            self.claims.expect(at, outlook, need.charge_mb);
         }
         Next::Wait(pass.plan)
-    }
-
-    /// Whether a start that would crowd this node is put off, because a peer's container will do for its calls. That
-    /// container may wait behind a start itself. If each such wait caused another start, the mesh would never settle.
-    fn may_defer_to_peer(&self, claim: &Claim) -> bool {
-        let Some(action) = self.actions.get(&claim.action) else { return false };
-        let most_us = self.cfg().max_memory_wait_us * DEFERRED_PERCENT / 100;
-        self.now.since(claim.counts_from) < (STARTS_DEFERRED * self.costs().start_us(action)).min(most_us)
-            && self.copies().peer_will_do(action)
     }
 }
 
@@ -100,7 +64,41 @@ impl Pass {
             plan: Plan::default(),
             ahead: Ahead::default(),
             from_runs_mb: 0,
+            free_starts: memory.cfg.parallel_starts.saturating_sub(memory.pool.starting()),
+            starts_yield: memory.claims.starts_yield(memory.now),
+            earlier: BTreeMap::new(),
         }
+    }
+
+    /// What the claim at that place needs, and its outlook. It has none if it can be met now.
+    fn consider(&mut self, at: usize, starts: Starts<'_>) -> (Need, Option<Outlook>) {
+        let memory = starts.memory;
+        let claim = &memory.claims.queued()[at];
+        let nth = self.earlier.entry(claim.action.clone()).or_insert(0);
+        let need = memory.need_of(claim, *nth);
+        *nth += usize::from(claim.grows.is_none());
+        let is_start = claim.grows.is_none() && need.paused.is_none();
+        if is_start && may_defer_to_peer(claim, starts.copies) && memory.is_crowded_by(&need, &self.survey) {
+            return (need, Some(Outlook::Unknown));
+        }
+        if let Some(short_mb) = memory.copy_lacks_mb(claim, &need) {
+            return (need, Some(memory.outlook_after_runs(claim, short_mb, &self.holdings)));
+        }
+        let may_begin = !is_start || (self.free_starts > 0 && starts.may_start(&claim.action));
+        let kind = if is_start { memory.actions.get(&claim.action).and_then(|a| a.spec.cell_kind()) } else { None };
+        let ahead = self.ahead_now();
+        if may_begin && need.free_mb(ahead) <= memory.vacant_mb(kind) && need.spare_mb(ahead) <= self.survey.spare_mb {
+            return (need, None);
+        }
+        let mut outlook = self.outlook(memory, claim, &need);
+        if may_begin && outlook != Outlook::Unknown {
+            self.free_starts -= usize::from(is_start);
+            self.plan.first.get_or_insert(at);
+            self.reserve(memory, claim, &need, kind, outlook);
+        } else if outlook == Outlook::Unknown && (self.starts_yield || memory.awaits_start(claim, &self.holdings)) {
+            outlook = self.outlook_far_back(memory, claim, &need);
+        }
+        (need, Some(outlook))
     }
 
     /// What the claims so far will take of the memory that no run holds.
@@ -148,4 +146,13 @@ impl Pass {
             pinned_mb: self.ahead.pinned_mb + need.held_mb,
         };
     }
+}
+
+/// Whether a start that would crowd this node is put off, because a peer's container will do for its calls. That
+/// container may wait behind a start itself. If each such wait caused another start, the mesh would never settle.
+fn may_defer_to_peer(claim: &Claim, copies: Copies<'_>) -> bool {
+    let Some(action) = copies.actions.get(&claim.action) else { return false };
+    let most_us = copies.cfg.max_memory_wait_us * DEFERRED_PERCENT / 100;
+    copies.now.since(claim.counts_from) < (STARTS_DEFERRED * copies.costs.start_us(action)).min(most_us)
+        && copies.peer_will_do(action)
 }

@@ -55,11 +55,6 @@ impl Node {
         self.relieve_paging();
     }
 
-    /// Charges include headroom, so the kernel must also have begun to page.
-    pub(super) fn is_overfilled(&self) -> bool {
-        self.swap.room_mb() > 0 && self.pool.charged_mb() > self.cfg().memory_mb && self.pool.swap_mb() > 0
-    }
-
     pub(in crate::node) fn handle_swap_measured(&mut self, number: u64, swap_mb: u64) {
         let Some(container) = self.pool.get(number) else { return };
         let was_asleep = container.is_asleep();

@@ -1,12 +1,15 @@
-//! How much of this node's memory can be had, and how soon. `needs` says how much a claim takes, `victims` which paused
-//! containers go for it, `copies` what a further copy may not take, and `turns` which busy ones give way.
+//! How much of this node's memory can be had, and how soon. `needs` says how much a claim takes, `victims` what paused
+//! containers are worth, `reclaim` which go for it, `copies` what a further copy may not take,
+//! and `turns` which busy ones give way.
 
 mod copies;
 mod needs;
+mod reclaim;
 mod turns;
 mod victims;
 
 pub(in crate::node) use self::needs::{Ahead, Need};
+pub(in crate::node) use self::reclaim::Pauses;
 pub(in crate::node) use self::turns::Holdings;
 pub(in crate::node) use self::victims::Victim;
 
@@ -328,5 +331,10 @@ impl<'n> Memory<'n> {
 
     pub(in crate::node) fn has_unclaimed_paused(&self, action: &Action) -> bool {
         self.resumable(action).nth(action.claims.count() as usize).is_some()
+    }
+
+    /// Charges include headroom, so the kernel must also have begun to page.
+    pub(in crate::node) fn is_overfilled(&self) -> bool {
+        self.swap.room_mb() > 0 && self.pool.charged_mb() > self.cfg.memory_mb && self.pool.swap_mb() > 0
     }
 }

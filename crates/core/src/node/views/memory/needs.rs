@@ -3,6 +3,7 @@
 
 use super::{Memory, Usage};
 use crate::container::{Allowance, Container};
+use crate::mutations::{Mutation, on};
 use crate::node::action::Action;
 use crate::parts::claims::{Claim, Outlook};
 use crate::time::{Micros, SECOND};
@@ -117,5 +118,28 @@ impl Memory<'_> {
         let mut earlier = self.claims.queued().iter().take_while(|claim| claim.grows != Some(number));
         earlier.any(|claim| claim.grows.is_some() && claim.outlook != Outlook::Unknown)
             || self.pool.active().any(|(other, container)| other != number && is_growing(container))
+    }
+
+    pub(in crate::node) fn has_room_to_grow(&self, number: u64) -> bool {
+        let need = self.need_to_grow(number);
+        need.charge_mb <= self.vacant_mb(None)
+            && (need.spare_mb(Ahead::default()) <= self.survey().spare_mb || on(Mutation::GrowsWithoutReserve))
+    }
+
+    /// If no stalled container could go on even without all the others: a stalled service whose end lets one go on. Of
+    /// these, it is the furthest from its limit, unless that has local data.
+    pub(in crate::node) fn deadlocked_service(&self) -> Option<u64> {
+        let stalled = Vec::from_iter(self.claims.queued().iter().filter_map(|claim| claim.grows));
+        let is_held = |c: &&Container| self.usage(c) == Usage::Busy && (c.is_starting() || !c.unused());
+        let held_mb = |number: &u64| self.pool.get(*number).filter(is_held).map_or(0, |container| container.charge_mb);
+        let rest_mb = self.capacity_mb().saturating_sub(stalled.iter().map(held_mb).sum());
+        let needed_mb = |number: &u64| self.need_to_grow(*number).spare_mb(Ahead::default());
+        if stalled.iter().any(|number| needed_mb(number) <= rest_mb) {
+            return None;
+        }
+        let helps =
+            |victim: &u64| stalled.iter().any(|other| other != victim && needed_mb(other) <= rest_mb + held_mb(victim));
+        let victims = stalled.iter().copied().filter(|number| self.pool.get(*number).is_some_and(|c| c.is_service()));
+        victims.filter(helps).max_by_key(|number| !self.pool[*number].has_local_data)
     }
 }

@@ -187,4 +187,42 @@ impl<'n> Memory<'n> {
     pub(in crate::node) fn awaits_other_namespace(&self, claim: &Claim, holdings: &Holdings) -> bool {
         self.busy().any(|(_, c)| self.is_foreign_backlog(c, claim) && holdings.owes(c, claim, Time::FAR))
     }
+
+    /// Whether a container owes its memory to claims for which no other memory is on its way.
+    pub(in crate::node) fn has_to_give_way(&self, number: u64) -> bool {
+        let Some(container) = self.pool.get(number) else { return false };
+        if container.state() != Lifecycle::Warm || container.intent.is_some() {
+            return false;
+        }
+        // A worker may be slow to exit, and until then its share seems unchanged.
+        let is_leaving = |c: &Container| c.workload.stays_on() && (c.is_ending() || c.gives_way());
+        if container.workload.stays_on() && self.pool.active().any(|(_, other)| is_leaving(other)) {
+            return false;
+        }
+        let mut holdings = self.holdings();
+        let survey = self.survey();
+        let mut unused_mb = survey.unused_mb;
+        if matches!(self.usage(container), Usage::Idle | Usage::Paused) {
+            // Its caller may be back at once.
+            holdings.add(container);
+            unused_mb -= container.charge_mb.min(unused_mb);
+        }
+        let can_be_met = |claim: &Claim| {
+            let owing = self.busy().filter(|(n, c)| *n != number && self.comes_free(c, claim, &holdings));
+            let giving = Vec::from_iter(owing.chain([(number, container)]));
+            let freed_mb = giving.iter().map(|(_, c)| c.charge_mb).sum::<u64>();
+            let kept_mb = || giving.iter().map(|(n, c)| self.kept_from_copies_mb(*n, c)).sum::<u64>();
+            let copy_lacks_mb = self.copy_lacks_mb(claim, &self.need_of(claim, 0));
+            self.needed_mb(claim) <= unused_mb + freed_mb && copy_lacks_mb.is_none_or(|mb| mb + kept_mb() <= freed_mb)
+        };
+        let owed = Vec::from_iter(self.owed_by(container, &holdings).filter(|claim| can_be_met(claim)));
+        let charges_mb: u64 = owed.iter().map(|claim| claim.charge_mb).sum();
+        let short_mb = owed.first().map_or(0, |claim| self.needed_mb(claim).saturating_sub(unused_mb));
+        // A container that gives way but is held up by a long run does not excuse this one.
+        let soon_us = self.costs.busy_for_us(container) + self.cfg.urgent_window_us;
+        let giving =
+            self.busy().filter(|(_, c)| c.gives_way() && !c.is_stalled() && self.costs.busy_for_us(c) <= soon_us);
+        let giving_mb = giving.map(|(_, c)| c.charge_mb).sum();
+        charges_mb.max(short_mb) > giving_mb
+    }
 }
