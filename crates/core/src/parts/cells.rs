@@ -16,6 +16,8 @@ use crate::time::{Micros, Time};
 
 const MOST_CELLS: usize = 64;
 const MOST_KINDS: usize = 16;
+/// A start, or a cell's removal, counts as stalled after `max_memory_wait` divided by this.
+pub(crate) const STALLED_DIVISOR: u64 = 5;
 /// The charge of a starting cell, until one of its kind has been measured.
 const FIRST_GUESS_MB: u64 = 16;
 
@@ -51,14 +53,20 @@ struct Demand {
     charge_mb: u64,
 }
 
-/// The next step towards the demand.
-pub(crate) enum Refill {
-    Start(CellKind),
-    /// Try again then, after removing a cell of a kind that has more than its share.
-    Later {
-        at: Time,
-        remove: Option<u64>,
-    },
+/// What the node has to do for its cells.
+#[derive(Default)]
+#[must_use]
+pub(crate) struct CellSteps {
+    pub(crate) remove: Vec<u64>,
+    pub(crate) start: Option<CellKind>,
+    /// When the timer has to fire at the latest.
+    pub(crate) wake_at: Option<Time>,
+}
+
+impl CellSteps {
+    pub(crate) fn wake_at(at: Time) -> Self {
+        Self { wake_at: Some(at), ..Self::default() }
+    }
 }
 
 impl Cells {
@@ -121,8 +129,8 @@ impl Cells {
         }
     }
 
-    /// Returns the newest cells, without which those that are not `pinned` hold at most `most_mb`. Refills then rest.
-    pub(crate) fn shrink(&mut self, most_mb: u64, pinned: &[u64], now: Time, cfg: &Config) -> Vec<u64> {
+    /// Removes the newest cells until those that are not `pinned` hold at most `most_mb`. Refills then pause.
+    pub(crate) fn shrink(&mut self, most_mb: u64, pinned: &[u64], now: Time, cfg: &Config) -> CellSteps {
         let mut sum_mb = 0;
         let excess = self.usable().filter(|(number, _)| !pinned.contains(number)).filter_map(|(number, cell)| {
             sum_mb += cell.charge_mb;
@@ -132,41 +140,42 @@ impl Cells {
         if !excess.is_empty() {
             self.rest_until = now + cfg.max_memory_wait_us;
         }
-        excess
+        self.begin_removals(excess, now, cfg)
     }
 
-    pub(crate) fn is_starting(&self, number: u64) -> bool {
+    fn is_starting(&self, number: u64) -> bool {
         self.by_number.get(&number).is_some_and(|cell| matches!(cell.state, State::Starting { .. }))
     }
 
-    /// Charges a starting cell what it holds. Returns when the next may start, or `None` if `room_mb` is too little.
-    pub(crate) fn came_up(
+    /// Charges a starting cell what it holds, or removes it if `room_mb` is too little.
+    pub(crate) fn on_ready(
         &mut self,
         number: u64,
         held_mb: Option<u64>,
         room_mb: u64,
         now: Time,
         cfg: &Config,
-    ) -> Option<Time> {
-        let cell = self.by_number.get_mut(&number)?;
-        let State::Starting { since } = cell.state else { return None };
-        let (charge_mb, took_us) = (held_mb.unwrap_or(u64::MAX).min(cell.kind.memory_mb), now.since(since));
+    ) -> CellSteps {
+        // A start may have taken it meanwhile.
+        let Some(cell) = self.by_number.get_mut(&number) else { return CellSteps::default() };
+        let State::Starting { since } = cell.state else { return CellSteps::default() };
+        let charge_mb = held_mb.unwrap_or(u64::MAX).min(cell.kind.memory_mb);
         self.demand.entry(cell.kind).and_modify(|demand| demand.charge_mb = charge_mb);
         if charge_mb > cell.charge_mb + room_mb {
-            return None;
+            return self.begin_removals(vec![number], now, cfg);
         }
-        (cell.charge_mb, cell.state) = (charge_mb, State::Ready { took_us });
-        // Refills take half a core at most. A busy processor stretches both the start and this rest.
-        let rest_us = took_us.min(cfg.max_memory_wait_us);
-        self.rest_until = self.rest_until.max(now + rest_us);
-        Some(self.rest_until)
+        cell.charge_mb = charge_mb;
+        cell.state = State::Ready { took_us: now.since(since) };
+        // Refills take half a core at most. A busy processor stretches both the start and this pause.
+        self.rest_until = self.rest_until.max(now + now.since(since).min(cfg.max_memory_wait_us));
+        CellSteps::wake_at(self.rest_until)
     }
 
-    /// Ends the demand for a dead cell's kind. Returns false if the cell was not usable anyway.
-    pub(crate) fn died(&mut self, number: u64) -> bool {
+    /// A cell has died or did not start. Its kind gets no other before it is wanted anew.
+    pub(crate) fn on_death(&mut self, number: u64, now: Time, cfg: &Config) -> CellSteps {
         let kind = self.usable().find(|(own, _)| *own == number).map(|(_, cell)| cell.kind);
         self.demand.retain(|wanted, _| Some(*wanted) != kind);
-        kind.is_some()
+        self.begin_removals(Vec::from_iter(kind.map(|_| number)), now, cfg)
     }
 
     pub(crate) fn begin_start(&mut self, number: u64, kind: CellKind, now: Time) {
@@ -174,16 +183,37 @@ impl Cells {
         self.by_number.insert(number, Cell { kind, charge_mb, state: State::Starting { since: now } });
     }
 
-    pub(crate) fn begin_removal(&mut self, number: u64, stuck_at: Time) {
-        self.by_number.entry(number).and_modify(|cell| cell.state = State::Removing { stuck_at });
-    }
-
     pub(crate) fn remove(&mut self, number: u64) {
         self.by_number.remove(&number);
     }
 
-    /// The timer has fired: lets the demand decay, and returns the cells beyond it.
-    pub(crate) fn decay(&mut self, drains: bool, now: Time, cfg: &Config) -> Vec<u64> {
+    /// Brings the cells closer to the demand: removes those beyond it, and starts one of the kind that has the fewest.
+    pub(crate) fn on_timer(
+        &mut self,
+        room_mb: u64,
+        is_engine_busy: bool,
+        drains: bool,
+        now: Time,
+        cfg: &Config,
+    ) -> CellSteps {
+        let surplus = self.decay(drains, now, cfg);
+        let mut steps = self.begin_removals(surplus, now, cfg);
+        let refill = self.refill(room_mb, is_engine_busy, now, cfg).unwrap_or_default();
+        steps.remove.extend(refill.remove);
+        let decays = self.demand.values().map(|demand| demand.halves_at.min(demand.ends_at));
+        CellSteps { start: refill.start, wake_at: decays.chain(refill.wake_at).min(), ..steps }
+    }
+
+    fn begin_removals(&mut self, remove: Vec<u64>, now: Time, cfg: &Config) -> CellSteps {
+        let stuck_at = now + cfg.max_memory_wait_us / STALLED_DIVISOR;
+        for number in &remove {
+            self.by_number.entry(*number).and_modify(|cell| cell.state = State::Removing { stuck_at });
+        }
+        CellSteps { remove, ..CellSteps::default() }
+    }
+
+    /// Lets the demand decay, and returns the cells beyond it.
+    fn decay(&mut self, drains: bool, now: Time, cfg: &Config) -> Vec<u64> {
         self.timer = None;
         self.demand.retain(|_, demand| now < demand.ends_at && !drains);
         for demand in self.demand.values_mut().filter(|demand| demand.halves_at <= now) {
@@ -197,32 +227,23 @@ impl Cells {
         surplus.map(|(number, _)| number).collect()
     }
 
-    pub(crate) fn next_decay(&self) -> Option<Time> {
-        self.demand.values().map(|demand| demand.halves_at.min(demand.ends_at)).min()
-    }
-
     /// For the kind that has the fewest cells; `None` if no kind lacks one.
-    pub(crate) fn refill(
-        &self,
-        room_mb: u64,
-        is_engine_busy: impl FnOnce() -> bool,
-        now: Time,
-        cfg: &Config,
-    ) -> Option<Refill> {
+    fn refill(&mut self, room_mb: u64, is_engine_busy: bool, now: Time, cfg: &Config) -> Option<CellSteps> {
         let counts = self.demand.keys().map(|kind| (self.of(Some(*kind)).count(), *kind));
         let lacks = |count, demand: &Demand| count < demand.wanted && demand.charge_mb <= cfg.cells_mb;
         let (count, kind) = counts.clone().filter(|(count, kind)| lacks(*count, &self.demand[kind])).min()?;
         let (soon, charge_mb) = (now + cfg.decide_interval_us, self.demand[&kind].charge_mb);
         Some(if now < self.rest_until {
-            Refill::Later { at: self.rest_until, remove: None }
-        } else if self.numbers().any(|number| self.is_starting(number)) || is_engine_busy() {
-            Refill::Later { at: soon, remove: None }
+            CellSteps::wake_at(self.rest_until)
+        } else if self.numbers().any(|number| self.is_starting(number)) || is_engine_busy {
+            CellSteps::wake_at(soon)
         } else if charge_mb > room_mb || self.by_number.len() >= MOST_CELLS {
             // Kinds share what there is.
             let richest = counts.max().filter(|(most, _)| *most > count + 1).map(|(_, kind)| kind);
-            Refill::Later { at: soon, remove: self.of(richest).last() }
+            let newest = Vec::from_iter(self.of(richest).last());
+            CellSteps { wake_at: Some(soon), ..self.begin_removals(newest, now, cfg) }
         } else {
-            Refill::Start(kind)
+            CellSteps { start: Some(kind), ..CellSteps::default() }
         })
     }
 

@@ -2,13 +2,11 @@
 
 use crate::container::Lifecycle;
 use crate::ids::ActionSpec;
+use crate::node::views::Memory;
 use crate::node::{Node, Timer};
 use crate::output::Output;
-use crate::parts::cells::Refill;
-use crate::time::{Micros, Time};
-
-/// A start, or a cell's removal, counts as stalled after `max_memory_wait` divided by this.
-const STALLED_DIVISOR: u64 = 5;
+use crate::parts::cells::{CellSteps, STALLED_DIVISOR};
+use crate::time::Micros;
 
 impl Node {
     /// How many stem cells are ready, and what all are charged.
@@ -22,7 +20,7 @@ impl Node {
             return;
         };
         if self.hosts().belongs_here(spec) && self.cells.want(kind, more, self.now, &self.env.cfg) {
-            self.arm_cells(self.now);
+            self.take_cell_steps(CellSteps::wake_at(self.now));
         }
     }
 
@@ -35,88 +33,57 @@ impl Node {
 
     /// Removes the newest cells until those that no claim has `pinned` hold at most `most_mb`.
     pub(in crate::node) fn shrink_cells(&mut self, most_mb: u64, pinned: &[u64]) {
-        for number in self.cells.shrink(most_mb, pinned, self.now, &self.env.cfg) {
-            self.remove_cell(number);
-        }
+        let steps = self.cells.shrink(most_mb, pinned, self.now, &self.env.cfg);
+        self.take_cell_steps(steps);
     }
 
     pub(in crate::node) fn handle_cell_ready(&mut self, number: u64, held_mb: Option<u64>) {
-        // A start may have taken it meanwhile.
-        if !self.cells.is_starting(number) {
-            return;
-        }
-        match self.cells.came_up(number, held_mb, self.room_for_cells_mb(), self.now, &self.env.cfg) {
-            Some(next) => self.arm_cells(next),
-            None => self.remove_cell(number),
-        }
-    }
-
-    /// A cell has died or did not start. Its kind gets no other before it is wanted anew.
-    pub(in crate::node) fn cell_died(&mut self, number: u64) {
-        if self.cells.died(number) {
-            self.remove_cell(number);
-        }
+        let room_mb = room_for_cells_mb(self.memory());
+        let steps = self.cells.on_ready(number, held_mb, room_mb, self.now, &self.env.cfg);
+        self.take_cell_steps(steps);
     }
 
     pub(in crate::node) fn handle_cell_removed(&mut self, number: u64) {
         self.cells.remove(number);
         self.env.memory_moved = true;
-        self.arm_cells(self.now);
+        self.take_cell_steps(CellSteps::wake_at(self.now));
     }
 
-    /// Brings the cells closer to the demand.
     pub(in crate::node) fn cells_due(&mut self) {
-        for number in self.cells.decay(self.drain.is_active(), self.now, &self.env.cfg) {
-            self.remove_cell(number);
-        }
-        let again = self.refill_cells();
-        if let Some(at) = self.cells.next_decay().into_iter().chain(again).min() {
-            self.arm_cells(at);
-        }
+        let room_mb = room_for_cells_mb(self.memory());
+        let is_engine_busy = starts_containers(self.memory());
+        let steps = self.cells.on_timer(room_mb, is_engine_busy, self.drain.is_active(), self.now, &self.env.cfg);
+        self.take_cell_steps(steps);
     }
 
-    /// Starts one cell of the kind that has the fewest. Returns when to try again, if that has to wait.
-    fn refill_cells(&mut self) -> Option<Time> {
-        match self.cells.refill(self.room_for_cells_mb(), || self.starts_containers(), self.now, self.cfg())? {
-            Refill::Start(kind) => {
-                let cell = self.pool.next_number();
-                self.cells.begin_start(cell, kind, self.now);
-                self.emit(Output::StartCell { cell, kind });
-                None
-            }
-            Refill::Later { at, remove } => {
-                remove.into_iter().for_each(|number| self.remove_cell(number));
-                Some(at)
-            }
+    pub(super) fn take_cell_steps(&mut self, steps: CellSteps) {
+        steps.remove.into_iter().for_each(|cell| self.emit(Output::RemoveCell { cell }));
+        if let Some(kind) = steps.start {
+            let cell = self.pool.next_number();
+            self.cells.begin_start(cell, kind, self.now);
+            self.emit(Output::StartCell { cell, kind });
+        }
+        if let Some(at) = steps.wake_at {
+            // No step leaves a timer that is due.
+            let (before, at) = self.cells.arm(at.max(self.now + 1));
+            self.timers.disarm(before, Timer::Cells);
+            self.timers.arm(at, Timer::Cells);
         }
     }
+}
 
-    /// A start that has lasted for long more likely waits than computes.
-    fn starts_containers(&self) -> bool {
-        let is_recent = |since| self.now.since(since) < self.cfg().max_memory_wait_us / STALLED_DIVISOR;
-        let starts = |state| matches!(state, Lifecycle::Starting | Lifecycle::Initializing);
-        !self.claims.queued().is_empty()
-            || self.pool.active().any(|(_, container)| starts(container.state()) && is_recent(container.since))
-    }
+/// A start that has lasted for long more likely waits than computes.
+fn starts_containers(memory: Memory<'_>) -> bool {
+    let is_recent = |since| memory.now.since(since) < memory.cfg.max_memory_wait_us / STALLED_DIVISOR;
+    let starts = |state| matches!(state, Lifecycle::Starting | Lifecycle::Initializing);
+    !memory.claims.queued().is_empty()
+        || memory.pool.active().any(|(_, container)| starts(container.state()) && is_recent(container.since))
+}
 
-    fn room_for_cells_mb(&self) -> u64 {
-        // A container that grows would have to wait for the removal of cells.
-        let growth_mb = self.pool.active().map(|(_, container)| container.gap_mb()).max().unwrap_or(0);
-        let kept_mb = growth_mb + self.swap.room_mb();
-        let spare_mb = self.memory().vacant_mb(None).saturating_sub(kept_mb);
-        spare_mb.min(self.cfg().cells_mb.saturating_sub(self.cells.charged_mb()))
-    }
-
-    fn remove_cell(&mut self, number: u64) {
-        let stuck_at = self.now + self.cfg().max_memory_wait_us / STALLED_DIVISOR;
-        self.cells.begin_removal(number, stuck_at);
-        self.emit(Output::RemoveCell { cell: number });
-    }
-
-    fn arm_cells(&mut self, at: Time) {
-        // No step leaves a timer that is due.
-        let (before, at) = self.cells.arm(at.max(self.now + 1));
-        self.timers.disarm(before, Timer::Cells);
-        self.timers.arm(at, Timer::Cells);
-    }
+fn room_for_cells_mb(memory: Memory<'_>) -> u64 {
+    // A container that grows would have to wait for the removal of cells.
+    let growth_mb = memory.pool.active().map(|(_, container)| container.gap_mb()).max().unwrap_or(0);
+    let kept_mb = growth_mb + memory.swap.room_mb();
+    let spare_mb = memory.vacant_mb(None).saturating_sub(kept_mb);
+    spare_mb.min(memory.cfg.cells_mb.saturating_sub(memory.cells.charged_mb()))
 }

@@ -203,7 +203,10 @@ impl Node {
     }
 
     pub(in crate::node) fn handle_died(&mut self, number: u64) {
-        let Some(container) = self.pool.get(number) else { return self.cell_died(number) };
+        let Some(container) = self.pool.get(number) else {
+            let steps = self.cells.on_death(number, self.now, &self.env.cfg);
+            return self.take_cell_steps(steps);
+        };
         if matches!(container.state(), Lifecycle::Removing | Lifecycle::Failed) {
             return;
         }
