@@ -78,9 +78,9 @@ use crate::time::Time;
 use crate::usage::Usage;
 
 use action::{Action, Actions};
-use intents::offers::Offers;
 use membership::drain::Drain;
-use membership::successors::Succession;
+use membership::offers::Offers;
+use membership::successions::Successions;
 use placement::home::HomeStep;
 use pool::page_outs::Pager;
 use timers::{Timer, Timers};
@@ -121,8 +121,7 @@ pub struct Node {
     /// When the quotas' timer fires.
     quotas_at: Option<Time>,
     drain: Drain,
-    /// By the number of the container that waits for its successor.
-    successions: BTreeMap<u64, Succession>,
+    successions: Successions,
     offers: Offers,
     timers: Timers,
     /// How many activations and waiting Reserves have arrived. It orders queues and lines.
@@ -215,7 +214,7 @@ impl Node {
             streams: Streams::default(),
             trials: TrialDeadlines::default(),
             drain: Drain::default(),
-            successions: BTreeMap::new(),
+            successions: Successions::default(),
             offers: Offers::default(),
             timers: Timers::default(),
             arrivals: 0,

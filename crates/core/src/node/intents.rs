@@ -8,7 +8,7 @@
 //! | `offers` | only copies that get a successor before they are evicted |
 //! | `work` | the vetoes of programs that work between requests |
 
-pub(super) mod offers;
+mod offers;
 mod relief;
 mod vetoes;
 mod work;

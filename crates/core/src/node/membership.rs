@@ -7,12 +7,15 @@
 //! | `adverts` | what this node advertises, and in which gossip slot |
 //! | `fitness` | the roles that a sick node loses |
 //! | `drain`, `draining` | the state and the rules of a drain, and how the node carries them out |
-//! | `successors` | containers that serve through a drain until they are replaced |
+//! | `successions`, `successors` | containers that serve until they are replaced, and the rounds for that |
+//! | `offers` | which containers are offered to which peers, and which offers are taken |
 
 mod absences;
 mod adverts;
 pub(super) mod drain;
 mod draining;
 mod fitness;
+pub(super) mod offers;
 mod peers;
-pub(super) mod successors;
+pub(super) mod successions;
+mod successors;

@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use crate::container::{Cause, Container, Lifecycle, VISIT_US};
 use crate::ids::ActionId;
+use crate::node::membership::offers::movable;
 use crate::node::services::volumes::without_volume;
+use crate::node::views::Memory;
 use crate::node::{Action, Node};
 use crate::output::{IntentKind, Output};
-use crate::time::{Micros, SECOND};
+use crate::time::{Micros, SECOND, Time};
 
 /// Paging counts as lasting after this time.
 const LASTING_US: Micros = 20 * SECOND;
-/// The time between two offers, which lets the first show in the faults and in its heir's room.
-const BETWEEN_OFFERS_US: Micros = 10 * SECOND;
 /// A container that has had a run within this time stays.
 const LEAST_IDLE_US: Micros = 60 * SECOND;
 /// Less is not worth a move.
@@ -28,17 +28,16 @@ impl Node {
         if !self.keeps_paging() || !self.hosts().trades_offers() || !self.successions.is_empty() {
             return;
         }
-        let unvisited = self.pool.paused().filter(|(_, c)| c.intent.is_none() && self.has_no_visitors(c));
+        let unvisited = self.pool.paused().filter(|(_, c)| c.intent.is_none() && has_no_visitors(c, self.now));
         let mut unvisited = Vec::from_iter(unvisited.map(|(number, c)| (c.resident_mb(), number)));
         unvisited.sort_unstable();
-        if let Some((_, original)) = unvisited.iter().find(|(_, number)| self.is_replaced(*number)) {
+        if let Some((_, original)) = unvisited.iter().find(|(_, number)| is_replaced(*number, self.memory())) {
             self.open_intent(*original, IntentKind::Remove, Cause::Memory);
             return;
         }
-        if self.now < self.offers.relief_at.0 {
+        if !self.offers.take_relief_turn(self.now) {
             return;
         }
-        self.offers.relief_at.0 = self.now + BETWEEN_OFFERS_US;
         for (_, number) in unvisited.into_iter().rev() {
             if self.offer_for_relief(number) {
                 return;
@@ -49,13 +48,13 @@ impl Node {
     /// Whether the move of an offered volume may go on. A visitor ends it.
     pub fn offers_volume(&self, name: &ActionId) -> bool {
         let mut containers = self.actions.get(name).into_iter().flat_map(|action| action.staying(&self.pool));
-        containers.all(|(_, container)| self.has_no_visitors(container))
+        containers.all(|(_, container)| has_no_visitors(container, self.now))
     }
 
     /// Returns whether the container has been offered.
     fn offer_for_relief(&mut self, number: u64) -> bool {
         let container = &self.pool[number];
-        let Some(action) = self.movable(number) else { return false };
+        let Some(action) = movable(number, self.costs(), self.hosts()) else { return false };
         let is_too_soon = action.moves.offered_at(number).is_some_and(|at| self.now < at + self.cfg().idle_timeout_us);
         // An app that still has requests will read its pages back.
         let is_called = container.runs_started > 0 && self.now.since(container.idle_since) < VISIT_US;
@@ -68,27 +67,31 @@ impl Node {
         }
         // Each move needs a call, so an idle volume can't wander.
         let unpinned = Action::new(Arc::new(without_volume(&action.spec)), action.hash);
-        let Some(heir) = self.heir_of_offer(&unpinned, |_| container.runs_started > 0) else { return false };
+        let Some(heir) =
+            self.offers.choose_heir(&unpinned, |_| container.runs_started > 0, self.memory(), self.hosts())
+        else {
+            return false;
+        };
         let action = container.action.clone();
         self.note_offer(number, &heir);
         self.emit(Output::OfferVolume { action, heir });
         true
     }
+}
 
-    /// Many servers give a cookie to any monitor or crawler, so only sessions that clients have used count.
-    fn has_no_visitors(&self, container: &Container) -> bool {
-        container.state() == Lifecycle::Paused
-            && !container.has_used_sessions(self.now)
-            && container.connections == 0
-            && self.now.since(container.idle_since) >= LEAST_IDLE_US
-    }
+fn is_replaced(number: u64, memory: Memory<'_>) -> bool {
+    let container = &memory.pool[number];
+    memory.actions.get(&container.action).is_some_and(|action| action.moves.has_replaced(number))
+        && !container.has_local_data
+        && !memory.is_last_copy(number)
+        && !memory.is_claimed(number, container)
+        && memory.may_take(container, Cause::Memory)
+}
 
-    fn is_replaced(&self, number: u64) -> bool {
-        let container = &self.pool[number];
-        self.actions.get(&container.action).is_some_and(|action| action.moves.has_replaced(number))
-            && !container.has_local_data
-            && !self.memory().is_last_copy(number)
-            && !self.memory().is_claimed(number, container)
-            && self.memory().may_take(container, Cause::Memory)
-    }
+/// Many servers give a cookie to any monitor or crawler, so only sessions that clients have used count.
+fn has_no_visitors(container: &Container, now: Time) -> bool {
+    container.state() == Lifecycle::Paused
+        && !container.has_used_sessions(now)
+        && container.connections == 0
+        && now.since(container.idle_since) >= LEAST_IDLE_US
 }

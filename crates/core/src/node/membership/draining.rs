@@ -100,8 +100,7 @@ impl Node {
         let held =
             action.held.iter().filter(|key| !needs_leases && self.held.get(key).is_some_and(|lease| !lease.recalled));
         let held: Vec<_> = held.cloned().collect();
-        let containers: Vec<_> =
-            action.containers.iter().copied().filter(|n| !self.successions.contains_key(n)).collect();
+        let containers: Vec<_> = action.containers.iter().copied().filter(|n| !self.successions.has(*n)).collect();
         for number in containers {
             self.retire_or_keep(number);
         }
@@ -156,7 +155,7 @@ impl Node {
 
     /// What a drain does with a container that is up, or has come up.
     pub(in crate::node) fn retire_or_keep(&mut self, number: u64) {
-        if self.successions.contains_key(&number) && !self.is_outdated(number) {
+        if self.successions.has(number) && !self.is_outdated(number) {
             return self.touch_container(number);
         }
         if self.pool.get(number).is_some_and(|container| self.drain.is_adoptable(container))

@@ -404,10 +404,7 @@ impl Node {
     /// When an intent for the container's idleness is due; none while it is used or one is open. Open connections and local data put off a removal.
     pub(in crate::node) fn idle_due(&self, number: u64) -> Option<crate::time::Time> {
         let container = self.pool.get(number)?;
-        if container.intent.is_some()
-            || !container.unused()
-            || self.drain.hands_over()
-            || self.successions.contains_key(&number)
+        if container.intent.is_some() || !container.unused() || self.drain.hands_over() || self.successions.has(number)
         {
             return None;
         }
