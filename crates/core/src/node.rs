@@ -47,7 +47,6 @@ use crate::ids::{ActionId, ContainerId, Epoch, NodeId};
 use crate::input::Input;
 use crate::mutations::{Mutation, is_any_on, on};
 use crate::output::{Event, Output};
-use crate::parts::absences::Absences;
 use crate::parts::backlog::Backlog;
 use crate::parts::cells::Cells;
 use crate::parts::claims::Claims;
@@ -78,6 +77,7 @@ use crate::time::Time;
 use crate::usage::Usage;
 
 use action::{Action, Actions};
+use membership::absences::Absences;
 use membership::drain::Drain;
 use membership::offers::Offers;
 use membership::successions::Successions;

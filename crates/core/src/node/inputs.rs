@@ -59,7 +59,9 @@ impl Node {
             Input::PricesRecalled { own, others } => self.recall_prices(own, others),
             Input::PricesReceived { peer, quotes } => self.on_prices(&peer, quotes),
             Input::PeerProfile { peer, epoch, profile } => self.on_profile(&peer, epoch, profile),
-            Input::PeerGoes { peer, epoch, restarts } => self.on_peer_goes(&peer, epoch, restarts),
+            Input::PeerGoes { peer, epoch, restarts } => {
+                self.env.absences.on_peer_goes(&peer, epoch, restarts, &self.peers, &self.actions, self.now)
+            }
             Input::PeerLeft { peer, epoch, for_good } => self.on_peer_left(&peer, epoch, for_good),
             Input::PeerUp { peer, epoch } => self.on_peer_up(peer, epoch),
             Input::PeerDown { peer, epoch } => self.on_peer_down(&peer, epoch),

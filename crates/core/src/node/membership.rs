@@ -10,7 +10,7 @@
 //! | `successions`, `successors` | containers that serve until they are replaced, and the rounds for that |
 //! | `offers` | which containers are offered to which peers, and which offers are taken |
 
-mod absences;
+pub(super) mod absences;
 mod adverts;
 pub(super) mod drain;
 mod draining;

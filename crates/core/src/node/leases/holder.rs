@@ -164,7 +164,7 @@ impl Node {
                 self.came_back(id);
             }
         }
-        self.note_refusal(&reserve, Some(denial));
+        self.env.absences.note_refusal(&reserve, Some(denial), &self.peers, &self.actions, self.now, &self.env.cfg);
         self.back_off(&reserve, Some(denial));
         self.touch(&name);
     }
@@ -186,7 +186,7 @@ impl Node {
         }
         self.close_request(request.number);
         let name = reserve.send.action.clone();
-        self.note_refusal(&reserve, None);
+        self.env.absences.note_refusal(&reserve, None, &self.peers, &self.actions, self.now, &self.env.cfg);
         self.back_off(&reserve, None);
         match reserve.run {
             Some(id) if unsure => self.indeterminate(id),

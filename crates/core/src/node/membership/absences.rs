@@ -8,14 +8,18 @@
 //!
 //! A restart is quicker than its gossip. So an agent that fails to answer counts as restarting, for as long as news takes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use crate::config::Config;
 use crate::gossiped::LIST_PAGES;
 use crate::ids::{ActionHash, Epoch, NodeId};
-use crate::node::{Action, Node};
+use crate::node::Action;
+use crate::node::action::Actions;
 use crate::output::Denial;
-use crate::parts::absences::{Absence, Exit};
+use crate::parts::peer_view::PeerView;
 use crate::parts::requests::OutReserve;
+use crate::placement::Profile;
 use crate::time::{Micros, SECOND, Time};
 
 /// How long an agent may take to come back.
@@ -23,85 +27,160 @@ const RETURN_US: Micros = 10 * SECOND;
 /// How long one that has announced its end may take to go.
 const DRAIN_US: Micros = 30 * SECOND;
 
-impl Node {
-    pub(in crate::node) fn on_peer_goes(&mut self, name: &NodeId, epoch: Epoch, restarts: bool) {
+/// How an agent has gone.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Exit {
+    /// It has crashed, or its host is lost. In the first case its containers wait for the next agent.
+    Silent,
+    /// It ends its containers.
+    Stop,
+    /// It keeps its containers, which are of these actions.
+    Restart(BTreeSet<ActionHash>),
+    /// It no longer answers, or another has its place. News of a restart that keeps these actions may be on its way.
+    Untold(BTreeSet<ActionHash>),
+}
+
+impl Exit {
+    /// The actions whose containers the next agent may have.
+    fn kept(&self) -> Option<&BTreeSet<ActionHash>> {
+        match self {
+            Self::Restart(actions) | Self::Untold(actions) => Some(actions),
+            Self::Silent | Self::Stop => None,
+        }
+    }
+}
+
+#[derive(Debug, Clone)]
+struct Absence {
+    exit: Exit,
+    /// Of the agent that has gone.
+    epoch: Epoch,
+    /// The next epoch's profile comes only some time after that is up.
+    profile: Option<Arc<Profile>>,
+    until: Time,
+}
+
+/// The peers whose agents have just gone, and may be back in a moment.
+#[derive(Debug, Clone, Default)]
+pub(in crate::node) struct Absences(BTreeMap<NodeId, Absence>);
+
+impl Absences {
+    pub(in crate::node) fn on_peer_goes(
+        &mut self,
+        name: &NodeId,
+        epoch: Epoch,
+        restarts: bool,
+        peers: &PeerView,
+        actions: &Actions,
+        now: Time,
+    ) {
         let is_told =
             |absence: &Absence| absence.epoch == epoch && matches!(absence.exit, Exit::Stop | Exit::Restart(_));
-        if self.absence(name).is_some_and(is_told) || !self.peers.is_heard(name, epoch) {
+        if self.get(name, now).is_some_and(is_told) || !peers.is_heard(name, epoch) {
             return;
         }
-        let exit = if restarts { Exit::Restart(self.actions_at(name)) } else { Exit::Stop };
-        self.begin_absence(name, exit, self.now + DRAIN_US + RETURN_US);
+        let exit = if restarts { Exit::Restart(self.actions_at(name, peers, actions, now)) } else { Exit::Stop };
+        self.begin(name, exit, now + DRAIN_US + RETURN_US, peers, now);
     }
 
     /// A peer has denied a Reserve, or (`None`) has not answered it.
-    pub(in crate::node) fn note_refusal(&mut self, reserve: &OutReserve, denial: Option<Denial>) {
-        let (name, epoch) = (&reserve.send.to, reserve.send.owner_epoch);
+    pub(in crate::node) fn note_refusal(
+        &mut self,
+        reserve: &OutReserve,
+        denial: Option<Denial>,
+        peers: &PeerView,
+        actions: &Actions,
+        now: Time,
+        cfg: &Config,
+    ) {
+        let name = &reserve.send.to;
+        let epoch = reserve.send.owner_epoch;
         match denial {
-            Some(Denial::Restarting) => self.on_peer_goes(name, epoch, true),
-            None | Some(Denial::WrongEpoch) if self.peers.is_heard(name, epoch) => {
+            Some(Denial::Restarting) => self.on_peer_goes(name, epoch, true, peers, actions, now),
+            None | Some(Denial::WrongEpoch) if peers.is_heard(name, epoch) => {
                 // A lost host fails to answer again and again, until it counts as down.
-                let last = self.env.absences.get(name, self.now - RETURN_US);
+                let last = self.get(name, now - RETURN_US);
                 if last.is_none_or(|absence| absence.epoch != epoch) {
-                    let exit = Exit::Untold(self.actions_at(name));
-                    self.begin_absence(name, exit, reserve.sent_at + self.cfg().news_within_us());
+                    let exit = Exit::Untold(self.actions_at(name, peers, actions, now));
+                    self.begin(name, exit, reserve.sent_at + cfg.news_within_us(), peers, now);
                 }
             }
             _ => {}
         }
     }
 
-    /// A peer that was live no longer is.
-    pub(in crate::node) fn note_peer_lost(&mut self, name: &NodeId) {
-        if self.absence(name).is_some_and(|absence| !matches!(absence.exit, Exit::Untold(_))) {
-            self.env.absences.set_end(name, self.now, self.now + RETURN_US);
-        } else if !self.peers.get(name).is_some_and(|peer| peer.draining) {
-            self.begin_absence(name, Exit::Silent, self.now + RETURN_US);
-        }
-    }
-
     /// Its profile and its adverts are still on their way.
-    pub(in crate::node) fn note_peer_restarted(&mut self, name: &NodeId, epoch: Epoch) {
-        let until = self.now + self.cfg().news_within_us();
-        match self.absence(name) {
-            Some(_) => self.env.absences.set_end(name, self.now, until),
-            None => self.begin_absence(name, Exit::Untold(self.actions_at(name)), until),
-        }
-        for action in Vec::from_iter(self.actions.keys().cloned()) {
-            if self.backlog.follow_restart(&action, name, epoch, &mut self.actions) {
-                self.touch(&action);
-            }
+    pub(in crate::node) fn note_restart(
+        &mut self,
+        name: &NodeId,
+        peers: &PeerView,
+        actions: &Actions,
+        now: Time,
+        cfg: &Config,
+    ) {
+        let until = now + cfg.news_within_us();
+        match self.get(name, now) {
+            Some(_) => self.set_end(name, now, until),
+            None => self.begin(name, Exit::Untold(self.actions_at(name, peers, actions, now)), until, peers, now),
         }
     }
 
-    pub(in crate::node) fn end_absence(&mut self, name: &NodeId) {
-        self.env.absences.set_end(name, self.now, self.now);
+    /// A peer that was live no longer is.
+    pub(in crate::node) fn note_loss(&mut self, name: &NodeId, peers: &PeerView, now: Time) {
+        if self.get(name, now).is_some_and(|absence| !matches!(absence.exit, Exit::Untold(_))) {
+            self.set_end(name, now, now + RETURN_US);
+        } else if !peers.get(name).is_some_and(|peer| peer.draining) {
+            self.begin(name, Exit::Silent, now + RETURN_US, peers, now);
+        }
+    }
+
+    pub(in crate::node) fn end(&mut self, name: &NodeId, now: Time) {
+        self.set_end(name, now, now);
     }
 
     /// Whether the peer's containers may be waiting for its next agent.
-    pub(in crate::node) fn may_adopt(&self, name: &NodeId) -> bool {
-        self.absence(name).is_some_and(|absence| absence.exit != Exit::Stop)
-    }
-
-    fn absence(&self, name: &NodeId) -> Option<&Absence> {
-        self.env.absences.get(name, self.now)
+    pub(in crate::node) fn may_adopt(&self, name: &NodeId, now: Time) -> bool {
+        self.get(name, now).is_some_and(|absence| absence.exit != Exit::Stop)
     }
 
     /// The actions of which the peer has a container, as far as this node knows.
-    fn actions_at(&self, name: &NodeId) -> BTreeSet<ActionHash> {
-        let advertised = self.peers.adverts_of(name).map(|(hash, _)| hash);
-        let listed = (0..LIST_PAGES).flat_map(|page| self.peers.page(name, page)).copied();
+    fn actions_at(&self, name: &NodeId, peers: &PeerView, actions: &Actions, now: Time) -> BTreeSet<ActionHash> {
+        let advertised = peers.adverts_of(name).map(|(hash, _)| hash);
+        let listed = (0..LIST_PAGES).flat_map(|page| peers.page(name, page)).copied();
         let is_led = |action: &&Action| action.lead.as_ref().is_some_and(|lead| lead.owner == *name);
-        let led = self.actions.values().filter(is_led).map(|action| action.hash);
+        let led = actions.values().filter(is_led).map(|action| action.hash);
         // It may go again before its adverts have come.
-        let before = self.absence(name).and_then(|absence| absence.exit.kept()).into_iter().flatten().copied();
+        let before = self.get(name, now).and_then(|absence| absence.exit.kept()).into_iter().flatten().copied();
         advertised.chain(listed).chain(led).chain(before).collect()
     }
 
-    fn begin_absence(&mut self, name: &NodeId, exit: Exit, until: Time) {
-        let Some(peer) = self.peers.get(name) else { return };
-        let profile = peer.profile.clone().or_else(|| self.absence(name)?.profile.clone());
-        let absence = Absence { exit, epoch: peer.epoch, profile, until };
-        self.env.absences.begin(name, absence, self.now);
+    fn begin(&mut self, name: &NodeId, exit: Exit, until: Time, peers: &PeerView, now: Time) {
+        let Some(peer) = peers.get(name) else { return };
+        let profile = peer.profile.clone().or_else(|| self.get(name, now)?.profile.clone());
+        self.0.retain(|_, other| now < other.until);
+        self.0.insert(name.clone(), Absence { exit, epoch: peer.epoch, profile, until });
+    }
+
+    pub(in crate::node) fn keeps_container(&self, hash: ActionHash, now: Time) -> bool {
+        self.all(now).any(|absence| absence.exit.kept().is_some_and(|all| all.contains(&hash)))
+    }
+
+    pub(in crate::node) fn profiles(&self, now: Time) -> impl Iterator<Item = &Profile> {
+        self.all(now).filter_map(|absence| absence.profile.as_deref())
+    }
+
+    fn get(&self, peer: &NodeId, now: Time) -> Option<&Absence> {
+        self.0.get(peer).filter(|absence| now < absence.until)
+    }
+
+    fn all(&self, now: Time) -> impl Iterator<Item = &Absence> {
+        self.0.values().filter(move |absence| now < absence.until)
+    }
+
+    /// An absence that is over stays so.
+    fn set_end(&mut self, peer: &NodeId, now: Time, until: Time) {
+        if let Some(absence) = self.0.get_mut(peer).filter(|absence| now < absence.until) {
+            absence.until = until;
+        }
     }
 }

@@ -98,7 +98,7 @@ impl Node {
                 let was_live = self.peers.is_live(peer);
                 self.peers.set_reached(peer, now.routes.get(peer) != Some(&Route::None));
                 if was_live && !self.peers.is_live(peer) {
-                    self.note_peer_lost(peer);
+                    self.env.absences.note_loss(peer, &self.peers, self.now);
                 }
             }
             self.emit(Output::RoutesChanged);

@@ -43,7 +43,7 @@ impl Node {
         match up {
             Up::New => {}
             Up::Back => {
-                self.end_absence(&name);
+                self.env.absences.end(&name, self.now);
                 if let Some(profile) = self.peers.get(&name).and_then(|peer| peer.profile.clone()) {
                     self.on_profile(&name, epoch, profile);
                 }
@@ -52,7 +52,12 @@ impl Node {
                 self.quotas.on_silent(&name);
                 self.env.estimates.forget_peer(&name);
                 self.void_held_of(&name, epoch);
-                self.note_peer_restarted(&name, epoch);
+                self.env.absences.note_restart(&name, &self.peers, &self.actions, self.now, &self.env.cfg);
+                for action in Vec::from_iter(self.actions.keys().cloned()) {
+                    if self.backlog.follow_restart(&action, &name, epoch, &mut self.actions) {
+                        self.touch(&action);
+                    }
+                }
                 self.forget_containers_of(&name);
             }
         }
@@ -66,7 +71,7 @@ impl Node {
             return;
         }
         if was_live {
-            self.note_peer_lost(name);
+            self.env.absences.note_loss(name, &self.peers, self.now);
         }
         self.forget_containers_of(name);
         self.inherit_prices(name);
@@ -85,11 +90,11 @@ impl Node {
             self.quotas.on_left(name, for_good);
             if let Some(epoch) = known {
                 // An ejected peer has announced no stop.
-                self.on_peer_goes(name, epoch, false);
+                self.env.absences.on_peer_goes(name, epoch, false, &self.peers, &self.actions, self.now);
                 self.on_peer_down(name, epoch);
             }
             if for_good {
-                self.end_absence(name);
+                self.env.absences.end(name, self.now);
             }
             self.members_changed();
         }

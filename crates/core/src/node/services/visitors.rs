@@ -81,7 +81,9 @@ impl Node {
             Some(Denial::NoContainer | Denial::Draining | Denial::StaleRevision | Denial::UnknownAction) => {
                 self.dismiss_visitors(&send.action, &wanted)
             }
-            None | Some(Denial::WrongEpoch) if waited_us >= UNREACHABLE_US && !self.may_adopt(&send.to) => {
+            None | Some(Denial::WrongEpoch)
+                if waited_us >= UNREACHABLE_US && !self.env.absences.may_adopt(&send.to, self.now) =>
+            {
                 self.dismiss_visitors(&send.action, &wanted)
             }
             _ => {
@@ -138,7 +140,7 @@ impl Node {
             return self.visitable(name, wanted.number).is_some();
         }
         let owner = self.peers.get(&wanted.owner).filter(|owner| owner.epoch == wanted.epoch);
-        owner.is_some_and(|owner| owner.live || self.may_adopt(&wanted.owner))
+        owner.is_some_and(|owner| owner.live || self.env.absences.may_adopt(&wanted.owner, self.now))
     }
 
     fn lease_on(&self, name: &ActionId, wanted: &ContainerId) -> Option<LeaseKey> {

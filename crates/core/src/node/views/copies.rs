@@ -5,9 +5,9 @@ use crate::container::{Container, Lifecycle};
 use crate::ids::NodeId;
 use crate::node::Action;
 use crate::node::action::Actions;
+use crate::node::membership::absences::Absences;
 use crate::node::views::{Costs, Hosts};
 use crate::output::{Advert, LocalData};
-use crate::parts::absences::{Absence, Absences};
 use crate::parts::peer_view::{Peer, PeerView};
 use crate::parts::pool::ContainerPool;
 use crate::pressure::Processors;
@@ -73,15 +73,12 @@ impl<'n> Copies<'n> {
 
     /// Whether a peer that restarts has a container of the service.
     pub(in crate::node) fn awaits_container(&self, action: &Action) -> bool {
-        let has_it = |absence: &Absence| absence.exit.kept().is_some_and(|all| all.contains(&action.hash));
-        action.spec.is_service() && self.absences.all(self.now).any(has_it)
+        action.spec.is_service() && self.absences.keeps_container(action.hash, self.now)
     }
 
     /// Whether an absent peer could run the service.
     pub(in crate::node) fn awaits_host(&self, action: &Action) -> bool {
-        let fits =
-            |absence: &Absence| absence.profile.as_ref().is_some_and(|it| it.fits(self.hosts.wishes(&action.spec)));
-        action.spec.is_service() && self.absences.all(self.now).any(fits)
+        action.spec.is_service() && self.absences.profiles(self.now).any(|it| it.fits(self.hosts.wishes(&action.spec)))
     }
 
     /// Whether a container of the service has local data, here or at a peer.
