@@ -9,6 +9,10 @@ use crate::time::{MS, Micros, SECOND, Time};
 
 /// A container that has hardly run after so long is assumed to be quick, so that the one that gets all runs is compared.
 const UNTRIED_US: Micros = 5 * SECOND;
+/// A program that uses so much of one processor while it has runs computes in one thread.
+const ONE_THREAD_PERCENT: std::ops::RangeInclusive<u64> = 85..=115;
+/// A relief lasts for so long after the host was last saturated.
+const RELIEF_US: Micros = 60 * SECOND;
 /// A container with sessions and streams keeps its slots divided by this for its visitors, so that others can't take all.
 const VISITORS_DIVISOR: u32 = 8;
 /// Runs that begin closer together than their time divided by this may reach the program in any order.
@@ -120,6 +124,18 @@ impl Container {
         (self.is_starting() || (self.takes_work() && has_runs))
             && (processors.latest != Pressure::Idle || self.slots > 1)
     }
+
+    /// Learns from its use of one processor whether its runs are bound to so many cores.
+    pub(crate) fn note_processor_time(&mut self, percent: u32, period_us: Micros, fills_host: bool, now: Time) {
+        let is_past_start = self.takes_work() && now.since(self.since) >= period_us;
+        let silent_us = self.silent_us(now);
+        let pace = &mut self.pace.0;
+        let busy_us = (std::mem::take(&mut pace.busy_us) + silent_us).min(period_us);
+        let while_busy = (u64::from(percent) * period_us).checked_div(busy_us).unwrap_or(0);
+        let is_bound = is_past_start && (fills_host || ONE_THREAD_PERCENT.contains(&while_busy));
+        pace.capacity.bound_to_cores = is_bound.then(|| ((percent + 50) / 100).max(1));
+        pace.processor_percent = percent;
+    }
 }
 
 impl Pace {
@@ -134,5 +150,18 @@ impl Pace {
     fn forget_times(&mut self) {
         self.latest = Latest::default();
         self.mean = Ewma::default();
+    }
+
+    pub(crate) fn relieve(&mut self, now: Time) {
+        self.relieved_until = now + RELIEF_US;
+    }
+
+    /// A relief goes on while the host is saturated, and ends with the last copy elsewhere.
+    pub(crate) fn review_relief(&mut self, has_other_copy: bool, is_saturated: bool, now: Time) {
+        if !has_other_copy {
+            self.relieved_until = Time::default();
+        } else if is_saturated && now < self.relieved_until {
+            self.relieve(now);
+        }
     }
 }

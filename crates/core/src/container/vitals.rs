@@ -153,6 +153,12 @@ impl Container {
         }
     }
 
+    pub(crate) fn begin_check(&mut self, now: Time, others_passed_at: Time) {
+        self.vitals.0.is_being_checked = true;
+        self.vitals.0.checked_at = now;
+        self.vitals.0.others_passed_at = others_passed_at;
+    }
+
     pub(crate) fn note_check(&mut self, outcome: Readiness, now: Time) {
         match outcome {
             Readiness::Ready => {

@@ -20,7 +20,7 @@ mod adopt;
 mod bundles;
 mod cells;
 mod claims;
-mod engine;
+pub(super) mod engine;
 mod growth;
 mod memory;
 pub(super) mod page_outs;

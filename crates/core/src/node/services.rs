@@ -13,13 +13,13 @@
 //! | `local_data` | containers with a database file outside a volume |
 //! | `volumes` | which peers get a volume, or its copy |
 
-mod connections;
+pub(super) mod connections;
 pub(super) mod healing;
 mod local_data;
 pub(super) mod outages;
 pub(super) mod overflow;
 mod pacing;
-mod streams;
+pub(super) mod streams;
 mod visitors;
 pub(super) mod volumes;
 mod workers;

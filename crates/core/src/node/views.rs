@@ -9,7 +9,9 @@
 //! | [`Memory`] | what can be freed here, when, and at whose cost |
 //! | [`Starts`] | whether a container may start here, and what that needs and costs |
 //! | [`Queues`] | how many calls wait, and how many slots they can count on |
+//! | [`Candidates`] | which peer to ask for a slot or a start |
 
+mod candidates;
 mod copies;
 mod costs;
 mod hosts;
@@ -19,6 +21,7 @@ mod starts;
 
 use super::{Env, Node};
 
+pub(super) use candidates::Candidates;
 pub(super) use copies::Copies;
 pub(super) use costs::{Costs, overdue_after};
 pub(super) use hosts::{HostRank, Hosts, LONGEST_FETCH_US, bundle_key};
@@ -92,5 +95,14 @@ impl Node {
         let copies = self.copies();
         let starts = self.starts();
         Queues { now: self.now, pool, costs, backlog, held, requests, lines, copies, starts }
+    }
+
+    pub(super) fn candidates(&self) -> Candidates<'_> {
+        let Self { peers, backlog, requests, .. } = self;
+        let costs = self.costs();
+        let hosts = self.hosts();
+        let copies = self.copies();
+        let starts = self.starts();
+        Candidates { now: self.now, costs, hosts, peers, backlog, requests, copies, starts }
     }
 }

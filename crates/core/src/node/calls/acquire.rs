@@ -7,6 +7,7 @@ use crate::node::calls::causes::{hopeless, no_capacity};
 use crate::node::leases::reserve::{MOST_FREE_SLOT_ASKS, MOST_STARTERS};
 use crate::node::placement::ahead::better_host;
 use crate::node::placement::home::HomeStep;
+use crate::node::views::Copies;
 use crate::node::{Action, Node, Timer};
 use crate::output::Refusal;
 use crate::time::{Micros, Time};
@@ -76,12 +77,12 @@ impl Node {
         let may_claim = lacking > 0 && self.starts().may_claim_again(action);
         let may_add =
             !can_resume && !self.copies().leaves_starts_to_home(action) && !self.copies().awaits_container(action);
-        let may_start = may_claim && may_add && self.starts_here(action);
+        let may_start = may_claim && may_add && self.candidates().starts_here(action);
         let may_resume = may_claim && can_resume && !self.copies().has_all_that_help(action);
         let resume_us = may_resume.then(|| self.starts().resume_cost(action));
         let start_us = may_start.then(|| self.starts().start_cost(action));
         let demand_us = self.queues().demand_us(action, &supply, ahead);
-        let spreads = may_add && self.spreads_starts(action, lacking, demand_us);
+        let spreads = may_add && spreads_starts(action, lacking, demand_us, self.copies());
         let host = if spreads { better_host(action, demand_us, self.starts()) } else { None };
         let lease = self.best_candidate(name, &supply);
         let ways = Ways {
@@ -99,24 +100,6 @@ impl Node {
             Choice::Start => self.start_or_ask_home(name),
             Choice::StartAtPeer => self.start_at(host, name),
         }
-    }
-
-    pub(in crate::node) fn starts_here(&self, action: &Action) -> bool {
-        self.starts().may_start(&action.spec.action)
-            && !self.copies().has_all_instances(action)
-            && !self.prefers_peer(action)
-            && !self.copies().lacks_processors(action)
-    }
-
-    /// Whether peers are asked to load some of a slow action's further containers. Its first container, without which the
-    /// demand takes for ever, is started where a Reserve waits for it.
-    fn spreads_starts(&self, action: &Action, lacking_slots: u32, demand_us: Micros) -> bool {
-        let asked_slots =
-            || self.copies().starts_asked(action).map(|(_, starts)| starts * self.costs().slots(action)).sum();
-        self.costs().is_slow(action)
-            && self.costs().start_us(action) < demand_us
-            && demand_us < Micros::MAX
-            && lacking_slots > asked_slots()
     }
 
     /// Refuses activations that this node can't start a container for, once no peer can be expected to serve them.
@@ -181,4 +164,14 @@ impl Node {
         self.report_demand(name);
         self.touch(name);
     }
+}
+
+/// Whether peers are asked to load some of a slow action's further containers. Its first container, without which the
+/// demand takes for ever, is started where a Reserve waits for it.
+fn spreads_starts(action: &Action, lacking_slots: u32, demand_us: Micros, copies: Copies<'_>) -> bool {
+    let asked_slots = || copies.starts_asked(action).map(|(_, starts)| starts * copies.costs.slots(action)).sum();
+    copies.costs.is_slow(action)
+        && copies.costs.start_us(action) < demand_us
+        && demand_us < Micros::MAX
+        && lacking_slots > asked_slots()
 }

@@ -8,6 +8,8 @@ use crate::ids::ActionId;
 use crate::node::views::{Copies, Starts};
 use crate::node::{Action, Node};
 use crate::output::{IntentNotice, Refusal};
+use crate::parts::backlog::Backlog;
+use crate::parts::evictions::Evictions;
 use crate::parts::peer_view::Peer;
 use crate::quota::{Limit, Quotas, Resource};
 use crate::time::{Micros, SECOND};
@@ -16,21 +18,6 @@ use crate::time::{Micros, SECOND};
 const STARVED_SILENCE_US: Micros = 30 * SECOND;
 
 impl Node {
-    pub(in crate::node) fn cold_cause(&self, action: &Action) -> Arc<ColdCause> {
-        let head = self.backlog.first_in(&action.queue);
-        let serves_here = action.current(&self.pool).any(|(_, c)| c.state().is_copy() || self.costs().is_under_way(c));
-        let evicted = self.env.evictions.cause(action.hash, self.now);
-        if serves_here || !action.held.is_empty() {
-            return Arc::new(ColdCause::AllBusy);
-        }
-        Arc::new(match head.and_then(|head| head.search.setback.0.clone()) {
-            Some(ColdCause::StaleAdvert) => evicted.unwrap_or(ColdCause::StaleAdvert),
-            Some(setback) => setback,
-            None if self.copies().owners(action).next().is_some() => ColdCause::AllBusy,
-            None => evicted.unwrap_or(ColdCause::NoCopy),
-        })
-    }
-
     /// Remembers whether the last removal of one of the action's containers was for memory.
     pub(in crate::node) fn note_removal(&mut self, notice: &IntentNotice) {
         let for_action = if notice.container.owner == self.id { self.claims.room_for() } else { None };
@@ -121,4 +108,24 @@ fn lack_of(action: &Action, starts: Starts<'_>) -> Lack {
     } else {
         Lack::Memory
     }
+}
+
+pub(in crate::node) fn cold_cause(
+    action: &Action,
+    backlog: &Backlog,
+    evictions: &Evictions,
+    copies: Copies<'_>,
+) -> Arc<ColdCause> {
+    let head = backlog.first_in(&action.queue);
+    let serves_here = action.current(copies.pool).any(|(_, c)| c.state().is_copy() || copies.costs.is_under_way(c));
+    let evicted = evictions.cause(action.hash, copies.now);
+    if serves_here || !action.held.is_empty() {
+        return Arc::new(ColdCause::AllBusy);
+    }
+    Arc::new(match head.and_then(|head| head.search.setback.0.clone()) {
+        Some(ColdCause::StaleAdvert) => evicted.unwrap_or(ColdCause::StaleAdvert),
+        Some(setback) => setback,
+        None if copies.owners(action).next().is_some() => ColdCause::AllBusy,
+        None => evicted.unwrap_or(ColdCause::NoCopy),
+    })
 }

@@ -14,9 +14,10 @@ use std::sync::Arc;
 use crate::container::{Container, Lifecycle};
 use crate::ids::{ActionId, ActionSpec, NodeId};
 use crate::input::{Advice, StartFailure};
-use crate::node::views::HostRank;
+use crate::node::views::{HostRank, Starts};
 use crate::node::{Action, Node, Timer};
 use crate::output::{EndCause, Fit, Output, TrialLapse};
+use crate::parts::backlog::Backlog;
 use crate::parts::pool::ContainerPool;
 use crate::time::{MS, Micros, SECOND};
 
@@ -41,27 +42,6 @@ pub(in crate::node) enum Trial {
 }
 
 impl Node {
-    /// Whether a trial should give its place back: calls of its action have waited for it for half of their patience, and no
-    /// container is in sight for them.
-    fn is_held_up(&self, trial: &ActionId) -> bool {
-        // A migration must not be cut off.
-        let yields = self.actions.get(trial).filter(|action| action.spec.constraints.release_us.is_none());
-        let Some((_, tried)) = yields.and_then(|action| action.staying(&self.pool).next()) else {
-            return false;
-        };
-        let Some(action) = self.actions.get(&trial.published()).filter(|it| it.switch.is_none()) else { return false };
-        let queued = self.backlog.first_in(&action.queue).map(|first| first.waits_since);
-        let since = self.claims.of(&action.spec.action, &action.claims).map(|claim| claim.asked_at).chain(queued).min();
-        let serves = action
-            .current(&self.pool)
-            .any(|(_, container)| container.takes_work() || self.costs().is_under_way(container));
-        since.is_some_and(|since| {
-            self.now.since(since.max(tried.start.began_at + tried.start.head_start_us.0))
-                >= self.cfg().max_memory_wait_us / 2
-        }) && !serves
-            && !self.copies().runs_at_peers(action)
-    }
-
     /// How long the container of a trial may take to come up, for an action with that start timeout.
     pub fn trial_patience_us(&self, timeout_us: Micros) -> Micros {
         (self.cfg().max_memory_wait_us + START_US).saturating_add(timeout_us)
@@ -204,7 +184,7 @@ impl Node {
         let lapse = if let Some((exit_by, lapse)) = self.actions.awaited_exit(trial) {
             self.trials.renew(trial, self.now);
             (self.now >= exit_by).then_some(lapse)
-        } else if self.is_held_up(trial) {
+        } else if is_held_up(trial, &self.backlog, self.starts()) {
             Some(TrialLapse::RoomNeeded)
         } else {
             self.trials.missed(trial, self.now, self.cfg())
@@ -306,4 +286,25 @@ impl Action {
     pub(in crate::node) fn awaits_release(&self, pool: &ContainerPool) -> bool {
         self.spec.constraints.release_us.is_some() && pool.of(&self.containers).any(|(_, c)| c.is_ending())
     }
+}
+
+/// Whether a trial should give its place back: calls of its action have waited for it for half of their patience, and no
+/// container is in sight for them.
+fn is_held_up(trial: &ActionId, backlog: &Backlog, starts: Starts<'_>) -> bool {
+    // A migration must not be cut off.
+    let yields = starts.actions.get(trial).filter(|action| action.spec.constraints.release_us.is_none());
+    let Some((_, tried)) = yields.and_then(|action| action.staying(starts.pool).next()) else {
+        return false;
+    };
+    let Some(action) = starts.actions.get(&trial.published()).filter(|it| it.switch.is_none()) else { return false };
+    let queued = backlog.first_in(&action.queue).map(|first| first.waits_since);
+    let since = starts.claims.of(&action.spec.action, &action.claims).map(|claim| claim.asked_at).chain(queued).min();
+    let serves = action
+        .current(starts.pool)
+        .any(|(_, container)| container.takes_work() || starts.costs.is_under_way(container));
+    since.is_some_and(|since| {
+        starts.now.since(since.max(tried.start.began_at + tried.start.head_start_us.0))
+            >= starts.cfg.max_memory_wait_us / 2
+    }) && !serves
+        && !starts.copies.runs_at_peers(action)
 }

@@ -10,6 +10,10 @@
 use crate::container::{Call, Cause, Container, LEAST_PAUSE_US, Lifecycle};
 use crate::history::Fact;
 use crate::ids::IntentId;
+use crate::node::pool::engine::end_cause;
+use crate::node::services::connections::has_conversation;
+use crate::node::services::streams::is_in_the_way;
+use crate::node::views::Starts;
 use crate::node::{Action, Node, Timer};
 use crate::output::{EndCause, Event, Output};
 use crate::policy::VetoReason;
@@ -126,7 +130,7 @@ impl Node {
         let Some(container) = self.pool.get(number).filter(|c| c.state() == Lifecycle::Paused) else {
             return;
         };
-        let (name, wants_resume) = (container.action.clone(), self.should_resume(container));
+        let (name, wants_resume) = (container.action.clone(), should_resume(container, self.starts()));
         self.pool.change(number, |container| container.work.0.wants_resume = wants_resume);
         let lacks_claim = |action: &Action| self.memory().awaited_paused(action) > action.claims.count() as usize;
         if wants_resume && self.actions.get(&name).is_some_and(lacks_claim) {
@@ -138,7 +142,7 @@ impl Node {
     pub(in crate::node) fn review_exit(&mut self, number: u64) {
         let is_kept = |c: &&Container| c.state() == Lifecycle::Retiring && c.work.0.jobs > 0 && !c.is_frozen;
         let Some(container) = self.pool.get(number).filter(is_kept) else { return };
-        let ends_at = self.now + self.time_to_finish_us(container);
+        let ends_at = self.now + time_to_finish_us(container, self.starts());
         if container.work.0.ends_at.is_some_and(|before| before <= ends_at) {
             return;
         }
@@ -165,61 +169,6 @@ impl Node {
         self.end_if_retired(number);
     }
 
-    fn time_to_finish_us(&self, container: &Container) -> Micros {
-        if !matches!(
-            self.end_cause(container),
-            EndCause::Outdated
-                | EndCause::SecretChanged
-                | EndCause::VariablesChanged
-                | EndCause::Drained
-                | EndCause::VolumeNeeded
-        ) {
-            return 0;
-        }
-        let most_us = if container.work.0.is_serving && container.work.0.jobs == 1 {
-            self.cfg().stream_grace_us / LAST_ANSWERS_DIVISOR
-        } else if self.is_in_the_way(container) {
-            self.cfg().stream_grace_us
-        } else {
-            self.cfg().max_work_us
-        };
-        if !self.drain.is_active() {
-            return most_us;
-        }
-        // A drain keeps a third of its time for the removals.
-        most_us.min(self.drain.deadline().map_or(0, |at| at.since(self.now) / 3 * 2))
-    }
-
-    fn should_resume(&self, container: &Container) -> bool {
-        let Some(action) = self.actions.get(&container.action) else { return false };
-        let work = &container.work.0;
-        // It was paused while it had no agent.
-        if container.never_pauses && work.owed_us > 0 && !work.is_halted && !self.drain.is_active() {
-            return true;
-        }
-        if self.has_conversation(container) {
-            return true;
-        }
-        let is_due = (container.since + LEAST_PAUSE_US..work.bound(self.cfg())).contains(&self.now);
-        if !is_due || work.is_halted || container.state() != Lifecycle::Paused || self.drain.is_active() {
-            return false;
-        }
-        let watermark_mb = self.claims.watermark(self.cfg().memory_mb, self.now).map_or(0, |(mb, _)| mb);
-        let rise_mb = container.resumed_mb() - container.charge_mb;
-        let has_room = |spare_mb: u64| self.claims.queued().is_empty() && self.memory().free_mb() >= rise_mb + spare_mb;
-        match container.veto(self.now, self.cfg()) {
-            Some(VetoReason::Busy) => true,
-            Some(_) => has_room(0),
-            // Below the watermark it would be paused again at once, and a permit would cost a sibling its own.
-            None => {
-                work.owed_us > 0
-                    && !container.is_asleep()
-                    && has_room(watermark_mb)
-                    && !self.quotas.counts_memory(&action.spec)
-            }
-        }
-    }
-
     /// A container that is frozen, or about to be, gets its grant after the resume. A run may wait for it, though.
     pub(in crate::node) fn grant_busy(&mut self, number: u64) {
         let container = &self.pool[number];
@@ -238,4 +187,61 @@ impl Node {
         self.pool.change(number, |container| container.rounds.used());
         self.record(|_| Fact::Works { container: number, busy_until });
     }
+}
+
+fn should_resume(container: &Container, starts: Starts<'_>) -> bool {
+    let Starts { now, cfg, claims, drain, .. } = starts;
+    let Some(action) = starts.actions.get(&container.action) else { return false };
+    let work = &container.work.0;
+    // It was paused while it had no agent.
+    if container.never_pauses && work.owed_us > 0 && !work.is_halted && !drain.is_active() {
+        return true;
+    }
+    if has_conversation(container, starts) {
+        return true;
+    }
+    let is_due = (container.since + LEAST_PAUSE_US..work.bound(cfg)).contains(&now);
+    if !is_due || work.is_halted || container.state() != Lifecycle::Paused || drain.is_active() {
+        return false;
+    }
+    let watermark_mb = claims.watermark(cfg.memory_mb, now).map_or(0, |(mb, _)| mb);
+    let rise_mb = container.resumed_mb() - container.charge_mb;
+    let has_room = |spare_mb: u64| claims.queued().is_empty() && starts.memory.free_mb() >= rise_mb + spare_mb;
+    match container.veto(now, cfg) {
+        Some(VetoReason::Busy) => true,
+        Some(_) => has_room(0),
+        // Below the watermark it would be paused again at once, and a permit would cost a sibling its own.
+        None => {
+            work.owed_us > 0
+                && !container.is_asleep()
+                && has_room(watermark_mb)
+                && !starts.quotas.counts_memory(&action.spec)
+        }
+    }
+}
+
+fn time_to_finish_us(container: &Container, starts: Starts<'_>) -> Micros {
+    let Starts { cfg, drain, .. } = starts;
+    if !matches!(
+        end_cause(container, starts.actions, drain),
+        EndCause::Outdated
+            | EndCause::SecretChanged
+            | EndCause::VariablesChanged
+            | EndCause::Drained
+            | EndCause::VolumeNeeded
+    ) {
+        return 0;
+    }
+    let most_us = if container.work.0.is_serving && container.work.0.jobs == 1 {
+        cfg.stream_grace_us / LAST_ANSWERS_DIVISOR
+    } else if is_in_the_way(container, starts) {
+        cfg.stream_grace_us
+    } else {
+        cfg.max_work_us
+    };
+    if !drain.is_active() {
+        return most_us;
+    }
+    // A drain keeps a third of its time for the removals.
+    most_us.min(drain.deadline().map_or(0, |at| at.since(starts.now) / 3 * 2))
 }

@@ -137,7 +137,7 @@ impl Node {
 
     /// Measures the round trip, if the answer to this Reserve waited for nothing else.
     fn measure_round_trip(&mut self, reserve: &OutReserve) {
-        if reserve.send.wait_us == 0 && reserve.tries == 1 && self.left_at_once(reserve) {
+        if reserve.send.wait_us == 0 && reserve.tries == 1 && reserve.left_at_once(&self.backlog) {
             self.env.estimates.round_trip(&reserve.send.to, self.now.since(reserve.sent_at));
         }
     }

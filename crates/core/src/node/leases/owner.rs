@@ -76,9 +76,9 @@ impl Node {
         }
         // If no memory is in sight, the peer should ask another node at once.
         let starts = reserve.start && (self.starts().may_start(&name) || self.starts().restarts_soon(&name));
-        let has_room = starts && self.has_room_soon(&name);
+        let has_room = starts && self.queues().has_room_soon(&name);
         let has_container = self.starts().worth_waiting(&name);
-        if reserve.wait_us > 0 && (has_room || (has_container && self.serves_soon(&name, 1))) {
+        if reserve.wait_us > 0 && (has_room || (has_container && self.queues().serves_soon(&name, 1))) {
             return self.wait_for_slot(reserve);
         }
         let denial = if starts && !has_room {

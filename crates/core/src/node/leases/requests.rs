@@ -2,6 +2,7 @@
 
 use crate::ids::{NodeId, RequestId};
 use crate::node::Node;
+use crate::parts::backlog::Backlog;
 use crate::parts::requests::OutReserve;
 
 impl Node {
@@ -9,11 +10,6 @@ impl Node {
     pub(in crate::node) fn next_request(&mut self, to: &NodeId) -> (RequestId, u64) {
         let (number, open_from) = self.requests.open(to, &self.env.cfg);
         (RequestId { holder: self.id.clone(), epoch: self.epoch, number }, open_from)
-    }
-
-    /// Whether the time to the answer is a round trip. A journaled body leaves only after a write to the disk.
-    pub(in crate::node) fn left_at_once(&self, reserve: &OutReserve) -> bool {
-        !reserve.run.is_some_and(|id| self.backlog.is_kept(id))
     }
 
     /// Closes a request whose outcome is known or no longer awaited.
@@ -29,5 +25,12 @@ impl Node {
         if let Some(request) = self.requests.remove(number, &mut self.actions) {
             self.requests.owner_may_forget(request.to(), number);
         }
+    }
+}
+
+impl OutReserve {
+    /// Whether the time to the answer is a round trip. A journaled body leaves only after a write to the disk.
+    pub(in crate::node) fn left_at_once(&self, backlog: &Backlog) -> bool {
+        !self.run.is_some_and(|id| backlog.is_kept(id))
     }
 }

@@ -1,31 +1,25 @@
 //! Which peer to ask for a slot, and how. Slots change hands faster than gossip travels, so adverts only say who has
 //! containers and whom to try first. The owner's answer settles the rest.
 
-use std::cmp::Reverse;
 use std::sync::Arc;
 
 use crate::cause::ColdCause;
 use crate::history::Fact;
-use crate::ids::{ActionId, ActivationId, ContainerId, Epoch, NodeId};
+use crate::ids::{ActionId, ContainerId, Epoch, NodeId};
 use crate::message::Reserve;
-use crate::node::views::{HostRank, Supply, overdue_after};
-use crate::node::{Action, HomeStep, Node};
-use crate::output::{Advert, Attempt, Denial, Fit, Output, SendReserve};
-use crate::parts::backlog::Activation;
-use crate::parts::peer_view::Peer;
+use crate::node::Node;
+use crate::node::calls::causes::cold_cause;
+use crate::node::views::{Supply, overdue_after};
+use crate::output::{Advert, Attempt, Denial, Output, SendReserve};
 use crate::parts::requests::OutReserve;
 use crate::time::{Micros, SECOND};
 
 /// Denials after which an activation stops asking for a free slot.
 pub(in crate::node) const MOST_FREE_SLOT_ASKS: u32 = 8;
-/// Denials after which an activation also stops asking for a place in a line.
-const MOST_DENIALS: u32 = MOST_FREE_SLOT_ASKS + 2;
 /// Peers that may fail to start a container for one activation.
 pub(in crate::node) const MOST_STARTERS: usize = 3;
 /// The most slots that one Reserve asks for.
 const MOST_SLOTS: u32 = 64;
-/// A Reserve may wait for a paused or starting container for this many times the action's start time.
-const STARTS_IN_LINE: u64 = 4;
 /// The first backoff from a busy owner is `decide_interval` divided by this.
 const FIRST_BACKOFF_DIVISOR: u64 = 10;
 
@@ -59,14 +53,14 @@ pub(in crate::node) struct StartAsked {
 
 /// A Reserve that could be sent.
 pub(in crate::node) struct Candidate {
-    peer: NodeId,
-    ask: Ask,
+    pub(in crate::node) peer: NodeId,
+    pub(in crate::node) ask: Ask,
     pub(in crate::node) cost: Micros,
     /// The time that the activation has spent on denied Reserves.
     pub(in crate::node) lost_us: Micros,
-    wait_us: Micros,
+    pub(in crate::node) wait_us: Micros,
     /// The activation whose body goes along.
-    run: Option<Attempt>,
+    pub(in crate::node) run: Option<Attempt>,
 }
 
 /// The candidate with the least rank is sent. The order of the fields is the rule.
@@ -78,17 +72,6 @@ struct CandidateRank {
     is_outside_zone: bool,
     /// The owner advertises no free slot or, if asked for a place in its line, no paused container.
     is_long_shot: bool,
-}
-
-/// How an owner is asked for a slot.
-struct Terms {
-    ask: Ask,
-    /// How long the slot is expected to take, beyond the round trip.
-    delay_us: Micros,
-    /// How long the owner may keep the Reserve in its line.
-    wait_us: Micros,
-    /// Whether a body may go along with the Reserve.
-    carries: bool,
 }
 
 impl Node {
@@ -104,9 +87,9 @@ impl Node {
             Ask::Start => c.cost < self.queues().demand_us(action, supply, supply.coming),
         };
         let is_slow = self.costs().is_slow(action);
-        let asker = self.asker(action);
+        let asker = self.candidates().asker(action);
         let rank = |(peer, advert): (&NodeId, Advert)| {
-            let candidate = self.candidate(action, asker?, peer, advert).filter(pays)?;
+            let candidate = self.candidates().candidate(action, asker?, peer, advert).filter(pays)?;
             let promising = if candidate.ask == Ask::FreeSlot { advert.free_bucket > 0 } else { advert.paused > 0 };
             let rank = CandidateRank {
                 ask: candidate.ask,
@@ -119,195 +102,12 @@ impl Node {
         let mut ranked: Vec<_> = self.copies().owners(action).filter_map(rank).collect();
         let Some(best) = ranked.iter().map(|(rank, _)| *rank).min() else {
             let is_short = action.queue.len() as u32 > supply.reserving + supply.coming;
-            return if is_short { self.peer_with_room(action, &pays) } else { None };
+            return if is_short { self.candidates().peer_with_room(action, &pays) } else { None };
         };
         // A random one of the best, so that origins spread over the owners.
         ranked.retain(|(rank, _)| *rank == best);
         let (_, candidate) = ranked.swap_remove(draw % ranked.len());
         Some(candidate)
-    }
-
-    /// The first activation in the queue that may still ask a peer.
-    fn asker(&self, action: &Action) -> Option<(ActivationId, &Activation)> {
-        let mut queue = action.queue.values().filter_map(|id| Some((*id, self.backlog.get(*id)?)));
-        queue.find(|(_, activation)| activation.search.denials < MOST_DENIALS)
-    }
-
-    fn candidate(
-        &self,
-        action: &Action,
-        (id, asker): (ActivationId, &Activation),
-        peer: &NodeId,
-        advert: Advert,
-    ) -> Option<Candidate> {
-        let start_us = self.costs().start_us(action);
-        let longest_us = self.cfg().longest_wait_us();
-        let free_slot_asks =
-            || self.requests.unanswered(&action.asked, peer).filter(|reserve| reserve.send.wait_us == 0);
-        let most_asks = if advert.warm > 0 && asker.search.denials < MOST_FREE_SLOT_ASKS {
-            advert.free_at_least().max(1)
-        } else {
-            0
-        };
-        let asks_free_slot = free_slot_asks().count() < most_asks as usize && self.may_ask(action, peer, Ask::FreeSlot);
-        let Terms { ask, delay_us, wait_us, carries } = if asks_free_slot {
-            Terms { ask: Ask::FreeSlot, delay_us: 0, wait_us: 0, carries: true }
-        } else if !self.may_ask(action, peer, Ask::Wait) {
-            return None;
-        } else if advert.paused > 0 {
-            Terms {
-                ask: Ask::Wait,
-                delay_us: self.costs().resume_us(action),
-                wait_us: STARTS_IN_LINE * start_us,
-                carries: false,
-            }
-        } else if advert.warm > 0 {
-            let service_us = self.costs().run_us(action);
-            // A body can't be called back, so a backlog beyond the peer's slots stays here. So does all of a
-            // slow action's, which may wait long.
-            let slots = advert.warm.saturating_mul(self.costs().slots(action)) as usize;
-            let carries =
-                self.requests.unanswered(&action.asked, peer).count() <= slots && !self.costs().is_slow(action);
-            Terms { ask: Ask::Wait, delay_us: (2 * service_us).min(start_us / 2), wait_us: start_us, carries }
-        } else {
-            Terms { ask: Ask::Wait, delay_us: start_us / 2, wait_us: STARTS_IN_LINE * start_us, carries: false }
-        };
-        // An unanswered Reserve for a free slot is a floor for the round trip, so that a peer that hangs soon
-        // gets no more bodies.
-        let silence_us = free_slot_asks()
-            .filter(|reserve| self.left_at_once(reserve))
-            .map(|reserve| self.now.since(reserve.sent_at));
-        let rtt_us = silence_us.fold(self.env.estimates.rtt(peer), Micros::max);
-        // The home's advice is followed whatever the estimates say.
-        let advised = advert.warm == 0 && action.lead.as_ref().is_some_and(|lead| lead.owner == *peer);
-        let fetch_us = if advert.warm > 0 || advert.paused > 0 { 0 } else { self.hosts().fetch_us(peer, &action.spec) };
-        let cost = fetch_us + if advised { 0 } else { rtt_us + delay_us };
-        // A journaled body would end as indeterminate if the owner died while it waited in the line.
-        let carries = carries && (ask == Ask::FreeSlot || !self.backlog.is_kept(id));
-        let run = (carries && asker.has_small_body).then_some(Attempt { activation: id, attempt: asker.attempt });
-        Some(Candidate {
-            peer: peer.clone(),
-            ask,
-            cost,
-            lost_us: asker.search.lost_us,
-            wait_us: wait_us.min(longest_us),
-            run,
-        })
-    }
-
-    /// The peer into which a new container fits best, if it fits better there than here or spares a fetch. Among equals
-    /// all nodes choose the same, so that calls which come together share one start.
-    fn peer_with_room(&self, action: &Action, pays: &dyn Fn(&Candidate) -> bool) -> Option<Candidate> {
-        let failed = &self.backlog.last_in(&action.queue)?.search.failed_starters;
-        let candidate = |peer: &NodeId, delay_us| {
-            let cost = delay_us + self.costs().start_us(action);
-            let wait_us = self.cfg().longest_wait_us();
-            Some(Candidate { peer: peer.clone(), ask: Ask::Start, cost, lost_us: 0, wait_us, run: None }).filter(pays)
-        };
-        // Most backlogs are short, and are settled without a look at every peer.
-        if candidate(&self.id, 0).is_none() || failed.len() >= MOST_STARTERS {
-            return None;
-        }
-        // The peer would wait for the same permit.
-        if self.copies().has_all_instances(action) || self.quotas.wanted_since(&action.spec.action).is_some() {
-            return None;
-        }
-        if self.copies().leaves_starts_to_home(action) || self.copies().awaits_container(action) {
-            return None;
-        }
-        let hosts = self.hosts();
-        let spec = &*action.spec;
-        if let Some(peer) = self.roomier_peer(action) {
-            return candidate(peer, self.env.estimates.rtt(peer) + hosts.fetch_us(peer, spec));
-        }
-        let mut own_fit = if self.starts().may_claim_again(action) && !self.copies().lacks_processors(action) {
-            self.starts().own_fit(action)
-        } else {
-            Fit::Busy
-        };
-        // A busy peer can only offer a turn, which is for actions that run nowhere.
-        if self.copies().runs_at_peers(action) {
-            own_fit = own_fit.max(Fit::Busy);
-        }
-        let own = hosts.rank(&self.id, spec, own_fit);
-        let better = self.peers.serving().filter_map(|(name, peer)| {
-            let rank = hosts.rank(name, spec, peer.room.fit(spec.memory_mb));
-            let is_wanted = (rank.relieves(own) || rank.spares_fetch(own))
-                && !failed.contains(name)
-                && hosts.may_host(peer, action)
-                && self.may_ask(action, name, Ask::Start)
-                && !hosts.shuns(name, spec);
-            is_wanted.then_some((rank, peer.room.ready_mb, name))
-        });
-        let (rank, peer) =
-            HostRank::compare_room(better).max_by_key(|(rank, name)| (*rank, action.hash.weight(name)))?;
-        candidate(peer, self.env.estimates.rtt(peer) + rank.fetch_us.0)
-    }
-
-    /// The peer that gets an action's first container although it would fit here. Only one is tried, so a peer that is
-    /// slow or fuller than gossip says costs one Reserve.
-    fn roomier_peer<'n>(&'n self, action: &'n Action) -> Option<&'n NodeId> {
-        let is_first = action.staying(&self.pool).next().is_none()
-            && action.claims.count() == 0
-            && action.held.is_empty()
-            && self.copies().owners(action).next().is_none();
-        let has_asked = action.asked.is_reserving() || !action.backoff.is_empty() || action.home != HomeStep::Unasked;
-        if !is_first || has_asked || self.starts().own_fit(action) != Fit::Ready {
-            return None;
-        }
-        let hosts = self.hosts();
-        let spec = &*action.spec;
-        let unseen = Vec::from_iter(self.requests.starts());
-        let peers = hosts.starters(action).filter(|(_, peer)| hosts.may_host(peer, action)).map(|(name, peer)| {
-            let asked = unseen.iter().filter(|send| send.to == *name).filter_map(|send| self.actions.get(&send.action));
-            let asked_mb: u64 = asked.clone().map(|other| other.spec.memory_mb).sum();
-            let rank = HostRank {
-                is_near: self.profile().zone().is_none() || hosts.is_in_own_zone(name),
-                rounds: Reverse(asked.count() / self.cfg().parallel_starts),
-                ..hosts.rank(name, spec, peer.room.fit(spec.memory_mb + asked_mb))
-            };
-            (rank, peer.room.ready_mb.saturating_sub(asked_mb), name)
-        });
-        let own =
-            (hosts.rank(&self.id, spec, Fit::Ready), self.memory().room_for(Some(spec.memory_mb)).ready_mb, &self.id);
-        // `peer_with_room` weighs the peers that are better for another reason.
-        let equals = peers.filter(|(rank, ..)| *rank == own.0).chain([own]);
-        let (_, best) = HostRank::compare_room(equals)
-            .max_by_key(|(rank, name)| (*rank, **name == self.id, action.hash.weight(name)))?;
-        (*best != self.id && hosts.suits_best(action)).then_some(best)
-    }
-
-    /// Whether the next container is left to a peer that suits the action better, and has not turned it down.
-    pub(in crate::node) fn prefers_peer(&self, action: &Action) -> bool {
-        if self.roomier_peer(action).is_some() {
-            return true;
-        }
-        if action.spec.constraints.prefer.is_empty() && !self.peers.knows_dedicated() && !self.is_saturated() {
-            return false;
-        }
-        let Some(last) = self.backlog.last_in(&action.queue).map(|last| &last.search) else {
-            return false;
-        };
-        let is_willing = |name: &NodeId| {
-            !last.failed_starters.contains(name)
-                && !self.hosts().shuns(name, &action.spec)
-                && action.backoff.get(&(name.clone(), Ask::Start)).is_none_or(|until| *until <= self.now)
-                && !self.requests.unanswered(&action.asked, name).any(|reserve| reserve.is_overdue(self.now))
-        };
-        let is_better = |name, peer: &Peer| {
-            self.hosts().prefers(name, &action.spec, peer.room.fit(action.spec.memory_mb))
-                && self.hosts().may_host(peer, action)
-        };
-        last.failed_starters.len() < MOST_STARTERS
-            && self.peers.serving().any(|(name, peer)| is_better(name, peer) && is_willing(name))
-    }
-
-    /// A peer is left alone during its backoff, while an answer is overdue, and while the queue has a place in its line.
-    fn may_ask(&self, action: &Action, peer: &NodeId, ask: Ask) -> bool {
-        let blocks =
-            |reserve: &OutReserve| reserve.is_overdue(self.now) || (ask != Ask::FreeSlot && reserve.run.is_none());
-        action.backoff.get(&(peer.clone(), ask)).is_none_or(|until| *until <= self.now)
-            && !self.requests.unanswered(&action.asked, peer).any(blocks)
     }
 
     pub(in crate::node) fn reserve_for_visitors(&mut self, name: &ActionId, wanted: &ContainerId, visitors: u32) {
@@ -329,7 +129,7 @@ impl Node {
         let (request, open_from) = self.next_request(&to);
         let Some(state) = self.actions.get(name) else { return false };
         let timeout_us = wait_us + run.map_or(SECOND, |_| self.longest_run_us(&to, state.spec.timeout_us));
-        let cause = (ask == Ask::Start).then(|| self.cold_cause(state));
+        let cause = (ask == Ask::Start).then(|| cold_cause(state, &self.backlog, &self.env.evictions, self.copies()));
         let demand = if ask == Ask::Wait { self.queues().demand_for(state, &to) } else { 1 };
         // A lease is on one container.
         let most_slots = if container.is_some() { state.spec.concurrency } else { self.costs().slots(state) };
@@ -407,7 +207,7 @@ impl Node {
         let start_us = self.costs().start_us(action) + self.hosts().fetch_us(&send.to, &action.spec);
         let patience_us = overdue_after(start_us).max(if self.costs().is_priced(action) { 0 } else { limit_us });
         let denial = denial.map(|denial| if denial == Denial::WorthWaiting { Denial::StillComing } else { denial });
-        let asker = reserve.run.or_else(|| self.asker(action).map(|(id, _)| id));
+        let asker = reserve.run.or_else(|| self.candidates().asker(action).map(|(id, _)| id));
         let waited_us = asker.and_then(|id| self.backlog.get(id)).map_or(0, |asker| now.since(asker.waits_since));
         if let Some(asker) = asker.and_then(|id| self.backlog.search_mut(id)) {
             // A start that this node asked for gets the whole patience, however long the activation waited before.

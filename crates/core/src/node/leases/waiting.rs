@@ -1,18 +1,13 @@
 //! The owner's line: Reserves of peers that wait here for a slot. A peer that is denied a place starts a container of its
 //! own, so this is where a second container is decided.
 
-use crate::container::{Container, Lifecycle};
+use crate::container::Container;
 use crate::ids::{ActionId, RequestId};
 use crate::message::Reserve;
 use crate::node::services::overflow::{Opening, overflow};
 use crate::node::{Action, Node, Timer};
 use crate::output::Denial;
-use crate::parts::claims::Outlook;
 use crate::parts::request_dedup::Answer;
-use crate::time::Micros;
-
-/// An action's runs count as short if this many of them fit into its start time.
-const SHORT_RUNS_PER_START: u64 = 3;
 
 impl Node {
     pub(in crate::node) fn wait_for_slot(&mut self, reserve: Reserve) {
@@ -101,26 +96,6 @@ impl Node {
         }
     }
 
-    /// Whether a peer that asks for a start may expect the memory within its wait, or is owed a turn.
-    pub(in crate::node) fn has_room_soon(&self, name: &ActionId) -> bool {
-        let Some(action) = self.actions.get(name) else { return false };
-        // The peer is better off in the line of a container that exists.
-        let is_at_limit = self.starts().is_held_back(name)
-            && !self.starts().expects_permit(name)
-            && self.copies().runs_at_peers(action);
-        if is_at_limit || self.copies().has_all_instances(action) || self.copies().lacks_processors(action) {
-            return false;
-        }
-        let first = self.claims.of(&action.spec.action, &action.claims).next();
-        match first.map_or_else(|| self.memory().outlook_for(action), |claim| claim.outlook) {
-            Outlook::Coming(_) => true,
-            Outlook::AfterRuns(wait_us) if wait_us <= self.cfg().longest_wait_us() => true,
-            _ => self
-                .memory()
-                .awaits_other_namespace(&self.claims.draft(&action.spec, self.now), &self.memory().holdings()),
-        }
-    }
-
     /// Peers wait and nothing warm is there or coming: a paused container is resumed for them.
     pub(in crate::node) fn resume_for_waiting(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name).filter(|a| !a.waiting.is_empty()) else { return };
@@ -140,7 +115,7 @@ impl Node {
         // A peer that asks again keeps the permit wanted.
         let awaits_permit = self.quotas.wanted_since(&name).is_some()
             && self.actions.get(&name).is_some_and(|action| self.starts().starves(action));
-        let still_comes = self.still_comes(&name) || (reserve.start && self.starts().restarts_soon(&name));
+        let still_comes = self.queues().still_comes(&name) || (reserve.start && self.starts().restarts_soon(&name));
         // The holder takes `NoCapacity` for a failed start, and would not ask again for one that never began.
         let is_yet_to_start = |action: &Action| {
             action.claims.count() > 0
@@ -151,7 +126,7 @@ impl Node {
             Denial::StillComing
         } else if awaits_permit && !still_comes {
             Denial::AtLimit
-        } else if self.beats_start(&name) {
+        } else if self.queues().beats_start(&name) {
             Denial::WorthWaiting
         } else if still_comes {
             Denial::StillComing
@@ -167,44 +142,6 @@ impl Node {
         self.touch(&name);
     }
 
-    /// Whether code loads or a slow action's containers work, and the line will be served sooner than by a new container.
-    fn beats_start(&self, name: &ActionId) -> bool {
-        let Some(action) = self.actions.get(name).filter(|action| !self.copies().is_capped(action)) else {
-            return false;
-        };
-        let serves =
-            |c: &Container| c.state() == Lifecycle::Initializing || (c.takes_work() && self.costs().is_slow(action));
-        action.staying(&self.pool).any(|(_, container)| serves(container)) && self.serves_soon(name, 0)
-    }
-
-    /// Whether a peer whose wait is over should ask again: containers are on their way or have just come, and all who
-    /// wait here will be served within the time of one start.
-    fn still_comes(&self, name: &ActionId) -> bool {
-        let Some(action) = self.actions.get(name) else { return false };
-        if action.switch.is_some() {
-            return true;
-        }
-        let is_new = |c: &Container| c.takes_work() && self.now < c.turn_ends;
-        let coming = self.slots_where(action, |c| self.costs().is_under_way(c) || is_new(c));
-        let slots = coming + action.claims.count() * self.costs().slots(action);
-        let waiting = (action.queue.len() + action.waiting.len()) as u64;
-        let service_us = self.costs().run_us(action);
-        slots > 0
-            && waiting.saturating_mul(service_us) / u64::from(slots + self.slots_sent_away(action, service_us))
-                <= self.costs().start_us(action)
-    }
-
-    /// The slots of the containers that peers start because they were sent away. They count only for short runs, where the
-    /// line moves on meanwhile: whoever stays in it can't use them.
-    fn slots_sent_away(&self, action: &Action, service_us: Micros) -> u32 {
-        let starting = action.sent_away.iter().filter(|until| self.now < **until).count() as u32;
-        if service_us <= self.costs().start_us(action) / SHORT_RUNS_PER_START {
-            starting * self.costs().slots(action)
-        } else {
-            0
-        }
-    }
-
     /// Counts on a denied peer's container for as long as its start takes. Otherwise all who are one too many would be
     /// denied at once, and each would start a container.
     fn note_sent_away(&mut self, name: &ActionId) {
@@ -218,36 +155,12 @@ impl Node {
         }
     }
 
-    fn slots_where(&self, action: &Action, which: impl Fn(&Container) -> bool) -> u32 {
-        action.current(&self.pool).filter(|(_, c)| which(c)).count() as u32 * self.costs().slots(action)
-    }
-
-    /// Whether all who wait here, and `more`, would be served sooner than a new container would be ready.
-    pub(in crate::node) fn serves_soon(&self, name: &ActionId, more: u32) -> bool {
-        let Some(action) = self.actions.get(name) else { return false };
-        let in_line = self.queues().demand_in_line(action).saturating_add(more);
-        let waiting = in_line.saturating_add(action.queue.len() as u32);
-        let demand = in_line.saturating_add(self.queues().demand(action));
-        let supply = self.queues().supply(action);
-        let paused = self.memory().resumable(action).skip(action.claims.count() as usize).count() as u32
-            * self.costs().slots(action);
-        let resumes_soon = paused > 0 && self.memory().memory_wait_us(action) <= self.costs().start_us(action);
-        let coming = supply.coming + if resumes_soon { paused } else { 0 };
-        let beside = if supply.slots + coming > 0 { self.slots_sent_away(action, supply.service_us) } else { 0 };
-        waiting <= coming
-            || action.switch.is_some()
-            || supply.work_us(demand, coming + beside) <= self.costs().start_us(action)
-            || self.copies().is_capped(action)
-            // The home decides on further containers, and a long wait ends in a closed slot.
-            || (supply.slots > 0 && self.costs().capacity(action).is_some())
-    }
-
     /// Denies the peers for which a container of their own pays, the last in line first.
     pub(in crate::node) fn shorten_line(&mut self, name: &ActionId) {
         while let Some(last) = self.actions.get(name).and_then(|a| a.waiting.values().next_back().cloned()) {
             // A peer that asks for a start can't make one itself.
             let stays = self.lines.get(&last).is_none_or(|reserve| reserve.start);
-            if stays || self.serves_soon(name, 0) {
+            if stays || self.queues().serves_soon(name, 0) {
                 return self.arm_decide(name);
             }
             self.deny_waiting(&last, Denial::NoCapacity);

@@ -8,13 +8,13 @@ use crate::parts::warming::Place;
 use crate::time::{Micros, SECOND, Time};
 
 /// The pause before a lost container is replaced doubles up to this, so that failing code or a full node costs little.
-const LONGEST_REST_US: Micros = 60 * SECOND;
+const MAX_BACKOFF_US: Micros = 60 * SECOND;
 
 /// This node's part in keeping an action warm.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub(in crate::node) struct Warmth {
     pub(in crate::node) share: u32,
-    rest: Option<Rest>,
+    backoff: Option<Backoff>,
     is_armed: bool,
     asked: Option<Wanted>,
     /// How many instances of a worker the mesh lacks, and since when.
@@ -25,7 +25,7 @@ pub(in crate::node) struct Warmth {
 
 /// The latest pause before a lost container is replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-struct Rest {
+struct Backoff {
     until: Time,
     length_us: Micros,
 }
@@ -53,20 +53,34 @@ impl Warmth {
             self.declines_until = Some(now + cfg.max_hold_us);
         }
     }
+
+    /// Asks for so many containers once, unless such a start has lately failed.
+    fn ask(&mut self, containers: u32, now: Time, cfg: &Config) {
+        if self.declines_until.is_none_or(|until| until <= now) {
+            self.asked =
+                Some(Wanted { containers: containers.max(self.asked(now)), until: now + cfg.max_memory_wait_us });
+        }
+    }
+
+    /// One of the containers that are kept warm begins to end. Its replacement waits out a backoff.
+    pub(in crate::node) fn note_loss(&mut self, is_trial: bool, now: Time, cfg: &Config) {
+        // A trial has a deadline, and may need many starts while its code arrives.
+        let longest_us = if is_trial { SECOND } else { MAX_BACKOFF_US };
+        let recent = self.backoff.filter(|backoff| now.since(backoff.until) < MAX_BACKOFF_US);
+        if recent.is_none_or(|backoff| backoff.until <= now) {
+            let length_us = recent.map_or(cfg.decide_interval_us, |backoff| (2 * backoff.length_us).min(longest_us));
+            self.backoff = Some(Backoff { until: now + length_us, length_us });
+        }
+    }
 }
 
 impl Node {
     /// Starts containers until the node has so many. They are not kept any longer than others.
     pub(in crate::node) fn want_containers(&mut self, name: &ActionId, containers: u32) {
-        let now = self.now;
-        let until = self.now + self.cfg().max_memory_wait_us;
-        let fitting = self.actions.get(name).map_or(0, |action| self.cfg().memory_mb / action.spec.memory_mb.max(1));
-        let containers = u64::from(containers).min(fitting) as u32;
-        self.actions.change(name, |Action { warmth, deleted, .. }| {
-            if !*deleted && warmth.declines_until.is_none_or(|until| until <= now) {
-                warmth.asked = Some(Wanted { containers: containers.max(warmth.asked(now)), until });
-            }
-        });
+        if let Some(action) = self.actions.get_mut(name).filter(|action| !action.deleted) {
+            let fitting = self.env.cfg.memory_mb / action.spec.memory_mb.max(1);
+            action.warmth.ask(u64::from(containers).min(fitting) as u32, self.now, &self.env.cfg);
+        }
         self.note_wanted(name);
         self.keep_warm(name);
         self.touch(name);
@@ -104,8 +118,8 @@ impl Node {
         let Some(action) = self.actions.get(name).filter(|action| action.lacks_warmth(&self.pool, self.now)) else {
             return;
         };
-        let rests_until = action.warmth.rest.map(|rest| rest.until).filter(|until| self.now < *until);
-        if rests_until.is_none()
+        let backoff_until = action.warmth.backoff.map(|backoff| backoff.until).filter(|until| self.now < *until);
+        if backoff_until.is_none()
             && !self.starts().is_claiming(action)
             && self.starts().may_start(name)
             && !self.copies().has_all_instances(action)
@@ -117,7 +131,7 @@ impl Node {
             self.claim(name);
         }
         if self.actions.get_mut(name).is_some_and(|action| !std::mem::replace(&mut action.warmth.is_armed, true)) {
-            self.timers.arm(rests_until.unwrap_or(self.now + SECOND), Timer::KeepWarm(name.clone()));
+            self.timers.arm(backoff_until.unwrap_or(self.now + SECOND), Timer::KeepWarm(name.clone()));
         }
     }
 
@@ -154,19 +168,5 @@ impl Node {
     pub(in crate::node) fn keep_warm_due(&mut self, name: &ActionId) {
         self.actions.change(name, |action| action.warmth.is_armed = false);
         self.touch(name);
-    }
-
-    /// One of the containers that are kept warm begins to end.
-    pub(in crate::node) fn warmth_lost(&mut self, name: &ActionId) {
-        let now = self.now;
-        let first_us = self.cfg().decide_interval_us;
-        let Some(Action { warmth, trial, .. }) = self.actions.get_mut(name) else { return };
-        // A trial has a deadline, and may need many starts while its code arrives.
-        let longest_us = if trial.is_some() { SECOND } else { LONGEST_REST_US };
-        let recent = warmth.rest.filter(|rest| now.since(rest.until) < LONGEST_REST_US);
-        if recent.is_none_or(|rest| rest.until <= now) {
-            let length_us = recent.map_or(first_us, |rest| (2 * rest.length_us).min(longest_us));
-            warmth.rest = Some(Rest { until: now + length_us, length_us });
-        }
     }
 }

@@ -8,16 +8,12 @@ use crate::node::placement::ahead::better_host;
 use crate::node::{Action, Node};
 use crate::parts::pool::ContainerPool;
 use crate::pressure::ProcessorUse;
-use crate::time::{Micros, SECOND, Time};
+use crate::time::{Micros, SECOND};
 
-/// A program that uses so much of one processor while it has runs computes in one thread.
-const ONE_THREAD_PERCENT: std::ops::RangeInclusive<u64> = 85..=115;
 /// An action that uses less of one processor is not worth moving.
 const LEAST_MOVED_PERCENT: u32 = 3;
 /// The time until both hosts have measured what a relief did, and have heard of that.
 const SETTLES_US: Micros = 4 * SECOND;
-/// A relief lasts for so long after the host was last saturated.
-const RELIEF_US: Micros = 60 * SECOND;
 const MOST_MEASURED: usize = 128;
 
 impl Node {
@@ -55,7 +51,13 @@ impl Node {
             let percent = percents.get(&number).copied().unwrap_or(0);
             let fills_host =
                 of_actions.get(&self.pool[number].action).is_some_and(|sum| self.env.processors.holds_back(*sum));
-            self.note_processor_time(number, percent, period_us, fills_host);
+            let action = self.actions.get(&self.pool[number].action);
+            let has_other_copy =
+                action.is_some_and(|it| self.copies().owners(it).any(|(_, advert)| advert.containers() > 0));
+            self.pool.change(number, |container| {
+                container.note_processor_time(percent, period_us, fills_host, self.now);
+                container.pace.0.review_relief(has_other_copy, self.env.processors.is_saturated(), self.now);
+            });
             // No event of its own makes its advert say so.
             if self.pool[number].is_untried(self.now) {
                 self.touch_container(number);
@@ -91,28 +93,6 @@ impl Node {
         self.env.processors.is_saturated()
     }
 
-    fn note_processor_time(&mut self, number: u64, percent: u32, period_us: Micros, fills_host: bool) {
-        let now = self.now;
-        let is_saturated = self.is_saturated();
-        let action = self.actions.get(&self.pool[number].action);
-        let has_other_copy =
-            action.is_some_and(|action| self.copies().owners(action).any(|(_, advert)| advert.containers() > 0));
-        let Some(container) = self.pool.get_mut(number) else { return };
-        let is_past_start = container.takes_work() && now.since(container.since) >= period_us;
-        let silent_us = container.silent_us(now);
-        let pace = &mut container.pace.0;
-        let busy_us = (std::mem::take(&mut pace.busy_us) + silent_us).min(period_us);
-        let while_busy = (u64::from(percent) * period_us).checked_div(busy_us).unwrap_or(0);
-        let is_bound = is_past_start && (fills_host || ONE_THREAD_PERCENT.contains(&while_busy));
-        pace.capacity.bound_to_cores = is_bound.then(|| ((percent + 50) / 100).max(1));
-        pace.processor_percent = percent;
-        if !has_other_copy {
-            pace.relieved_until = Time::default();
-        } else if is_saturated && now < pace.relieved_until {
-            pace.relieved_until = now + RELIEF_US;
-        }
-    }
-
     /// Returns whether a step was taken.
     fn relieve(&mut self, name: &ActionId, percent: u32) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
@@ -132,7 +112,7 @@ impl Node {
             return self.copies().starts_asked(action).any(|(_, starts)| starts > 0) || self.start_at(host, name);
         }
         for number in &working[kept..] {
-            self.pool.change(*number, |c| c.pace.0.relieved_until = self.now + RELIEF_US);
+            self.pool.change(*number, |c| c.pace.0.relieve(self.now));
         }
         self.env.processors.settled_at = self.now + SETTLES_US;
         self.limits_due(name);

@@ -6,6 +6,7 @@ use crate::capacity::SHORTEST_US;
 use crate::ids::{ActionHash, ActionId};
 use crate::message::Demand;
 use crate::node::placement::ahead::better_host;
+use crate::node::views::{Candidates, Queues};
 use crate::node::{Action, Node};
 use crate::output::Output;
 use crate::price::Sample;
@@ -16,7 +17,11 @@ const MOST_ADDED: u32 = 64;
 
 impl Node {
     pub(in crate::node) fn report_demand(&mut self, name: &ActionId) {
-        let Some(demand) = self.actions.get(name).and_then(|action| self.own_demand(action)) else { return };
+        let Some(demand) =
+            self.actions.get(name).and_then(|action| own_demand(action, self.queues(), self.candidates()))
+        else {
+            return;
+        };
         self.arm_decide(name);
         let home = self.hosts().home_of(demand.hash);
         if home == self.id {
@@ -38,7 +43,7 @@ impl Node {
             let name = action.spec.action.clone();
             if let host @ Some(_) = better_host(action, Micros::MAX, self.starts()) {
                 self.start_at(host, &name);
-            } else if self.starts_here(action) {
+            } else if self.candidates().starts_here(action) {
                 self.want_containers(&name, self.starts().own_containers(action) + 1);
             }
         }
@@ -50,37 +55,6 @@ impl Node {
         let adverts =
             self.peers.owners(demand.hash).filter(|(peer, _)| self.peers.is_serving(peer)).chain(own).collect();
         self.env.demand_sums.add(demand, adverts, self.now, &self.env.cfg)
-    }
-
-    /// `None` unless calls wait for containers that have shown their run time.
-    fn own_demand(&self, action: &Action) -> Option<Demand> {
-        let ages_us = self.queues().ages_us(action);
-        let serving = action.current(&self.pool).filter(|(_, container)| container.takes_work()).count() as u32;
-        let is_served = serving > 0 || self.copies().owners(action).any(|(_, advert)| advert.warm > 0);
-        // Shorter waits are those for a lease or a resume.
-        let is_late = ages_us.iter().any(|us| *us >= SHORTEST_US);
-        if !is_late || !is_served || self.costs().run_us(action) == 0 || self.copies().has_all_instances(action) {
-            return None;
-        }
-        let (start_us, copy_us) = match better_host(action, Micros::MAX, self.starts()) {
-            Some(host) => (host.start_us, copy_us(host.start_us, host.rank.fit)),
-            None if self.starts_here(action) => (self.starts().start_cost(action), self.starts().own_copy_us(action)),
-            None => (Micros::MAX, Micros::MAX),
-        };
-        let containers = self.starts().own_containers(action);
-        Some(Demand {
-            from: self.id.clone(),
-            hash: action.hash,
-            waiting: ages_us.len() as u32,
-            ages_us: ages_us.iter().copied().step_by(ages_us.len().div_ceil(Demand::MOST_AGES)).collect(),
-            containers,
-            coming: containers.saturating_sub(serving),
-            slots: self.costs().slots(action),
-            run_us: self.costs().run_us(action),
-            start_us: start_us.max(self.queues().catch_up_us(action)),
-            copy_us,
-            cap: self.copies().lowest_cap(action),
-        })
     }
 
     /// Looks at the backlog of a slow action whose first run has yet to end.
@@ -97,4 +71,36 @@ impl Node {
             self.want_containers(name, containers + 1);
         }
     }
+}
+
+/// `None` unless calls wait for containers that have shown their run time.
+fn own_demand(action: &Action, queues: Queues<'_>, candidates: Candidates<'_>) -> Option<Demand> {
+    let Queues { costs, copies, starts, .. } = queues;
+    let ages_us = queues.ages_us(action);
+    let serving = action.current(queues.pool).filter(|(_, container)| container.takes_work()).count() as u32;
+    let is_served = serving > 0 || copies.owners(action).any(|(_, advert)| advert.warm > 0);
+    // Shorter waits are those for a lease or a resume.
+    let is_late = ages_us.iter().any(|us| *us >= SHORTEST_US);
+    if !is_late || !is_served || costs.run_us(action) == 0 || copies.has_all_instances(action) {
+        return None;
+    }
+    let (start_us, copy_us) = match better_host(action, Micros::MAX, starts) {
+        Some(host) => (host.start_us, copy_us(host.start_us, host.rank.fit)),
+        None if candidates.starts_here(action) => (starts.start_cost(action), starts.own_copy_us(action)),
+        None => (Micros::MAX, Micros::MAX),
+    };
+    let containers = starts.own_containers(action);
+    Some(Demand {
+        from: candidates.hosts.id.clone(),
+        hash: action.hash,
+        waiting: ages_us.len() as u32,
+        ages_us: ages_us.iter().copied().step_by(ages_us.len().div_ceil(Demand::MOST_AGES)).collect(),
+        containers,
+        coming: containers.saturating_sub(serving),
+        slots: costs.slots(action),
+        run_us: costs.run_us(action),
+        start_us: start_us.max(queues.catch_up_us(action)),
+        copy_us,
+        cap: copies.lowest_cap(action),
+    })
 }

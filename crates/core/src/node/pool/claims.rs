@@ -7,6 +7,7 @@ use super::planning::Next;
 use crate::container::{Container, Lifecycle};
 use crate::history::Fact;
 use crate::ids::ActionId;
+use crate::node::services::streams::awaits_grace;
 use crate::node::{Node, Timer};
 use crate::parts::claims::{Claim, Outlook};
 use crate::time::Time;
@@ -144,7 +145,7 @@ impl Node {
                 && !awaits_start()
                 && !is_coming
                 && !node.memory().awaits_other_namespace(claim, &holdings)
-                && !node.awaits_grace(node.memory().needed_mb(claim))
+                && !awaits_grace(node.memory().needed_mb(claim), node.memory())
         };
         let late: Vec<_> = self.claims.all().filter(|claim| is_late(self, claim)).cloned().collect();
         self.drop_claims(|node, claim| claim.grows.is_none() && is_late(node, claim));

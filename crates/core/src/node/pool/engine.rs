@@ -4,7 +4,9 @@ use crate::container::{Container, Lifecycle, OpenIntent};
 use crate::history::Fact;
 use crate::ids::{ActionId, IntentId};
 use crate::input::StartFailure;
+use crate::node::action::Actions;
 use crate::node::deployments::trials::Trial;
+use crate::node::membership::drain::Drain;
 use crate::node::services::healing::is_not_worth_pausing;
 use crate::node::{Node, Timer};
 use crate::output::{Denial, EndCause, Event, IntentEnd, IntentKind, Output, Refusal, Removal, Served};
@@ -329,8 +331,11 @@ impl Node {
                 self.actions.get(&container.action).is_some_and(|it| it.spec.constraints.volume_label.is_some());
             let may_thaw =
                 has_volume || container.stop_timeout_us.is_some() || container.charge_mb >= container.memory_mb;
-            let removal =
-                Removal { kills_runs: self.drain.kills_runs(self.now), may_thaw, cause: self.end_cause(container) };
+            let removal = Removal {
+                kills_runs: self.drain.kills_runs(self.now),
+                may_thaw,
+                cause: end_cause(container, &self.actions, &self.drain),
+            };
             self.emit(Output::RemoveContainer { container: number, removal });
             self.recount_when_stuck(number);
         }
@@ -340,18 +345,6 @@ impl Node {
     pub(in crate::node) fn note_end_cause(&mut self, number: u64, cause: EndCause) {
         if let Some(container) = self.pool.get_mut(number).filter(|container| !container.is_ending()) {
             container.ending.cause.0.get_or_insert(cause);
-        }
-    }
-
-    pub(in crate::node) fn end_cause(&self, container: &Container) -> EndCause {
-        let action = self.actions.get(&container.action).filter(|action| !action.deleted);
-        match (container.ending.cause.0, action) {
-            (Some(cause), _) => cause,
-            (None, None) => EndCause::Deleted,
-            (None, Some(action)) if action.spec.revision != container.revision => EndCause::Outdated,
-            _ if self.drain.is_active() => EndCause::Drained,
-            _ if container.ending.is_revoked => EndCause::Revoked,
-            _ => EndCause::Broken,
         }
     }
 
@@ -472,11 +465,23 @@ impl Node {
         self.record(|_| Fact::Moved { container: number, to });
         self.reassess(number);
         if was_kept_warm && !self.memory().is_kept_warm(number) {
-            self.warmth_lost(&name);
+            self.actions.change(&name, |it| it.warmth.note_loss(it.trial.is_some(), self.now, &self.env.cfg));
         }
         if from.is_copy() != to.is_copy() {
             self.copies_changed(&name);
         }
         true
+    }
+}
+
+pub(in crate::node) fn end_cause(container: &Container, actions: &Actions, drain: &Drain) -> EndCause {
+    let action = actions.get(&container.action).filter(|action| !action.deleted);
+    match (container.ending.cause.0, action) {
+        (Some(cause), _) => cause,
+        (None, None) => EndCause::Deleted,
+        (None, Some(action)) if action.spec.revision != container.revision => EndCause::Outdated,
+        _ if drain.is_active() => EndCause::Drained,
+        _ if container.ending.is_revoked => EndCause::Revoked,
+        _ => EndCause::Broken,
     }
 }

@@ -3,6 +3,7 @@
 use crate::container::Container;
 use crate::ids::ActionId;
 use crate::node::Node;
+use crate::node::calls::causes::cold_cause;
 use crate::node::leases::reserve::MOST_STARTERS;
 use crate::output::{Event, Fit, Output, Refusal};
 
@@ -29,7 +30,7 @@ impl Node {
         let action = self.actions.get(name)?;
         let spec = action.spec.clone();
         let hash = action.hash;
-        let cause = self.cold_cause(action);
+        let cause = cold_cause(action, &self.backlog, &self.env.evictions, self.copies());
         let allowance_mb = self.memory().first_allowance_mb(action);
         let is_first = action.staying(&self.pool).next().is_none();
         // A peer that asked for the start reports its cause.

@@ -13,6 +13,7 @@
 use crate::container::{Call, Container, Lifecycle};
 use crate::input::Traffic;
 use crate::node::Node;
+use crate::node::views::Starts;
 use crate::time::{Micros, SECOND, Time};
 
 /// A pause that comes so soon after bytes may have cut their handling off.
@@ -59,17 +60,6 @@ impl Node {
         }
     }
 
-    /// Whether a paused container has to run for the sake of a connection.
-    pub(in crate::node) fn has_conversation(&self, container: &Container) -> bool {
-        let work = &container.work.0;
-        let was_cut_off = work.talked_at > Time::default() && work.paused_at.since(work.talked_at) < HANDLING_US;
-        let wants_nap = work.call.is_some() || ((work.is_serving || was_cut_off) && container.may_nap(self.now));
-        match work.call {
-            Some(Call::Bytes) => !self.drains(&container.action),
-            _ => wants_nap && !self.drain.is_active(),
-        }
-    }
-
     fn note_talk(&mut self, number: u64, at: Time, was_asked: bool) {
         let max_work_us = self.cfg().max_work_us;
         let Some(container) = self.pool.get_mut(number) else { return };
@@ -103,5 +93,16 @@ impl Node {
             (true, false) => self.handle_busy_ended(number),
             _ => {}
         }
+    }
+}
+
+/// Whether a paused container has to run for the sake of a connection.
+pub(in crate::node) fn has_conversation(container: &Container, starts: Starts<'_>) -> bool {
+    let work = &container.work.0;
+    let was_cut_off = work.talked_at > Time::default() && work.paused_at.since(work.talked_at) < HANDLING_US;
+    let wants_nap = work.call.is_some() || ((work.is_serving || was_cut_off) && container.may_nap(starts.now));
+    match work.call {
+        Some(Call::Bytes) => !starts.drain.drains(&container.action, starts.backlog, starts.copies),
+        _ => wants_nap && !starts.drain.is_active(),
     }
 }

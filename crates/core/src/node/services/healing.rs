@@ -22,8 +22,8 @@ use crate::output::{Event, Output};
 use crate::time::{Micros, SECOND, Time};
 
 /// The pause between two successors doubles within these bounds, so that a database which is down causes few starts.
-const FIRST_REST_US: Micros = 5 * SECOND;
-const LONGEST_REST_US: Micros = 300 * SECOND;
+const MIN_BACKOFF_US: Micros = 5 * SECOND;
+const MAX_BACKOFF_US: Micros = 300 * SECOND;
 /// A container that answers, and beside which no successor can start, gets so long to recover.
 const RECOVERY_US: Micros = 30 * SECOND;
 /// The same if others are unready too, which hints at a cause that they share.
@@ -35,8 +35,21 @@ const SERVING_RECOVERY_US: Micros = 600 * SECOND;
 #[derive(Debug, Clone, Copy, Default)]
 pub(in crate::node) struct Replacements {
     pub(in crate::node) started_at: Time,
-    rest_us: Micros,
-    rests_until: Time,
+    backoff_us: Micros,
+    backoff_until: Time,
+}
+
+impl Replacements {
+    /// Returns whether a successor may start now. If so, the next has to wait for longer.
+    fn take_turn(&mut self, now: Time) -> bool {
+        if now < self.backoff_until {
+            return false;
+        }
+        let is_repeated = now.since(self.backoff_until) < MAX_BACKOFF_US;
+        self.backoff_us = if is_repeated { 2 * self.backoff_us } else { 0 }.clamp(MIN_BACKOFF_US, MAX_BACKOFF_US);
+        self.backoff_until = now + self.backoff_us;
+        true
+    }
 }
 
 impl Node {
@@ -123,9 +136,8 @@ impl Node {
             return;
         };
         let Some(container) = self.pool.get_mut(number) else { return };
-        if !container.is_stalled() && !std::mem::replace(&mut container.vitals.0.is_being_checked, true) {
-            container.vitals.0.checked_at = self.now;
-            container.vitals.0.others_passed_at = passed_at;
+        if !container.is_stalled() && !container.vitals.0.is_being_checked {
+            container.begin_check(self.now, passed_at);
             self.emit(Output::Check(Check::Readiness(number)));
         }
     }
@@ -167,14 +179,9 @@ impl Node {
     fn ask_for_successor(&mut self, number: u64, name: &ActionId) {
         let now = self.now;
         let Some(action) = self.actions.get_mut(name) else { return };
-        let replacements = &mut action.replacements.0;
-        if now < replacements.rests_until {
+        if !action.replacements.0.take_turn(now) {
             return;
         }
-        let is_repeated = now.since(replacements.rests_until) < LONGEST_REST_US;
-        replacements.rest_us =
-            if is_repeated { 2 * replacements.rest_us } else { 0 }.clamp(FIRST_REST_US, LONGEST_REST_US);
-        replacements.rests_until = now + replacements.rest_us;
         let containers = action.staying(&self.pool).count() as u32 + 1;
         if let Some(checks) = self.pool.get_mut(number).and_then(|container| container.vitals.0.failed_checks.as_mut())
         {

@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use crate::ids::{ActionHash, ActionId, ActionSpec, Epoch, NodeId};
 use crate::node::Node;
+use crate::node::views::Copies;
 use crate::output::{Advert, Refusal};
+use crate::parts::failed_starts::FailedStarts;
 use crate::time::{Micros, SECOND};
 
 /// After a failed start, a request waits for this long plus so many of the service's usual starts.
@@ -27,16 +29,16 @@ pub enum Outage {
 impl Node {
     pub fn outage(&self, spec: &ActionSpec) -> Option<Outage> {
         let hash = spec.action_hash();
-        if self.fails_to_start(hash) {
+        if fails_to_start(hash, &self.env.failed_starts, self.copies()) {
             let last_call = self.env.estimates.gap(&spec.action).map(|(_, last)| last);
             let is_retry_due = last_call.is_none_or(|at| self.now.since(at) >= RETRY_EVERY_US)
                 && self.actions.calls_waiting(&spec.action) == 0
-                && self.adverts_of(hash).all(|advert| advert.starting == 0);
+                && self.copies().adverts_of(hash).all(|advert| advert.starting == 0);
             return Some(Outage::FailsToStart { is_retry_due });
         }
-        let mut copies = self.adverts_of(hash).filter(Advert::has_copy);
+        let mut copies = self.copies().adverts_of(hash).filter(Advert::has_copy);
         let is_unready =
-            self.has_copy(hash) && copies.all(|advert| advert.paused == 0 && advert.unready >= advert.warm);
+            self.copies().has_copy(hash) && copies.all(|advert| advert.paused == 0 && advert.unready >= advert.warm);
         is_unready.then_some(Outage::Unready)
     }
 
@@ -60,16 +62,20 @@ impl Node {
     /// Called in each probe period.
     pub(in crate::node) fn review_failed_starts(&mut self) {
         self.env.failed_starts.expire(self.now, |peer, epoch| self.peers.is_heard(peer, epoch));
-        for hash in Vec::from_iter(self.failed_starts().filter(|hash| self.has_copy(*hash))) {
+        for hash in Vec::from_iter(self.failed_starts().filter(|hash| self.copies().has_copy(*hash))) {
             self.env.failed_starts.forget(hash);
         }
     }
 
     /// Refuses the requests that a successful start would have served by now. The start goes on without them.
     pub(in crate::node) fn refuse_if_starts_fail(&mut self, name: &ActionId) {
-        let Some(action) = self.actions.get(name).filter(|action| self.fails_to_start(action.hash)) else { return };
+        let Some(action) =
+            self.actions.get(name).filter(|action| fails_to_start(action.hash, &self.env.failed_starts, self.copies()))
+        else {
+            return;
+        };
         // Without a start, they wait for memory or a permit, and that is the cause to tell.
-        if self.adverts_of(action.hash).all(|advert| advert.starting == 0) {
+        if self.copies().adverts_of(action.hash).all(|advert| advert.starting == 0) {
             return;
         }
         let start_us = self.env.prices.get(action.price_key).map_or(0, |price| price.start_us);
@@ -80,18 +86,8 @@ impl Node {
             self.refuse(id, Refusal::InitFailed);
         }
     }
+}
 
-    fn fails_to_start(&self, hash: ActionHash) -> bool {
-        self.env.failed_starts.has(hash) && !self.has_copy(hash)
-    }
-
-    fn has_copy(&self, hash: ActionHash) -> bool {
-        self.adverts_of(hash).any(|advert| advert.has_copy())
-    }
-
-    /// Those of the live peers, and this node's own.
-    fn adverts_of(&self, hash: ActionHash) -> impl Iterator<Item = Advert> {
-        let own = self.actions.with_hash(hash).map(|action| action.advert(self.costs()));
-        self.peers.owners(hash).filter(|(peer, _)| self.peers.is_live(peer)).map(|(_, advert)| advert).chain(own)
-    }
+fn fails_to_start(hash: ActionHash, failed_starts: &FailedStarts, copies: Copies<'_>) -> bool {
+    failed_starts.has(hash) && !copies.has_copy(hash)
 }

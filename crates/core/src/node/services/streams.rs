@@ -8,9 +8,11 @@ use crate::container::{Container, Lifecycle};
 use crate::history::Fact;
 use crate::ids::{ActivationId, StreamId};
 use crate::mutations::{Mutation, on};
+use crate::node::membership::drain::Drain;
+use crate::node::views::{Costs, Memory, Starts};
 use crate::node::{Node, Timer};
 use crate::output::{Cut, Output};
-use crate::parts::streams::StreamKind;
+use crate::parts::streams::{StreamKind, Streams};
 use crate::time::Time;
 
 /// A grace is shortened at random by up to half, in this many steps.
@@ -86,21 +88,11 @@ impl Node {
             StreamId::Local { container, .. } => self.pool.get(container).is_none_or(sheds_streams),
             StreamId::Leased { .. } => self.drain.is_active(),
         };
-        let grace_ends = has_to_end.then(|| if self.blocks_service(id) { self.now } else { self.end_of_grace() });
+        let grace_ends = has_to_end.then(|| {
+            if blocks_service(id, &self.streams, &self.drain, self.costs()) { self.now } else { self.end_of_grace() }
+        });
         self.streams.set_grace(id, grace_ends);
         self.stream_due(id);
-    }
-
-    /// Whether the stream is in the one container of its service, which retires, or holds a restart up. A grace would be an outage.
-    fn blocks_service(&self, id: StreamId) -> bool {
-        if self.drain.hands_over_services() {
-            // A client opens other streams again, but a download would be lost.
-            return !self.streams.is_transfer_that_moved(id, self.now - self.cfg().stream_grace_us);
-        }
-        let StreamId::Local { container, .. } = id else { return false };
-        let retiring = self.pool.get(container).filter(|container| container.state() == Lifecycle::Retiring);
-        let action = retiring.and_then(|container| self.actions.get(&container.action));
-        action.is_some_and(|action| action.switch.is_some() || action.spec.constraints.is_single())
     }
 
     /// When a grace that begins now ends. The ends are scattered, so that the callers do not all come back at once.
@@ -114,7 +106,7 @@ impl Node {
 
     pub(in crate::node) fn stream_due(&mut self, id: StreamId) {
         let Some((at, why)) = self.streams.end(id, self.cfg()) else { return };
-        if at <= self.now && why == Cut::Grace && self.may_finish(id) {
+        if at <= self.now && why == Cut::Grace && may_finish(id, &self.streams, self.starts()) {
             if let StreamId::Local { container, run } = id {
                 self.record(|_| Fact::RunStreams { container, run });
             }
@@ -130,52 +122,60 @@ impl Node {
         self.timers.arm(at, Timer::Stream(id));
     }
 
-    /// Whether a stream whose grace is over gets another.
-    fn may_finish(&self, id: StreamId) -> bool {
-        let grace_us = self.cfg().stream_grace_us;
-        let has_time =
-            !self.drain.is_active() || self.drain.deadline().is_some_and(|at| at.since(self.now) > 2 * grace_us);
-        let holds_up_others = match id {
-            StreamId::Local { container, .. } => self.pool.get(container).is_none_or(|it| self.is_in_the_way(it)),
-            StreamId::Leased { .. } => false,
-        };
-        let moves = self.streams.is_transfer_that_moved(id, self.now - GRACES_OF_PROGRESS * grace_us);
-        grace_us > 0 && moves && has_time && !holds_up_others && !self.blocks_service(id)
-    }
-
-    /// Whether somebody waits for the memory or the instance of a container that has to go.
-    pub(in crate::node) fn is_in_the_way(&self, container: &Container) -> bool {
-        container.state() != Lifecycle::Retiring
-            || self
-                .claims
-                .queued()
-                .iter()
-                .any(|claim| self.memory().needed_mb(claim) > self.memory().survey().unused_mb)
-            || self.actions.get(&container.action).is_none_or(|action| {
-                action.deleted
-                    || action.switch.is_some()
-                    || action.spec.constraints.instances.is_some()
-                    || self.starts().is_held_back(&container.action)
-            })
-    }
-
     /// Other containers are asked for their turn when a run ends, which a stream may never do, and a worker has none.
     pub(in crate::node) fn offer_turns_of_streams(&mut self) {
         let streaming =
             self.pool.active().filter(|(_, container)| container.streams() > 0 || container.workload.stays_on());
         Vec::from_iter(streaming.map(|(number, _)| number)).into_iter().for_each(|number| self.offer_turn(number));
     }
-
-    /// Whether so much memory comes free at the end of a grace, for streams, a busy program or after a SIGTERM. Claims outwait that.
-    pub(in crate::node) fn awaits_grace(&self, needed_mb: u64) -> bool {
-        let has_grace = |c: &Container| {
-            (c.streams() > 0 && sheds_streams(c)) || c.is_exiting(self.now) || c.is_finishing_work(self.now)
-        };
-        let freed_mb: u64 = self.pool.active().filter(|(_, c)| has_grace(c)).map(|(_, c)| c.charge_mb).sum();
-        freed_mb > 0 && needed_mb <= self.memory().survey().unused_mb + freed_mb
-    }
 }
 
 fn sheds_streams(container: &Container) -> bool {
     (container.state() != Lifecycle::Warm || container.gives_way()) && !on(Mutation::StreamOutlastsGrace)
+}
+
+/// Whether somebody waits for the memory or the instance of a container that has to go.
+pub(in crate::node) fn is_in_the_way(container: &Container, starts: Starts<'_>) -> bool {
+    container.state() != Lifecycle::Retiring
+        || starts.claims.queued().iter().any(|claim| starts.memory.needed_mb(claim) > starts.memory.survey().unused_mb)
+        || starts.actions.get(&container.action).is_none_or(|action| {
+            action.deleted
+                || action.switch.is_some()
+                || action.spec.constraints.instances.is_some()
+                || starts.is_held_back(&container.action)
+        })
+}
+
+/// Whether so much memory comes free at the end of a grace, for streams, a busy program or after a SIGTERM. Claims outwait that.
+pub(in crate::node) fn awaits_grace(needed_mb: u64, memory: Memory<'_>) -> bool {
+    let has_grace = |c: &Container| {
+        (c.streams() > 0 && sheds_streams(c)) || c.is_exiting(memory.now) || c.is_finishing_work(memory.now)
+    };
+    let freed_mb: u64 = memory.pool.active().filter(|(_, c)| has_grace(c)).map(|(_, c)| c.charge_mb).sum();
+    freed_mb > 0 && needed_mb <= memory.survey().unused_mb + freed_mb
+}
+
+/// Whether the stream is in the one container of its service, which retires, or holds a restart up. A grace would be an outage.
+fn blocks_service(id: StreamId, streams: &Streams, drain: &Drain, costs: Costs<'_>) -> bool {
+    if drain.hands_over_services() {
+        // A client opens other streams again, but a download would be lost.
+        return !streams.is_transfer_that_moved(id, costs.now - costs.cfg.stream_grace_us);
+    }
+    let StreamId::Local { container, .. } = id else { return false };
+    let retiring = costs.pool.get(container).filter(|container| container.state() == Lifecycle::Retiring);
+    let action = retiring.and_then(|container| costs.actions.get(&container.action));
+    action.is_some_and(|action| action.switch.is_some() || action.spec.constraints.is_single())
+}
+
+/// Whether a stream whose grace is over gets another.
+fn may_finish(id: StreamId, streams: &Streams, starts: Starts<'_>) -> bool {
+    let Starts { now, drain, .. } = starts;
+    let grace_us = starts.cfg.stream_grace_us;
+    let has_time = !drain.is_active() || drain.deadline().is_some_and(|at| at.since(now) > 2 * grace_us);
+    let holds_up_others = match id {
+        StreamId::Local { container, .. } => starts.pool.get(container).is_none_or(|it| is_in_the_way(it, starts)),
+        StreamId::Leased { .. } => false,
+    };
+    let moves = streams.is_transfer_that_moved(id, now - GRACES_OF_PROGRESS * grace_us);
+    grace_us > 0 && moves && has_time && !holds_up_others && !blocks_service(id, streams, drain, starts.costs)
 }

@@ -7,10 +7,12 @@ use super::overflow::Opening;
 use crate::container::Container;
 use crate::ids::{ActionId, ActivationId, ContainerId};
 use crate::message::Reserve;
+use crate::node::action::Actions;
 use crate::node::leases::reserve::Ask;
 use crate::node::{Action, Node};
 use crate::output::{Denial, SendReserve};
 use crate::parts::held_leases::LeaseKey;
+use crate::parts::pool::ContainerPool;
 use crate::time::{Micros, SECOND};
 
 /// Visitors give up on an owner that does not answer after so long, even if gossip shows it.
@@ -23,7 +25,9 @@ impl Node {
 
     /// Binds a visitor to a slot of its container, if there is one to be had at once.
     pub(in crate::node) fn bind_visitor(&mut self, id: ActivationId, name: &ActionId, wanted: &ContainerId) -> bool {
-        if self.owns(wanted) && self.visitable(name, wanted.number).is_some_and(|container| container.idle() > 0) {
+        if self.owns(wanted)
+            && visitable(name, wanted.number, &self.actions, &self.pool).is_some_and(|container| container.idle() > 0)
+        {
             self.pool.change(wanted.number, |container| container.note_visit(self.now));
             self.bind_local(id, wanted.number);
         } else if let Some(lease) = self.lease_on(name, wanted) {
@@ -63,7 +67,7 @@ impl Node {
 
     /// The owner's side of a Reserve that names its container.
     pub(in crate::node) fn on_visit(&mut self, reserve: Reserve, number: u64) {
-        match self.visitable(&reserve.action, number) {
+        match visitable(&reserve.action, number, &self.actions, &self.pool) {
             None => self.deny(&reserve, Denial::NoContainer),
             Some(container) if container.may_lend() && container.idle() > 0 => self.grant(number, &reserve),
             Some(_) => self.wait_for_slot(reserve),
@@ -127,17 +131,10 @@ impl Node {
         own.map(|(_, id)| *id).is_some_and(|id| self.bind_visitor(id, name, wanted))
     }
 
-    /// An own container of the action in which a visitor can expect a slot.
-    fn visitable(&self, name: &ActionId, number: u64) -> Option<&Container> {
-        let container = self.pool.get(number)?;
-        let stays = !container.is_ending() && !self.is_outdated(number);
-        (container.action == *name && stays && container.streams() < container.slots).then_some(container)
-    }
-
     /// Only a peer's answer tells whether its container still exists, since gossip lags.
     fn may_exist(&self, name: &ActionId, wanted: &ContainerId) -> bool {
         if self.owns(wanted) {
-            return self.visitable(name, wanted.number).is_some();
+            return visitable(name, wanted.number, &self.actions, &self.pool).is_some();
         }
         let owner = self.peers.get(&wanted.owner).filter(|owner| owner.epoch == wanted.epoch);
         owner.is_some_and(|owner| owner.live || self.env.absences.may_adopt(&wanted.owner, self.now))
@@ -155,4 +152,11 @@ impl Node {
             && action.backoff.get(&(wanted.owner.clone(), Ask::Visit)).is_none_or(|until| *until <= self.now)
             && !open.any(|send| send.to == wanted.owner && send.container == Some(wanted.number))
     }
+}
+
+/// An own container of the action in which a visitor can expect a slot.
+fn visitable<'n>(name: &ActionId, number: u64, actions: &Actions, pool: &'n ContainerPool) -> Option<&'n Container> {
+    let container = pool.get(number)?;
+    let stays = !container.is_ending() && !actions.is_outdated(container);
+    (container.action == *name && stays && container.streams() < container.slots).then_some(container)
 }

@@ -2,7 +2,7 @@
 
 use crate::config::Config;
 use crate::container::{Container, Lifecycle};
-use crate::ids::NodeId;
+use crate::ids::{ActionHash, NodeId};
 use crate::node::Action;
 use crate::node::action::Actions;
 use crate::node::membership::absences::Absences;
@@ -142,5 +142,15 @@ impl<'n> Copies<'n> {
     pub(in crate::node) fn strains_quota(&self, action: &Action) -> bool {
         action.takes_turns(self.costs, self.processors)
             && action.processor_percent(self.pool) > self.processors.available_percent / 2
+    }
+
+    /// Those of the live peers, and this node's own.
+    pub(in crate::node) fn adverts_of(self, hash: ActionHash) -> impl Iterator<Item = Advert> {
+        let own = self.actions.with_hash(hash).map(|action| action.advert(self.costs));
+        self.peers.owners(hash).filter(move |(peer, _)| self.peers.is_live(peer)).map(|(_, advert)| advert).chain(own)
+    }
+
+    pub(in crate::node) fn has_copy(&self, hash: ActionHash) -> bool {
+        self.adverts_of(hash).any(|advert| advert.has_copy())
     }
 }

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::ids::NodeId;
+use crate::container::{Container, Lifecycle};
+use crate::ids::{ActionId, NodeId};
 use crate::node::Action;
 use crate::node::leases::reserve::Ask;
 use crate::node::placement::home::HomeStep;
@@ -17,6 +18,8 @@ use crate::parts::pool::ContainerPool;
 use crate::parts::requests::{OutReserve, Requests};
 use crate::time::{Micros, SECOND, Time};
 
+/// An action's runs count as short if this many of them fit into its start time.
+const SHORT_RUNS_PER_START: u64 = 3;
 /// The run time assumed for an action that has never run: about the median of Azure's functions (Shahrad et al., 2020).
 const USUAL_RUN_US: Micros = 2 * SECOND / 3;
 
@@ -234,5 +237,87 @@ impl<'n> Queues<'n> {
         let in_lines = self.requests.reserves(&action.asked).filter(|it| it.send.wait_us > 0).filter_map(|it| it.run);
         let own = in_lines.chain(action.queue.values().copied()).filter_map(|id| self.backlog.get(id));
         own.map(|call| self.now.since(call.waits_since)).collect()
+    }
+
+    /// Whether a peer that asks for a start may expect the memory within its wait, or is owed a turn.
+    pub(in crate::node) fn has_room_soon(&self, name: &ActionId) -> bool {
+        let Some(action) = self.costs.actions.get(name) else { return false };
+        // The peer is better off in the line of a container that exists.
+        let is_at_limit =
+            self.starts.is_held_back(name) && !self.starts.expects_permit(name) && self.copies.runs_at_peers(action);
+        if is_at_limit || self.copies.has_all_instances(action) || self.copies.lacks_processors(action) {
+            return false;
+        }
+        let first = self.starts.claims.of(&action.spec.action, &action.claims).next();
+        match first.map_or_else(|| self.starts.memory.outlook_for(action), |claim| claim.outlook) {
+            Outlook::Coming(_) => true,
+            Outlook::AfterRuns(wait_us) if wait_us <= self.costs.cfg.longest_wait_us() => true,
+            _ => self.starts.memory.awaits_other_namespace(
+                &self.starts.claims.draft(&action.spec, self.now),
+                &self.starts.memory.holdings(),
+            ),
+        }
+    }
+
+    /// Whether code loads or a slow action's containers work, and the line will be served sooner than by a new container.
+    pub(in crate::node) fn beats_start(&self, name: &ActionId) -> bool {
+        let Some(action) = self.costs.actions.get(name).filter(|action| !self.copies.is_capped(action)) else {
+            return false;
+        };
+        let serves =
+            |c: &Container| c.state() == Lifecycle::Initializing || (c.takes_work() && self.costs.is_slow(action));
+        action.staying(self.pool).any(|(_, container)| serves(container)) && self.serves_soon(name, 0)
+    }
+
+    /// Whether a peer whose wait is over should ask again: containers are on their way or have just come, and all who
+    /// wait here will be served within the time of one start.
+    pub(in crate::node) fn still_comes(&self, name: &ActionId) -> bool {
+        let Some(action) = self.costs.actions.get(name) else { return false };
+        if action.switch.is_some() {
+            return true;
+        }
+        let is_new = |c: &Container| c.takes_work() && self.now < c.turn_ends;
+        let coming = self.slots_where(action, |c| self.costs.is_under_way(c) || is_new(c));
+        let slots = coming + action.claims.count() * self.costs.slots(action);
+        let waiting = (action.queue.len() + action.waiting.len()) as u64;
+        let service_us = self.costs.run_us(action);
+        slots > 0
+            && waiting.saturating_mul(service_us) / u64::from(slots + self.slots_sent_away(action, service_us))
+                <= self.costs.start_us(action)
+    }
+
+    /// The slots of the containers that peers start because they were sent away. They count only for short runs, where the
+    /// line moves on meanwhile: whoever stays in it can't use them.
+    fn slots_sent_away(&self, action: &Action, service_us: Micros) -> u32 {
+        let starting = action.sent_away.iter().filter(|until| self.now < **until).count() as u32;
+        if service_us <= self.costs.start_us(action) / SHORT_RUNS_PER_START {
+            starting * self.costs.slots(action)
+        } else {
+            0
+        }
+    }
+
+    fn slots_where(&self, action: &Action, which: impl Fn(&Container) -> bool) -> u32 {
+        action.current(self.pool).filter(|(_, c)| which(c)).count() as u32 * self.costs.slots(action)
+    }
+
+    /// Whether all who wait here, and `more`, would be served sooner than a new container would be ready.
+    pub(in crate::node) fn serves_soon(&self, name: &ActionId, more: u32) -> bool {
+        let Some(action) = self.costs.actions.get(name) else { return false };
+        let in_line = self.demand_in_line(action).saturating_add(more);
+        let waiting = in_line.saturating_add(action.queue.len() as u32);
+        let demand = in_line.saturating_add(self.demand(action));
+        let supply = self.supply(action);
+        let paused = self.starts.memory.resumable(action).skip(action.claims.count() as usize).count() as u32
+            * self.costs.slots(action);
+        let resumes_soon = paused > 0 && self.starts.memory.memory_wait_us(action) <= self.costs.start_us(action);
+        let coming = supply.coming + if resumes_soon { paused } else { 0 };
+        let beside = if supply.slots + coming > 0 { self.slots_sent_away(action, supply.service_us) } else { 0 };
+        waiting <= coming
+            || action.switch.is_some()
+            || supply.work_us(demand, coming + beside) <= self.costs.start_us(action)
+            || self.copies.is_capped(action)
+            // The home decides on further containers, and a long wait ends in a closed slot.
+            || (supply.slots > 0 && self.costs.capacity(action).is_some())
     }
 }
