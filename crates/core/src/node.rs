@@ -10,7 +10,7 @@
 //! | `pool` | own containers: their starts, their memory, and which of them make room |
 //! | `calls` | own activations, and whether they wait, lease, resume or start |
 //! | `placement` | how many containers an action gets, and where |
-//! | `services` | streams, connections, workers, sessions, readiness and volumes |
+//! | `services` | streams, connections, workers, sessions and readiness |
 //! | `deployments` | trials and switches |
 //! | `membership` | peers, adverts, sick nodes and drains |
 //! | `action`, `actions` | what is kept for an action, and how it is learnt, revised and forgotten |
@@ -91,6 +91,7 @@ pub use placement::forecast::FORECAST_US;
 pub use pool::page_outs::PageOut;
 pub use pool::sleep::SleepView;
 pub use services::outages::Outage;
+pub use views::Placement;
 
 /// The protocol state of one node.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]

@@ -11,7 +11,6 @@
 //! | `healing` | containers of services that fail or hang |
 //! | `outages` | services that no node can serve just now |
 //! | `local_data` | containers with a database file outside a volume |
-//! | `volumes` | which peers get a volume, or its copy |
 
 pub(super) mod connections;
 pub(super) mod healing;
@@ -21,5 +20,4 @@ pub(super) mod overflow;
 mod pacing;
 pub(super) mod streams;
 mod visitors;
-pub(super) mod volumes;
 mod workers;

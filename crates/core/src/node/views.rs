@@ -10,12 +10,14 @@
 //! | [`Starts`] | whether a container may start here, and what that needs and costs |
 //! | [`Queues`] | how many calls wait, and how many slots they can count on |
 //! | [`Candidates`] | which peer to ask for a slot or a start |
+//! | [`Placement`] | where the driver puts a trial, a switch or a volume |
 
 mod candidates;
 mod copies;
 mod costs;
 mod hosts;
 mod memory;
+mod placement;
 mod queues;
 mod starts;
 
@@ -26,6 +28,8 @@ pub(super) use copies::Copies;
 pub(super) use costs::{Costs, overdue_after};
 pub(super) use hosts::{HostRank, Hosts, LONGEST_FETCH_US, bundle_key};
 pub(super) use memory::{Ahead, Holdings, Memory, Need, Pauses, Survey, Usage, Victim};
+pub use placement::Placement;
+pub(super) use placement::without_volume;
 pub(super) use queues::{Queues, Supply};
 pub(super) use starts::Starts;
 
@@ -104,5 +108,10 @@ impl Node {
         let copies = self.copies();
         let starts = self.starts();
         Candidates { now: self.now, costs, hosts, peers, backlog, requests, copies, starts }
+    }
+
+    pub fn placement(&self) -> Placement<'_> {
+        let Self { peers, .. } = self;
+        Placement { peers, costs: self.costs(), hosts: self.hosts(), memory: self.memory() }
     }
 }

@@ -85,7 +85,7 @@ impl Containers {
     fn switches_to(&self, new: &ActionSpec) -> Option<Arc<ActionSpec>> {
         let published = self.actions.registry().get_any(new.action.namespace(), new.action.name());
         let published = published.as_ref().and_then(Action::of).map(|action| self.actions.catalog().spec(action));
-        self.context.driver().look(|core| core.switches_from(published, new))
+        self.context.driver().look(|core| core.placement().switches_from(published, new))
     }
 
     /// The longest that a trial takes.

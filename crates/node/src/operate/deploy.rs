@@ -226,7 +226,7 @@ impl Operations {
         let (spec, old) = (catalog.spec(entry), before.map(|before| catalog.spec(before)));
         let mut nodes = self.trial_nodes(entry);
         let plan_for = |first: &NodeId| {
-            let plan = self.context.driver().look(|core| core.trial_plan(old.as_deref(), &spec, first));
+            let plan = self.context.driver().look(|core| core.placement().trial_plan(old.as_deref(), &spec, first));
             if plan.values().sum::<u32>() > 1 { plan } else { BTreeMap::new() }
         };
         let mut released = None;
@@ -301,8 +301,8 @@ impl Operations {
     pub(super) fn trial_nodes(&self, entry: &Arc<Action>) -> Vec<NodeId> {
         let spec = self.actions.catalog().spec(entry);
         match self.containers.switches_from(entry) {
-            Some(old) => self.context.driver().look(|core| Vec::from_iter(core.switch_node(&old, &spec))),
-            None => self.context.driver().look(|core| core.trial_nodes(&spec)),
+            Some(old) => self.context.driver().look(|core| Vec::from_iter(core.placement().switch_node(&old, &spec))),
+            None => self.context.driver().look(|core| core.placement().trial_nodes(&spec)),
         }
     }
 

@@ -239,7 +239,7 @@ impl Operations {
 
     fn fitting_nodes(&self, entry: &Arc<Action>) -> Vec<NodeId> {
         let spec = self.actions.catalog().spec(entry);
-        self.context.driver().look(|core| core.trial_nodes(&spec))
+        self.context.driver().look(|core| core.placement().trial_nodes(&spec))
     }
 
     fn owners_with_data(&self, service: &Arc<Action>) -> Vec<(NodeId, bool)> {

@@ -212,7 +212,7 @@ impl Operations {
                 *pinned_mb.entry(NodeId::new(&place.node)).or_default() += other.limits.memory;
             }
         }
-        self.context.driver().look(|core| core.volume_node(&spec, &pinned_mb))
+        self.context.driver().look(|core| core.placement().volume_node(&spec, &pinned_mb))
     }
 
     fn no_node_for_volume(&self, service: &Arc<Action>) -> OperatorError {

@@ -152,7 +152,7 @@ impl Services {
 
     fn node_for_one_off(&self, action: &Arc<Action>) -> Result<NodeId, Error> {
         let spec = self.actions.catalog().spec(action);
-        let nodes = self.context.driver().look(|core| core.trial_nodes(&spec));
+        let nodes = self.context.driver().look(|core| core.placement().trial_nodes(&spec));
         let is_able = |node: &&NodeId| *node == self.context.id() || self.membership.peers().runs_commands(node);
         nodes.iter().find(is_able).cloned().ok_or_else(|| match nodes.first() {
             Some(node) => too_old(node),

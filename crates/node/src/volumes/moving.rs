@@ -71,7 +71,7 @@ impl Volumes {
     pub(super) fn heirs_of(&self, volume: &StoredVolume) -> Result<Vec<NodeId>, Error> {
         let spec = self.spec_of(volume)?;
         let holder = volume.title.copy.as_ref().map(|copy| &copy.node);
-        Ok(self.context.driver().look(|core| core.volume_heirs(&spec, holder)))
+        Ok(self.context.driver().look(|core| core.placement().volume_heirs(&spec, holder)))
     }
 
     /// The caller holds the volume's job, and does not drop the future. `undone` counts until the service is stopped.

@@ -108,7 +108,7 @@ impl Volumes {
         let service = self.actions.registry().get_as::<Action>(&key.namespace, service).map_err(ActionError::from)?;
         let spec = self.actions.catalog().spec(&service);
         let gives_away = self.would_give_away(key);
-        if let Some(veto) = self.context.driver().look(|core| core.volume_veto(&spec, gives_away)) {
+        if let Some(veto) = self.context.driver().look(|core| core.placement().volume_veto(&spec, gives_away)) {
             return Err(veto.into());
         }
         self.containers.fetch_ahead(&spec.action, &service).await.map(drop).map_err(|(_, why)| Error::Other(why))

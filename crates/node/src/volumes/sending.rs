@@ -49,7 +49,7 @@ impl Volumes {
     pub(super) fn copiers_of(&self, volume: &StoredVolume) -> Result<Vec<NodeId>, Error> {
         let spec = self.spec_of(volume)?;
         let holder = volume.title.copy.as_ref().map(|copy| &copy.node);
-        Ok(self.context.driver().look(|core| core.volume_copiers(&spec, holder)))
+        Ok(self.context.driver().look(|core| core.placement().volume_copiers(&spec, holder)))
     }
 
     async fn copy_or_confirm(self: &Arc<Self>, known: &StoredVolume) -> Result<(), Error> {

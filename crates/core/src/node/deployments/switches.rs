@@ -13,7 +13,7 @@
 use std::sync::Arc;
 
 use crate::container::Lifecycle;
-use crate::ids::{ActionId, ActionSpec, NodeId};
+use crate::ids::{ActionId, ActionSpec};
 use crate::mutations::{Mutation, on};
 use crate::node::action::Actions;
 use crate::node::{Action, Node};
@@ -50,25 +50,10 @@ impl Action {
 }
 
 impl Node {
-    /// The revision whose container has to stop before `new` is tried, if any. `published` is the driver's, since the core
-    /// knows only the actions that are in use here.
-    pub fn switches_from(&self, published: Option<Arc<ActionSpec>>, new: &ActionSpec) -> Option<Arc<ActionSpec>> {
-        let in_use = self.actions.get(&new.action).filter(|action| !action.deleted).map(|action| action.spec.clone());
-        published.or(in_use).filter(|old| old.is_service() && new.constraints.is_single())
-    }
-
     /// The longest that a switch waits for the container of that revision to go.
     pub fn exit_patience_us(&self, old: &ActionSpec) -> Micros {
         let stop_us = old.constraints.stop_timeout_us.unwrap_or(0);
         old.timeout_us.saturating_add(self.cfg().stream_grace_us + stop_us + EXIT_US)
-    }
-
-    /// Where a switch is made. There is no second choice, since that could run beside the first.
-    pub fn switch_node(&self, old: &ActionSpec, new: &ActionSpec) -> Option<NodeId> {
-        let nodes = self.trial_nodes(new);
-        // The advert of a revision that has just been deployed may still be on its way.
-        let has_tried_old = old.constraints.tried_on.clone().filter(|node| nodes.contains(node));
-        self.owner_for_switch(old, new).or(has_tried_old).or(nodes.into_iter().next())
     }
 
     /// Begins a switch where one is needed, whichever input the driver has chosen.
@@ -78,7 +63,7 @@ impl Node {
         new: &ActionSpec,
         containers: u32,
     ) {
-        match self.switches_from(published, new) {
+        match self.placement().switches_from(published, new) {
             Some(old) => self.handle_switch(old, new),
             None => self.handle_trial(new, containers),
         }
@@ -88,7 +73,7 @@ impl Node {
         let name = old.action.clone();
         let trial = name.on_trial(&new.revision);
         // A request may have started the old revision at a peer while the code was fetched.
-        let is_misplaced = self.owner_for_switch(&old, new).is_some_and(|owner| owner != self.id);
+        let is_misplaced = self.placement().owner_for_switch(&old, new).is_some_and(|owner| owner != self.id);
         self.learn_spec(old);
         self.touch(&name);
         self.begin_trial(new, 0, PUBLICATION_US);
@@ -113,7 +98,7 @@ impl Node {
         let Some((owner, _)) = self.peers.owners(old.hash).find(|(peer, _)| self.peers.is_serving(peer)) else {
             return;
         };
-        if self.trial_nodes(&new.spec).contains(owner) {
+        if self.placement().trial_nodes(&new.spec).contains(owner) {
             self.lapse_trial(trial, TrialLapse::Overtaken);
         } else {
             // That peer can't make the switch, and keeps its container until the new revision is published.
@@ -197,14 +182,6 @@ impl Node {
         self.quotas.want(name, None);
         self.recount(name);
         self.want_containers(name, switch.had_container.into());
-    }
-
-    /// A node that has the old container and may run the new one; this node if that is one.
-    fn owner_for_switch(&self, old: &ActionSpec, new: &ActionSpec) -> Option<NodeId> {
-        let own = self.actions.get(&old.action).filter(|it| !it.containers.is_empty() || it.switch.is_some());
-        let peers = self.peers.owners(old.action_hash()).map(|(peer, _)| peer);
-        let nodes = self.trial_nodes(new);
-        own.map(|_| &self.id).into_iter().chain(peers).find(|node| nodes.contains(node)).cloned()
     }
 }
 

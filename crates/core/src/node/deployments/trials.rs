@@ -7,16 +7,14 @@
 //!
 //! A *one-off* trial is never published. Its container has no server, and lasts as long as the one run that its driver gives it.
 
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::container::{Container, Lifecycle};
-use crate::ids::{ActionId, ActionSpec, NodeId};
+use crate::ids::{ActionId, ActionSpec};
 use crate::input::{Advice, StartFailure};
-use crate::node::views::{HostRank, Starts};
+use crate::node::views::Starts;
 use crate::node::{Action, Node, Timer};
-use crate::output::{EndCause, Fit, Output, TrialLapse};
+use crate::output::{EndCause, Output, TrialLapse};
 use crate::parts::backlog::Backlog;
 use crate::parts::pool::ContainerPool;
 use crate::time::{MS, Micros, SECOND};
@@ -29,10 +27,6 @@ const LOOK_EVERY_US: Micros = 100 * MS;
 const HOLD_US: Micros = 40 * SECOND;
 /// The container waits longer for the copy of a bundle, as if that went at this rate.
 const COPY_BYTES_PER_US: u64 = 10;
-/// A node without free memory leaves a trial to a roomier peer that can fetch the code in this time.
-const FETCH_FOR_ROOM_US: Micros = 10 * SECOND;
-/// The most containers in use that get a successor in one deployment.
-const MOST_SUCCESSORS: usize = 256;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(in crate::node) enum Trial {
@@ -45,31 +39,6 @@ impl Node {
     /// How long the container of a trial may take to come up, for an action with that start timeout.
     pub fn trial_patience_us(&self, timeout_us: Micros) -> Micros {
         (self.cfg().max_memory_wait_us + START_US).saturating_add(timeout_us)
-    }
-
-    /// The nodes that may try a revision, the best first.
-    pub fn trial_nodes(&self, spec: &ActionSpec) -> Vec<NodeId> {
-        let wishes = self.wishes(spec);
-        let peers = self.peers.serving().filter_map(|(name, peer)| Some((name, peer.profile.as_deref()?, peer.room)));
-        let own = (!self.drain.is_active()).then(|| (&self.id, self.profile(), self.room()));
-        let is_full = own.is_some_and(|(_, _, room)| room.fit(spec.memory_mb) != Fit::Ready);
-        let nodes =
-            peers.chain(own).filter(|(name, profile, _)| profile.fits(wishes) && !self.hosts().shuns(name, spec));
-        let ranked = nodes.map(|(name, profile, room)| {
-            let is_own = *name == self.id;
-            // No call waits for a trial. Its code is here, and peers may get their copies of a bundle only afterwards.
-            let is_near = is_own && !spec.constraints.bundles.is_empty();
-            // A trial waits for room, so its labels count in a full mesh too.
-            let preference = profile.preference(wishes);
-            let mut rank = HostRank { preference, is_near, ..self.hosts().rank(name, spec, room.fit(spec.memory_mb)) };
-            if is_full && rank.fetch_us.0 <= FETCH_FOR_ROOM_US {
-                rank = HostRank { is_near: false, fetch_us: Reverse(0), ..rank };
-            }
-            (rank, room.ready_mb, name)
-        });
-        let mut nodes = Vec::from_iter(HostRank::compare_room(ranked));
-        nodes.sort_by_key(|(rank, name)| Reverse((*rank, **name == self.id)));
-        nodes.into_iter().map(|(_, name)| name.clone()).collect()
     }
 
     pub(in crate::node) fn handle_trial(&mut self, spec: &ActionSpec, containers: u32) {
@@ -135,44 +104,6 @@ impl Node {
             self.timers.arm(self.now + hold_us, Timer::TrialHold(trial.clone()));
             self.emit(Output::TrialPassed { trial: trial.clone() });
         }
-    }
-
-    /// How many containers of a new revision each node starts before it is published, if `tried_on` makes the trial. They
-    /// succeed those that are in use or that `min_warm` asks for, as far as there is room beside them.
-    pub fn trial_plan(
-        &self,
-        old: Option<&ActionSpec>,
-        new: &Arc<ActionSpec>,
-        tried_on: &NodeId,
-    ) -> BTreeMap<NodeId, u32> {
-        let mut plan = BTreeMap::from([(tried_on.clone(), 1)]);
-        let next = Action::new(new.clone(), new.action_hash());
-        let Some(old) = old else { return plan };
-        if !self.costs().gets_successors(&next) || new.constraints.instances.is_some() {
-            return plan;
-        }
-        let own = self
-            .actions
-            .get(&old.action)
-            .map_or(0, |action| action.current(&self.pool).filter(|(_, c)| c.takes_work()).count());
-        let in_use = self.peers.owners(old.action_hash()).map(|(_, advert)| advert.warm as usize).sum::<usize>() + own;
-        for (node, share) in self.hosts().warm_shares(&next, true) {
-            plan.insert(node.clone(), share);
-        }
-        let unused_mb = |node: &NodeId| match self.peers.get(node) {
-            Some(peer) => peer.room.unused_mb,
-            None => self.room().unused_mb,
-        };
-        let nodes = Vec::from_iter(
-            self.trial_nodes(new).into_iter().map(|node| (unused_mb(&node) / new.memory_mb.max(1), node)),
-        );
-        for _ in plan.values().sum::<u32>() as usize..in_use.min(MOST_SUCCESSORS) {
-            let planned = |node| plan.get(node).copied().unwrap_or(0);
-            let with_room = nodes.iter().filter(|(most, node)| u64::from(planned(node)) < *most);
-            let Some((_, node)) = with_room.min_by_key(|(_, node)| planned(node)) else { break };
-            *plan.entry(node.clone()).or_default() += 1;
-        }
-        plan
     }
 
     pub(in crate::node) fn trial_due(&mut self, trial: &ActionId) {

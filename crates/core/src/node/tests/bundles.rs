@@ -32,7 +32,7 @@ fn fetching(rig: &mut Rig, container: u64, seconds: u64) -> Vec<Output> {
 #[test]
 fn a_node_that_lacks_a_bundle_leaves_the_first_start_and_the_trial_to_a_peer_that_has_it() {
     let (mut rig, sources) = lacking(Rig::new(), GIGABYTE);
-    assert!(sources.contains(&rig.node.trial_nodes(&large())[0]));
+    assert!(sources.contains(&rig.node.placement().trial_nodes(&large())[0]));
     let out = rig.invoke(1, &large());
     assert!(reserved(&out).is_some_and(|reserve| reserve.start && sources.contains(&reserve.to)), "{out:?}");
     assert_eq!(starts(&out), 0);
@@ -41,7 +41,7 @@ fn a_node_that_lacks_a_bundle_leaves_the_first_start_and_the_trial_to_a_peer_tha
 #[test]
 fn a_node_that_has_a_bundle_starts_and_tries_it_itself() {
     let (mut rig, _) = lacking(Rig::new(), 0);
-    assert_eq!(rig.node.trial_nodes(&large())[0].as_str(), "n1");
+    assert_eq!(rig.node.placement().trial_nodes(&large())[0].as_str(), "n1");
     let out = [rig.invoke(1, &large()), rig.pass(SECOND)].concat();
     assert_eq!((starts(&out), reserved(&out)), (1, None));
 }

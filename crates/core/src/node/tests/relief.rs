@@ -71,7 +71,7 @@ fn a_new_app_is_tried_where_memory_is_free_or_else_where_least_is_paged() {
     for (name, room) in [("n2", paging(2, 0)), ("n3", paging(0, 9)), ("n4", paging(0, 1)), ("n5", Room::free(1024))] {
         joins(&mut pool, name, room);
     }
-    assert_eq!(pool.rig.node.trial_nodes(&spec(1)), ["n5", "n4", "n3", "n1", "n2"].map(NodeId::new));
+    assert_eq!(pool.rig.node.placement().trial_nodes(&spec(1)), ["n5", "n4", "n3", "n1", "n2"].map(NodeId::new));
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn volumes_stay_on_a_node_while_their_limits_fit_it_and_then_go_to_the_least_loa
     joins(&mut pool, "n2", Room::free(1024));
     let mut pinned_mb = BTreeMap::new();
     let places = [0; 10].map(|_| {
-        let node = pool.rig.node.volume_node(&spec(1), &pinned_mb).unwrap();
+        let node = pool.rig.node.placement().volume_node(&spec(1), &pinned_mb).unwrap();
         *pinned_mb.entry(node.clone()).or_default() += 256;
         node
     });

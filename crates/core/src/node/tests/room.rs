@@ -17,7 +17,7 @@ fn beside(peers: &[(&str, u64)]) -> Rig {
 #[test]
 fn a_first_start_and_a_trial_go_to_a_peer_with_much_more_room() {
     let mut rig = beside(&[("n2", 4_096), ("n3", 16_384)]);
-    assert_eq!(rig.node.trial_nodes(&spec(1))[0].as_str(), "n3");
+    assert_eq!(rig.node.placement().trial_nodes(&spec(1))[0].as_str(), "n3");
     let out = [rig.invoke(1, &spec(1)), rig.invoke(2, &spec(1)), rig.pass(600 * MS)].concat();
     let asked = Vec::from_iter(pick!(out, Output::SendReserve(send) => (send.to.as_str(), send.start)));
     assert_eq!((asked, starts(&out)), (vec![("n3", true)], 0));
@@ -26,7 +26,7 @@ fn a_first_start_and_a_trial_go_to_a_peer_with_much_more_room() {
 #[test]
 fn among_about_equally_roomy_nodes_they_stay_here() {
     let mut rig = beside(&[("n2", 8_192)]);
-    assert_eq!(rig.node.trial_nodes(&spec(1))[0].as_str(), "n1");
+    assert_eq!(rig.node.placement().trial_nodes(&spec(1))[0].as_str(), "n1");
     let out = [rig.invoke(1, &spec(1)), rig.pass(600 * MS)].concat();
     assert_eq!((reserved(&out), starts(&out)), (None, 1));
 }

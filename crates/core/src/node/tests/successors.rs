@@ -134,7 +134,7 @@ fn a_deployment_plans_a_successor_for_each_container_in_use_as_far_as_there_is_r
         let rig = Rig::with(Config { memory_mb, ..Config::default() });
         let (mut rig, old) = rig.beside(spec(1), Advert { warm: 3, paused: 2, ..FREE });
         rig.hear_price(&old);
-        let plan = rig.node.trial_plan(Some(&old), &newer(&old), &NodeId::new("n1"));
+        let plan = rig.node.placement().trial_plan(Some(&old), &newer(&old), &NodeId::new("n1"));
         assert_eq!(plan.values().sum::<u32>(), planned);
     }
 }

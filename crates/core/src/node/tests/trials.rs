@@ -217,7 +217,7 @@ fn in_a_full_mesh_a_trial_goes_to_the_preferred_node() {
     rig.step(facts("n2", Room { total_mb: 256, ..Room::default() }));
     let mut new = newer(&spec(1));
     Arc::make_mut(&mut new).constraints.prefer = vec!["ssd".to_owned()];
-    assert_eq!(rig.node.trial_nodes(&new), ["n2", "n1"].map(NodeId::new));
+    assert_eq!(rig.node.placement().trial_nodes(&new), ["n2", "n1"].map(NodeId::new));
 }
 
 #[test]
