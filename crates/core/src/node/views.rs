@@ -43,38 +43,16 @@ impl Node {
         let Self { id, peers, quotas, env: Env { profile, missing_bytes, .. }, .. } = self;
         let is_draining = self.drain.is_active();
         let pressure = self.env.processors.pressure;
-        Hosts {
-            id,
-            profile,
-            is_draining,
-            pressure,
-            paging: self.swap.paging(self.pool.charged_mb(), self.cfg()),
-            peers,
-            quotas,
-            verdicts: self.fitness.verdicts(),
-            missing_bytes,
-        }
+        let paging = self.swap.paging(self.pool.charged_mb(), self.cfg());
+        let verdicts = self.fitness.verdicts();
+        Hosts { id, profile, is_draining, pressure, paging, peers, quotas, verdicts, missing_bytes }
     }
 
     pub(super) fn memory(&self) -> Memory<'_> {
-        let Self { id, now, actions, pool, cells, claims, swap, quotas, peers, env: Env { cfg, keep, .. }, .. } = self;
+        let Self { id, actions, pool, cells, claims, swap, quotas, peers, env: Env { cfg, processors, .. }, .. } = self;
         let costs = self.costs();
-        let processors = &self.env.processors;
-        Memory {
-            id,
-            now: *now,
-            cfg,
-            costs,
-            processors,
-            actions,
-            pool,
-            cells,
-            claims,
-            swap,
-            quotas,
-            peers,
-            keep: &**keep,
-        }
+        let keep = &*self.env.keep;
+        Memory { id, now: self.now, cfg, costs, processors, actions, pool, cells, claims, swap, quotas, peers, keep }
     }
 
     pub(super) fn copies(&self) -> Copies<'_> {

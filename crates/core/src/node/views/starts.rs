@@ -7,6 +7,7 @@ use crate::node::Action;
 use crate::node::action::Actions;
 use crate::node::membership::drain::Drain;
 use crate::node::placement::ahead::copy_us;
+use crate::node::placement::home::HomeStep;
 use crate::node::views::{Copies, Costs, Hosts, Memory};
 use crate::output::Fit;
 use crate::parts::backlog::Backlog;
@@ -137,39 +138,23 @@ impl Starts<'_> {
     /// Whether a container of the action is there, full ones included, or on its way.
     pub(in crate::node) fn worth_waiting(&self, name: &ActionId) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
-        let mut containers = self.pool.of(&action.containers).map(|(_, c)| c);
+        let is_usable = |c: &Container| {
+            !matches!(c.state(), Lifecycle::Adopting | Lifecycle::Retiring | Lifecycle::Failed | Lifecycle::Removing)
+        };
         action.switch.is_some()
             || action.claims.count() > 0
-            || matches!(action.home, crate::node::HomeStep::Asked { .. })
+            || matches!(action.home, HomeStep::Asked { .. })
             || self.expects_permit(name)
             || self.pool.of(&action.containers).any(|(_, c)| c.is_adopted_soon())
-            || containers.any(|c| {
-                c.revision == action.spec.revision
-                    && c.may_lend()
-                    && matches!(
-                        c.state(),
-                        Lifecycle::Starting
-                            | Lifecycle::Initializing
-                            | Lifecycle::Warm
-                            | Lifecycle::Pausing
-                            | Lifecycle::Paused
-                            | Lifecycle::Resuming
-                    )
-            })
+            || action.current(self.pool).any(|(_, c)| c.may_lend() && is_usable(c))
     }
 
     /// Whether a slot is free or on its way; a full container is neither.
     pub(in crate::node) fn slot_comes(&self, name: &ActionId) -> bool {
         let Some(action) = self.actions.get(name) else { return false };
-        let mut containers = self.pool.of(&action.containers).map(|(_, c)| c);
-        action.claims.count() > 0
-            || containers.any(|c| {
-                let coming = matches!(
-                    c.state(),
-                    Lifecycle::Starting | Lifecycle::Initializing | Lifecycle::Pausing | Lifecycle::Resuming
-                );
-                c.revision == action.spec.revision && (coming || c.open_idle() > 0)
-            })
+        let is_coming =
+            |c: &Container| c.is_starting() || matches!(c.state(), Lifecycle::Pausing | Lifecycle::Resuming);
+        action.claims.count() > 0 || action.current(self.pool).any(|(_, c)| is_coming(c) || c.open_idle() > 0)
     }
 
     /// The cost of a start here, behind those ahead of it. A start that displaces containers costs at least the window
