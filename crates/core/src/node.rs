@@ -1,6 +1,6 @@
 //! One node's protocol state, and the steps it takes.
 //!
-//! The state is in `parts`, and `views` answers questions about it. The rules are sorted by subject:
+//! Parts own the state, and `views` answers questions about it. The steps that change it are sorted by subject:
 //!
 //! | module | subject |
 //! | --- | --- |

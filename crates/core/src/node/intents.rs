@@ -5,7 +5,7 @@
 //! | file | subject |
 //! | --- | --- |
 //! | `vetoes` | the peers' side of an intent |
-//! | `offers` | only copies that get a successor before they are evicted |
+//! | `offers` | the rounds for only copies that get a successor before they are evicted |
 //! | `work` | the vetoes of programs that work between requests |
 
 mod offers;

@@ -12,8 +12,9 @@
 //! | `planning` | the outlook of each claim |
 //! | `memory` | what containers are charged |
 //! | `growth` | allowances of running containers, and their stalls |
-//! | `reclaim` | which containers are paused or removed to make room |
+//! | `reclaim` | how room is made by pauses and removals |
 //! | `sleep` | what the kernel has paged out, and how much more it can |
+//! | `page_outs`, `protection` | which pages go to the swap first, and which last |
 //! | `turns` | busy containers that give way to a claim |
 
 mod adopt;

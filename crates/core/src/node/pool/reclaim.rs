@@ -3,7 +3,7 @@
 //!
 //! All go through urgent intents. A veto moves the choice to another container. A waiting call overrules vetoes when
 //! none is left, or when they have held it up for long. Once a call has had to wait, room is also made ahead of need,
-//! like a kernel's background reclaim. `views::memory` orders the paused containers by their worth.
+//! like a kernel's background reclaim. `views::memory` chooses the containers.
 
 use std::collections::BTreeSet;
 
