@@ -287,7 +287,9 @@ impl Node {
         self.quotas.set_now(self.now);
         std::mem::swap(&mut self.env.out, out);
         self.begin_step();
-        self.fire_due();
+        if self.timers.next().is_some_and(|at| at <= self.now) {
+            self.fire_due();
+        }
         self.take(input);
         self.settle();
         std::mem::swap(&mut self.env.out, out);
