@@ -5,13 +5,13 @@
 //! | file | subject |
 //! | --- | --- |
 //! | `vetoes` | the peers' side of an intent |
-//! | `offers` | only copies that get a successor before they are evicted |
+//! | `offers` | the rounds for only copies that get a successor before they are evicted |
 //! | `work` | the vetoes of programs that work between requests |
 
-pub(super) mod offers;
+mod offers;
 mod relief;
 mod vetoes;
-pub(super) mod work;
+mod work;
 
 use std::collections::BTreeSet;
 
@@ -57,7 +57,7 @@ impl Node {
         let notice = IntentNotice { container: id, hash, round, kind, urgent, window_us, last_copy };
         if cause.asks_heir() {
             // Only the heir is asked.
-            self.arm(closes_at, Timer::Close(number));
+            self.timers.arm(closes_at, Timer::Close(number));
             return Some(intent);
         }
         if is_costly {
@@ -71,7 +71,7 @@ impl Node {
         if window_us == 0 {
             self.close_window(number);
         } else {
-            self.arm(closes_at, Timer::Close(number));
+            self.timers.arm(closes_at, Timer::Close(number));
         }
         Some(intent)
     }
@@ -111,7 +111,7 @@ impl Node {
 
     pub(super) fn handle_intent_request(&mut self, number: u64, kind: IntentKind, force: bool) {
         self.end_offer(number);
-        if force && kind == IntentKind::Remove && self.pool.get(number).is_some_and(|c| self.is_finishing_work(c)) {
+        if force && kind == IntentKind::Remove && self.pool.get(number).is_some_and(|c| c.is_finishing_work(self.now)) {
             return self.end_work(number);
         }
         let answer = self.check_intent_request(number, kind, force);
@@ -249,7 +249,7 @@ impl Node {
     fn commit(&mut self, number: u64) {
         if self.pool.engine_calls(self.now) >= self.cfg().parallel_starts {
             // The commit is retried when an engine call ends, or by this timer if all calls are stuck.
-            return self.arm(self.now + STUCK_CALL_US, Timer::Close(number));
+            return self.timers.arm(self.now + STUCK_CALL_US, Timer::Close(number));
         }
         let Some(container) = self.pool.get(number) else { return };
         let Some(intent) = container.intent.as_ref().filter(|i| i.awaits_engine) else { return };

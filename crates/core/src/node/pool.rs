@@ -2,7 +2,7 @@
 //!
 //! | file | subject |
 //! | --- | --- |
-//! | `starts` | whether an action may be started here, and its start |
+//! | `starts` | how a start begins |
 //! | `engine` | own containers coming up, pausing, ending |
 //! | `adopt` | containers that survived from an earlier epoch |
 //! | `cells` | containers that are started ahead of their code |
@@ -12,19 +12,20 @@
 //! | `planning` | the outlook of each claim |
 //! | `memory` | what containers are charged |
 //! | `growth` | allowances of running containers, and their stalls |
-//! | `reclaim` | which containers are paused or removed to make room |
+//! | `reclaim` | how room is made by pauses and removals |
 //! | `sleep` | what the kernel has paged out, and how much more it can |
+//! | `page_outs`, `protection` | which pages go to the swap first, and which last |
 //! | `turns` | busy containers that give way to a claim |
 
 mod adopt;
 mod bundles;
 mod cells;
 mod claims;
-mod engine;
+pub(super) mod engine;
 mod growth;
 mod memory;
 pub(super) mod page_outs;
-mod permits;
+pub(super) mod permits;
 mod planning;
 mod protection;
 mod reclaim;

@@ -15,7 +15,7 @@ impl Node {
         let Some(container) = self.pool.get(number) else { return String::new() };
         if let Some(heir) = self.awaited_successor(number) {
             return match heir {
-                _ if self.drain.is_none() => "Its node is short of memory, and has offered it to a peer.".to_owned(),
+                _ if !self.drain.is_active() => "Its node is short of memory, and has offered it to a peer.".to_owned(),
                 Some(heir) => format!("Its node drains. It serves until its successor on {heir} is warm."),
                 None => "Its node drains. It serves until a peer has room for its successor.".to_owned(),
             };
@@ -26,7 +26,7 @@ impl Node {
             Lifecycle::Retiring if !container.unused() => {
                 format!("It takes no new calls, and goes when these end: {}.", users(container))
             }
-            Lifecycle::Retiring if self.is_finishing_work(container) => {
+            Lifecycle::Retiring if container.is_finishing_work(self.now) => {
                 let left = time(container.work.0.ends_at.map_or(0, |at| at.since(self.now)));
                 format!("It takes no new calls. Its program is busy, and has {left} to finish.")
             }
@@ -52,7 +52,7 @@ impl Node {
             };
             return format!("Its owner intends to {verb}, and {rest}.");
         }
-        if container.stays_on && !container.is_frozen {
+        if container.workload.stays_on() && !container.is_frozen {
             return "It is a worker, or always on.".to_owned();
         }
         if container.work.0.is_serving {

@@ -22,12 +22,17 @@ pub(crate) struct Swap {
     /// When the writes so far will have been earned.
     earned_at: Time,
     faults: Aside<Faults>,
-    /// As in [`Input::ZswapMeasured`](crate::Input::ZswapMeasured).
-    pub(crate) pool_mb: Aside<Option<u64>>,
-    /// No pages go from zswap to the disk before then.
-    pub(crate) moves_from: Aside<Time>,
     /// The starts after evictions that a wake would have replaced, less those wakes.
     pub(crate) missed_us: Aside<Micros>,
+}
+
+/// What the engine has been told about one container's pages.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Pages {
+    /// The kernel pages other containers out first.
+    pub(crate) is_protected: bool,
+    pub(crate) of_start: StartPages,
+    pub(crate) compressed: Compressed,
 }
 
 /// Where the engine has put what only a container's start has touched.
@@ -59,8 +64,6 @@ impl Swap {
             room_mb: room_in_mb(cfg.swap_mb, cfg),
             earned_at: Time::default(),
             faults: Aside::default(),
-            pool_mb: Aside::default(),
-            moves_from: Aside::default(),
             missed_us: Aside::default(),
         }
     }

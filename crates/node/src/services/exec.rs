@@ -151,7 +151,7 @@ impl Services {
 
     fn node_for_one_off(&self, action: &Arc<Action>) -> Result<NodeId, Error> {
         let spec = self.actions.catalog().spec(action);
-        let nodes = self.context.driver().look(|core| core.trial_nodes(&spec));
+        let nodes = self.context.driver().look(|core| core.placement().trial_nodes(&spec));
         nodes
             .into_iter()
             .next()

@@ -86,7 +86,7 @@ impl MeshVolumes<'_> {
         let best = || match self.containers.switches_from(&service) {
             Some(old) => {
                 let spec = self.actions.catalog().spec(&service);
-                self.context.driver().look(|core| core.switch_node(&old, &spec))
+                self.context.driver().look(|core| core.placement().switch_node(&old, &spec))
             }
             None => self.node_for_volume(&service, &[]),
         };
@@ -192,7 +192,7 @@ impl MeshVolumes<'_> {
                 *pinned_mb.entry(NodeId::new(&place.node)).or_default() += other.limits.memory;
             }
         }
-        self.context.driver().look(|core| core.volume_node(&spec, &pinned_mb))
+        self.context.driver().look(|core| core.placement().volume_node(&spec, &pinned_mb))
     }
 
     fn no_node_for_volume(&self, service: &Arc<Action>) -> OperatorError {

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use crate::cause::QueueLimit;
-use crate::node::views::LONGEST_FETCH_US;
-use crate::node::{Node, Timer};
-
 use crate::history::{End, Fact};
 use crate::ids::{ActionId, ActionSpec, ActivationId, ContainerId, NodeId, RunId, StreamId};
 use crate::input::{Calls, RunEnd};
 use crate::mutations::{Mutation, on};
+use crate::node::calls::causes::{hopeless, no_capacity};
+use crate::node::services::overflow::overflow;
+use crate::node::views::LONGEST_FETCH_US;
+use crate::node::{Node, Timer};
 use crate::output::{Attempt, Event, Output, Refusal, Served};
 use crate::parts::backlog::{Activation, Search};
 use crate::time::{MS, Micros, SECOND, Time};
@@ -31,9 +32,9 @@ impl Node {
         if journaled && self.backlog.is_aborted(id) {
             return self.turn_away(id, Refusal::Aborted, attempt);
         }
-        let is_unowed = self.drain.is_some() && !self.finishes(id);
-        if is_unowed && !spec.constraints.is_service {
-            let refusal = self.drain_refusal(id);
+        let is_unowed = self.drain.is_active() && !self.drain.finishes(id, &self.backlog, self.copies());
+        if is_unowed && !spec.is_service() {
+            let refusal = self.drain.refusal(id, &self.backlog);
             return self.turn_away(id, refusal, attempt);
         }
         let name = spec.action.clone();
@@ -44,7 +45,7 @@ impl Node {
             // The activation was accepted before its action was deleted, and is being resubmitted.
             return self.turn_away(id, Refusal::Deleted, attempt);
         }
-        if is_unowed && !self.forwards(action) && !self.serves_on(&name) {
+        if is_unowed && !self.drain.forwards(action, self.copies()) && !self.drain.serves_on(&name, &self.actions) {
             self.touch(&name);
             return self.turn_away(id, Refusal::Draining, attempt);
         }
@@ -61,13 +62,13 @@ impl Node {
         }
         // A blocking call is refused from its queue, which spares warm calls this look.
         if journaled
-            && let Some(refusal) = self.hopeless(action)
+            && let Some(refusal) = hopeless(action, self.copies())
             && !self.backlog.is_kept(id)
         {
             self.touch(&name);
             return self.turn_away(id, refusal, attempt);
         }
-        let is_service = action.spec.constraints.is_service;
+        let is_service = action.spec.is_service();
         let mut activation =
             Activation::new(name.clone(), self.next_arrival(), body_bytes, attempt, self.now, self.cfg());
         activation.has_small_body &= !is_service;
@@ -102,7 +103,7 @@ impl Node {
         body_bytes: u64,
         promised: bool,
     ) {
-        let answer = if self.drain.is_some() && !promised {
+        let answer = if self.drain.is_active() && !promised {
             Err(Refusal::Draining)
         } else {
             let full = Refusal::QueueFull { retry_after_us: SECOND, limit: QueueLimit::Calls };
@@ -128,7 +129,7 @@ impl Node {
 
     fn emit_refusal(&mut self, id: ActivationId, refusal: Refusal, maybe_ran: bool, failed_starters: Vec<NodeId>) {
         if refusal == Refusal::GivenUp {
-            self.count_given_up();
+            self.drain.count_given_up();
         }
         self.emit(Output::Refuse { activation: id, refusal, maybe_ran, failed_starters });
     }
@@ -196,8 +197,8 @@ impl Node {
             let Some(first) = self.backlog.get(id) else { break };
             if let Some(slot) = self.idle_slot(name) {
                 self.bind(id, slot);
-            } else if let Some(overflow) = self.overflow(name, self.now.since(first.waits_since)) {
-                self.bind_local(id, overflow.container);
+            } else if let Some(opening) = overflow(name, self.now.since(first.waits_since), self.copies()) {
+                self.bind_local(id, opening.container);
             } else {
                 break;
             }
@@ -214,7 +215,7 @@ impl Node {
         // The first run after a start or a resume is the one that paid for it.
         let fresh = container.fresh.take();
         let served = fresh.unwrap_or(Served::Local);
-        let cold = if served == Served::Cold { container.cold_cause.clone() } else { None };
+        let cold = if served == Served::Cold { container.start.cause.clone() } else { None };
         container.start_own(run, id, fresh, now);
         let attempt = self.backlog.get(id).map_or(0, |a| a.attempt);
         let action = container.action.clone();
@@ -333,8 +334,8 @@ impl Node {
             self.refuse(id, refusal);
         } else if self.now.since(activation.waits_since) >= self.backlog.patience_us(id, self.cfg()) {
             self.refuse_for_lack(id);
-        } else if self.drain.is_some() && !self.finishes(id) {
-            let refusal = self.drain_refusal(id);
+        } else if self.drain.is_active() && !self.drain.finishes(id, &self.backlog, self.copies()) {
+            let refusal = self.drain.refusal(id, &self.backlog);
             self.refuse(id, refusal);
         } else if self.actions.get(&activation.action).is_some_and(|a| a.deleted) {
             self.refuse(id, Refusal::Deleted);
@@ -362,7 +363,7 @@ impl Node {
     /// Refuses an activation that has waited in vain.
     pub(in crate::node) fn refuse_for_lack(&mut self, id: ActivationId) {
         if let Some(activation) = self.backlog.get(id) {
-            self.refuse(id, self.no_capacity(&activation.action));
+            self.refuse(id, no_capacity(&activation.action, self.starts()));
         }
     }
 
@@ -406,7 +407,7 @@ impl Node {
         let is_large = !action.spec.constraints.bundles.is_empty();
         let loads = action.switch.is_some()
             || action.staying(&self.pool).any(|(_, container)| container.is_starting())
-            || self.owners(action).any(|(_, advert)| advert.starting > 0);
+            || self.copies().owners(action).any(|(_, advert)| advert.starting > 0);
         let for_us = action.spec.start_timeout_us;
         let most_us = if is_large { LONGEST_FETCH_US } else { 0 };
         let waits = loads
@@ -420,21 +421,21 @@ impl Node {
 
     pub(in crate::node) fn dequeue(&mut self, id: ActivationId) {
         if let Some(at) = self.backlog.dequeue(id, &mut self.actions) {
-            self.disarm(Some(at), Timer::GiveUp(id));
+            self.timers.disarm(Some(at), Timer::GiveUp(id));
         }
     }
 
     fn enqueue(&mut self, id: ActivationId) {
         if let Some((name, at)) = self.backlog.enqueue(id, self.now, &self.env.cfg, &mut self.actions) {
-            self.arm(at, Timer::GiveUp(id));
+            self.timers.arm(at, Timer::GiveUp(id));
             self.touch(&name);
         }
     }
 
     fn arm_give_up(&mut self, id: ActivationId) {
         if let Some((before, at)) = self.backlog.renew_deadline(id, self.now, &self.env.cfg) {
-            self.disarm(before, Timer::GiveUp(id));
-            self.arm(at, Timer::GiveUp(id));
+            self.timers.disarm(before, Timer::GiveUp(id));
+            self.timers.arm(at, Timer::GiveUp(id));
         }
     }
 }

@@ -13,8 +13,9 @@
 use std::sync::Arc;
 
 use crate::container::Lifecycle;
-use crate::ids::{ActionId, ActionSpec, NodeId};
+use crate::ids::{ActionId, ActionSpec};
 use crate::mutations::{Mutation, on};
+use crate::node::action::Actions;
 use crate::node::{Action, Node};
 use crate::output::{EndCause, TrialLapse};
 use crate::quota::{Limit, Need};
@@ -49,25 +50,10 @@ impl Action {
 }
 
 impl Node {
-    /// The revision whose container has to stop before `new` is tried, if any. `published` is the driver's, since the core
-    /// knows only the actions that are in use here.
-    pub fn switches_from(&self, published: Option<Arc<ActionSpec>>, new: &ActionSpec) -> Option<Arc<ActionSpec>> {
-        let in_use = self.actions.get(&new.action).filter(|action| !action.deleted).map(|action| action.spec.clone());
-        published.or(in_use).filter(|old| old.constraints.is_service && new.constraints.is_single())
-    }
-
     /// The longest that a switch waits for the container of that revision to go.
     pub fn exit_patience_us(&self, old: &ActionSpec) -> Micros {
         let stop_us = old.constraints.stop_timeout_us.unwrap_or(0);
         old.timeout_us.saturating_add(self.cfg().stream_grace_us + stop_us + EXIT_US)
-    }
-
-    /// Where a switch is made. There is no second choice, since that could run beside the first.
-    pub fn switch_node(&self, old: &ActionSpec, new: &ActionSpec) -> Option<NodeId> {
-        let nodes = self.trial_nodes(new);
-        // The advert of a revision that has just been deployed may still be on its way.
-        let has_tried_old = old.constraints.tried_on.clone().filter(|node| nodes.contains(node));
-        self.owner_for_switch(old, new).or(has_tried_old).or(nodes.into_iter().next())
     }
 
     /// Begins a switch where one is needed, whichever input the driver has chosen.
@@ -77,7 +63,7 @@ impl Node {
         new: &ActionSpec,
         containers: u32,
     ) {
-        match self.switches_from(published, new) {
+        match self.placement().switches_from(published, new) {
             Some(old) => self.handle_switch(old, new),
             None => self.handle_trial(new, containers),
         }
@@ -87,7 +73,7 @@ impl Node {
         let name = old.action.clone();
         let trial = name.on_trial(&new.revision);
         // A request may have started the old revision at a peer while the code was fetched.
-        let is_misplaced = self.owner_for_switch(&old, new).is_some_and(|owner| owner != self.id);
+        let is_misplaced = self.placement().owner_for_switch(&old, new).is_some_and(|owner| owner != self.id);
         self.learn_spec(old);
         self.touch(&name);
         self.begin_trial(new, 0, PUBLICATION_US);
@@ -99,7 +85,7 @@ impl Node {
 
     /// Asks for the permit that the trial's switch lacks, until it comes or gossip shows who has it.
     pub(super) fn seek_switch_permit(&mut self, trial: &ActionId) {
-        let Some((old, _)) = self.switch_of(trial) else { return };
+        let Some((old, _)) = self.actions.switch_of(trial) else { return };
         let Some((need, new)) = old.need_of_switch().zip(self.actions.get(trial)) else { return };
         let name = trial.published();
         if self.quotas.wanted_since(&name).is_none() {
@@ -112,7 +98,7 @@ impl Node {
         let Some((owner, _)) = self.peers.owners(old.hash).find(|(peer, _)| self.peers.is_serving(peer)) else {
             return;
         };
-        if self.trial_nodes(&new.spec).contains(owner) {
+        if self.placement().trial_nodes(&new.spec).contains(owner) {
             self.lapse_trial(trial, TrialLapse::Overtaken);
         } else {
             // That peer can't make the switch, and keeps its container until the new revision is published.
@@ -167,16 +153,6 @@ impl Node {
         true
     }
 
-    /// Whether a switch keeps the action, or the trial, from starting a container.
-    pub(in crate::node) fn awaits_switch(&self, action: &Action) -> bool {
-        action.switch.is_some() || (action.trial.is_some() && self.awaited_exit(&action.spec.action).is_some())
-    }
-
-    /// Whether the action is a trial, for whose container a switch holds a permit.
-    pub(in crate::node) fn inherits_permit(&self, action: &Action) -> bool {
-        action.trial.is_some() && self.switch_of(&action.spec.action).is_some_and(|(old, _)| old.switch_holds_permit())
-    }
-
     /// The service has been deleted, or has got another revision than that of the trial.
     pub(in crate::node) fn abandon_switch(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name) else { return };
@@ -187,21 +163,6 @@ impl Node {
             None if self.hosts().belongs_here(&action.spec) => {}
             None => self.actions.change(name, |action| action.switch = None),
         }
-    }
-
-    /// Until when the trial waits for the old container or its permit, if it still does, and how it lapses then.
-    pub(in crate::node) fn awaited_exit(&self, trial: &ActionId) -> Option<(Time, TrialLapse)> {
-        let (old, switch) = self.switch_of(trial)?;
-        if !old.containers.is_empty() {
-            return Some((switch.exit_by, TrialLapse::NoExit));
-        }
-        switch.lacks_permit.then_some((switch.exit_by, TrialLapse::NoPermit))
-    }
-
-    /// The service that switches to this trial.
-    fn switch_of(&self, trial: &ActionId) -> Option<(&Action, &Switch)> {
-        let old = self.actions.get(&trial.published())?;
-        old.switch.as_ref().filter(|switch| switch.trial.as_ref() == Some(trial)).map(|switch| (old, switch))
     }
 
     /// A container of the service or of its trial has gone, or the trial has ended.
@@ -222,12 +183,31 @@ impl Node {
         self.recount(name);
         self.want_containers(name, switch.had_container.into());
     }
+}
 
-    /// A node that has the old container and may run the new one; this node if that is one.
-    fn owner_for_switch(&self, old: &ActionSpec, new: &ActionSpec) -> Option<NodeId> {
-        let own = self.actions.get(&old.action).filter(|it| !it.containers.is_empty() || it.switch.is_some());
-        let peers = self.peers.owners(old.action_hash()).map(|(peer, _)| peer);
-        let nodes = self.trial_nodes(new);
-        own.map(|_| &self.id).into_iter().chain(peers).find(|node| nodes.contains(node)).cloned()
+impl Actions {
+    /// Whether a switch keeps the action, or the trial, from starting a container.
+    pub(in crate::node) fn awaits_switch(&self, action: &Action) -> bool {
+        action.switch.is_some() || (action.trial.is_some() && self.awaited_exit(&action.spec.action).is_some())
+    }
+
+    /// Whether the action is a trial, for whose container a switch holds a permit.
+    pub(in crate::node) fn inherits_permit(&self, action: &Action) -> bool {
+        action.trial.is_some() && self.switch_of(&action.spec.action).is_some_and(|(old, _)| old.switch_holds_permit())
+    }
+
+    /// Until when the trial waits for the old container or its permit, if it still does, and how it lapses then.
+    pub(in crate::node) fn awaited_exit(&self, trial: &ActionId) -> Option<(Time, TrialLapse)> {
+        let (old, switch) = self.switch_of(trial)?;
+        if !old.containers.is_empty() {
+            return Some((switch.exit_by, TrialLapse::NoExit));
+        }
+        switch.lacks_permit.then_some((switch.exit_by, TrialLapse::NoPermit))
+    }
+
+    /// The service that switches to this trial.
+    fn switch_of(&self, trial: &ActionId) -> Option<(&Action, &Switch)> {
+        let old = self.get(&trial.published())?;
+        old.switch.as_ref().filter(|switch| switch.trial.as_ref() == Some(trial)).map(|switch| (old, switch))
     }
 }

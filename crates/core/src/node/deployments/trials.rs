@@ -7,16 +7,16 @@
 //!
 //! A *one-off* trial is never published. Its container has no server, and lasts as long as the one run that its driver gives it.
 
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::container::{Container, Lifecycle};
-use crate::ids::{ActionId, ActionSpec, NodeId};
+use crate::ids::{ActionId, ActionSpec};
 use crate::input::{Advice, StartFailure};
-use crate::node::views::HostRank;
+use crate::node::views::Starts;
 use crate::node::{Action, Node, Timer};
-use crate::output::{EndCause, Fit, Output, TrialLapse};
+use crate::output::{EndCause, Output, TrialLapse};
+use crate::parts::backlog::Backlog;
+use crate::parts::pool::ContainerPool;
 use crate::time::{MS, Micros, SECOND};
 
 /// The time for a start, beside the timeout for loading its code.
@@ -27,10 +27,6 @@ const LOOK_EVERY_US: Micros = 100 * MS;
 const HOLD_US: Micros = 40 * SECOND;
 /// The container waits longer for the copy of a bundle, as if that went at this rate.
 const COPY_BYTES_PER_US: u64 = 10;
-/// A node without free memory leaves a trial to a roomier peer that can fetch the code in this time.
-const FETCH_FOR_ROOM_US: Micros = 10 * SECOND;
-/// The most containers in use that get a successor in one deployment.
-const MOST_SUCCESSORS: usize = 256;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(in crate::node) enum Trial {
@@ -40,54 +36,9 @@ pub(in crate::node) enum Trial {
 }
 
 impl Node {
-    /// Whether a trial should give its place back: calls of its action have waited for it for half of their patience, and no
-    /// container is in sight for them.
-    fn is_held_up(&self, trial: &ActionId) -> bool {
-        // A migration must not be cut off.
-        let yields = self.actions.get(trial).filter(|action| action.spec.constraints.release_us.is_none());
-        let Some((_, tried)) = yields.and_then(|action| action.staying(&self.pool).next()) else {
-            return false;
-        };
-        let Some(action) = self.actions.get(&trial.published()).filter(|it| it.switch.is_none()) else { return false };
-        let queued = self.backlog.first_in(&action.queue).map(|first| first.waits_since);
-        let since = self.claims.of(&action.spec.action, &action.claims).map(|claim| claim.asked_at).chain(queued).min();
-        let serves = action
-            .current(&self.pool)
-            .any(|(_, container)| container.takes_work() || self.costs().is_under_way(container));
-        since.is_some_and(|since| {
-            self.now.since(since.max(tried.created_at + tried.head_start_us.0)) >= self.cfg().max_memory_wait_us / 2
-        }) && !serves
-            && !self.runs_at_peers(action)
-    }
-
     /// How long the container of a trial may take to come up, for an action with that start timeout.
     pub fn trial_patience_us(&self, timeout_us: Micros) -> Micros {
         (self.cfg().max_memory_wait_us + START_US).saturating_add(timeout_us)
-    }
-
-    /// The nodes that may try a revision, the best first.
-    pub fn trial_nodes(&self, spec: &ActionSpec) -> Vec<NodeId> {
-        let wishes = self.wishes(spec);
-        let peers = self.peers.serving().filter_map(|(name, peer)| Some((name, peer.profile.as_deref()?, peer.room)));
-        let own = self.drain.is_none().then(|| (&self.id, self.profile(), self.room()));
-        let is_full = own.is_some_and(|(_, _, room)| room.fit(spec.memory_mb) != Fit::Ready);
-        let nodes =
-            peers.chain(own).filter(|(name, profile, _)| profile.fits(wishes) && !self.hosts().shuns(name, spec));
-        let ranked = nodes.map(|(name, profile, room)| {
-            let is_own = *name == self.id;
-            // No call waits for a trial. Its code is here, and peers may get their copies of a bundle only afterwards.
-            let is_near = is_own && !spec.constraints.bundles.is_empty();
-            // A trial waits for room, so its labels count in a full mesh too.
-            let preference = profile.preference(wishes);
-            let mut rank = HostRank { preference, is_near, ..self.hosts().rank(name, spec, room.fit(spec.memory_mb)) };
-            if is_full && rank.fetch_us.0 <= FETCH_FOR_ROOM_US {
-                rank = HostRank { is_near: false, fetch_us: Reverse(0), ..rank };
-            }
-            (rank, room.ready_mb, name)
-        });
-        let mut nodes = Vec::from_iter(HostRank::compare_room(ranked));
-        nodes.sort_by_key(|(rank, name)| Reverse((*rank, **name == self.id)));
-        nodes.into_iter().map(|(_, name)| name.clone()).collect()
     }
 
     pub(in crate::node) fn handle_trial(&mut self, spec: &ActionSpec, containers: u32) {
@@ -107,7 +58,7 @@ impl Node {
         // Its container loads the code too, and is still starting while the command runs.
         spec.start_timeout_us += release_us.map_or(0, |us| us + spec.start_timeout_us);
         self.trials.begin(trial.clone(), self.trial_patience_us(spec.start_timeout_us), hold_us, self.now);
-        self.arm(self.now + LOOK_EVERY_US, Timer::Trial(trial.clone()));
+        self.timers.arm(self.now + LOOK_EVERY_US, Timer::Trial(trial.clone()));
         self.learn_spec(Arc::new(spec));
         self.actions.change(&trial, |action| action.trial = Some(Trial::Open));
         self.share_out_warmth(&trial);
@@ -123,11 +74,6 @@ impl Node {
             self.begin_removal(number);
             self.want_containers(&trial, containers);
         }
-    }
-
-    /// Whether a trial waits for a container to go, since it keeps its volume from one to the next.
-    pub(in crate::node) fn awaits_release(&self, action: &Action) -> bool {
-        action.spec.constraints.release_us.is_some() && self.pool.of(&action.containers).any(|(_, c)| c.is_ending())
     }
 
     /// Ends a trial whose container has failed to start, unless another start may yet show that its code loads.
@@ -155,47 +101,9 @@ impl Node {
             && self.actions.get(trial).is_some_and(is_done)
         {
             self.trials.end(trial);
-            self.arm(self.now + hold_us, Timer::TrialHold(trial.clone()));
+            self.timers.arm(self.now + hold_us, Timer::TrialHold(trial.clone()));
             self.emit(Output::TrialPassed { trial: trial.clone() });
         }
-    }
-
-    /// How many containers of a new revision each node starts before it is published, if `tried_on` makes the trial. They
-    /// succeed those that are in use or that `min_warm` asks for, as far as there is room beside them.
-    pub fn trial_plan(
-        &self,
-        old: Option<&ActionSpec>,
-        new: &Arc<ActionSpec>,
-        tried_on: &NodeId,
-    ) -> BTreeMap<NodeId, u32> {
-        let mut plan = BTreeMap::from([(tried_on.clone(), 1)]);
-        let next = Action::new(new.clone(), new.action_hash());
-        let Some(old) = old else { return plan };
-        if !self.costs().gets_successors(&next) || new.constraints.instances.is_some() {
-            return plan;
-        }
-        let own = self
-            .actions
-            .get(&old.action)
-            .map_or(0, |action| action.current(&self.pool).filter(|(_, c)| c.takes_work()).count());
-        let in_use = self.peers.owners(old.action_hash()).map(|(_, advert)| advert.warm as usize).sum::<usize>() + own;
-        for (node, share) in self.hosts().warm_shares(&next, true) {
-            plan.insert(node.clone(), share);
-        }
-        let unused_mb = |node: &NodeId| match self.peers.get(node) {
-            Some(peer) => peer.room.unused_mb,
-            None => self.room().unused_mb,
-        };
-        let nodes = Vec::from_iter(
-            self.trial_nodes(new).into_iter().map(|node| (unused_mb(&node) / new.memory_mb.max(1), node)),
-        );
-        for _ in plan.values().sum::<u32>() as usize..in_use.min(MOST_SUCCESSORS) {
-            let planned = |node| plan.get(node).copied().unwrap_or(0);
-            let with_room = nodes.iter().filter(|(most, node)| u64::from(planned(node)) < *most);
-            let Some((_, node)) = with_room.min_by_key(|(_, node)| planned(node)) else { break };
-            *plan.entry(node.clone()).or_default() += 1;
-        }
-        plan
     }
 
     pub(in crate::node) fn trial_due(&mut self, trial: &ActionId) {
@@ -204,17 +112,17 @@ impl Node {
         if !self.trials.has(trial) {
             return;
         }
-        let lapse = if let Some((exit_by, lapse)) = self.awaited_exit(trial) {
+        let lapse = if let Some((exit_by, lapse)) = self.actions.awaited_exit(trial) {
             self.trials.renew(trial, self.now);
             (self.now >= exit_by).then_some(lapse)
-        } else if self.is_held_up(trial) {
+        } else if is_held_up(trial, &self.backlog, self.starts()) {
             Some(TrialLapse::RoomNeeded)
         } else {
             self.trials.missed(trial, self.now, self.cfg())
         };
         match lapse {
             Some(lapse) => self.lapse_trial(trial, lapse),
-            None => self.arm(self.now + LOOK_EVERY_US, Timer::Trial(trial.clone())),
+            None => self.timers.arm(self.now + LOOK_EVERY_US, Timer::Trial(trial.clone())),
         }
     }
 
@@ -222,7 +130,7 @@ impl Node {
         let is_used = |it: &Container| !it.runs().is_empty() || it.work.0.jobs > 0;
         let is_running = |action: &Action| self.pool.of(&action.containers).any(|(_, it)| is_used(it));
         if self.actions.get(trial).is_some_and(is_running) {
-            self.arm(self.now + SECOND, Timer::TrialHold(trial.clone()));
+            self.timers.arm(self.now + SECOND, Timer::TrialHold(trial.clone()));
         } else {
             self.end_trial(trial);
         }
@@ -250,7 +158,7 @@ impl Node {
     /// Ends a trial and its containers. Code that still loads is not waited for.
     pub(in crate::node) fn end_trial(&mut self, trial: &ActionId) {
         self.trials.end(trial);
-        self.disarm_all(&Timer::TrialHold(trial.clone()));
+        self.timers.disarm_all(&Timer::TrialHold(trial.clone()));
         self.end_action(trial);
         let containers = self.actions.get(trial).into_iter().flat_map(|action| action.current(&self.pool));
         let loading = containers.filter(|(_, container)| container.state() == Lifecycle::Initializing);
@@ -302,4 +210,32 @@ impl Node {
 /// A trial's container has no permit as one of several `instances`. A switch holds the only one for it.
 fn keeps_trial(spec: &ActionSpec) -> bool {
     spec.constraints.instances.is_none() || spec.constraints.is_single()
+}
+
+impl Action {
+    /// Whether a trial waits for a container to go, since it keeps its volume from one to the next.
+    pub(in crate::node) fn awaits_release(&self, pool: &ContainerPool) -> bool {
+        self.spec.constraints.release_us.is_some() && pool.of(&self.containers).any(|(_, c)| c.is_ending())
+    }
+}
+
+/// Whether a trial should give its place back: calls of its action have waited for it for half of their patience, and no
+/// container is in sight for them.
+fn is_held_up(trial: &ActionId, backlog: &Backlog, starts: Starts<'_>) -> bool {
+    // A migration must not be cut off.
+    let yields = starts.actions.get(trial).filter(|action| action.spec.constraints.release_us.is_none());
+    let Some((_, tried)) = yields.and_then(|action| action.staying(starts.pool).next()) else {
+        return false;
+    };
+    let Some(action) = starts.actions.get(&trial.published()).filter(|it| it.switch.is_none()) else { return false };
+    let queued = backlog.first_in(&action.queue).map(|first| first.waits_since);
+    let since = starts.claims.of(&action.spec.action, &action.claims).map(|claim| claim.asked_at).chain(queued).min();
+    let serves = action
+        .current(starts.pool)
+        .any(|(_, container)| container.takes_work() || starts.costs.is_under_way(container));
+    since.is_some_and(|since| {
+        starts.now.since(since.max(tried.start.began_at + tried.start.head_start_us.0))
+            >= starts.cfg.max_memory_wait_us / 2
+    }) && !serves
+        && !starts.copies.runs_at_peers(action)
 }

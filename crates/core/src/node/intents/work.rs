@@ -7,16 +7,18 @@
 //! | memory | only a waiting call overrules it; it then claims memory to resume | the same, but it resumes only into free memory |
 //! | an update or a drain | it retires, and stays until a deadline | no effect |
 
-use crate::container::{Call, Cause, Container, Lifecycle};
+use crate::container::{Call, Cause, Container, LEAST_PAUSE_US, Lifecycle};
 use crate::history::Fact;
 use crate::ids::IntentId;
+use crate::node::pool::engine::end_cause;
+use crate::node::services::connections::has_conversation;
+use crate::node::services::streams::is_in_the_way;
+use crate::node::views::Starts;
 use crate::node::{Action, Node, Timer};
 use crate::output::{EndCause, Event, Output};
 use crate::policy::VetoReason;
 use crate::time::{Micros, SECOND, Time};
 
-/// An overruled program stays paused for at least this long, so that two which need the same memory take turns.
-pub(in crate::node) const LEAST_PAUSE_US: Micros = 5 * SECOND;
 /// A TCP service that retires has `stream_grace` divided by this for the answers that it owes. Its new clients wait meanwhile.
 const LAST_ANSWERS_DIVISOR: u64 = 4;
 
@@ -64,7 +66,7 @@ impl Node {
         let Some(reason) = container.veto(self.now, self.cfg()) else { return false };
         let held_until = container.work.0.bound(self.cfg()).min(self.now + self.cfg().max_hold_us.max(SECOND));
         self.note(Event::ProgramVetoed { container: number, action: container.action.clone(), reason });
-        self.pool.get_mut(number).into_iter().for_each(|container| container.work.0.held_until = held_until);
+        self.pool.change(number, |container| container.work.0.held_until = held_until);
         self.note_work(number);
         self.arm_idle(number);
         true
@@ -86,7 +88,7 @@ impl Node {
         let grace_us = self.cfg().pause_after_us(self.pool[number].slots);
         let Some(container) = self.pool.get_mut(number) else { return };
         let left_us = (container.idle_since + grace_us).since(self.now);
-        let is_owed = container.is_service && cause.is_urgent() && container.runs_started > 0;
+        let is_owed = container.is_service() && cause.is_urgent() && container.runs_started > 0;
         container.work.0.paused_at = self.now;
         container.work.0.is_halted = matches!(cause, Cause::Operator | Cause::Force);
         container.work.0.owed_us = if is_owed { left_us } else { 0 };
@@ -119,7 +121,7 @@ impl Node {
             self.review_exit(number);
             self.end_if_retired(number);
         }
-        let paused = self.pool.paused().filter(|(_, c)| c.is_service || c.work.0.talked_at > Time::default());
+        let paused = self.pool.paused().filter(|(_, c)| c.is_service() || c.work.0.talked_at > Time::default());
         Vec::from_iter(paused.map(|(number, _)| number)).into_iter().for_each(|number| self.review_pause(number));
     }
 
@@ -128,8 +130,8 @@ impl Node {
         let Some(container) = self.pool.get(number).filter(|c| c.state() == Lifecycle::Paused) else {
             return;
         };
-        let (name, wants_resume) = (container.action.clone(), self.should_resume(container));
-        self.pool.get_mut(number).into_iter().for_each(|container| container.work.0.wants_resume = wants_resume);
+        let (name, wants_resume) = (container.action.clone(), should_resume(container, self.starts()));
+        self.pool.change(number, |container| container.work.0.wants_resume = wants_resume);
         let lacks_claim = |action: &Action| self.memory().awaited_paused(action) > action.claims.count() as usize;
         if wants_resume && self.actions.get(&name).is_some_and(lacks_claim) {
             self.claim(&name);
@@ -140,7 +142,7 @@ impl Node {
     pub(in crate::node) fn review_exit(&mut self, number: u64) {
         let is_kept = |c: &&Container| c.state() == Lifecycle::Retiring && c.work.0.jobs > 0 && !c.is_frozen;
         let Some(container) = self.pool.get(number).filter(is_kept) else { return };
-        let ends_at = self.now + self.time_to_finish_us(container);
+        let ends_at = self.now + time_to_finish_us(container, self.starts());
         if container.work.0.ends_at.is_some_and(|before| before <= ends_at) {
             return;
         }
@@ -151,9 +153,9 @@ impl Node {
                 reason: VetoReason::Busy,
             });
         }
-        self.pool.get_mut(number).into_iter().for_each(|container| container.work.0.ends_at = Some(ends_at));
+        self.pool.change(number, |container| container.work.0.ends_at = Some(ends_at));
         if self.now < ends_at {
-            self.arm(ends_at, Timer::WorkEnd(number));
+            self.timers.arm(ends_at, Timer::WorkEnd(number));
         }
         self.note_work(number);
         self.grant_busy(number);
@@ -163,67 +165,8 @@ impl Node {
     pub(in crate::node) fn end_work(&mut self, number: u64) {
         let intent = IntentId { container: self.container_id(number), round: self.pool[number].rounds.last() };
         self.emit(Output::IntentAnswer { container: number, answer: Ok(intent) });
-        self.pool.get_mut(number).into_iter().for_each(|container| container.work.0.ends_at = Some(self.now));
+        self.pool.change(number, |container| container.work.0.ends_at = Some(self.now));
         self.end_if_retired(number);
-    }
-
-    pub(in crate::node) fn is_finishing_work(&self, container: &Container) -> bool {
-        container.work.0.jobs > 0 && container.work.0.ends_at.is_some_and(|at| self.now < at)
-    }
-
-    fn time_to_finish_us(&self, container: &Container) -> Micros {
-        if !matches!(
-            self.end_cause(container),
-            EndCause::Outdated
-                | EndCause::SecretChanged
-                | EndCause::VariablesChanged
-                | EndCause::Drained
-                | EndCause::VolumeNeeded
-        ) {
-            return 0;
-        }
-        let most_us = if container.work.0.is_serving && container.work.0.jobs == 1 {
-            self.cfg().stream_grace_us / LAST_ANSWERS_DIVISOR
-        } else if self.is_in_the_way(container) {
-            self.cfg().stream_grace_us
-        } else {
-            self.cfg().max_work_us
-        };
-        if self.drain.is_none() {
-            return most_us;
-        }
-        // A drain keeps a third of its time for the removals.
-        most_us.min(self.drain_deadline().map_or(0, |at| at.since(self.now) / 3 * 2))
-    }
-
-    fn should_resume(&self, container: &Container) -> bool {
-        let Some(action) = self.actions.get(&container.action) else { return false };
-        let work = &container.work.0;
-        // It was paused while it had no agent.
-        if container.never_pauses && work.owed_us > 0 && !work.is_halted && self.drain.is_none() {
-            return true;
-        }
-        if self.has_conversation(container) {
-            return true;
-        }
-        let is_due = (container.since + LEAST_PAUSE_US..work.bound(self.cfg())).contains(&self.now);
-        if !is_due || work.is_halted || container.state() != Lifecycle::Paused || self.drain.is_some() {
-            return false;
-        }
-        let watermark_mb = self.claims.watermark(self.cfg().memory_mb, self.now).map_or(0, |(mb, _)| mb);
-        let rise_mb = container.resumed_mb() - container.charge_mb;
-        let has_room = |spare_mb: u64| self.claims.queued().is_empty() && self.memory().free_mb() >= rise_mb + spare_mb;
-        match container.veto(self.now, self.cfg()) {
-            Some(VetoReason::Busy) => true,
-            Some(_) => has_room(0),
-            // Below the watermark it would be paused again at once, and a permit would cost a sibling its own.
-            None => {
-                work.owed_us > 0
-                    && !container.is_asleep()
-                    && has_room(watermark_mb)
-                    && !self.quotas.counts_memory(&action.spec)
-            }
-        }
     }
 
     /// A container that is frozen, or about to be, gets its grant after the resume. A run may wait for it, though.
@@ -241,7 +184,64 @@ impl Node {
     pub(in crate::node) fn note_work(&mut self, number: u64) {
         let work = &self.pool[number].work.0;
         let busy_until = (work.jobs > 0).then(|| work.ends_at.unwrap_or(work.bound(self.cfg())));
-        self.pool.get_mut(number).into_iter().for_each(|container| container.rounds.used());
+        self.pool.change(number, |container| container.rounds.used());
         self.record(|_| Fact::Works { container: number, busy_until });
     }
+}
+
+fn should_resume(container: &Container, starts: Starts<'_>) -> bool {
+    let Starts { now, cfg, claims, drain, .. } = starts;
+    let Some(action) = starts.actions.get(&container.action) else { return false };
+    let work = &container.work.0;
+    // It was paused while it had no agent.
+    if container.never_pauses && work.owed_us > 0 && !work.is_halted && !drain.is_active() {
+        return true;
+    }
+    if has_conversation(container, starts) {
+        return true;
+    }
+    let is_due = (container.since + LEAST_PAUSE_US..work.bound(cfg)).contains(&now);
+    if !is_due || work.is_halted || container.state() != Lifecycle::Paused || drain.is_active() {
+        return false;
+    }
+    let watermark_mb = claims.watermark(cfg.memory_mb, now).map_or(0, |(mb, _)| mb);
+    let rise_mb = container.resumed_mb() - container.charge_mb;
+    let has_room = |spare_mb: u64| claims.queued().is_empty() && starts.memory.free_mb() >= rise_mb + spare_mb;
+    match container.veto(now, cfg) {
+        Some(VetoReason::Busy) => true,
+        Some(_) => has_room(0),
+        // Below the watermark it would be paused again at once, and a permit would cost a sibling its own.
+        None => {
+            work.owed_us > 0
+                && !container.is_asleep()
+                && has_room(watermark_mb)
+                && !starts.quotas.counts_memory(&action.spec)
+        }
+    }
+}
+
+fn time_to_finish_us(container: &Container, starts: Starts<'_>) -> Micros {
+    let Starts { cfg, drain, .. } = starts;
+    if !matches!(
+        end_cause(container, starts.actions, drain),
+        EndCause::Outdated
+            | EndCause::SecretChanged
+            | EndCause::VariablesChanged
+            | EndCause::Drained
+            | EndCause::VolumeNeeded
+    ) {
+        return 0;
+    }
+    let most_us = if container.work.0.is_serving && container.work.0.jobs == 1 {
+        cfg.stream_grace_us / LAST_ANSWERS_DIVISOR
+    } else if is_in_the_way(container, starts) {
+        cfg.stream_grace_us
+    } else {
+        cfg.max_work_us
+    };
+    if !drain.is_active() {
+        return most_us;
+    }
+    // A drain keeps a third of its time for the removals.
+    most_us.min(drain.deadline().map_or(0, |at| at.since(starts.now) / 3 * 2))
 }

@@ -52,7 +52,7 @@ impl Node {
         let timeout_us = self.longest_run_us(&key.owner, action.spec.timeout_us);
         let visitors = activation.container.as_ref().and_then(|wanted| action.queue.visitors().get(wanted));
         let waiting = (action.queue.len() + visitors.map_or(0, |visitors| visitors.len())) as u32;
-        let is_service = action.spec.constraints.is_service;
+        let is_service = action.spec.is_service();
         let (request, open_from) = self.next_request(&key.owner);
         let number = request.number;
         let Some((lease, served, cold)) = self.held.begin_run(&key, waiting, self.now, &mut self.actions) else {
@@ -121,7 +121,7 @@ impl Node {
             self.note(Event::ColdStart { action: name.clone(), at: key.owner.clone(), cause });
         }
         self.note(Event::LeaseHeld { owner: key.owner.clone(), container: container.clone(), fence, slots });
-        self.arm(expires_at, Timer::HeldEnd(key.owner.clone(), fence));
+        self.timers.arm(expires_at, Timer::HeldEnd(key.owner.clone(), fence));
         self.record_belief(&key);
         if reserve.send.container.is_some() {
             self.serve_visitors(&name, u64::MAX);
@@ -137,7 +137,7 @@ impl Node {
 
     /// Measures the round trip, if the answer to this Reserve waited for nothing else.
     fn measure_round_trip(&mut self, reserve: &OutReserve) {
-        if reserve.send.wait_us == 0 && reserve.tries == 1 && self.left_at_once(reserve) {
+        if reserve.send.wait_us == 0 && reserve.tries == 1 && reserve.left_at_once(&self.backlog) {
             self.env.estimates.round_trip(&reserve.send.to, self.now.since(reserve.sent_at));
         }
     }
@@ -164,7 +164,7 @@ impl Node {
                 self.came_back(id);
             }
         }
-        self.note_refusal(&reserve, Some(denial));
+        self.env.absences.note_refusal(&reserve, Some(denial), &self.peers, &self.actions, self.now, &self.env.cfg);
         self.back_off(&reserve, Some(denial));
         self.touch(&name);
     }
@@ -186,7 +186,7 @@ impl Node {
         }
         self.close_request(request.number);
         let name = reserve.send.action.clone();
-        self.note_refusal(&reserve, None);
+        self.env.absences.note_refusal(&reserve, None, &self.peers, &self.actions, self.now, &self.env.cfg);
         self.back_off(&reserve, None);
         match reserve.run {
             Some(id) if unsure => self.indeterminate(id),
@@ -265,13 +265,13 @@ impl Node {
         {
             if before <= now {
                 // The expiry timer fired while the run was in flight.
-                self.arm(at, Timer::HeldEnd(key.owner.clone(), key.fence));
+                self.timers.arm(at, Timer::HeldEnd(key.owner.clone(), key.fence));
             }
             self.record_belief(key);
         }
         // A service's caller who hangs up leaves the end unknown.
         if let Some(spec) = self.actions.get(name).map(|action| &action.spec)
-            && (matches!(end, RemoteEnd::Answered { .. }) || end == RemoteEnd::Unknown && spec.constraints.is_service)
+            && (matches!(end, RemoteEnd::Answered { .. }) || end == RemoteEnd::Unknown && spec.is_service())
         {
             let used = Used::of_run(spec.memory_mb, spec.concurrency, now.since(sent_at));
             self.env.usage.borrowed.entry(key.owner.clone()).or_default().add(used);
@@ -368,7 +368,7 @@ impl Node {
         if self.now < lease.expires_at {
             // Renewed since: runs move no timer.
             let at = lease.expires_at;
-            return self.arm(at, Timer::HeldEnd(key.owner, key.fence));
+            return self.timers.arm(at, Timer::HeldEnd(key.owner, key.fence));
         }
         let name = lease.action.clone();
         if lease.running == 0 {

@@ -9,7 +9,7 @@ use crate::history::{Fact, OnLease};
 use crate::ids::{ActionId, ActionSpec, Fence, NodeId, RequestId, Revision, RunId};
 use crate::message::{Granted, Recall, Release, Reserve, Run};
 use crate::mutations::{Mutation, on};
-use crate::node::services::overflow::Opening;
+use crate::node::services::overflow::{Opening, overflow};
 use crate::node::{Node, Timer};
 use crate::output::{Attempt, Denial, Event, Output, ReserveAnswer, RunAnswer, RunRefusal, Served};
 use crate::parts::request_dedup::{Admission, Answer};
@@ -52,8 +52,8 @@ impl Node {
             }
             _ => return self.deny(&reserve, Denial::UnknownAction),
         };
-        if self.drain.is_some() && !self.serves_peers_in_drain(&reserve.action) {
-            return self.deny(&reserve, self.drain_denial());
+        if self.drain.is_active() && !self.serves_peers_in_drain(&reserve.action) {
+            return self.deny(&reserve, self.drain.denial());
         }
         self.learn_spec(known);
         let name = reserve.action.clone();
@@ -71,14 +71,14 @@ impl Node {
         {
             return self.grant(number, &reserve);
         }
-        if let Some(opening) = self.overflow(&name, reserve.waited_us) {
+        if let Some(opening) = overflow(&name, reserve.waited_us, self.copies()) {
             return self.grant_within(opening, reserve);
         }
         // If no memory is in sight, the peer should ask another node at once.
-        let starts = reserve.start && (self.may_start(&name) || self.restarts_soon(&name));
-        let has_room = starts && self.has_room_soon(&name);
-        let has_container = self.worth_waiting(&name);
-        if reserve.wait_us > 0 && (has_room || (has_container && self.serves_soon(&name, 1))) {
+        let starts = reserve.start && (self.starts().may_start(&name) || self.starts().restarts_soon(&name));
+        let has_room = starts && self.queues().has_room_soon(&name);
+        let has_container = self.starts().worth_waiting(&name);
+        if reserve.wait_us > 0 && (has_room || (has_container && self.queues().serves_soon(&name, 1))) {
             return self.wait_for_slot(reserve);
         }
         let denial = if starts && !has_room {
@@ -162,7 +162,7 @@ impl Node {
         if container.revision != run.revision {
             return Err(RunRefusal::StaleRevision);
         }
-        if container.is_service {
+        if container.is_service() {
             self.check_overdue(&run.action);
         }
         let id = self.pool.next_run();
@@ -222,7 +222,7 @@ impl Node {
         let Some(lease) = container.leases().get(&fence) else { return };
         if now < lease.expires_at {
             let at = lease.expires_at;
-            return self.arm(at, Timer::LeaseEnd(number, fence));
+            return self.timers.arm(at, Timer::LeaseEnd(number, fence));
         }
         if let Some(lease) = container.expire(fence, now) {
             self.note(Event::LeaseExpired { holder: lease.holder, container: number, fence });
@@ -289,7 +289,7 @@ impl Node {
         let slots = reserve.slots;
         let run = reserve.run;
         if reserve.container.is_some() {
-            self.note_visit(number);
+            self.pool.change(number, |container| container.note_visit(self.now));
         }
         self.note_use(number);
         let now = self.now;
@@ -327,7 +327,7 @@ impl Node {
         if self.env.step.is_some() {
             self.record_grant(number, request, fence, slots, run.zip(started), (action, revision));
         }
-        self.arm(expires_at, Timer::LeaseEnd(number, fence));
+        self.timers.arm(expires_at, Timer::LeaseEnd(number, fence));
         self.note(Event::LeaseGranted { holder: request.holder.clone(), container: number, fence, slots });
         let granted = Granted { container: id, fence, slots, ttl_us, reused };
         let answer = ReserveAnswer::Granted { granted, run: started, first: true };

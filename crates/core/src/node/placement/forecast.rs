@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::ids::{ActionId, ActionSpec};
+use crate::node::placement::ahead::better_host;
 use crate::node::{Node, Timer};
 use crate::policy::VetoReason;
 use crate::time::{MS, Micros, SECOND, Time};
@@ -75,9 +76,9 @@ impl Node {
         let is_missing = is_due && !is_here && self.peers.owners(action.hash).next().is_none();
         let is_asked = is_missing
             && self.costs().is_slow(action)
-            && (self.starts_asked(action).any(|(_, starts)| starts > 0)
+            && (self.copies().starts_asked(action).any(|(_, starts)| starts > 0)
                 || action.asked.is_reserving()
-                || self.start_at(self.better_host(action, Micros::MAX), name));
+                || self.start_at(better_host(action, Micros::MAX, self.starts()), name));
         self.actions
             .change(name, |action| action.forecast.keeps_one = (is_due && is_here) || (is_missing && !is_asked));
         containers.iter().for_each(|number| self.arm_idle(*number));
@@ -85,7 +86,7 @@ impl Node {
         if let Some(at) =
             starts_at.filter(|at| now < *at).into_iter().chain(again).chain(next.map(|(_, until)| until)).min()
         {
-            self.arm(at, Timer::Forecast(name.clone()));
+            self.timers.arm(at, Timer::Forecast(name.clone()));
         }
         self.touch(name);
     }

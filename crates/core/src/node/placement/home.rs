@@ -1,7 +1,7 @@
 //! Prevents herds of cold starts. Gossip is slower than a start, so a node tells an action's *home* before it starts
 //! what may be the first container. The home knows who else is starting one. Its advice is only a hint.
 
-use crate::ids::{ActionHash, ActionId, NodeId};
+use crate::ids::{ActionHash, ActionId};
 use crate::input::Advice;
 use crate::message::Notice;
 use crate::node::leases::reserve::Lead;
@@ -39,7 +39,7 @@ impl Node {
         let known = if self.costs().is_slow(action) {
             action.staying(&self.pool).next().is_some() || action.claims.count() > 0
         } else {
-            here || self.owners(action).any(|(_, advert)| advert.has_copy())
+            here || self.copies().owners(action).any(|(_, advert)| advert.has_copy())
         };
         if known || self.live_peers() == 0 || matches!(action.home, HomeStep::Cleared { .. }) {
             return self.claim(name);
@@ -49,7 +49,7 @@ impl Node {
         let hash = action.hash;
         let start_us = self.costs().start_us(action);
         let notice = Notice { from: self.id.clone(), from_epoch: self.epoch, hash, start_us };
-        let home = self.home_of(hash);
+        let home = self.hosts().home_of(hash);
         if home == self.id {
             let advice = self.notices.advise(notice, notice_lasts_us(start_us), self.now);
             self.follow(name, advice);
@@ -64,19 +64,12 @@ impl Node {
         true
     }
 
-    /// The first node in rendezvous order that is fit.
-    pub(in crate::node) fn home_of(&self, hash: ActionHash) -> NodeId {
-        let nodes = self.peers.serving().map(|(name, _)| name).chain([&self.id]);
-        let nodes = nodes.filter(|node| !self.verdicts().is_starved(node));
-        nodes.max_by_key(|node| (hash.weight(node), *node)).unwrap_or(&self.id).clone()
-    }
-
     /// A peer has got the action's first container, while the start of one here still waits for its turn or for memory.
     /// The ladder chooses again, unless others count on that start, or the backlog needs both.
     pub(in crate::node) fn drop_first_start(&mut self, name: &ActionId) {
         let Some(action) = self.actions.get(name).filter(|action| action.claims.count() > 0) else { return };
         let is_promised = !action.waiting.is_empty() || action.lacks_warmth(&self.pool, self.now);
-        if action.containers.is_empty() && !is_promised && self.peer_will_do(action) {
+        if action.containers.is_empty() && !is_promised && self.copies().peer_will_do(action) {
             self.drop_claims_of(name);
         }
     }
@@ -127,7 +120,7 @@ impl Node {
         let Some(action) = self.actions.get_mut(name) else { return };
         action.home = step;
         if let HomeStep::Asked { until } | HomeStep::Cleared { until } = step {
-            self.arm(until, Timer::HomeSilent(name.clone()));
+            self.timers.arm(until, Timer::HomeSilent(name.clone()));
         }
         self.touch(name);
     }

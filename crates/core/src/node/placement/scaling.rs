@@ -5,8 +5,11 @@ use super::ahead::copy_us;
 use crate::capacity::SHORTEST_US;
 use crate::ids::{ActionHash, ActionId};
 use crate::message::Demand;
+use crate::node::placement::ahead::better_host;
+use crate::node::views::{Candidates, Queues};
 use crate::node::{Action, Node};
 use crate::output::Output;
+use crate::price::Sample;
 use crate::time::Micros;
 
 /// The most containers that one answer adds.
@@ -14,9 +17,13 @@ const MOST_ADDED: u32 = 64;
 
 impl Node {
     pub(in crate::node) fn report_demand(&mut self, name: &ActionId) {
-        let Some(demand) = self.actions.get(name).and_then(|action| self.own_demand(action)) else { return };
+        let Some(demand) =
+            self.actions.get(name).and_then(|action| own_demand(action, self.queues(), self.candidates()))
+        else {
+            return;
+        };
         self.arm_decide(name);
-        let home = self.home_of(demand.hash);
+        let home = self.hosts().home_of(demand.hash);
         if home == self.id {
             let more = self.sum_demand(&demand);
             self.add_containers(demand.hash, more);
@@ -34,64 +41,66 @@ impl Node {
         for _ in 0..more.min(MOST_ADDED) {
             let Some(action) = self.actions.with_hash(hash) else { return };
             let name = action.spec.action.clone();
-            if let host @ Some(_) = self.better_host(action, Micros::MAX) {
+            if let host @ Some(_) = better_host(action, Micros::MAX, self.starts()) {
                 self.start_at(host, &name);
-            } else if self.starts_here(action) {
-                self.want_containers(&name, self.own_containers(action) + 1);
+            } else if self.candidates().starts_here(action) {
+                self.want_containers(&name, self.starts().own_containers(action) + 1);
             }
         }
     }
 
     fn sum_demand(&mut self, demand: &Demand) -> u32 {
-        let own = self.actions.with_hash(demand.hash).map(|action| self.advert_for(action));
+        let own = self.actions.with_hash(demand.hash).map(|action| action.advert(self.costs()));
         let own = Some(&self.id).zip(own);
         let adverts =
             self.peers.owners(demand.hash).filter(|(peer, _)| self.peers.is_serving(peer)).chain(own).collect();
         self.env.demand_sums.add(demand, adverts, self.now, &self.env.cfg)
     }
 
-    /// `None` unless calls wait for containers that have shown their run time.
-    fn own_demand(&self, action: &Action) -> Option<Demand> {
-        let ages_us = self.ages_us(action);
-        let serving = action.current(&self.pool).filter(|(_, container)| container.takes_work()).count() as u32;
-        let is_served = serving > 0 || self.owners(action).any(|(_, advert)| advert.warm > 0);
-        // Shorter waits are those for a lease or a resume.
-        let is_late = ages_us.iter().any(|us| *us >= SHORTEST_US);
-        if !is_late || !is_served || self.costs().run_us(action) == 0 || self.has_all_instances(action) {
-            return None;
+    /// Looks at the backlog of a slow action whose first run has yet to end.
+    pub(in crate::node) fn await_first_run(&mut self, name: &ActionId) {
+        let Some(action) = self.actions.get(name).filter(|action| self.costs().is_slow(action)) else { return };
+        let supply = self.queues().supply(action);
+        let containers = action.staying(&self.pool).count() as u32;
+        let is_short = supply.service_us == 0 && containers < self.queues().first_containers(action);
+        // Peers in the line can't tell how long the first run is taking.
+        if self.env.estimates.service(name).is_none() && supply.service_us > self.costs().run_us(action) {
+            self.add_sample(action.price_key, Sample::Run(supply.service_us));
         }
-        let (start_us, copy_us) = match self.better_host(action, Micros::MAX) {
-            Some(host) => (host.start_us, copy_us(host.start_us, host.rank.fit)),
-            None if self.starts_here(action) => (self.start_cost(action), self.own_copy_us(action)),
-            None => (Micros::MAX, Micros::MAX),
-        };
-        let containers = self.own_containers(action);
-        Some(Demand {
-            from: self.id.clone(),
-            hash: action.hash,
-            waiting: ages_us.len() as u32,
-            ages_us: ages_us.iter().copied().step_by(ages_us.len().div_ceil(Demand::MOST_AGES)).collect(),
-            containers,
-            coming: containers.saturating_sub(serving),
-            slots: self.costs().slots(action),
-            run_us: self.costs().run_us(action),
-            start_us: start_us.max(self.catch_up_us(action)),
-            copy_us,
-            cap: self.lowest_cap(action),
-        })
+        if is_short {
+            self.want_containers(name, containers + 1);
+        }
     }
+}
 
-    /// How long each call has waited, here or in a peer's line.
-    fn ages_us(&self, action: &Action) -> Vec<Micros> {
-        let in_lines = self.requests.reserves(&action.asked).filter(|it| it.send.wait_us > 0).filter_map(|it| it.run);
-        let own = in_lines.chain(action.queue.values().copied()).filter_map(|id| self.backlog.get(id));
-        own.map(|call| self.now.since(call.waits_since)).collect()
+/// `None` unless calls wait for containers that have shown their run time.
+fn own_demand(action: &Action, queues: Queues<'_>, candidates: Candidates<'_>) -> Option<Demand> {
+    let Queues { costs, copies, starts, .. } = queues;
+    let ages_us = queues.ages_us(action);
+    let serving = action.current(queues.pool).filter(|(_, container)| container.takes_work()).count() as u32;
+    let is_served = serving > 0 || copies.owners(action).any(|(_, advert)| advert.warm > 0);
+    // Shorter waits are those for a lease or a resume.
+    let is_late = ages_us.iter().any(|us| *us >= SHORTEST_US);
+    if !is_late || !is_served || costs.run_us(action) == 0 || copies.has_all_instances(action) {
+        return None;
     }
-
-    /// Those that are here, claimed or wanted.
-    fn own_containers(&self, action: &Action) -> u32 {
-        let resumes = self.memory().resumable(action).count() as u32;
-        let starts = action.claims.count().saturating_sub(resumes);
-        (action.staying(&self.pool).count() as u32 + starts).max(action.warmth.asked(self.now))
-    }
+    let (start_us, copy_us) = match better_host(action, Micros::MAX, starts) {
+        Some(host) => (host.start_us, copy_us(host.start_us, host.rank.fit)),
+        None if candidates.starts_here(action) => (starts.start_cost(action), starts.own_copy_us(action)),
+        None => (Micros::MAX, Micros::MAX),
+    };
+    let containers = starts.own_containers(action);
+    Some(Demand {
+        from: candidates.hosts.id.clone(),
+        hash: action.hash,
+        waiting: ages_us.len() as u32,
+        ages_us: ages_us.iter().copied().step_by(ages_us.len().div_ceil(Demand::MOST_AGES)).collect(),
+        containers,
+        coming: containers.saturating_sub(serving),
+        slots: costs.slots(action),
+        run_us: costs.run_us(action),
+        start_us: start_us.max(queues.catch_up_us(action)),
+        copy_us,
+        cap: copies.lowest_cap(action),
+    })
 }

@@ -10,6 +10,7 @@ use crate::container::{Container, Lifecycle};
 use crate::history::Fact;
 use crate::ids::{ActionId, ActionSpec};
 use crate::mutations::{Mutation, on};
+use crate::node::views::Copies;
 use crate::node::{Action, Node, Timer};
 use crate::output::{EndCause, Event, Output};
 use crate::parts::claims::Claim;
@@ -30,7 +31,7 @@ impl Node {
         let newest = self.actions.get(&spec.action).is_none_or(|a| !a.deleted && a.spec.revision <= spec.revision);
         let needs_peers = self.quotas.is_limited(&spec) || self.hosts().lacks_majority(&spec);
         let belongs = self.hosts().fits(&spec) && (paused_mb.is_some() || !needs_peers);
-        if !fits || !newest || !belongs || self.drain.is_some() {
+        if !fits || !newest || !belongs || self.drain.is_active() {
             return self.emit(Output::DiscardFound { found });
         }
         let name = spec.action.clone();
@@ -42,7 +43,7 @@ impl Node {
         container.is_frozen = paused_mb.is_some();
         container.swap_mb = swap_mb.min(charge_mb);
         // The engine knows whether there is any.
-        container.start_pages.0 = StartPages::InZswap;
+        container.pages.0.of_start = StartPages::InZswap;
         self.add_container(number, container);
         self.record(|_| Fact::Moved { container: number, to: Lifecycle::Adopting });
         self.emit(Output::AdoptContainer { found, container: number });
@@ -55,22 +56,19 @@ impl Node {
             // It was found paused, and may grow beyond its charge now.
             return self.fail_container(number);
         }
-        let needs_peers = self.actions.get(&container.action).is_some_and(|it| self.adoption_needs_peers(&it.spec));
+        let needs_peers =
+            self.actions.get(&container.action).is_some_and(|it| adoption_needs_peers(&it.spec, self.copies()));
         let grace_us = self.cfg().pause_after_us(container.slots);
         let Some(container) = self.pool.get_mut(number) else { return };
-        if (was_running || container.never_pauses) && container.is_service {
+        if (was_running || container.never_pauses) && container.is_service() {
             container.work.0.owed_us = grace_us;
         }
         if paused && needs_peers {
-            container.awaits_permit = true;
+            container.start.awaits_permit = true;
             self.seek_adoption_permit(number);
         } else {
             self.end_adoption(number, paused);
         }
-    }
-
-    fn adoption_needs_peers(&self, spec: &ActionSpec) -> bool {
-        self.quotas.counts_containers(spec) || self.hosts().lacks_majority(spec)
     }
 
     /// Waits for a majority if the action needs one, and asks until the permit comes or the home says that others have them all.
@@ -78,10 +76,10 @@ impl Node {
         let Some(container) = self.pool.get(number).filter(|c| c.lacks_permit()) else { return };
         let name = container.action.clone();
         let Some(action) = self.actions.get(&name) else { return };
-        if self.is_adoptable(container) {
+        if self.drain.is_adoptable(container) {
             return;
         }
-        if !self.adoption_needs_peers(&action.spec) {
+        if !adoption_needs_peers(&action.spec, self.copies()) {
             return self.end_adoption(number, true);
         }
         if let Some(most) = action.spec.constraints.instances.filter(|_| on(Mutation::AdoptedOnOldPermit)) {
@@ -89,7 +87,7 @@ impl Node {
         }
         let is_late = self.now.since(container.since) >= self.cfg().wait_out_us() + self.cfg().permit_ttl_us;
         let is_taken = self.quotas.obstacle(&name).is_some();
-        if self.drain.is_some() || self.is_outdated(number) || is_late || is_taken {
+        if self.drain.is_active() || self.is_outdated(number) || is_late || is_taken {
             if is_late || is_taken {
                 self.note_end_cause(number, EndCause::Revoked);
             }
@@ -97,18 +95,9 @@ impl Node {
             return self.fail_container(number);
         }
         if self.quotas.wanted_since(&name).is_none() {
-            self.quotas.want(&name, self.need_of_adoption(action));
+            self.quotas.want(&name, need_of_adoption(action, self.copies()));
         }
-        self.arm(self.now + self.cfg().decide_interval_us, Timer::Adoption(number));
-    }
-
-    /// The permit that a container of the action waits for.
-    pub(in crate::node) fn need_of_adoption(&self, action: &Action) -> Option<Need> {
-        let instances = action.spec.constraints.instances;
-        let need = Need { memory_mb: 0, starts: true, starves: true, instances, was_held: true };
-        let is_awaited = self.pool.of(&action.containers).any(|(_, container)| container.lacks_permit());
-        (is_awaited && self.quotas.counts_containers(&action.spec) && !self.hosts().lacks_majority(&action.spec))
-            .then_some(need)
+        self.timers.arm(self.now + self.cfg().decide_interval_us, Timer::Adoption(number));
     }
 
     pub(in crate::node) fn permit_adoption(&mut self, name: &ActionId, limits: Vec<(Limit, u64)>) {
@@ -134,4 +123,17 @@ impl Node {
         self.resume_for_waiting(&name);
         self.touch(&name);
     }
+}
+
+fn adoption_needs_peers(spec: &ActionSpec, copies: Copies<'_>) -> bool {
+    copies.quotas.counts_containers(spec) || copies.hosts.lacks_majority(spec)
+}
+
+/// The permit that a container of the action waits for.
+pub(in crate::node) fn need_of_adoption(action: &Action, copies: Copies<'_>) -> Option<Need> {
+    let instances = action.spec.constraints.instances;
+    let need = Need { memory_mb: 0, starts: true, starves: true, instances, was_held: true };
+    let is_awaited = copies.pool.of(&action.containers).any(|(_, container)| container.lacks_permit());
+    (is_awaited && copies.quotas.counts_containers(&action.spec) && !copies.hosts.lacks_majority(&action.spec))
+        .then_some(need)
 }

@@ -4,7 +4,10 @@ use crate::container::{Container, Lifecycle, OpenIntent};
 use crate::history::Fact;
 use crate::ids::{ActionId, IntentId};
 use crate::input::StartFailure;
+use crate::node::action::Actions;
 use crate::node::deployments::trials::Trial;
+use crate::node::membership::drain::Drain;
+use crate::node::services::healing::is_not_worth_pausing;
 use crate::node::{Node, Timer};
 use crate::output::{Denial, EndCause, Event, IntentEnd, IntentKind, Output, Refusal, Removal, Served};
 use crate::price::Sample;
@@ -25,7 +28,7 @@ impl Node {
         let action = self.pool.get(number).and_then(|container| self.actions.get(&container.action));
         if action.is_some_and(|action| (action.trial.is_some() && action.deleted) || action.switch.is_some()) {
             self.fail_container(number);
-        } else if self.is_overfilled() {
+        } else if self.memory().is_overfilled() {
             self.review_protection();
         }
     }
@@ -42,8 +45,8 @@ impl Node {
         let held_mb = container.allowance.held_mb;
         let name = container.action.clone();
         // A cell has to be replaced, so the ladder keeps the price of a whole start.
-        let price_us = now.since(container.created_at);
-        let cold_us = price_us.saturating_sub(container.head_start_us.0);
+        let price_us = now.since(container.start.began_at);
+        let cold_us = price_us.saturating_sub(container.start.head_start_us.0);
         let Some(action) = self.actions.get_mut(&name) else { return };
         action.starts_failed = 0;
         action.starts_away = 0;
@@ -92,7 +95,7 @@ impl Node {
             // Peers are asked instead, or the queue is refused where it is looked at next.
             action.unfit_until = Some(self.now + UNFIT_FOR_US);
             self.drop_claims_of(&name);
-            if !self.worth_waiting(&name) {
+            if !self.starts().worth_waiting(&name) {
                 self.deny_all_waiting(&name, Denial::NoCapacity);
             }
             return self.touch(&name);
@@ -107,7 +110,7 @@ impl Node {
         }
         let Some(action) = self.actions.get_mut(&name) else { return };
         if failure == StartFailure::Init && !warm {
-            if action.spec.constraints.is_service {
+            if action.spec.is_service() {
                 action.starts_rest_until = Some(self.now + STARTS_REST_US);
                 self.drop_claims_of(&name);
                 self.deny_all_waiting(&name, Denial::StartFailed);
@@ -202,7 +205,10 @@ impl Node {
     }
 
     pub(in crate::node) fn handle_died(&mut self, number: u64) {
-        let Some(container) = self.pool.get(number) else { return self.cell_died(number) };
+        let Some(container) = self.pool.get(number) else {
+            let steps = self.cells.on_death(number, self.now, &self.env.cfg);
+            return self.take_cell_steps(steps);
+        };
         if matches!(container.state(), Lifecycle::Removing | Lifecycle::Failed) {
             return;
         }
@@ -274,7 +280,7 @@ impl Node {
     pub(in crate::node) fn retire_for_good(&mut self, number: u64) {
         self.note_end_cause(number, EndCause::Broken);
         if let Some(container) = self.pool.get_mut(number) {
-            container.stays = false;
+            container.ending.is_handover = false;
         }
         self.retire(number);
     }
@@ -304,10 +310,10 @@ impl Node {
         let retired = self
             .pool
             .get(number)
-            .is_some_and(|c| c.state() == Lifecycle::Retiring && c.may_end() && !self.is_finishing_work(c));
+            .is_some_and(|c| c.state() == Lifecycle::Retiring && c.may_end() && !c.is_finishing_work(self.now));
         // Hand over neither a container with a timed-out run, which can't serve again, nor an outdated one.
-        let stays = self.hands_over()
-            && self.pool.get(number).is_some_and(|c| c.stays && c.unused())
+        let stays = self.drain.hands_over()
+            && self.pool.get(number).is_some_and(|c| c.ending.is_handover && c.unused())
             && !self.is_outdated(number);
         if retired && !stays {
             if self.pool[number].work.0.jobs > 0 {
@@ -325,7 +331,11 @@ impl Node {
                 self.actions.get(&container.action).is_some_and(|it| it.spec.constraints.volume_label.is_some());
             let may_thaw =
                 has_volume || container.stop_timeout_us.is_some() || container.charge_mb >= container.memory_mb;
-            let removal = Removal { kills_runs: self.kills_runs(), may_thaw, cause: self.end_cause(container) };
+            let removal = Removal {
+                kills_runs: self.drain.kills_runs(self.now),
+                may_thaw,
+                cause: end_cause(container, &self.actions, &self.drain),
+            };
             self.emit(Output::RemoveContainer { container: number, removal });
             self.recount_when_stuck(number);
         }
@@ -334,19 +344,7 @@ impl Node {
     /// The first cause counts.
     pub(in crate::node) fn note_end_cause(&mut self, number: u64, cause: EndCause) {
         if let Some(container) = self.pool.get_mut(number).filter(|container| !container.is_ending()) {
-            container.end_cause.0.get_or_insert(cause);
-        }
-    }
-
-    pub(in crate::node) fn end_cause(&self, container: &Container) -> EndCause {
-        let action = self.actions.get(&container.action).filter(|action| !action.deleted);
-        match (container.end_cause.0, action) {
-            (Some(cause), _) => cause,
-            (None, None) => EndCause::Deleted,
-            (None, Some(action)) if action.spec.revision != container.revision => EndCause::Outdated,
-            _ if self.drain.is_some() => EndCause::Drained,
-            _ if container.is_revoked => EndCause::Revoked,
-            _ => EndCause::Broken,
+            container.ending.cause.0.get_or_insert(cause);
         }
     }
 
@@ -357,7 +355,7 @@ impl Node {
         // A timer that fires early rearms itself, so runs on a warm container need not move the timer.
         if container.idle_timer.is_none_or(|armed| armed > at) {
             container.idle_timer = Some(at);
-            self.arm(at, Timer::Idle(number));
+            self.timers.arm(at, Timer::Idle(number));
         }
     }
 
@@ -376,12 +374,10 @@ impl Node {
         if now < at {
             return self.arm_idle(number);
         }
-        let kind = match self.pool.get(number).map(|c| c.state()) {
-            Some(Lifecycle::Paused) => IntentKind::Remove,
-            _ if self.never_pauses(number) => IntentKind::Remove,
-            _ => IntentKind::Pause,
-        };
-        if kind == IntentKind::Pause && self.is_not_worth_pausing(number) {
+        let container = &self.pool[number];
+        let is_for_removal = container.state() == Lifecycle::Paused || container.never_pauses;
+        let kind = if is_for_removal { IntentKind::Remove } else { IntentKind::Pause };
+        if kind == IntentKind::Pause && is_not_worth_pausing(number, self.copies()) {
             return self.give_up_container(number);
         }
         if self.vetoes_idleness(number) {
@@ -393,7 +389,7 @@ impl Node {
             if let Some(container) = self.pool.get_mut(number) {
                 container.idle_timer = Some(later);
             }
-            return self.arm(later, Timer::Idle(number));
+            return self.timers.arm(later, Timer::Idle(number));
         }
         self.open_intent(number, kind, crate::container::Cause::Idle);
     }
@@ -401,10 +397,7 @@ impl Node {
     /// When an intent for the container's idleness is due; none while it is used or one is open. Open connections and local data put off a removal.
     pub(in crate::node) fn idle_due(&self, number: u64) -> Option<crate::time::Time> {
         let container = self.pool.get(number)?;
-        if container.intent.is_some()
-            || !container.unused()
-            || self.hands_over()
-            || self.successions.contains_key(&number)
+        if container.intent.is_some() || !container.unused() || self.drain.hands_over() || self.successions.has(number)
         {
             return None;
         }
@@ -428,17 +421,8 @@ impl Node {
         Some(due.max(container.rounds.hold_until).max(container.work.0.held_until))
     }
 
-    pub(in crate::node) fn never_pauses(&self, number: u64) -> bool {
-        self.pool.get(number).is_some_and(|container| container.never_pauses)
-    }
-
     pub(in crate::node) fn is_outdated(&self, number: u64) -> bool {
-        self.pool
-            .get(number)
-            .and_then(|c| {
-                self.actions.get(&c.action).map(|a| a.deleted || a.spec.revision != c.revision || c.is_revoked)
-            })
-            .unwrap_or(true)
+        self.pool.get(number).is_none_or(|container| self.actions.is_outdated(container))
     }
 
     pub(in crate::node) fn recall_all(&mut self, number: u64) {
@@ -456,14 +440,14 @@ impl Node {
             c.state() == Lifecycle::Paused || c.is_adopted_soon() || (to == Lifecycle::Removing && c.may_grow())
         };
         let spare_mb = self.memory().free_mb().saturating_sub(self.cells.charged_mb());
-        let Some(service) = self.pool.get_mut(number).filter(|c| c.is_service && exits(c)) else {
+        let Some(service) = self.pool.get_mut(number).filter(|c| c.is_service() && exits(c)) else {
             return;
         };
         let memory_mb = service.memory_mb;
         let exit_mb = service.memory_mb.saturating_sub(service.charge_mb);
         // A running service gets its SIGTERM anyway, so it goes before the claims.
         if exit_mb <= spare_mb && (self.claims.queued().is_empty() || !service.is_frozen) {
-            service.exit_mb = if service.is_frozen { exit_mb } else { 0 };
+            service.ending.exit_mb = if service.is_frozen { exit_mb } else { 0 };
             self.charge(number, memory_mb);
         }
     }
@@ -481,11 +465,23 @@ impl Node {
         self.record(|_| Fact::Moved { container: number, to });
         self.reassess(number);
         if was_kept_warm && !self.memory().is_kept_warm(number) {
-            self.warmth_lost(&name);
+            self.actions.change(&name, |it| it.warmth.note_loss(it.trial.is_some(), self.now, &self.env.cfg));
         }
         if from.is_copy() != to.is_copy() {
             self.copies_changed(&name);
         }
         true
+    }
+}
+
+pub(in crate::node) fn end_cause(container: &Container, actions: &Actions, drain: &Drain) -> EndCause {
+    let action = actions.get(&container.action).filter(|action| !action.deleted);
+    match (container.ending.cause.0, action) {
+        (Some(cause), _) => cause,
+        (None, None) => EndCause::Deleted,
+        (None, Some(action)) if action.spec.revision != container.revision => EndCause::Outdated,
+        _ if drain.is_active() => EndCause::Drained,
+        _ if container.ending.is_revoked => EndCause::Revoked,
+        _ => EndCause::Broken,
     }
 }

@@ -18,15 +18,14 @@ const DATA_LOSS_US: Micros = 24 * 3_600 * SECOND;
 impl Node {
     /// What peers are told of this node's memory and processors.
     pub fn room(&self) -> Room {
-        Room { pressure: self.env.processors.pressure, ..self.memory().room_for(None) }
+        self.memory().room()
     }
 
     pub(in crate::node) fn add_container(&mut self, number: u64, mut container: Container) {
         let name = container.action.clone();
         if let Some(constraints) = self.actions.get(&name).map(|action| &action.spec.constraints) {
-            container.is_service = constraints.is_service;
+            container.workload = constraints.workload;
             container.never_pauses = constraints.never_pauses;
-            container.stays_on = constraints.stays_on;
             container.stop_timeout_us = constraints.stop_timeout_us;
         }
         self.record(|_| Fact::Made {
@@ -36,7 +35,7 @@ impl Node {
             slots: container.slots,
             memory_mb: container.memory_mb,
             charge_mb: (container.charge_mb < container.memory_mb).then_some(container.charge_mb),
-            is_service: container.is_service,
+            is_service: container.is_service(),
         });
         self.pool.add(number, container, &mut self.actions);
         self.note_wanted(&name);
@@ -62,13 +61,13 @@ impl Node {
             // A container that has been called often would be started again and again.
             let is_costly = view.last_copy && view.start_us >= self.cfg().slow_start_us;
             let starts = if is_costly { 1 + view.runs.max(1).ilog2() } else { 0 };
-            let visited_until = container.visited_at.0.map_or(container.idle_since, |at| at + VISIT_US);
-            let (earned_until, counted) = container.earned.0;
+            let visited_until = container.sessions.0.visited_at.map_or(container.idle_since, |at| at + VISIT_US);
+            let (earned_until, counted) = container.worth.earned.0;
             let earned_us = (container.runs_ended - counted).saturating_mul(IN_USE_PER_REQUEST_US);
             let earned_until =
                 (earned_until.max(container.idle_since) + earned_us).min(container.idle_since + VISIT_US);
             let mut in_use_until = visited_until.max(container.idle_since + self.env.keep.in_use_us(&view));
-            if container.is_service && view.last_copy {
+            if container.is_service() && view.last_copy {
                 in_use_until = in_use_until.max(earned_until);
             }
             // Its clients would find their connections broken, or their data gone.
@@ -76,7 +75,7 @@ impl Node {
                 in_use_until = Time::FAR;
             }
             let loss_us = if container.has_local_data { DATA_LOSS_US } else { view.start_us * u64::from(starts) };
-            self.pool.get_mut(number).into_iter().for_each(|it| it.earned.0 = (earned_until, it.runs_ended));
+            self.pool.change(number, |it| it.worth.earned.0 = (earned_until, it.runs_ended));
             self.pool.rank(number, self.env.keep.value(&view), loss_us, in_use_until);
         }
         self.recount(&name);
@@ -98,7 +97,7 @@ impl Node {
             self.arm_idle(number);
         }
         if is_expected {
-            self.arm(self.now + 1, Timer::Forecast(name.clone()));
+            self.timers.arm(self.now + 1, Timer::Forecast(name.clone()));
         }
     }
 }

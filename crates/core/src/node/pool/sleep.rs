@@ -55,11 +55,6 @@ impl Node {
         self.relieve_paging();
     }
 
-    /// Charges include headroom, so the kernel must also have begun to page.
-    pub(super) fn is_overfilled(&self) -> bool {
-        self.swap.room_mb() > 0 && self.pool.charged_mb() > self.cfg().memory_mb && self.pool.swap_mb() > 0
-    }
-
     pub(in crate::node) fn handle_swap_measured(&mut self, number: u64, swap_mb: u64) {
         let Some(container) = self.pool.get(number) else { return };
         let was_asleep = container.is_asleep();
@@ -79,7 +74,7 @@ impl Node {
     /// A container has started. After an eviction, that says what sleep would have saved.
     pub(in crate::node) fn note_start_after_eviction(&mut self, number: u64, took_us: Micros) {
         let container = &self.pool[number];
-        if !matches!(container.cold_cause.as_deref(), Some(ColdCause::Evicted { .. })) {
+        if !matches!(container.start.cause.as_deref(), Some(ColdCause::Evicted { .. })) {
             return;
         }
         let held_mb = self.env.prices.get(container.action.price_key()).map_or(0, |price| price.held_mb);

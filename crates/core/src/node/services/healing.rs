@@ -11,18 +11,19 @@
 
 use std::collections::BTreeSet;
 
-use crate::container::{Container, Lifecycle, Relapse, Standing};
+use crate::container::{Container, FailedChecks, Lifecycle, Standing};
 use crate::fitness::Check;
 use crate::ids::{ActionId, RunId};
 use crate::input::{Readiness, RunFailure};
 use crate::mutations::{Mutation, on};
+use crate::node::views::{Copies, Costs};
 use crate::node::{Action, Node};
 use crate::output::{Event, Output};
 use crate::time::{Micros, SECOND, Time};
 
 /// The pause between two successors doubles within these bounds, so that a database which is down causes few starts.
-const FIRST_REST_US: Micros = 5 * SECOND;
-const LONGEST_REST_US: Micros = 300 * SECOND;
+const MIN_BACKOFF_US: Micros = 5 * SECOND;
+const MAX_BACKOFF_US: Micros = 300 * SECOND;
 /// A container that answers, and beside which no successor can start, gets so long to recover.
 const RECOVERY_US: Micros = 30 * SECOND;
 /// The same if others are unready too, which hints at a cause that they share.
@@ -34,14 +35,27 @@ const SERVING_RECOVERY_US: Micros = 600 * SECOND;
 #[derive(Debug, Clone, Copy, Default)]
 pub(in crate::node) struct Replacements {
     pub(in crate::node) started_at: Time,
-    rest_us: Micros,
-    rests_until: Time,
+    backoff_us: Micros,
+    backoff_until: Time,
+}
+
+impl Replacements {
+    /// Returns whether a successor may start now. If so, the next has to wait for longer.
+    fn take_turn(&mut self, now: Time) -> bool {
+        if now < self.backoff_until {
+            return false;
+        }
+        let is_repeated = now.since(self.backoff_until) < MAX_BACKOFF_US;
+        self.backoff_us = if is_repeated { 2 * self.backoff_us } else { 0 }.clamp(MIN_BACKOFF_US, MAX_BACKOFF_US);
+        self.backoff_until = now + self.backoff_us;
+        true
+    }
 }
 
 impl Node {
     /// Called in each probe period. A check is no use of a container, so it keeps none awake.
     pub(in crate::node) fn check_services(&mut self) {
-        let services = self.pool.active().filter(|(_, container)| container.is_service && container.takes_work());
+        let services = self.pool.active().filter(|(_, container)| container.is_service() && container.takes_work());
         for name in BTreeSet::from_iter(services.map(|(_, container)| container.action.clone())) {
             let Some(action) = self.actions.get(&name) else { continue };
             let has_unready = action.staying(&self.pool).any(|(_, c)| c.takes_work() && c.is_unready());
@@ -64,7 +78,7 @@ impl Node {
 
     /// A request has come. It should avoid the containers whose answers are overdue, until they have answered a check.
     pub(in crate::node) fn check_overdue(&mut self, name: &ActionId) {
-        let Some(action) = self.actions.get(name).filter(|action| action.spec.constraints.is_service) else { return };
+        let Some(action) = self.actions.get(name).filter(|action| action.spec.is_service()) else { return };
         let is_newly_overdue = |c: &Container| {
             c.is_overdue(self.now)
                 && c.takes_work()
@@ -85,7 +99,7 @@ impl Node {
     }
 
     pub(in crate::node) fn note_served(&mut self, number: u64) {
-        if let Some(container) = self.pool.get_mut(number).filter(|container| container.is_service) {
+        if let Some(container) = self.pool.get_mut(number).filter(|container| container.is_service()) {
             container.note_served(self.now);
             self.follow_vitals(number);
         }
@@ -110,26 +124,6 @@ impl Node {
         self.limits_due(&name);
     }
 
-    /// Nobody is ejected while all containers fail, so that callers get the program's own errors.
-    pub(in crate::node) fn standing(&self, action: &Action, container: &Container) -> Standing {
-        let deserved = container.deserved_standing(self.now);
-        if deserved == Standing::Well {
-            return deserved;
-        }
-        // A mere doubt must not wake or start another container.
-        let needs_free_slot = deserved == Standing::Doubted;
-        let stands_in = |c: &Container| {
-            let is_there = if needs_free_slot { c.open_idle() > 0 } else { !c.is_starting() };
-            is_there && c.deserved_standing(self.now) == Standing::Well
-        };
-        let has_stand_in = action.staying(&self.pool).any(|(_, other)| stands_in(other))
-            || self.owners(action).any(|(_, advert)| {
-                advert.warm.saturating_add(advert.paused) > advert.failing
-                    && (!needs_free_slot || advert.free_bucket > 0)
-            });
-        if has_stand_in { deserved } else { Standing::Well }
-    }
-
     fn follow_vitals(&mut self, number: u64) {
         let container = &self.pool[number];
         if container.is_failing() || container.vitals.0.standing != Standing::Well {
@@ -137,18 +131,13 @@ impl Node {
         }
     }
 
-    /// When the last check began that one of the service's ready containers here has passed.
-    fn last_pass(&self, name: &ActionId) -> Time {
-        let own = self.actions.get(name).into_iter().flat_map(|action| action.staying(&self.pool));
-        own.filter(|(_, c)| !c.is_unready()).map(|(_, c)| c.vitals.0.passed_at).max().unwrap_or_default()
-    }
-
     fn begin_check(&mut self, number: u64) {
-        let Some(passed_at) = self.pool.get(number).map(|container| self.last_pass(&container.action)) else { return };
+        let Some(passed_at) = self.pool.get(number).map(|container| last_pass(&container.action, self.costs())) else {
+            return;
+        };
         let Some(container) = self.pool.get_mut(number) else { return };
-        if !container.is_stalled() && !std::mem::replace(&mut container.vitals.0.is_being_checked, true) {
-            container.vitals.0.checked_at = self.now;
-            container.vitals.0.others_passed_at = passed_at;
+        if !container.is_stalled() && !container.vitals.0.is_being_checked {
+            container.begin_check(self.now, passed_at);
             self.emit(Output::Check(Check::Readiness(number)));
         }
     }
@@ -161,30 +150,22 @@ impl Node {
             return;
         }
         let name = container.action.clone();
-        let Some((action, relapse)) = self.actions.get(&name).zip(container.vitals.0.relapse) else { return };
+        let Some((action, checks)) = self.actions.get(&name).zip(container.vitals.0.failed_checks) else { return };
         let others = || action.staying(&self.pool).map(|(_, other)| other).filter(|other| !other.is_unready());
         // A silent check has failed until its end, and any other perhaps only at its beginning.
-        let passed_at = if relapse.is_mute { self.last_pass(&name) } else { container.vitals.0.others_passed_at };
-        let is_unlike_others = passed_at >= relapse.since && others().next().is_some();
+        let passed_at =
+            if checks.is_mute { last_pass(&name, self.costs()) } else { container.vitals.0.others_passed_at };
+        let is_unlike_others = passed_at >= checks.since && others().next().is_some();
         // Until then it may be working on a request.
         let quiet_us = container.unheard_us(self.now).min(self.now.since(container.vitals.0.streamed_at));
-        let may_go = !relapse.is_mute || quiet_us >= action.spec.timeout_us;
-        if may_go && (is_unlike_others || self.blocks_its_successor(action, relapse)) {
+        let may_go = !checks.is_mute || quiet_us >= action.spec.timeout_us;
+        if may_go && (is_unlike_others || blocks_its_successor(action, checks, self.copies())) {
             return self.give_up_container(number);
         }
         let lacks_witness = !is_unlike_others && !others().any(|other| other.is_starting() || other.takes_work());
         if lacks_witness || others().count() < action.warmth.share as usize {
             self.ask_for_successor(number, &name);
         }
-    }
-
-    /// Whether a silent container should retire instead of its pause, which would keep its timeout from passing.
-    pub(in crate::node) fn is_not_worth_pausing(&self, number: u64) -> bool {
-        let container = &self.pool[number];
-        let relapse = container.vitals.0.relapse.filter(|relapse| relapse.is_mute && !container.has_local_data);
-        relapse.zip(self.actions.get(&container.action)).is_some_and(|(relapse, action)| {
-            action.staying(&self.pool).any(|(_, other)| other.vitals.0.passed_at >= relapse.since)
-        })
     }
 
     pub(in crate::node) fn give_up_container(&mut self, number: u64) {
@@ -195,34 +176,64 @@ impl Node {
         self.retire_for_good(number);
     }
 
-    /// Whether no successor can start beside an unready container, and it has had its time to recover.
-    fn blocks_its_successor(&self, action: &Action, relapse: Relapse) -> bool {
-        let is_in_vain = |asked_at| {
-            action.replacements.0.started_at < asked_at && self.now.since(asked_at) >= self.cfg().max_memory_wait_us
-        };
-        let is_the_only_one = action.staying(&self.pool).filter(|(_, container)| container.is_unready()).count() == 1
-            && self.owners(action).all(|(_, advert)| advert.unready == 0);
-        let recovery_us = if is_the_only_one { RECOVERY_US } else { SHARED_RECOVERY_US };
-        let still_serves = relapse.served_at.is_some_and(|at| self.now.since(at) < SERVING_RECOVERY_US);
-        (self.has_all_instances(action) || relapse.successor_asked_at.is_some_and(is_in_vain))
-            && (relapse.is_mute || (self.now.since(relapse.since) >= recovery_us && !still_serves))
-    }
-
     fn ask_for_successor(&mut self, number: u64, name: &ActionId) {
         let now = self.now;
         let Some(action) = self.actions.get_mut(name) else { return };
-        let replacements = &mut action.replacements.0;
-        if now < replacements.rests_until {
+        if !action.replacements.0.take_turn(now) {
             return;
         }
-        let is_repeated = now.since(replacements.rests_until) < LONGEST_REST_US;
-        replacements.rest_us =
-            if is_repeated { 2 * replacements.rest_us } else { 0 }.clamp(FIRST_REST_US, LONGEST_REST_US);
-        replacements.rests_until = now + replacements.rest_us;
         let containers = action.staying(&self.pool).count() as u32 + 1;
-        if let Some(relapse) = self.pool.get_mut(number).and_then(|container| container.vitals.0.relapse.as_mut()) {
-            relapse.successor_asked_at.get_or_insert(now);
+        if let Some(checks) = self.pool.get_mut(number).and_then(|container| container.vitals.0.failed_checks.as_mut())
+        {
+            checks.successor_asked_at.get_or_insert(now);
         }
         self.want_containers(name, containers);
     }
+}
+
+/// Nobody is ejected while all containers fail, so that callers get the program's own errors.
+pub(in crate::node) fn standing(action: &Action, container: &Container, copies: Copies<'_>) -> Standing {
+    let deserved = container.deserved_standing(copies.now);
+    if deserved == Standing::Well {
+        return deserved;
+    }
+    // A mere doubt must not wake or start another container.
+    let needs_free_slot = deserved == Standing::Doubted;
+    let stands_in = |c: &Container| {
+        let is_there = if needs_free_slot { c.open_idle() > 0 } else { !c.is_starting() };
+        is_there && c.deserved_standing(copies.now) == Standing::Well
+    };
+    let has_stand_in = action.staying(copies.pool).any(|(_, other)| stands_in(other))
+        || copies.owners(action).any(|(_, advert)| {
+            advert.warm.saturating_add(advert.paused) > advert.failing && (!needs_free_slot || advert.free_bucket > 0)
+        });
+    if has_stand_in { deserved } else { Standing::Well }
+}
+
+/// Whether a silent container should retire instead of its pause, which would keep its timeout from passing.
+pub(in crate::node) fn is_not_worth_pausing(number: u64, copies: Copies<'_>) -> bool {
+    let container = &copies.pool[number];
+    let checks = container.vitals.0.failed_checks.filter(|checks| checks.is_mute && !container.has_local_data);
+    checks.zip(copies.actions.get(&container.action)).is_some_and(|(checks, action)| {
+        action.staying(copies.pool).any(|(_, other)| other.vitals.0.passed_at >= checks.since)
+    })
+}
+
+/// Whether no successor can start beside an unready container, and it has had its time to recover.
+fn blocks_its_successor(action: &Action, checks: FailedChecks, copies: Copies<'_>) -> bool {
+    let is_in_vain = |asked_at| {
+        action.replacements.0.started_at < asked_at && copies.now.since(asked_at) >= copies.cfg.max_memory_wait_us
+    };
+    let is_the_only_one = action.staying(copies.pool).filter(|(_, container)| container.is_unready()).count() == 1
+        && copies.owners(action).all(|(_, advert)| advert.unready == 0);
+    let recovery_us = if is_the_only_one { RECOVERY_US } else { SHARED_RECOVERY_US };
+    let still_serves = checks.served_at.is_some_and(|at| copies.now.since(at) < SERVING_RECOVERY_US);
+    (copies.has_all_instances(action) || checks.successor_asked_at.is_some_and(is_in_vain))
+        && (checks.is_mute || (copies.now.since(checks.since) >= recovery_us && !still_serves))
+}
+
+/// When the last check began that one of the service's ready containers here has passed.
+fn last_pass(name: &ActionId, costs: Costs<'_>) -> Time {
+    let own = costs.actions.get(name).into_iter().flat_map(|action| action.staying(costs.pool));
+    own.filter(|(_, c)| !c.is_unready()).map(|(_, c)| c.vitals.0.passed_at).max().unwrap_or_default()
 }

@@ -11,6 +11,7 @@ use crate::history::Fact;
 use crate::ids::{ActionId, ActionSpec, NodeId};
 use crate::node::{Action, Node};
 use crate::output::{EndCause, IntentKind, LocalData};
+use crate::placement::WorkloadKind;
 
 impl Node {
     /// The nodes whose containers the driver has to search for local data before this one may serve. An advert may be too old
@@ -36,7 +37,7 @@ impl Node {
         let outranks = |(data, node): &(LocalData, NodeId)| {
             *data != LocalData::None && *node != self.id && (*data, node) > (container.local_data(), &self.id)
         };
-        container.end_cause.0 == Some(EndCause::Duplicate) || found.iter().any(outranks)
+        container.ending.cause.0 == Some(EndCause::Duplicate) || found.iter().any(outranks)
     }
 
     /// `None` for a container that is ending.
@@ -70,16 +71,9 @@ impl Node {
         self.touch(&name);
     }
 
-    /// Whether a container of the service has local data, here or at a peer.
-    pub(in crate::node) fn has_local_data(&self, action: &Action) -> bool {
-        action.may_be_split()
-            && (action.staying(&self.pool).any(|(_, container)| container.has_local_data)
-                || self.peers.owners(action.hash).any(|(_, advert)| advert.local_data != LocalData::None))
-    }
-
     /// Leaves the requests to the container that has the data. If visitors have written to several, all of those stay.
     pub(in crate::node) fn retire_duplicates(&mut self, name: &ActionId) {
-        let Some(action) = self.actions.get(name).filter(|action| self.has_local_data(action)) else { return };
+        let Some(action) = self.actions.get(name).filter(|action| self.copies().has_local_data(action)) else { return };
         let own = Vec::from_iter(action.staying(&self.pool).map(|(number, it)| (it.local_data(), Reverse(number))));
         let best_peer = self.peers.owners(action.hash).map(|(peer, advert)| (advert.local_data, peer)).max();
         let keeper = own.iter().copied().max().filter(|(data, _)| Some((*data, &self.id)) > best_peer);
@@ -94,7 +88,8 @@ impl Node {
 
 impl Action {
     /// Whether several containers would each get a part of its requests. A worker and a trial get none.
-    fn may_be_split(&self) -> bool {
-        self.spec.constraints.is_service && !self.spec.constraints.is_worker && self.trial.is_none()
+    pub(in crate::node) fn may_be_split(&self) -> bool {
+        matches!(self.spec.constraints.workload, WorkloadKind::OnDemand | WorkloadKind::AlwaysOn)
+            && self.trial.is_none()
     }
 }

@@ -92,7 +92,7 @@ fn no_request_waits_for_the_slot_of_a_stream_and_an_old_stream_makes_no_wait_loo
 #[test]
 fn a_holder_counts_neither_on_the_slot_nor_on_the_duration_of_a_stream() {
     let (mut rig, spec, run) = Rig::without_memory().with_request_sent();
-    let supply = |rig: &Rig| rig.node.supply(&rig.node.actions[&spec.action]);
+    let supply = |rig: &Rig| rig.node.queues().supply(&rig.node.actions[&spec.action]);
     let before = supply(&rig);
     rig.step(Input::Streamed(StreamId::Leased { request: run.request.number }));
     rig.pass(3 * SECOND);
@@ -163,7 +163,8 @@ fn a_paused_service_is_thawed_for_its_exit_only_with_memory_that_is_charged_to_i
     let out = rig.step(Input::DrainRequested { deadline_us: MINUTE, force: false });
     assert_eq!(both.into_iter().filter(|container| removal_of(&out, *container).unwrap().may_thaw).count(), 1);
     assert_eq!(rig.node.pool.charged_mb(), 276);
-    let counted_for_namespace = both.map(|number| rig.node.amount_of(&rig.node.pool[number], IntentKind::Pause).held);
+    let counted_for_namespace =
+        both.map(|number| rig.node.pool[number].amount_freed_by(IntentKind::Pause, rig.node.now).held);
     assert_eq!(counted_for_namespace, [20, 20]);
 }
 

@@ -1,14 +1,18 @@
-//! How much of this node's memory can be had, and how soon. `needs` says how much a claim takes, `victims` which paused
-//! containers go for it, `copies` what a further copy may not take, and `turns` which busy ones give way.
+//! How much of this node's memory can be had, and how soon. `needs` says how much a claim takes, `victims` what paused
+//! containers are worth, `reclaim` which go for it, `copies` what a further copy may not take,
+//! and `turns` which busy ones give way.
 
 mod copies;
 mod needs;
+mod reclaim;
 mod turns;
 mod victims;
 
 pub(in crate::node) use self::needs::{Ahead, Need};
+pub(in crate::node) use self::reclaim::Pauses;
 pub(in crate::node) use self::turns::Holdings;
 pub(in crate::node) use self::victims::Victim;
+
 use super::Costs;
 use crate::config::Config;
 use crate::container::{Cause, Container, Lifecycle};
@@ -83,6 +87,10 @@ pub(in crate::node) struct Survey {
 }
 
 impl<'n> Memory<'n> {
+    pub(in crate::node) fn room(&self) -> Room {
+        Room { pressure: self.processors.pressure, ..self.room_for(None) }
+    }
+
     /// The room for any container, or for one of that limit: then only with the losses of the evictions that it needs.
     /// Room in the swap costs nothing, but does not count as ready. So a new container goes where memory is free.
     pub(in crate::node) fn room_for(&self, limit_mb: Option<u64>) -> Room {
@@ -137,7 +145,7 @@ impl<'n> Memory<'n> {
         let mut running_mb = busy_mb;
         for (_, container) in self.pool.active() {
             let usage = self.usage(container);
-            if usage == Usage::Busy || !(container.is_service || container.is_frozen) {
+            if usage == Usage::Busy || !(container.is_service() || container.is_frozen) {
                 running_mb += container.charge_mb;
             }
             let lowering_mb = container.charge_mb - container.lowered_mb();
@@ -174,7 +182,7 @@ impl<'n> Memory<'n> {
             // An operator's round runs its course.
             _ if intent.is_some_and(|intent| !matches!(intent.cause, Cause::Idle | Cause::Offer)) => Usage::Busy,
             (Lifecycle::Paused, _) => Usage::Paused,
-            _ if container.streams() > 0 || container.is_stalled() || container.stays_on => Usage::Busy,
+            _ if container.streams() > 0 || container.is_stalled() || container.workload.stays_on() => Usage::Busy,
             // A server that was resumed for a client gets the time to answer.
             _ if container.work.0.is_serving && self.now < container.turn_ends => Usage::Busy,
             (Lifecycle::Warm, _)
@@ -323,5 +331,10 @@ impl<'n> Memory<'n> {
 
     pub(in crate::node) fn has_unclaimed_paused(&self, action: &Action) -> bool {
         self.resumable(action).nth(action.claims.count() as usize).is_some()
+    }
+
+    /// Charges include headroom, so the kernel must also have begun to page.
+    pub(in crate::node) fn is_overfilled(&self) -> bool {
+        self.swap.room_mb() > 0 && self.pool.charged_mb() > self.cfg.memory_mb && self.pool.swap_mb() > 0
     }
 }
