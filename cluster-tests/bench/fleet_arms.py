@@ -24,7 +24,6 @@ from fleet_host import (
     Figures,
     Machine,
     Tuning,
-    meminfo_bytes,
     mount,
     sh,
     tuning_of_swap_on,
@@ -220,9 +219,7 @@ class Mesh(Arm):
         # A copy's pages count for the host, and come from its disk.
         copy = f"{host.name}/embermesh"
         command = f"cp {shlex.quote(self.program)} {copy}; exec {copy} {self.LAUNCH} {options}"
-        # The swap is not encrypted, so a node has to be asked to use it.
-        swap = {"EMBERMESH_ENGINE_SWAP": f"{meminfo_bytes('SwapTotal') >> 20}MiB"}
-        host.start(host.name, command, {"HOME": str(self.folder.run), **swap, **self.settings, **given})
+        host.start(host.name, command, {"HOME": str(self.folder.run), **self.settings, **given})
         insist(API + PORTS_EACH * nth, "/readyz", {})
         self.agents += 1
 

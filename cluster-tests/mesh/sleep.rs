@@ -249,21 +249,9 @@ fn compressed_starts(node: &Agent) -> usize {
 
 #[test]
 #[ignore = "needs root, and a host without swap"]
-fn a_node_uses_no_plain_swap_unasked_and_says_why() {
+fn a_new_mesh_uses_its_hosts_swap_unasked_and_says_that_it_is_not_encrypted() {
     let _swap = Swap::of(2048);
     let mesh = Plan::nodes(1).each(with_budget("")).start();
-    assert_eq!(mesh[1].status()["sleep"]["budget_mb"], 0);
-    expect_words(&mesh[1].log(), &["containers use no swap", "not encrypted: /dev/loop", "engine.swap"]);
-}
-
-#[test]
-#[ignore = "needs root, and a host without swap"]
-fn a_node_that_has_used_a_plain_swap_before_its_upgrade_goes_on_and_warns() {
-    let _swap = Swap::of(2048);
-    let mut mesh = Plan::nodes(1).each(with_budget("")).start();
-    mesh.agent(1).stop();
-    std::fs::write(mesh[1].data_dir().join("swapping-mesh"), "").unwrap();
-    mesh.agent(1).restart();
     create(&mesh[1], 0);
     assert_eq!(round(&mesh[1]), round(&mesh[1]));
     expect_words(
@@ -274,7 +262,7 @@ fn a_node_that_has_used_a_plain_swap_before_its_upgrade_goes_on_and_warns() {
 
 #[test]
 #[ignore = "needs root, and a host without swap"]
-fn an_upgraded_node_whose_data_folder_is_encrypted_gives_up_a_plain_swap() {
+fn a_node_whose_data_folder_is_encrypted_uses_no_plain_swap_unasked() {
     let _swap = Swap::of(256);
     let place = Place::new();
     // The agent's own view of /sys says that the disk of its data folder is one of dm-crypt.
@@ -287,11 +275,21 @@ fn an_upgraded_node_whose_data_folder_is_encrypted_gives_up_a_plain_swap() {
         let mut node = with_budget(budget)(settings).start();
         let budget_mb = node.status()["sleep"]["budget_mb"].as_u64().unwrap();
         node.stop();
-        std::fs::write(node.data_dir().join("swapping-mesh"), "").unwrap();
         budget_mb > 0
     };
-    assert!(!swaps(&[], ""), "the folder has no mark yet");
     assert_eq!([swaps(&[], ""), swaps(&encrypted, ""), swaps(&encrypted, "128MiB")], [true, false, true]);
+}
+
+#[test]
+#[ignore = "needs root, and a host without swap"]
+fn a_node_that_used_no_plain_swap_before_its_upgrade_uses_none_afterwards_and_says_why() {
+    let _swap = Swap::of(2048);
+    let mut mesh = Plan::nodes(1).each(with_budget("")).start();
+    mesh.agent(1).stop();
+    std::fs::remove_file(mesh[1].data_dir().join("swapping-mesh")).unwrap();
+    mesh.agent(1).restart();
+    assert_eq!(mesh[1].status()["sleep"]["budget_mb"], 0);
+    expect_words(&mesh[1].log(), &["containers use no swap", "not encrypted: /dev/loop", "engine.swap"]);
 }
 
 #[test]

@@ -330,6 +330,7 @@ async fn start(
         );
     }
     let data_dir = DataDir::open(&config.node.data_dir, &config.node.id, &config.node.cluster)?;
+    swap::mark_if_new(data_dir.path()).with_context(|| format!("{} can't be written", data_dir.path().display()))?;
     let given = config.engine.clone();
     take_hosts_swap(&mut config.engine, &data_dir);
     let mut registration = match Registration::new(|others_mb| local_node(&mut config, others_mb)).await {

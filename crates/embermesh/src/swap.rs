@@ -8,7 +8,7 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context as _, bail, ensure};
 use embermesh_engine::HostSwap;
-use embermesh_host::data_dir::write_if_changed;
+use embermesh_host::data_dir::{is_unused, write_durably, write_if_changed};
 use embermesh_host::local_nodes;
 use embermesh_node::config::{ByteSize, EngineSection, host};
 use nix::fcntl::posix_fallocate;
@@ -26,9 +26,9 @@ const DEVICE: &str = "/dev/mapper/embermesh-swap";
 const SCRIPT: &str = "/etc/embermesh-swap.sh";
 const UNIT: &str = "embermesh-swap.service";
 const UNIT_FILE: &str = "/etc/systemd/system/embermesh-swap.service";
-/// A data folder has this file if version 0.6 has used any swap there by default. Its node goes on with that, since a change
-/// would restart all containers.
-const HAS_SWAPPED: &str = "swapping-mesh";
+/// A data folder gets this file at its first use. One without it is from a release that used no swap unasked, and its upgrade
+/// must not begin to write memory to a disk in the clear.
+const ANY_SWAP_MARK: &str = "swapping-mesh";
 
 /// The default size is so many times the memory, and at most the free disk divided by `DISK_DIVISOR`. In a swap that is over
 /// half full, a page that returns loses its place, and has to be written again.
@@ -57,11 +57,22 @@ pub(crate) fn run(command: &SwapCommand) -> ExitCode {
     }
 }
 
-/// Says why, if the node of that folder leaves the host's swap alone since it is not encrypted and nobody has asked for it.
+/// Comes before a data folder's first epoch.
+pub(crate) fn mark_if_new(data_dir: &Path) -> io::Result<()> {
+    if !is_unused(data_dir) {
+        return Ok(());
+    }
+    write_durably(
+        &data_dir.join(ANY_SWAP_MARK),
+        b"Here engine.swap defaults to the host's swap, even if that is not encrypted.\n",
+    )
+}
+
+/// Says why, if the node of that folder leaves the host's swap alone since it is not encrypted.
 pub(crate) fn why_unused(settings: &EngineSection, data_dir: &Path) -> Option<String> {
     let plain = HostSwap::unencrypted().join(", ");
     // Whoever has run `swap on` was told of the host's other swap.
-    let is_accepted = Path::new(DEVICE).exists() || data_dir.join(HAS_SWAPPED).exists();
+    let is_accepted = Path::new(DEVICE).exists() || is_unused(data_dir) || data_dir.join(ANY_SWAP_MARK).exists();
     if settings.swap.is_some() || plain.is_empty() || (is_accepted && !HostSwap::is_less_protected_than(data_dir)) {
         return None;
     }

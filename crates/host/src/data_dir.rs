@@ -345,6 +345,11 @@ fn unusable(path: &Path, source: io::Error) -> DataDirError {
 #[cfg(test)]
 mod tests;
 
+/// Whether no node has ever started in the data folder.
+pub fn is_unused(data_dir: &Path) -> bool {
+    data_dir.join(EPOCH).try_exists().is_ok_and(|exists| !exists)
+}
+
 /// Whether the data folder belongs to a secured mesh.
 pub fn is_secured(data_dir: &Path) -> bool {
     data_dir.join(TRUST_FOLDER).join(CREDENTIALS).exists()

@@ -12,11 +12,10 @@ use super::request::{Answer, Request, apart_if, empty, json};
 use crate::actions::registry::entity::{Collected as _, Secret};
 use crate::actions::registry::{Change, LAST_BACKUP, MESH_NAMESPACE, check_name};
 use crate::certificates::is_order;
+use crate::peers::predecessor::AGE_MARKS;
 
 /// JSON escapes a byte in six at most.
 const MAX_BODY_BYTES: u64 = 7 * SECRET_MAX_BYTES as u64;
-/// The previous release's `backup` demands these. A node that it restores with them has the guards, and does not swap unasked.
-const AGE_MARKS: [bool; 3] = [true, true, false];
 
 pub(super) async fn extras(front: Shared, request: Request) -> Answer {
     let searches = request.query().flag("local_data", false)?;

@@ -22,6 +22,9 @@ pub(crate) const BUNDLE_LABEL: &str = "runtime=bundle";
 /// The same for TCP services, workers, and services with a release command.
 pub(crate) const WORKLOADS_LABEL: &str = "runtime=workloads";
 
+/// The `backup` of 0.6 demands these. A node that it restores with them has the guards, and does not swap unasked.
+pub(crate) const AGE_MARKS: [bool; 3] = [true, true, false];
+
 /// Version 0.6 wraps some entries of the registry in an object with one of these kinds. It also reads them plain.
 const ENVELOPE_KINDS: [&str; 5] = ["entry:2", "entry:3", "entry:4", "entry:5", "entry:6"];
 
