@@ -4,8 +4,8 @@ use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use embermesh::harness::poll;
-use embermesh::harness::processes::processes_of;
+use embermesh::lab::harness::poll;
+use embermesh::lab::harness::processes::processes_of;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 

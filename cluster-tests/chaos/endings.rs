@@ -3,7 +3,7 @@
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, ChildStderr};
 
-use embermesh::harness::processes::{Process, processes_of};
+use embermesh::lab::harness::processes::{Process, processes_of};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 

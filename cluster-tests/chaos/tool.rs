@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
-use embermesh::harness::poll;
-use embermesh::harness::processes::processes_of;
+use embermesh::lab::harness::poll;
+use embermesh::lab::harness::processes::processes_of;
 use serde_json::Value;
 use tempfile::TempDir;
 

@@ -4,7 +4,7 @@ use std::ops::{Deref, DerefMut};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use embermesh::harness::Relay;
+use embermesh::lab::harness::Relay;
 
 use crate::support::{Agent, Mesh, Place, Plan, Ran, Settings, silence};
 

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use embermesh::harness::Relay;
+use embermesh::lab::harness::Relay;
 use embermesh_host::clock::wall_ms;
 use serde_json::json;
 use tempfile::TempDir;

@@ -4,10 +4,10 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
-use embermesh::chaos::{Effect, Hold};
-use embermesh::harness::eventually;
-use embermesh::harness::processes::{processes_of, state};
-use embermesh::local_mesh::LocalMesh;
+use embermesh::lab::chaos::{Effect, Hold};
+use embermesh::lab::harness::eventually;
+use embermesh::lab::harness::processes::{processes_of, state};
+use embermesh::lab::local_mesh::LocalMesh;
 use embermesh_chaos::fault::How;
 use embermesh_host::rng::Rng;
 use nix::sys::signal::{Signal, kill};

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use embermesh::chaos::TrafficHandle;
-use embermesh::harness::eventually;
-use embermesh::harness::processes::state;
-use embermesh::local_mesh::LocalNode;
+use embermesh::lab::chaos::TrafficHandle;
+use embermesh::lab::harness::eventually;
+use embermesh::lab::harness::processes::state;
+use embermesh::lab::local_mesh::LocalNode;
 use nix::time::{ClockId, clock_gettime};
 use serde_json::Value;
 

@@ -7,7 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use embermesh::chaos::run_scenario;
+use embermesh::lab::chaos::run_scenario;
 use embermesh_chaos::checks::{Check, Verdict};
 use embermesh_chaos::report::Report;
 use embermesh_chaos::scenario::{Expect, MeshPlan, Scenario, Span, Workload};

@@ -7,10 +7,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
-use embermesh::chaos::{Effect, Hold, Testbed, TrafficHandle};
-use embermesh::harness::eventually;
-use embermesh::harness::processes::processes_of;
-use embermesh::local_mesh::{LocalMesh, LocalNode};
+use embermesh::lab::chaos::{Effect, Hold, Testbed, TrafficHandle};
+use embermesh::lab::harness::eventually;
+use embermesh::lab::harness::processes::processes_of;
+use embermesh::lab::local_mesh::{LocalMesh, LocalNode};
 use embermesh_chaos::fault::{Fault, Kind};
 use embermesh_host::rng::Rng;
 use embermesh_node::config::EngineKind;

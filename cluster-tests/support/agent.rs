@@ -9,7 +9,7 @@ use std::process::{Command, ExitStatus, Output, Stdio};
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use embermesh::harness::AgentProcess;
+use embermesh::lab::harness::AgentProcess;
 use embermesh_host::data_dir::is_secured;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;

@@ -1,9 +1,22 @@
-//! `embermesh agent`: configures one node, runs it and shuts it down.
+//! `embermesh agent`: configures one node, runs it and shuts it down. Its modules also prepare the host: `init`, `join`, `swap`.
 
+pub(crate) mod confinement;
+pub(crate) mod detected;
 mod engines;
+pub(crate) mod enrol;
 mod formats;
+pub(crate) mod interfaces;
+pub(crate) mod launch;
+pub(crate) mod log;
+pub(crate) mod membership;
+pub(crate) mod open_store;
 mod ports;
 mod restart;
+pub(crate) mod restoration;
+pub(crate) mod service;
+pub(crate) mod settings;
+pub(crate) mod signals;
+pub(crate) mod swap;
 
 use std::env;
 use std::net::{SocketAddr, TcpListener};
@@ -35,14 +48,14 @@ use nix::unistd::geteuid;
 use tokio::signal::unix::signal;
 
 use self::engines::Opened;
+use self::open_store::open_store;
 use self::ports::Ports;
 use self::restart::{Restarted, restarted};
-use crate::cli::{AgentArgs, LogFormat};
-use crate::open_store::open_store;
-use crate::output::with_causes;
-use crate::settings::{Settings, Written};
-use crate::signals::StopSignals;
-use crate::{host_node, interfaces, log, membership, service, settings, swap};
+use self::settings::{Settings, Written};
+use self::signals::StopSignals;
+use crate::commands::cli::{AgentArgs, LogFormat};
+use crate::commands::host_node;
+use crate::commands::output::with_causes;
 
 /// Exit code for an invalid command line or configuration, and for lost credentials. systemd does not restart after it.
 const USAGE: u8 = 2;

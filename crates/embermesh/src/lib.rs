@@ -1,44 +1,22 @@
-//! `embermesh`: the agent, the demo and the operator's commands, in one binary.
+//! `embermesh`: three programs in one binary. `agent` runs a node, `commands` call one, and `lab` tries a whole mesh.
 //!
-//! The public modules exist for the cluster tests. They are not a stable API.
+//! `lab` is public for the cluster tests. It is not a stable API.
 
 mod agent;
-mod bench;
-pub mod chaos;
-mod cli;
-mod client;
 mod commands;
-mod confinement;
-mod demo;
-mod detected;
-mod enrol;
-pub mod harness;
-mod host_node;
-mod interfaces;
-mod launch;
-pub mod local_mesh;
-mod log;
-mod membership;
-mod open_store;
-mod output;
-mod question;
-mod restoration;
-mod samples;
-mod secret_file;
-mod service;
-mod settings;
-mod signals;
-mod swap;
+pub mod lab;
 
 use std::process::ExitCode;
 
-use cli::trust::EnrolCommand;
-use cli::{AgentArgs, Cli, Command, DemoArgs, Format};
+use agent::{enrol, swap};
+use commands::cli::trust::EnrolCommand;
+use commands::cli::{self, AgentArgs, Cli, Command, DemoArgs, Format};
 use commands::{CommandError, own_node};
 use embermesh_core::policy::Policies;
 use embermesh_engine::docker;
 use embermesh_engine::network::warden;
 pub use embermesh_host::allocator::Allocator;
+use lab::{bench, chaos, demo};
 
 /// Runs the command that the arguments of this process name.
 pub fn main() -> ExitCode {

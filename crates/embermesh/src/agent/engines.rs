@@ -11,8 +11,8 @@ use embermesh_host::data_dir::{DataDir, is_secured};
 use embermesh_node::config::{DockerSection, EngineKind, NodeConfig, PullPolicy};
 
 use super::{OWN_PROGRAM, formats};
-use crate::confinement;
-use crate::output::with_causes;
+use crate::agent::confinement;
+use crate::commands::output::with_causes;
 
 pub(super) struct Opened {
     pub(super) engine: Arc<dyn Engine>,

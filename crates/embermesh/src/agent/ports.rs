@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use socket2::{SockRef, Socket};
 use tokio::net::TcpListener;
 
-use crate::service;
+use crate::agent::service;
 
 /// Tells the next agent of this process: its pid, and then the descriptors, with spaces between.
 const VARIABLE: &str = "_EMBERMESH_PORTS";

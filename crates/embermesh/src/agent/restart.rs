@@ -14,11 +14,11 @@ use tokio::signal::unix::{Signal, SignalKind};
 use tokio::task::spawn_blocking;
 
 use super::{End, check_addresses, program_at};
-use crate::cli::AgentArgs;
-use crate::output::with_causes;
-use crate::settings::{self, Settings, Written};
-use crate::signals::StopSignals;
-use crate::{membership, service};
+use crate::agent::settings::{self, Settings, Written};
+use crate::agent::signals::StopSignals;
+use crate::agent::{membership, service};
+use crate::commands::cli::AgentArgs;
+use crate::commands::output::with_causes;
 
 pub(super) const SIGNAL: SignalKind = SignalKind::user_defined2();
 /// Tells the next agent.

@@ -17,11 +17,11 @@ use super::error::HintOn;
 use super::metadata::{self, Metadata, Present};
 use super::source::Source;
 use super::{CommandError, Exit, Parts, bundle, code, deploy, kind, page, referrers, service_logs};
-use crate::cli::action::{ActionArgs, CreateArgs, GetArgs, ListArgs, SettingsArgs, UpdateArgs};
-use crate::cli::values::ActionName;
-use crate::cli::{ActionCommand, Format};
-use crate::client::{Answer, Client, encoded};
-use crate::output::{Output, details, human_ms, table, utc};
+use crate::commands::cli::action::{ActionArgs, CreateArgs, GetArgs, ListArgs, SettingsArgs, UpdateArgs};
+use crate::commands::cli::values::ActionName;
+use crate::commands::cli::{ActionCommand, Format};
+use crate::commands::client::{Answer, Client, encoded};
+use crate::commands::output::{Output, details, human_ms, table, utc};
 
 pub(super) async fn run(
     client: &Client,

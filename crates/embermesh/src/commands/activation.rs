@@ -9,11 +9,11 @@ use serde::Deserialize;
 use super::error::HintOn;
 use super::page::tell_the_rest;
 use super::{CommandError, Exit, in_hand, poll};
-use crate::cli::ActivationCommand;
-use crate::cli::action::{ActivationArgs, ActivationListArgs, NamespaceArgs};
-use crate::cli::values::ActionName;
-use crate::client::{Answer, Client, encoded};
-use crate::output::{Output, details, human_ms, human_us, pretty, table, utc};
+use crate::commands::cli::ActivationCommand;
+use crate::commands::cli::action::{ActivationArgs, ActivationListArgs, NamespaceArgs};
+use crate::commands::cli::values::ActionName;
+use crate::commands::client::{Answer, Client, encoded};
+use crate::commands::output::{Output, details, human_ms, human_us, pretty, table, utc};
 
 /// Longest result in a record's table; `activation result` shows all of it.
 const MAX_RESULT_CHARS: usize = 300;

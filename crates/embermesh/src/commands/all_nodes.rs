@@ -6,8 +6,8 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::{CommandError, Exit};
-use crate::client::{Client, ClientError, encoded};
-use crate::output::{Output, table};
+use crate::commands::client::{Client, ClientError, encoded};
+use crate::commands::output::{Output, table};
 
 const CALLS_AT_ONCE: usize = 128;
 

@@ -35,10 +35,10 @@ use tempfile::NamedTempFile;
 
 use super::bundle::{Bundle, Download, TRANSFER, resending};
 use super::{CommandError, Exit, Parts, limits, schedule};
-use crate::cli::{ExportArgs, ImportArgs};
-use crate::client::{Client, ClientError, encoded};
-use crate::output::{Output, stdio};
-use crate::question;
+use crate::commands::cli::{ExportArgs, ImportArgs};
+use crate::commands::client::{Client, ClientError, encoded};
+use crate::commands::output::{Output, stdio};
+use crate::commands::question;
 pub(crate) use checked::{CheckedBackup, Unusable};
 use file::{Backup, Body, FORMAT, Line};
 use replacements::Replacements;

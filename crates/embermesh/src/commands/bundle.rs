@@ -20,7 +20,7 @@ use serde_json::Value;
 
 pub(super) use self::download::Download;
 pub(super) use self::upload::{lacks_pieces, resending};
-use crate::client::{ClientError, encoded};
+use crate::commands::client::{ClientError, encoded};
 
 pub(super) const TAR_BLOCK_BYTES: u64 = 512;
 const PIECES_AT_ONCE: usize = 4;

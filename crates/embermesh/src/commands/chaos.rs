@@ -9,10 +9,10 @@ use hyper::{Method, StatusCode};
 use super::error::HintOn;
 use super::intent::confirm;
 use super::{CommandError, Exit};
-use crate::chaos::{command, shrink, sweep};
-use crate::cli::{ChaosCommand, Fault, InjectArgs};
-use crate::client::{Answer, Client};
-use crate::output::{Output, human_duration, table};
+use crate::commands::cli::{ChaosCommand, Fault, InjectArgs};
+use crate::commands::client::{Answer, Client};
+use crate::commands::output::{Output, human_duration, table};
+use crate::lab::chaos::{command, shrink, sweep};
 
 const PATH: &str = "/mesh/v1/faults";
 

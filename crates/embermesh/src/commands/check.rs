@@ -4,9 +4,9 @@ use embermesh_chaos::checks;
 use embermesh_node::telemetry::history;
 
 use super::{CommandError, Exit};
-use crate::chaos::command;
-use crate::cli::CheckArgs;
-use crate::output::Output;
+use crate::commands::cli::CheckArgs;
+use crate::commands::output::Output;
+use crate::lab::chaos::command;
 
 pub(super) fn run(args: &CheckArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
     let CheckArgs { files, unfinished, timeline } = args;
@@ -55,7 +55,7 @@ mod tests {
     use std::path::PathBuf;
 
     use super::*;
-    use crate::cli::Format;
+    use crate::commands::cli::Format;
 
     const HEADER: &str = r#"{"embermesh_history":1,"node":"n1","wall_us":1,"at":1}"#;
     const END: &str = r#"{"embermesh_history":1,"node":"n1","wall_us":2,"at":2,"ended":true}"#;

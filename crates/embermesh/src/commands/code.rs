@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::bundle::Download;
 use super::source::Source;
 use super::{CommandError, Exit, kind};
-use crate::output::Output;
+use crate::commands::output::Output;
 
 /// The node's limit on code within an action's JSON.
 pub(super) const MAX_CODE_BYTES: u64 = 48 << 20;

@@ -15,10 +15,11 @@ use hyper::Method;
 
 use super::CommandError;
 use super::context::file::{self, Context, Contexts};
-use crate::cli::TargetArgs;
-use crate::client::credentials::{Credentials, authorization, trusting_ca, trusting_host};
-use crate::client::{BaseUrl, Client, ClientError, DEFAULT_API};
-use crate::{host_node, interfaces};
+use crate::agent::interfaces;
+use crate::commands::cli::TargetArgs;
+use crate::commands::client::credentials::{Credentials, authorization, trusting_ca, trusting_host};
+use crate::commands::client::{BaseUrl, Client, ClientError, DEFAULT_API};
+use crate::commands::host_node;
 
 /// How long a node may take to show that it serves, when there are others.
 pub(super) const CHECK_TIMEOUT: Duration = Duration::from_secs(2);

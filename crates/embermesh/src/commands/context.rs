@@ -10,10 +10,10 @@ use serde_json::json;
 use self::file::{Context, Contexts};
 use super::connect::{Environment, Settings};
 use super::{CommandError, Exit, Parts};
-use crate::cli::TargetArgs;
-use crate::cli::context::ContextCommand;
-use crate::client::credentials::{authorization, trusting_ca};
-use crate::output::{Output, table};
+use crate::commands::cli::TargetArgs;
+use crate::commands::cli::context::ContextCommand;
+use crate::commands::client::credentials::{authorization, trusting_ca};
+use crate::commands::output::{Output, table};
 
 /// Each command ends with the list.
 pub(super) fn run(

@@ -34,12 +34,12 @@ use self::saves::Saves;
 use super::action::{Before, Change};
 use super::source::Source;
 use super::{CommandError, Exit, bundle, code, progress, referrers};
-use crate::cli::action::RollbackArgs;
-use crate::cli::app_file::APP_FILE;
-use crate::cli::deploy::{DeployArgs, PackArgs, ServiceArgs};
-use crate::cli::values::ActionName;
-use crate::client::{Answer, Client, encoded};
-use crate::output::{Output, table, utc, visible};
+use crate::commands::cli::action::RollbackArgs;
+use crate::commands::cli::app_file::APP_FILE;
+use crate::commands::cli::deploy::{DeployArgs, PackArgs, ServiceArgs};
+use crate::commands::cli::values::ActionName;
+use crate::commands::client::{Answer, Client, encoded};
+use crate::commands::output::{Output, table, utc, visible};
 
 /// Code may load for as long as the longest timeout, after its container has waited for room, and the old one has had as long to stop.
 /// A volume's snapshot and its undo may add five minutes each.

@@ -23,10 +23,10 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::{CommandError, Exit, schedule};
-use crate::cli::{AgentArgs, DoctorArgs, Format, LaunchArgs};
-use crate::client::{Client, ClientError, DEFAULT_API};
-use crate::output::{Output, visible, with_causes};
-use crate::{launch, membership, settings};
+use crate::agent::{launch, membership, settings};
+use crate::commands::cli::{AgentArgs, DoctorArgs, Format, LaunchArgs};
+use crate::commands::client::{Client, ClientError, DEFAULT_API};
+use crate::commands::output::{Output, visible, with_causes};
 
 const SCHEDULES_SETTLE: Duration = Duration::from_secs(5);
 const SCHEDULES_POLL: Duration = Duration::from_millis(500);

@@ -6,8 +6,8 @@ use std::process::ExitCode;
 
 use hyper::StatusCode;
 
-use crate::client::ClientError;
-use crate::output::Output;
+use crate::commands::client::ClientError;
+use crate::commands::output::Output;
 
 /// The exit codes that scripts rely on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -14,9 +14,9 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{interval, timeout};
 
 use super::{CommandError, Exit};
-use crate::cli::exec::ExecArgs;
-use crate::client::{Client, encoded};
-use crate::output::stdio;
+use crate::commands::cli::exec::ExecArgs;
+use crate::commands::client::{Client, encoded};
+use crate::commands::output::stdio;
 
 /// The longest that a container may take to start.
 const START: Duration = Duration::from_hours(1);

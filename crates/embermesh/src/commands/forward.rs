@@ -14,9 +14,9 @@ use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::{CommandError, Exit};
-use crate::cli::forward::ForwardArgs;
-use crate::client::{Client, encoded};
-use crate::output::Output;
+use crate::commands::cli::forward::ForwardArgs;
+use crate::commands::client::{Client, encoded};
+use crate::commands::output::Output;
 
 /// The longest that a container may take to start.
 const START: Duration = Duration::from_hours(1);

@@ -9,9 +9,9 @@ use tokio::time::sleep;
 
 use super::activation::namespace_of;
 use super::{CommandError, Exit};
-use crate::cli::action::CancelArgs;
-use crate::client::{Client, ClientError, encoded};
-use crate::output::Output;
+use crate::commands::cli::action::CancelArgs;
+use crate::commands::client::{Client, ClientError, encoded};
+use crate::commands::output::Output;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A node may be busy, or between a run and its record.

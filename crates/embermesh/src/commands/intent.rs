@@ -7,9 +7,9 @@ use hyper::{Method, StatusCode};
 
 use super::error::HintOn;
 use super::{CommandError, Exit, mesh};
-use crate::cli::{Format, IntentArgs, ReleaseArgs, VetoArgs};
-use crate::client::{Answer, Client, encoded};
-use crate::output::{Output, details, human_duration};
+use crate::commands::cli::{Format, IntentArgs, ReleaseArgs, VetoArgs};
+use crate::commands::client::{Answer, Client, encoded};
+use crate::commands::output::{Output, details, human_duration};
 
 /// Covers the veto window (1 s by default), the engine operation, and any runs that a removal must wait for.
 const OUTCOME_TIMEOUT: Duration = Duration::from_secs(60);

@@ -12,9 +12,9 @@ use super::activation::{self, Record};
 use super::error::HintOn;
 use super::parameters::Parameters;
 use super::{CommandError, Exit, action, in_hand};
-use crate::cli::{Format, InvokeArgs};
-use crate::client::{Answer, Client, ClientError};
-use crate::output::{Output, human_duration};
+use crate::commands::cli::{Format, InvokeArgs};
+use crate::commands::client::{Answer, Client, ClientError};
+use crate::commands::output::{Output, human_duration};
 
 /// The longest that a node keeps a blocking call open.
 const MAX_BLOCKING: Duration = Duration::from_secs(60);

@@ -7,9 +7,9 @@ use serde_json::json;
 use super::connect::Environment;
 use super::context::file::Contexts;
 use super::{CommandError, Exit, referrers};
-use crate::cli::key::KeyCommand;
-use crate::client::{Client, encoded};
-use crate::output::{Output, table, utc};
+use crate::commands::cli::key::KeyCommand;
+use crate::commands::client::{Client, encoded};
+use crate::commands::output::{Output, table, utc};
 
 const KEYS: &str = "/mesh/v1/keys";
 

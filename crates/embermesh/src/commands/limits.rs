@@ -9,9 +9,9 @@ use embermesh_types::tenant_api::{CUSTOM, DOMAINS, LimitsBody, LimitsInUse, Limi
 use hyper::Method;
 
 use super::{CommandError, Exit, Parts};
-use crate::cli::limits::{LimitsCommand, OPTIONS, Unit, UsageArgs};
-use crate::client::{Answer, Client, encoded};
-use crate::output::{Output, human_bytes, human_mb, human_ms, table, utc};
+use crate::commands::cli::limits::{LimitsCommand, OPTIONS, Unit, UsageArgs};
+use crate::commands::client::{Answer, Client, encoded};
+use crate::commands::output::{Output, human_bytes, human_mb, human_ms, table, utc};
 
 pub(super) async fn run(
     client: &Client,

@@ -6,9 +6,9 @@ use embermesh_types::mesh_api::{
 
 use super::all_nodes::{self, Answers};
 use super::{CommandError, Exit};
-use crate::cli::{ContainersArgs, NodesArgs};
-use crate::client::Client;
-use crate::output::{Output, details, human_bytes, human_mb, human_ms, human_us, table, visible};
+use crate::commands::cli::{ContainersArgs, NodesArgs};
+use crate::commands::client::Client;
+use crate::commands::output::{Output, details, human_bytes, human_mb, human_ms, human_us, table, visible};
 
 pub(super) async fn status(client: &Client, nodes: &NodesArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
     let exit =

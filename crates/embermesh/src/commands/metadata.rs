@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use super::parameters::Parameters;
 use super::{CommandError, env_file};
-use crate::cli::action::{MetadataArgs, SettingsArgs, Web};
-use crate::output::Output;
+use crate::commands::cli::action::{MetadataArgs, SettingsArgs, Web};
+use crate::commands::output::Output;
 
 /// Says that `deploy --install` has added modules to the code, and by which tool.
 pub(super) const INSTALLED_BY: &str = "installed-by";

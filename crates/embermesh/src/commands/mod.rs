@@ -8,6 +8,8 @@ mod bundle;
 mod cache;
 mod chaos;
 mod check;
+pub(crate) mod cli;
+pub(crate) mod client;
 mod code;
 mod connect;
 mod context;
@@ -18,6 +20,7 @@ mod error;
 mod exec;
 mod folder;
 mod forward;
+pub(crate) mod host_node;
 mod in_hand;
 mod intent;
 mod invoke;
@@ -27,18 +30,21 @@ mod limits;
 mod mesh;
 mod metadata;
 mod node;
+pub(crate) mod output;
 pub(crate) mod own_node;
 mod package;
 mod page;
 mod parameters;
 mod poll;
 mod progress;
+pub(crate) mod question;
 mod referrers;
 mod removals;
 mod requests;
 mod rule;
 pub(crate) mod schedule;
 mod secret;
+pub(crate) mod secret_file;
 mod service_logs;
 mod source;
 #[cfg(test)]
@@ -56,10 +62,10 @@ use std::process::ExitCode;
 
 use embermesh_host::local_nodes::LocalNode;
 
-use crate::cli::trust::RestoreArgs;
-use crate::cli::{AgentArgs, DrainArgs, OperatorCommand, TargetArgs};
-use crate::client::Client;
-use crate::output::{Output, stdio};
+use self::cli::trust::RestoreArgs;
+use self::cli::{AgentArgs, DrainArgs, OperatorCommand, TargetArgs};
+use self::client::Client;
+use self::output::{Output, stdio};
 
 pub(crate) use backup::{CheckedBackup, Unusable};
 pub(crate) use code::{exec_of, public_server_exec};
@@ -89,7 +95,7 @@ pub(crate) fn restore_at(
         let client = client_of_own(node, target).await?;
         if hosts > 0 {
             trust::invite(&client, hosts, &mut output).await?;
-            crate::question::await_enter(
+            crate::commands::question::await_enter(
                 "Volumes can go only to hosts that have joined. Press Enter to restore the apps.",
             );
         }

@@ -10,9 +10,9 @@ use super::all_nodes::{Answers, members, path};
 use super::intent::confirm;
 use super::progress;
 use super::{CommandError, Exit};
-use crate::cli::{DrainArgs, NodesArgs};
-use crate::client::{Answer, Client, ClientError};
-use crate::output::{Output, details};
+use crate::commands::cli::{DrainArgs, NodesArgs};
+use crate::commands::client::{Answer, Client, ClientError};
+use crate::commands::output::{Output, details};
 
 /// The request timeout when the node uses its configured drain deadline. Longer than any run may take.
 const DRAIN_TIMEOUT: Duration = Duration::from_mins(70);

@@ -9,11 +9,11 @@ use embermesh_host::local_nodes::{self, LocalNode, running_on};
 
 use super::CommandError;
 use super::connect::{Environment, Setting, Settings, is_this_host};
-use crate::cli::{AgentArgs, TargetArgs};
-use crate::client::{BaseUrl, DEFAULT_API};
-use crate::host_node::{self, CONFIG_VARIABLE, CONNECT_TIMEOUT};
-use crate::output::with_causes;
-use crate::settings;
+use crate::agent::settings;
+use crate::commands::cli::{AgentArgs, TargetArgs};
+use crate::commands::client::{BaseUrl, DEFAULT_API};
+use crate::commands::host_node::{self, CONFIG_VARIABLE, CONNECT_TIMEOUT};
+use crate::commands::output::with_causes;
 
 /// The running node that is meant. `None` if the command may start one.
 pub(crate) fn find(target: &TargetArgs, args: &AgentArgs) -> Result<Option<LocalNode>, CommandError> {
@@ -103,7 +103,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
-    use crate::cli::Cli;
+    use crate::commands::cli::Cli;
 
     #[test]
     fn a_command_that_changes_this_host_refuses_the_name_of_another() {

@@ -10,11 +10,11 @@ use serde_json::{Value, json};
 use super::error::HintOn;
 use super::metadata::{self, Metadata, Present};
 use super::{CommandError, Exit, Parts, page, referrers};
-use crate::cli::action::{ListArgs, MetadataArgs};
-use crate::cli::package::{ChangeArgs, PackageCommand};
-use crate::cli::values::ActionName;
-use crate::client::{Answer, Client, encoded};
-use crate::output::{Output, details, utc};
+use crate::commands::cli::action::{ListArgs, MetadataArgs};
+use crate::commands::cli::package::{ChangeArgs, PackageCommand};
+use crate::commands::cli::values::ActionName;
+use crate::commands::client::{Answer, Client, encoded};
+use crate::commands::output::{Output, details, utc};
 
 pub(super) async fn run(
     client: &Client,

@@ -3,9 +3,9 @@
 use serde::de::{DeserializeOwned, IgnoredAny};
 
 use super::CommandError;
-use crate::cli::action::ListArgs;
-use crate::client::Client;
-use crate::output::{Output, table};
+use crate::commands::cli::action::ListArgs;
+use crate::commands::client::Client;
+use crate::commands::output::{Output, table};
 
 /// The page size of `--limit 0`.
 const LARGEST_PAGE: u32 = 200;

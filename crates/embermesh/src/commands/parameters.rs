@@ -9,9 +9,9 @@ use embermesh_types::json::{self, Json};
 use embermesh_types::{payload, text};
 
 use super::CommandError;
-use crate::cli::action::ParamArgs;
-use crate::cli::values;
-use crate::output::{Output, stdio};
+use crate::commands::cli::action::ParamArgs;
+use crate::commands::cli::values;
+use crate::commands::output::{Output, stdio};
 
 /// Above the limit of any node. Each node enforces and reports its own limit.
 const MAX_BYTES: u64 = payload::MAX_PARAMETERS_BYTES as u64;

@@ -12,10 +12,10 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::activation::{Record, list_path, missing, path};
 use super::{CommandError, Exit};
-use crate::cli::Format;
-use crate::cli::action::PollArgs;
-use crate::client::{Client, ClientError};
-use crate::output::{Output, human_ms, utc, visible};
+use crate::commands::cli::Format;
+use crate::commands::cli::action::PollArgs;
+use crate::commands::client::{Client, ClientError};
+use crate::commands::output::{Output, human_ms, utc, visible};
 
 const PAUSE: Duration = Duration::from_secs(2);
 /// Longer than an action may run, by default.
@@ -185,8 +185,8 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::cli::{ActivationCommand, Cli, Command, OperatorCommand};
-    use crate::client::test_server::{Reply, TestServer};
+    use crate::commands::cli::{ActivationCommand, Cli, Command, OperatorCommand};
+    use crate::commands::client::test_server::{Reply, TestServer};
 
     const BEGAN: u64 = 1_735_689_600_000;
 
@@ -253,7 +253,7 @@ mod tests {
             Reply::Json(200, Value::from_iter(page).to_string())
         })
         .await;
-        let place = crate::cli::action::NamespaceArgs { namespace: "_".to_owned() };
+        let place = crate::commands::cli::action::NamespaceArgs { namespace: "_".to_owned() };
         let args = PollArgs { name: None, since: None, exit: None, place };
         let mut seen = Seen { since_ms: Some(LONGEST_RUN_MS + 7), starts: None };
         let listed = seen.look(&server.client(Duration::from_secs(20)), &args).await.unwrap();

@@ -9,9 +9,9 @@ use serde::Deserialize;
 use tokio::time::sleep;
 
 use super::service_logs;
-use crate::cli::values::ActionName;
-use crate::client::Client;
-use crate::output::Output;
+use crate::commands::cli::values::ActionName;
+use crate::commands::client::Client;
+use crate::commands::output::Output;
 
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 

@@ -3,9 +3,9 @@
 use embermesh_node::actions::registry::{Referrer, Referrers, Role};
 
 use super::deploy;
-use crate::cli::values::ActionName;
-use crate::client::Client;
-use crate::output::{Output, visible};
+use crate::commands::cli::values::ActionName;
+use crate::commands::client::Client;
+use crate::commands::output::{Output, visible};
 
 /// Call this after a deletion. `noun` reads like `action`.
 pub(super) async fn tell_of_deleted(client: &Client, noun: &str, name: &ActionName, output: &mut Output<'_>) {

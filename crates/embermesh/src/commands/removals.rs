@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 
 use super::metadata::INSTALLED_BY;
 use super::rule::Path;
-use crate::client::{Answer, ClientError};
-use crate::output::{Output, visible};
+use crate::commands::client::{Answer, ClientError};
+use crate::commands::output::{Output, visible};
 
 /// The fields whose values are names: the path, what a value is called, and the option that sets all of a list.
 /// A name that another replaces counts as removed.

@@ -4,9 +4,9 @@ use embermesh_host::clock::utc;
 use embermesh_types::requests::{RequestView, Requests};
 
 use super::{CommandError, Exit};
-use crate::cli::action::RequestsArgs;
-use crate::client::{Client, encoded};
-use crate::output::{Output, human_us, table};
+use crate::commands::cli::action::RequestsArgs;
+use crate::commands::client::{Client, encoded};
+use crate::commands::output::{Output, human_us, table};
 
 const HEADINGS: [&str; 8] = ["TIME", "ID", "REQUEST", "STATUS", "WAITED", "TOOK", "CONTAINER", "ANSWERED BY"];
 

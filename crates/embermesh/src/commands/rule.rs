@@ -6,9 +6,9 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::{CommandError, Exit, Parts, page};
-use crate::cli::trigger::{NameArgs, RuleArgs, RuleCommand};
-use crate::client::{Client, encoded};
-use crate::output::Output;
+use crate::commands::cli::trigger::{NameArgs, RuleArgs, RuleCommand};
+use crate::commands::client::{Client, encoded};
+use crate::commands::output::Output;
 
 #[derive(Deserialize)]
 struct Rule {

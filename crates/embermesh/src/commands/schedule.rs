@@ -6,11 +6,11 @@ use serde_json::json;
 
 use super::parameters::Parameters;
 use super::{CommandError, Exit, Parts, invoke, metadata, page};
-use crate::cli::schedule::{ChangeArgs, ScheduleCommand};
-use crate::cli::trigger::NameArgs;
-use crate::cli::values::ActionName;
-use crate::client::{Answer, Client, encoded};
-use crate::output::{Output, details, table, utc};
+use crate::commands::cli::schedule::{ChangeArgs, ScheduleCommand};
+use crate::commands::cli::trigger::NameArgs;
+use crate::commands::cli::values::ActionName;
+use crate::commands::client::{Answer, Client, encoded};
+use crate::commands::output::{Output, details, table, utc};
 
 pub(super) const HEADINGS: [&str; 8] = ["SCHEDULE", "TARGET", "WHEN", "NEXT", "LAST", "OUTCOME", "MISSES", "NODE"];
 pub(super) const STOPPED: &str = "/mesh/v1/stopped-schedules";

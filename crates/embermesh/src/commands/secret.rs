@@ -13,9 +13,9 @@ use ratatui::termion::raw::IntoRawMode as _;
 use serde_json::json;
 
 use super::{CommandError, Exit, Parts};
-use crate::cli::secret::{SecretArgs, SecretCommand};
-use crate::client::{Client, encoded};
-use crate::output::{Output, stdio, table, utc};
+use crate::commands::cli::secret::{SecretArgs, SecretCommand};
+use crate::commands::client::{Client, encoded};
+use crate::commands::output::{Output, stdio, table, utc};
 
 /// Input that follows a line within this time was pasted with it.
 const PASTE_MS: u8 = 100;

@@ -8,9 +8,9 @@ use embermesh_types::mesh_api::ServiceLog;
 use tokio::time::sleep;
 
 use super::{CommandError, Exit};
-use crate::cli::values::ActionName;
-use crate::client::{Client, encoded};
-use crate::output::Output;
+use crate::commands::cli::values::ActionName;
+use crate::commands::client::{Client, encoded};
+use crate::commands::output::Output;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 

@@ -11,10 +11,10 @@ use super::bundle::{Bundle, TAR_BLOCK_BYTES};
 use super::cache::Slot;
 use super::code::{MAX_CODE_BYTES, is_builtin};
 use super::folder::{self, Listing, apart, unreadable, unusable};
-use crate::cli::app_file::APP_FILE;
-use crate::cli::deploy::PackArgs;
-use crate::client::Client;
-use crate::output::Output;
+use crate::commands::cli::app_file::APP_FILE;
+use crate::commands::cli::deploy::PackArgs;
+use crate::commands::client::Client;
+use crate::commands::output::Output;
 
 #[derive(Clone)]
 pub(super) struct Source<'a> {

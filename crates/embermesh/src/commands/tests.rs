@@ -12,8 +12,8 @@ use std::io;
 use clap::Parser;
 
 use super::*;
-use crate::cli::{Cli, Command};
-use crate::client::test_server::TestServer;
+use crate::commands::cli::{Cli, Command};
+use crate::commands::client::test_server::TestServer;
 
 /// A command's exit code and output.
 #[derive(Debug)]

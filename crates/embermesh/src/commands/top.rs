@@ -14,10 +14,10 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::{CommandError, Exit};
-use crate::cli::{Format, TopArgs};
-use crate::client::{Answer, Client};
-use crate::harness::interruption;
-use crate::output::{Output, table};
+use crate::commands::cli::{Format, TopArgs};
+use crate::commands::client::{Answer, Client};
+use crate::commands::output::{Output, table};
+use crate::lab::harness::interruption;
 use sheet::{Sheet, View};
 
 const LEAST_PAUSE: Duration = Duration::from_secs(1);

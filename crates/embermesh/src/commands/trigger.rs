@@ -10,9 +10,9 @@ use serde::Deserialize;
 use super::parameters::Parameters;
 use super::rule::Path;
 use super::{CommandError, Exit, Parts, invoke, metadata, page, referrers};
-use crate::cli::trigger::{NameArgs, TriggerArgs, TriggerCommand};
-use crate::client::{Client, encoded};
-use crate::output::{Output, details, utc};
+use crate::commands::cli::trigger::{NameArgs, TriggerArgs, TriggerCommand};
+use crate::commands::client::{Client, encoded};
+use crate::commands::output::{Output, details, utc};
 
 #[derive(Deserialize)]
 struct Trigger {

@@ -8,12 +8,12 @@ use hyper::{Method, StatusCode};
 use serde_json::json;
 
 use super::{CommandError, Exit};
-use crate::cli::trust::{SecurityCommand, TokenCommand, TrustCommand};
-use crate::client::{Client, ClientError, encoded};
-use crate::enrol::join_line;
-use crate::output::{Output, details, table, utc};
-use crate::question;
-use crate::secret_file::SecretFile;
+use crate::agent::enrol::join_line;
+use crate::commands::cli::trust::{SecurityCommand, TokenCommand, TrustCommand};
+use crate::commands::client::{Client, ClientError, encoded};
+use crate::commands::output::{Output, details, table, utc};
+use crate::commands::question;
+use crate::commands::secret_file::SecretFile;
 
 const TRUST: &str = "/mesh/v1/trust";
 

@@ -25,10 +25,10 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::{CommandError, Exit, top};
-use crate::cli::UiArgs;
-use crate::client::Client;
-use crate::harness::interruption;
-use crate::output::Output;
+use crate::commands::cli::UiArgs;
+use crate::commands::client::Client;
+use crate::commands::output::Output;
+use crate::lab::harness::interruption;
 use session::Session;
 
 const MOST_CONNECTIONS: usize = 256;

@@ -5,7 +5,7 @@ use hyper::Method;
 
 use super::CommandError;
 use super::connect::CHECK_TIMEOUT;
-use crate::client::Client;
+use crate::commands::client::Client;
 
 /// Passes if the node tells no version. The command's own request then shows what is wrong.
 pub(super) async fn check(client: &Client) -> Result<(), CommandError> {
@@ -33,7 +33,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::client::test_server::{Reply, TestServer};
+    use crate::commands::client::test_server::{Reply, TestServer};
 
     async fn check_node(about: Value) -> Result<(), String> {
         let server = TestServer::describing(about, |_, _| Reply::Hang).await;

@@ -14,11 +14,11 @@ use hyper::Method;
 use serde_json::{Value, json};
 
 use super::{CommandError, Exit, action, all_nodes, code, deploy};
-use crate::cli::values::ActionName;
-use crate::cli::volume::{ConfirmedArgs, VolumeArgs, VolumeCommand};
-use crate::client::{Answer, Client, encoded};
-use crate::output::{Output, human_duration, human_mb, table};
-use crate::question;
+use crate::commands::cli::values::ActionName;
+use crate::commands::cli::volume::{ConfirmedArgs, VolumeArgs, VolumeCommand};
+use crate::commands::client::{Answer, Client, encoded};
+use crate::commands::output::{Output, human_duration, human_mb, table};
+use crate::commands::question;
 
 /// For work that grows with the volume. Its node gives up before.
 const PATIENCE: Duration = Duration::from_mins(70);

@@ -10,9 +10,9 @@ use serde::de::IgnoredAny;
 
 use super::all_nodes::{members, path};
 use super::{CommandError, Exit};
-use crate::cli::{Format, WatchArgs};
-use crate::client::{Client, ClientError, EventStream};
-use crate::output::{Output, utc, visible};
+use crate::commands::cli::{Format, WatchArgs};
+use crate::commands::client::{Client, ClientError, EventStream};
+use crate::commands::output::{Output, utc, visible};
 
 /// How often `--all-nodes` looks for members that it does not follow yet.
 const MEMBERS_EVERY: Duration = Duration::from_secs(2);
@@ -138,7 +138,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
-    use crate::client::test_server::{Reply, TestServer};
+    use crate::commands::client::test_server::{Reply, TestServer};
 
     /// An event stream with valid events, malformed data and an event from a newer version.
     fn events() -> &'static str {

@@ -12,7 +12,7 @@ mod growth;
 mod images;
 mod registry;
 #[allow(dead_code, unreachable_pub, reason = "it belongs to a library that depends on this crate")]
-#[path = "../../../embermesh/src/harness/relay.rs"]
+#[path = "../../../embermesh/src/lab/harness/relay.rs"]
 mod relay;
 #[allow(dead_code, reason = "the process engine's tests use more of it")]
 #[path = "../process_engine/stand_in.rs"]

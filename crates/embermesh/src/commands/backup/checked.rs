@@ -17,11 +17,11 @@ use super::ledger::{self, Ledger};
 use super::password::Password;
 use super::replacements::target_of;
 use super::{secrets_of, volume_id};
-use crate::cli::trust::RestoreArgs;
-use crate::cli::values::ActionName;
-use crate::client::Client;
 use crate::commands::CommandError;
-use crate::output::utc;
+use crate::commands::cli::trust::RestoreArgs;
+use crate::commands::cli::values::ActionName;
+use crate::commands::client::Client;
+use crate::commands::output::utc;
 
 /// A revision is dated by the node that made it, and a backup by the host of the command.
 const CLOCK_TOLERANCE_MS: u64 = 60_000;

@@ -16,10 +16,10 @@ use super::folder::{Bundle, Contents, Entity, Folder, Gap, SavedVolume};
 use super::history::History;
 use super::ledger::Ledger;
 use super::{bundles, content, fetch, list, secrets_of, volume_id};
-use crate::client::Client;
 use crate::commands::bundle::Download;
+use crate::commands::client::Client;
+use crate::commands::output::utc;
 use crate::commands::{CommandError, volume};
-use crate::output::utc;
 
 /// How often a service's files are read while deployments change it.
 const MOST_PULLS: usize = 4;

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::bundles;
 use crate::commands::bundle::{Bundle, piece_of, read_range};
-use crate::output::stdio;
+use crate::commands::output::stdio;
 
 pub(super) const FORMAT: u32 = 1;
 

@@ -25,7 +25,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::password::Password;
-use crate::output::utc;
+use crate::commands::output::utc;
 
 const HEADER: &str = "embermesh-backup.json";
 const PACKS: &str = "packs";

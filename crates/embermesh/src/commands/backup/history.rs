@@ -12,8 +12,8 @@ use super::folder::{Contents, Folder, Root, unless_damaged};
 use super::ledger::Ledger;
 use super::retention::{Listed, Owner};
 use super::{fetch, volume_id};
-use crate::client::Client;
-use crate::output::utc;
+use crate::commands::client::Client;
+use crate::commands::output::utc;
 
 /// The mesh that writes.
 pub(super) struct Writer<'a> {

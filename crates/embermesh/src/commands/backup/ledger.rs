@@ -12,9 +12,9 @@ use serde_json::json;
 use uuid::Uuid;
 
 use super::folder::real_path;
-use crate::client::{Client, ClientError};
 use crate::commands::CommandError;
-use crate::output::utc;
+use crate::commands::client::{Client, ClientError};
+use crate::commands::output::utc;
 
 const EXTRAS: &str = "/mesh/v1/backup";
 const MESH_NAMESPACE: &str = "_";

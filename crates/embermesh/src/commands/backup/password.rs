@@ -11,8 +11,8 @@ use unicode_normalization::UnicodeNormalization as _;
 
 use super::folder::{Folder, random, real_path};
 use crate::commands::CommandError;
-use crate::output::{Output, stdio};
-use crate::secret_file::SecretFile;
+use crate::commands::output::{Output, stdio};
+use crate::commands::secret_file::SecretFile;
 
 const STDIN: &str = "-";
 

@@ -6,7 +6,7 @@ use nix::sys::statvfs::statvfs;
 
 use super::folder::Folder;
 use super::retention::{self, Listed, Owner};
-use crate::output::human_bytes;
+use crate::commands::output::human_bytes;
 
 /// For the file that names a backup, and the blocks that files leave half empty.
 const MARGIN_BYTES: u64 = 64 << 10;

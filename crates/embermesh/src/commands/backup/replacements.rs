@@ -13,10 +13,10 @@ use hyper::StatusCode;
 use super::file::Body;
 use super::ledger::{self, Ledger};
 use super::{content, fetch, list};
-use crate::cli::values::ActionName;
-use crate::client::{Client, encoded};
+use crate::commands::cli::values::ActionName;
+use crate::commands::client::{Client, encoded};
+use crate::commands::output::Output;
 use crate::commands::{CommandError, deploy};
-use crate::output::Output;
 
 pub(super) struct Replacements<'a> {
     client: &'a Client,

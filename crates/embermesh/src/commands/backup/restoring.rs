@@ -16,13 +16,13 @@ use super::folder::{self, Entity, Gap, SavedVolume};
 use super::ledger::Ledger;
 use super::replacements::{Replacements, name_of_secret};
 use super::{CheckedBackup, Imported, Overwrite, annotations, exec_with_volume, fetch, volume_id, volume_of};
-use crate::cli::trust::RestoreArgs;
-use crate::client::Client;
 use crate::commands::all_nodes::members;
 use crate::commands::bundle::Bundle;
+use crate::commands::cli::trust::RestoreArgs;
+use crate::commands::client::Client;
+use crate::commands::output::{Output, human_mb, utc};
+use crate::commands::question;
 use crate::commands::{CommandError, Exit, volume};
-use crate::output::{Output, human_mb, utc};
-use crate::question;
 
 /// An entity of the backup, as this mesh gets it.
 struct Adapted {

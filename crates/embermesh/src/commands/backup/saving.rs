@@ -17,9 +17,9 @@ use super::ledger::{self, Ledger};
 use super::password::Password;
 use super::retention::{Listed, Owner};
 use super::{list, pruning};
-use crate::client::Client;
+use crate::commands::client::Client;
+use crate::commands::output::{Output, human_bytes};
 use crate::commands::{CommandError, Exit};
-use crate::output::{Output, human_bytes};
 
 /// Each further attempt follows a full disk, and the room that was made for it.
 const MOST_ATTEMPTS: usize = 3;

@@ -9,8 +9,8 @@ use hyper::{Method, StatusCode};
 use tokio::time::sleep;
 
 use super::{PAUSES, PIECE_PATIENCE, PIECES_AT_ONCE, may_pass, path, piece_of, progress_bar};
-use crate::client::{Answer, Client, ClientError, encoded};
 use crate::commands::CommandError;
+use crate::commands::client::{Answer, Client, ClientError, encoded};
 
 pub(in crate::commands) struct Download<'a> {
     pub(in crate::commands) client: &'a Client,

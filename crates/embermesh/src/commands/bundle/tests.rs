@@ -3,10 +3,10 @@
 use serde_json::json;
 
 use super::*;
-use crate::cli::Format;
-use crate::client::test_server::{Reply, TestServer};
 use crate::commands::CommandError;
-use crate::output::Output;
+use crate::commands::cli::Format;
+use crate::commands::client::test_server::{Reply, TestServer};
+use crate::commands::output::Output;
 
 fn tar_of(files: &[(&str, u64)]) -> File {
     let mut tar = tar::Builder::new(tempfile::tempfile().unwrap());

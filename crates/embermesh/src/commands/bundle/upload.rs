@@ -13,9 +13,9 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::{Bundle, PAUSES, PIECE_PATIENCE, PIECES_AT_ONCE, may_pass, path, progress_bar};
-use crate::client::{Client, ClientError};
 use crate::commands::CommandError;
-use crate::output::{Output, human_bytes};
+use crate::commands::client::{Client, ClientError};
+use crate::commands::output::{Output, human_bytes};
 
 const MOST_RESENDS: usize = 2;
 

@@ -11,7 +11,7 @@ use embermesh_types::text;
 use serde::{Deserialize, Serialize};
 
 use crate::commands::CommandError;
-use crate::secret_file::SecretFile;
+use crate::commands::secret_file::SecretFile;
 
 const LOCK_PATIENCE: Duration = Duration::from_secs(2);
 

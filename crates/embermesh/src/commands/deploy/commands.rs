@@ -9,12 +9,12 @@ use super::origin::{Origin, Project};
 use super::procfile::{Procfile, RELEASE, WEB, WORKER, has_function};
 use super::service::runs_image;
 use super::{Deployment, name_of};
-use crate::cli::app_file::APP_FILE;
-use crate::cli::deploy::{DeployArgs, ServiceArgs};
-use crate::client::encoded;
 use crate::commands::CommandError;
 use crate::commands::action::Before;
-use crate::output::{Output, visible};
+use crate::commands::cli::app_file::APP_FILE;
+use crate::commands::cli::deploy::{DeployArgs, ServiceArgs};
+use crate::commands::client::encoded;
+use crate::commands::output::{Output, visible};
 
 /// The most actions that a node lists at once.
 const PAGE: usize = 200;

@@ -18,11 +18,11 @@ use serde_json::Value;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::client::Client;
 use crate::commands::CommandError;
 use crate::commands::bundle::Bundle;
+use crate::commands::client::Client;
 use crate::commands::folder::apart;
-use crate::output::{Output, visible};
+use crate::commands::output::{Output, visible};
 
 const QUERY: Duration = Duration::from_secs(60);
 /// For a pull or a save.

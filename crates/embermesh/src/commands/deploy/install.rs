@@ -30,11 +30,11 @@ use tokio::time::timeout;
 use self::inputs::Inputs;
 use self::local::LocalPackage;
 pub(super) use self::platform::Platform;
-use crate::cli::deploy::DeployArgs;
 use crate::commands::CommandError;
 use crate::commands::cache::Slot;
+use crate::commands::cli::deploy::DeployArgs;
 use crate::commands::folder::{Listing, NODE_MODULES, Patterns};
-use crate::output::Output;
+use crate::commands::output::Output;
 
 const PATIENCE: Duration = Duration::from_mins(30);
 /// Raise it when the same project would get other modules, so that those in the cache are not used.

@@ -6,12 +6,12 @@ use serde_json::{Value, json};
 
 use super::Deployment;
 use super::install::{Installer, Platform, Terms};
-use crate::cli::deploy::{DeployArgs, PackArgs};
 use crate::commands::action::Before;
+use crate::commands::cli::deploy::{DeployArgs, PackArgs};
 use crate::commands::folder::{Form, Listing, unusable, used_environments};
+use crate::commands::output::{Output, human_bytes, table};
 use crate::commands::source::{Source, is_folder, listing_of};
 use crate::commands::{CommandError, Exit};
-use crate::output::{Output, human_bytes, table};
 
 impl<'a> Deployment<'a> {
     /// Also returns who has installed its modules.

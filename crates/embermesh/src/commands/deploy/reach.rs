@@ -6,9 +6,9 @@ use embermesh_host::names;
 use embermesh_types::deploy_api::Deployed;
 use hyper::Uri;
 
-use crate::client::Client;
-use crate::interfaces::is_own;
-use crate::output::visible;
+use crate::agent::interfaces::is_own;
+use crate::commands::client::Client;
+use crate::commands::output::visible;
 
 pub(super) struct Reach {
     /// The URLs that work here, or else a command that does.

@@ -8,10 +8,10 @@ use embermesh_types::mesh_api::ServiceLog;
 use embermesh_types::service::RELEASE_PREFIX;
 use tokio::time::sleep;
 
-use crate::cli::values::ActionName;
-use crate::client::{Client, encoded};
+use crate::commands::cli::values::ActionName;
+use crate::commands::client::{Client, encoded};
+use crate::commands::output::{Output, visible};
 use crate::commands::service_logs;
-use crate::output::{Output, visible};
 
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 

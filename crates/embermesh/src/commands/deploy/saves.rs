@@ -6,9 +6,9 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::cli::app_file::APP_FILE;
-use crate::cli::deploy::PackArgs;
 use crate::commands::CommandError;
+use crate::commands::cli::app_file::APP_FILE;
+use crate::commands::cli::deploy::PackArgs;
 use crate::commands::folder::{Entry, Form, Listing, Patterns};
 
 const LEAST_PAUSE: Duration = Duration::from_millis(150);

@@ -9,8 +9,8 @@ use embermesh_types::variables::names_volume;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
-use crate::cli::deploy::{DeployArgs, ServiceArgs};
 use crate::commands::action::Change;
+use crate::commands::cli::deploy::{DeployArgs, ServiceArgs};
 use crate::commands::{CommandError, code};
 
 /// The options over the settings in `before`, the action's present `exec`. `None` for a function.

@@ -6,8 +6,8 @@ use serde::Deserialize as _;
 use super::Deployment;
 use super::origin::{Origin, Project};
 use crate::commands::action::Before;
+use crate::commands::output::{Output, visible};
 use crate::commands::{CommandError, code};
-use crate::output::{Output, visible};
 
 impl Deployment<'_> {
     /// Refuses to replace an action of another project, which would hand over its volume, secrets and variables.

@@ -7,7 +7,7 @@ use embermesh_node::config::{ConfinementPolicy, NodeConfig};
 
 use super::Finding;
 use crate::agent::OWN_PROGRAM;
-use crate::confinement::{REFUSED, UNCONFINED, is_wanted, mend};
+use crate::agent::confinement::{REFUSED, UNCONFINED, is_wanted, mend};
 
 const CHECK: &str = "actions";
 

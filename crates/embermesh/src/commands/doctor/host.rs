@@ -16,9 +16,10 @@ use nix::unistd::{AccessFlags, access, geteuid};
 
 use super::{Finding, Level};
 use crate::agent::OWN_PROGRAM;
-use crate::launch::systemd;
-use crate::output::{human_bytes, human_duration, utc};
-use crate::{host_node, swap};
+use crate::agent::launch::systemd;
+use crate::agent::swap;
+use crate::commands::host_node;
+use crate::commands::output::{human_bytes, human_duration, utc};
 
 pub(super) const SET_CLOCK: &str = "turn time synchronisation on: `timedatectl set-ntp true`";
 const CLOCK_SLACK: Duration = Duration::from_secs(60);

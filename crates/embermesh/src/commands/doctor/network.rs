@@ -12,8 +12,8 @@ use tokio::time::timeout;
 
 use super::Finding;
 use super::host::SET_CLOCK;
-use crate::interfaces;
-use crate::output::human_ms;
+use crate::agent::interfaces;
+use crate::commands::output::human_ms;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// More than a probe's round trip can explain.

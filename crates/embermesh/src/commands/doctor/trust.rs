@@ -3,7 +3,7 @@
 use embermesh_node::security::trust::views::TrustView;
 
 use super::Finding;
-use crate::output::utc;
+use crate::commands::output::utc;
 
 /// A certificate renews when 182 days are left.
 const OVERDUE_MS: u64 = 175 * 24 * 3600 * 1000;

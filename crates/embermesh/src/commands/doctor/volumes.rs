@@ -5,8 +5,8 @@ use embermesh_types::mesh_api::Status;
 use embermesh_types::volume::{State, VolumeView};
 
 use super::Finding;
+use crate::commands::output::human_mb;
 use crate::commands::volume::{age_of, describe_copy};
-use crate::output::human_mb;
 
 /// A weekly backup is never older.
 const OLD_BACKUP_MS: u64 = 8 * 86_400_000;

@@ -7,8 +7,8 @@ use std::{fs, io};
 
 use super::ignores::{Ignores, Scope};
 use super::{Entry, Form, Patterns, private, secrets, unreadable};
-use crate::cli::deploy::PackArgs;
 use crate::commands::cache::Slot;
+use crate::commands::cli::deploy::PackArgs;
 
 const MOST_ENTRIES: usize = 1_000_000;
 

@@ -8,7 +8,7 @@ use embermesh_types::text;
 use super::ignores::Ignores;
 use super::patterns::IGNORE_FILE;
 use super::{Entry, Form, Listing, needs, secrets};
-use crate::output::visible;
+use crate::commands::output::visible;
 
 /// A remark names at most this many entries and counts the rest.
 const MOST_NAMED: usize = 20;

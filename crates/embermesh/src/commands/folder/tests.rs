@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 use super::layers::Memo;
 use super::*;
-use crate::cli::deploy::PackArgs;
+use crate::commands::cli::deploy::PackArgs;
 
 fn save(folder: &TempDir, name: &str, bytes: usize) {
     let file = folder.path().join(name);

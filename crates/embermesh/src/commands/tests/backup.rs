@@ -1,7 +1,7 @@
 //! What `export` does with an entity that it can't fetch.
 
 use super::*;
-use crate::client::test_server::Reply;
+use crate::commands::client::test_server::Reply;
 
 #[tokio::test]
 async fn an_export_leaves_out_only_what_was_deleted_or_may_be_skipped() {

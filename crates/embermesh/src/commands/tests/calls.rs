@@ -4,7 +4,7 @@ use embermesh_types::mesh_api::{IntentOutcome, VetoView};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::client::test_server::Reply;
+use crate::commands::client::test_server::Reply;
 
 const ID: &str = "00112233445566778899aabbccddeeff";
 

@@ -14,7 +14,7 @@ use ratatui::{Frame, Terminal};
 
 use super::Top;
 use super::sheet::{self, Alarm, Sheet};
-use crate::output::visible;
+use crate::commands::output::visible;
 
 const GAP: usize = 2;
 /// With less room beside the other columns, prose goes below them.

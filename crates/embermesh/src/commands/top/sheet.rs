@@ -9,9 +9,9 @@ use embermesh_types::calls::Calls;
 use embermesh_types::mesh_api::LogTail;
 use embermesh_types::overview::{Health, Load, Overview};
 
-use crate::client::{Client, encoded};
+use crate::commands::client::{Client, encoded};
+use crate::commands::output::{human_mb, human_ms, human_us};
 use crate::commands::{CommandError, activation, in_hand, schedule};
-use crate::output::{human_mb, human_ms, human_us};
 
 const FIGURES: [&str; 9] = ["CALLS/S", "P50", "P99", "FAILED", "REFUSED", "COLD", "CHARGED", "REAL", "CONTAINERS"];
 /// A last column with one of these headings has sentences or lists.

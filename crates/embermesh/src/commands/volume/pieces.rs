@@ -10,8 +10,8 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::{PATIENCE, begin, post};
-use crate::client::{Client, encoded};
 use crate::commands::CommandError;
+use crate::commands::client::{Client, encoded};
 
 /// Adds the present files of the volume at `path` to the packs. `known` pieces are there already.
 pub(in crate::commands) async fn pull(

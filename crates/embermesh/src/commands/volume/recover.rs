@@ -9,10 +9,10 @@ use hyper::StatusCode;
 use serde_json::{Value, json};
 
 use super::{confirm, describe_copy, find, list, path_of, post, service_of, tell_place};
-use crate::cli::volume::{RecoverArgs, VolumeArgs};
-use crate::client::{Answer, Client};
+use crate::commands::cli::volume::{RecoverArgs, VolumeArgs};
+use crate::commands::client::{Answer, Client};
+use crate::commands::output::Output;
 use crate::commands::{CommandError, Exit};
-use crate::output::Output;
 
 pub(super) async fn run(client: &Client, args: RecoverArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
     let RecoverArgs { name, node, place, yes } = args;

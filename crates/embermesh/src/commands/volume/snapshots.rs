@@ -4,10 +4,10 @@ use embermesh_types::volume::{RestoreRequest, Restored, SnapshotList, SnapshotVi
 use serde_json::json;
 
 use super::{age_of, confirm, describe_files, find, path_of, post, service_of};
-use crate::cli::volume::{ConfirmedArgs, VolumeArgs};
-use crate::client::{Answer, Client};
+use crate::commands::cli::volume::{ConfirmedArgs, VolumeArgs};
+use crate::commands::client::{Answer, Client};
+use crate::commands::output::{Output, human_bytes, table, utc};
 use crate::commands::{CommandError, Exit};
-use crate::output::{Output, human_bytes, table, utc};
 
 pub(super) async fn show(client: &Client, args: &VolumeArgs, output: &mut Output<'_>) -> Result<Exit, CommandError> {
     let answer = list(client, &find(client, args).await?).await?;

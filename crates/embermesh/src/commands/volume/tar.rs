@@ -15,10 +15,10 @@ use hyper::{Method, StatusCode};
 use serde_json::json;
 
 use super::{PATIENCE, begin, begin_with, confirm, describe_files, find, path_of, pieces, post, service_of, snapshots};
-use crate::cli::volume::{ConfirmedArgs, VolumeArgs};
-use crate::client::Client;
+use crate::commands::cli::volume::{ConfirmedArgs, VolumeArgs};
+use crate::commands::client::Client;
+use crate::commands::output::{Output, human_bytes, stdio};
 use crate::commands::{CommandError, Exit};
-use crate::output::{Output, human_bytes, stdio};
 
 pub(super) async fn save(
     client: &Client,

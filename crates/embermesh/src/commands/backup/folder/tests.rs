@@ -12,11 +12,11 @@ use super::super::history::{History, Writer};
 use super::super::ledger::Ledger;
 use super::super::retention::Owner;
 use super::*;
-use crate::cli::trust::EnrolCommand;
-use crate::cli::{Cli, Command};
-use crate::client::Client;
-use crate::client::test_server::TestServer;
 use crate::commands::CheckedBackup;
+use crate::commands::cli::trust::EnrolCommand;
+use crate::commands::cli::{Cli, Command};
+use crate::commands::client::Client;
+use crate::commands::client::test_server::TestServer;
 
 fn web() -> EntityRef {
     EntityRef { collection: Collection::Actions, namespace: "guest".to_owned(), name: "web".to_owned() }

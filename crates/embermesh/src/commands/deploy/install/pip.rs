@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use super::local::{self, LocalPackage};
 use super::{Job, PATIENCE, requirements};
-use crate::output::Output;
+use crate::commands::output::Output;
 
 /// Installs a file of requirements, with their dependencies.
 pub(super) async fn install(file: &Path, job: &mut Job<'_>) -> io::Result<()> {

@@ -10,7 +10,7 @@ use super::lock::Lock;
 use super::pyproject::{PYPROJECT, Pyproject, SETUP, UV_SETTINGS, workspace_of};
 use super::{Job, Layout, pip};
 use crate::commands::folder::{Form, Listing};
-use crate::output::Output;
+use crate::commands::output::Output;
 
 pub(super) const REQUIREMENTS: &str = "requirements.txt";
 pub(super) const MANIFESTS: [&str; 6] = [REQUIREMENTS, PYPROJECT, SETUP, "Pipfile", "Pipfile.lock", "pylock.toml"];

@@ -6,7 +6,7 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-use crate::cli::deploy::PackArgs;
+use crate::commands::cli::deploy::PackArgs;
 use crate::commands::folder::{Form, Listing};
 
 struct Project {
