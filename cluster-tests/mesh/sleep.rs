@@ -282,14 +282,14 @@ fn a_node_whose_data_folder_is_encrypted_uses_no_plain_swap_unasked() {
 
 #[test]
 #[ignore = "needs root, and a host without swap"]
-fn a_node_that_used_no_plain_swap_before_its_upgrade_uses_none_afterwards_and_says_why() {
+fn a_node_that_used_no_swap_before_its_upgrade_uses_none_afterwards_and_says_why() {
     let _swap = Swap::of(2048);
     let mut mesh = Plan::nodes(1).each(with_budget("")).start();
     mesh.agent(1).stop();
     std::fs::remove_file(mesh[1].data_dir().join("swapping-mesh")).unwrap();
     mesh.agent(1).restart();
     assert_eq!(mesh[1].status()["sleep"]["budget_mb"], 0);
-    expect_words(&mesh[1].log(), &["containers use no swap", "not encrypted: /dev/loop", "engine.swap"]);
+    expect_words(&mesh[1].log(), &["containers use no swap", "before its upgrade", "engine.swap"]);
 }
 
 #[test]

@@ -26,9 +26,9 @@ const DEVICE: &str = "/dev/mapper/embermesh-swap";
 const SCRIPT: &str = "/etc/embermesh-swap.sh";
 const UNIT: &str = "embermesh-swap.service";
 const UNIT_FILE: &str = "/etc/systemd/system/embermesh-swap.service";
-/// A data folder gets this file at its first use. One without it is from a release that used no swap unasked, and its upgrade
-/// must not begin to write memory to a disk in the clear.
-const ANY_SWAP_MARK: &str = "swapping-mesh";
+/// A data folder gets this file at its first use. One without it is from a release that used no swap unasked, and its node
+/// goes on so: a change could write memory to a disk in the clear, and would restart all containers.
+const SWAP_MARK: &str = "swapping-mesh";
 
 /// The default size is so many times the memory, and at most the free disk divided by `DISK_DIVISOR`. In a swap that is over
 /// half full, a page that returns loses its place, and has to be written again.
@@ -63,22 +63,24 @@ pub(crate) fn mark_if_new(data_dir: &Path) -> io::Result<()> {
         return Ok(());
     }
     write_durably(
-        &data_dir.join(ANY_SWAP_MARK),
-        b"Here engine.swap defaults to the host's swap, even if that is not encrypted.\n",
+        &data_dir.join(SWAP_MARK),
+        b"Here engine.swap defaults to all of the host's swap.\n",
     )
 }
 
-/// Says why, if the node of that folder leaves the host's swap alone since it is not encrypted.
+/// Says why, if the node of that folder leaves the host's swap alone.
 pub(crate) fn why_unused(settings: &EngineSection, data_dir: &Path) -> Option<String> {
-    let plain = HostSwap::unencrypted().join(", ");
-    // Whoever has run `swap on` was told of the host's other swap.
-    let is_accepted = Path::new(DEVICE).exists() || is_unused(data_dir) || data_dir.join(ANY_SWAP_MARK).exists();
-    if settings.swap.is_some() || plain.is_empty() || (is_accepted && !HostSwap::is_less_protected_than(data_dir)) {
+    if settings.swap.is_some() || HostSwap::read().total_mb == 0 {
         return None;
     }
-    Some(format!(
-        "containers use no swap, since this one is not encrypted: {plain}. Turn that off, or set engine.swap to use it. {SET_UP}"
-    ))
+    let why = if HostSwap::is_less_protected_than(data_dir) {
+        format!("the data folder is encrypted and {} is not. Turn that off, or set", HostSwap::unencrypted().join(", "))
+    } else if Path::new(DEVICE).exists() || is_unused(data_dir) || data_dir.join(SWAP_MARK).exists() {
+        return None;
+    } else {
+        "this node used none before its upgrade. Set".to_owned()
+    };
+    Some(format!("containers use no swap, since {why} engine.swap to use it. {SET_UP}"))
 }
 
 fn is_set_up() -> bool {

@@ -188,7 +188,7 @@ pub struct EngineSection {
     /// What a running container counts for in `memory`. Default `use`.
     #[serde(deserialize_with = "values::word")]
     pub charge: ChargePolicy,
-    /// How much of the host's swap containers may fill. Default: all of it, with exceptions for a swap that is not encrypted.
+    /// How much of the host's swap containers may fill. Default: all of it, with the exceptions that the manual lists.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub swap: Option<ByteSize>,
     /// How much may be written to the swap in a day. Default: 24 times `swap`.
