@@ -62,10 +62,7 @@ pub(crate) fn mark_if_new(data_dir: &Path) -> io::Result<()> {
     if !is_unused(data_dir) {
         return Ok(());
     }
-    write_durably(
-        &data_dir.join(SWAP_MARK),
-        b"Here engine.swap defaults to all of the host's swap.\n",
-    )
+    write_durably(&data_dir.join(SWAP_MARK), b"Here engine.swap defaults to all of the host's swap.\n")
 }
 
 /// Says why, if the node of that folder leaves the host's swap alone.

@@ -18,6 +18,7 @@ use crate::actions::registry::entity::Action;
 use crate::actions::registry::{ActionChange, Draft, Metadata};
 use crate::containers::local_data::shown;
 use crate::operate::{OperatorError, Seed, Trial};
+use crate::peers::protocol::Feature;
 
 pub(super) async fn deploy(front: Shared, request: Request, draft: Draft, force: bool) -> Result<Deployed, ApiError> {
     let operations = &front.node.operations;
@@ -152,10 +153,11 @@ async fn with_volume(
     let settings = entry.service().map(Arc::as_ref).cloned().unwrap_or_default();
     // Files may be named after the host that has written them. That is also why a command whose volume was made without the
     // annotation keeps the name of its host.
+    let all_know_host_names = front.node.membership.peers().check_all_know(Feature::HostName).is_ok();
     let host_name = match seed.filter(|seed| seed.has_databases || entry.runs_image()) {
         _ if entry.annotation(HOST_NAME).is_some() => None,
         Some(seed) => seed.host_name.split('.').next().map(as_host_label),
-        None => (!entry.runs_image()).then(|| as_host_label(&entry.name)),
+        None => (!entry.runs_image() && all_know_host_names).then(|| as_host_label(&entry.name)),
     };
     let annotations = host_name.map(|name| vec![KeyValue::new(HOST_NAME, Json::of(&name))]);
     let mut change = ActionChange {

@@ -92,7 +92,7 @@ impl Feature {
 }
 
 impl Peers {
-    /// Refuses a change that some member can't know yet. A member that is down counts too, since it may come back.
+    /// Refuses a change that some member can't know yet. One that is down counts too, if gossip has shown its release.
     pub(crate) fn check_all_know(&self, feature: Feature) -> Result<(), String> {
         let lacks_it = |peer: &Peer| peer.about.release.protocol() < feature.protocol();
         let behind = Vec::from_iter(self.folders(lacks_it).into_keys());

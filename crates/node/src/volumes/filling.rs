@@ -66,7 +66,7 @@ impl Volumes {
         .await
     }
 
-    /// Session 0 begins the fill from a tar.
+    /// Session 0 begins the fill from a tar, as the predecessor's nodes ask for it.
     pub(super) async fn write_part(&self, key: &VolumeKey, mut number: u64, part: TarPart) -> Result<u64, Error> {
         if number == 0 {
             number = self.begin_fill(key, BeginFill::default()).await?;
