@@ -278,6 +278,7 @@ fn a_server_that_was_started_without_the_guards_is_replaced_unless_it_has_a_data
         until("doctor names the app", || {
             User::of(&mesh).types(0, "embermesh doctor || true").contains(&format!("guest/web {finding}"))
         });
+        User::of(&mesh).types(0, "embermesh action delete web");
     }
 }
 

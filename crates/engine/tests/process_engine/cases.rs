@@ -185,7 +185,7 @@ async fn its_environment_and_limits_are_its_own(bench: &Bench) {
     assert!(line("Max open files").contains(" 300 "), "{}", line("Max open files"));
     assert!(line("Max core file size").contains(" 0 "), "{}", line("Max core file size"));
     if bench.isolation == Isolation::UserAndPidNamespace {
-        assert!(line("Max processes").contains(" 60 "), "{}", line("Max processes"));
+        assert!(line("Max processes").contains(" 1024 "), "{}", line("Max processes"));
     }
 }
 

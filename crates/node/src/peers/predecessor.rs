@@ -102,7 +102,6 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
-    use crate::actions::registry::wire;
     use crate::peers::protocol::{Mismatch, Release};
 
     /// Version 0.6 drops a value that has a member twice, which a `Value` would hide.
@@ -140,18 +139,5 @@ mod tests {
         for version in ["0.5.0", "0.1.0", "0.60.0", ""] {
             assert_eq!(mismatch(json!({"version": version})), Some(Mismatch::TooOld { install: "0.6" }), "{version}");
         }
-    }
-
-    #[test]
-    fn an_entry_is_read_from_each_envelope_of_0_6() {
-        let entry = json!({
-            "namespace": "guest", "name": "a", "revision": {"counter": 1, "node_id": "n1"}, "version": "0.0.1",
-            "kind": "python:3", "limits": {"memory": 256, "timeout": 1, "concurrency": 1, "logs": 1}, "updated_ms": 1,
-        });
-        let decode = |sent: &Value| wire::decode(sent.to_string().as_bytes()).ok();
-        let wrapped = |number: u32| decode(&json!({"kind": format!("entry:{number}"), "entry": entry}));
-        assert!(decode(&entry).is_some());
-        assert!((2..=6).all(|number| wrapped(number) == decode(&entry)));
-        assert_eq!(wrapped(7), None);
     }
 }

@@ -37,11 +37,26 @@ pub(crate) fn decode(json: &[u8]) -> Result<StoredEntry, DecodeError> {
 mod tests {
     use std::assert_matches;
 
+    use serde_json::{Value, json};
+
     use super::*;
 
     #[test]
     fn an_entry_of_a_newer_version_is_told_from_a_malformed_one() {
         assert_matches!(decode(br#"{"kind": "workflow"}"#), Err(DecodeError::Newer));
         assert_matches!(decode(br#"{"kind": "package"}"#), Err(DecodeError::Malformed(_)));
+    }
+
+    #[test]
+    fn an_entry_is_read_from_each_envelope_of_the_predecessor() {
+        let entry = json!({
+            "namespace": "guest", "name": "a", "revision": {"counter": 1, "node_id": "n1"}, "version": "0.0.1",
+            "kind": "python:3", "limits": {"memory": 256, "timeout": 1, "concurrency": 1, "logs": 1}, "updated_ms": 1,
+        });
+        let decode = |sent: &Value| super::decode(sent.to_string().as_bytes()).ok();
+        let wrapped = |number: u32| decode(&json!({"kind": format!("entry:{number}"), "entry": entry}));
+        assert!(decode(&entry).is_some());
+        assert!((2..=6).all(|number| wrapped(number) == decode(&entry)));
+        assert_eq!(wrapped(7), None);
     }
 }
