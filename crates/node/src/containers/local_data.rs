@@ -85,8 +85,23 @@ impl DatabaseSearch {
         Self { engine, table, membership, context }
     }
 
-    /// The containers of these services at a node, which may be this one. `None` if it does not tell.
+    /// The containers of these services at a node, which may be this one. `None` if it is silent for `reply_timeout`.
+    /// A node that answers, and has not ended its search by then, gets the full time.
     pub(crate) async fn search_at(
+        &self,
+        node: &NodeId,
+        namespace: &str,
+        services: &[String],
+        reply_timeout: Duration,
+    ) -> Option<Vec<Searched>> {
+        let found = self.ask(node, namespace, services, reply_timeout).await?;
+        if reply_timeout >= SEARCH_TIMEOUT || !found.iter().any(|found| found.is_outdated) {
+            return Some(found);
+        }
+        self.ask(node, namespace, services, SEARCH_TIMEOUT).await.or(Some(found))
+    }
+
+    async fn ask(
         &self,
         node: &NodeId,
         namespace: &str,
@@ -166,14 +181,8 @@ impl DatabaseSearch {
         let services = std::slice::from_ref(&entry.name);
         let revision = &entry.revision.to_string();
         let search = async |node: NodeId| {
-            let mut found = Vec::new();
-            for reply_timeout in [START_TIMEOUT, SEARCH_TIMEOUT] {
-                found = self.search_at(&node, &entry.namespace, services, reply_timeout).await.unwrap_or(found);
-                found.retain(|found| found.revision == *revision);
-                if !found.iter().any(|found| found.is_outdated) {
-                    break;
-                }
-            }
+            let mut found = self.search_at(&node, &entry.namespace, services, START_TIMEOUT).await.unwrap_or_default();
+            found.retain(|found| found.revision == *revision);
             (found, node)
         };
         let searched = join_all(nodes.into_iter().map(search)).await;
