@@ -65,7 +65,7 @@ impl Document {
     fn keyword_faults(&self, keyword: &str, rule: &Value, value: &Value, at: &str) -> Vec<String> {
         let length = value.as_str().map(|text| text.chars().count() as u64);
         let holds = match keyword {
-            "description" | "default" | "examples" | "format" => true,
+            "description" | "default" | "deprecated" | "examples" | "format" => true,
             "$ref" | "allOf" | "properties" | "additionalProperties" => true, // `faults` applies these.
             "type" => has_type(value, rule) || elements(rule).any(|name| has_type(value, name)),
             "const" => value == rule,

@@ -30,7 +30,8 @@ fn another_machine_needs_tls_and_trusts_the_mesh_by_pin_or_file() {
     assert!(user.fails(2, &with_ca("missing.pem")).contains("missing.pem"));
     assert!(user.fails(6, &["members", "--api", &api, "--ca", &site.pin]).contains("EMBERMESH_AUTH"));
     assert!(user.fails(5, &["members", "--ca", &site.pin]).contains("https://127.0.0.1"));
-    until("both handshakes are counted", || site.refusals("handshake") == 2);
+    // Each command asks for the node's version before its own request.
+    until("the handshakes of both commands are counted", || site.refusals("handshake") == 4);
     let with_curve = |curve| curl(user, &["--curves", curve, "--cacert", "ca.pem", &format!("https://{api}/livez")]).0;
     assert_eq!(["X25519", "P-256", "P-384"].map(with_curve), [200, 200, 0]);
 }
