@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use nix::sys::signal::Signal;
+use serde_json::json;
 
 use super::{DEPLOY, Site};
+use crate::support::faults::{faults, heal};
 use crate::support::{Plan, at_once, expect_words, until};
 
 /// Serves one request at a time. `/add` adds a row, `/name` tells the host's name, and all else counts the rows. The file has no
@@ -63,7 +64,10 @@ fn a_rush_at_several_nodes_gets_no_second_container_just_after_the_first_write()
 fn a_database_that_is_made_at_the_start_leaves_one_of_the_warm_containers() {
     for two in ["--min-warm 2", "--always-on --instances 2"] {
         let site = Site::of_rows(Plan::nodes(2));
-        expect_words(&site.deploy(&format!("--env EARLY=1 {two}")), &["has written `rows` outside a volume"]);
+        let said = site.deploy(&format!("--env EARLY=1 {two}"));
+        // The trial of a server that is always on does not become its container.
+        assert!(said.contains("has written `rows` outside a volume") || two.contains("always-on"), "{said}");
+        assert_eq!(site.about(1, "/"), 0);
         until("one container is left", || site.containers_of("web").len() == 1);
         site.expect_no_row_lost_in_a_rush(0);
     }
@@ -125,14 +129,16 @@ fn a_backup_is_incomplete_until_the_database_is_in_a_volume() {
 #[test]
 #[ignore = "needs Python"]
 fn a_backup_is_incomplete_while_the_node_that_advertises_a_database_is_silent() {
-    let site = Site::of_rows(Plan::nodes(2));
+    let site = Site::of_rows(Plan::nodes(2).arg("--enable-fault-injection"));
     site.deploy("--env EARLY=1 --require node=n2");
     assert_eq!(site.about(1, "/add"), 1);
-    site.mesh.hears_of_container(1, 2);
-    site.mesh[2].signal(Signal::SIGSTOP);
-    let said = site.user.types(5, "embermesh backup saved --password-file password");
-    site.mesh[2].signal(Signal::SIGCONT);
-    expect_words(&said, &["the backup lacks a database", "on n2, which does not answer"]);
+    // Gossip still passes, so the advert arrives.
+    faults(&site.mesh[1], &json!({"links": [{"peer": "n2", "send": {"closed": true}}]}));
+    until("a backup misses the database", || {
+        let said = site.user.types(0, "embermesh backup saved --password-file password || echo exit code $?");
+        said.contains("outside a volume on n2, which does not answer") && said.contains("exit code 5")
+    });
+    heal(&site.mesh);
 }
 
 #[test]

@@ -254,8 +254,10 @@ fn a_copy_is_recovered_if_the_node_has_lost_only_the_files() {
     let site = Site::with_volume(Plan::nodes(2));
     site.await_copy();
     fs::remove_dir_all(site.count_file().parent().unwrap()).unwrap();
+    // The former node's volume gets another id, and may then be listed first.
+    let id = site.volume()["id"].take();
     site.types("embermesh volume recover web --yes");
-    assert_eq!(site.snapshots().last().unwrap()["cause"], "recovery");
+    assert_eq!(site.snapshots_of(&id).last().unwrap()["cause"], "recovery");
     assert_eq!(site.about(1, "/count"), 2);
 }
 

@@ -154,6 +154,7 @@ fn a_request_whose_owner_dies_gets_502_and_a_stream_breaks() {
     let (mut request, mut events) = (site.begin_get(2, "/?sleep=600"), site.begin_get(2, "/events"));
     read_until(&mut events, "data: 0");
     site.await_busy_slots(2);
+    until("the server has the request", || site.times("seen", "/?sleep=600") == 1);
     site.mesh.agent(1).kill_and_restart();
     expect_words(&read_until(&mut request, "may have run"), &[" 502 "]);
     super::streams::expect_cut(events);

@@ -17,7 +17,11 @@ const FAILS: &str = "embermesh deploy web --run 'cd $EMBERMESH_VOLUME; seq 99 > 
 impl Site {
     /// The oldest first.
     pub(crate) fn snapshots(&self) -> Vec<Value> {
-        let path = format!("/mesh/v1/namespaces/guest/volumes/{}/snapshots", self.volume()["id"].as_str().unwrap());
+        self.snapshots_of(&self.volume()["id"])
+    }
+
+    pub(crate) fn snapshots_of(&self, volume: &Value) -> Vec<Value> {
+        let path = format!("/mesh/v1/namespaces/guest/volumes/{}/snapshots", volume.as_str().unwrap());
         self.mesh[1].get(&path).expect(200)["snapshots"].as_array().unwrap().clone()
     }
 
