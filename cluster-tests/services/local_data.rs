@@ -128,7 +128,7 @@ fn a_backup_is_incomplete_until_the_database_is_in_a_volume() {
 
 #[test]
 #[ignore = "needs Python"]
-fn a_backup_is_incomplete_while_the_node_that_advertises_a_database_is_silent() {
+fn a_database_on_a_node_that_no_call_reaches_is_missed_by_a_backup_and_not_dropped() {
     let site = Site::of_rows(Plan::nodes(2).arg("--enable-fault-injection"));
     site.deploy("--env EARLY=1 --require node=n2");
     assert_eq!(site.about(1, "/add"), 1);
@@ -138,6 +138,7 @@ fn a_backup_is_incomplete_while_the_node_that_advertises_a_database_is_silent() 
         let said = site.user.types(0, "embermesh backup saved --password-file password || echo exit code $?");
         said.contains("outside a volume on n2, which does not answer") && said.contains("exit code 5")
     });
+    expect_words(&site.user.types(0, "! embermesh action restart web"), &["a container on n2", "does not answer"]);
     heal(&site.mesh);
 }
 

@@ -270,7 +270,10 @@ impl Operations {
                 .iter()
                 .any(|service| service.name == found.service && service.revision.to_string() == found.revision)
         };
-        let mut survey = Survey::default();
+        // Gossip may show an owner that no call reaches.
+        let unreached = owners.iter().filter(|(node, _)| !nodes.contains(node));
+        let unsearched = unreached.map(|(node, &advertises_data)| Owner { node: node.clone(), advertises_data });
+        let mut survey = Survey { unsearched: unsearched.collect(), ..Survey::default() };
         for (node, found) in stream::iter(nodes).map(ask).buffered(CALLS_AT_ONCE).collect::<Vec<_>>().await {
             match (found, owners.get(&node)) {
                 (Some(found), _) => {
