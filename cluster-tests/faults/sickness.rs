@@ -145,9 +145,9 @@ fn a_starved_node_is_named_and_its_peers_do_without_it() {
     });
     // A starved node may miss heartbeats, and counts as dead until its next one.
     let finding = format!("{} gets less than 5 % of a processor", sick.name);
-    until("doctor fails and names it", || {
+    within(3 * SOON, "doctor fails and names it", || {
         let doctor = healthy[0].run(&["doctor"]);
-        !doctor.status.success() && String::from_utf8_lossy(&doctor.stdout).contains(&finding)
+        (!doctor.status.success() && String::from_utf8_lossy(&doctor.stdout).contains(&finding)).then_some(())
     });
     sick.sh("rm starves");
     all_recover(all, "single");
