@@ -267,8 +267,19 @@ impl Volumes {
         key: &VolumeKey,
         work: impl FnOnce(&mut StoredVolume, &mut Option<Session>) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
-        let session = self.tended(&key.id, |it| it.session.clone());
-        let mut session = timeout(LONGEST_JOB, session.lock_owned()).await.map_err(busy)?;
+        self.edit_locked(key, self.lock_session(key).await?, work).await
+    }
+
+    async fn lock_session(&self, key: &VolumeKey) -> Result<OwnedMutexGuard<Option<Session>>, Error> {
+        timeout(LONGEST_JOB, self.tended(&key.id, |it| it.session.clone()).lock_owned()).await.map_err(busy)
+    }
+
+    async fn edit_locked<T: Send + 'static>(
+        &self,
+        key: &VolumeKey,
+        mut session: OwnedMutexGuard<Option<Session>>,
+        work: impl FnOnce(&mut StoredVolume, &mut Option<Session>) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
         let VolumeKey { namespace, id } = key.clone();
         let index = self.index().clone();
         let edit = move |root: &Path| {

@@ -32,9 +32,11 @@ impl Volumes {
             return Err(Objection::Draining.into());
         }
         let marker = Marker { namespace: key.namespace.clone(), service, paths };
+        // A folder without a session may be deleted as a spare copy, so one lock covers both steps.
+        let lock = self.lock_session(key).await?;
         self.create_for_copy(key.id.clone(), marker, Title::awaiting_copy(term.clone())).await?;
         let epoch = self.context.epoch().0;
-        self.edit(key, move |volume, session| {
+        self.edit_locked(key, lock, move |volume, session| {
             volume.title.check_receives(&term)?;
             *session = None;
             if !volume.has_folders() {
