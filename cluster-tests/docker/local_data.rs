@@ -1,10 +1,15 @@
 //! What an image writes outside the volume that it was given.
 
+use std::io::{Read as _, Write as _};
+use std::os::unix::net::UnixListener;
+use std::path::Path;
+use std::{fs, thread};
+
 use serde_json::Value;
 
 use super::engine::{DockerMesh, Image, relay_at};
-use crate::support::expect_words;
 use crate::support::user::User;
+use crate::support::{expect_words, until};
 
 /// `/count` adds to the file `count` in this folder, which belongs to another user than root. So does SIGTERM, if `$SAVES` is set.
 fn counter(folder: &str) -> String {
@@ -31,6 +36,17 @@ fn get(mesh: &DockerMesh, path: &str) -> Value {
     let call = format!("curl -sS -m 60 -H 'Host: web.guest.localhost' {}{path}", mesh[1].status()["ingress_addr"]);
     let said = User::of(mesh).types(0, &call);
     serde_json::from_str(&said).expect(&said)
+}
+
+/// Imitates an engine that answers each call with an error of its own.
+fn fail_all_calls_at(socket: &Path) {
+    let listener = UnixListener::bind(socket).unwrap();
+    thread::spawn(move || {
+        for mut client in listener.incoming().map_while(Result::ok) {
+            let answer = b"HTTP/1.1 500 Internal Server Error\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+            client.read(&mut [0; 4096]).and_then(|_| client.write_all(answer)).ok();
+        }
+    });
 }
 
 #[test]
@@ -105,7 +121,7 @@ fn a_database_in_an_images_own_files_stops_a_deployment_that_would_not_keep_it()
 
 #[test]
 #[ignore = "needs Docker and Python"]
-fn a_container_that_a_hung_engine_keeps_from_being_searched_is_not_dropped() {
+fn a_container_that_a_hung_or_failing_engine_keeps_from_being_searched_is_not_dropped() {
     let python = Image::of_python_alone("unsearched");
     let image = python.running(&counter("/data/db"), &[]);
     let folder = tempfile::tempdir().unwrap();
@@ -117,10 +133,22 @@ fn a_container_that_a_hung_engine_keeps_from_being_searched_is_not_dropped() {
     let user = User::of(&mesh);
     user.types(0, &format!("embermesh deploy web --no-upload --image {}", image.0));
     assert_eq!(get(&mesh, "/count"), 1);
+    let expect_refusals = || {
+        for command in ["action restart web", "drain"] {
+            expect_words(&user.types(0, &format!("! embermesh {command}")), &["could not be searched", "--force"]);
+        }
+    };
     relay.stall();
-    for command in ["action restart web", "drain"] {
-        expect_words(&user.types(0, &format!("! embermesh {command}")), &["could not be searched", "--force"]);
-    }
+    expect_refusals();
     relay.resume();
     assert_eq!(get(&mesh, "/count"), 2);
+
+    fail_all_calls_at(&relay.stop());
+    expect_refusals();
+    fs::remove_file(&socket).unwrap();
+    let _relay = relay_at(&socket);
+    until("the node is ready again", || mesh[1].get("/readyz").status == 200);
+    assert_eq!(get(&mesh, "/count"), 3);
+    // The mesh needs the engine to shut down.
+    drop(mesh);
 }

@@ -75,6 +75,17 @@ fn a_database_that_is_made_at_the_start_leaves_one_of_the_warm_containers() {
 
 #[test]
 #[ignore = "needs Python"]
+fn of_two_servers_that_are_always_on_only_the_one_that_writes_a_database_stays() {
+    let site = Site::of_rows(Plan::nodes(2));
+    site.deploy("--always-on --instances 2");
+    until("both serve", || site.containers_of("web").iter().filter(|it| it["state"] == "warm").count() == 2);
+    assert_eq!(site.about(1, "/add"), 1);
+    until("one container is left", || site.containers_of("web").len() == 1);
+    site.expect_no_row_lost_in_a_rush(1);
+}
+
+#[test]
+#[ignore = "needs Python"]
 fn idleness_removes_a_disposable_service_and_not_one_with_a_database() {
     let soon = ["EMBERMESH_PROTOCOL_CONCURRENT_GRACE", "EMBERMESH_PROTOCOL_IDLE_TIMEOUT"];
     let site = Site::with_row(soon.into_iter().fold(Plan::nodes(1), |plan, key| plan.set(key, "1s")), "");

@@ -181,21 +181,17 @@ impl DatabaseSearch {
         let services = std::slice::from_ref(&entry.name);
         let revision = &entry.revision.to_string();
         let search = async |node: NodeId| {
-            let mut found = self.search_at(&node, &entry.namespace, services, START_TIMEOUT).await.unwrap_or_default();
-            found.retain(|found| found.revision == *revision);
-            (found, node)
+            let found = self.search_at(&node, &entry.namespace, services, START_TIMEOUT).await.unwrap_or_default();
+            found.into_iter().filter(|found| found.revision == *revision).map(move |found| (found, node.clone()))
         };
-        let searched = join_all(nodes.into_iter().map(search)).await;
-        let most = |found: &[Searched]| found.iter().map(Searched::local_data).max().unwrap_or_default();
-        let data = Vec::from_iter(searched.iter().map(|(found, node)| (most(found), node.clone())));
-        let obstacle = if self.context.driver().look(|core| core.is_duplicate(container, &data)) {
-            Some(EndCause::Duplicate.to_string())
-        } else {
-            searched.iter().flat_map(|(found, _)| found).find_map(Searched::doubt)
-        };
-        let Some(obstacle) = obstacle else { return Ok(()) };
+        let searched = Vec::from_iter(join_all(nodes.into_iter().map(search)).await.into_iter().flatten());
+        let data = Vec::from_iter(searched.iter().map(|(found, node)| (found.local_data(), node.clone())));
+        if !self.context.driver().look(|core| core.must_give_way(container, &data)) {
+            return Ok(());
+        }
+        let doubt = searched.iter().find_map(|(found, _)| found.doubt());
         sleep(RETRY_AFTER).await;
-        Err((StartFailure::Busy, obstacle))
+        Err((StartFailure::Busy, doubt.unwrap_or_else(|| EndCause::Duplicate.to_string())))
     }
 
     /// Returns whether the container's databases are known now.
@@ -206,7 +202,7 @@ impl DatabaseSearch {
         let _alone = local.search.searching.lock().await;
         let found = match files.databases(&local.id).await {
             Ok(found) => found,
-            Err(EngineError::Unknown(_) | EngineError::Died(_) | EngineError::Refused(_)) => return true,
+            Err(EngineError::Unknown(_) | EngineError::Died(_)) => return true,
             Err(error) => {
                 tracing::debug!(container = %local.id, %error, "cannot search the container for databases");
                 return false;
@@ -270,12 +266,13 @@ impl Searched {
         })
     }
 
-    fn local_data(&self) -> LocalData {
-        match (self.databases.is_empty(), self.is_used) {
+    /// `None` if the search has failed.
+    fn local_data(&self) -> Option<LocalData> {
+        (!self.is_outdated).then_some(match (self.databases.is_empty(), self.is_used) {
             (true, _) => LocalData::None,
             (false, false) => LocalData::Unused,
             (false, true) => LocalData::Used,
-        }
+        })
     }
 }
 

@@ -31,13 +31,15 @@ impl Node {
         own().next().map(|_| &self.id).into_iter().chain(peers().map(|(peer, _)| peer)).cloned().collect()
     }
 
-    /// Whether a starting container has to give way to another's local data. `found` is the most that each searched node has.
-    pub fn is_duplicate(&self, number: u64, found: &[(LocalData, NodeId)]) -> bool {
+    /// Whether a starting container has to give way to another's local data. `found` has an entry for each container that was
+    /// searched. It is `None` if the search has failed, since that container may have any data.
+    pub fn must_give_way(&self, number: u64, found: &[(Option<LocalData>, NodeId)]) -> bool {
         let Some(container) = self.pool.get(number) else { return false };
-        let outranks = |(data, node): &(LocalData, NodeId)| {
-            *data != LocalData::None && *node != self.id && (*data, node) > (container.local_data(), &self.id)
+        let outranks = |data: LocalData, node: &NodeId| {
+            data != LocalData::None && *node != self.id && (data, node) > (container.local_data(), &self.id)
         };
-        container.ending.cause.0 == Some(EndCause::Duplicate) || found.iter().any(outranks)
+        container.ending.cause.0 == Some(EndCause::Duplicate)
+            || found.iter().any(|(data, node)| data.is_none_or(|data| outranks(data, node)))
     }
 
     /// `None` for a container that is ending.

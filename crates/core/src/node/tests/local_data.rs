@@ -127,3 +127,13 @@ fn only_a_second_copy_waits_for_a_search() {
     rig.advert("n2", &spec, Advert { warm: 1, ..Advert::EMPTY });
     assert_eq!(rig.node.nodes_to_search(second), []);
 }
+
+#[test]
+fn a_start_gives_way_to_a_database_at_a_peer_and_to_any_container_whose_search_has_failed() {
+    let (rig, _, container) = Rig::new().with_start(service(1));
+    let gives_way = |data, node| rig.node.must_give_way(container, &[(data, NodeId::new(node))]);
+    assert!(!gives_way(Some(LocalData::None), "n2"));
+    assert!(gives_way(Some(LocalData::Used), "n2"));
+    assert!(gives_way(None, "n2"));
+    assert!(gives_way(None, "n1"));
+}

@@ -32,7 +32,10 @@ impl Container {
     /// Any file in a `VOLUME` that the service's volume does not keep counts too, since the image says that it is data.
     pub(in crate::docker) async fn databases(&self, engine: &Shared) -> Result<Vec<PathBuf>, EngineError> {
         let id = self.ready_id()?;
-        let inspected = engine.api.inspect(id).await?;
+        let inspected = match engine.api.inspect(id).await {
+            Err(Failure::Missing(text)) => return Err(EngineError::Died(text)),
+            inspected => inspected?,
+        };
         let search = move || {
             let in_layer = writable_layer(&inspected).and_then(|top| Tree::new(top, "/").databases().ok());
             (in_layer, in_anonymous_volumes(inspected))
