@@ -8,6 +8,7 @@ mod volumes;
 
 use std::time::Duration;
 
+use embermesh_engine::process::Isolation;
 use embermesh_host::clock::wall_ms;
 use embermesh_host::data_dir::is_secured;
 use embermesh_host::local_nodes::{self, LocalNode};
@@ -128,7 +129,9 @@ pub(super) async fn run(client: &Client, args: DoctorArgs, output: &mut Output<'
         is_running,
         swap_budget_mb,
         lacks_docker: lacks_docker && engine.is_none(),
-        isolation: local.as_ref().and_then(|node| node.isolation.as_deref()?.parse().ok()),
+        isolation: local
+            .as_ref()
+            .and_then(|node| Isolation::ALL.into_iter().find(|it| node.isolation.as_deref() == Some(it.as_str()))),
         missing_runtimes: view.filter(|_| engine.is_none()).map(|view| view.missing_runtimes),
     };
     match settings::resolve(&args).map(|config| in_effect.unwrap_or(config)) {

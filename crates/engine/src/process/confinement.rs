@@ -28,7 +28,7 @@ use crate::network::internal::HOSTS_FILE;
 use crate::service::VolumeSpec;
 
 /// The confinement of one container. The agent passes it to the supervisor as JSON.
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Confinement {
     pub(super) isolation: Isolation,
     /// The action's user and group on the host.
@@ -79,10 +79,6 @@ impl Confinement {
             }
         }
         chown(top, Some(uid), Some(gid))
-    }
-
-    pub(super) fn to_argument(&self) -> Result<String, String> {
-        serde_json::to_string(self).map_err(|error| format!("cannot pass on the paths of {self:?}: {error}"))
     }
 
     /// Confines this process, which must have one thread. Its next `exec` drops the last capabilities.

@@ -105,7 +105,8 @@ impl ProcessEngine {
         }
         let confinement = Confinement::new();
         // A check without a result is no refusal.
-        let checked = if config.confine { binary.check(confinement.isolation, Some(&confinement)) } else { Ok(None) };
+        let checked =
+            if config.confine { binary.check(confinement.isolation, Some(confinement.clone())) } else { Ok(None) };
         let confinement_refused = checked.map_err(|error| refused("probe confinement with", &config.binary, &error))?;
         let confines = config.confine && confinement_refused.is_none();
         let isolation = if confines { confinement.isolation } else { binary.strongest_isolation(config.isolation) };

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::fs::{self, File};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, chown};
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Once;
@@ -19,7 +20,7 @@ use super::failure::is_refusal;
 use super::interpreters::Interpreter;
 use super::network::Network;
 use super::supervised::Supervised;
-use super::supervisor::{self, spawn_retrying};
+use super::supervisor::{Options, Place, Task, spawn_retrying};
 use super::tether::{Role, Tether};
 use super::{Isolation, volume_link};
 use crate::folder::{BUSY_SOCKET, Folder};
@@ -42,20 +43,11 @@ impl Binary {
         File::open(path).map(Self)
     }
 
-    /// This program, which first joins the cgroup.
-    fn program(&self, cgroup: Option<&Cgroup>) -> Command {
+    /// This program, as a supervisor with that task.
+    fn command(&self, task: &Task) -> io::Result<Command> {
         let mut command = Command::new(format!("/proc/self/fd/{}", self.0.as_raw_fd()));
-        std::os::unix::process::CommandExt::arg0(&mut command, "embermesh");
-        if cgroup.is_some() {
-            command.arg(supervisor::COMMAND).args(cgroup_arguments(cgroup)).arg("--enter");
-        }
-        command
-    }
-
-    fn command(&self) -> Command {
-        let mut command = self.program(None);
-        command.arg(supervisor::COMMAND);
-        command
+        command.arg0("embermesh").args(task.arguments()?);
+        Ok(command)
     }
 
     /// The strongest isolation that this host allows, `most` at most. Takes some milliseconds.
@@ -72,22 +64,18 @@ impl Binary {
     }
 
     /// Returns the reason if the host refuses that isolation or confinement.
-    pub(super) fn check(&self, isolation: Isolation, confinement: Option<&Confinement>) -> io::Result<Option<String>> {
-        let mut command = self.command();
-        if let Some(confinement) = confinement {
-            command.arg("--confine").arg(confinement.to_argument().map_err(io::Error::other)?);
-        }
-        Self::refusal_of(command.args(["--probe", isolation.as_str()]))
+    pub(super) fn check(&self, isolation: Isolation, confinement: Option<Confinement>) -> io::Result<Option<String>> {
+        Self::refusal_of(self.command(&Task::Check(isolation, Place { confinement, ..Place::default() }))?)
     }
 
     /// Returns the reason if containers with that isolation can't have networks of their own.
     pub(super) fn check_network(&self, isolation: Isolation) -> io::Result<Option<String>> {
-        Self::refusal_of(self.command().args(["--probe-network", isolation.as_str()]))
+        Self::refusal_of(self.command(&Task::CheckNetwork(isolation))?)
     }
 
     /// Needs a check, because a seccomp filter such as systemd's `~@resources` kills a process that only tries.
     pub(super) fn may_schedule_as_batch(&self) -> bool {
-        matches!(Self::refusal_of(self.command().arg("--probe-batch")), Ok(None))
+        matches!(self.command(&Task::CheckBatch).and_then(Self::refusal_of), Ok(None))
     }
 
     /// The parents of containers' cgroups, if a process can run in such a cgroup.
@@ -99,15 +87,17 @@ impl Binary {
     ) -> io::Result<Cgroups> {
         let cgroups = Cgroups::open(containers_folder, stay, scope)?;
         let cgroup = cgroups.create("probe", CHECK_MEMORY_MB)?;
-        let mut command = self.program(Some(&cgroup));
-        let refusal =
-            Self::refusal_of(command.args([supervisor::COMMAND, "--probe", Isolation::ProcessGroup.as_str()]));
+        let enter = Task::Enter(Place { cgroups: cgroup.entrances(), ..Place::default() });
+        let refusal = self.command(&enter).and_then(|mut command| {
+            command.args(Task::Check(Isolation::ProcessGroup, Place::default()).arguments()?);
+            Self::refusal_of(command)
+        });
         let measured = cgroup.memory.usage();
         cgroup.remove()?;
         refusal?.map_or(measured.map(|_| cgroups), |reason| Err(io::Error::other(reason)))
     }
 
-    fn refusal_of(command: &mut Command) -> io::Result<Option<String>> {
+    fn refusal_of(mut command: Command) -> io::Result<Option<String>> {
         command.current_dir("/").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
         let mut child = spawn_retrying(|| command.spawn())?;
         let deadline = Instant::now() + CHECK_DEADLINE;
@@ -140,16 +130,19 @@ pub(super) fn start(
 ) -> Result<(Supervised, Network), String> {
     let Shared { config, binary, isolation, .. } = engine;
     let interpreter = engine.interpreters.find(spec.runtime)?;
-    let mut command = binary.command();
+    let mut place = Place {
+        cgroups: cgroup.map(Cgroup::entrances).unwrap_or_default(),
+        confinement: None,
+        files: Some(spec.max_files(config.max_files)),
+    };
     let mut path = env::var_os("PATH").unwrap_or_else(|| DEFAULT_PATH.into());
     let volume = spec.service.as_ref().and_then(|service| service.volume.as_ref());
     let created = if engine.confines {
         let interpreters = engine.interpreters.used_by(spec.runtime);
-        let mut confinement = confinement(engine, spec.runtime, &interpreters, folder);
+        let confinement = place.confinement.insert(confinement(engine, spec.runtime, &interpreters, folder));
         if let Some(volume) = volume {
             confinement.add_volume(volume).map_err(|error| format!("cannot give the container its volume: {error}"))?;
         }
-        command.arg("--confine").arg(confinement.to_argument()?);
         // The shims by which the host finds these interpreters are hidden.
         let folders = interpreters.iter().filter_map(|interpreter| interpreter.program.parent().map(PathBuf::from));
         let missing = folders.filter(|folder| !env::split_paths(&path).any(|listed| listed == *folder));
@@ -163,17 +156,20 @@ pub(super) fn start(
         .and_then(|()| spec.service.as_ref().map(|service| folder.listen_for_busy(service)).transpose())
         .map_err(|error| format!("cannot make the folder {}: {error}", folder.path().display()))?;
     let work = folder.work();
-    let network = Network::new(spec, engine.network_refused.as_deref(), folder, command.env_clear());
+    let network = Network::new(spec, engine.network_refused.as_deref(), folder);
     let network = network.map_err(|error| format!("the container gets no network: {error}"))?;
+    let task = Task::Run(Box::new(Options {
+        isolation: *isolation,
+        place,
+        scope: config.scope.as_deref().map(ScopeUnit::entrances).unwrap_or_default(),
+        batch: engine.batch,
+        network: network.is_own().then(|| spec.rule.clone()),
+        host_name: spec.service.as_ref().and_then(|service| service.host_name.clone()),
+        processes: spec.guards.tasks,
+    }));
+    let mut command =
+        binary.command(&task).map_err(|error| format!("cannot pass on the paths of {task:?}: {error}"))?;
     command
-        .args(engine.batch.then_some("--batch"))
-        .args(spec.service.iter().flat_map(|service| &service.host_name).flat_map(|name| ["--host-name", name]))
-        .args(["--isolation", isolation.as_str()])
-        .args(config.scope.iter().flat_map(|scope| scope.entrances()).flat_map(|entrance| ["--scope".into(), entrance]))
-        .args(cgroup_arguments(cgroup))
-        .args(["--files", &spec.max_files(config.max_files).to_string()])
-        .args(["--processes", &spec.guards.tasks.to_string()])
-        .arg("--")
         .arg("--socket")
         .arg(folder.socket())
         .args(["--runtime", spec.runtime.argument()])
@@ -185,6 +181,8 @@ pub(super) fn start(
     }
     command
         .current_dir(&work)
+        .env_clear()
+        .envs(network.variables())
         .env("PATH", path)
         .env("LANG", env::var_os("LANG").unwrap_or_else(|| "C.UTF-8".into()))
         .env("HOME", &work)
@@ -230,10 +228,6 @@ fn pass_on_launcher(engine: &Shared, spec: &ContainerSpec, work: &Path) -> io::R
     let (file, owner) = (work.join(COMPILED_LAUNCHER), work.metadata()?);
     fs::write(&file, compiled)?;
     chown(file, Some(owner.uid()), None)
-}
-
-fn cgroup_arguments(cgroup: Option<&Cgroup>) -> impl Iterator<Item = PathBuf> {
-    cgroup.map(Cgroup::entrances).into_iter().flatten().flat_map(|entrance| ["--cgroup".into(), entrance])
 }
 
 fn confinement(engine: &Shared, runtime: Runtime, interpreters: &[Interpreter], folder: &Folder) -> Confinement {

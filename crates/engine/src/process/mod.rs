@@ -48,7 +48,6 @@ mod watcher;
 
 use std::fmt;
 use std::path::PathBuf;
-use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -146,16 +145,5 @@ impl Isolation {
 impl fmt::Display for Isolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
-    }
-}
-
-impl FromStr for Isolation {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let found = Isolation::ALL.into_iter().find(|isolation| isolation.as_str() == text);
-        found.ok_or_else(|| {
-            format!("unknown isolation `{text}`: use pid-namespace, user-and-pid-namespace or process-group")
-        })
     }
 }

@@ -1,9 +1,8 @@
 //! A container's network as the agent sees it: one of its own, which its supervisor makes, or the host's.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, OwnedFd};
-use std::process::Command;
 use std::sync::{Arc, Once};
 
 use embermesh_types::service::Workload;
@@ -37,28 +36,33 @@ enum Kind {
 }
 
 impl Network {
-    /// Chooses the network, and tells the supervisor's command of it. `refused` says why the host gives none of its own.
-    pub(super) fn new(
-        spec: &ContainerSpec,
-        refused: Option<&str>,
-        folder: &Folder,
-        command: &mut Command,
-    ) -> io::Result<Self> {
-        let network = if refused.is_none() && (spec.service.is_some() || spec.guards.function_network) {
+    /// Chooses the network. `refused` says why the host gives none of its own.
+    pub(super) fn new(spec: &ContainerSpec, refused: Option<&str>, folder: &Folder) -> io::Result<Self> {
+        if refused.is_none() && (spec.service.is_some() || spec.guards.function_network) {
             let awaits_warden = folder.listen(WARDEN_SOCKET, (geteuid().as_raw(), getegid().as_raw()))?;
             let port = spec.service.as_ref().map(|service| service.settings.port.unwrap_or(USUAL_PORT));
-            command.arg("--network").arg(serde_json::to_string(&spec.rule)?);
-            Self { port, kind: Kind::Own { awaits_warden } }
+            Ok(Self { port, kind: Kind::Own { awaits_warden } })
         } else {
             let listen_on_host = || siblings::listen(TcpSocket::new_v4()?, (siblings::IP, 0).into());
             let siblings = (!spec.guards.private_siblings).then(listen_on_host).transpose()?;
             let port =
                 spec.service.as_ref().zip(refused).map(|(service, why)| port_of_host(service, why)).transpose()?;
-            Self { port, kind: Kind::Host { siblings } }
+            Ok(Self { port, kind: Kind::Host { siblings } })
+        }
+    }
+
+    pub(super) fn is_own(&self) -> bool {
+        matches!(self.kind, Kind::Own { .. })
+    }
+
+    /// The variables that tell the program where to listen, and where to call its siblings.
+    pub(super) fn variables(&self) -> impl Iterator<Item = (&'static str, String)> {
+        let siblings = match &self.kind {
+            Kind::Own { .. } => Some(siblings::address(self.port)),
+            Kind::Host { siblings } => siblings.as_ref().and_then(|listener| listener.local_addr().ok()),
         };
-        command.envs(network.port.map(|port| ("PORT", port.to_string())));
-        command.envs(network.siblings_address().map(|address| (siblings::VARIABLE, format!("http://{address}"))));
-        Ok(network)
+        let port = self.port.map(|port| ("PORT", port.to_string()));
+        port.into_iter().chain(siblings.map(|address| (siblings::VARIABLE, format!("http://{address}"))))
     }
 
     /// Returns where a service's program listens, too. Adds what a later agent needs to `files`.
@@ -75,13 +79,6 @@ impl Network {
             files.push((Role::Siblings, listener.as_fd().try_clone_to_owned()?));
         }
         Ok((self.port.map(|port| Place { port, door: door.clone() }), Outlets { siblings, door }))
-    }
-
-    fn siblings_address(&self) -> Option<SocketAddr> {
-        match &self.kind {
-            Kind::Own { .. } => Some(siblings::address(self.port)),
-            Kind::Host { siblings } => siblings.as_ref()?.local_addr().ok(),
-        }
     }
 }
 

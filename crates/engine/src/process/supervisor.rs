@@ -7,16 +7,14 @@
 //! after entering a PID namespace, so the threads of a network begin in between. The main thread starts the proxy, whose
 //! parent-death signal is tied to it.
 //!
-//! Arguments: `[PLACE] [--scope FILE]… [--batch] [--network RULE] --isolation NAME --processes N -- ARGUMENTS`; the last are for
-//! `__container`. `PLACE` is `[--cgroup FILE]… [--confine JSON] [--files N]`. `[PLACE] --probe NAME` exits with 0 if this host
-//! allows that isolation and confinement, `--probe-network NAME` if it allows a network, and `--probe-batch` batch scheduling.
-//! `PLACE --enter ARGUMENTS` joins the cgroups, confines the process, and then runs this program with the arguments.
+//! Its first argument is a `Task` as JSON. The agent and the supervisor that it starts are the same program, so that form is
+//! free to change. Further arguments are for the program that the task runs.
 
 use std::io::{Seek as _, SeekFrom, Write as _};
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::Duration;
 use std::{fs, io, thread};
@@ -29,6 +27,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, getgid, getpid, getuid, sethostname, setsid};
+use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::task::TaskTracker;
 
@@ -43,7 +42,7 @@ use crate::network::internal::{self, HOSTS_FILE, Outlet};
 use crate::network::{Rule, relay, warden};
 
 /// The subcommand that runs the supervisor.
-pub(super) const COMMAND: &str = "__supervise";
+const COMMAND: &str = "__supervise";
 const CONTAINER_COMMAND: &str = "__container";
 pub(super) const OWN_BINARY: &str = "/proc/self/exe";
 /// Makes the OOM killer prefer containers when the host runs out of memory.
@@ -58,14 +57,14 @@ const END_DEADLINE: Duration = Duration::from_secs(5);
 
 /// Runs one container to its end. `args` are those after `__supervise`. To be called before the process
 /// has any other thread.
-pub fn supervise(args: impl Iterator<Item = String>) -> ExitCode {
-    let outcome = match Task::parse(args) {
+pub fn supervise(mut args: impl Iterator<Item = String>) -> ExitCode {
+    let outcome = match serde_json::from_str(&args.next().unwrap_or_default()) {
         Ok(Task::Check(isolation, place)) => check(isolation, &place).map(|()| 0),
         Ok(Task::CheckBatch) => schedule_as_batch().map(|()| 0).map_err(|error| Failure::of("SCHED_BATCH", error)),
         Ok(Task::CheckNetwork(isolation)) => check_network(isolation).map(|()| 0),
-        Ok(Task::Enter(place, args)) => enter(&place, &args),
-        Ok(Task::Run(options)) => run(&options),
-        Err(message) => Err(message.into()),
+        Ok(Task::Enter(place)) => enter(&place, args),
+        Ok(Task::Run(options)) => run(&options, args),
+        Err(error) => Err(format!("the task can't be read: {error}").into()),
     };
     match outcome {
         Ok(status) => ExitCode::from(status),
@@ -90,91 +89,50 @@ pub(super) fn spawn_retrying<C>(mut spawn: impl FnMut() -> io::Result<C>) -> io:
     }
 }
 
-#[derive(Debug, PartialEq, Eq)]
-enum Task {
-    Run(Options),
+/// What the supervisor is started for. A check exits with 0 if this host allows what it tries.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Task {
+    /// Supervises a container. The further arguments are for `__container`.
+    Run(Box<Options>),
     Check(Isolation, Place),
     CheckBatch,
     CheckNetwork(Isolation),
-    Enter(Place, Vec<String>),
+    /// Joins the cgroups, confines the process, and then runs this program with the further arguments.
+    Enter(Place),
 }
 
 /// What the first process of a container enters.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct Place {
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Place {
     /// The files through which it joins its cgroups.
-    cgroups: Vec<String>,
-    /// A [`Confinement`] as JSON.
-    confinement: Option<String>,
+    pub(super) cgroups: Vec<PathBuf>,
+    pub(super) confinement: Option<Confinement>,
     /// The most open files of each process. The supervisor's relay needs more.
-    files: Option<u64>,
+    pub(super) files: Option<u64>,
 }
 
-#[derive(Debug, PartialEq, Eq)]
-struct Options {
-    isolation: Isolation,
-    place: Place,
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Options {
+    pub(super) isolation: Isolation,
+    pub(super) place: Place,
     /// The files through which the supervisor leaves the agent's cgroups.
-    scope: Vec<String>,
-    batch: bool,
-    /// The [`Rule`] of its own network, as JSON.
-    network: Option<String>,
+    pub(super) scope: Vec<PathBuf>,
+    pub(super) batch: bool,
+    /// The rule of its own network.
+    pub(super) network: Option<Rule>,
     /// Its name in that network.
-    host_name: Option<String>,
-    processes: u64,
-    container: Vec<String>,
+    pub(super) host_name: Option<String>,
+    pub(super) processes: u64,
 }
 
 impl Task {
-    fn parse(mut args: impl Iterator<Item = String>) -> Result<Task, String> {
-        let (mut isolation, mut place, mut batch) = (None, Place::default(), false);
-        let (mut processes, mut network, mut scope) = (None, None, Vec::new());
-        let mut host_name = None;
-        while let Some(name) = args.next() {
-            if name == "--" {
-                let missing = || "an option is missing: --isolation, --processes".to_owned();
-                return Ok(Task::Run(Options {
-                    isolation: isolation.ok_or_else(missing)?,
-                    place,
-                    scope,
-                    batch,
-                    network,
-                    host_name,
-                    processes: processes.ok_or_else(missing)?,
-                    container: args.collect(),
-                }));
-            }
-            if name == "--probe-batch" {
-                return Ok(Task::CheckBatch);
-            }
-            if name == "--enter" {
-                return Ok(Task::Enter(place, args.collect()));
-            }
-            if name == "--batch" {
-                batch = true;
-                continue;
-            }
-            let value = args.next().ok_or_else(|| format!("{name} has no value"))?;
-            let number = || value.parse().map_err(|_| format!("{name} {value}: not a number"));
-            match name.as_str() {
-                "--isolation" => isolation = Some(value.parse()?),
-                "--probe" => return Ok(Task::Check(value.parse()?, place)),
-                "--probe-network" => return Ok(Task::CheckNetwork(value.parse()?)),
-                "--confine" => place.confinement = Some(value),
-                "--cgroup" => place.cgroups.push(value),
-                "--scope" => scope.push(value),
-                "--network" => network = Some(value),
-                "--host-name" => host_name = Some(value),
-                "--files" => place.files = Some(number()?),
-                "--processes" => processes = Some(number()?),
-                _ => return Err(format!("unknown option {name}")),
-            }
-        }
-        Err("nothing to run: `--` is missing".to_owned())
+    /// The arguments with which this program carries the task out. Fails if a path is not UTF-8.
+    pub(super) fn arguments(&self) -> io::Result<[String; 2]> {
+        Ok([COMMAND.to_owned(), serde_json::to_string(self)?])
     }
 }
 
-fn run(options: &Options) -> Result<u8, Failure> {
+fn run(options: &Options, args: impl Iterator<Item = String>) -> Result<u8, Failure> {
     prepare(options)?;
     isolate_user(options.isolation, options.place.confinement.is_some())?;
     let uploads = TaskTracker::new();
@@ -204,7 +162,8 @@ fn run(options: &Options) -> Result<u8, Failure> {
             signal(SignalKind::terminate()).map_err(|error| format!("cannot watch SIGTERM: {error}"))?;
         let agent = io::stdin().as_fd().try_clone_to_owned().and_then(Tether::new);
         let agent = agent.map_err(|error| format!("stdin is not a socket: {error}"))?;
-        let process = spawn_container(options)?;
+        let process = spawn_container(&options.place, args)
+            .map_err(|error| format!("cannot start {CONTAINER_COMMAND}: {error}"))?;
         let child = Pid::from_raw(process.id().cast_signed());
         let exited = async {
             loop {
@@ -235,7 +194,7 @@ fn run(options: &Options) -> Result<u8, Failure> {
         tokio::time::timeout(LAST_UPLOADS, uploads.wait()).await.ok();
         // The agent may be gone. If the container ended by itself, the agent still has to read the cause in the cgroup.
         if was_ended || keeper.is_alone() {
-            for folder in options.place.cgroups.iter().filter_map(|entrance| Path::new(entrance).parent()) {
+            for folder in options.place.cgroups.iter().filter_map(|entrance| entrance.parent()) {
                 cgroups::remove(folder).ok();
             }
         }
@@ -250,7 +209,7 @@ fn prepare(options: &Options) -> Result<(), String> {
     // Detach from the agent's terminal and its Ctrl-C. Fails only if this process is already a group leader.
     let _ = setsid();
     for entrance in &options.scope {
-        cgroups::join(Path::new(entrance)).map_err(|error| format!("cannot join {entrance}: {error}"))?;
+        cgroups::join(entrance).map_err(|error| format!("cannot join {}: {error}", entrance.display()))?;
     }
     let _ = fs::write("/proc/self/oom_score_adj", OOM_SCORE);
     // Huge pages would round small heaps up, and the kernel would go on forming them in a paused container.
@@ -294,10 +253,10 @@ fn isolate_processes(isolation: Isolation) -> Result<(), Failure> {
     unshare(CloneFlags::CLONE_NEWPID).map_err(|error| Failure::of(format!("isolation {isolation} was refused"), error))
 }
 
-fn make_network(rule: &str, host_name: Option<&str>, uploads: TaskTracker, is_confined: bool) -> io::Result<()> {
+fn make_network(rule: &Rule, host_name: Option<&str>, uploads: TaskTracker, is_confined: bool) -> io::Result<()> {
     // From the container's `work` folder, whose whole path may be too long for a socket's address.
     let [warden_socket, hosts_path] = [WARDEN_SOCKET, HOSTS].map(|name| Path::new("..").join(name));
-    relay::enter_new_network(serde_json::from_str(rule)?, uploads)?;
+    relay::enter_new_network(rule.clone(), uploads)?;
     // A container that can't have the file still runs. A confined one mounts it itself.
     let hosts = internal::copy_hosts(&hosts_path).inspect_err(|_| _ = fs::remove_file(&hosts_path)).ok();
     let hosts = hosts.filter(|_| is_confined || root_fs::cover(HOSTS_FILE, &hosts_path).is_ok());
@@ -340,8 +299,8 @@ fn check(isolation: Isolation, place: &Place) -> Result<(), Failure> {
     if isolation == Isolation::ProcessGroup {
         return Ok(());
     }
-    let inside =
-        spawn_retrying(|| first_process(place).args([COMMAND, "--probe", Isolation::ProcessGroup.as_str()]).spawn());
+    let exit_at_once = Task::Check(Isolation::ProcessGroup, Place::default());
+    let inside = spawn_retrying(|| first_process(place)?.args(exit_at_once.arguments()?).spawn());
     match inside.and_then(|mut child| child.wait()) {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(Failure {
@@ -353,35 +312,26 @@ fn check(isolation: Isolation, place: &Place) -> Result<(), Failure> {
 }
 
 /// The command that runs this program as the first process of a container.
-fn first_process(place: &Place) -> Command {
+fn first_process(place: &Place) -> io::Result<Command> {
     let mut command = Command::new(OWN_BINARY);
     command.arg0("embermesh");
     if *place != Place::default() {
-        command.arg(COMMAND).args(place.cgroups.iter().flat_map(|entrance| ["--cgroup", entrance]));
-        if let Some(confinement) = &place.confinement {
-            command.args(["--confine", confinement]);
-        }
-        if let Some(files) = place.files {
-            command.args(["--files", &files.to_string()]);
-        }
-        command.arg("--enter");
+        command.args(Task::Enter(place.clone()).arguments()?);
     }
-    command
+    Ok(command)
 }
 
 /// Returns only on failure. The change of user clears the parent-death signal, which the proxy sets afterwards.
-fn enter(place: &Place, args: &[String]) -> Result<u8, Failure> {
+fn enter(place: &Place, args: impl Iterator<Item = String>) -> Result<u8, Failure> {
     for entrance in &place.cgroups {
-        cgroups::join(Path::new(entrance)).map_err(|error| Failure::of("cannot join the container's cgroup", error))?;
+        cgroups::join(entrance).map_err(|error| Failure::of("cannot join the container's cgroup", error))?;
     }
     if let Some(files) = place.files {
         limit(Resource::RLIMIT_NOFILE, files)?;
     }
     let mut program = OWN_BINARY;
-    if let Some(json) = &place.confinement {
-        serde_json::from_str::<Confinement>(json)
-            .map_err(|error| format!("--confine {json}: {error}"))?
-            .apply(!place.cgroups.is_empty())?;
+    if let Some(confinement) = &place.confinement {
+        confinement.apply(!place.cgroups.is_empty())?;
         program = root_fs::PROGRAM;
     }
     Err(Failure::of(
@@ -390,11 +340,11 @@ fn enter(place: &Place, args: &[String]) -> Result<u8, Failure> {
     ))
 }
 
-fn spawn_container(options: &Options) -> Result<Child, String> {
-    let mut command = first_process(&options.place);
+fn spawn_container(place: &Place, args: impl Iterator<Item = String>) -> io::Result<Child> {
+    let mut command = first_process(place)?;
     // The proxy exits when that pipe closes.
-    command.arg(CONTAINER_COMMAND).args(&options.container).process_group(0).stdin(Stdio::piped());
-    spawn_retrying(|| command.spawn()).map_err(|error| format!("cannot start {CONTAINER_COMMAND}: {error}"))
+    command.arg(CONTAINER_COMMAND).args(args).process_group(0).stdin(Stdio::piped());
+    spawn_retrying(|| command.spawn())
 }
 
 /// Kills the container's first process. In a PID namespace the kernel then kills all others.
@@ -437,31 +387,10 @@ mod tests {
 
     use super::*;
 
-    fn parse(line: &str) -> Result<Task, String> {
-        Task::parse(line.split_whitespace().map(str::to_owned))
-    }
-
     #[test]
-    fn what_follows_the_dashes_is_for_the_container() {
-        let line = "--isolation process-group --cgroup a --cgroup b --files 2 --processes 3 -- --socket s --files 9";
-        let Task::Run(options) = parse(line).unwrap() else { panic!("not a run") };
-        assert_eq!((options.isolation, options.place.cgroups.join(" ")), (Isolation::ProcessGroup, "a b".to_owned()));
-        assert_eq!((options.place.files, options.processes), (Some(2), 3));
-        assert_eq!(options.container, ["--socket", "s", "--files", "9"]);
-    }
-
-    #[test]
-    fn wrong_arguments_are_refused_and_named() {
-        for (line, named) in [
-            ("", "--"),
-            ("--files 1 --", "missing"),
-            ("--files x --", "--files x"),
-            ("--files", "--files"),
-            ("--isolation none --", "none"),
-            ("--speed 1 --", "--speed"),
-        ] {
-            let message = parse(line).unwrap_err();
-            assert!(message.contains(named), "{line}: {message}");
+    fn a_task_that_is_missing_or_unknown_is_refused() {
+        for args in [vec![], vec![r#"{"Speed":1}"#.to_owned()]] {
+            assert_eq!(supervise(args.into_iter()), ExitCode::from(FAILED));
         }
     }
 

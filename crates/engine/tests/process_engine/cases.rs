@@ -70,7 +70,7 @@ fn config(root: PathBuf, mode: &str) -> ProcessEngineConfig {
     let mut config = ProcessEngineConfig::new("/proc/self/exe", [root, spare], "n1", "http://127.0.0.1:3233");
     match mode {
         CONFINED => config.confine = true,
-        isolation => config.isolation = isolation.parse().unwrap(),
+        name => config.isolation = Isolation::ALL.into_iter().find(|it| it.as_str() == name).unwrap(),
     }
     // As usual on real hosts, only what root uses has cgroups.
     config.cgroups = config.isolation == Isolation::PidNamespace;

@@ -14,7 +14,7 @@ pub struct Process {
 
 impl Process {
     pub fn is_supervisor(&self) -> bool {
-        self.args.contains(" __supervise ") && !self.args.contains(" --enter ")
+        self.args.contains(" __supervise ") && !self.args.contains(r#" {"Enter":"#)
     }
 
     /// Whether a signal has stopped the process, or its v2 cgroup is frozen.
