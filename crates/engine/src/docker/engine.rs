@@ -18,6 +18,7 @@ use embermesh_http::exec::Command;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use http::{Request, Response};
+use ipnet::IpNet;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::{Mutex as AsyncMutex, Semaphore, mpsc, oneshot, watch};
 use tokio::time::timeout;
@@ -33,7 +34,6 @@ use super::keeper::{Absence, Keeper};
 use super::labels::{self, Owner};
 use super::open_commands::Holder;
 use super::parent::Parent;
-use super::subnet::Subnet;
 use super::{DockerEngineConfig, Pull, meter, monitor, network, spec};
 use crate::archives::{Archives, CodeFolder};
 use crate::both::Demand;
@@ -88,7 +88,7 @@ pub(super) struct Shared {
     pub(super) trouble: watch::Sender<Option<String>>,
     pub(super) stop: CancellationToken,
     /// Container subnets. Every agent of this host that uses this engine rejects requests from them.
-    blocked_subnets: RwLock<Vec<Subnet>>,
+    blocked_subnets: RwLock<Vec<IpNet>>,
     listing_networks: AsyncMutex<()>,
     /// The last network listing failed, and the failure has been logged.
     networks_unlisted: AtomicBool,
@@ -277,8 +277,7 @@ impl Engine for DockerEngine {
     }
 
     fn is_own_container(&self, from: IpAddr) -> bool {
-        let blocked_subnets = self.shared.blocked_subnets.read();
-        blocked_subnets.iter().any(|subnet| subnet.contains(from))
+        network::is_in(&self.shared.blocked_subnets.read(), from)
     }
 
     fn trouble(&self) -> Option<String> {

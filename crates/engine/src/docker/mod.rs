@@ -16,7 +16,7 @@
 //! - `images`: chooses and pulls images; `executable` makes one of this program, and `uploads` loads those of users.
 //! - `tags`: when a tag is resolved again.
 //! - `body`: streams an archive to the engine.
-//! - `network`, `subnet`: the bridge and its addresses; `isolation`: whether it keeps containers apart.
+//! - `network`: the bridge and its addresses; `isolation`: whether it keeps containers apart.
 //! - `monitor`: detects outages and unrequested changes through events, pings and listings.
 //! - `meter`: what a container holds; `parent`: the limit that containers share.
 //! - `baseline`: what a bare start costs.
@@ -44,7 +44,6 @@ mod network;
 mod open_commands;
 mod parent;
 mod spec;
-mod subnet;
 mod tags;
 mod uploads;
 

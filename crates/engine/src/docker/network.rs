@@ -5,17 +5,20 @@
 //! every address of this host. An agent recognizes them by their source address and does not respond.
 
 use std::collections::HashMap;
+use std::net::{IpAddr, Ipv6Addr};
 
 use bollard::models::{Network, NetworkCreateRequest};
 use bollard::query_parameters::{ListNetworksOptions, ListNetworksOptionsBuilder};
 use embermesh_host::data_dir::lock_on_host;
+use ipnet::{IpNet, Ipv6Net};
 
 use super::api::{Api, Failure, QUERY_TIMEOUT};
 use super::labels::NETWORK;
-use super::subnet::{LINK_LOCAL, Subnet};
 use crate::EngineError;
 
 const ICC: &str = "com.docker.network.bridge.enable_icc";
+/// IPv6 link-local addresses, which an interface gets without the engine assigning them.
+const LINK_LOCAL: IpNet = IpNet::V6(Ipv6Net::new_assert(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0), 10));
 
 /// Returns the network, and creates it if it is missing.
 pub(super) async fn ensure(api: &Api, name: &str) -> Result<Network, EngineError> {
@@ -49,7 +52,7 @@ pub(super) async fn ensure(api: &Api, name: &str) -> Result<Network, EngineError
 }
 
 /// The subnets of the bridge `name` and of the bridges that other agents on this host created.
-pub(super) async fn subnets(api: &Api, name: &str) -> Result<Vec<Subnet>, Failure> {
+pub(super) async fn subnets(api: &Api, name: &str) -> Result<Vec<IpNet>, Failure> {
     let networks = api.within(QUERY_TIMEOUT, api.docker().list_networks(None::<ListNetworksOptions>)).await?;
     let named =
         |network: &Network| network.name.as_deref() == Some(name) && network.driver.as_deref() == Some("bridge");
@@ -62,7 +65,7 @@ pub(super) async fn subnets(api: &Api, name: &str) -> Result<Vec<Subnet>, Failur
         }
         let ranges = network.ipam.and_then(|ipam| ipam.config).unwrap_or_default();
         let before = subnets.len();
-        subnets.extend(ranges.into_iter().filter_map(|range| range.subnet?.parse::<Subnet>().ok()));
+        subnets.extend(ranges.into_iter().filter_map(|range| range.subnet?.parse::<IpNet>().ok()));
         if own && subnets.len() == before {
             return Err(Failure::Refused(format!(
                 "the network `{name}` reports no subnet, so the agent cannot recognise calls from its containers"
@@ -70,6 +73,11 @@ pub(super) async fn subnets(api: &Api, name: &str) -> Result<Vec<Subnet>, Failur
         }
     }
     Ok(subnets)
+}
+
+/// Also matches IPv4-mapped IPv6 addresses, which dual-stack sockets report.
+pub(super) fn is_in(subnets: &[IpNet], address: IpAddr) -> bool {
+    subnets.iter().any(|subnet| subnet.contains(&address.to_canonical()))
 }
 
 /// Removes the network if an agent created it and no container uses it.
@@ -125,6 +133,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn an_address_is_in_a_subnet_in_either_spelling() {
+        let subnets = ["172.18.0.0/16".parse().unwrap(), LINK_LOCAL];
+        let is_blocked = |address: &str| is_in(&subnets, address.parse().unwrap());
+        assert!(["172.18.255.3", "::ffff:172.18.0.3", "fe80::42:acff:fe12:2"].into_iter().all(is_blocked));
+        assert!(!["172.19.0.3", "fec0::1"].into_iter().any(is_blocked));
+    }
 
     #[test]
     fn whose_bridge_connects_containers_is_told_what_helps() {
