@@ -158,14 +158,7 @@ fn copy(init: &InitRequest<'_>, to: &mut impl Write) -> io::Result<()> {
     if !init.binary() {
         return to.write_all(code);
     }
-    let mut decoder = DecoderReader::new(code, &STANDARD);
-    let mut chunk = vec![0; 64 * 1024];
-    loop {
-        match decoder.read(&mut chunk)? {
-            0 => return Ok(()),
-            bytes => to.write_all(&chunk[..bytes])?,
-        }
-    }
+    io::copy(&mut DecoderReader::new(code, &STANDARD), to).map(drop)
 }
 
 fn write_error(path: &Path, error: &io::Error) -> String {

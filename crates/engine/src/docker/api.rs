@@ -290,11 +290,17 @@ fn failure_of(error: &Error, socket: &str) -> Failure {
         Error::InvalidRequestPathError { .. } => Failure::Refused(error.to_string()),
         Error::SocketNotFoundError(_) => unreachable_at(socket, Some(io::ErrorKind::NotFound), "no such file"),
         Error::HyperLegacyError { err } if err.is_connect() => {
-            let cause = cause_of(error);
-            let kind = cause.as_ref().map(|(kind, _)| *kind);
-            unreachable_at(socket, kind, &cause.map_or_else(|| err.to_string(), |(_, text)| text))
+            let cause = causes(error).find_map(|cause| cause.downcast_ref::<io::Error>());
+            unreachable_at(
+                socket,
+                cause.map(io::Error::kind),
+                &cause.map_or_else(|| err.to_string(), ToString::to_string),
+            )
         }
-        other => Failure::Unknown(format!("the call of the Docker engine at {socket} broke: {}", innermost(other))),
+        other => {
+            let innermost = causes(other).last().unwrap_or(other);
+            Failure::Unknown(format!("the call of the Docker engine at {socket} broke: {innermost}"))
+        }
     }
 }
 
@@ -307,25 +313,8 @@ fn unreachable_at(socket: &str, kind: Option<io::ErrorKind>, why: &str) -> Failu
     Failure::Unreachable(format!("the Docker engine at {socket} can't be reached ({why}): {advice}"))
 }
 
-fn cause_of(error: &Error) -> Option<(io::ErrorKind, String)> {
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        if let Some(io) = error.downcast_ref::<io::Error>() {
-            return Some((io.kind(), io.to_string()));
-        }
-        cause = error.source();
-    }
-    None
-}
-
-fn innermost(error: &Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text = error.to_string();
-        cause = error.source();
-    }
-    text
+fn causes(error: &Error) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
+    std::iter::successors(error.source(), |cause| (*cause).source())
 }
 
 #[cfg(test)]

@@ -4,15 +4,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+
+use elf::ElfStream;
+use elf::abi::PT_INTERP;
+use elf::endian::AnyEndian;
 
 use super::spec::PROGRAM;
 
 /// The image's `/etc/passwd`. Some programs look up their own user.
 const USERS: &str = "root:x:0:0:root:/:/none\naction:x:65532:65532:action:/tmp:/none\n";
-const ELF_INTERPRETER: u32 = 3;
-const LONGEST_INTERPRETER: usize = 4096;
+const LONGEST_INTERPRETER: u64 = 4096;
 
 /// The image's files and links, in archive order.
 #[derive(Debug)]
@@ -40,9 +44,9 @@ impl Executable {
         }
         links.retain(|link, _| !files.contains_key(link));
         let mut program = Self { files, links, digest: String::new() };
-        let mut digest = Digest(blake3::Hasher::new());
+        let mut digest = blake3::Hasher::new();
         program.write(&mut digest)?;
-        program.digest = digest.0.finalize().to_hex()[..16].to_owned();
+        program.digest = digest.finalize().to_hex()[..16].to_owned();
         Ok(program)
     }
 
@@ -93,19 +97,6 @@ pub fn executable_digest(binary: &Path) -> io::Result<String> {
     Ok(Executable::of(binary)?.digest)
 }
 
-struct Digest(blake3::Hasher);
-
-impl Write for Digest {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.update(bytes);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
 fn header(kind: tar::EntryType, mode: u32, bytes: u64) -> tar::Header {
     let mut header = tar::Header::new_gnu();
     header.set_entry_type(kind);
@@ -153,31 +144,13 @@ fn links_to(libraries: &BTreeSet<PathBuf>, folder: &Path) -> io::Result<BTreeMap
 
 /// The loader that an executable names; none when it is linked statically.
 fn elf_interpreter(binary: &Path) -> io::Result<Option<PathBuf>> {
-    let mut file = File::open(binary).map_err(|error| named(&error, binary))?;
-    let mut start = [0; 64];
-    file.read_exact(&mut start)?;
-    let odd = || io::Error::other(format!("{} is no executable for a 64-bit little-endian machine", binary.display()));
-    if !start.starts_with(b"\x7fELF\x02\x01") {
-        return Err(odd());
-    }
-    let word = |bytes: &[u8], at: usize| bytes[at..at + 8].try_into().map(u64::from_le_bytes).unwrap_or(0);
-    let half = |at: usize| usize::from(u16::from_le_bytes([start[at], start[at + 1]]));
-    let (table, size, count) = (word(&start, 32), half(54), half(56));
-    if size < 56 {
-        return Err(odd());
-    }
-    let mut headers = vec![0; size * count];
-    file.seek(SeekFrom::Start(table))?;
-    file.read_exact(&mut headers)?;
-    let Some(found) = headers.chunks_exact(size).find(|header| header[..4] == ELF_INTERPRETER.to_le_bytes()) else {
-        return Ok(None);
-    };
-    let length = usize::try_from(word(found, 32)).unwrap_or(usize::MAX).min(LONGEST_INTERPRETER);
-    let mut path = vec![0; length];
-    file.seek(SeekFrom::Start(word(found, 8)))?;
-    file.read_exact(&mut path)?;
-    let path = String::from_utf8(path).map_err(|_| odd())?;
-    Ok(Some(PathBuf::from(path.trim_end_matches('\0'))))
+    let file = File::open(binary).map_err(|error| named(&error, binary))?;
+    let elf = ElfStream::<AnyEndian, _>::open_stream(&file)
+        .map_err(|error| io::Error::other(format!("{} is no executable: {error}", binary.display())))?;
+    let Some(segment) = elf.segments().iter().find(|segment| segment.p_type == PT_INTERP) else { return Ok(None) };
+    let mut path = vec![0; segment.p_filesz.min(LONGEST_INTERPRETER) as usize];
+    file.read_exact_at(&mut path, segment.p_offset)?;
+    Ok(Some(String::from_utf8_lossy(&path).trim_end_matches('\0').into()))
 }
 
 #[cfg(test)]

@@ -28,11 +28,7 @@ const OVERLAP_SECS: u64 = 5;
 
 /// Runs until the engine is stopped or dropped.
 pub(super) async fn watch(engine: Arc<Shared>) {
-    let stop = engine.stop.clone();
-    tokio::select! {
-        () = stop.cancelled() => {}
-        () = watch_on(&engine) => {}
-    }
+    engine.stop.run_until_cancelled(watch_on(&engine)).await;
 }
 
 async fn watch_on(engine: &Arc<Shared>) {

@@ -61,8 +61,8 @@ pub(super) struct Container {
     control: OnceLock<Control>,
     /// Set before the first process starts, if the host gives one.
     cgroup: OnceLock<Cgroup>,
-    over_limit: CancellationToken,
-    limit_reason: OnceLock<String>,
+    /// Set when it is to be killed for exceeding a limit, to the reason.
+    over_limit: SetOnce<String>,
     /// Cancelled when removal is requested.
     removal: CancellationToken,
     retry_removal: Notify,
@@ -100,8 +100,7 @@ impl Container {
             is_unchecked: AtomicBool::default(),
             control: OnceLock::new(),
             cgroup: OnceLock::new(),
-            over_limit: CancellationToken::new(),
-            limit_reason: OnceLock::new(),
+            over_limit: SetOnce::new(),
             removal: CancellationToken::new(),
             retry_removal: Notify::new(),
             ended: SetOnce::new(),
@@ -328,9 +327,7 @@ impl Container {
 
     /// Kills a container that exceeded a limit, and reports the reason.
     pub(super) fn kill_over_limit(&self, reason: String) {
-        if self.limit_reason.set(reason).is_ok() {
-            self.over_limit.cancel();
-        }
+        self.over_limit.set(reason).ok();
     }
 }
 

@@ -166,7 +166,7 @@ async fn serve(engine: &Shared, container: &Container, process: &mut Supervised,
             () = container.initialised.notified() => adopted::keep(container, process, record.take()).await,
             () = container.removal.cancelled() => return engine.hands_over() && process.is_kept(),
             status = process.wait() => break status,
-            () = container.over_limit.cancelled() => break None,
+            _ = container.over_limit.wait() => break None,
         }
     };
     container.end_if_out_of_memory();
@@ -273,7 +273,7 @@ async fn kill_all(scope: &Scope) -> usize {
 
 impl Container {
     fn reason(&self, status: Option<ExitStatus>) -> String {
-        if let Some(reason) = self.limit_reason.get() {
+        if let Some(reason) = self.over_limit.get() {
             return reason.clone();
         }
         let how = match status.map(|status| (status.code(), status)) {
