@@ -21,7 +21,7 @@ use std::time::Duration;
 use embermesh_types::action::Kind;
 use embermesh_types::bundle::Layer;
 use nix::sys::statvfs::{FsFlags, statvfs};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
@@ -148,7 +148,7 @@ impl Archives {
         let form = if sharing == Sharing::All { "bundle" } else { "zip" };
         let head = Key::of(&action.namespace, [form, &action.hash, action.kind.as_str(), main_file]);
         let layers = layers.iter().map(|layer| Key::of(&action.namespace, layer.0.iter().map(|piece| &*piece.hash)));
-        let part = |key| self.parts().entry(key).or_insert_with(|| Part::new(&self.root, key, None)).clone();
+        let part = |key| self.parts.lock().entry(key).or_insert_with(|| Part::new(&self.root, key, None)).clone();
         let parts = Vec::from_iter([head].into_iter().chain(layers).map(part));
         parts.iter().for_each(|part| part.note_use());
         Arc::new(Archive { archives: self.clone(), action: action.clone(), parts, sharing })
@@ -176,10 +176,6 @@ impl Archives {
     /// A folder on their disk that always exists.
     fn disk(&self) -> &Path {
         self.root.parent().unwrap_or(&self.root)
-    }
-
-    fn parts(&self) -> MutexGuard<'_, HashMap<Key, Arc<Part>>> {
-        self.parts.lock()
     }
 }
 

@@ -25,7 +25,7 @@ use embermesh_http::{Headers, Response, UnixSocket};
 use futures::future::{Either, select};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::net::{TcpStream, UnixStream};
 
 use crate::{MemoryUse, Reply};
@@ -134,19 +134,19 @@ impl Client {
 
     /// Opens a connection for the first call to use; the error says why nothing accepts one.
     pub async fn warm_up(&self) -> io::Result<()> {
-        let address = self.lock().address.clone();
+        let address = self.state.lock().address.clone();
         let connection = open(&address).await?;
         self.check_in(connection, &address);
         Ok(())
     }
 
     pub(crate) fn keep_idle(&self, connections: usize) {
-        self.lock().max_idle = connections;
+        self.state.lock().max_idle = connections;
     }
 
     /// From now on calls go to `address`.
     pub fn redirect(&self, address: Address) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.idle.clear();
         state.multiplexed = None;
         state.address = Arc::new(address);
@@ -154,7 +154,7 @@ impl Client {
 
     /// Closes idle connections and disables pooling.
     pub fn close(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.open = false;
         state.idle.clear();
         state.multiplexed = None;
@@ -193,7 +193,7 @@ impl Client {
         sent: &AtomicBool,
     ) -> Result<Answer, CallError> {
         let mut offers = path == RUN;
-        if let Some(caller) = offers.then(|| self.lock().multiplexed.clone()).flatten() {
+        if let Some(caller) = offers.then(|| self.state.lock().multiplexed.clone()).flatten() {
             sent.store(true, Ordering::Relaxed);
             match caller.run(&body).await {
                 Ok(multiplex::Answer { status, log_lines, not_begun, body }) => {
@@ -255,14 +255,14 @@ impl Client {
 
     /// Of several connections that were accepted at once, the first is kept.
     fn multiplex(&self, connection: Connection, address: &Arc<Address>) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.serves(address) && state.multiplexed.as_deref().is_none_or(Caller::is_broken) {
             state.multiplexed = Some(Arc::new(Caller::new(connection, self.max_answer_bytes)));
         }
     }
 
     fn check_out(&self) -> (Arc<Address>, Option<Connection>) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         while let Some(mut connection) = state.idle.pop() {
             if connection.is_usable() {
                 return (state.address.clone(), Some(connection));
@@ -272,14 +272,10 @@ impl Client {
     }
 
     fn check_in(&self, connection: Connection, address: &Arc<Address>) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.serves(address) && state.idle.len() < state.max_idle {
             state.idle.push(connection);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
     }
 }
 
@@ -292,7 +288,7 @@ impl State {
 
 impl fmt::Debug for Client {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let state = self.lock();
+        let state = self.state.lock();
         f.debug_struct("Client").field("address", &state.address).field("idle", &state.idle.len()).finish()
     }
 }

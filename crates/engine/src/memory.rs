@@ -7,7 +7,7 @@ use embermesh_host::pace;
 use nix::sys::signal::{Signal, kill};
 use nix::time::ClockId;
 use nix::unistd::Pid;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use crate::cgroup::Usage;
 use crate::{ContainerSpec, MemoryUse, resident};
@@ -95,12 +95,12 @@ impl Account {
     /// Charges a container that has stopped with what it holds.
     pub(super) fn charge(&self, held: Held) -> Charge {
         self.note(held);
-        *self.lock().insert(Charge::new(held, self.limit_mb))
+        *self.charge.lock().insert(Charge::new(held, self.limit_mb))
     }
 
     /// Before a resume.
     pub(super) fn release(&self) {
-        *self.lock() = None;
+        *self.charge.lock() = None;
     }
 
     pub(super) fn note(&self, held: Held) {
@@ -111,11 +111,13 @@ impl Account {
 
     /// Takes a sample. Fails with the reason to end the container if it has grown beyond its charge.
     pub(super) fn sample(&self, measure: impl FnOnce() -> Option<Held>) -> Result<Option<Held>, String> {
-        let before = *self.lock();
+        let before = *self.charge.lock();
         let Some(held) = measure() else { return Ok(None) };
         self.note(held);
         // The container may have been resumed during the measurement. Paging moves the kernel's counters too.
-        match before.filter(|charge| held.swapped == 0 && held.inside > charge.inside_bytes && *self.lock() == before) {
+        match before
+            .filter(|charge| held.swapped == 0 && held.inside > charge.inside_bytes && *self.charge.lock() == before)
+        {
             Some(charge) => {
                 Err(format!("it grew to {} MB while paused, over its charge of {} MB", held.mb(), charge.mb))
             }
@@ -135,10 +137,6 @@ impl Account {
 
     pub(super) fn out_of_memory(&self, used_mb: u64) -> String {
         format!("out of memory: over the limit of {} MB, with {used_mb} MB in use", self.limit_mb)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<Charge>> {
-        self.charge.lock()
     }
 }
 

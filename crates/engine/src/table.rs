@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use foldhash::fast::FixedState;
-use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::mpsc;
 
 use crate::{EngineError, EngineEvent};
@@ -33,7 +33,7 @@ impl<C> ContainerTable<C> {
     }
 
     pub(super) fn insert(&self, id: &Arc<str>, container: C) -> Result<Arc<C>, EngineError> {
-        let mut state = self.write();
+        let mut state = self.state.write();
         if state.closed {
             return Err(EngineError::shutting_down());
         }
@@ -46,28 +46,28 @@ impl<C> ContainerTable<C> {
     }
 
     pub(super) fn get(&self, id: &str) -> Result<Arc<C>, EngineError> {
-        self.read().containers.get(id).cloned().ok_or_else(|| EngineError::Unknown(id.to_owned()))
+        self.state.read().containers.get(id).cloned().ok_or_else(|| EngineError::Unknown(id.to_owned()))
     }
 
     pub(super) fn contains(&self, id: &str) -> bool {
-        self.read().containers.contains_key(id)
+        self.state.read().containers.contains_key(id)
     }
 
     pub(super) fn find(&self, matches: impl Fn(&C) -> bool) -> Option<Arc<C>> {
-        self.read().containers.values().find(|container| matches(container)).cloned()
+        self.state.read().containers.values().find(|container| matches(container)).cloned()
     }
 
     pub(super) fn all(&self) -> Vec<Arc<C>> {
-        self.read().containers.values().cloned().collect()
+        self.state.read().containers.values().cloned().collect()
     }
 
     pub(super) fn remove(&self, id: &str) {
-        self.write().containers.remove(id);
+        self.state.write().containers.remove(id);
     }
 
     /// Refuses further containers, and returns the present ones.
     pub(super) fn close(&self) -> Vec<Arc<C>> {
-        self.write().closed = true;
+        self.state.write().closed = true;
         self.all()
     }
 
@@ -85,18 +85,10 @@ impl<C> ContainerTable<C> {
     pub(super) fn take_events(&self) -> Option<mpsc::Receiver<EngineEvent>> {
         self.receiver.lock().take()
     }
-
-    fn read(&self) -> RwLockReadGuard<'_, State<C>> {
-        self.state.read()
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, State<C>> {
-        self.state.write()
-    }
 }
 
 impl<C> fmt::Debug for ContainerTable<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_set().entries(self.read().containers.keys()).finish()
+        f.debug_set().entries(self.state.read().containers.keys()).finish()
     }
 }

@@ -186,10 +186,10 @@ impl Driver {
             let live: HashSet<&ChitchatId> = chitchat.live_nodes().collect();
             let nodes = chitchat.node_states();
             self.view.observe(now, nodes.iter(), &live);
-            let counted = self.shared.wiring.with_roster(|roster| roster.len());
-            if now >= self.next_refresh || counted != nodes.len() {
+            let mut roster = self.shared.wiring.roster.lock();
+            if now >= self.next_refresh || roster.len() != nodes.len() {
                 self.next_refresh = now + ROSTER_REFRESH;
-                self.shared.wiring.with_roster(|roster| roster.refresh(nodes.keys(), now));
+                roster.refresh(nodes.keys(), now);
             }
         }
         self.send_events();
@@ -206,19 +206,17 @@ impl Driver {
             return;
         };
         let live: HashSet<_> = self.view.addresses().collect();
-        let greetings = self.shared.wiring.with_seeds(|seeds| {
-            for address in &live {
-                seeds.heard(*address);
-            }
-            seeds.greetings(&live)
-        });
+        let mut seeds = self.shared.wiring.seeds.lock();
+        for address in &live {
+            seeds.heard(*address);
+        }
         let left = self.lost.len().saturating_sub(DIRECT_PEERS);
         let lost = self.lost.split_off(left);
-        for address in greetings.into_iter().chain(lost) {
+        for address in seeds.greetings(&live).into_iter().chain(lost) {
             // Fails only when the task is gone, which `turn` notices.
             let _ = running.handle.gossip(address);
         }
-        if let Some(silent) = self.shared.wiring.with_seeds(|seeds| seeds.warning(now)) {
+        if let Some(silent) = seeds.warning(now) {
             tracing::warn!(
                 seeds = silent,
                 "seeds do not answer; retrying. Check address, port (UDP), firewall and cluster name"
@@ -228,7 +226,10 @@ impl Driver {
 
     fn measure(&mut self, now: Instant) {
         let counters = &self.shared.wiring.counters;
-        let (nodes, digest_bytes) = self.shared.wiring.with_roster(|roster| (roster.len(), roster.digest_bytes()));
+        let roster = self.shared.wiring.roster.lock();
+        let nodes = roster.len();
+        let digest_bytes = roster.digest_bytes();
+        drop(roster);
         let alarm = digest_bytes > DIGEST_ALARM_BYTES;
         counters.sized(nodes, digest_bytes, alarm);
         if now >= self.next_overflow {
@@ -358,7 +359,7 @@ async fn launch(
         .await
         .map_err(|error| error.downcast::<io::Error>().unwrap_or_else(io::Error::other))?;
     let now = Instant::now();
-    shared.wiring.with_roster(|roster| roster.refresh(std::iter::once(&id), now));
+    shared.wiring.roster.lock().refresh(std::iter::once(&id), now);
     Ok(Running { chitchat: handle.chitchat(), ended: Box::pin(handle.termination_watcher()), handle, since: now })
 }
 

@@ -190,7 +190,7 @@ impl Gossip {
 
     /// Seeds that never answered, as they were given.
     pub fn joining(&self) -> Vec<String> {
-        self.shared.wiring.with_seeds(|seeds| seeds.joining())
+        self.shared.wiring.seeds.lock().joining()
     }
 
     /// Whether gossip is running. A node without peers is healthy too.

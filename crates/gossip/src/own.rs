@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::{GossipError, MAX_KEY_BYTES, MAX_KEYS, MAX_VALUE_BYTES, STATE_KEY, wire};
@@ -32,7 +32,7 @@ impl OwnKeys {
         if value.len() > MAX_VALUE_BYTES {
             return Err(GossipError::Value { key: key.to_owned(), bytes: value.len() });
         }
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if inner.closed {
             return Err(GossipError::Closed);
         }
@@ -52,27 +52,23 @@ impl OwnKeys {
 
     /// Sets a last value in the reserved slot, and refuses further changes.
     pub(super) fn close(&self, key: &str, value: &str) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.put(key, value);
         inner.closed = true;
     }
 
     /// Returns all keys, for a restarted chitchat.
     pub(super) fn take_all(&self) -> Vec<(String, String)> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.unpublished.clear();
         inner.values.iter().map(|(key, value)| (key.clone(), value.clone())).collect()
     }
 
     /// What changed since the last call.
     pub(super) fn take_changes(&self) -> Vec<(String, String)> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let keys = std::mem::take(&mut inner.unpublished);
         keys.into_iter().filter_map(|key| inner.values.get(&key).cloned().map(|value| (key, value))).collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock()
     }
 }
 

@@ -57,16 +57,14 @@ impl Gossip {
             let address = seed.addresses.iter().min().copied().map(Ok).or_else(|| seed.error.clone().map(Err))?;
             Some((seed.name.clone(), address))
         };
-        self.shared
-            .wiring
-            .with_seeds(|table| table.seeds.iter().filter(|seed| !seed.answered).filter_map(with_address).collect())
+        let table = self.shared.wiring.seeds.lock();
+        table.seeds.iter().filter(|seed| !seed.answered).filter_map(with_address).collect()
     }
 
     /// Former peers that are still greeted and have not answered since the restart.
     pub fn silent_former_peers(&self) -> Vec<SocketAddr> {
-        self.shared
-            .wiring
-            .with_seeds(|table| if table.round <= EARLIER_ROUNDS { table.earlier.clone() } else { Vec::new() })
+        let table = self.shared.wiring.seeds.lock();
+        if table.round <= EARLIER_ROUNDS { table.earlier.clone() } else { Vec::new() }
     }
 }
 
@@ -180,7 +178,7 @@ impl SeedTable {
 pub(super) async fn resolve_names(datagrams: Arc<dyn Datagrams>, wiring: Arc<Wiring>) {
     let mut last_all: Option<Instant> = None;
     loop {
-        let names = wiring.with_seeds(|seeds| seeds.names());
+        let names = wiring.seeds.lock().names();
         if names.is_empty() {
             return;
         }
@@ -194,7 +192,7 @@ pub(super) async fn resolve_names(datagrams: Arc<dyn Datagrams>, wiring: Arc<Wir
                 Ok(Err(error)) => Err(error.to_string()),
                 Err(_) => Err(format!("name not resolved in {} s", RESOLVE_TIMEOUT.as_secs())),
             };
-            wiring.with_seeds(|seeds| seeds.resolved(name, result));
+            wiring.seeds.lock().resolved(name, result);
         }
         sleep(RESOLVE_AGAIN_WHILE_JOINING).await;
     }

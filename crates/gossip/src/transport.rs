@@ -69,16 +69,6 @@ pub(super) struct Wiring {
     pub(super) kernel_buffer: Mutex<Option<KernelBuffer>>,
 }
 
-impl Wiring {
-    pub(super) fn with_roster<T>(&self, use_it: impl FnOnce(&mut Roster) -> T) -> T {
-        use_it(&mut self.roster.lock())
-    }
-
-    pub(super) fn with_seeds<T>(&self, use_it: impl FnOnce(&mut SeedTable) -> T) -> T {
-        use_it(&mut self.seeds.lock())
-    }
-}
-
 /// chitchat's view of [`Datagrams`], for one incarnation of this node.
 pub(super) struct Seam {
     datagrams: Arc<dyn Datagrams>,
@@ -203,7 +193,7 @@ impl Socket for SeamSocket {
             let datagram = &self.incoming[..length.min(self.incoming.len())];
             match accept(datagram, &self.header, &self.wiring, &self.me) {
                 Ok(message) => {
-                    self.wiring.with_seeds(|seeds| seeds.heard(from));
+                    self.wiring.seeds.lock().heard(from);
                     return Ok((from, message));
                 }
                 Err(reason) => {
@@ -233,9 +223,9 @@ pub(super) fn accept(
     let body = behind_header(datagram, header)?;
     let inspected = wire::inspect(body, &wiring.cluster, me)?;
     let now = Instant::now();
-    let keep: Vec<bool> = wiring.with_roster(|roster| {
-        inspected.entries.iter().map(|entry| roster.admits(&body[entry.id.clone()], now)).collect()
-    });
+    let mut roster = wiring.roster.lock();
+    let keep: Vec<bool> = inspected.entries.iter().map(|entry| roster.admits(&body[entry.id.clone()], now)).collect();
+    drop(roster);
     let refused = keep.iter().filter(|kept| !**kept).count();
     let message = if refused == 0 {
         whole(body)

@@ -9,7 +9,7 @@ use std::io::{self, PipeReader};
 use std::sync::Arc;
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use super::left_behind::LeftBehind;
 use super::pump::Pump;
@@ -44,11 +44,11 @@ impl Output {
     /// Marks the end of initialisation. Processes that exist now do not count as left behind by a run.
     pub(super) fn ready(&self) {
         self.finish();
-        self.runs.state().left_behind = LeftBehind::since_now();
+        self.runs.state.lock().left_behind = LeftBehind::since_now();
     }
 
     pub(super) fn begin(&self, number: u64, log: &Arc<ActivationLog>) {
-        let state = self.runs.state();
+        let state = self.runs.state.lock();
         let first = state.by_number.is_empty();
         let changes = first || state.alone.is_some();
         drop(state);
@@ -56,7 +56,7 @@ impl Output {
             // Earlier output does not belong to the new run.
             self.finish();
         }
-        let mut state = self.runs.state();
+        let mut state = self.runs.state.lock();
         state.alone = (first && !state.left_behind.any()).then_some(number);
         state.begun = true;
         state.by_number.insert(number, log.clone());
@@ -70,10 +70,10 @@ impl Output {
 
     /// Like `end`, if the pipes have been drained since the run's answer.
     pub(super) fn end_drained(&self, number: u64) -> u32 {
-        if self.runs.state().alone == Some(number) {
+        if self.runs.state.lock().alone == Some(number) {
             self.end_lines();
         }
-        let mut state = self.runs.state();
+        let mut state = self.runs.state.lock();
         state.alone.take_if(|alone| *alone == number);
         let log = state.by_number.remove(&number);
         drop(state);
@@ -88,7 +88,7 @@ impl Output {
 
     fn last_words(&self, number: Option<u64>) -> String {
         self.finish();
-        let state = self.runs.state();
+        let state = self.runs.state.lock();
         let own = state.tail.iter().filter(|(whose, _)| *whose == number);
         own.map(|(_, text)| text.as_str()).collect::<Vec<_>>().join("\n")
     }
@@ -135,7 +135,7 @@ struct State {
 
 impl Runs {
     pub(super) fn line(&self, stream: Stream, line: &[u8]) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let (before, named) = split(line);
         if !before.is_empty() || named.is_none() {
             let alone = state.alone;
@@ -161,10 +161,6 @@ impl Runs {
             let more = if rest.is_empty() { "" } else { "…" };
             state.tail.push_back((number, String::from_utf8_lossy(start).into_owned() + more));
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
     }
 }
 

@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind, PipeReader};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::net::unix::pipe;
 
 use super::line_buffer::LineBuffer;
@@ -55,7 +55,7 @@ impl Pump {
             while task.pipe.readable().await.is_ok() {
                 // Neither `readable` nor `try_read` gives way while a function keeps printing.
                 tokio::task::coop::consume_budget().await;
-                let mut state = task.state();
+                let mut state = task.state.lock();
                 let result = task.pipe.try_read(&mut state.chunk);
                 if let Got::End = task.take(&mut state, result) {
                     return;
@@ -67,12 +67,12 @@ impl Pump {
 
     /// Forwards the complete lines that are in the pipe now.
     pub(super) fn drain(&self) {
-        self.read_all(&mut self.state());
+        self.read_all(&mut self.state.lock());
     }
 
     /// Forwards an unterminated line.
     pub(super) fn finish_line(&self) {
-        self.end_line(&mut self.state());
+        self.end_line(&mut self.state.lock());
     }
 
     pub(super) fn fd(&self) -> BorrowedFd<'_> {
@@ -117,10 +117,6 @@ impl Pump {
         if !rest.is_empty() {
             self.runs.line(self.stream, &rest);
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
     }
 }
 

@@ -19,7 +19,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use embermesh_host::remove_tree::remove_tree;
 use nix::unistd::geteuid;
-use parking_lot::{RwLock, RwLockWriteGuard};
+use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 
 use super::ArchiveError;
@@ -124,7 +124,7 @@ impl Part {
         if let Some(size) = self.peek(|note| note.size) {
             return Ok(size);
         }
-        let mut state = self.write();
+        let mut state = self.state.write();
         if let Some(note) = &state.note {
             return Ok(note.size);
         }
@@ -140,7 +140,7 @@ impl Part {
         let (outcome, changes) = (read(state.note.as_ref().ok_or(ArchiveError::Changed)?), state.changes);
         drop(state);
         if matches!(outcome, Err(ArchiveError::Changed)) {
-            let mut state = self.write();
+            let mut state = self.state.write();
             if state.changes == changes {
                 self.clear(&mut state)?;
             }
@@ -150,7 +150,7 @@ impl Part {
 
     /// Has `add` put so many bytes more into the folder.
     pub(super) fn add(&self, bytes: u64, add: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        let mut state = self.write();
+        let mut state = self.state.write();
         state.note.as_mut().ok_or(io::ErrorKind::NotFound)?.size.bytes += bytes;
         self.unsave(&mut state)?;
         add()
@@ -163,7 +163,7 @@ impl Part {
 
     /// The caller has flushed the disk since it saw that count of changes.
     pub(super) fn save(&self, changes: u64) -> io::Result<()> {
-        let mut state = self.write();
+        let mut state = self.state.write();
         if let Some(note) = state.note.as_ref().filter(|_| state.changes == changes) {
             fs::write(self.folder.with_extension("json"), serde_json::to_vec(note)?)?;
             state.is_saved = true;
@@ -202,9 +202,5 @@ impl Part {
 
     fn used_at(&self, time: SystemTime) {
         self.used_ms.store(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64, Ordering::Relaxed);
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, State> {
-        self.state.write()
     }
 }

@@ -28,7 +28,7 @@ impl Archives {
     pub fn tidy(&self, in_use: &HashSet<String>) -> io::Result<()> {
         self.is_untidy.store(false, Ordering::Release);
         let (idle, mut needed) = (self.idle(), HashSet::new());
-        for part in self.parts().values() {
+        for part in self.parts.lock().values() {
             match part.peek(|note| note.head.clone()).flatten() {
                 Some(head) if in_use.contains(&head.hash) => needed.extend(head.layers.into_iter().chain([part.key])),
                 _ => {}
@@ -52,7 +52,7 @@ impl Archives {
     pub fn save(&self) -> io::Result<()> {
         let unsaved =
             |part: &Arc<Part>| part.unsaved().filter(|_| !part.is_in_use()).map(|unsaved| (unsaved, part.clone()));
-        let unsaved = Vec::from_iter(self.parts().values().filter_map(unsaved));
+        let unsaved = Vec::from_iter(self.parts.lock().values().filter_map(unsaved));
         let entries: u64 = unsaved.iter().filter_map(|(_, part)| part.peek(|note| note.size.entries)).sum();
         if entries > MOST_FLUSHED_SINGLY || unsaved.iter().any(|(_, part)| tree::flush(&part.folder).is_err()) {
             rustix::fs::syncfs(File::open(&self.root)?)?;
@@ -86,7 +86,7 @@ impl Archives {
 
     /// The parts that no start uses, with their sizes, in the order in which they go.
     fn idle(&self) -> Vec<(Key, u64)> {
-        let parts = self.parts();
+        let parts = self.parts.lock();
         let mut idle = Vec::from_iter(parts.values().filter(|part| Arc::strong_count(part) == 1));
         idle.sort_by_cached_key(|part| part.used_ms());
         idle.into_iter().map(|part| (part.key, part.peek(|note| note.size.bytes).unwrap_or(0))).collect()
@@ -97,17 +97,17 @@ impl Archives {
     fn evict(&self, key: Key) {
         let has_layers = |part: &Part| part.peek(|note| note.head.as_ref().is_some_and(|head| !head.layers.is_empty()));
         let folder =
-            self.parts().get(&key).filter(|part| has_layers(part) != Some(true)).map(|part| part.folder.clone());
+            self.parts.lock().get(&key).filter(|part| has_layers(part) != Some(true)).map(|part| part.folder.clone());
         if folder.is_some_and(|folder| !tree::is_linked(&folder)) {
             self.remove(key);
         }
     }
 
     fn remove(&self, key: Key) {
-        let Some(part) = self.parts().get(&key).cloned() else { return };
+        let Some(part) = self.parts.lock().get(&key).cloned() else { return };
         let removed = part.remove();
         self.step();
-        let mut parts = self.parts();
+        let mut parts = self.parts.lock();
         match removed {
             Ok(true) if !part.is_in_use() && part.is_absent() => drop(parts.remove(&key)),
             Ok(_) => {}

@@ -158,7 +158,7 @@ impl Shared {
     }
 
     pub(super) async fn discard(&self, found: &Found) -> Result<(), EngineError> {
-        let leftover = self.leftovers().iter().find(|leftover| leftover.id() == found.id).cloned();
+        let leftover = self.leftovers.lock().iter().find(|leftover| leftover.id() == found.id).cloned();
         let leftover = leftover.ok_or_else(|| EngineError::Unknown(found.id.clone()))?;
         self.stop_if_service(&leftover).await;
         let removed = self.remove_unknown(&leftover.label, &leftover.docker_id).await;
@@ -195,7 +195,7 @@ impl Shared {
     pub(super) fn forget_idle_record(&self) {
         let record = self.config.root.join(IDLE);
         if fs::remove_file(&record).is_err_and(|error| error.kind() != io::ErrorKind::NotFound) {
-            self.leftovers().iter_mut().for_each(|leftover| leftover.idle = false);
+            self.leftovers.lock().iter_mut().for_each(|leftover| leftover.idle = false);
         }
     }
 }

@@ -19,7 +19,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use http::{Request, Response};
 use ipnet::IpNet;
-use parking_lot::{Mutex, MutexGuard, RwLock};
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Mutex as AsyncMutex, Semaphore, mpsc, oneshot, watch};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -94,7 +94,7 @@ pub(super) struct Shared {
     networks_unlisted: AtomicBool,
     pub(super) table: ContainerTable<Container>,
     /// Containers of earlier incarnations that are not yet adopted or discarded. Locked before the table.
-    leftovers: Mutex<Vec<Leftover>>,
+    pub(super) leftovers: Mutex<Vec<Leftover>>,
 }
 
 impl DockerEngine {
@@ -155,7 +155,7 @@ impl DockerEngine {
             .roots
             .clear(|name| leftovers.iter().any(|leftover| leftover.label == name))
             .map_err(|error| unusable(&shared.config.root, error))?;
-        *shared.leftovers() = leftovers;
+        *shared.leftovers.lock() = leftovers;
         tokio::spawn(vital(monitor::watch(shared.clone())));
         tokio::spawn(vital(meter::watch(shared.clone())));
         let engine = shared.clone();
@@ -524,7 +524,7 @@ impl Adoption for DockerEngine {
         {
             tracing::warn!(%error, "services may end as soon as this agent does");
         }
-        Ok(self.shared.leftovers().iter().map(Leftover::found).collect())
+        Ok(self.shared.leftovers.lock().iter().map(Leftover::found).collect())
     }
 
     async fn adopt(&self, found: &Found, spec: ContainerSpec) -> Result<u32, EngineError> {
@@ -622,7 +622,7 @@ impl Shared {
         spec: &ContainerSpec,
         id: &str,
     ) -> Result<(Arc<Container>, Leftover), EngineError> {
-        let mut leftovers = self.leftovers();
+        let mut leftovers = self.leftovers.lock();
         let unknown = || EngineError::Unknown(id.to_owned());
         let leftover = leftovers.iter().find(|leftover| leftover.id() == id).cloned().ok_or_else(unknown)?;
         let folder = self.folder(&leftover.label)?;
@@ -648,18 +648,14 @@ impl Shared {
 
     /// Whether that label's container is in the table, or waits to be adopted or discarded.
     pub(super) fn knows(&self, label: &str) -> bool {
-        let leftovers = self.leftovers();
+        let leftovers = self.leftovers.lock();
         leftovers.iter().any(|leftover| leftover.label == label) || self.find_labelled(label).is_some()
     }
 
     pub(super) fn take_leftover(&self, label: &str) -> Option<Leftover> {
-        let mut leftovers = self.leftovers();
+        let mut leftovers = self.leftovers.lock();
         let at = leftovers.iter().position(|leftover| leftover.label == label)?;
         Some(leftovers.swap_remove(at))
-    }
-
-    pub(super) fn leftovers(&self) -> MutexGuard<'_, Vec<Leftover>> {
-        self.leftovers.lock()
     }
 }
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use bollard::models::ImageInspect;
 use embermesh_host::data_dir::write_durably;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 /// So many starts of a revision ask a registry that fails.
 const TRIES: u8 = 3;
@@ -31,11 +31,11 @@ impl Tags {
     }
 
     pub(super) fn is_due(&self, revision: &str) -> bool {
-        self.tries_left().get(revision) != Some(&0)
+        self.tries_left.lock().get(revision) != Some(&0)
     }
 
     pub(super) fn note_try(&self, revision: String, is_resolved: bool) {
-        let mut tries_left = self.tries_left();
+        let mut tries_left = self.tries_left.lock();
         if tries_left.len() >= MOST_REVISIONS {
             tries_left.clear();
         }
@@ -66,10 +66,6 @@ impl Tags {
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || write_durably(&file, text.as_bytes())).await {
             tracing::warn!(image = id, %error, "after a restart, a pulled image will be taken for one that was built here");
         }
-    }
-
-    fn tries_left(&self) -> MutexGuard<'_, HashMap<String, u8>> {
-        self.tries_left.lock()
     }
 }
 

@@ -16,7 +16,7 @@ use bollard::models::ImageInspect;
 use bollard::query_parameters::{ImportImageOptionsBuilder, ListImagesOptionsBuilder, RemoveImageOptions};
 use embermesh_host::data_dir::write_durably;
 use futures::StreamExt;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, Semaphore};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
@@ -93,7 +93,7 @@ impl Uploads {
 
     /// A start uses the image. From now on it stays only while it is needed.
     pub(super) fn note_use(&self, image: &UploadedImage) {
-        self.never_used().remove(&self.mark(&image.namespace, &image.hash));
+        self.never_used.lock().remove(&self.mark(&image.namespace, &image.hash));
     }
 
     /// Once begun, a load goes on for the next start if this one is given up. It holds `alone` until its end.
@@ -117,7 +117,7 @@ impl Uploads {
         self.check_room(bytes).await?;
         let limit = self.load_timeout.saturating_add(Duration::from_secs(bytes / SLOWEST_BYTES_PER_SECOND));
         let (began, mark) = (Instant::now(), self.mark(&image.namespace, &image.hash));
-        self.never_used().insert(mark.clone(), began);
+        self.never_used.lock().insert(mark.clone(), began);
         let (labels, id) = ([(UPLOAD, mark), (UPLOAD_OWNER, self.instance.clone())], image.id.clone());
         let (body, mut unwritten) =
             written_by(move |to| archive::rewrite(Reader::archive(image.bundle), &image.id, &labels, to));
@@ -167,8 +167,8 @@ impl Uploads {
         }
         let Ok(loaded) = self.list(UPLOAD_OWNER, &self.instance).await else { return };
         let mut kept: HashSet<_> = needed().iter().map(|(namespace, bundle)| self.mark(namespace, bundle)).collect();
-        self.never_used().retain(|_, since| since.elapsed() < AWAITS_FIRST_USE);
-        kept.extend(self.never_used().keys().cloned());
+        self.never_used.lock().retain(|_, since| since.elapsed() < AWAITS_FIRST_USE);
+        kept.extend(self.never_used.lock().keys().cloned());
         for (id, _) in loaded.iter().filter(|(_, mark)| !kept.contains(mark)) {
             // Without force, the engine keeps an image that a container has.
             match self.api.within(PATIENCE, self.api.docker().remove_image(id, None::<RemoveImageOptions>, None)).await
@@ -180,7 +180,7 @@ impl Uploads {
     }
 
     pub(super) async fn remove_all(&self) {
-        self.never_used().clear();
+        self.never_used.lock().clear();
         self.remove_unused(Vec::new).await;
     }
 
@@ -200,10 +200,6 @@ impl Uploads {
         listed.retain(|image| label == UPLOAD || is_nameless(&image.repo_tags));
         listed.sort_by_key(|image| is_nameless(&image.repo_tags));
         Ok(listed.into_iter().filter_map(|mut image| Some((image.id, image.labels.remove(UPLOAD)?))).collect())
-    }
-
-    fn never_used(&self) -> MutexGuard<'_, HashMap<String, Instant>> {
-        self.never_used.lock()
     }
 }
 

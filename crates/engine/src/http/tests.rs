@@ -132,7 +132,7 @@ async fn small_runs_share_the_connection_that_was_accepted_and_a_closed_one_is_r
     connections.recv().await.unwrap().abort();
     // A child process of another test can hold the socket open for a moment.
     let deadline = std::time::Instant::now() + 20 * SECOND;
-    while !client.lock().multiplexed.as_ref().unwrap().is_broken() {
+    while !client.state.lock().multiplexed.as_ref().unwrap().is_broken() {
         assert!(std::time::Instant::now() < deadline, "a closed connection still counts as usable");
         tokio::task::yield_now().await;
     }
@@ -159,7 +159,7 @@ async fn idle_connections_are_bounded() {
     for outcome in futures::future::join_all(calls).await {
         outcome.unwrap();
     }
-    assert_eq!(client.lock().idle.len(), 2);
+    assert_eq!(client.state.lock().idle.len(), 2);
 }
 
 #[tokio::test]
@@ -235,7 +235,7 @@ async fn a_run_without_answer_times_out_and_its_connection_is_not_kept() {
     let short = Duration::from_millis(50);
     let outcome = client.post("/run", Bytes::from_static(b"{}"), short, Connecting::Once).await;
     assert_matches!(outcome, Err(CallError::Timeout(_)));
-    assert!(client.lock().idle.is_empty());
+    assert!(client.state.lock().idle.is_empty());
 }
 
 #[tokio::test]
@@ -251,7 +251,7 @@ async fn an_abandoned_run_leaves_the_pool_clean() {
             assert!(tokio::time::timeout(Duration::from_millis(1), call.as_mut()).await.is_err());
         }
     }
-    assert!(client.lock().idle.is_empty());
+    assert!(client.state.lock().idle.is_empty());
 }
 
 #[tokio::test]
@@ -263,7 +263,7 @@ async fn an_answer_over_the_limit_is_refused_whether_its_length_is_told_or_not()
         let server = serve(Does::Answers(text));
         let client = client(&server.path());
         assert_matches!(run(&client).await, Err(CallError::TooLarge { limit: LIMIT }));
-        assert!(client.lock().idle.is_empty());
+        assert!(client.state.lock().idle.is_empty());
     }
 }
 

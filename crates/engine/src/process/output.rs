@@ -6,7 +6,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::net::unix::pipe;
 
 use crate::last_lines::LastLines;
@@ -41,7 +41,7 @@ impl Output {
         tokio::spawn(async move {
             let mut wait = Wait::default();
             while wait.for_output(reader.pipe.readable()).await.is_none_or(|ready| ready.is_ok()) {
-                let mut state = reader.lock();
+                let mut state = reader.state.lock();
                 let State { parser, rate, chunk } = &mut *state;
                 let bytes = match reader.pipe.try_read(chunk) {
                     Ok(bytes @ 1..) => bytes,
@@ -57,7 +57,7 @@ impl Output {
 
     /// Drains the pipe and forwards all lines, including an unfinished one.
     pub(super) fn finish_lines(&self, lines: &dyn LogSink) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let State { parser, rate, chunk } = &mut *state;
         let mut read = 0;
         // Read directly, because the event loop may not have seen yet that the pipe is readable.
@@ -68,10 +68,6 @@ impl Output {
             read += bytes;
         }
         state.finish(lines);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
     }
 }
 

@@ -12,7 +12,7 @@ use hyper::body::{Body as _, Frame, Incoming, SizeHint};
 use hyper::client::conn::{TrySendError, http1, http2};
 use hyper::rt::Executor;
 use hyper_util::rt::TokioIo;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -54,13 +54,13 @@ impl Pool {
     }
 
     pub(super) fn take(&self) -> Option<Connection> {
-        let (idle, now) = (&mut self.lock().idle, Instant::now());
+        let (idle, now) = (&mut self.state.lock().idle, Instant::now());
         let at = idle.iter().rposition(|(expiry, connection)| now < *expiry && connection.is_ready())?;
         Some(idle.remove(at).1)
     }
 
     pub(super) fn clear(&self) {
-        self.lock().idle.clear();
+        self.state.lock().idle.clear();
     }
 
     /// The connection joins the pool at the end of the response's body. The error has the request if it was not sent.
@@ -88,7 +88,7 @@ impl Pool {
     }
 
     fn put(self: &Arc<Self>, connection: Connection) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.idle.len() >= self.most_idle.max(1) {
             state.idle.remove(0);
         }
@@ -105,14 +105,10 @@ impl Pool {
 
     /// Closes the expired connections, and returns when the next one expires.
     fn sweep(&self) -> Option<Instant> {
-        let (mut state, now) = (self.lock(), Instant::now());
+        let (mut state, now) = (self.state.lock(), Instant::now());
         state.idle.retain(|(expiry, _)| now < *expiry);
         state.is_swept = !state.idle.is_empty();
         state.idle.first().map(|(expiry, _)| *expiry)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
     }
 }
 

@@ -39,7 +39,7 @@ struct Source {
 
 /// Removes the containers that have the volume, since they outlive a crashed agent. One that is being stopped gets its time.
 pub(in super::super) async fn release(engine: &Shared, volume: &str) -> Result<(), Failure> {
-    let stop_timeout = || engine.leftovers().iter().find(|it| it.volume.as_deref() == Some(volume))?.stop_timeout;
+    let stop_timeout = || engine.leftovers.lock().iter().find(|it| it.volume.as_deref() == Some(volume))?.stop_timeout;
     let stopped = async {
         while stop_timeout().is_some() {
             sleep(LEFTOVER_POLL).await;
