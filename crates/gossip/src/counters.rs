@@ -1,8 +1,8 @@
 //! Gossip's counters: traffic in both directions, drops by reason, and the size of the mesh.
 //!
-//! Written by the transport and the gossip task, read by `status` and `/metrics`; all relaxed atomics.
+//! Written by the transport and the gossip task, read by `status` and `/metrics`.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use parking_lot::Mutex;
 
 use crate::udp::BUFFER_BYTES;
 
@@ -56,22 +56,7 @@ impl DropReason {
 
 /// Shared by the transport, the gossip task, `status` and the metrics.
 #[derive(Debug, Default)]
-pub struct GossipCounters {
-    sent_messages: AtomicU64,
-    sent_bytes: AtomicU64,
-    sent_acks: AtomicU64,
-    send_errors: AtomicU64,
-    received_messages: AtomicU64,
-    received_bytes: AtomicU64,
-    receive_errors: AtomicU64,
-    dropped: [AtomicU64; DropReason::ALL.len()],
-    refused_nodes: AtomicU64,
-    nodes: AtomicU64,
-    digest_bytes: AtomicU64,
-    digest_alarm: AtomicBool,
-    buffer_bytes: AtomicU64,
-    overflowed: AtomicU64,
-}
+pub struct GossipCounters(Mutex<GossipStats>);
 
 /// The messages that may arrive while this process stalls for a second. Each of a round's three exchanges has three
 /// messages, and as many peers contact this node.
@@ -79,12 +64,14 @@ const HELD_MESSAGES: u64 = 32;
 /// The buffer space that the kernel charges per byte of a fragmented message, including headers and unused space.
 const KERNEL_FACTOR: u64 = 2;
 
-/// A snapshot of [`GossipCounters`]. The counters are not read atomically as a group.
+/// A snapshot of [`GossipCounters`].
+
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct GossipStats {
     pub sent_messages: u64,
     /// Datagram payloads, our header included, UDP and IP headers not.
     pub sent_bytes: u64,
+    pub sent_acks: u64,
     /// Sends that failed, timed out or did not fit into a datagram.
     pub send_errors: u64,
     /// Everything that arrived, dropped or not.
@@ -133,69 +120,12 @@ impl GossipStats {
 
 impl GossipCounters {
     pub fn snapshot(&self) -> GossipStats {
-        let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        GossipStats {
-            sent_messages: load(&self.sent_messages),
-            sent_bytes: load(&self.sent_bytes),
-            send_errors: load(&self.send_errors),
-            received_messages: load(&self.received_messages),
-            received_bytes: load(&self.received_bytes),
-            receive_errors: load(&self.receive_errors),
-            dropped: std::array::from_fn(|index| load(&self.dropped[index])),
-            refused_nodes: load(&self.refused_nodes),
-            nodes: load(&self.nodes),
-            digest_bytes: load(&self.digest_bytes),
-            digest_alarm: self.digest_alarm.load(Ordering::Relaxed),
-            buffer_bytes: load(&self.buffer_bytes),
-            overflowed: load(&self.overflowed),
-        }
+        *self.0.lock()
     }
 
-    pub(super) fn sent(&self, bytes: usize, is_ack: bool) {
-        add(&self.sent_messages, 1);
-        add(&self.sent_bytes, bytes);
-        add(&self.sent_acks, usize::from(is_ack));
+    pub(super) fn update(&self, change: impl FnOnce(&mut GossipStats)) {
+        change(&mut self.0.lock());
     }
-
-    pub(super) fn sent_acks(&self) -> u64 {
-        self.sent_acks.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn send_failed(&self) {
-        add(&self.send_errors, 1);
-    }
-
-    pub(super) fn received(&self, bytes: usize) {
-        add(&self.received_messages, 1);
-        add(&self.received_bytes, bytes);
-    }
-
-    pub(super) fn receive_failed(&self) {
-        add(&self.receive_errors, 1);
-    }
-
-    pub(super) fn dropped(&self, reason: DropReason) {
-        add(&self.dropped[reason as usize], 1);
-    }
-
-    pub(super) fn refused(&self, nodes: usize) {
-        add(&self.refused_nodes, nodes);
-    }
-
-    pub(super) fn sized(&self, nodes: usize, digest_bytes: usize, alarm: bool) {
-        self.nodes.store(nodes as u64, Ordering::Relaxed);
-        self.digest_bytes.store(digest_bytes as u64, Ordering::Relaxed);
-        self.digest_alarm.store(alarm, Ordering::Relaxed);
-    }
-
-    pub(super) fn buffered(&self, bytes: usize, overflowed: u64) {
-        self.buffer_bytes.store(bytes as u64, Ordering::Relaxed);
-        self.overflowed.store(overflowed, Ordering::Relaxed);
-    }
-}
-
-fn add(counter: &AtomicU64, amount: usize) {
-    counter.fetch_add(amount as u64, Ordering::Relaxed);
 }
 
 #[cfg(test)]

@@ -231,7 +231,11 @@ impl Driver {
         let digest_bytes = roster.digest_bytes();
         drop(roster);
         let alarm = digest_bytes > DIGEST_ALARM_BYTES;
-        counters.sized(nodes, digest_bytes, alarm);
+        counters.update(|stats| {
+            stats.nodes = nodes as u64;
+            stats.digest_bytes = digest_bytes as u64;
+            stats.digest_alarm = alarm;
+        });
         if now >= self.next_overflow {
             self.next_overflow = now + WARN_EVERY;
             self.count_overflow();
@@ -263,7 +267,11 @@ impl Driver {
             return;
         };
         let before = wiring.counters.snapshot();
-        wiring.counters.buffered(buffer.bytes, buffer.dropped().unwrap_or(before.overflowed));
+        let overflowed = buffer.dropped().unwrap_or(before.overflowed);
+        wiring.counters.update(|stats| {
+            stats.buffer_bytes = buffer.bytes as u64;
+            stats.overflowed = overflowed;
+        });
         let stats = wiring.counters.snapshot();
         if let Some(advice) = stats.small_buffer()
             && (stats.overflowed > before.overflowed || before.small_buffer().is_none())
@@ -287,7 +295,7 @@ impl Driver {
 
     async fn say_farewell(&mut self, farewell: Farewell) {
         self.publish().await;
-        let acks = self.shared.wiring.counters.sent_acks();
+        let acks = self.shared.wiring.counters.snapshot().sent_acks;
         let ChitchatState::Running(running) = &self.chitchat_state else {
             return;
         };

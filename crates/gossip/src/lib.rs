@@ -214,7 +214,7 @@ impl Gossip {
             let enough = answered.await.ok()?;
             loop {
                 let ack_sent = self.shared.wiring.ack_sent.notified();
-                if self.counters().sent_acks() >= enough {
+                if self.counters().snapshot().sent_acks >= enough {
                     return Some(());
                 }
                 ack_sent.await;

@@ -160,14 +160,18 @@ impl Socket for SeamSocket {
         };
         match failure {
             None => {
-                self.wiring.counters.sent(self.outgoing.len(), is_ack);
+                self.wiring.counters.update(|stats| {
+                    stats.sent_messages += 1;
+                    stats.sent_bytes += self.outgoing.len() as u64;
+                    stats.sent_acks += u64::from(is_ack);
+                });
                 if is_ack {
                     self.wiring.ack_sent.notify_waiters();
                 }
             }
             // The error is not returned, because chitchat would log a warning for each peer in each round.
             Some(error) => {
-                self.wiring.counters.send_failed();
+                self.wiring.counters.update(|stats| stats.send_errors += 1);
                 tracing::debug!(%to, %error, "gossip not sent");
             }
         }
@@ -180,7 +184,7 @@ impl Socket for SeamSocket {
             let (length, from) = match self.socket.recv_from(&mut self.incoming).await {
                 Ok(received) => received,
                 Err(error) => {
-                    self.wiring.counters.receive_failed();
+                    self.wiring.counters.update(|stats| stats.receive_errors += 1);
                     self.errors_in_a_row += 1;
                     if self.errors_in_a_row >= MAX_ERRORS_IN_A_ROW {
                         return Err(error.into());
@@ -189,7 +193,10 @@ impl Socket for SeamSocket {
                 }
             };
             self.errors_in_a_row = 0;
-            self.wiring.counters.received(length);
+            self.wiring.counters.update(|stats| {
+                stats.received_messages += 1;
+                stats.received_bytes += length as u64;
+            });
             let datagram = &self.incoming[..length.min(self.incoming.len())];
             match accept(datagram, &self.header, &self.wiring, &self.me) {
                 Ok(message) => {
@@ -197,7 +204,7 @@ impl Socket for SeamSocket {
                     return Ok((from, message));
                 }
                 Err(reason) => {
-                    self.wiring.counters.dropped(reason);
+                    self.wiring.counters.update(|stats| stats.dropped[reason as usize] += 1);
                     tracing::debug!(%from, length, reason = reason.name(), "gossip dropped");
                 }
             }
@@ -230,7 +237,7 @@ pub(super) fn accept(
     let message = if refused == 0 {
         whole(body)
     } else {
-        wiring.counters.refused(refused);
+        wiring.counters.update(|stats| stats.refused_nodes += refused as u64);
         whole(&wire::without_entries(body, &inspected.entries, &keep))
     }?;
     let same_kind = matches!(
