@@ -48,7 +48,7 @@ pub(super) struct Placement {
 impl Placement {
     /// `process` is a pid, or `self`.
     pub(super) fn of(process: impl Display) -> Self {
-        Self::parse(&read_lossy(&format!("/proc/{process}/cgroup")), &read_lossy("/proc/self/mountinfo"))
+        Self::parse(&read_lossy(format!("/proc/{process}/cgroup")), &read_lossy("/proc/self/mountinfo"))
     }
 
     /// The folders that exist of the cgroup with that path.
@@ -98,7 +98,8 @@ impl Placement {
     }
 }
 
-fn read_lossy(path: &str) -> String {
+/// A file of the kernel, or nothing if it can't be read.
+pub(super) fn read_lossy(path: impl AsRef<Path>) -> String {
     String::from_utf8_lossy_owned(fs::read(path).unwrap_or_default())
 }
 

@@ -166,7 +166,8 @@ impl Roots {
     }
 }
 
-pub(super) fn has_room(folder: &Path, bytes: u64) -> bool {
+/// Whether the disk of that folder can take so many more bytes.
+pub fn has_room(folder: &Path, bytes: u64) -> bool {
     statvfs(folder).is_ok_and(|disk| disk.blocks_available() * disk.fragment_size() >= bytes)
 }
 

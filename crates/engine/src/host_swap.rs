@@ -7,7 +7,7 @@ use std::path::Path;
 use nix::sys::stat::{major, minor};
 use nix::unistd::{SysconfVar, sysconf};
 
-use crate::cgroup::value_of;
+use crate::cgroup::{read_lossy, value_of};
 
 const SECTOR_BYTES: u64 = 512;
 /// The place of the sectors written in a block device's `stat`.
@@ -40,13 +40,14 @@ pub struct HostSwap {
 impl HostSwap {
     /// The figures that are not about containers.
     pub fn read() -> Self {
-        let memory = read("/proc/meminfo");
+        let memory = read_lossy("/proc/meminfo");
         let mb = |key| value_of(&memory, key).unwrap_or(0) >> 10;
-        let written_bytes = value_of(&read("/proc/vmstat"), "pswpout").unwrap_or(0) * page_bytes();
-        let swaps = read("/proc/swaps");
+        let written_bytes = value_of(&read_lossy("/proc/vmstat"), "pswpout").unwrap_or(0) * page_bytes();
+        let swaps = read_lossy("/proc/swaps");
         let of_zram = |file: &str, field: usize| -> u64 {
-            let number =
-                |name| read(format!("/sys/block/{name}/{file}")).split_whitespace().nth(field)?.parse::<u64>().ok();
+            let number = |name| {
+                read_lossy(format!("/sys/block/{name}/{file}")).split_whitespace().nth(field)?.parse::<u64>().ok()
+            };
             zram_devices(&swaps).filter_map(number).sum()
         };
         Self {
@@ -62,7 +63,7 @@ impl HostSwap {
 
     /// The swap files and partitions whose disks this host does not encrypt, as far as that shows.
     pub fn unencrypted() -> Vec<String> {
-        let swaps = read("/proc/swaps");
+        let swaps = read_lossy("/proc/swaps");
         let on_disks = swaps.lines().skip(1).filter(|line| zram_devices(line).next().is_none());
         let paths = on_disks.filter_map(|line| Some(line.split_whitespace().next()?.replace("\\040", " ")));
         paths.filter(|path| !is_on_encrypted_disk(path.as_ref())).collect()
@@ -84,14 +85,10 @@ pub(crate) fn page_bytes() -> u64 {
     sysconf(SysconfVar::PAGE_SIZE).ok().flatten().map_or(4096, i64::unsigned_abs)
 }
 
-fn read(file: impl AsRef<Path>) -> String {
-    String::from_utf8_lossy_owned(fs::read(file).unwrap_or_default())
-}
-
 /// Whether a block device's folder in /sys is that of dm-crypt, or of a volume that lies only on such devices.
 fn is_encrypted(device: &Path) -> bool {
     let below = Vec::from_iter(fs::read_dir(device.join("slaves")).into_iter().flatten().flatten());
-    read(device.join("dm/uuid")).starts_with("CRYPT-")
+    read_lossy(device.join("dm/uuid")).starts_with("CRYPT-")
         || (!below.is_empty() && below.iter().all(|lower| is_encrypted(&lower.path())))
 }
 

@@ -13,6 +13,8 @@ use embermesh_host::data_dir::{create_folder_durably, sync_folder_of};
 use embermesh_host::remove_tree::remove_tree;
 use nix::unistd::syncfs;
 
+pub use crate::folder::has_room;
+
 /// How many databases of one container are named.
 pub(crate) const MOST_DATABASES: usize = 16;
 /// Bounds the open folders of a walk.
@@ -135,11 +137,6 @@ pub(crate) fn is_named_as_data(path: &Path) -> bool {
     has_database_name(path) && !path.iter().any(holds_no_data)
 }
 
-/// Whether the disk of that folder can take so many more bytes.
-pub fn has_room(folder: &Path, bytes: u64) -> bool {
-    crate::folder::has_room(folder, bytes)
-}
-
 /// Removes all files of a volume's folder.
 pub fn empty(folder: &Path) -> io::Result<()> {
     end_replacement(folder, &begin_replacement(folder)?)
@@ -152,10 +149,14 @@ pub(crate) fn is_scratch(path: &Path) -> bool {
 
 /// A new, empty folder in which the files for a volume's folder gather. A copy that breaks off must not pass for data.
 pub(crate) fn begin_replacement(folder: &Path) -> io::Result<PathBuf> {
-    let replacement = folder.with_extension("filling");
+    let replacement = replacement_of(folder);
     remove_tree(&replacement)?;
     create_folder_durably(&replacement, 0o755)?;
     Ok(replacement)
+}
+
+pub(crate) fn replacement_of(folder: &Path) -> PathBuf {
+    folder.with_extension("filling")
 }
 
 /// Gives the volume's folder the files of its replacement.

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use embermesh_host::pace;
+use embermesh_host::processor::thread_time;
 use nix::sys::signal::{Signal, kill};
-use nix::time::ClockId;
 use nix::unistd::Pid;
 use parking_lot::Mutex;
 
@@ -155,10 +155,9 @@ pub(super) async fn sample_repeatedly<T: Send + 'static>(mut next: impl FnMut() 
 
 /// The time that this thread computes during `work`, without its pauses.
 fn processor_time(work: impl FnOnce()) -> Duration {
-    let used = || ClockId::CLOCK_THREAD_CPUTIME_ID.now().map_or(Duration::ZERO, Duration::from);
-    let before = used();
+    let before = thread_time().unwrap_or_default();
     work();
-    used().saturating_sub(before)
+    thread_time().unwrap_or_default().saturating_sub(before)
 }
 
 #[cfg(test)]

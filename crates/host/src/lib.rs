@@ -4,6 +4,7 @@ pub mod aead;
 pub mod allocator;
 pub mod blocking;
 pub mod boxed;
+pub mod child;
 pub mod clock;
 pub mod data_dir;
 pub mod detached;

@@ -4,18 +4,19 @@
 //! process reads only `/etc/hosts`, `/etc/passwd` and DNS, and asks the host's `getent` for what these lack. Dynamic
 //! builds do the same, so that tests take the path of the packages.
 
+use std::env;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
-use std::time::{Duration, Instant};
-use std::{env, thread};
+use std::time::Duration;
 
 use tokio::net::TcpStream;
 
-const GETENT_PATIENCE: Duration = Duration::from_secs(10);
-const GETENT_POLL: Duration = Duration::from_millis(2);
+use crate::child::wait_or_kill;
+
+const GETENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Keeps glibc from loading the host's modules. Call it before the first look-up.
 #[allow(unsafe_code, reason = "no crate wraps this function of <nss.h>")]
@@ -68,16 +69,9 @@ pub fn home_dir() -> Option<PathBuf> {
 fn getent(database: &str, key: &str) -> Option<String> {
     let mut command = Command::new("getent");
     command.args([database, "--", key]).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
-    let (mut child, began) = (command.spawn().ok()?, Instant::now());
-    while child.try_wait().ok()?.is_none() {
-        if began.elapsed() > GETENT_PATIENCE {
-            child.kill().ok()?;
-            break;
-        }
-        thread::sleep(GETENT_POLL);
-    }
-    let output = child.wait_with_output().ok().filter(|output| output.status.success())?;
-    String::from_utf8(output.stdout).ok()
+    let mut child = command.spawn().ok()?;
+    wait_or_kill(&mut child, GETENT_TIMEOUT).ok().filter(|status| status.success())?;
+    io::read_to_string(child.stdout?).ok()
 }
 
 /// Reads the output of `getent ahosts`, which has a line for each address and type of socket.

@@ -31,7 +31,6 @@ pub fn percent(processes_of_containers: impl FnOnce() -> Vec<i32>) -> Option<u32
 
 /// The processor time that the work got, and the time that it took.
 fn work() -> Option<(Duration, Duration)> {
-    let thread_time = || ClockId::CLOCK_THREAD_CPUTIME_ID.now().ok().map(Duration::from);
     let (began, before) = (Instant::now(), thread_time()?);
     loop {
         let (used, took) = (thread_time()?.saturating_sub(before), began.elapsed());
@@ -39,6 +38,11 @@ fn work() -> Option<(Duration, Duration)> {
             return Some((used, took));
         }
     }
+}
+
+/// The processor time that this thread has used.
+pub fn thread_time() -> Option<Duration> {
+    ClockId::CLOCK_THREAD_CPUTIME_ID.now().ok().map(Duration::from)
 }
 
 fn share(used: Duration, took: Duration) -> u32 {

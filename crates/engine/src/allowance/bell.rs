@@ -15,9 +15,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
+use embermesh_host::processor::thread_time;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::eventfd::EventFd;
-use nix::time::ClockId;
 
 use super::thresholds::{Thresholds, new_event, subscribe};
 use crate::cgroup::{MemoryController, Version};
@@ -122,7 +122,7 @@ impl Bell {
 
     /// Blocks until it rings. Only a paused container has no `rest`; its resume or removal rings.
     pub(super) fn wait(&mut self, rest: Option<Duration>) {
-        let worked = processor_time().saturating_sub(self.processor_time);
+        let worked = thread_time().unwrap_or_default().saturating_sub(self.processor_time);
         let began = Instant::now();
         let kernels = match &self.source {
             Source::Silent => None,
@@ -135,7 +135,7 @@ impl Bell {
         // A wait that fails only makes for an early look.
         poll(&mut sources, timeout.unwrap_or(PollTimeout::NONE)).ok();
         thread::sleep(LEAST_REST.max(worked * RESTS_PER_WORK).saturating_sub(began.elapsed()));
-        self.processor_time = processor_time();
+        self.processor_time = thread_time().unwrap_or_default();
         // Reading silences them.
         let was_pulled = self.rope.read().is_ok();
         match &mut self.source {
@@ -149,8 +149,4 @@ impl Bell {
             }
         }
     }
-}
-
-fn processor_time() -> Duration {
-    ClockId::CLOCK_THREAD_CPUTIME_ID.now().map_or(Duration::ZERO, Duration::from)
 }

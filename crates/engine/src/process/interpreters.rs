@@ -3,12 +3,13 @@
 //! The program on PATH may be a shim that takes longer than the interpreter's own startup. The interpreter is therefore
 //! asked for its real path.
 
-use std::io::Read;
+use std::env;
+use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
-use std::{env, thread};
 
+use embermesh_host::child::wait_or_kill;
 use nix::errno::Errno;
 use parking_lot::Mutex;
 
@@ -16,7 +17,6 @@ use crate::Runtime;
 
 /// Timeout for one candidate to print its path.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(5);
-const ANSWER_POLL: Duration = Duration::from_millis(2);
 const MAX_ANSWER_BYTES: u64 = 16 * 1024;
 /// How long a failure is cached. The operator may be installing the interpreter.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
@@ -242,19 +242,10 @@ fn answer(program: &Path, args: &[&str]) -> Result<String, NotFound> {
             }
             _ => error.to_string().into(),
         })?;
-    let deadline = Instant::now() + ANSWER_DEADLINE;
-    let status = loop {
-        match child.try_wait() {
-            Ok(Some(status)) => break status,
-            Ok(None) if Instant::now() < deadline => thread::sleep(ANSWER_POLL),
-            Ok(None) => {
-                let _ = child.kill();
-                let _ = child.wait();
-                return Err(NotFound::on_busy_host(format!("no answer within {ANSWER_DEADLINE:?}")));
-            }
-            Err(error) => return Err(error.to_string().into()),
-        }
-    };
+    let status = wait_or_kill(&mut child, ANSWER_DEADLINE).map_err(|error| match error.kind() {
+        ErrorKind::TimedOut => NotFound::on_busy_host(format!("no answer within {ANSWER_DEADLINE:?}")),
+        _ => error.to_string().into(),
+    })?;
     if !status.success() {
         return Err(format!("it ended with {status}").into());
     }

@@ -8,9 +8,10 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Once;
-use std::time::{Duration, Instant};
-use std::{env, io, thread};
+use std::time::Duration;
+use std::{env, io};
 
+use embermesh_host::child::wait_or_kill;
 use embermesh_host::local_nodes;
 
 use super::cgroups::{Cgroup, Cgroups};
@@ -31,7 +32,6 @@ use crate::{ContainerSpec, Runtime, ScopeUnit};
 pub(super) const COMPILED_LAUNCHER: &str = ".embermesh-launcher.pyc";
 const CHECK_MEMORY_MB: u64 = 64;
 const CHECK_DEADLINE: Duration = Duration::from_secs(20);
-const CHECK_POLL: Duration = Duration::from_millis(1);
 const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
 
 /// An open handle to the executable that each container runs.
@@ -100,24 +100,14 @@ impl Binary {
     fn refusal_of(mut command: Command) -> io::Result<Option<String>> {
         command.current_dir("/").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
         let mut child = spawn_retrying(|| command.spawn())?;
-        let deadline = Instant::now() + CHECK_DEADLINE;
-        loop {
-            match child.try_wait()? {
-                Some(status) if status.success() => return Ok(None),
-                Some(status) => {
-                    let stderr = child.stderr.take().map(io::read_to_string).transpose()?.unwrap_or_default();
-                    let reason = stderr.lines().find_map(|line| line.strip_prefix("supervisor: "));
-                    let reason = reason.map_or_else(|| format!("the probe ended with {status}"), str::to_owned);
-                    return if is_refusal(status) { Ok(Some(reason)) } else { Err(io::Error::other(reason)) };
-                }
-                None if Instant::now() < deadline => thread::sleep(CHECK_POLL),
-                None => {
-                    child.kill()?;
-                    child.wait()?;
-                    return Err(io::ErrorKind::TimedOut.into());
-                }
-            }
+        let status = wait_or_kill(&mut child, CHECK_DEADLINE)?;
+        if status.success() {
+            return Ok(None);
         }
+        let stderr = child.stderr.take().map(io::read_to_string).transpose()?.unwrap_or_default();
+        let reason = stderr.lines().find_map(|line| line.strip_prefix("supervisor: "));
+        let reason = reason.map_or_else(|| format!("the probe ended with {status}"), str::to_owned);
+        if is_refusal(status) { Ok(Some(reason)) } else { Err(io::Error::other(reason)) }
     }
 }
 

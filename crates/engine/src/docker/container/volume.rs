@@ -12,7 +12,6 @@ use bollard::models::{
 };
 use bollard::query_parameters::ContainerArchiveInfoOptionsBuilder;
 use embermesh_host::data_dir::{create_folder_durably, sync_folder_of};
-use embermesh_host::remove_tree::remove_tree;
 use nix::unistd::{AccessFlags, access, syncfs};
 use tokio::fs;
 use tokio::task::spawn_blocking;
@@ -22,7 +21,7 @@ use uuid::Uuid;
 use crate::docker::api::{CHANGE, Failure, QUERY_TIMEOUT};
 use crate::docker::engine::Shared;
 use crate::docker::labels::{VOLUME, cluster_labels};
-use crate::local_data::is_scratch;
+use crate::local_data::{begin_replacement, is_scratch, replacement_of};
 use crate::service::VolumeSpec;
 
 const LEFTOVER_POLL: Duration = Duration::from_millis(50);
@@ -62,8 +61,8 @@ pub(super) async fn mount(engine: &Shared, volume: &VolumeSpec, body: &mut Conta
         let path = path.display().to_string();
         let folder = source.folder();
         if on_disk(&path, &source, Source::prepare).await? && is_empty(&folder).await {
-            on_disk(&path, &source, Source::clear_scratch).await?;
-            fill(engine, &volume.id, body.image.clone(), &source.scratch(), &path).await?;
+            let scratch = on_disk(&path, &source, |source| begin_replacement(&source.top)).await?;
+            fill(engine, &volume.id, body.image.clone(), &scratch, &path).await?;
             on_disk(&path, &source, Source::put_scratch_in_place).await?;
         }
         bind(engine, body.host_config.get_or_insert_default(), &folder, &path);
@@ -165,11 +164,6 @@ impl Source {
         self.top.iter().chain(&self.below).collect()
     }
 
-    /// The image's files arrive here, since a copy that breaks off must not pass for data.
-    fn scratch(&self) -> PathBuf {
-        self.top.with_extension("filling")
-    }
-
     /// Makes the missing folders, and returns whether this agent may replace the last. The program may have left a link
     /// here, which would lead Docker to the host's files. It can't add one now, since no container has the volume.
     fn prepare(&self) -> io::Result<bool> {
@@ -190,15 +184,10 @@ impl Source {
         Ok(folder.parent().is_some_and(|parent| access(parent, AccessFlags::W_OK).is_ok()))
     }
 
-    fn clear_scratch(&self) -> io::Result<()> {
-        remove_tree(&self.scratch())?;
-        create_folder_durably(&self.scratch(), 0o755)
-    }
-
     /// A rename replaces only an empty folder.
     fn put_scratch_in_place(&self) -> io::Result<()> {
         syncfs(File::open(self.top.parent().unwrap_or(&self.top))?)?;
-        std::fs::rename(self.scratch(), self.folder())?;
+        std::fs::rename(replacement_of(&self.top), self.folder())?;
         sync_folder_of(&self.folder())
     }
 }
