@@ -118,6 +118,6 @@ impl Context {
 }
 
 /// Time since 1970, zero on a clock set before it.
-fn since_epoch() -> Duration {
+pub(crate) fn since_epoch() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }

@@ -21,12 +21,13 @@ use std::collections::BTreeMap;
 use std::fmt::NumBuffer;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use serde_json::{Map, Value, json};
 use tokio::sync::watch;
 
 use crate::Context;
+use crate::context::since_epoch;
 use crate::contract::{CONTAINER_VARIABLE, NODE_VARIABLE};
 use crate::sdk::{ActionError, Handler, Outcome};
 use crate::server::Task;
@@ -82,12 +83,11 @@ struct Place(String);
 impl Examples {
     /// Call this at process start: every response reports the time of this call.
     pub(crate) fn new() -> Self {
-        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let place = json!({
             "container": std::env::var(CONTAINER_VARIABLE).unwrap_or_default(),
             "node": std::env::var(NODE_VARIABLE).unwrap_or_default(),
             "pid": host_pid(),
-            "started_at_us": u64::try_from(since_epoch.as_micros()).unwrap_or(u64::MAX),
+            "started_at_us": now_us(),
         });
         let place = Place(place.to_string().trim_end_matches('}').to_owned());
         Self { place, chosen: OnceLock::new(), held: OnceLock::new(), bedroom: Bedroom::default() }
@@ -224,6 +224,10 @@ fn number(params: &Value, key: &str, default: u64) -> u64 {
         Some(value) => value.as_u64().unwrap_or(default),
         None => default,
     }
+}
+
+fn now_us() -> u64 {
+    u64::try_from(since_epoch().as_micros()).unwrap_or(u64::MAX)
 }
 
 /// Keeps a core busy for `time` and returns the number of rounds computed.

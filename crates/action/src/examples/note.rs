@@ -2,11 +2,11 @@
 
 use std::fs::OpenOptions;
 use std::io::{self, Write as _};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use serde_json::{Map, Value};
 
-use super::{Place, number, proof};
+use super::{Place, now_us, number, proof};
 use crate::Context;
 use crate::sdk::{ActionError, Outcome};
 
@@ -38,8 +38,4 @@ fn append(file: &str, line: &Map<String, Value>) -> io::Result<()> {
     let mut text = serde_json::to_vec(line)?;
     text.push(b'\n');
     OpenOptions::new().append(true).create(true).open(file)?.write_all(&text)
-}
-
-fn now_us() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| u64::try_from(d.as_micros()).unwrap_or(u64::MAX))
 }

@@ -7,11 +7,10 @@
 
 use std::io::{self, ErrorKind};
 use std::os::fd::OwnedFd;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use command_fds::{CommandFdExt, FdMapping};
 use serde_json::value::RawValue;
 use tokio::io::AsyncWriteExt;
 use tokio::net::unix::pipe;
@@ -21,13 +20,12 @@ use super::child::Child;
 use super::line_buffer::{Line, LineBuffer};
 use super::output::Output;
 use super::pump::read_now;
-use super::{Host, code, diagnose};
+use super::{CHANNEL_FD, Host, code, diagnose, not_connected};
 use crate::contract::{InitRequest, max_result_bytes};
 use crate::gate;
 use crate::sdk::too_large;
 use crate::server::{Answer, Call, Initialised, Target, Task};
 
-const ANSWER_FD: i32 = 3;
 /// How long an executable has to fail or to say that it is ready, before it is taken as ready.
 const START_PATIENCE: Duration = Duration::from_millis(50);
 const DOUBTED_PATIENCE: Duration = Duration::from_secs(1);
@@ -70,48 +68,32 @@ impl ActionLoop {
         let process = self.spawn(command).await?;
         process.await_readiness(diagnose::why_not_started(&path)).await?;
         process.output.ready();
-        self.follow(&process);
+        self.host.end_with(process.child.clone());
         self.process.get_or_init(|| process);
         Ok(Initialised::default())
     }
 
     async fn spawn(&self, mut command: Command) -> Result<Process, String> {
-        let setup =
-            |e: io::Error| format!("cannot connect to the executable: {e}; check the container's limit on files");
-        let (stdin, requests) = io::pipe().map_err(setup)?;
-        let (answers, answer_fd) = io::pipe().map_err(setup)?;
-        let (stdout, stdout_fd) = io::pipe().map_err(setup)?;
-        let (stderr, stderr_fd) = io::pipe().map_err(setup)?;
-        command.stdin(Stdio::from(stdin)).stdout(Stdio::from(stdout_fd)).stderr(Stdio::from(stderr_fd));
-        let mapping = FdMapping { parent_fd: OwnedFd::from(answer_fd), child_fd: ANSWER_FD };
-        command.fd_mappings(vec![mapping]).map_err(|e| format!("cannot give the executable fd {ANSWER_FD}: {e}"))?;
-        // Consuming the command closes the proxy's copies of the child's descriptors, so the child's exit causes EOF.
-        let child = self.host.children.spawn(command).await?;
+        let (stdin, requests) = io::pipe().map_err(not_connected)?;
+        let (answers, answer_fd) = io::pipe().map_err(not_connected)?;
+        command.stdin(stdin);
+        let (child, output) = self.host.spawn_with_channel(command, answer_fd.into()).await?;
         Ok(Process {
             child,
-            output: Output::of(stdout, stderr, self.host.lines.clone()).map_err(setup)?,
+            output,
             talk: Mutex::new(Talk {
                 runs: 0,
-                requests: pipe::Sender::from_owned_fd(OwnedFd::from(requests)).map_err(setup)?,
-                answers: Answers::new(OwnedFd::from(answers)).map_err(setup)?,
+                requests: pipe::Sender::from_owned_fd(OwnedFd::from(requests)).map_err(not_connected)?,
+                answers: Answers::new(OwnedFd::from(answers)).map_err(not_connected)?,
             }),
         })
-    }
-
-    /// Notifies the host when the process exits, during a run or between runs.
-    fn follow(&self, process: &Process) {
-        let (host, child) = (self.host.clone(), process.child.clone());
-        tokio::spawn(async move {
-            let how = child.ended().await;
-            host.ended(&how);
-        });
     }
 
     async fn answer(&self, process: &Process, call: &Call<'_>) -> Answer {
         let mut talk = process.talk.lock().await;
         if let Some(unasked) = talk.answers.unasked() {
             process.child.kill();
-            let reason = format!("it wrote on fd {ANSWER_FD} without being asked: {unasked}");
+            let reason = format!("it wrote on fd {CHANNEL_FD} without being asked: {unasked}");
             self.host.ended(&reason);
             return Answer::error(502, gate::ended(&reason));
         }
@@ -180,7 +162,7 @@ impl Process {
             Ok(Err(_) | Ok(Some(None))) => Ok(()),
             Ok(Ok(Some(Some(line)))) => {
                 self.child.kill();
-                Err(format!("the executable wrote on fd {ANSWER_FD} before it was asked: {}", shown(&line)))
+                Err(format!("the executable wrote on fd {CHANNEL_FD} before it was asked: {}", shown(&line)))
             }
             Ok(Ok(None)) => {
                 self.child.kill();
@@ -195,7 +177,7 @@ impl Process {
             return format!("the code can't be started: {why}");
         }
         let how = self.output.explained(how, None);
-        format!("the executable ended, or closed fd {ANSWER_FD}, at its start (does it speak ActionLoop?): {how}")
+        format!("the executable ended, or closed fd {CHANNEL_FD}, at its start (does it speak ActionLoop?): {how}")
     }
 }
 

@@ -14,10 +14,10 @@
 
 use std::collections::HashMap;
 use std::fmt::NumBuffer;
+use std::io;
 use std::os::unix::net::UnixStream as StdUnixStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::{fmt, io};
 
 use bytes::Bytes;
 use embermesh_http::UnixSocket;
@@ -164,12 +164,6 @@ struct Message<'a> {
     status: u16,
     #[serde(borrow)]
     body: &'a RawValue,
-}
-
-impl fmt::Debug for Message<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Message({})", self.id)
-    }
 }
 
 #[cfg(test)]

@@ -2,8 +2,6 @@
 //!
 //! The launcher prefixes each line of output with the number of its call.
 
-use std::io;
-use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -11,21 +9,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use command_fds::{CommandFdExt, FdMapping};
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::sync::{Mutex, OnceCell};
 use tokio::task::JoinHandle;
 
-use super::channel::{Channel, Reply};
+use super::channel::Channel;
 use super::child::Child;
 use super::environment::{self, Variables};
 use super::output::Output;
-use super::{Host, api_relay, code, init_patience, timeout_unless_frozen};
+use super::{Host, api_relay, code, init_patience, not_connected, reason_in, timeout_unless_frozen};
 use crate::contract::{API_SOCKET_VARIABLE, InitRequest, MEMORY_VARIABLE, Places, Preparation, max_result_bytes};
 use crate::gate;
 use crate::server::{Answer, Call, Initialised, Target, Task};
 
-const CHANNEL_FD: i32 = 3;
 const DEFAULT_MAIN: &str = "main";
 /// Where an archive is unpacked, in the container's folder.
 const ARCHIVE_FOLDER: &str = "action";
@@ -167,7 +163,7 @@ impl Launched {
 
                 return Ok(Initialised::default());
             }
-            Ok(Some(reply)) => reason(&reply),
+            Ok(Some(reply)) => reason_in(&reply.body).unwrap_or_else(|| "the launcher gave no reason".to_owned()),
             Ok(None) => process.ended(None),
             Err(_) => format!(
                 "the code did not load within {patience:?}: move slow work into the function, or raise the time-out"
@@ -186,26 +182,18 @@ impl Launched {
         if let Language::Python = self.language {
             code::write_file(&launcher.with_file_name(".embermesh-entry.py"), include_str!("../launchers/entry.py"))?;
         }
-        let setup =
-            |e: io::Error| format!("cannot connect to the interpreter: {e}; check the container's limit on files");
         let interpreter = self.host.options.interpreter.clone().unwrap_or_else(|| PathBuf::from("no interpreter"));
-        let (ours, theirs) = UnixStream::pair().map_err(setup)?;
-        let (stdout, stdout_fd) = io::pipe().map_err(setup)?;
-        let (stderr, stderr_fd) = io::pipe().map_err(setup)?;
+        let (ours, theirs) = UnixStream::pair().map_err(not_connected)?;
         let mut command = self.host.command(&interpreter);
-        command.args(self.language.flags(env)).arg(launcher).current_dir(folder);
-        command.stdin(Stdio::null()).stdout(Stdio::from(stdout_fd)).stderr(Stdio::from(stderr_fd));
+        command.args(self.language.flags(env)).arg(launcher).current_dir(folder).stdin(Stdio::null());
         // An arena for each thread would count against a small container's memory.
         command.env("MALLOC_ARENA_MAX", "2").envs(environment::passable(env));
         for name in ["PYTHONPATH", "LD_LIBRARY_PATH"] {
             command.envs(environment::before_own(name, env).map(|path| (name, path)));
         }
-        let mapping = FdMapping { parent_fd: OwnedFd::from(theirs), child_fd: CHANNEL_FD };
-        command.fd_mappings(vec![mapping]).map_err(|e| format!("cannot give the interpreter fd {CHANNEL_FD}: {e}"))?;
-        let child = self.host.children.spawn(command).await?;
-        let output = Output::of(stdout, stderr, self.host.lines.clone()).map_err(setup)?;
+        let (child, output) = self.host.spawn_with_channel(command, theirs.into()).await?;
         let printed = output.clone();
-        let (channel, listening) = Channel::open(ours, move || printed.drain()).map_err(setup)?;
+        let (channel, listening) = Channel::open(ours, move || printed.drain()).map_err(not_connected)?;
         let process = Process { child, channel, output, serving: Arc::default(), ended: Arc::default() };
         tokio::spawn(process.clone().follow(self.host.clone(), listening));
         Ok(process)
@@ -269,9 +257,4 @@ impl Process {
         let how = self.ended.get().map_or("exit status unknown", String::as_str);
         self.output.explained(how, number)
     }
-}
-
-fn reason(reply: &Reply) -> String {
-    let body: Value = serde_json::from_slice(&reply.body).unwrap_or_default();
-    body.get("error").and_then(Value::as_str).unwrap_or("the launcher gave no reason").to_owned()
 }

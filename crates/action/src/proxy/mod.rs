@@ -52,18 +52,22 @@ mod service;
 use std::collections::BTreeMap;
 use std::env;
 use std::io::{self, Read};
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
+use command_fds::{CommandFdExt, FdMapping};
 use nix::sys::prctl;
 use nix::sys::signal::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
+use tokio::task::AbortHandle;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout};
 
+use crate::context::since_epoch;
 use crate::contract::CONTAINER_VARIABLE;
 use crate::examples::Examples;
 use crate::gate::Gate;
@@ -87,8 +91,11 @@ pub use hang_up::hang_up_from_outside;
 pub use options::{ContainerOptions, Runtime};
 
 pub(crate) use child::ChildPid;
-use child::Children;
+use child::{Child, Children};
+use output::Output;
 
+/// The descriptor on which a launcher or an ActionLoop executable answers.
+const CHANNEL_FD: i32 = 3;
 /// How long the proxy lingers after its child died, so that responses in flight arrive.
 const LINGER: Duration = Duration::from_millis(250);
 /// Timeout for responding to the runs in progress after the child died.
@@ -212,12 +219,39 @@ impl Host {
         command
     }
 
+    /// Starts a program that gets `channel` as its fd 3, and whose output is attributed to runs.
+    async fn spawn_with_channel(&self, mut command: Command, channel: OwnedFd) -> Result<(Child, Output), String> {
+        let (stdout, its_stdout) = io::pipe().map_err(not_connected)?;
+        let (stderr, its_stderr) = io::pipe().map_err(not_connected)?;
+        let mapping = FdMapping { parent_fd: channel, child_fd: CHANNEL_FD };
+        command.fd_mappings(vec![mapping]).map_err(|e| format!("cannot give the program fd {CHANNEL_FD}: {e}"))?;
+        command.stdout(its_stdout).stderr(its_stderr);
+        // Consuming the command closes the proxy's copies of the child's descriptors, so the child's exit causes EOF.
+        let child = self.children.spawn(command).await?;
+        Ok((child, Output::of(stdout, stderr, self.lines.clone()).map_err(not_connected)?))
+    }
+
+    /// Ends the container when that process exits, during a run or between runs.
+    fn end_with(&self, child: Child) -> AbortHandle {
+        let host = self.clone();
+        tokio::spawn(async move { host.ended(&child.ended().await) }).abort_handle()
+    }
+
     /// The process behind the proxy is gone: refuse further runs, and exit when those in progress are answered.
     fn ended(&self, reason: &str) {
         self.gate.end(reason);
         // A full channel means that an exit was already reported.
         let _ = self.deaths.try_send(reason.to_owned());
     }
+}
+
+fn not_connected(error: io::Error) -> String {
+    format!("cannot connect to the action's process: {error}; check the container's limit on files")
+}
+
+/// The message in the body of a failed `/init`.
+fn reason_in(body: &[u8]) -> Option<String> {
+    serde_json::from_slice::<serde_json::Value>(body).ok()?["error"].as_str().map(str::to_owned)
 }
 
 /// Kills `child` and exits as soon as stdin closes. Uses a dedicated thread, because the runtime may be busy and the
@@ -246,8 +280,7 @@ pub(crate) fn exit_with_stdin(child: ChildPid) -> io::Result<()> {
 fn init_patience(env: &BTreeMap<String, String>) -> Duration {
     let deadline = env.get("__OW_DEADLINE").and_then(|text| text.parse().ok());
     let Some(deadline) = deadline.map(Duration::from_millis) else { return DEFAULT_INIT_PATIENCE };
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    deadline.saturating_sub(now).clamp(MIN_INIT_PATIENCE, MAX_INIT_PATIENCE)
+    deadline.saturating_sub(since_epoch()).clamp(MIN_INIT_PATIENCE, MAX_INIT_PATIENCE)
 }
 
 /// A timeout for which a freeze counts only as two ticks. A node freezes a container that waits for its memory.

@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_http::{Headers, client};
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::net::UnixStream;
 
 use super::child::Child;
 use super::environment::{self, Variables};
-use super::{Host, code, diagnose, init_patience, timeout_unless_frozen};
+use super::{Host, code, diagnose, init_patience, reason_in, timeout_unless_frozen};
 use crate::contract::{
     CONCURRENCY_VARIABLE, EPOCH_HEADER, InitRequest, LOG_LINES_HEADER, NOT_BEGUN_HEADER, SOCKET_VARIABLE,
     WATCH_STDIN_VARIABLE, max_result_bytes,
@@ -62,7 +62,10 @@ impl Native {
             let stream = process.first_connection().await.map_err(|e| e.to_string())?;
             let answer =
                 post_on(stream, "/init", None, Bytes::from(body.to_string())).await.map_err(|e| e.to_string())?;
-            if answer.status == 200 { Ok(()) } else { Err(reason(&answer)) }
+            match answer.status {
+                200 => Ok(()),
+                _ => Err(reason_in(&answer.body).unwrap_or_else(|| "the executable gave no reason".to_owned())),
+            }
         };
         let outcome = tokio::select! {
             biased;
@@ -78,11 +81,7 @@ impl Native {
             process.child.kill();
             return Err(reason);
         }
-        let (host, child) = (self.host.clone(), process.child.clone());
-        tokio::spawn(async move {
-            let how = child.ended().await;
-            host.ended(&how);
-        });
+        self.host.end_with(process.child.clone());
         let socket = process.socket.to_str().map(str::to_owned);
         self.process.get_or_init(|| process);
         Ok(Initialised { socket })
@@ -186,9 +185,4 @@ async fn post_on(stream: UnixStream, path: &str, epoch: Option<u64>, body: Bytes
         Err(client::Error::TooLarge) => Ok(too_large(limit + 1)),
         Err(error) => Err(io::Error::other(error)),
     }
-}
-
-fn reason(answer: &Answer) -> String {
-    let body: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
-    body.get("error").and_then(Value::as_str).unwrap_or("the executable gave no reason").to_owned()
 }

@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::os::fd::IntoRawFd as _;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -23,6 +22,7 @@ use tokio::task::AbortHandle;
 use super::{Host, Runtime, code, environment, exec, left_behind};
 use crate::contract::{InitRequest, Preparation};
 use crate::server::{Answer, Call, Initialised, Target, Task};
+use crate::short_name::short_name;
 
 const EXIT_POLL: Duration = Duration::from_millis(10);
 /// Where `pip install --target` and a packed virtualenv have their scripts.
@@ -31,7 +31,6 @@ const MAX_SCRIPT_BYTES: u64 = 1 << 20;
 /// Linux before 5.1 reads no more of a `#!` line.
 const MAX_INTERPRETER_BYTES: usize = 125;
 const BUSY_VARIABLE: &str = "EMBERMESH_BUSY";
-const MAX_SOCKET_PATH_BYTES: usize = 107;
 
 #[derive(Debug)]
 pub(super) struct Service {
@@ -64,10 +63,8 @@ impl Service {
         }
         let mut command = self.command("/bin/sh", surroundings);
         command.args(["-c", init.main.as_str()]).stdin(Stdio::null()).process_group(0);
-        let (host, child) = (self.host.clone(), self.host.children.spawn(command).await?);
-        let group = child.pid();
-        let watcher = tokio::spawn(async move { host.ended(&child.ended().await) });
-        self.started.get_or_init(|| (group, watcher.abort_handle()));
+        let child = self.host.children.spawn(command).await?;
+        self.started.get_or_init(|| (child.pid(), self.host.end_with(child)));
         Ok(Initialised::default())
     }
 
@@ -198,12 +195,8 @@ async fn lock_volume() -> io::Result<()> {
 
 /// Another name for the busy socket, if its own is too long for an address. It is valid for as long as this process lives.
 fn short_busy_socket() -> io::Result<Option<PathBuf>> {
-    let socket = env::var_os(BUSY_VARIABLE).filter(|path| path.len() > MAX_SOCKET_PATH_BYTES).map(PathBuf::from);
-    let Some((folder, name)) = socket.as_ref().and_then(|path| path.parent().zip(path.file_name())) else {
-        return Ok(None);
-    };
-    let descriptor = fs::File::open(folder)?.into_raw_fd();
-    Ok(Some(fs::canonicalize("/proc/self")?.join(format!("fd/{descriptor}")).join(name)))
+    let Some(socket) = env::var_os(BUSY_VARIABLE).map(PathBuf::from) else { return Ok(None) };
+    Ok(Some(short_name(&socket, 0)?).filter(|alias| *alias != socket))
 }
 
 fn entries(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
