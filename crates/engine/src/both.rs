@@ -5,7 +5,6 @@
 
 mod portions;
 
-use std::collections::HashSet;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,7 +18,6 @@ use embermesh_http::Stream;
 use embermesh_http::exec::Command;
 use futures::future::BoxFuture;
 use http::{Request, Response};
-use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 pub(crate) use self::portions::Demand;
@@ -39,8 +37,6 @@ pub struct BothEngines {
     process: ProcessEngine,
     docker: DockerEngine,
     limit: Option<SharedLimit>,
-    /// The ids of the earlier agents' containers that Docker has.
-    found_in_docker: Mutex<HashSet<String>>,
 }
 
 /// What each of the two engines can do.
@@ -52,7 +48,7 @@ impl Member for DockerEngine {}
 impl BothEngines {
     /// The engines have folders of their own, and the same `limit`.
     pub fn new(process: ProcessEngine, docker: DockerEngine, limit: Option<SharedLimit>) -> Self {
-        Self { process, docker, limit, found_in_docker: Mutex::default() }
+        Self { process, docker, limit }
     }
 
     fn engine_for(&self, runtime: Runtime) -> &dyn Member {
@@ -64,7 +60,7 @@ impl BothEngines {
     }
 
     fn finder_of(&self, found: &Found) -> &dyn Member {
-        if self.found_in_docker.lock().contains(&found.id) { &self.docker } else { &self.process }
+        if self.docker.has_found(&found.id) { &self.docker } else { &self.process }
     }
 
     fn portions(&self) -> [Portion; 2] {
@@ -329,7 +325,6 @@ impl Adoption for BothEngines {
 
     async fn found(&self) -> Result<Vec<Found>, EngineError> {
         let in_docker = self.docker.found().await?;
-        *self.found_in_docker.lock() = in_docker.iter().map(|found| found.id.clone()).collect();
         Ok([self.process.found().await?, in_docker].concat())
     }
 

@@ -25,6 +25,8 @@ const IDLE: &str = "idle-at-last-stop";
 /// A container of an earlier incarnation.
 #[derive(Debug, Clone)]
 pub(super) struct Leftover {
+    /// What the node is told about it.
+    pub(super) found: Found,
     pub(super) label: String,
     /// What a service that can be adopted has.
     pub(super) record: Option<Record>,
@@ -32,39 +34,12 @@ pub(super) struct Leftover {
     pub(super) stop_timeout: Option<Duration>,
     pub(super) volume: Option<String>,
     pub(super) alone_since_ms: Option<u64>,
-    was_running: bool,
     pub(super) docker_id: String,
-    pub(super) paused: bool,
-    /// What a paused container holds, and its limit in MB.
-    pub(super) held: Option<(Held, u64)>,
+    /// What a paused container holds.
+    pub(super) held: Option<Held>,
     /// A clean shutdown recorded the container as idle.
     pub(super) idle: bool,
-    namespace: String,
-    action: String,
-    revision: String,
     outbound: Option<String>,
-}
-
-impl Leftover {
-    /// As [`Found`] has it.
-    pub(super) fn id(&self) -> &str {
-        self.record.as_ref().map_or(&self.label, |record| &record.id)
-    }
-
-    pub(super) fn found(&self) -> Found {
-        Found {
-            id: self.id().to_owned(),
-            namespace: self.namespace.clone(),
-            action: self.action.clone(),
-            revision: self.revision.clone(),
-            paused: self.paused,
-            was_running: self.was_running,
-            epochs: self.record.as_ref().map(|record| record.epochs.clone()).unwrap_or_default(),
-            charge_mb: self.held.map(|(held, limit_mb)| Charge::new(held, limit_mb).mb),
-            swap_mb: self.held.map_or(0, |(held, _)| held.swap_mb()),
-            lacks_guards: self.record.as_ref().is_some_and(Record::lacks_guards),
-        }
-    }
 }
 
 impl Shared {
@@ -75,11 +50,8 @@ impl Shared {
         let (mut leftovers, mut useless) = (Vec::new(), Vec::new());
         for listed in self.api.list(&self.owner.filter()).await? {
             let Some(label) = self.owner.own_id(&listed) else { continue };
-            match self.read_leftover(&listed, label, &idle, absence) {
-                Some(found) if found.paused => {
-                    leftovers.push(Leftover { held: self.measure(&found.docker_id).await, ..found })
-                }
-                Some(found) => leftovers.push(found),
+            match self.read_leftover(&listed, label, &idle, absence).await {
+                Some(leftover) => leftovers.push(leftover),
                 None => useless.extend(listed.id),
             }
         }
@@ -93,6 +65,7 @@ impl Shared {
         Ok(leftovers)
     }
 
+    /// What the container holds, and its limit in MB.
     async fn measure(&self, docker_id: &str) -> Option<(Held, u64)> {
         let inspected = self.api.inspect(docker_id).await.ok()?;
         let limit_mb = u64::try_from(inspected.host_config?.memory? >> 20).ok().filter(|mb| *mb > 0)?;
@@ -100,7 +73,7 @@ impl Shared {
         Some((held, limit_mb))
     }
 
-    fn read_leftover(
+    async fn read_leftover(
         &self,
         listed: &ContainerSummary,
         label: String,
@@ -115,20 +88,31 @@ impl Shared {
         let bound = || serde_json::from_slice(&fs::read(self.folder(&label).ok()?.binding()).ok()?).ok();
         let (action, revision) = self.owner.serves(listed).or_else(bound)?;
         let (namespace, action) = action.split_once('/')?;
-        Some(Leftover {
-            docker_id: listed.id.clone()?,
-            record: Record::read(&self.folder(&label).ok()?),
-            stop_timeout: labels::stop_timeout(listed),
-            volume: listed.labels.as_ref()?.get(VOLUME).cloned(),
-            alone_since_ms: absence.began_ms(),
-            was_running: absence.was_running.contains(listed.id.as_ref()?),
-            paused,
-            held: None,
-            idle: idle.contains(&label),
-            outbound: listed.labels.as_ref()?.get(OUTBOUND).cloned(),
+        let docker_id = listed.id.clone()?;
+        let record = Record::read(&self.folder(&label).ok()?);
+        let measured = if paused { self.measure(&docker_id).await } else { None };
+        let found = Found {
+            id: record.as_ref().map_or(&label, |record| &record.id).clone(),
             namespace: namespace.to_owned(),
             action: action.to_owned(),
             revision,
+            paused,
+            was_running: absence.was_running.contains(&docker_id),
+            epochs: record.as_ref().map(|record| record.epochs.clone()).unwrap_or_default(),
+            charge_mb: measured.map(|(held, limit_mb)| Charge::new(held, limit_mb).mb),
+            swap_mb: measured.map_or(0, |(held, _)| held.swap_mb()),
+            lacks_guards: record.as_ref().is_some_and(Record::lacks_guards),
+        };
+        Some(Leftover {
+            found,
+            docker_id,
+            record,
+            stop_timeout: labels::stop_timeout(listed),
+            volume: listed.labels.as_ref()?.get(VOLUME).cloned(),
+            alone_since_ms: absence.began_ms(),
+            held: measured.map(|(held, _)| held),
+            idle: idle.contains(&label),
+            outbound: listed.labels.as_ref()?.get(OUTBOUND).cloned(),
             label,
         })
     }
@@ -153,17 +137,17 @@ impl Shared {
         if let Some(stop_timeout) = leftover.stop_timeout
             && let Err(error) = keeper::stop_service(&self.api, &leftover.docker_id, stop_timeout).await
         {
-            tracing::warn!(was = leftover.id(), %error, "a service of an earlier agent run is killed");
+            tracing::warn!(was = leftover.found.id, %error, "a service of an earlier agent run is killed");
         }
     }
 
     pub(super) async fn discard(&self, found: &Found) -> Result<(), EngineError> {
-        let leftover = self.leftovers.lock().iter().find(|leftover| leftover.id() == found.id).cloned();
+        let leftover = self.leftovers.lock().iter().find(|leftover| leftover.found.id == found.id).cloned();
         let leftover = leftover.ok_or_else(|| EngineError::Unknown(found.id.clone()))?;
         self.stop_if_service(&leftover).await;
         let removed = self.remove_unknown(&leftover.label, &leftover.docker_id).await;
         // Only now may the monitor take it for unknown. If the removal has failed, its next listing retries.
-        self.take_leftover(&leftover.label);
+        self.leftovers.lock().retain(|other| other.label != leftover.label);
         removed
     }
 

@@ -167,6 +167,11 @@ impl DockerEngine {
         self.shared.table.contains(id)
     }
 
+    /// Whether that container of an earlier agent waits here to be adopted or discarded.
+    pub(crate) fn has_found(&self, id: &str) -> bool {
+        self.shared.leftovers.lock().iter().any(|leftover| leftover.found.id == id)
+    }
+
     pub(crate) fn all_processes(&self) -> Vec<i32> {
         self.shared.table.all().iter().flat_map(|container| container.processes()).collect()
     }
@@ -524,7 +529,7 @@ impl Adoption for DockerEngine {
         {
             tracing::warn!(%error, "services may end as soon as this agent does");
         }
-        Ok(self.shared.leftovers.lock().iter().map(Leftover::found).collect())
+        Ok(self.shared.leftovers.lock().iter().map(|leftover| leftover.found.clone()).collect())
     }
 
     async fn adopt(&self, found: &Found, spec: ContainerSpec) -> Result<u32, EngineError> {
@@ -624,7 +629,7 @@ impl Shared {
     ) -> Result<(Arc<Container>, Leftover), EngineError> {
         let mut leftovers = self.leftovers.lock();
         let unknown = || EngineError::Unknown(id.to_owned());
-        let leftover = leftovers.iter().find(|leftover| leftover.id() == id).cloned().ok_or_else(unknown)?;
+        let leftover = leftovers.iter().find(|leftover| leftover.found.id == id).cloned().ok_or_else(unknown)?;
         let folder = self.folder(&leftover.label)?;
         let container = self.table.insert(&spec.id, Container::from_leftover(spec, &leftover, folder, &self.config))?;
         leftovers.retain(|other| other.label != leftover.label);
@@ -650,12 +655,6 @@ impl Shared {
     pub(super) fn knows(&self, label: &str) -> bool {
         let leftovers = self.leftovers.lock();
         leftovers.iter().any(|leftover| leftover.label == label) || self.find_labelled(label).is_some()
-    }
-
-    pub(super) fn take_leftover(&self, label: &str) -> Option<Leftover> {
-        let mut leftovers = self.leftovers.lock();
-        let at = leftovers.iter().position(|leftover| leftover.label == label)?;
-        Some(leftovers.swap_remove(at))
     }
 }
 

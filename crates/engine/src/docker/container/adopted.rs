@@ -33,12 +33,12 @@ impl Container {
         let container = Self {
             label: leftover.label.as_str().into(),
             docker_id: OnceLock::from(leftover.docker_id.clone()),
-            pausing: Arc::new(AsyncMutex::new(Pausing::new(leftover.paused))),
-            wants_pause: AtomicBool::new(leftover.paused),
-            adoption_pending: AtomicBool::new(leftover.paused && spec.service.is_none()),
+            pausing: Arc::new(AsyncMutex::new(Pausing::new(leftover.found.paused))),
+            wants_pause: AtomicBool::new(leftover.found.paused),
+            adoption_pending: AtomicBool::new(leftover.found.paused && spec.service.is_none()),
             ..Self::new(spec, folder, config)
         };
-        if let Some((held, _)) = leftover.held {
+        if let Some(held) = leftover.held {
             container.account.charge(held);
         }
         container
@@ -58,7 +58,7 @@ impl Container {
         let id = self.docker_id().ok_or_else(|| EngineError::Unknown(self.id.to_string()))?;
         self.find_meter(engine, id).await;
         self.connect(engine, id, spec).await?;
-        let paused = leftover.paused;
+        let paused = leftover.found.paused;
         if paused && Freezer::of(&engine.api, id).await.is_some_and(|freezer| freezer.is_thawed()) {
             // A run may have started in the container.
             return Err(EngineError::Refused("the previous agent run was resuming the container".into()));

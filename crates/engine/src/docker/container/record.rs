@@ -79,7 +79,7 @@ impl Container {
     ) -> Result<(), EngineError> {
         let refused = |why: &str| EngineError::Refused(why.to_owned());
         let (server, service) = self.server.as_ref().zip(spec.service.as_ref()).ok_or_else(EngineError::no_service)?;
-        let record = leftover.record.clone().filter(|_| leftover.paused);
+        let record = leftover.record.clone().filter(|_| leftover.found.paused);
         let record = record.ok_or_else(|| refused("it was starting or stopping, or is of another version"))?;
         if !Terms::parse(&record.terms).is_some_and(|stored| stored.fit(&self.terms)) {
             return Err(refused("settings that it was started with have changed, such as its network's rules"));
