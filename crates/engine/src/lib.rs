@@ -406,6 +406,10 @@ impl EngineError {
         Self::Refused("the container runs no service".into())
     }
 
+    fn starting() -> Self {
+        Self::Refused("the container is still starting".into())
+    }
+
     fn shutting_down() -> Self {
         Self::Refused("the engine is shutting down".into())
     }

@@ -111,7 +111,7 @@ pub(super) struct Container {
     /// Cancelled when it has ended, or is left to the next incarnation.
     gone: CancellationToken,
     /// The exit reason.
-    ended: SetOnce<String>,
+    pub(super) ended: SetOnce<String>,
     last_lines: Arc<LastLines>,
 }
 
@@ -172,8 +172,7 @@ impl Container {
         deadline: Duration,
         connecting: Connecting,
     ) -> Result<Reply, EngineError> {
-        let starting = || EngineError::Refused("the container is still starting".into());
-        let client = self.client.get().ok_or_else(starting)?;
+        let client = self.client.get().ok_or_else(EngineError::starting)?;
         if path == "/run" {
             self.last_lines.run_begins();
         }
@@ -183,10 +182,6 @@ impl Container {
         member.let_others_catch_up().await;
         let answer = call::post(client, &self.ended, path, body, deadline, connecting).await?;
         Ok(self.with_network_advice(self.follow_redirect(client, answer)))
-    }
-
-    pub(super) async fn init(&self, body: Bytes, patience: Duration) -> Result<Reply, EngineError> {
-        self.post("/init", body, patience, Connecting::UntilTimeout).await
     }
 
     /// Follows a redirect to another socket only inside the container's folder, because action code is untrusted.
@@ -209,7 +204,7 @@ impl Container {
             return Err(EngineError::Died(reason.clone()));
         }
         let ready = self.serving.load(Ordering::Acquire);
-        self.docker_id().filter(|_| ready).ok_or_else(|| EngineError::Refused("the container is still starting".into()))
+        self.docker_id().filter(|_| ready).ok_or_else(EngineError::starting)
     }
 
     pub(super) fn processes(&self) -> Vec<i32> {

@@ -252,7 +252,7 @@ impl Engine for DockerEngine {
         let _start = container.weight_of_service().map(|weight| self.shared.starts.begin(weight));
         let reply = match container.await_service(timeout).await {
             Some(ready) => ready,
-            None => container.init(body, timeout).await,
+            None => container.post("/init", body, timeout, Connecting::UntilTimeout).await,
         };
         container.end_start().await;
         // For the first run's record.
@@ -374,11 +374,13 @@ impl Preparation for DockerEngine {
 #[async_trait]
 impl Services for DockerEngine {
     async fn request(&self, id: &str, request: Request<Body>) -> Result<Response<Body>, EngineError> {
-        self.shared.table.get(id)?.request(request).await
+        let container = self.shared.table.get(id)?;
+        container.server()?.request(&container.ended, request).await
     }
 
     async fn connect(&self, id: &str) -> Result<Box<dyn Stream>, EngineError> {
-        Ok(Box::new(self.shared.table.get(id)?.open_connection().await?))
+        let container = self.shared.table.get(id)?;
+        Ok(Box::new(container.server()?.open_connection(&container.ended).await?))
     }
 
     async fn exec(&self, id: &str, command: &Command) -> Result<Box<dyn Stream>, EngineError> {
@@ -386,7 +388,7 @@ impl Services for DockerEngine {
     }
 
     async fn check_ready(&self, id: &str) -> Result<(), EngineError> {
-        self.shared.table.get(id)?.check_ready().await
+        self.shared.table.get(id)?.server()?.check_again().await
     }
 
     async fn while_frozen(&self, id: &str, work: Work) -> Result<(), EngineError> {
@@ -443,9 +445,7 @@ impl Sleep for DockerEngine {
     }
 
     fn end_first_request(&self, id: &str) {
-        if let Ok(container) = self.shared.table.get(id) {
-            start_pages::end_first_request(&container.processes());
-        }
+        start_pages::end_first_request(&self.processes_of(id));
     }
 
     fn page_out(&self, id: &str, what: PageOut) -> Paged {

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use embermesh_core::ContainerId;
-use http::{Request, Response};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, SetOnce, watch};
 use tokio::time::{Instant, timeout};
@@ -27,9 +26,8 @@ use crate::call::{self, max_answer_bytes};
 use crate::folder::Folder;
 use crate::http::{Address, Answer, Client, Connecting};
 use crate::last_lines::LastLines;
-use crate::network::internal::{self, Connection};
+use crate::network::internal;
 use crate::network::siblings::{self, Listener};
-use crate::service::Body;
 use crate::service::server::{HardStop, Server};
 use crate::{ContainerSpec, EngineError, MemoryUse, Reply};
 
@@ -67,7 +65,7 @@ pub(super) struct Container {
     removal: CancellationToken,
     retry_removal: Notify,
     /// The exit reason.
-    ended: SetOnce<String>,
+    pub(super) ended: SetOnce<String>,
     /// The result of the cleanup.
     cleanup_result: watch::Sender<Option<Result<(), String>>>,
     last_lines: Arc<LastLines>,
@@ -164,16 +162,8 @@ impl Container {
         }
     }
 
-    pub(super) async fn request(&self, request: Request<Body>) -> Result<Response<Body>, EngineError> {
-        self.server.as_ref().ok_or_else(EngineError::no_service)?.request(&self.ended, request).await
-    }
-
-    pub(super) async fn open_connection(&self) -> Result<Connection, EngineError> {
-        self.server.as_ref().ok_or_else(EngineError::no_service)?.open_connection(&self.ended).await
-    }
-
-    pub(super) async fn check_ready(&self) -> Result<(), EngineError> {
-        self.server.as_ref().ok_or_else(EngineError::no_service)?.check_again().await
+    pub(super) fn server(&self) -> Result<&Server, EngineError> {
+        self.server.as_ref().ok_or_else(EngineError::no_service)
     }
 
     pub(super) async fn pause(self: Arc<Self>) -> Result<u64, EngineError> {
@@ -259,8 +249,7 @@ impl Container {
             return Err(EngineError::Died(reason.clone()));
         }
         let outcome = tokio::task::spawn_blocking(move || {
-            let starting = || EngineError::Refused("the container is still starting".into());
-            call(self.control.get().ok_or_else(starting)?).map_err(|error| match error {
+            call(self.control.get().ok_or_else(EngineError::starting)?).map_err(|error| match error {
                 FreezeError::Gone => EngineError::Died(error.to_string()),
                 FreezeError::StillRunning { .. } => EngineError::Refused(error.to_string()),
                 FreezeError::Io(_) => EngineError::Indeterminate(error.to_string()),

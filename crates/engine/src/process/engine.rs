@@ -464,11 +464,13 @@ impl Preparation for ProcessEngine {
 #[async_trait]
 impl Services for ProcessEngine {
     async fn request(&self, id: &str, request: Request<Body>) -> Result<Response<Body>, EngineError> {
-        self.shared.table.get(id)?.request(request).await
+        let container = self.shared.table.get(id)?;
+        container.server()?.request(&container.ended, request).await
     }
 
     async fn connect(&self, id: &str) -> Result<Box<dyn Stream>, EngineError> {
-        Ok(Box::new(self.shared.table.get(id)?.open_connection().await?))
+        let container = self.shared.table.get(id)?;
+        Ok(Box::new(container.server()?.open_connection(&container.ended).await?))
     }
 
     async fn exec(&self, id: &str, command: &Command) -> Result<Box<dyn Stream>, EngineError> {
@@ -476,7 +478,7 @@ impl Services for ProcessEngine {
     }
 
     async fn check_ready(&self, id: &str) -> Result<(), EngineError> {
-        self.shared.table.get(id)?.check_ready().await
+        self.shared.table.get(id)?.server()?.check_again().await
     }
 
     async fn while_frozen(&self, id: &str, work: Work) -> Result<(), EngineError> {
@@ -539,10 +541,7 @@ impl Sleep for ProcessEngine {
     }
 
     fn end_first_request(&self, id: &str) {
-        let Ok(container) = self.shared.table.get(id) else { return };
-        if let Some(Ok(pids)) = container.control().map(Control::processes) {
-            start_pages::end_first_request(&pids);
-        }
+        start_pages::end_first_request(&self.processes_of(id));
     }
 
     fn page_out(&self, id: &str, what: PageOut) -> Paged {

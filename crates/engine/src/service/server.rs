@@ -149,7 +149,7 @@ impl Server {
         patience: Duration,
         processes: impl Fn() -> Vec<i32> + Clone + Send + 'static,
     ) -> Result<(), EngineError> {
-        let place = self.place.get().ok_or_else(starting)?;
+        let place = self.place.get().ok_or_else(EngineError::starting)?;
         let (began, mut obstacle) = (Instant::now(), "it was not started".to_owned());
         let checks = async {
             let (mut told, mut told_at) = (String::new(), began);
@@ -196,7 +196,7 @@ impl Server {
     }
 
     pub(crate) async fn check_again(&self) -> Result<(), EngineError> {
-        let (place, address) = self.place.get().zip(self.address.get()).ok_or_else(starting)?;
+        let (place, address) = self.place.get().zip(self.address.get()).ok_or_else(EngineError::starting)?;
         match self.settings.workload() {
             Workload::Http => {}
             Workload::Worker => return Ok(()),
@@ -283,7 +283,7 @@ impl Server {
         if let Some(reason) = ended.get() {
             return Err(EngineError::Refused(format!("the container had ended: {reason}")));
         }
-        self.place.get().zip(self.address.get().copied()).ok_or_else(starting)
+        self.place.get().zip(self.address.get().copied()).ok_or_else(EngineError::starting)
     }
 
     /// A connection that is kept over a pause would be closed at the thaw, under the first request.
@@ -459,10 +459,6 @@ async fn first_open<T, F: Future<Output = io::Result<T>>>(
         }
     }
     Err(Unready { why, is_wrong: true })
-}
-
-fn starting() -> EngineError {
-    EngineError::Refused("the container is still starting".to_owned())
 }
 
 /// A shortage of ports, files or backlog is no reason to give the container up.

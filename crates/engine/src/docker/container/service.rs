@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bollard::models::ContainerCreateBody;
 use bollard::query_parameters::KillContainerOptionsBuilder;
-use http::{Request, Response};
 use tokio::net::UnixListener;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -20,11 +19,11 @@ use crate::docker::spec::{self, Access};
 use crate::folder::{BUSY_SOCKET, WARDEN_SOCKET};
 use crate::network::door::Door;
 use crate::network::firewall::Firewall;
-use crate::network::internal::{self, Connection};
+use crate::network::internal;
 use crate::network::siblings::{self, Listener};
 use crate::network::warden::{self, Plan};
-use crate::service::server::{HardStop, Place};
-use crate::service::{BUSY_VARIABLE, Body, ServiceSpec, USUAL_ENV, USUAL_PORT, VOLUME_VARIABLE};
+use crate::service::server::{HardStop, Place, Server};
+use crate::service::{BUSY_VARIABLE, ServiceSpec, USUAL_ENV, USUAL_PORT, VOLUME_VARIABLE};
 use crate::{ContainerSpec, EngineError, Reply};
 
 const EXIT_POLL: Duration = Duration::from_millis(100);
@@ -139,16 +138,8 @@ impl Container {
         Some(ready.map(|()| Reply { status: 200, body: Default::default(), log_lines: None }))
     }
 
-    pub(in crate::docker) async fn request(&self, request: Request<Body>) -> Result<Response<Body>, EngineError> {
-        self.server.as_ref().ok_or_else(EngineError::no_service)?.request(&self.ended, request).await
-    }
-
-    pub(in crate::docker) async fn open_connection(&self) -> Result<Connection, EngineError> {
-        self.server.as_ref().ok_or_else(EngineError::no_service)?.open_connection(&self.ended).await
-    }
-
-    pub(in crate::docker) async fn check_ready(&self) -> Result<(), EngineError> {
-        self.server.as_ref().ok_or_else(EngineError::no_service)?.check_again().await
+    pub(in crate::docker) fn server(&self) -> Result<&Server, EngineError> {
+        self.server.as_ref().ok_or_else(EngineError::no_service)
     }
 
     pub(in crate::docker) async fn stop(self: &Arc<Self>, engine: &Arc<Shared>, may_thaw: bool) {

@@ -37,32 +37,26 @@ pub(in crate::docker) async fn start_container(
         Ok(()) => tokio::select! {
             biased;
             outcome = ready(&engine, &container) => outcome,
-            () = container.removal.cancelled() => Err(EngineError::Refused("the container was removed while it started".into())),
+            () = container.removal.cancelled() => Err(removed_early()),
             () = caller.closed() => Err(EngineError::Refused("the caller cancelled the start".into())),
         },
         Err(error) => Err(error),
     };
-    let outcome = match outcome {
-        Ok(()) => match container.begin_serving().filter(|_| container.server.is_none()) {
-            Some(reason) => {
-                let error = format!("the container ended while it started: {reason}");
-                Some((caller, EngineError::Refused(error)))
-            }
-            None => {
-                let (receipt, taken) = oneshot::channel();
-                caller.send(Ok(receipt)).ok();
-                if taken.await.is_ok() {
-                    return;
-                }
-                None
-            }
-        },
-        Err(error) => Some((caller, error)),
-    };
-    container.removal.cancel();
-    // Report the failure first: activations are waiting, and the removal may be slow.
-    if let Some((caller, error)) = outcome {
+    let outcome = outcome.and_then(|()| match container.begin_serving() {
+        Some(reason) if container.server.is_none() => Err(ended_early(reason)),
+        _ => Ok(()),
+    });
+    if let Err(error) = outcome {
+        container.removal.cancel();
+        // Report the failure first: activations are waiting, and the removal may be slow.
         caller.send(Err(error)).ok();
+    } else {
+        let (receipt, taken) = oneshot::channel();
+        caller.send(Ok(receipt)).ok();
+        if taken.await.is_ok() {
+            return;
+        }
+        container.removal.cancel();
     }
     if let Err(error) = container.delete(&engine).await {
         // The container stays in the table, and the core retries its removal.
@@ -76,7 +70,7 @@ async fn unless_removed<T>(
 ) -> Result<T, EngineError> {
     tokio::select! {
         biased;
-        () = container.removal.cancelled() => Err(EngineError::Refused("the container was removed while it started".into())),
+        () = container.removal.cancelled() => Err(removed_early()),
         outcome = step => outcome,
     }
 }
@@ -125,7 +119,7 @@ async fn create_and_start(
     {
         // A network goes with its container, whose end says more.
         return Err(match timeout(END_NOTICE, container.ended.wait()).await {
-            Ok(reason) => EngineError::Refused(format!("the container ended while it started: {reason}")),
+            Ok(reason) => ended_early(reason),
             Err(_) => failure.into(),
         });
     }
@@ -203,23 +197,24 @@ fn with_likely_cause(failure: Failure, container: &Container, image: &Image) -> 
 pub(super) async fn own_address(engine: &Shared, container: &Container, id: &str) -> Result<IpAddr, EngineError> {
     let inspected = engine.api.inspect(id).await?;
     let networks = inspected.network_settings.and_then(|settings| settings.networks).unwrap_or_default();
-    let mut addresses = networks.into_values().filter_map(|network| network.ip_address?.parse().ok());
-    match addresses.next() {
-        Some(address) => Ok(address),
-        // The engine releases the address as soon as the container exits.
-        None => {
-            let state = inspected.state.unwrap_or_default();
-            match state.running {
-                Some(true) => Err(EngineError::Refused("the engine gave the container no address".into())),
-                _ => Err(ended_early(container, describe_exit(state.exit_code)).await),
-            }
-        }
+    if let Some(address) = networks.into_values().find_map(|network| network.ip_address?.parse().ok()) {
+        return Ok(address);
     }
+    // The engine releases the address as soon as the container exits.
+    let state = inspected.state.unwrap_or_default();
+    if state.running == Some(true) {
+        return Err(EngineError::Refused("the engine gave the container no address".into()));
+    }
+    container.last_lines.wait_for_readers(AFTER_FAILED_START).await;
+    Err(ended_early(&(describe_exit(state.exit_code) + &container.last_lines.error_suffix())))
 }
 
-async fn ended_early(container: &Container, how: String) -> EngineError {
-    container.last_lines.wait_for_readers(AFTER_FAILED_START).await;
-    EngineError::Refused(format!("the container ended while it started: {how}{}", container.last_lines.error_suffix()))
+fn ended_early(reason: &str) -> EngineError {
+    EngineError::Refused(format!("the container ended while it started: {reason}"))
+}
+
+fn removed_early() -> EngineError {
+    EngineError::Refused("the container was removed while it started".into())
 }
 
 /// Waits until the container accepts connections.
@@ -234,9 +229,7 @@ async fn ready(engine: &Shared, container: &Container) -> Result<(), EngineError
     };
     tokio::select! {
         biased;
-        reason = container.ended.wait() => {
-            Err(EngineError::Refused(format!("the container ended while it started: {reason}")))
-        }
+        reason = container.ended.wait() => Err(ended_early(reason)),
         () = container.account.used.start_timeout(limit).expiry() => {
             let at = if container.custom_image { format!("port {PORT}") } else { "its socket".to_owned() };
             let said = container.last_lines.error_suffix();
