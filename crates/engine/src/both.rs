@@ -7,7 +7,6 @@ mod portions;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -21,7 +20,6 @@ use http::{Request, Response};
 use tokio::sync::mpsc;
 
 pub(crate) use self::portions::Demand;
-use crate::archives::{Archives, CodeFolder};
 use crate::docker::DockerEngine;
 use crate::files::{Disks, Footprint};
 use crate::process::ProcessEngine;
@@ -157,8 +155,9 @@ impl Engine for BothEngines {
         tokio::join!(self.process.shutdown(), self.docker.shutdown());
     }
 
+    /// An image is never prepared.
     fn preparation(&self) -> Option<&dyn Preparation> {
-        Some(self)
+        Some(&self.process)
     }
 
     fn services(&self) -> Option<&dyn Services> {
@@ -183,26 +182,6 @@ impl Engine for BothEngines {
 
     fn adoption(&self) -> Option<&dyn Adoption> {
         Some(self)
-    }
-}
-
-/// An image is never prepared.
-#[async_trait]
-impl Preparation for BothEngines {
-    fn keeps_cells(&self) -> bool {
-        self.process.keeps_cells()
-    }
-
-    async fn prepare(&self, spec: &ContainerSpec) -> Result<(), EngineError> {
-        self.process.prepare(spec).await
-    }
-
-    fn archives(&self) -> Option<Arc<Archives>> {
-        self.process.archives()
-    }
-
-    fn code_folder(&self, id: &str) -> Option<CodeFolder> {
-        self.process.code_folder(id)
     }
 }
 
