@@ -28,7 +28,15 @@ pub(super) struct Control {
     supervisor: i32,
     pub(super) scope: Scope,
     pub(super) cgroup: Option<Cgroup>,
-    limits: Limits,
+    account: Account,
+    /// The bound on tasks, unless the kernel enforces it.
+    sampled_tasks: Option<u64>,
+    /// It may have files in memory there.
+    folder: PathBuf,
+    /// A confined container has a root and a `/dev/shm` of its own.
+    confined: bool,
+    /// A service outlives the children that the kernel kills.
+    is_service: bool,
     pub(super) allowance: Allowance,
     /// Locked during a pause or a resume.
     state: Mutex<State>,
@@ -36,31 +44,6 @@ pub(super) struct Control {
     kills: Mutex<Option<(u64, Instant)>>,
     /// The engine itself has killed one since the service was last told.
     has_killed: AtomicBool,
-}
-
-/// What a container may hold, and where it may have files in memory.
-#[derive(Debug)]
-pub(super) struct Limits {
-    account: Account,
-    /// The bound on tasks, unless the kernel enforces it.
-    sampled_tasks: Option<u64>,
-    folder: PathBuf,
-    /// A confined container has a root and a `/dev/shm` of its own.
-    confined: bool,
-    /// A service outlives the children that the kernel kills.
-    is_service: bool,
-}
-
-impl Limits {
-    pub(super) fn new(spec: &ContainerSpec, folder: &Path, confined: bool) -> Self {
-        Self {
-            account: Account::new(spec),
-            sampled_tasks: Some(spec.guards.tasks),
-            folder: folder.to_owned(),
-            confined,
-            is_service: spec.service.is_some(),
-        }
-    }
 }
 
 #[derive(Debug)]
@@ -79,17 +62,27 @@ pub(super) enum Activity {
 }
 
 impl Control {
-    pub(super) fn new(supervisor: i32, cgroup: Option<Cgroup>, mut limits: Limits) -> Self {
+    pub(super) fn new(
+        supervisor: i32,
+        cgroup: Option<Cgroup>,
+        spec: &ContainerSpec,
+        folder: &Path,
+        confined: bool,
+    ) -> Self {
         // No code of the action has run yet.
-        limits.sampled_tasks.take_if(|most| cgroup.as_ref().is_some_and(|cgroup| cgroup.limit_tasks(*most).is_ok()));
-        if let Some(cgroup) = cgroup.as_ref().filter(|_| limits.is_service) {
+        let kernel_limits_tasks = cgroup.as_ref().is_some_and(|cgroup| cgroup.limit_tasks(spec.guards.tasks).is_ok());
+        if let Some(cgroup) = cgroup.as_ref().filter(|_| spec.service.is_some()) {
             cgroup.memory.kill_singly();
         }
         Self {
             supervisor,
             scope: Scope::of(supervisor),
             cgroup,
-            limits,
+            account: Account::new(spec),
+            sampled_tasks: (!kernel_limits_tasks).then_some(spec.guards.tasks),
+            folder: folder.to_owned(),
+            confined,
+            is_service: spec.service.is_some(),
             allowance: Allowance::default(),
             state: Mutex::new(State::Running),
             kills: Mutex::default(),
@@ -151,8 +144,8 @@ impl Control {
 
     /// `None` for a function, and without a cgroup.
     pub(super) fn weight_of_service(&self) -> Option<CpuWeight> {
-        let cgroup = self.cgroup.as_ref().filter(|_| self.limits.is_service)?;
-        Some(cgroup.cpu_weight(self.limits.account.limit_mb))
+        let cgroup = self.cgroup.as_ref().filter(|_| self.is_service)?;
+        Some(cgroup.cpu_weight(self.account.limit_mb))
     }
 
     /// Returns the charge in MB.
@@ -198,7 +191,7 @@ impl Control {
 
     /// Charges the container with what it holds, and caps its cgroup there.
     fn charge(&self, pids: &[i32]) -> u64 {
-        let account = &self.limits.account;
+        let account = &self.account;
         let Some(cgroup) = &self.cgroup else { return account.charge(self.held_in_proc(pids)).mb };
         let Some(held) = self.held_in(cgroup) else { return account.limit_mb };
         let charge = account.charge(held);
@@ -218,7 +211,7 @@ impl Control {
     /// The kernel pages a paused container out unasked.
     pub(super) fn measure(&self) {
         if let Some(held) = self.cgroup.as_ref().and_then(|cgroup| self.held_in(cgroup)) {
-            self.limits.account.note(held);
+            self.account.note(held);
         }
     }
 
@@ -228,9 +221,9 @@ impl Control {
             self.measure();
         }
         let mut state = self.state.lock();
-        self.limits.account.release();
+        self.account.release();
         if let Some(cgroup) = &self.cgroup {
-            cgroup.memory.set_limit(self.limits.account.limit_mb << 20)?;
+            cgroup.memory.set_limit(self.account.limit_mb << 20)?;
         }
         let pids = match &*state {
             State::Running => return Ok(()),
@@ -274,7 +267,7 @@ impl Control {
 
     /// Takes a sample. Fails with the reason to end the container if it exceeds a limit or its charge.
     pub(super) fn check(&self, pids: &[i32]) -> Result<(), String> {
-        if let Some(most) = self.limits.sampled_tasks {
+        if let Some(most) = self.sampled_tasks {
             let tasks = resident::threads_of(pids);
             if tasks > most {
                 return Err(format!("too many threads: {tasks} over the limit of {most} (engine.tasks)"));
@@ -285,10 +278,10 @@ impl Control {
     }
 
     fn check_memory(&self, pids: &[i32]) -> Result<(), String> {
-        if !self.limits.is_service {
+        if !self.is_service {
             self.check_oom_kills()?;
         }
-        let account = &self.limits.account;
+        let account = &self.account;
         let held = account.sample(|| match &self.cgroup {
             Some(cgroup) => self.held_in(cgroup),
             None => Some(self.held_in_proc(pids)),
@@ -297,7 +290,7 @@ impl Control {
         match self.cgroup.as_ref().filter(|cgroup| cgroup.may_swap).map(|cgroup| cgroup.memory.version) {
             // The kernel bounds the sum, which pages on their way are in twice.
             Some(Version::V1) => {}
-            Some(Version::V2) if self.limits.is_service => {
+            Some(Version::V2) if self.is_service => {
                 self.has_killed.fetch_or(account.kill_largest(pids), Ordering::Relaxed);
             }
             _ => return Err(account.out_of_memory(held.used_mb())),
@@ -319,7 +312,7 @@ impl Control {
     /// Fails with the reason to end the container if the kernel has killed one of its processes at the limit, unless the
     /// container has outlived that.
     pub(super) fn check_oom_kills(&self) -> Result<(), String> {
-        let account = &self.limits.account;
+        let account = &self.account;
         let outlived = self.kills.lock().filter(|(_, at)| at.elapsed() > OOM_EXIT_WINDOW).map(|(count, _)| count);
         let ran_out = |it: &Cgroup| it.memory.ran_out(account.limit_mb << 20) && outlived != Some(it.memory.kills());
         match self.cgroup.as_ref().is_some_and(ran_out) {
@@ -329,9 +322,8 @@ impl Control {
     }
 
     fn held_in_proc(&self, pids: &[i32]) -> Held {
-        let Limits { account, folder, confined, .. } = &self.limits;
-        let mut files = resident::folder_bytes(folder, account.limit_mb << 20);
-        if let Some(pid) = pids.first().filter(|_| *confined) {
+        let mut files = resident::folder_bytes(&self.folder, self.account.limit_mb << 20);
+        if let Some(pid) = pids.first().filter(|_| self.confined) {
             let own = ["root", "root/dev/shm"].map(|path| PathBuf::from(format!("/proc/{pid}/{path}")));
             files += own.iter().map(|path| resident::file_system_bytes(path)).sum::<u64>();
         }

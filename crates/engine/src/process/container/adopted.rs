@@ -7,12 +7,11 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use tokio::net::{TcpListener, UnixListener};
 
-use super::lifecycle::{follow_output, limits, link_volume};
+use super::lifecycle::{follow_output, link_volume};
 use super::{Container, Served, epoch_of};
 use crate::call;
 use crate::http::Connecting;
 use crate::network::door::Door;
-use crate::process::control::Control;
 use crate::process::engine::Shared;
 use crate::process::leftover::Leftover;
 use crate::process::network::Outlets;
@@ -82,8 +81,7 @@ pub(super) async fn take_over(
     connect(container, spec, &record, process).map_err(|error| format!("its sockets can't be used: {error}"))?;
     let (shared, adopting, planned, supervisor) = (engine.clone(), container.clone(), spec.clone(), process.pid);
     let controlled = tokio::task::spawn_blocking(move || {
-        let control = Control::new(supervisor, adopting.cgroup.get().cloned(), limits(&shared, &adopting, &planned));
-        let control = adopting.control.get_or_init(|| control);
+        let control = adopting.take_control(&shared, &planned, supervisor);
         control.adopt(&planned, shared.table.sender()).map_err(|error| format!("it can't be paused: {error}"))?;
         link_volume(&shared, &planned)
     });

@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{Container, adopted};
 use crate::last_lines::{AFTER_EXIT, AFTER_FAILED_START};
 use crate::logs::Stream;
-use crate::process::control::{Control, Limits};
+use crate::process::control::Control;
 use crate::process::engine::Shared;
 use crate::process::leftover::Leftover;
 use crate::process::members::Scope;
@@ -97,7 +97,8 @@ async fn start(
     let (launched, network) = launched.await.map_err(|error| format!("the launch was cancelled: {error}"))??;
     let process = process.insert(launched);
     follow_output(container, process)?;
-    ready(container, process, network, limits(engine, container, spec)).await?;
+    ready(container, process, network).await?;
+    container.take_control(engine, spec, process.pid);
     Ok(adopted::first_record(engine, container, spec, process.pid))
 }
 
@@ -105,10 +106,6 @@ async fn start(
 pub(super) fn link_volume(engine: &Shared, spec: &ContainerSpec) -> Result<Option<VolumeLink>, String> {
     let volume = spec.service.as_ref().and_then(|service| service.volume.as_ref());
     volume.filter(|_| !engine.confines).map(VolumeLink::new).transpose()
-}
-
-pub(super) fn limits(engine: &Shared, container: &Container, spec: &ContainerSpec) -> Limits {
-    Limits::new(spec, container.folder.path(), engine.confines)
 }
 
 pub(super) fn follow_output(container: &Container, process: &Supervised) -> Result<(), String> {
@@ -122,12 +119,7 @@ pub(super) fn follow_output(container: &Container, process: &Supervised) -> Resu
     Ok(())
 }
 
-async fn ready(
-    container: &Container,
-    process: &mut Supervised,
-    network: Network,
-    limits: Limits,
-) -> Result<(), String> {
+async fn ready(container: &Container, process: &mut Supervised, network: Network) -> Result<(), String> {
     let accepts = async {
         while container.client.warm_up().await.is_err() {
             sleep(READY_POLL).await;
@@ -152,7 +144,6 @@ async fn ready(
         server.set_place(place);
     }
     *container.outlets.lock() = outlets;
-    container.control.get_or_init(|| Control::new(process.pid, container.cgroup.get().cloned(), limits));
     Ok(())
 }
 
@@ -272,6 +263,11 @@ async fn kill_all(scope: &Scope) -> usize {
 }
 
 impl Container {
+    pub(super) fn take_control(&self, engine: &Shared, spec: &ContainerSpec, supervisor: i32) -> &Control {
+        let cgroup = self.cgroup.get().cloned();
+        self.control.get_or_init(|| Control::new(supervisor, cgroup, spec, self.folder.path(), engine.confines))
+    }
+
     fn reason(&self, status: Option<ExitStatus>) -> String {
         if let Some(reason) = self.over_limit.get() {
             return reason.clone();
