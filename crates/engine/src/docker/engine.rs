@@ -602,10 +602,8 @@ impl Shared {
     }
 
     /// Removes all containers of this agent, including those of earlier incarnations.
-    async fn remove_own_containers(&self) -> Result<(), EngineError> {
-        let own = self.own_containers().await?;
-        remove_all(&self.api, own.into_iter().map(|(docker_id, _)| docker_id)).await?;
-        Ok(())
+    async fn remove_own_containers(&self) -> Result<usize, Failure> {
+        remove_all(&self.api, self.own_containers().await?.into_iter().map(|(docker_id, _)| docker_id)).await
     }
 
     /// Lists this agent's containers as pairs of Docker id and Embermesh id.
@@ -669,10 +667,14 @@ pub(super) fn runs_no_commands() -> EngineError {
 /// create a whole cluster, such as the demo. Returns the number of containers.
 pub async fn remove_cluster(socket: &Path, cluster: &str, network: &str) -> Result<usize, EngineError> {
     let api = Api::connect(socket).await?;
-    let listed = api.list(&labels::cluster_filter(cluster)).await?;
-    let count = remove_all(&api, listed.into_iter().filter_map(|container| container.id)).await?;
+    let count = remove_labelled(&api, labels::CLUSTER, cluster).await?;
     network::remove_if_unused(&api, network).await;
     Ok(count)
+}
+
+pub(super) async fn remove_labelled(api: &Api, label: &str, value: &str) -> Result<usize, Failure> {
+    let listed = api.list(&labels::filter(label, value)).await?;
+    remove_all(api, listed.into_iter().filter_map(|container| container.id)).await
 }
 
 pub(super) async fn remove_all(api: &Api, ids: impl Iterator<Item = String>) -> Result<usize, Failure> {

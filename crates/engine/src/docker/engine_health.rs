@@ -40,19 +40,11 @@ impl EngineHealth {
 
     /// A warning for users, if the engine recently hung or was slow.
     pub(super) fn warning(&self) -> Option<String> {
-        self.hung().or_else(|| self.slow())
-    }
-
-    fn slow(&self) -> Option<String> {
-        let slow = self.slow.lock();
-        let (_, took) = slow.filter(|(at, _)| at.elapsed() < SLOW_FOR)?;
+        if let Some((_, why)) = self.hung.lock().as_ref().filter(|(at, _)| at.elapsed() < HUNG_FOR) {
+            return Some(format!("a start had no answer: {why}"));
+        }
+        let (_, took) = self.slow.lock().filter(|(at, _)| at.elapsed() < SLOW_FOR)?;
         Some(format!("the Docker engine is slow: it took {:.1} s for an answer", took.as_secs_f64()))
-    }
-
-    fn hung(&self) -> Option<String> {
-        let hung = self.hung.lock();
-        let (_, why) = hung.as_ref().filter(|(at, _)| at.elapsed() < HUNG_FOR)?;
-        Some(format!("a start had no answer: {why}"))
     }
 }
 

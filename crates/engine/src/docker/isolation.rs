@@ -15,8 +15,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::api::Failure;
-use super::engine::{Shared, remove_all};
+use super::engine::{Shared, remove_labelled};
 use super::labels::ISOLATION;
 use super::spec::PROGRAM;
 use crate::EngineError;
@@ -80,7 +79,8 @@ impl Isolation {
             return Ok(result.isolated);
         }
         let began = Instant::now();
-        if let Err(error) = remove_earlier_neighbours(engine).await {
+        // A restart or a crash may have cut a check off. A container that it had not started yet would stay for ever.
+        if let Err(error) = remove_labelled(&engine.api, ISOLATION, &engine.config.instance).await {
             tracing::debug!(%error, "the containers of an earlier probe could not be removed");
         }
         let isolated = !Box::pin(neighbours_connect(engine, network)).await?;
@@ -88,13 +88,6 @@ impl Isolation {
         *result = Some(CheckResult { network: network.to_owned(), at: Instant::now(), isolated });
         Ok(isolated)
     }
-}
-
-/// A restart or a crash may have cut a check off. A container that it had not started yet would stay for ever.
-async fn remove_earlier_neighbours(engine: &Shared) -> Result<usize, Failure> {
-    let filter = HashMap::from([("label".to_owned(), vec![format!("{ISOLATION}={}", engine.config.instance)])]);
-    let earlier = engine.api.list(&filter).await?;
-    remove_all(&engine.api, earlier.into_iter().filter_map(|container| container.id)).await
 }
 
 /// Whether one container reaches another.

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::DockerEngineConfig;
 use crate::{ContainerSpec, Runtime};
 
-const CLUSTER: &str = "embermesh.cluster";
+pub(super) const CLUSTER: &str = "embermesh.cluster";
 const NODE: &str = "embermesh.node";
 const INSTANCE: &str = "embermesh.instance";
 const ACTION: &str = "embermesh.action";
@@ -76,7 +76,7 @@ impl Owner {
 
     /// Selects this agent's containers in the engine's listings and events.
     pub(super) fn filter(&self) -> HashMap<String, Vec<String>> {
-        HashMap::from([("label".to_owned(), vec![format!("{INSTANCE}={}", self.instance)])])
+        filter(INSTANCE, &self.instance)
     }
 
     /// The container's id, if it belongs to this agent. The name and all owner labels must match, because another
@@ -117,9 +117,9 @@ pub(super) fn cluster_labels(cluster: &str) -> HashMap<String, String> {
     HashMap::from([(CLUSTER.to_owned(), cluster.to_owned())])
 }
 
-/// Selects all containers of a cluster, regardless of their owner.
-pub(super) fn cluster_filter(cluster: &str) -> HashMap<String, Vec<String>> {
-    HashMap::from([("label".to_owned(), vec![format!("{CLUSTER}={cluster}")])])
+/// Selects the containers with that label, regardless of their owner.
+pub(super) fn filter(label: &str, value: &str) -> HashMap<String, Vec<String>> {
+    HashMap::from([("label".to_owned(), vec![format!("{label}={value}")])])
 }
 
 #[cfg(test)]

@@ -91,8 +91,6 @@ pub struct DockerEngineConfig {
     pub network: String,
     /// Most processes in one container.
     pub max_processes: u64,
-    /// Most open files of one process.
-    pub max_files: u64,
     /// Lets containers swap, if the agent can write to their cgroups.
     pub shared_limit: Option<SharedLimit>,
     /// Without it, each container unpacks its archive itself.
@@ -128,7 +126,6 @@ impl DockerEngineConfig {
             start_timeout: Duration::from_secs(30),
             network: "embermesh".to_owned(),
             max_processes: 256,
-            max_files: 1024,
             shared_limit: None,
             unpack: None,
             max_absence: None,

@@ -14,7 +14,7 @@ use futures::StreamExt;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::api::Failure;
-use super::container::reconcile_pause;
+use super::container::{Container, reconcile_pause};
 use super::engine::Shared;
 use super::labels::CONTAINER;
 
@@ -99,14 +99,15 @@ fn on_event(engine: &Arc<Shared>, event: &EventMessage) {
         Some("destroy" | "remove") => {
             container.died(engine, "the container was removed by another client of the engine")
         }
-        Some(action @ ("pause" | "unpause")) => {
-            if container.is_as_wanted(action == "pause") {
-                return;
-            }
-            let engine = engine.clone();
-            tokio::spawn(async move { reconcile_pause(&engine, &container).await });
-        }
+        Some(action @ ("pause" | "unpause")) => on_pause_state(engine, container, action == "pause"),
         _ => {}
+    }
+}
+
+fn on_pause_state(engine: &Arc<Shared>, container: Arc<Container>, is_paused: bool) {
+    if !container.is_as_wanted(is_paused) {
+        let engine = engine.clone();
+        tokio::spawn(async move { reconcile_pause(&engine, &container).await });
     }
 }
 
@@ -130,13 +131,8 @@ async fn reconcile(engine: &Arc<Shared>) -> Result<(), Failure> {
         match states.get(id) {
             None => container.died(engine, "the container is not on the engine any more"),
             Some(None | Some(State::CREATED)) => {}
-            Some(Some(state @ (State::RUNNING | State::PAUSED))) => {
-                if container.is_as_wanted(*state == State::PAUSED) {
-                    continue;
-                }
-                let engine = engine.clone();
-                tokio::spawn(async move { reconcile_pause(&engine, &container).await });
-            }
+            Some(Some(State::RUNNING)) => on_pause_state(engine, container, false),
+            Some(Some(State::PAUSED)) => on_pause_state(engine, container, true),
             Some(Some(_)) => {
                 let state = engine.api.inspect(id).await.ok().and_then(|inspected| inspected.state);
                 container.exited(engine, state.and_then(|state| state.exit_code));

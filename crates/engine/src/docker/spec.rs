@@ -19,6 +19,8 @@ pub(super) const PROGRAM: &str = "/embermesh";
 pub(super) const SOCKET_FOLDER: &str = "/run/embermesh";
 /// Where the proxy relays calls of the API, on the container's own loopback.
 const RELAYED_API_URL: &str = "http://127.0.0.1:3233";
+/// Most open files of one process.
+const MAX_FILES: u64 = 1024;
 const HELPER_MEMORY_BYTES: i64 = 64 << 20;
 const PYTHON: &str = "/usr/bin/python3";
 const NODEJS: &str = "/usr/bin/node";
@@ -195,7 +197,7 @@ pub(super) fn socket_on_host(folder: &Folder, inside: &Path) -> Option<PathBuf> 
 
 fn limits(config: &DockerEngineConfig, flavour: Flavour, spec: &ContainerSpec) -> HostConfig {
     let memory = i64::try_from(spec.memory_mb << 20).unwrap_or(i64::MAX);
-    let files = i64::try_from(spec.max_files(config.max_files)).unwrap_or(i64::MAX);
+    let files = i64::try_from(spec.max_files(MAX_FILES)).unwrap_or(i64::MAX);
     let log = [("max-size", "1m"), ("max-file", "1"), ("compress", "false")];
     HostConfig {
         memory: Some(memory),

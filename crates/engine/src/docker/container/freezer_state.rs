@@ -2,7 +2,7 @@
 //! inside a container), callers wait for the engine's response instead.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use bollard::models::ContainerState;
@@ -31,30 +31,15 @@ impl Freezer {
     }
 
     fn in_groups(groups: &str, docker_id: &str) -> Option<Self> {
-        let mut groups = groups.lines().filter_map(|line| {
-            let mut parts = line.splitn(3, ':');
-            Some((parts.next()?, parts.next()?, parts.next().filter(|path| path.contains(docker_id))?))
-        });
-        let file = |root: &str, path: &str, file| Path::new(root).join(path.trim_start_matches('/')).join(file);
+        let groups = groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
+        let mut own = groups.filter(|(_, path)| path.contains(docker_id));
         // A host with both cgroup versions uses the v1 freezer.
-        let mut second = None;
-        let first = groups.find_map(|(number, controllers, path)| {
-            if number == "0" {
-                second = Some(path);
-            }
-            controllers.split(',').any(|c| c == "freezer").then_some(path)
-        });
-        match (first, second) {
-            (Some(path), _) => Some(Self {
-                file: file(&format!("{GROUPS}/freezer"), path, "freezer.state"),
-                frozen: "FROZEN",
-                thawed: "THAWED",
-            }),
-            (None, Some(path)) => {
-                Some(Self { file: file(GROUPS, path, "cgroup.events"), frozen: "frozen 1", thawed: "frozen 0" })
-            }
-            (None, None) => None,
+        if let Some((_, path)) = own.clone().find(|(controllers, _)| controllers.split(',').any(|it| it == "freezer")) {
+            let file = format!("{GROUPS}/freezer{path}/freezer.state").into();
+            return Some(Self { file, frozen: "FROZEN", thawed: "THAWED" });
         }
+        let (_, path) = own.find(|(controllers, _)| controllers.is_empty())?;
+        Some(Self { file: format!("{GROUPS}{path}/cgroup.events").into(), frozen: "frozen 1", thawed: "frozen 0" })
     }
 
     pub(super) fn is_frozen(&self) -> bool {

@@ -1,6 +1,6 @@
 //! Gives an image the folders of its volume.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::path::{Component, Path, PathBuf};
@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
 use crate::docker::api::{CHANGE, Failure, QUERY_TIMEOUT};
-use crate::docker::engine::Shared;
+use crate::docker::engine::{Shared, remove_labelled};
 use crate::docker::labels::{VOLUME, cluster_labels};
 use crate::local_data::{begin_replacement, is_scratch, replacement_of};
 use crate::service::VolumeSpec;
@@ -45,11 +45,7 @@ pub(in super::super) async fn release(engine: &Shared, volume: &str) -> Result<(
         }
     };
     timeout(stop_timeout().unwrap_or_default() + CHANGE, stopped).await.ok();
-    let filter = HashMap::from([("label".to_owned(), vec![format!("{VOLUME}={volume}")])]);
-    for id in engine.api.list(&filter).await?.into_iter().filter_map(|container| container.id) {
-        engine.api.remove(&id).await?;
-    }
-    Ok(())
+    remove_labelled(&engine.api, VOLUME, volume).await.map(drop)
 }
 
 /// Adds the volume to a create request.
