@@ -6,7 +6,6 @@
 //!               +-> Failed    (the action's process is gone)
 //! ```
 
-use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
@@ -69,7 +68,7 @@ impl Gate {
         match &state.phase {
             Phase::Fresh => {
                 state.phase = Phase::Initialising;
-                Ok(InitPermit { gate: self.clone(), settled: false })
+                Ok(InitPermit(self.clone()))
             }
             Phase::Initialising | Phase::Ready => {
                 refuse(403, "cannot initialise the action more than once: start another container for other code")
@@ -155,22 +154,19 @@ pub(crate) fn ended(reason: &str) -> String {
 
 /// Permission to initialise. Dropping it unsettled, as in a panic, marks the initialisation as failed.
 #[derive(Debug)]
-pub(crate) struct InitPermit {
-    gate: Arc<Gate>,
-    settled: bool,
-}
+pub(crate) struct InitPermit(Arc<Gate>);
 
 impl InitPermit {
-    pub(crate) fn settle(mut self, outcome: &Result<(), String>) {
+    pub(crate) fn settle(self, outcome: &Result<(), String>) {
         self.to(match outcome {
             Ok(()) => Phase::Ready,
             Err(reason) => Phase::Failed(reason.clone()),
         });
     }
 
-    fn to(&mut self, phase: Phase) {
-        self.settled = true;
-        let mut state = self.gate.state();
+    /// Only the first call has an effect.
+    fn to(&self, phase: Phase) {
+        let mut state = self.0.state();
         if state.phase == Phase::Initialising {
             state.phase = phase;
         }
@@ -179,9 +175,7 @@ impl InitPermit {
 
 impl Drop for InitPermit {
     fn drop(&mut self) {
-        if !self.settled {
-            self.to(Phase::Failed("it was interrupted".to_owned()));
-        }
+        self.to(Phase::Failed("it was interrupted".to_owned()));
     }
 }
 
@@ -196,12 +190,6 @@ impl Drop for RunPermit {
         if state.running == 0 {
             self.0.quiet.notify_waiters();
         }
-    }
-}
-
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
     }
 }
 

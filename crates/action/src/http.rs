@@ -4,7 +4,6 @@
 //! The only caller is an agent on the same host or network, so idle connections are kept without a time-out.
 
 use std::io;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
@@ -52,10 +51,6 @@ impl Listener {
         let listener = UnixListener::bind(&beside)?;
         std::fs::rename(&beside, path)?;
         Ok(Self::Unix(listener))
-    }
-
-    pub(crate) async fn tcp(address: SocketAddr) -> io::Result<Self> {
-        Ok(Self::Tcp(TcpListener::bind(address).await?))
     }
 }
 

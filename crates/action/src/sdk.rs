@@ -16,6 +16,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use serde_json::Value;
+use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::contract::{
@@ -85,7 +86,7 @@ where
     let server = Server::new(gate, lines, Box::new(target));
     let listener = match &options.endpoint {
         Endpoint::Unix(path) => Listener::unix(path),
-        Endpoint::Tcp(address) => Listener::tcp(*address).await,
+        Endpoint::Tcp(address) => TcpListener::bind(address).await.map(Listener::Tcp),
     };
     let listener = listener.map_err(|source| ServeError::Bind { endpoint: options.endpoint.clone(), source })?;
     let mut terminated = signal(SignalKind::terminate()).map_err(ServeError::Runtime)?;

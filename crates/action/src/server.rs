@@ -106,12 +106,6 @@ pub(crate) struct Server {
     target: Box<dyn Target>,
 }
 
-impl fmt::Debug for Server {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Server").field("gate", &self.gate).field("lines", &self.lines).finish_non_exhaustive()
-    }
-}
-
 impl Server {
     pub(crate) fn new(gate: Arc<Gate>, lines: Arc<Lines>, target: Box<dyn Target>) -> Arc<Self> {
         Arc::new(Self { gate, epoch: AtomicU64::new(0), lines, target })

@@ -34,12 +34,6 @@ struct State {
     chunk: Box<[u8]>,
 }
 
-enum Got {
-    Bytes(usize),
-    Nothing,
-    End,
-}
-
 impl Pump {
     /// Spawns a task that forwards lines until the pipe's last writer closes it.
     pub(super) fn start(pipe: PipeReader, stream: Stream, runs: Arc<Runs>) -> io::Result<Arc<Self>> {
@@ -57,7 +51,7 @@ impl Pump {
                 tokio::task::coop::consume_budget().await;
                 let mut state = task.state.lock();
                 let result = task.pipe.try_read(&mut state.chunk);
-                if let Got::End = task.take(&mut state, result) {
+                if task.take(&mut state, result).is_none() {
                     return;
                 }
             }
@@ -67,7 +61,13 @@ impl Pump {
 
     /// Forwards the complete lines that are in the pipe now.
     pub(super) fn drain(&self) {
-        self.read_all(&mut self.state.lock());
+        let state = &mut *self.state.lock();
+        let mut read = 0;
+        while read < PIPE_BYTES {
+            let result = read_now(&self.pipe, &mut state.chunk);
+            let Some(bytes @ 1..) = self.take(state, result) else { return };
+            read += bytes;
+        }
     }
 
     /// Forwards an unterminated line.
@@ -79,37 +79,22 @@ impl Pump {
         self.pipe.as_fd()
     }
 
-    fn read_all(&self, state: &mut State) {
-        let mut read = 0;
-        while read < PIPE_BYTES {
-            let result = read_now(&self.pipe, &mut state.chunk);
-            match self.take(state, result) {
-                Got::Bytes(bytes) => read += bytes,
-                Got::Nothing | Got::End => return,
-            }
-        }
-    }
-
-    /// Handles the result of a read into `chunk`, and forwards complete lines.
-    fn take(&self, state: &mut State, result: io::Result<usize>) -> Got {
-        let got = match result {
-            Ok(0) => Got::End,
-            Ok(bytes) => Got::Bytes(bytes),
-            Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => Got::Nothing,
-            Err(_) => Got::End,
-        };
-        match got {
-            Got::Bytes(bytes) => {
-                let State { buffer, chunk } = state;
-                buffer.push(&chunk[..bytes]);
-                while let Some(line) = buffer.next_piece(MARK) {
+    /// Handles the result of a read into `chunk`, and forwards complete lines. Returns the bytes read, or `None` at the end.
+    fn take(&self, state: &mut State, result: io::Result<usize>) -> Option<usize> {
+        match result {
+            Ok(bytes @ 1..) => {
+                state.buffer.push(&state.chunk[..bytes]);
+                while let Some(line) = state.buffer.next_piece(MARK) {
                     self.runs.line(self.stream, &line);
                 }
+                Some(bytes)
             }
-            Got::End => self.end_line(state),
-            Got::Nothing => {}
+            Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => Some(0),
+            Ok(0) | Err(_) => {
+                self.end_line(state);
+                None
+            }
         }
-        got
     }
 
     fn end_line(&self, state: &mut State) {
