@@ -39,7 +39,7 @@ fn every_operation_answers_as_the_document_says() {
 fn a_node_serves_the_document_with_its_version() {
     let (mesh, Document(mut document)) = (Mesh::of(1), Document::read());
     let about = mesh[1].get("/").expect(200);
-    assert_eq!(about["version"], embermesh_types::release!());
+    assert_eq!(about["version"], embermesh_types::RELEASE);
     document["info"]["version"] = about["version"].clone();
     let of_openwhisk = mesh[1].get("/api/v1").expect(200)["swagger_paths"]["api-docs"].clone();
     for path in [about["openapi"].as_str().unwrap(), &format!("/api/v1{}", of_openwhisk.as_str().unwrap())] {

@@ -24,10 +24,5 @@ pub mod trace;
 pub mod variables;
 pub mod volume;
 
-/// The release's number, as a literal. It is not the crates' version: the workspace's `Cargo.toml` says why.
-#[macro_export]
-macro_rules! release {
-    () => {
-        "0.7.0"
-    };
-}
+/// The release's number.
+pub const RELEASE: &str = env!("CARGO_PKG_VERSION");

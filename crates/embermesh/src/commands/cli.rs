@@ -42,7 +42,7 @@ pub(crate) use backup::{ExportArgs, ImportArgs};
 pub(crate) use chaos::{ChaosCommand, ChaosRunArgs, CheckArgs, Fault, InjectArgs};
 pub(crate) use node::{DoctorArgs, NodesArgs, SwapCommand};
 
-const VERSION: &str = concat!(embermesh_types::release!(), " (", env!("BUILT_FROM"), ")");
+const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILT_FROM"), ")");
 
 const EXAMPLES: &str = "\
 Start a node:

@@ -21,7 +21,7 @@ pub(super) async fn check(client: &Client) -> Result<(), CommandError> {
     Err(CommandError::Conflict(format!(
         "the node has version {}, which can't work with this command of version {}: {remedy}",
         release.version,
-        embermesh_types::release!()
+        embermesh_types::RELEASE
     )))
 }
 

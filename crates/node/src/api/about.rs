@@ -21,7 +21,7 @@ pub(super) async fn root(front: Shared, _request: Request) -> Answer {
 
 /// `wsk property get` shows the build, which is the date of the program's file.
 pub(super) async fn version(_front: Shared, _request: Request) -> Answer {
-    let version = embermesh_types::release!();
+    let version = embermesh_types::RELEASE;
     let built = std::fs::metadata("/proc/self/exe").and_then(|file| file.modified()).ok();
     let built = built.and_then(|at| jiff::Timestamp::try_from(at).ok()).unwrap_or_default();
     json(
@@ -46,7 +46,7 @@ pub(super) async fn limits(front: Shared, request: Request) -> Answer {
 fn description(limits: &LimitsSection, ceilings: Ceilings) -> Value {
     json!({
         "description": "Embermesh, with the OpenWhisk API",
-        "version": embermesh_types::release!(),
+        "version": embermesh_types::RELEASE,
         "protocol": PROTOCOL,
         "api_paths": ["/api/v1", "/mesh/v1"],
         "openapi": openapi::PATH,

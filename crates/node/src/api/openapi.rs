@@ -13,7 +13,7 @@ use super::request::{Answer, JSON, Request, with_body};
 pub(super) const PATH: &str = "/openapi.json";
 
 static DOCUMENT: LazyLock<String> =
-    LazyLock::new(|| include_str!("../../openapi.json").replacen("RELEASE", embermesh_types::release!(), 1));
+    LazyLock::new(|| include_str!("../../openapi.json").replacen("RELEASE", embermesh_types::RELEASE, 1));
 
 pub(super) async fn serve(_front: Shared, _request: Request) -> Answer {
     Ok(with_body(StatusCode::OK, JSON, DOCUMENT.as_str()))

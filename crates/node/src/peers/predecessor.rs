@@ -116,7 +116,7 @@ mod tests {
     fn a_node_of_0_6_hears_every_flag_that_it_would_send_itself() {
         let own = About { instance: "i".to_owned(), release: Release::own(), ..About::default() };
         let heard = json!({
-            "instance": "i", "api": "", "version": embermesh_types::release!(), "protocol": 7, "memory_mb": 0, "zone": "",
+            "instance": "i", "api": "", "version": embermesh_types::RELEASE, "protocol": 7, "memory_mb": 0, "zone": "",
             "max_message_bytes": 83_886_080, "has_schedules": true, "has_hash_tree": true, "has_services": true,
             "new_mesh": true, "strict_mesh": true, "swapping_mesh": true, "has_bundles": true, "runs_commands": true,
             "has_workloads": true,

@@ -45,7 +45,7 @@ pub(crate) enum Feature {
 
 impl Release {
     pub(crate) fn own() -> Self {
-        Self { version: embermesh_types::release!().to_owned(), protocol: Some(PROTOCOL) }
+        Self { version: embermesh_types::RELEASE.to_owned(), protocol: Some(PROTOCOL) }
     }
 
     pub fn mismatch(&self) -> Option<Mismatch> {
@@ -62,7 +62,7 @@ impl Release {
 
     /// Why a peer of this release is refused.
     pub(super) fn problem(&self, peer: &NodeId) -> Option<Problem> {
-        let own = embermesh_types::release!();
+        let own = embermesh_types::RELEASE;
         let mend = match self.mismatch()? {
             Mismatch::TooOld { install } => format!("install release {install} on {peer} first"),
             Mismatch::TooNew => format!("install the release after {own} on this node"),

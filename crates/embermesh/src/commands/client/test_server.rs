@@ -51,7 +51,7 @@ pub(crate) struct TestServer {
 impl TestServer {
     /// `answer` gets `METHOD /path?query` and how many requests there were before.
     pub(crate) async fn start(answer: impl Fn(&str, usize) -> Reply + Send + Sync + 'static) -> Self {
-        Self::describing(json!({"version": embermesh_types::release!(), "protocol": PROTOCOL}), answer).await
+        Self::describing(json!({"version": embermesh_types::RELEASE, "protocol": PROTOCOL}), answer).await
     }
 
     /// `about` is the answer to `GET /`, which a command sends first. That request is neither counted nor recorded.
