@@ -35,13 +35,10 @@ pub struct Member {
     pub version: String,
     pub memory_mb: u64,
     /// The node's `node.zone`; empty if unset.
-    #[serde(default)]
     pub zone: String,
     /// Those that its operator gave it, and those that it found itself.
-    #[serde(default)]
     pub labels: Vec<String>,
     /// As `node.dedicated` is written; empty if unset.
-    #[serde(default)]
     pub dedicated: String,
     /// Smoothed gRPC round trip from the answering node; 0 until measured and for itself.
     pub rtt_us: u64,
@@ -87,22 +84,18 @@ pub struct Container {
     /// The limit.
     pub memory_mb: u64,
     /// The latest sample of what the container holds, if its engine can measure it.
-    #[serde(default)]
     pub memory_used_mb: Option<u32>,
     /// What counts against its node's memory.
-    #[serde(default)]
     pub charged_mb: u64,
     /// It is paused, and most of its memory has gone to swap.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub asleep: bool,
     /// What counts against its node's swap.
-    #[serde(default)]
     pub swap_mb: u64,
     /// What it has written outside its volume, once that has been measured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files_mb: Option<u64>,
     /// Why it is still here, in words.
-    #[serde(default)]
     pub why: String,
     /// Its node drains, and it serves until a peer has a successor.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -156,7 +149,6 @@ pub struct Intent {
     pub urgent: bool,
     pub round: u32,
     pub closes_in_ms: u64,
-    #[serde(default)]
     pub window_ms: u64,
     /// Vetoes that the owner has counted in this round.
     pub vetoes: Vec<VetoView>,
@@ -232,7 +224,6 @@ pub struct Status {
     pub slow: Option<String>,
     pub draining: bool,
     /// Whether this agent was started with `--enable-fault-injection`.
-    #[serde(default)]
     pub fault_injection: bool,
     pub peers_live: u32,
     /// Seeds given with `--join` that have not answered yet.
@@ -259,16 +250,12 @@ pub struct Status {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why_limits_are_charged: Option<String>,
     /// The stem cells that are ready, and what all cells hold of the free memory.
-    #[serde(default)]
     pub cells: u64,
-    #[serde(default)]
     pub cells_mb: u64,
-    #[serde(default)]
     pub sleep: Sleep,
     pub queued: u64,
     pub running: u64,
     /// Activations that were accepted with a 202 and have not ended.
-    #[serde(default)]
     pub owed: u64,
     pub actions: u64,
     pub gossip_bytes_sent: u64,
@@ -276,7 +263,6 @@ pub struct Status {
     pub gossip_dropped: u64,
     pub gossip_restarts: u64,
     /// Datagrams dropped because the kernel's receive buffer was full.
-    #[serde(default)]
     pub gossip_overflowed: u64,
     /// Advice for the operator if the host's buffer limit is too small for a mesh of this size.
     #[serde(default, skip_serializing_if = "Option::is_none")]

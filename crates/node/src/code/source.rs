@@ -21,11 +21,6 @@ const CHUNK_WAIT: Duration = Duration::from_secs(30);
 
 pub(super) type Chunks = BoxStream<'static, Result<v1::CodeChunk, Status>>;
 
-/// One peer's answer.
-pub(super) struct Source {
-    chunks: Chunks,
-}
-
 impl CodeFiles {
     /// Reads on demand, because many peers may fetch large code at once.
     pub(crate) fn serve(self: Arc<Self>, request: v1::FetchCodeRequest) -> Chunks {
@@ -57,17 +52,13 @@ pub(super) fn ask(mut client: Client, request: v1::FetchCodeRequest) -> Chunks {
     answer.try_flatten().boxed()
 }
 
-impl Source {
-    pub(super) fn new(chunks: Chunks) -> Self {
-        Self { chunks }
-    }
-
-    /// The part of the next chunk that follows `offset`, which may be empty. `None` at the end of the code.
-    pub(super) async fn next(&mut self, offset: u64) -> Result<Option<Bytes>, Status> {
-        let chunk = timeout(CHUNK_WAIT, self.chunks.next()).await;
-        let chunk = chunk.map_err(|_| Status::deadline_exceeded("the peer has gone silent"))?.transpose()?;
-        let Some(chunk) = chunk.filter(|chunk| !chunk.data.is_empty()) else { return Ok(None) };
-        let known = offset.checked_sub(chunk.offset).ok_or_else(|| Status::data_loss("the peer has left bytes out"))?;
-        Ok(Some(chunk.data.slice(known.min(chunk.data.len() as u64) as usize..)))
+/// The data of the next chunk, which has to begin at `offset`. It is empty at the end of the code.
+pub(super) async fn next_chunk(chunks: &mut Chunks, offset: u64) -> Result<Bytes, Status> {
+    let chunk = timeout(CHUNK_WAIT, chunks.next()).await;
+    let chunk = chunk.map_err(|_| Status::deadline_exceeded("the peer has gone silent"))?.transpose()?;
+    match chunk.filter(|chunk| !chunk.data.is_empty()) {
+        Some(chunk) if chunk.offset == offset => Ok(chunk.data),
+        Some(_) => Err(Status::data_loss("the peer has sent another part of the code")),
+        None => Ok(Bytes::new()),
     }
 }

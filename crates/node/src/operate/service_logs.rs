@@ -39,7 +39,8 @@ impl Operations {
         };
         let peers = self.membership.peers().live().into_iter().map(|(id, _)| id);
         let nodes = Vec::from_iter(peers.chain([self.context.id().clone()]));
-        let answers: Vec<_> = stream::iter(nodes).map(ask).buffered(CALLS_AT_ONCE).collect().await;
+        let answers: Vec<Result<_, OperatorError>> =
+            stream::iter(nodes).map(ask).buffered(CALLS_AT_ONCE).collect().await;
         let mut log = ServiceLog::default();
         for answer in answers {
             match answer {
@@ -47,8 +48,6 @@ impl Operations {
                     seen.extend(lines.last().map(|line| (node.to_string(), line.time_us)));
                     log.lines.extend(lines);
                 }
-                // A node that does not know the command runs no services.
-                Err(OperatorError::Conflict(_)) => {}
                 Err(error) => log.errors.push(error.to_string()),
             }
         }

@@ -3,7 +3,8 @@
 //! Version 0.6 has no protocol number. It tells what a peer can do from flags and labels, and takes a missing one for a
 //! sign of an ancient peer. So they are sent as constants.
 //!
-//! These go with it: session 0 of `write_part`, `Extras::age_marks`, and in the engine `Reached::asks_plainly` and `Terms::unused`.
+//! These go with it: session 0 of `write_part`, `Extras::age_marks`, the `None` of `unkept_paths_at`, and in the engine
+//! `Reached::asks_plainly` and `Terms::unused`.
 
 use embermesh_core::placement::Profile;
 use embermesh_proto::v1;
@@ -26,6 +27,9 @@ pub(crate) const WORKLOADS_LABEL: &str = "runtime=workloads";
 
 /// The `backup` of 0.6 demands these. A node that it restores with them has the guards, and does not swap unasked.
 pub(crate) const AGE_MARKS: [bool; 3] = [true, true, false];
+
+/// Without this flag in the reply that begins a volume's copy, 0.6 would send the pieces that the copy has already.
+pub(crate) const REUSES_PIECES: bool = true;
 
 /// Version 0.6 wraps some entries of the registry in an object with one of these kinds. It also reads them plain.
 const ENVELOPE_KINDS: [&str; 5] = ["entry:2", "entry:3", "entry:4", "entry:5", "entry:6"];

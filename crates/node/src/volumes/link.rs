@@ -18,6 +18,7 @@ use tonic::{Code, Request, Response, Status};
 
 use super::{Error, VolumeKey, Volumes};
 use crate::peers::channel::Channel;
+use crate::peers::predecessor;
 
 /// For a call whose work does not grow with the volume.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -100,7 +101,7 @@ impl Volumes {
         match step {
             Step::Begin(begin) => {
                 (reply.session, reply.present) = self.on_begin(key, begin).await?;
-                reply.reuses_pieces = true;
+                reply.reuses_pieces = predecessor::REUSES_PIECES;
             }
             Step::Pieces(sent) => self.on_pieces(key, session, sent.pieces).await?,
             Step::Commit(commit) => self.on_commit(key, session, commit).await?,

@@ -119,7 +119,7 @@ impl Volumes {
         link.session = reply.session;
         let known = self.on_disk(volume, move |_| {
             let base = reply.present.map_or_else(|| Ok(last.listing.clone()), |all| Listing::default().with(&all))?;
-            let known = base.hashes().filter(|_| reply.reuses_pieces).copied().collect();
+            let known = base.hashes().copied().collect();
             Ok((if verify { Default::default() } else { last }, base, known))
         });
         let (last, base, known) = known.await?;

@@ -10,7 +10,7 @@ use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
 
-use crate::code::source::{Chunks, Source};
+use crate::code::source::{Chunks, next_chunk};
 use crate::code::{SILENT, Unavailable};
 
 const MOST_ASKED: usize = 3;
@@ -28,7 +28,7 @@ pub(super) struct Transfer<'a> {
     peers: &'a dyn Senders,
     offset: u64,
     /// Where the latest bytes came from.
-    source: Option<(NodeId, Source)>,
+    source: Option<(NodeId, Chunks)>,
     senders: BTreeSet<NodeId>,
     /// How long a source may be silent before another is asked too.
     patience: Duration,
@@ -53,9 +53,7 @@ impl<'a> Transfer<'a> {
         let began = Instant::now();
         loop {
             match self.ask_all().await {
-                Ok(None) => return Ok(Bytes::new()),
-                Ok(Some(known)) if known.is_empty() => {}
-                Ok(Some(bytes)) => {
+                Ok(bytes) => {
                     self.offset += bytes.len() as u64;
                     return Ok(bytes);
                 }
@@ -67,9 +65,10 @@ impl<'a> Transfer<'a> {
     }
 
     /// Asks the latest source, and then each other peer once. The first that sends a chunk wins.
-    async fn ask_all(&mut self) -> Result<Option<Bytes>, Unavailable> {
+    async fn ask_all(&mut self) -> Result<Bytes, Unavailable> {
         let (offset, latest) = (self.offset, self.source.as_ref().map(|(peer, _)| peer.clone()));
-        let read = |(peer, mut source): (NodeId, Source)| async move { (source.next(offset).await, peer, source) };
+        let read =
+            |(peer, mut source): (NodeId, Chunks)| async move { (next_chunk(&mut source, offset).await, peer, source) };
         let mut asked = FuturesUnordered::from_iter(self.source.take().map(read));
         let (mut others, mut why) = (None, Unavailable::Nowhere);
         loop {
@@ -93,7 +92,7 @@ impl<'a> Transfer<'a> {
                 let others = others.get_or_insert_with(|| self.peers.in_order().into_iter());
                 let another = others
                     .filter(|peer| Some(peer) != latest.as_ref())
-                    .find_map(|peer| self.peers.ask(&peer, offset).map(|chunks| (peer, Source::new(chunks))));
+                    .find_map(|peer| self.peers.ask(&peer, offset).map(|chunks| (peer, chunks)));
                 asked.extend(another.map(read));
             }
             if asked.is_empty() {
