@@ -172,7 +172,7 @@ fn plaintext_ends_at_a_time_that_no_restart_and_no_upgrade_renews() {
         let restart = |later: &str| {
             first.stop();
             if !has_window {
-                // As version 0.6 stores them.
+                // Credentials that were stored without a window.
                 let file = first.data_dir().join("trust/credentials.json");
                 let mut credentials: Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
                 credentials["state"].as_object_mut().unwrap().remove("plaintext").unwrap();

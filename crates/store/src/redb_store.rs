@@ -43,9 +43,10 @@ use damage::{Mending, contained};
 use opened::{Opened, Reading, Writing};
 use record_log::{LogReader, LogWriter};
 
-/// Version 0.1 has schema 2, without the record log.
+/// Schema 2 has no record log, and `migration` converts it.
 const SCHEMA: u64 = 3;
-/// The same, once a service has had a volume. Version 0.4 would run that without its folder, and refuses this schema.
+/// The same, once a service has had a volume. A release without volumes refuses this schema, and so can't run that
+/// service without its folder.
 const VOLUME_SCHEMA: u64 = 4;
 /// redb's own default is a gigabyte.
 const CACHE_BYTES: usize = 8 << 20;

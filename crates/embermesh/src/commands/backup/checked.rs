@@ -97,7 +97,7 @@ impl CheckedBackup {
         let unusable = |error: io::Error| refusal(format!("{error}. Name an older backup beside it"));
         let mesh = folder.root(name).map_err(unusable)?.mesh;
         let mut contents = folder.contents(name).map_err(unusable)?;
-        // A backup of version 0.6 may have these among its secrets.
+        // A backup may have the ledger's entries among its secrets, and they are not restored.
         contents.extras.secrets.retain(|secret| !ledger::is_entry(secret));
         if let Some(service) = &args.service {
             narrow(&mut contents, service, &mut folder).map_err(unusable)?;
@@ -197,7 +197,7 @@ fn drop_damaged(contents: &mut Contents, folder: &mut Folder) -> Vec<String> {
     damaged
 }
 
-/// Version 0.6 noted no gaps. A service shows one if it has no files, or files from before its code.
+/// Finds the gaps of a backup that has noted none. A service shows one if it has no files, or files from before its code.
 fn add_unnoted_gaps(contents: &mut Contents, folder: &mut Folder) -> io::Result<()> {
     for Entity { id, body, volume, .. } in contents.entities.iter().filter(|it| it.id.collection == Collection::Actions)
     {

@@ -45,7 +45,7 @@ struct Header {
     check: Vec<u8>,
 }
 
-/// The file of one backup. Version 0.6 wrote only `contents`.
+/// The file of one backup. All fields but `contents` may be missing.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Root {
     #[serde(flatten)]

@@ -92,7 +92,7 @@ impl Writer<'_> {
         }
     }
 
-    /// Version 0.6 wrote no id. A CA, a volume or a revision in common shows the mesh, and a name in common may be chance.
+    /// For a backup without its mesh's id. A CA, a volume or a revision in common shows the mesh, and a name in common may be chance.
     async fn owner_by_contents(&self, contents: &Contents, folder: &mut Folder) -> Owner {
         let was_restored = self.ledger.restored_ms(None).is_some();
         let related = if was_restored { Owner::Predecessor } else { Owner::Own };

@@ -22,7 +22,7 @@ const MESH_NAMESPACE: &str = "_";
 const OWN_ID: &str = "backup.mesh.";
 const SOURCE: &str = "backup.source.";
 const FOLDERS: &str = "backup.folders";
-/// Stands for the mesh of a backup from version 0.6.
+/// Stands for the mesh of a backup that names none.
 const NO_ID: &str = "unknown";
 const MOST_FOLDERS: usize = 32;
 const MOST_PROBLEMS: usize = 8;

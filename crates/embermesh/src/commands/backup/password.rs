@@ -57,7 +57,7 @@ impl Password {
         Vec::from_iter(self.with_line_feeds().lines().map(str::trim_end)).join("\n").nfc().collect()
     }
 
-    /// All that a folder's key may come from, the likeliest first. Version 0.6 took the text as its file had it.
+    /// All that a folder's key may come from, the likeliest first. A key may stem from the text as its file had it, not normalised.
     pub(super) fn spellings(&self) -> Vec<String> {
         let lines = self.with_line_feeds();
         let line_ends = [self.0.clone(), lines.replace('\n', "\r\n"), lines];
@@ -105,7 +105,7 @@ mod tests {
 
     const COMPOSED: &str = "Gr\u{fc}n\nline 2";
 
-    /// As files, and as version 0.6 read them.
+    /// As files, and as their text before it is normalised.
     fn saved_forms() -> Vec<(Vec<u8>, String)> {
         let texts = [COMPOSED, "Gru\u{308}n\nline 2", "Gr\u{fc}n\r\nline 2", "Gru\u{308}n\r\nline 2"];
         let utf16 = |text: String, bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect();

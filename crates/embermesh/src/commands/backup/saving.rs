@@ -126,7 +126,7 @@ impl Saving<'_> {
         let found = if ledger.has_folder(self.path) {
             format!("this mesh has had backups in {path}, and none is there now")
         } else if ledger.folders.is_empty() && password_file.exists() && self.has_made_backups().await? {
-            // Version 0.6 noted no paths.
+            // The ledger has no paths of those backups.
             format!("this mesh has made backups before, and none is in {path}")
         } else {
             return Ok(());

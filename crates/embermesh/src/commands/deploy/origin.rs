@@ -24,11 +24,11 @@ pub(super) struct Origin {
     pub(super) process: Option<String>,
     /// Whether the command was given on the command line.
     pub(super) typed_run: bool,
-    /// Whether the Procfile decides the release command. Version 0.6 does not note it.
+    /// Whether the Procfile decides the release command. `None` if the annotation does not say.
     pub(super) procfile_release: Option<bool>,
 }
 
-/// The marks by which a project is known again. Version 0.6 notes only its name.
+/// The marks by which a project is known again. A stored annotation may have only the name.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Project {
@@ -115,7 +115,7 @@ impl Project {
     }
 }
 
-/// Version 0.6 has noted `host:2222/shop` as `host/2222/shop`.
+/// A stored annotation may have `host:2222/shop` as `host/2222/shop`.
 fn without_port(name: &str) -> String {
     let parts = name.split('/').enumerate().filter(|(at, part)| *at != 1 || part.parse::<u16>().is_err());
     Vec::from_iter(parts.map(|(_, part)| part)).join("/")

@@ -42,7 +42,7 @@ const SECRET_PREFIX: &str = ".secret.";
 const ARCH: &str = "arch";
 /// The API key and the node of the trial. It names its revision, for the same reason.
 const ORIGIN: &str = "origin";
-/// Versions before 0.3 stored `publish` too, and it meant nothing.
+/// A package with `publish` and without this field is not shared.
 const SHARED: &str = "shared";
 const BORROWS: &str = "borrows";
 const SERVICE: &str = "service";

@@ -19,8 +19,8 @@ impl Registry {
         actions
     }
 
-    /// Whether a container with that label has what the action needs now. The labels of 0.6 lack the hash, so its
-    /// containers count as current: the upgrade must not end them.
+    /// Whether a container with that label has what the action needs now. A label without the hash counts as
+    /// current, so that an upgrade does not end its container.
     pub(crate) fn is_current(&self, action: &Action, label: &str) -> bool {
         let current = self.revision_label(action);
         let of_0_6 = current.replacen(&self.revision_with_variables(action), &action.revision.to_string(), 1);

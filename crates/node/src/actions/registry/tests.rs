@@ -722,7 +722,7 @@ fn a_packages_change_outdates_only_the_actions_that_inherit_a_changed_variable()
     let own = as_action(&registry.create("guest", "p/own", own, 1).unwrap());
     let label = registry.revision_label(&heir);
     let own_label = registry.revision_label(&own);
-    assert!(registry.is_current(&heir, &heir.revision.to_string()), "a container of 0.6 outlasts the upgrade");
+    assert!(registry.is_current(&heir, &heir.revision.to_string()), "a label without the hash outlasts the upgrade");
 
     assert_eq!(set(vec![variable("old"), pair("currency", json!("EUR"))]), [""; 0]);
     assert!(registry.is_current(&heir, &label));

@@ -20,8 +20,8 @@ pub(super) fn narrow_at_start(own: &mut Credentials, address: SocketAddr, data_d
     if !own.membership().is_open() {
         return;
     }
-    // Version 0.6 has no window. An issuer counts from `init`. Another member has to hear the gossip of that version, which
-    // is plaintext, until an issuer seals the mesh.
+    // Migrates credentials that have no window. An issuer counts from `init`. Another member has to hear the plaintext gossip
+    // of nodes that are not upgraded yet, until an issuer seals the mesh.
     let init_ms = own.membership().admitted().map(|(_, signs_from)| signs_from / 1000).min();
     let began_ms = init_ms.filter(|_| own.authority_key.is_some()).map_or(now_ms, |init_ms| init_ms.min(now_ms));
     let window = own.state.plaintext.get_or_insert_with(|| PlaintextWindow::new(all_saved_peers(data_dir), began_ms));

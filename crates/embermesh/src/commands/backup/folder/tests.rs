@@ -1,4 +1,4 @@
-//! Folders as version 0.6 wrote them.
+//! Folders whose backups have only their contents, and no id of their mesh.
 
 #![allow(clippy::unwrap_used)]
 
