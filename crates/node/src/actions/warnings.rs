@@ -32,7 +32,7 @@ impl Actions {
         let set = change.metadata.annotations.iter().flatten().rfind(|annotation| annotation.key == HOST_NAME);
         let is_new = set.is_some_and(|set| before.and_then(|before| before.annotation(HOST_NAME)) != Some(&set.value));
         if is_new && !change.is_import && change.restores.is_none() {
-            self.membership.peers().check_all_know(Feature::HostName).map_err(RegistryError::BadService)?;
+            self.membership.check_all_know(Feature::HostName).map_err(RegistryError::BadService)?;
         }
         Ok(())
     }

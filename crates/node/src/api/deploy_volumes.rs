@@ -153,7 +153,7 @@ async fn with_volume(
     let settings = entry.service().map(Arc::as_ref).cloned().unwrap_or_default();
     // Files may be named after the host that has written them. That is also why a command whose volume was made without the
     // annotation keeps the name of its host.
-    let all_know_host_names = front.node.membership.peers().check_all_know(Feature::HostName).is_ok();
+    let all_know_host_names = front.node.membership.check_all_know(Feature::HostName).is_ok();
     let host_name = match seed.filter(|seed| seed.has_databases || entry.runs_image()) {
         _ if entry.annotation(HOST_NAME).is_some() => None,
         Some(seed) => seed.host_name.split('.').next().map(as_host_label),

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use embermesh_core::policy::Policies;
-use embermesh_core::{Epoch, Input, NodeId};
+use embermesh_core::{Epoch, NodeId};
 use embermesh_engine::{Engine, Runtime};
 use embermesh_gossip::{Datagrams, GossipError};
 use embermesh_host::blocking::Blocking;
@@ -363,9 +363,9 @@ impl Node {
             }
         });
         let lifecycle = parts.context.lifecycle();
-        let (members, context) = (roster::saved(parts.context.identity().data_dir()), parts.context.clone());
-        context.step(Input::MembersRecalled { members: members.iter().cloned().collect() });
-        lifecycle.track(async move { vital(roster::save_periodically(&context, members)).await });
+        parts.membership.recall_members();
+        let membership = parts.membership.clone();
+        lifecycle.track(async move { vital(roster::save_periodically(&membership)).await });
         let context = parts.context.clone();
         prices::recall(&context);
         lifecycle.track(async move { vital(prices::save_periodically(&context)).await });

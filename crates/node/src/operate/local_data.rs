@@ -121,7 +121,7 @@ impl Operations {
         let left = self.mesh_volumes().left_volume(new).await?;
         let before = Vec::from_iter(before.filter(|before| before.service().is_some()).cloned());
         if !before.is_empty() {
-            self.membership.peers().check_all_know(Feature::AddedVolume).map_err(OperatorError::Conflict)?;
+            self.membership.check_all_know(Feature::AddedVolume).map_err(OperatorError::Conflict)?;
         }
         let survey = self.containers_of(&before).await;
         let is_alike = before.iter().any(|before| before.runs_image() == new.runs_image());

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use embermesh_core::Input;
 use embermesh_gossip::{Datagrams, Gossip, GossipConfig, GossipError, GossipEvent};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
@@ -12,6 +13,7 @@ use super::Peers;
 use super::gossip_state::GossipSlots;
 use super::known_peers::{is_alone, saved_peers};
 use super::links::Links;
+use super::roster::{self, Roster};
 use crate::config::Ceilings;
 use crate::context::Context;
 
@@ -31,6 +33,8 @@ pub(crate) struct Membership {
     pub(super) routing: Mutex<()>,
     /// The peers that this node had saved when it started.
     earlier_peers: Vec<SocketAddr>,
+    /// The same for its members.
+    pub(super) recalled: Roster,
     pub(super) context: Arc<Context>,
 }
 
@@ -39,8 +43,14 @@ impl Membership {
         let period = Duration::from_micros(context.driver().look(|core| core.probe_period_us()));
         let links = Links::new(context.config().listen.advertised(), period);
         let earlier_peers = saved_peers(context.identity().data_dir());
+        let recalled = roster::saved(context.identity().data_dir());
         let (gossip, slots, routing) = Default::default();
-        Self { peers, links, gossip, slots, routing, earlier_peers, context }
+        Self { peers, links, gossip, slots, routing, earlier_peers, recalled, context }
+    }
+
+    /// Tells the core who the members were before this node's start.
+    pub(crate) fn recall_members(&self) {
+        self.context.step(Input::MembersRecalled { members: self.recalled.keys().cloned().collect() });
     }
 
     /// What an action may take where no setting says otherwise.

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::membership::Membership;
 use super::net::Caller;
-use super::{Peer, Peers, ailments, predecessor};
+use super::roster::Roster;
+use super::{Peers, ailments, predecessor};
 
 /// Rises by one with each release.
 pub const PROTOCOL: u32 = 7;
@@ -75,6 +76,19 @@ impl Release {
 }
 
 impl Feature {
+    fn check_known(self, protocols: &Roster) -> Result<(), String> {
+        let behind = protocols.iter().filter(|(_, protocol)| **protocol < self.protocol());
+        let behind = Vec::from_iter(behind.map(|(member, _)| member.clone()));
+        if behind.is_empty() {
+            return Ok(());
+        }
+        Err(format!(
+            "{} needs a newer release on {}: upgrade first, or `embermesh forget` a node that will not return",
+            self.name(),
+            ailments::names(&behind)
+        ))
+    }
+
     fn protocol(self) -> u32 {
         match self {
             Self::AddedVolume | Self::HostName => 7,
@@ -92,18 +106,12 @@ impl Feature {
 }
 
 impl Peers {
-    /// Refuses a change that some member can't know yet. One that is down counts too, if gossip has shown its release.
-    pub(crate) fn check_all_know(&self, feature: Feature) -> Result<(), String> {
-        let lacks_it = |peer: &Peer| peer.about.release.protocol() < feature.protocol();
-        let behind = Vec::from_iter(self.folders(lacks_it).into_keys());
-        if behind.is_empty() {
-            return Ok(());
-        }
-        Err(format!(
-            "{} needs a newer release on {}: upgrade first, or `embermesh forget` a node that will not return",
-            feature.name(),
-            ailments::names(&behind)
-        ))
+    /// The protocols that gossip has shown, also of peers that are down now. For other members, those of `saved` count.
+    fn protocols(&self, mut saved: Roster) -> Roster {
+        let table = self.lock();
+        let heard = table.iter().filter(|(_, peer)| !peer.about.instance.is_empty());
+        saved.extend(heard.map(|(id, peer)| (id.clone(), peer.about.release.protocol())));
+        saved
     }
 
     /// Whether the caller is a refused peer. In an open mesh only its address tells, so all nodes there must be refused ones.
@@ -124,6 +132,18 @@ impl Peers {
 }
 
 impl Membership {
+    /// Refuses a change that some member can't know yet. One that is down counts with the release that it had last.
+    pub(crate) fn check_all_know(&self, feature: Feature) -> Result<(), String> {
+        feature.check_known(&self.protocols())
+    }
+
+    /// Of the peers that gossip has shown, and of the members that have been down since this node's start.
+    pub(super) fn protocols(&self) -> Roster {
+        let recalled = |member: &NodeId| Some((member.clone(), *self.recalled.get(member)?));
+        let saved = self.context.driver().look(|core| core.quotas().members().peers().filter_map(recalled).collect());
+        self.peers().protocols(saved)
+    }
+
     /// The refusal ends when gossip loses the peer, or shows its next epoch.
     pub(super) fn refuse(&self, peer: NodeId, epoch: Epoch, problem: &Problem) {
         tracing::error!(peer = %peer, "{problem}");
@@ -143,8 +163,8 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::peers::About;
     use crate::peers::net::HostNet;
+    use crate::peers::{About, Peer};
 
     fn release(protocol: u32) -> Release {
         Release { version: "x".to_owned(), protocol: Some(protocol) }
@@ -157,6 +177,11 @@ mod tests {
     fn add(peers: &Peers, id: &str, ip: IpAddr, change: impl FnOnce(&mut Peer)) {
         peers.up(&NodeId::new(id), Epoch(1), SocketAddr::new(ip, 1));
         peers.change(&NodeId::new(id), Epoch(1), change);
+    }
+
+    fn check_host_name(peers: &Peers, saved: &[(&str, u32)]) -> Result<(), String> {
+        let saved = saved.iter().map(|(name, protocol)| (NodeId::new(name), *protocol));
+        Feature::HostName.check_known(&peers.protocols(saved.collect()))
     }
 
     #[test]
@@ -173,14 +198,27 @@ mod tests {
         let about = |release| About { instance: "i".to_owned(), release, ..About::default() };
         add(&peers, "current", host(2), |peer| peer.about = about(Release::own()));
         add(&peers, "unheard", host(3), |_| {});
-        assert_eq!(peers.check_all_know(Feature::HostName), Ok(()));
+        assert_eq!(check_host_name(&peers, &[]), Ok(()));
 
         add(&peers, "behind", host(4), |peer| peer.about = about(release(Feature::HostName.protocol() - 1)));
         peers.down(&NodeId::new("behind"), Epoch(1));
-        let refusal = peers.check_all_know(Feature::HostName).unwrap_err();
+        let refusal = check_host_name(&peers, &[]).unwrap_err();
         assert!(refusal.contains("`host-name` needs a newer release on behind:"), "{refusal}");
         assert!(peers.forget(&NodeId::new("behind")));
-        assert_eq!(peers.check_all_know(Feature::HostName), Ok(()));
+        assert_eq!(check_host_name(&peers, &[]), Ok(()));
+    }
+
+    #[tokio::test]
+    async fn a_member_that_is_down_since_the_start_counts_with_its_saved_protocol_until_it_is_heard() {
+        let peers = Peers::new(Arc::new(HostNet), "c");
+        let saved = [("current", PROTOCOL), ("behind", Feature::HostName.protocol() - 1), ("unknown", 0)];
+        let refusal = check_host_name(&peers, &saved).unwrap_err();
+        assert!(refusal.contains("needs a newer release on behind, unknown:"), "{refusal}");
+
+        let about = About { instance: "i".to_owned(), release: Release::own(), ..About::default() };
+        add(&peers, "behind", host(2), |peer| peer.about = about.clone());
+        add(&peers, "unknown", host(3), |peer| peer.about = about.clone());
+        assert_eq!(check_host_name(&peers, &saved), Ok(()));
     }
 
     #[tokio::test]

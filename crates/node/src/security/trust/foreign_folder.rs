@@ -14,7 +14,7 @@ use crate::peers::roster;
 /// Fails if the folder of an open node has entries, and none of these members of the mesh was its peer. Blocks.
 pub(super) fn check<'a>(folder: &DataDir, members: impl IntoIterator<Item = &'a Identity>) -> Result<(), TrustError> {
     let peers = roster::saved(folder.path());
-    if members.into_iter().any(|member| peers.contains(&NodeId::new(&member.node))) {
+    if members.into_iter().any(|member| peers.contains_key(&NodeId::new(&member.node))) {
         return Ok(());
     }
     let entries = RedbStore::open(folder.store_file()).and_then(|store| store.load_actions());
