@@ -87,15 +87,15 @@ impl Faults {
     }
 
     pub fn net(self: &Arc<Self>, inner: Arc<dyn Net>) -> Arc<dyn Net> {
-        Arc::new(net::FaultyNet::new(inner, self.clone()))
+        Arc::new(net::FaultyNet { inner, faults: self.clone() })
     }
 
     pub fn datagrams(self: &Arc<Self>, inner: Arc<dyn Datagrams>) -> Arc<dyn Datagrams> {
-        Arc::new(datagrams::FaultyDatagrams::new(inner, self.clone()))
+        Arc::new(datagrams::FaultyDatagrams { inner, faults: self.clone() })
     }
 
     pub fn engine(self: &Arc<Self>, inner: Arc<dyn Engine>) -> Arc<dyn Engine> {
-        Arc::new(engine::FaultyEngine::new(inner, self.clone()))
+        Arc::new(engine::FaultyEngine { inner, faults: self.clone() })
     }
 
     /// Replaces the link's faults. The default value restores the link.

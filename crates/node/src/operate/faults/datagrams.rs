@@ -15,14 +15,8 @@ use super::{Faults, Way};
 const MAX_HELD: usize = 4096;
 
 pub(super) struct FaultyDatagrams {
-    inner: Arc<dyn Datagrams>,
-    faults: Arc<Faults>,
-}
-
-impl FaultyDatagrams {
-    pub(super) fn new(inner: Arc<dyn Datagrams>, faults: Arc<Faults>) -> Self {
-        Self { inner, faults }
-    }
+    pub(super) inner: Arc<dyn Datagrams>,
+    pub(super) faults: Arc<Faults>,
 }
 
 #[async_trait]

@@ -7,12 +7,11 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use embermesh_core::node::PageOut;
 use embermesh_engine::archives::{Archives, CodeFolder};
 use embermesh_engine::service::{Body, Work};
 use embermesh_engine::{
-    ActionImage, Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Files, Found, Growth, HostSwap, Images,
-    NeededImages, Paged, Preparation, ProcessorTimes, Reply, Runtime, Services, Sleep, UploadedImage,
+    Adoption, ContainerSpec, Engine, EngineError, EngineEvent, Files, Growth, Images, Preparation, ProcessorTimes,
+    Reply, Runtime, Services, Sleep,
 };
 use embermesh_http::Stream;
 use embermesh_http::exec::Command;
@@ -25,15 +24,11 @@ use super::{Faults, LOOK_AGAIN};
 const BROKEN_SERVER: &str = "an injected fault has broken the server";
 
 pub(super) struct FaultyEngine {
-    inner: Arc<dyn Engine>,
-    faults: Arc<Faults>,
+    pub(super) inner: Arc<dyn Engine>,
+    pub(super) faults: Arc<Faults>,
 }
 
 impl FaultyEngine {
-    pub(super) fn new(inner: Arc<dyn Engine>, faults: Arc<Faults>) -> Self {
-        Self { inner, faults }
-    }
-
     fn check_runtime(&self) -> Result<(), EngineError> {
         let broken = || EngineError::Refused("an injected fault has broken this host's runtimes".to_owned());
         if self.faults.runtime_broken() { Err(broken()) } else { Ok(()) }
@@ -142,7 +137,7 @@ impl Engine for FaultyEngine {
     }
 
     fn sleep(&self) -> Option<&dyn Sleep> {
-        self.inner.sleep().and(Some(self))
+        self.inner.sleep()
     }
 
     /// Passed through, since runs depend on it.
@@ -155,11 +150,11 @@ impl Engine for FaultyEngine {
     }
 
     fn images(&self) -> Option<&dyn Images> {
-        self.inner.images().and(Some(self))
+        self.inner.images()
     }
 
     fn adoption(&self) -> Option<&dyn Adoption> {
-        self.inner.adoption().and(Some(self))
+        self.inner.adoption()
     }
 }
 
@@ -230,82 +225,6 @@ impl Services for FaultyEngine {
         if let Some(inner) = self.inner.services() {
             inner.stop(id, may_thaw).await;
         }
-    }
-}
-
-impl Sleep for FaultyEngine {
-    fn host_swap(&self) -> Result<HostSwap, EngineError> {
-        offered(self.inner.sleep())?.host_swap()
-    }
-
-    fn protect(&self, id: &str, is_protected: bool) {
-        self.inner.sleep().into_iter().for_each(|sleep| sleep.protect(id, is_protected));
-    }
-
-    fn end_first_request(&self, id: &str) {
-        self.inner.sleep().into_iter().for_each(|sleep| sleep.end_first_request(id));
-    }
-
-    fn page_out(&self, id: &str, what: PageOut) -> Paged {
-        self.inner.sleep().map_or(Paged::Wholly, |sleep| sleep.page_out(id, what))
-    }
-
-    fn measure_paused(&self) {
-        self.inner.sleep().into_iter().for_each(Sleep::measure_paused);
-    }
-}
-
-#[async_trait]
-impl Images for FaultyEngine {
-    async fn load_image(&self, image: &UploadedImage) -> Result<(), EngineError> {
-        offered(self.inner.images())?.load_image(image).await
-    }
-
-    async fn pull_image(&self, name: &str, of_revision: [&str; 3]) -> Result<(), EngineError> {
-        offered(self.inner.images())?.pull_image(name, of_revision).await
-    }
-
-    async fn unkept_paths(&self, image: &ActionImage<'_>, kept: &[String]) -> Result<Vec<String>, EngineError> {
-        offered(self.inner.images())?.unkept_paths(image, kept).await
-    }
-
-    async fn remove_unused_images(&self, needed: NeededImages<'_>) {
-        if let Some(inner) = self.inner.images() {
-            inner.remove_unused_images(needed).await;
-        }
-    }
-}
-
-#[async_trait]
-impl Adoption for FaultyEngine {
-    fn outlasts_stop(&self) -> bool {
-        self.inner.adoption().is_some_and(Adoption::outlasts_stop)
-    }
-
-    fn adopts_services(&self) -> bool {
-        self.inner.adoption().is_some_and(Adoption::adopts_services)
-    }
-
-    async fn hand_over(&self, idle: &[String], with_services: bool) {
-        if let Some(inner) = self.inner.adoption() {
-            inner.hand_over(idle, with_services).await;
-        }
-    }
-
-    async fn found(&self) -> Result<Vec<Found>, EngineError> {
-        offered(self.inner.adoption())?.found().await
-    }
-
-    async fn adopt(&self, found: &Found, spec: ContainerSpec) -> Result<u32, EngineError> {
-        offered(self.inner.adoption())?.adopt(found, spec).await
-    }
-
-    async fn runs_left(&self, id: &str) -> Result<u32, EngineError> {
-        offered(self.inner.adoption())?.runs_left(id).await
-    }
-
-    async fn discard(&self, found: &Found) -> Result<(), EngineError> {
-        offered(self.inner.adoption())?.discard(found).await
     }
 }
 

@@ -16,14 +16,8 @@ use super::{Faults, LOOK_AGAIN, Way};
 use crate::peers::net::{Listener, Net, Stream};
 
 pub(super) struct FaultyNet {
-    inner: Arc<dyn Net>,
-    faults: Arc<Faults>,
-}
-
-impl FaultyNet {
-    pub(super) fn new(inner: Arc<dyn Net>, faults: Arc<Faults>) -> Self {
-        Self { inner, faults }
-    }
+    pub(super) inner: Arc<dyn Net>,
+    pub(super) faults: Arc<Faults>,
 }
 
 impl fmt::Debug for FaultyNet {
