@@ -274,41 +274,77 @@ impl Operations {
 
     /// Prometheus text.
     pub(crate) fn render_metrics(&self) -> String {
-        let status = self.status();
-        let gauges = &self.context.metrics().gauges;
-        gauges.queued.set(status.queued as f64);
-        gauges.running.set(status.running as f64);
-        let now_ms = self.context.wall_ms();
-        gauges.volumes_uncopied.set(status.volumes.iter().filter(|it| it.lacks_recent_copy(now_ms)).count() as f64);
-        gauges.volumes_nearly_full.set(status.volumes.iter().filter(|it| it.is_nearly_full()).count() as f64);
-        gauges.tls_problems.set(status.certificate_problems.len() as f64);
-        gauges.tls_expiry.set((self.certificates.first_expiry_ms().unwrap_or(0) / 1000) as f64);
-        gauges.owed.set(status.owed as f64);
-        gauges.schedules.set(self.actions.registry().total_schedules() as f64);
-        let cursors = &self.events.cursors;
-        gauges
-            .schedules_here
-            .set(cursors.obstacle().map_or_else(|| cursors.look(|custody| custody.own().len()), |_| 0) as f64);
-        let replication = self.replication.figures();
-        gauges.journal_copies.set(replication.copies as f64);
-        gauges.disputed.set(replication.disputed as f64);
-        gauges.taken_over.absolute(replication.taken_over);
-        let (commits, steps) = self.journal.written();
-        gauges.journal_commits.absolute(commits);
-        gauges.journal_steps.absolute(steps);
-        gauges.containers.set(f64::from(status.containers));
-        gauges.memory_bytes.set((status.memory_used_mb << 20) as f64);
-        gauges.cells.set(status.cells as f64);
-        gauges.sleepers.set(status.sleep.sleepers as f64);
-        gauges.swap_bytes.set((status.sleep.swap_mb << 20) as f64);
-        gauges.peers.set(f64::from(status.peers_live));
-        gauges.gossip_sent.absolute(status.gossip_bytes_sent);
-        gauges.gossip_received.absolute(status.gossip_bytes_received);
-        gauges.gossip_dropped.absolute(status.gossip_dropped);
-        gauges.gossip_overflowed.absolute(status.gossip_overflowed);
-        gauges.records_dropped.absolute(self.records.writer().stats().dropped);
-        gauges.incidents.set(status.incidents.len() as f64);
-        gauges.core_entered.absolute(self.context.driver().entered());
+        let (status, r) = (self.status(), &self.context.metrics().registry);
+        let (now_ms, cursors) = (self.context.wall_ms(), &self.events.cursors);
+        let uncopied = status.volumes.iter().filter(|it| it.lacks_recent_copy(now_ms)).count();
+        let nearly_full = status.volumes.iter().filter(|it| it.is_nearly_full()).count();
+        let schedules_here = cursors.obstacle().map_or_else(|| cursors.look(|custody| custody.own().len()), |_| 0);
+        let (replication, (commits, steps)) = (self.replication.figures(), self.journal.written());
+        r.gauge("embermesh_queued_activations", "Activations that wait at this node for a slot.")
+            .set(status.queued as f64);
+        r.gauge("embermesh_running_activations", "Runs in this node's containers, including those for peers.")
+            .set(status.running as f64);
+        r.gauge(
+            "embermesh_volumes_uncopied",
+            "Volumes of services at this node without a copy of the last 15 minutes.",
+        )
+        .set(uncopied as f64);
+        r.gauge("embermesh_volumes_nearly_full", "Volumes of services at this node that hold over 80 % of their size.")
+            .set(nearly_full as f64);
+        r.gauge(
+            "embermesh_tls_problems",
+            "Certificates for users that expire soon, can't be read, or could not be ordered.",
+        )
+        .set(status.certificate_problems.len() as f64);
+        r.gauge(
+            "embermesh_tls_expiry_timestamp_seconds",
+            "When the first certificate for users expires, or 0 without any.",
+        )
+        .set((self.certificates.first_expiry_ms().unwrap_or(0) / 1000) as f64);
+        r.gauge(
+            "embermesh_owed_activations",
+            "Activations that this node accepted with a 202, and that have no record yet.",
+        )
+        .set(status.owed as f64);
+        r.gauge("embermesh_schedules", "Schedules of the whole mesh.")
+            .set(self.actions.registry().total_schedules() as f64);
+        r.gauge("embermesh_schedules_here", "Schedules that this node fires.").set(schedules_here as f64);
+        r.gauge("embermesh_journal_copies", "Journal entries that this node holds as the backup of a peer.")
+            .set(replication.copies as f64);
+        r.gauge("embermesh_disputed_activations", "Accepted activations that wait for a vote on which node runs them.")
+            .set(replication.disputed as f64);
+        r.gauge("embermesh_containers", "This node's containers, in any state.").set(f64::from(status.containers));
+        r.gauge("embermesh_container_memory_bytes", "Memory that this node's containers are charged.")
+            .set((status.memory_used_mb << 20) as f64);
+        r.gauge("embermesh_stem_cells", "Containers that wait for the code of a first call.").set(status.cells as f64);
+        r.gauge("embermesh_sleepers", "Paused containers whose memory is in swap.").set(status.sleep.sleepers as f64);
+        r.gauge("embermesh_container_swap_bytes", "What this node's containers have in swap.")
+            .set((status.sleep.swap_mb << 20) as f64);
+        r.gauge("embermesh_peers", "Live peers.").set(f64::from(status.peers_live));
+        r.gauge("embermesh_incidents", "Panics, damage to the store and lost changes that `embermesh status` reports.")
+            .set(status.incidents.len() as f64);
+        r.counter("embermesh_taken_over_total", "Accepted activations that this node took over from silent peers.")
+            .absolute(replication.taken_over);
+        r.counter("embermesh_journal_commits_total", "Transactions of the journal.").absolute(commits);
+        r.counter("embermesh_journal_steps_total", "Acceptances, dispatches and completions written to the journal.")
+            .absolute(steps);
+        r.counter(
+            "embermesh_gossip_dropped_total",
+            "Gossip datagrams dropped as malformed, foreign or harmful, and malformed values.",
+        )
+        .absolute(status.gossip_dropped);
+        r.counter(
+            "embermesh_gossip_overflowed_total",
+            "Gossip datagrams dropped because the kernel's receive buffer was full.",
+        )
+        .absolute(status.gossip_overflowed);
+        r.counter("embermesh_records_dropped_total", "Activation records that the store could not keep up with.")
+            .absolute(self.records.writer().stats().dropped);
+        r.counter("embermesh_core_entered_total", "Times that the protocol's core was entered: twice by a warm call.")
+            .absolute(self.context.driver().entered());
+        let gossip_bytes = r.counters("embermesh_gossip_bytes_total", "direction", "Gossip, in bytes.");
+        gossip_bytes("sent").absolute(status.gossip_bytes_sent);
+        gossip_bytes("received").absolute(status.gossip_bytes_received);
         self.context.metrics().render()
     }
 }

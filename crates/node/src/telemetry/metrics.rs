@@ -13,7 +13,7 @@ use embermesh_core::policy::VetoReason;
 use embermesh_core::schedule::Fate;
 use embermesh_types::mesh_api;
 use metrics::{Counter, Gauge, Key, Label, Level, Metadata, Recorder};
-use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle, PrometheusRecorder};
+use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 
 use super::metrics::security::{ApiRefusals, REASONS, TrustMetrics};
 use histogram::Histogram;
@@ -47,10 +47,10 @@ const CALL_REFUSALS: [&str; 20] = [
 ];
 
 pub(crate) struct Metrics {
-    handle: PrometheusHandle,
+    pub(crate) registry: Registry,
     served: [Both; 5],
     refused: Both,
-    indeterminate: Both,
+    indeterminate: Counter,
     cold_starts: Both,
     cold_causes: ByReason,
     refusals: ByReason,
@@ -68,9 +68,9 @@ pub(crate) struct Metrics {
     intents_committed: Both,
     intents_vetoed: Both,
     intents_cancelled: Both,
-    vetoes_sent: Both,
-    vetoes_counted: Both,
-    vetoes_ignored: Both,
+    vetoes_sent: Counter,
+    vetoes_counted: Counter,
+    vetoes_ignored: Counter,
     veto_reasons: ByReason,
     vetoes_followed: ByReason,
     vetoes_overruled: ByReason,
@@ -82,47 +82,52 @@ pub(crate) struct Metrics {
     pub(crate) wait_seconds: Histogram,
     cold_start_seconds: Histogram,
     stall_seconds: Histogram,
-    pub(crate) gauges: Gauges,
+    pub(crate) volume_sent_bytes: Counter,
     pub(crate) trust: TrustMetrics,
     pub(crate) api_refusals: ApiRefusals,
 }
 
-/// Metrics that are set at each scrape.
-pub(crate) struct Gauges {
-    pub(crate) queued: Gauge,
-    pub(crate) running: Gauge,
-    pub(crate) owed: Gauge,
-    pub(crate) tls_problems: Gauge,
-    pub(crate) tls_expiry: Gauge,
-    pub(crate) volumes_uncopied: Gauge,
-    pub(crate) volumes_nearly_full: Gauge,
-    pub(crate) volume_sent_bytes: Counter,
-    pub(crate) journal_copies: Gauge,
-    pub(crate) disputed: Gauge,
-    pub(crate) schedules: Gauge,
-    pub(crate) schedules_here: Gauge,
-    pub(crate) taken_over: Counter,
-    pub(crate) containers: Gauge,
-    pub(crate) memory_bytes: Gauge,
-    pub(crate) cells: Gauge,
-    pub(crate) sleepers: Gauge,
-    pub(crate) swap_bytes: Gauge,
-    pub(crate) peers: Gauge,
-    pub(crate) gossip_sent: Counter,
-    pub(crate) gossip_received: Counter,
-    pub(crate) gossip_dropped: Counter,
-    pub(crate) gossip_overflowed: Counter,
-    pub(crate) records_dropped: Counter,
-    pub(crate) incidents: Gauge,
-    pub(crate) journal_commits: Counter,
-    pub(crate) journal_steps: Counter,
-    pub(crate) core_entered: Counter,
+/// Registers each metric together with its description. Registering it again returns the same series.
+pub(crate) struct Registry(PrometheusRecorder);
+
+impl Registry {
+    pub(crate) fn gauge(&self, name: &'static str, help: &'static str) -> Gauge {
+        self.0.describe_gauge(name.into(), None, help.into());
+        self.0.register_gauge(&Key::from_name(name), &META)
+    }
+
+    pub(crate) fn counter(&self, name: &'static str, help: &'static str) -> Counter {
+        self.0.describe_counter(name.into(), None, help.into());
+        self.0.register_counter(&Key::from_name(name), &META)
+    }
+
+    /// Returns a function that registers the counter for a value of the label.
+    pub(crate) fn counters(
+        &self,
+        name: &'static str,
+        label: &'static str,
+        help: &'static str,
+    ) -> impl Fn(&'static str) -> Counter + Copy {
+        self.0.describe_counter(name.into(), None, help.into());
+        move |value| self.0.register_counter(&Key::from_parts(name, vec![Label::new(label, value)]), &META)
+    }
+
+    fn by_reason(&self, name: &'static str, help: &'static str, reasons: &[&'static str]) -> ByReason {
+        let counter = self.counters(name, "reason", help);
+        ByReason(reasons.iter().map(|why| (*why, counter(why))).collect())
+    }
 }
 
 /// A counter for Prometheus and for `status`.
 pub(crate) struct Both {
     exported: Counter,
     value: AtomicU64,
+}
+
+impl From<Counter> for Both {
+    fn from(exported: Counter) -> Self {
+        Self { exported, value: AtomicU64::new(0) }
+    }
 }
 
 impl Both {
@@ -140,70 +145,92 @@ impl Both {
 struct ByReason(Vec<(&'static str, Counter)>);
 
 impl ByReason {
-    fn new(recorder: &PrometheusRecorder, name: &'static str, reasons: &[&'static str]) -> Self {
-        Self(reasons.iter().map(|why| (*why, recorder.register_counter(&key(name, "reason", why), &META))).collect())
-    }
-
     fn add(&self, reason: &str) {
         debug_assert!(self.0.iter().any(|(why, _)| *why == reason), "`{reason}` has no counter");
         self.0.iter().filter(|(why, _)| *why == reason).for_each(|(_, counter)| counter.increment(1));
     }
 }
 
-impl std::fmt::Debug for Metrics {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Metrics").finish_non_exhaustive()
-    }
-}
-
 impl Metrics {
     pub(crate) fn new() -> Self {
-        let recorder = PrometheusBuilder::new().build_recorder();
-        let r = &recorder;
-        for (name, text) in COUNTERS {
-            r.describe_counter(name.into(), None, text.into());
-        }
-        for (name, text) in GAUGES {
-            r.describe_gauge(name.into(), None, text.into());
-        }
-        let served = |how| counter(r, "embermesh_activations_total", "served", how);
+        let r = Registry(PrometheusBuilder::new().build_recorder());
+        let served =
+            r.counters("embermesh_activations_total", "served", "Activations accepted here, by how each was served.");
+        let leases = r.counters("embermesh_leases_total", "outcome", "Leases asked of this node, by outcome.");
+        let intents = r.counters("embermesh_intents_total", "outcome", "Rounds of this node's intents, by outcome.");
+        let vetoes = r.counters("embermesh_vetoes_total", "outcome", "Vetoes sent, counted and ignored.");
         Self {
-            served: [served("local"), served("leased"), served("leased_new"), served("resumed"), served("cold")],
-            refused: served("refused"),
+            served: ["local", "leased", "leased_new", "resumed", "cold"].map(|how| served(how).into()),
+            refused: served("refused").into(),
             indeterminate: served("indeterminate"),
-            cold_starts: counter(r, "embermesh_cold_starts_total", "", ""),
-            cold_causes: ByReason::new(r, "embermesh_cold_start_reasons_total", &ColdCause::NAMES),
-            refusals: ByReason::new(r, "embermesh_refusals_total", &CALL_REFUSALS),
-            ingress_refusals: ByReason::new(r, "embermesh_ingress_refusals_total", &INGRESS_REFUSALS),
-            ticks: Fate::NAMES.map(|fate| r.register_counter(&key("embermesh_ticks_total", "fate", fate), &META)),
-            evictions: r.register_counter(&key("embermesh_evictions_total", "", ""), &META),
-            stalls: r.register_counter(&key("embermesh_memory_stalls_total", "", ""), &META),
-            sleeps: counter(r, "embermesh_sleeps_total", "", ""),
-            wakes: counter(r, "embermesh_wakes_total", "", ""),
-            traces_dropped: r.register_counter(&key("embermesh_traces_dropped_total", "", ""), &META),
-            leases_granted: counter(r, "embermesh_leases_total", "outcome", "granted"),
-            leases_denied: counter(r, "embermesh_leases_total", "outcome", "denied"),
-            leases_expired: counter(r, "embermesh_leases_total", "outcome", "expired"),
-            intents_committed: counter(r, "embermesh_intents_total", "outcome", "committed"),
-            intents_vetoed: counter(r, "embermesh_intents_total", "outcome", "vetoed"),
-            intents_cancelled: counter(r, "embermesh_intents_total", "outcome", "cancelled"),
-            vetoes_sent: counter(r, "embermesh_vetoes_total", "outcome", "sent"),
-            vetoes_counted: counter(r, "embermesh_vetoes_total", "outcome", "counted"),
-            vetoes_ignored: counter(r, "embermesh_vetoes_total", "outcome", "ignored"),
-            veto_reasons: ByReason::new(r, "embermesh_veto_reasons_total", &VetoReason::ALL.map(VetoReason::name)),
-            vetoes_overruled: ByReason::new(
-                r,
-                "embermesh_vetoes_overruled_total",
-                &[VetoReason::Busy, VetoReason::Working].map(VetoReason::name),
+            cold_starts: r.counter("embermesh_cold_starts_total", "Containers started that became warm.").into(),
+            cold_causes: r.by_reason(
+                "embermesh_cold_start_reasons_total",
+                "Containers started for this node's calls, here or at peers, by cause.",
+                &ColdCause::NAMES,
             ),
-            vetoes_followed: ByReason::new(
-                r,
-                "embermesh_vetoes_followed_total",
+            refusals: r.by_reason(
+                "embermesh_refusals_total",
+                "Calls that were refused, by what they lacked or the limit that they met.",
+                &CALL_REFUSALS,
+            ),
+            ingress_refusals: r.by_reason(
+                "embermesh_ingress_refusals_total",
+                "Requests that the ingress refused before they became calls of a service.",
+                &INGRESS_REFUSALS,
+            ),
+            ticks: Fate::NAMES.map(r.counters(
+                "embermesh_ticks_total",
+                "fate",
+                "Ticks of this node's schedules, by what became of them.",
+            )),
+            evictions: r.counter("embermesh_evictions_total", "Paused containers that were removed to make room."),
+            stalls: r.counter(
+                "embermesh_memory_stalls_total",
+                "Times that a running container had to wait for memory to grow into.",
+            ),
+            sleeps: r.counter("embermesh_sleeps_total", "Paused containers whose memory went to swap.").into(),
+            wakes: r.counter("embermesh_wakes_total", "Sleeping containers that were resumed.").into(),
+            traces_dropped: r
+                .counter("embermesh_traces_dropped_total", "Traced calls whose spans did not reach the collector."),
+            leases_granted: leases("granted").into(),
+            leases_denied: leases("denied").into(),
+            leases_expired: leases("expired").into(),
+            intents_committed: intents("committed").into(),
+            intents_vetoed: intents("vetoed").into(),
+            intents_cancelled: intents("cancelled").into(),
+            vetoes_sent: vetoes("sent"),
+            vetoes_counted: vetoes("counted"),
+            vetoes_ignored: vetoes("ignored"),
+            veto_reasons: r.by_reason(
+                "embermesh_veto_reasons_total",
+                "Vetoes that this node counted, by what the peer knew.",
                 &VetoReason::ALL.map(VetoReason::name),
             ),
-            malformed_calls: counter(r, "embermesh_grpc_malformed_total", "", ""),
+            vetoes_overruled: r.by_reason(
+                "embermesh_vetoes_overruled_total",
+                "Pauses and removals of containers whose programs worked, by reason.",
+                &[VetoReason::Busy, VetoReason::Working].map(VetoReason::name),
+            ),
+            vetoes_followed: r.by_reason(
+                "embermesh_vetoes_followed_total",
+                "Counted vetoes that a call followed before the next round, by reason.",
+                &VetoReason::ALL.map(VetoReason::name),
+            ),
+            malformed_calls: r
+                .counter(
+                    "embermesh_grpc_malformed_total",
+                    "Malformed calls and actions from peers, and calls meant for another cluster.",
+                )
+                .into(),
             malformed_gossip: AtomicU64::new(0),
-            served_for_peers: counter(r, "embermesh_runs_for_peers_total", "", ""),
+            served_for_peers: r
+                .counter("embermesh_runs_for_peers_total", "Runs started in own containers for other nodes.")
+                .into(),
+            volume_sent_bytes: r.counter(
+                "embermesh_volume_sent_bytes_total",
+                "Bytes sent to peers for the copies, moves and fills of volumes.",
+            ),
             invoke_seconds: Histogram::new("embermesh_invoke_seconds", "From an activation's arrival to its end."),
             wait_seconds: Histogram::new(
                 "embermesh_queue_wait_seconds",
@@ -217,47 +244,23 @@ impl Metrics {
                 "embermesh_cold_start_seconds",
                 "From the decision to start a container to its being warm.",
             ),
-            gauges: Gauges {
-                queued: r.register_gauge(&key("embermesh_queued_activations", "", ""), &META),
-                tls_problems: r.register_gauge(&key("embermesh_tls_problems", "", ""), &META),
-                tls_expiry: r.register_gauge(&key("embermesh_tls_expiry_timestamp_seconds", "", ""), &META),
-                volumes_uncopied: r.register_gauge(&key("embermesh_volumes_uncopied", "", ""), &META),
-                volumes_nearly_full: r.register_gauge(&key("embermesh_volumes_nearly_full", "", ""), &META),
-                volume_sent_bytes: r.register_counter(&key("embermesh_volume_sent_bytes_total", "", ""), &META),
-                owed: r.register_gauge(&key("embermesh_owed_activations", "", ""), &META),
-                journal_copies: r.register_gauge(&key("embermesh_journal_copies", "", ""), &META),
-                schedules: r.register_gauge(&key("embermesh_schedules", "", ""), &META),
-                schedules_here: r.register_gauge(&key("embermesh_schedules_here", "", ""), &META),
-                disputed: r.register_gauge(&key("embermesh_disputed_activations", "", ""), &META),
-                taken_over: r.register_counter(&key("embermesh_taken_over_total", "", ""), &META),
-                running: r.register_gauge(&key("embermesh_running_activations", "", ""), &META),
-                containers: r.register_gauge(&key("embermesh_containers", "", ""), &META),
-                memory_bytes: r.register_gauge(&key("embermesh_container_memory_bytes", "", ""), &META),
-                cells: r.register_gauge(&key("embermesh_stem_cells", "", ""), &META),
-                sleepers: r.register_gauge(&key("embermesh_sleepers", "", ""), &META),
-                swap_bytes: r.register_gauge(&key("embermesh_container_swap_bytes", "", ""), &META),
-                peers: r.register_gauge(&key("embermesh_peers", "", ""), &META),
-                gossip_sent: r.register_counter(&key("embermesh_gossip_bytes_total", "direction", "sent"), &META),
-                gossip_received: r
-                    .register_counter(&key("embermesh_gossip_bytes_total", "direction", "received"), &META),
-                gossip_dropped: r.register_counter(&key("embermesh_gossip_dropped_total", "", ""), &META),
-                gossip_overflowed: r.register_counter(&key("embermesh_gossip_overflowed_total", "", ""), &META),
-                journal_commits: r.register_counter(&key("embermesh_journal_commits_total", "", ""), &META),
-                journal_steps: r.register_counter(&key("embermesh_journal_steps_total", "", ""), &META),
-                core_entered: r.register_counter(&key("embermesh_core_entered_total", "", ""), &META),
-                incidents: r.register_gauge(&key("embermesh_incidents", "", ""), &META),
-                records_dropped: r.register_counter(&key("embermesh_records_dropped_total", "", ""), &META),
-            },
-            api_refusals: ApiRefusals::new(|why| {
-                r.register_counter(&key("embermesh_api_refusals_total", "reason", why), &META)
-            }),
+            api_refusals: ApiRefusals::new(r.counters(
+                "embermesh_api_refusals_total",
+                "reason",
+                "Requests and connections that a secured API refused.",
+            )),
             trust: TrustMetrics {
-                refusals: REASONS
-                    .map(|why| r.register_counter(&key("embermesh_peer_refusals_total", "reason", why), &META)),
-                certificate_expiry: r
-                    .register_gauge(&key("embermesh_certificate_expiry_timestamp_seconds", "", ""), &META),
+                refusals: REASONS.map(r.counters(
+                    "embermesh_peer_refusals_total",
+                    "reason",
+                    "Connections, messages and datagrams that a secured mesh port refused.",
+                )),
+                certificate_expiry: r.gauge(
+                    "embermesh_certificate_expiry_timestamp_seconds",
+                    "When this node's certificate expires; 0 in an open mesh.",
+                ),
             },
-            handle: recorder.handle(),
+            registry: r,
         }
     }
 
@@ -282,7 +285,7 @@ impl Metrics {
     }
 
     pub(crate) fn indeterminate(&self) {
-        self.indeterminate.add();
+        self.indeterminate.increment(1);
     }
 
     /// Updates the metrics for an event of the core.
@@ -306,14 +309,14 @@ impl Metrics {
                 IntentEnd::Vetoed { .. } => self.intents_vetoed.add(),
                 _ => self.intents_cancelled.add(),
             },
-            Event::VetoSent { .. } => self.vetoes_sent.add(),
+            Event::VetoSent { .. } => self.vetoes_sent.increment(1),
             Event::VetoCounted { reason, .. } | Event::ProgramVetoed { reason, .. } => {
-                self.vetoes_counted.add();
+                self.vetoes_counted.increment(1);
                 self.veto_reasons.add(reason.name());
             }
             Event::VetoFollowed { reason, .. } => self.vetoes_followed.add(reason.name()),
             Event::ProgramOverruled { reason, .. } => self.vetoes_overruled.add(reason.name()),
-            Event::VetoIgnored { .. } => self.vetoes_ignored.add(),
+            Event::VetoIgnored { .. } => self.vetoes_ignored.increment(1),
             _ => {}
         }
     }
@@ -343,72 +346,9 @@ impl Metrics {
     /// Prometheus text.
     pub(crate) fn render(&self) -> String {
         let Self { invoke_seconds, wait_seconds, cold_start_seconds, stall_seconds, .. } = self;
-        format!("{}{invoke_seconds}{wait_seconds}{cold_start_seconds}{stall_seconds}", self.handle.render())
+        format!(
+            "{}{invoke_seconds}{wait_seconds}{cold_start_seconds}{stall_seconds}",
+            self.registry.0.handle().render()
+        )
     }
 }
-
-fn key(name: &'static str, label: &'static str, value: &'static str) -> Key {
-    if label.is_empty() { Key::from_name(name) } else { Key::from_parts(name, vec![Label::new(label, value)]) }
-}
-
-fn counter(recorder: &PrometheusRecorder, name: &'static str, label: &'static str, value: &'static str) -> Both {
-    Both { exported: recorder.register_counter(&key(name, label, value), &META), value: AtomicU64::new(0) }
-}
-
-const COUNTERS: [(&str, &str); 30] = [
-    ("embermesh_volume_sent_bytes_total", "Bytes sent to peers for the copies, moves and fills of volumes."),
-    ("embermesh_traces_dropped_total", "Traced calls whose spans did not reach the collector."),
-    ("embermesh_api_refusals_total", "Requests and connections that a secured API refused."),
-    ("embermesh_ingress_refusals_total", "Requests that the ingress refused before they became calls of a service."),
-    ("embermesh_activations_total", "Activations accepted here, by how each was served."),
-    ("embermesh_cold_starts_total", "Containers started that became warm."),
-    ("embermesh_cold_start_reasons_total", "Containers started for this node's calls, here or at peers, by cause."),
-    ("embermesh_refusals_total", "Calls that were refused, by what they lacked or the limit that they met."),
-    ("embermesh_ticks_total", "Ticks of this node's schedules, by what became of them."),
-    ("embermesh_evictions_total", "Paused containers that were removed to make room."),
-    ("embermesh_memory_stalls_total", "Times that a running container had to wait for memory to grow into."),
-    ("embermesh_sleeps_total", "Paused containers whose memory went to swap."),
-    ("embermesh_wakes_total", "Sleeping containers that were resumed."),
-    ("embermesh_leases_total", "Leases asked of this node, by outcome."),
-    ("embermesh_intents_total", "Rounds of this node's intents, by outcome."),
-    ("embermesh_vetoes_total", "Vetoes sent, counted and ignored."),
-    ("embermesh_veto_reasons_total", "Vetoes that this node counted, by what the peer knew."),
-    ("embermesh_vetoes_overruled_total", "Pauses and removals of containers whose programs worked, by reason."),
-    ("embermesh_vetoes_followed_total", "Counted vetoes that a call followed before the next round, by reason."),
-    ("embermesh_runs_for_peers_total", "Runs started in own containers for other nodes."),
-    ("embermesh_grpc_malformed_total", "Malformed calls and actions from peers, and calls meant for another cluster."),
-    ("embermesh_peer_refusals_total", "Connections, messages and datagrams that a secured mesh port refused."),
-    ("embermesh_gossip_bytes_total", "Gossip, in bytes."),
-    (
-        "embermesh_gossip_dropped_total",
-        "Gossip datagrams dropped as malformed, foreign or harmful, and malformed values.",
-    ),
-    ("embermesh_taken_over_total", "Accepted activations that this node took over from silent peers."),
-    ("embermesh_gossip_overflowed_total", "Gossip datagrams dropped because the kernel's receive buffer was full."),
-    ("embermesh_journal_commits_total", "Transactions of the journal."),
-    ("embermesh_journal_steps_total", "Acceptances, dispatches and completions written to the journal."),
-    ("embermesh_core_entered_total", "Times that the protocol's core was entered: twice by a warm call."),
-    ("embermesh_records_dropped_total", "Activation records that the store could not keep up with."),
-];
-
-const GAUGES: [(&str, &str); 19] = [
-    ("embermesh_tls_problems", "Certificates for users that expire soon, can't be read, or could not be ordered."),
-    ("embermesh_tls_expiry_timestamp_seconds", "When the first certificate for users expires, or 0 without any."),
-    ("embermesh_volumes_uncopied", "Volumes of services at this node without a copy of the last 15 minutes."),
-    ("embermesh_volumes_nearly_full", "Volumes of services at this node that hold over 80 % of their size."),
-    ("embermesh_incidents", "Panics, damage to the store and lost changes that `embermesh status` reports."),
-    ("embermesh_schedules", "Schedules of the whole mesh."),
-    ("embermesh_schedules_here", "Schedules that this node fires."),
-    ("embermesh_queued_activations", "Activations that wait at this node for a slot."),
-    ("embermesh_running_activations", "Runs in this node's containers, including those for peers."),
-    ("embermesh_owed_activations", "Activations that this node accepted with a 202, and that have no record yet."),
-    ("embermesh_journal_copies", "Journal entries that this node holds as the backup of a peer."),
-    ("embermesh_disputed_activations", "Accepted activations that wait for a vote on which node runs them."),
-    ("embermesh_containers", "This node's containers, in any state."),
-    ("embermesh_container_memory_bytes", "Memory that this node's containers are charged."),
-    ("embermesh_stem_cells", "Containers that wait for the code of a first call."),
-    ("embermesh_sleepers", "Paused containers whose memory is in swap."),
-    ("embermesh_container_swap_bytes", "What this node's containers have in swap."),
-    ("embermesh_peers", "Live peers."),
-    ("embermesh_certificate_expiry_timestamp_seconds", "When this node's certificate expires; 0 in an open mesh."),
-];

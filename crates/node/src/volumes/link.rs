@@ -49,7 +49,7 @@ impl Link {
                 return self.volumes.clone().serve(request).await;
             }
             let mut client = self.client.clone().ok_or_else(|| Status::unavailable("it is away"))?;
-            self.volumes.context.metrics().gauges.volume_sent_bytes.increment(request.encoded_len() as u64);
+            self.volumes.context.metrics().volume_sent_bytes.increment(request.encoded_len() as u64);
             client.volume(request).await.map(Response::into_inner)
         };
         let reply = timeout(patience, Box::pin(call)).await;
